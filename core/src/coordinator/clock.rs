@@ -4,11 +4,11 @@ use weir_protocol::types::{Time, WallTime};
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Clock {
-    said: Option<Said>,
+    reading: Option<Reading>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Said {
+struct Reading {
     wall_ms: i64,
     at: Time,
     first_ms: i64,
@@ -18,7 +18,7 @@ impl Clock {
     /// Sets the wall clock, or `None` while it is not trusted.
     pub fn set(&mut self, now: Time, wall: Option<WallTime>) {
         let first_ms = self.first_ms();
-        self.said = wall.map(|WallTime(wall_ms)| Said {
+        self.reading = wall.map(|WallTime(wall_ms)| Reading {
             wall_ms,
             at: now,
             first_ms: first_ms.unwrap_or(wall_ms),
@@ -27,14 +27,14 @@ impl Clock {
 
     /// Milliseconds since 1970, or -1 while the clock is not trusted.
     pub fn wall_ms(&self, now: Time) -> i64 {
-        self.said.map_or(-1, |said| {
-            let passed = now.since(said.at).0 / 1_000_000;
-            said.wall_ms.saturating_add(i64::try_from(passed).unwrap_or(i64::MAX))
+        self.reading.map_or(-1, |reading| {
+            let passed = now.since(reading.at).0 / 1_000_000;
+            reading.wall_ms.saturating_add(i64::try_from(passed).unwrap_or(i64::MAX))
         })
     }
 
     /// The first trusted time. Records without a timestamp age from then.
     pub fn first_ms(&self) -> Option<i64> {
-        self.said.map(|said| said.first_ms)
+        self.reading.map(|reading| reading.first_ms)
     }
 }

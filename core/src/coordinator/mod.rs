@@ -22,7 +22,7 @@ mod clock;
 mod outbox;
 
 pub use clock::Clock;
-pub use outbox::{AppendToken, InFlight, Outbox, Output, Record, Ticket, refused_append};
+pub use outbox::{AppendToken, InFlight, Outbox, Output, Record, Ticket, append_error_code};
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -133,7 +133,7 @@ impl<M: Machine> Coordinator<M> {
         }
         let section = batch.get(batch::HEADER_BYTES..).ok_or(Malformed)?;
         let producer_id = header.is_transactional().then_some(producer_id);
-        let mut taken = Ok(());
+        let mut result = Ok(());
         for record in batch::records(section, header.records_count) {
             let record = record.map_err(|_| Malformed)?;
             let key = record.key.map(Bytes::copy_from_slice);
@@ -142,9 +142,9 @@ impl<M: Machine> Coordinator<M> {
                 let record = Record { key, value };
                 self.machine.apply(&record, producer_id)
             });
-            taken = taken.and(applied);
+            result = result.and(applied);
         }
-        taken
+        result
     }
 
     /// Continues loading at this offset, skipping lost records before it.

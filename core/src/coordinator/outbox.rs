@@ -55,7 +55,7 @@ pub struct InFlight<T> {
     pub token: AppendToken,
     pub records: Vec<Record>,
     pub producer: Option<ProducerStamp>,
-    pub then: T,
+    pub on_durable: T,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -72,13 +72,14 @@ pub struct Outbox<T> {
 }
 
 impl<T: Default> Outbox<T> {
-    pub fn answer(&mut self, ticket: Ticket, response: AnyResponse) {
+    pub fn respond(&mut self, ticket: Ticket, response: AnyResponse) {
         self.outputs.push_back(Output::Answer { ticket, response });
     }
 
-    /// Appends records, split into batches if necessary. `then` is attached to the last batch.
-    pub fn append(&mut self, records: Vec<Record>, then: T) -> AppendToken {
-        self.append_for(None, records, then)
+    /// Appends records, split into batches if necessary. `on_durable` is attached to the last
+    /// batch.
+    pub fn append(&mut self, records: Vec<Record>, on_durable: T) -> AppendToken {
+        self.append_for(None, records, on_durable)
     }
 
     /// Like [`Outbox::append`], but in `producer`'s transaction if one is given.
@@ -86,7 +87,7 @@ impl<T: Default> Outbox<T> {
         &mut self,
         producer: Option<ProducerStamp>,
         records: Vec<Record>,
-        then: T,
+        on_durable: T,
     ) -> AppendToken {
         let mut batch = Vec::new();
         let mut bytes = 0;
@@ -99,24 +100,24 @@ impl<T: Default> Outbox<T> {
             bytes += record_bytes;
             batch.push(record);
         }
-        self.append_batch(producer, batch, then)
+        self.append_batch(producer, batch, on_durable)
     }
 
     /// Appends records atomically, as one batch.
-    pub fn append_whole(&mut self, records: Vec<Record>, then: T) -> AppendToken {
-        self.append_batch(None, records, then)
+    pub fn append_atomically(&mut self, records: Vec<Record>, on_durable: T) -> AppendToken {
+        self.append_batch(None, records, on_durable)
     }
 
     fn append_batch(
         &mut self,
         producer: Option<ProducerStamp>,
         records: Vec<Record>,
-        then: T,
+        on_durable: T,
     ) -> AppendToken {
         let token = AppendToken(self.next_token);
         self.next_token += 1;
         self.outputs.push_back(Output::Append { token, records: records.clone(), producer });
-        self.in_flight.push_back(InFlight { token, records, producer, then });
+        self.in_flight.push_back(InFlight { token, records, producer, on_durable });
         token
     }
 
@@ -136,7 +137,7 @@ impl<T: Default> Outbox<T> {
     }
 
     /// Removes a batch that the log has rejected.
-    pub fn take(&mut self, token: AppendToken) -> Option<InFlight<T>> {
+    pub fn remove(&mut self, token: AppendToken) -> Option<InFlight<T>> {
         let at = self.in_flight.iter().position(|entry| entry.token == token)?;
         self.in_flight.remove(at)
     }
@@ -151,12 +152,16 @@ impl<T: Default> Outbox<T> {
         let is_other =
             |output: &Output| !matches!(output, Output::Append { token: it, .. } if *it == token);
         self.outputs.retain(is_other);
-        self.take(token).map(|entry| entry.then)
+        self.remove(token).map(|entry| entry.on_durable)
     }
 
-    /// The newest `then` of a batch in flight for which `is` returns true.
+    /// The newest `on_durable` of a batch in flight for which `is` returns true.
     pub fn last_in_flight(&mut self, is: impl Fn(&T) -> bool) -> Option<&mut T> {
-        self.in_flight.iter_mut().rev().map(|entry| &mut entry.then).find(|then| is(then))
+        self.in_flight
+            .iter_mut()
+            .rev()
+            .map(|entry| &mut entry.on_durable)
+            .find(|on_durable| is(on_durable))
     }
 
     /// A batch that is not durable yet.
@@ -168,13 +173,14 @@ impl<T: Default> Outbox<T> {
         self.in_flight.iter()
     }
 
-    /// Consumes the outbox. Returns the unsent responses, and the `then` of each batch in flight.
+    /// Consumes the outbox. Returns the unsent responses, and the `on_durable` of each batch in
+    /// flight.
     pub fn resign(self) -> (Vec<(Ticket, AnyResponse)>, Vec<T>) {
         let decided = self.outputs.into_iter().filter_map(|output| match output {
             Output::Answer { ticket, response } => Some((ticket, response)),
             Output::Append { .. } => None,
         });
-        let waiting = self.in_flight.into_iter().map(|entry| entry.then);
+        let waiting = self.in_flight.into_iter().map(|entry| entry.on_durable);
         (decided.collect(), waiting.collect())
     }
 
@@ -200,7 +206,7 @@ impl<T: Default> Outbox<T> {
 }
 
 /// Translates the error of an append for clients of a coordinator, as Kafka does.
-pub fn refused_append(append: ErrorCode) -> ErrorCode {
+pub fn append_error_code(append: ErrorCode) -> ErrorCode {
     match append {
         ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
         | ErrorCode::NOT_ENOUGH_REPLICAS

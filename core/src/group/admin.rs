@@ -54,7 +54,7 @@ pub struct MemberView<'a> {
 }
 
 /// The options of an OffsetFetch request.
-struct Asking<'a, T> {
+struct FetchOptions<'a, T> {
     api_version: i16,
     topics: &'a T,
     stable: bool,
@@ -190,7 +190,7 @@ impl Groups {
         request: &OffsetFetchRequest,
         topics: &impl Topics,
     ) -> OffsetFetchResponse {
-        let asking = Asking { api_version, topics, stable: request.require_stable };
+        let options = FetchOptions { api_version, topics, stable: request.require_stable };
         if api_version >= GROUPS_FROM {
             let fetch = |group: &OffsetFetchRequestGroup| {
                 let kept = self.groups.get(&group.group_id);
@@ -198,8 +198,8 @@ impl Groups {
                 let checked = consumer.map_or(Ok(()), |consumer| consumer.check_fetch(group));
                 let topics = match &group.topics {
                     _ if checked.is_err() => Vec::new(),
-                    Some(asked) => self.fetch_some(&group.group_id, asked, &asking),
-                    None => self.fetch_all(&group.group_id, &asking),
+                    Some(requested) => self.fetch_some(&group.group_id, requested, &options),
+                    None => self.fetch_all(&group.group_id, &options),
                 };
                 let error_code = checked.err().unwrap_or_default();
                 OffsetFetchResponseGroup { group_id: group.group_id.clone(), topics, error_code }
@@ -207,17 +207,17 @@ impl Groups {
             let groups = request.groups.iter().map(fetch).collect();
             return OffsetFetchResponse { groups, ..OffsetFetchResponse::default() };
         }
-        let asked = |topic: &OffsetFetchRequestTopic| OffsetFetchRequestTopics {
+        let requested = |topic: &OffsetFetchRequestTopic| OffsetFetchRequestTopics {
             name: topic.name.clone(),
             topic_id: TopicId::NONE,
             partition_indexes: topic.partition_indexes.clone(),
         };
         let fetched = match &request.topics {
-            Some(topics_asked) => {
-                let asked: Vec<_> = topics_asked.iter().map(asked).collect();
-                self.fetch_some(&request.group_id, &asked, &asking)
+            Some(named) => {
+                let requested: Vec<_> = named.iter().map(requested).collect();
+                self.fetch_some(&request.group_id, &requested, &options)
             }
-            None => self.fetch_all(&request.group_id, &asking),
+            None => self.fetch_all(&request.group_id, &options),
         };
         let topics = fetched.into_iter().map(single_group).collect();
         OffsetFetchResponse { topics, ..OffsetFetchResponse::default() }
@@ -226,10 +226,10 @@ impl Groups {
     fn fetch_some(
         &self,
         id: &str,
-        asked: &[OffsetFetchRequestTopics],
-        asking: &Asking<'_, impl Topics>,
+        requested: &[OffsetFetchRequestTopics],
+        options: &FetchOptions<'_, impl Topics>,
     ) -> Vec<OffsetFetchResponseTopics> {
-        let Asking { api_version, topics, stable } = *asking;
+        let FetchOptions { api_version, topics, stable } = *options;
         let group = self.groups.get(id);
         let fetch = |topic: &OffsetFetchRequestTopics| {
             let mut error_code = ErrorCode::NONE;
@@ -255,15 +255,15 @@ impl Groups {
                 partitions: topic.partition_indexes.iter().map(partition).collect(),
             }
         };
-        asked.iter().map(fetch).collect()
+        requested.iter().map(fetch).collect()
     }
 
     fn fetch_all(
         &self,
         id: &str,
-        asking: &Asking<'_, impl Topics>,
+        options: &FetchOptions<'_, impl Topics>,
     ) -> Vec<OffsetFetchResponseTopics> {
-        let Asking { api_version, topics, stable } = *asking;
+        let FetchOptions { api_version, topics, stable } = *options;
         let Some(group) = self.groups.get(id) else { return Vec::new() };
         let mut all = Vec::new();
         for (name, partitions) in group.offsets.iter().filter(|(it, _)| topics.is_allowed(it)) {

@@ -9,7 +9,7 @@
 
 use super::Groups;
 use super::offsets::Committed;
-use super::outbox::Then;
+use super::outbox::OnDurable;
 use super::state::Group;
 use alloc::format;
 use alloc::string::String;
@@ -47,7 +47,7 @@ impl core::ops::Add for Usage {
 }
 
 /// The capacity that is left for the offsets of one commit.
-pub(super) struct OffsetsRoom {
+pub(super) struct OffsetsBudget {
     count: usize,
     bytes: usize,
     bytes_max: usize,
@@ -73,7 +73,7 @@ impl Groups {
 
     /// Sets the usage of the groups in other partitions, which share the limits.
     pub fn set_elsewhere(&mut self, usage: Usage) {
-        self.elsewhere = usage;
+        self.other_usage = usage;
     }
 
     /// Deletes groups with neither members nor offsets when the group limit is near. They would
@@ -93,7 +93,7 @@ impl Groups {
         }
         consumers.iter().for_each(|id| self.delete_consumer_group(id, None));
         if !records.is_empty() {
-            self.outbox.append(records, Then::Nothing);
+            self.outbox.append(records, OnDurable::Nothing);
         }
     }
 
@@ -119,7 +119,7 @@ impl Groups {
         more: usize,
     ) -> Result<(), (ErrorCode, String)> {
         let max = self.settings.memory.members_bytes();
-        let held = self.usage().members_bytes + self.elsewhere.members_bytes;
+        let held = self.usage().members_bytes + self.other_usage.members_bytes;
         if more == 0 || held + more <= with_reserve(max, id) {
             return Ok(());
         }
@@ -132,10 +132,10 @@ impl Groups {
         Err((ErrorCode::GROUP_MAX_SIZE_REACHED, why))
     }
 
-    pub(super) fn offsets_room(&self, id: &str) -> OffsetsRoom {
+    pub(super) fn offsets_budget(&self, id: &str) -> OffsetsBudget {
         let (used, bytes_max) =
-            (self.usage() + self.elsewhere, self.settings.memory.offsets_bytes());
-        OffsetsRoom {
+            (self.usage() + self.other_usage, self.settings.memory.offsets_bytes());
+        OffsetsBudget {
             count: with_reserve(GROUP_OFFSETS_MAX, id).saturating_sub(used.offsets),
             bytes: with_reserve(bytes_max, id).saturating_sub(used.offsets_bytes),
             bytes_max,
@@ -143,27 +143,27 @@ impl Groups {
     }
 
     /// Whether a share group may have state for one more partition.
-    pub(super) fn has_room_for_share_state(&self) -> bool {
-        let has_room = self.offsets_count() + self.elsewhere.offsets < GROUP_OFFSETS_MAX;
-        if !has_room {
+    pub(super) fn can_add_share_state(&self) -> bool {
+        let fits = self.offsets_count() + self.other_usage.offsets < GROUP_OFFSETS_MAX;
+        if !fits {
             limit_reached!(
                 "a share group cannot read another partition: this gateway has reached its limit \
                  of {GROUP_OFFSETS_MAX} committed offsets. Delete unused groups"
             );
         }
-        has_room
+        fits
     }
 
     fn groups_count(&self) -> usize {
-        self.groups.len() + self.shares.len() + self.elsewhere.groups
+        self.groups.len() + self.shares.len() + self.other_usage.groups
     }
 }
 
-impl OffsetsRoom {
+impl OffsetsBudget {
     /// Reserves capacity for an offset, and returns whether it fits. An offset that replaces `old`
     /// without larger metadata always fits. `is_new_topic` marks the group's first offset in a
     /// topic.
-    pub fn take(
+    pub fn reserve(
         &mut self,
         id: &str,
         old: Option<&Committed>,

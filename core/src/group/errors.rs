@@ -88,19 +88,19 @@ pub fn unfetched(
     code: ErrorCode,
 ) -> OffsetFetchResponse {
     if api_version >= GROUPS_FROM {
-        let refuse = |group: OffsetFetchRequestGroup| OffsetFetchResponseGroup {
+        let reject = |group: OffsetFetchRequestGroup| OffsetFetchResponseGroup {
             group_id: group.group_id,
             topics: Vec::new(),
             error_code: code,
         };
-        let groups = request.groups.into_iter().map(refuse).collect();
+        let groups = request.groups.into_iter().map(reject).collect();
         return OffsetFetchResponse { groups, ..OffsetFetchResponse::default() };
     }
-    let refuse = |topic: OffsetFetchRequestTopic| OffsetFetchResponseTopic {
+    let reject = |topic: OffsetFetchRequestTopic| OffsetFetchResponseTopic {
         name: topic.name,
         partitions: topic.partition_indexes.into_iter().map(|index| unknown(index, code)).collect(),
     };
-    let topics = request.topics.unwrap_or_default().into_iter().map(refuse).collect();
+    let topics = request.topics.unwrap_or_default().into_iter().map(reject).collect();
     OffsetFetchResponse { error_code: code, topics, ..OffsetFetchResponse::default() }
 }
 

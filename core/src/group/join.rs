@@ -1,6 +1,6 @@
 //! JoinGroup: collects the members of the next generation and decides when it starts.
 
-use super::outbox::{Context, Then};
+use super::outbox::{Context, OnDurable};
 use super::state::{Group, InitialDelay, Member, State, join_error};
 use super::{Caller, Ticket, records};
 use alloc::collections::BTreeMap;
@@ -44,34 +44,33 @@ impl Join<'_> {
 
     fn has_protocols_of(&self, member: &Member) -> bool {
         self.request.protocols.len() == member.protocols.len()
-            && self
-                .request
-                .protocols
-                .iter()
-                .zip(&member.protocols)
-                .all(|(asked, (name, metadata))| asked.name == *name && asked.metadata == *metadata)
+            && self.request.protocols.iter().zip(&member.protocols).all(
+                |(requested, (name, metadata))| {
+                    requested.name == *name && requested.metadata == *metadata
+                },
+            )
     }
 
-    fn answer(&self, cx: &mut Context<'_>, response: JoinGroupResponse) {
-        cx.outbox.answer(self.ticket, AnyResponse::JoinGroup(response));
+    fn respond(&self, cx: &mut Context<'_>, response: JoinGroupResponse) {
+        cx.outbox.respond(self.ticket, AnyResponse::JoinGroup(response));
     }
 
-    fn refuse(&self, cx: &mut Context<'_>, code: ErrorCode) {
-        self.answer(cx, join_error(&self.request.member_id, code));
+    fn reject(&self, cx: &mut Context<'_>, code: ErrorCode) {
+        self.respond(cx, join_error(&self.request.member_id, code));
     }
 }
 
 impl Group {
     pub fn join(&mut self, cx: &mut Context<'_>, join: Join<'_>) {
         let id = join.request.member_id.clone();
-        if !self.has_room_for(&id, join.request.group_instance_id.as_deref()) {
+        if !self.admits(&id, join.request.group_instance_id.as_deref()) {
             super::capacity::log_full_group(&self.id, GROUP_MEMBERS_MAX);
             self.remove_member(cx, &id);
-            return join.answer(cx, join_error("", ErrorCode::GROUP_MAX_SIZE_REACHED));
+            return join.respond(cx, join_error("", ErrorCode::GROUP_MAX_SIZE_REACHED));
         }
         let names = join.request.protocols.iter().map(|protocol| protocol.name.as_str());
         if !self.supports(&join.request.protocol_type, names) {
-            return join.refuse(cx, ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
+            return join.reject(cx, ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
         }
         if id.is_empty() {
             return self.join_new(cx, join);
@@ -81,13 +80,13 @@ impl Group {
         }
         match self.check_member(&id, join.request.group_instance_id.as_deref()) {
             Ok(()) => self.rejoin(cx, join, id),
-            Err(code) => join.refuse(cx, code),
+            Err(code) => join.reject(cx, code),
         }
     }
 
     /// Whether the member limit admits this member. During a rebalance only waiting members count,
     /// so the last ones to rejoin are rejected. A returning static member replaces itself.
-    fn has_room_for(&self, id: &str, instance_id: Option<&str>) -> bool {
+    fn admits(&self, id: &str, instance_id: Option<&str>) -> bool {
         let is_known = match self.state {
             State::Empty => self.members.is_empty() && self.pending.len() < GROUP_MEMBERS_MAX,
             State::PreparingRebalance => {
@@ -117,7 +116,7 @@ impl Group {
         }
         let until = cx.wake_in(join.request.session_timeout_ms.into());
         self.pending.insert(new_id.clone(), until);
-        join.answer(cx, join_error(&new_id, ErrorCode::MEMBER_ID_REQUIRED));
+        join.respond(cx, join_error(&new_id, ErrorCode::MEMBER_ID_REQUIRED));
     }
 
     fn add_and_rebalance(&mut self, cx: &mut Context<'_>, join: Join<'_>, id: String) {
@@ -151,10 +150,10 @@ impl Group {
             State::CompletingRebalance => same,
             // The leader rejoins to change the assignment, for example for new partitions.
             State::Stable => same && !self.is_leader(&id),
-            State::Empty => return join.refuse(cx, ErrorCode::UNKNOWN_MEMBER_ID),
+            State::Empty => return join.reject(cx, ErrorCode::UNKNOWN_MEMBER_ID),
         };
         if keeps {
-            return join.answer(cx, self.join_response(&id));
+            return join.respond(cx, self.join_response(&id));
         }
         self.update_member(cx, &join, &id);
         self.rebalance_or_complete(cx);
@@ -168,7 +167,7 @@ impl Group {
         // The client has retried, and its earlier request still needs a response.
         if let Some(ticket) = member.awaiting_join.replace(join.ticket) {
             let response = join_error(id, ErrorCode::REBALANCE_IN_PROGRESS);
-            cx.outbox.answer(ticket, AnyResponse::JoinGroup(response));
+            cx.outbox.respond(ticket, AnyResponse::JoinGroup(response));
         }
     }
 
@@ -177,7 +176,7 @@ impl Group {
     fn replace_static(&mut self, cx: &mut Context<'_>, join: Join<'_>, old_id: &str) {
         let id = join.new_id.clone();
         let mut member = self.members.remove(old_id).expect("static members are members");
-        member.refuse_waiting(cx, old_id, ErrorCode::FENCED_INSTANCE_ID);
+        member.fail_waiting(cx, old_id, ErrorCode::FENCED_INSTANCE_ID);
         (member.awaiting_join, member.awaiting_sync, member.is_new) = (None, None, false);
         member.renew_session(cx);
         let instance_id = member.instance_id.clone().expect("static members have one");
@@ -191,7 +190,7 @@ impl Group {
         match self.state {
             State::Stable if self.protocol_name.as_deref() == Some(&*self.select_protocol()) => {
                 let can_skip = join.caller.api_version >= SKIP_ASSIGNMENT_FROM;
-                self.keep_static(cx, &join, leader_before, can_skip);
+                self.write_static_member(cx, &join, leader_before, can_skip);
             }
             State::Stable => self.rebalance_or_complete(cx),
             // The leader may be assigning partitions to the old member id.
@@ -201,7 +200,7 @@ impl Group {
     }
 
     /// Writes the group with the member's new id, and responds once that is durable.
-    fn keep_static(
+    fn write_static_member(
         &mut self,
         cx: &mut Context<'_>,
         join: &Join<'_>,
@@ -210,7 +209,7 @@ impl Group {
     ) {
         let assignments = self.members.iter().map(|(id, m)| (id.clone(), m.assignment.clone()));
         let record = records::group(self, &assignments.collect());
-        let then = Then::Rejoin {
+        let on_durable = OnDurable::Rejoin {
             group: self.id.clone(),
             generation: self.generation,
             member: join.new_id.clone(),
@@ -219,11 +218,17 @@ impl Group {
             // the previous leader id.
             leader: if can_skip { self.leader.clone() } else { leader_before },
         };
-        cx.outbox.append(Vec::from([record]), then);
+        cx.outbox.append(Vec::from([record]), on_durable);
     }
 
     /// Responds to a static member whose new id is durable, unless a rebalance has started.
-    pub fn static_kept(&mut self, cx: &mut Context<'_>, id: &str, ticket: Ticket, leader: String) {
+    pub fn on_static_durable(
+        &mut self,
+        cx: &mut Context<'_>,
+        id: &str,
+        ticket: Ticket,
+        leader: String,
+    ) {
         let waits = self.members.get(id).is_some_and(|m| m.awaiting_join == Some(ticket));
         if !waits || self.state != State::Stable {
             return;
@@ -234,7 +239,7 @@ impl Group {
             response.members.clear();
         }
         response.leader = leader;
-        self.answer_join(cx, id, response);
+        self.respond_to_join(cx, id, response);
     }
 
     /// Starts a rebalance, or ends the join phase if all members have joined.
@@ -248,7 +253,7 @@ impl Group {
     pub fn prepare_rebalance(&mut self, cx: &mut Context<'_>) {
         if self.state == State::CompletingRebalance {
             self.members.values_mut().for_each(|member| member.assignment = Bytes::new());
-            self.answer_syncs(cx, ErrorCode::REBALANCE_IN_PROGRESS);
+            self.respond_to_syncs(cx, ErrorCode::REBALANCE_IN_PROGRESS);
         }
         self.sync_deadline = None;
         self.assigning = false;
@@ -274,7 +279,7 @@ impl Group {
     }
 
     /// Handles the join deadline: extends the initial delay, or ends the join phase.
-    pub fn join_time_over(&mut self, cx: &mut Context<'_>) {
+    pub fn on_join_timeout(&mut self, cx: &mut Context<'_>) {
         match self.initial {
             Some(InitialDelay { remaining_ms, delay_ms, member_added: true })
                 if remaining_ms > 0 =>
@@ -313,14 +318,14 @@ impl Group {
             (self.protocol_name, self.leader) = (None, None);
             self.set_state(cx, State::Empty);
             let record = records::group(self, &BTreeMap::new());
-            cx.outbox.append(Vec::from([record]), Then::Nothing);
+            cx.outbox.append(Vec::from([record]), OnDurable::Nothing);
             return;
         }
         self.protocol_name = Some(self.select_protocol());
         self.set_state(cx, State::CompletingRebalance);
         for id in self.members.keys().cloned().collect::<Vec<_>>() {
             let response = self.join_response(&id);
-            self.answer_join(cx, &id, response);
+            self.respond_to_join(cx, &id, response);
         }
         for member in self.members.values_mut() {
             (member.is_new, member.synced) = (false, false);

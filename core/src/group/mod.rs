@@ -43,8 +43,8 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::String;
 use alloc::vec::Vec;
 use consumer::Undo;
-use outbox::{Context, Outbox, Then};
-use records::Fact;
+use outbox::{Context, OnDurable, Outbox};
+use records::DecodedRecord;
 use share::ShareGroups;
 use state::{Group, join_error};
 use weir_protocol::bytes::Malformed;
@@ -120,7 +120,7 @@ pub struct Groups {
     /// The number of committed offsets in all groups.
     offsets_count: usize,
     /// The usage of the groups in other partitions.
-    elsewhere: Usage,
+    other_usage: Usage,
     clock: Clock,
     /// The time of the next check for expired offsets.
     expiry_due: Time,
@@ -138,7 +138,7 @@ impl Groups {
             groups: BTreeMap::new(),
             shares: ShareGroups::default(),
             offsets_count: 0,
-            elsewhere: Usage::default(),
+            other_usage: Usage::default(),
             clock: Clock::default(),
             expiry_due: Time::ZERO,
             outbox: Outbox::default(),
@@ -173,7 +173,7 @@ impl Groups {
         }
         consumers.iter().for_each(|id| self.delete_consumer_group(id, None));
         if !records.is_empty() {
-            self.outbox.append(records, Then::Nothing);
+            self.outbox.append(records, OnDurable::Nothing);
         }
     }
 
@@ -183,7 +183,7 @@ impl Groups {
         let mut records: Vec<Record> = orphans.collect();
         records.extend(self.orphaned_shares(topics));
         if !records.is_empty() {
-            self.outbox.append(records, Then::Nothing);
+            self.outbox.append(records, OnDurable::Nothing);
         }
     }
 
@@ -214,8 +214,8 @@ impl Groups {
                 live.push(Record { key: records::group_key(&group.id), value });
             }
             if let Some(consumer) = &group.consumer {
-                let facts = consumer.facts();
-                live.extend(facts.iter().map(|fact| consumer.record(fact, &group.id)));
+                let deltas = consumer.deltas();
+                live.extend(deltas.iter().map(|delta| consumer.record(delta, &group.id)));
             }
             live.extend(group.all_offsets().map(|(topic, partition, committed)| {
                 records::offset(&group.id, topic, partition, committed)
@@ -229,38 +229,38 @@ impl Groups {
     }
 
     /// Applies a durable record, which may be part of a transaction.
-    fn keep(&mut self, fact: Fact, producer_id: Option<i64>) {
-        match fact {
-            Fact::Offset { key, committed: Some(committed) } if producer_id.is_some() => {
-                self.keep_uncommitted(producer_id.unwrap_or_default(), key, committed);
+    fn apply_durable(&mut self, decoded: DecodedRecord, producer_id: Option<i64>) {
+        match decoded {
+            DecodedRecord::Offset { key, committed: Some(committed) } if producer_id.is_some() => {
+                self.apply_uncommitted(producer_id.unwrap_or_default(), key, committed);
             }
-            Fact::Offset { key, committed: Some(committed) } => {
+            DecodedRecord::Offset { key, committed: Some(committed) } => {
                 self.supersede(&key);
                 let group = self.group_or_new(&key.group);
                 let old = group.set_offset(key.topic, key.partition, Some(committed));
                 self.offsets_count += usize::from(old.is_none());
             }
-            Fact::Offset { key, committed: None } => {
+            DecodedRecord::Offset { key, committed: None } => {
                 self.supersede(&key);
                 let Some(group) = self.groups.get_mut(&key.group) else { return };
                 if group.set_offset(key.topic, key.partition, None).is_none() {
                     return;
                 }
                 self.offsets_count -= 1;
-                self.forget_if_bare(&key.group);
+                self.remove_if_unused(&key.group);
             }
-            Fact::Group { group, record: Some((value, _)) } => {
+            DecodedRecord::Group { group, record: Some((value, _)) } => {
                 self.group_or_new(&group).record = Some(value);
             }
-            Fact::Group { group, record: None } => {
+            DecodedRecord::Group { group, record: None } => {
                 let Some(kept) = self.groups.get_mut(&group) else { return };
                 kept.record = None;
-                self.forget_if_bare(&group);
+                self.remove_if_unused(&group);
             }
-            Fact::ShareGroup { group, epoch } => self.shares.keep_group(&group, epoch),
-            Fact::Share { key, state } => self.shares.keep(key, state),
+            DecodedRecord::ShareGroup { group, epoch } => self.shares.apply_group(&group, epoch),
+            DecodedRecord::Share { key, state } => self.shares.apply_durable(key, state),
             // Consumer group records were already applied when their request was processed.
-            Fact::Consumer { .. } | Fact::Unknown => {}
+            DecodedRecord::Consumer { .. } | DecodedRecord::Unknown => {}
         }
     }
 
@@ -268,7 +268,7 @@ impl Groups {
         self.groups.entry(id.into()).or_insert_with(|| Group::new(id.into()))
     }
 
-    fn forget_if_bare(&mut self, id: &str) {
+    fn remove_if_unused(&mut self, id: &str) {
         if self.groups.get(id).is_some_and(Group::is_forgettable) {
             self.groups.remove(id);
         }
@@ -296,19 +296,21 @@ impl Groups {
 impl Machine for Groups {
     /// A malformed record changes nothing.
     fn apply(&mut self, record: &Record, producer_id: Option<i64>) -> Result<(), Malformed> {
-        let fact = Fact::decode(record)?;
-        match &fact {
-            Fact::Group { group, record: Some((_, value)) } => {
+        let decoded = DecodedRecord::decode(record)?;
+        match &decoded {
+            DecodedRecord::Group { group, record: Some((_, value)) } => {
                 self.group_or_new(group).restore(value.clone());
             }
             // Its members may have moved to a consumer group.
-            Fact::Group { group, record: None } => {
+            DecodedRecord::Group { group, record: None } => {
                 self.groups.entry(group.clone()).and_modify(|group| drop(group.forget_classic()));
             }
-            Fact::Consumer { group, fact } => self.load_consumer_group(group, fact, record),
+            DecodedRecord::Consumer { group, delta } => {
+                self.load_consumer_group(group, delta, record)
+            }
             _ => {}
         }
-        self.keep(fact, producer_id);
+        self.apply_durable(decoded, producer_id);
         Ok(())
     }
 
@@ -326,7 +328,7 @@ impl Machine for Groups {
             group.members.values_mut().for_each(|member| member.renew_session(&mut cx));
             group.measure();
         }
-        self.begin_sessions(now);
+        self.start_sessions(now);
         self.downgrade_all(now);
     }
 
@@ -341,20 +343,20 @@ impl Machine for Groups {
         let (settings, outbox) = (&self.settings, &mut self.outbox);
         let mut cx = Context { now, wall_ms, settings, outbox };
         for group in self.groups.values() {
-            group.members.iter().for_each(|(id, member)| member.refuse_waiting(&mut cx, id, code));
+            group.members.iter().for_each(|(id, member)| member.fail_waiting(&mut cx, id, code));
         }
-        let (mut told, waiting) = self.outbox.resign();
+        let (mut responses, waiting) = self.outbox.resign();
         // Waiting members of the classic protocol were answered above.
-        let answers = waiting.into_iter().flat_map(|then| match then {
-            Then::Answer { ticket, response } => Vec::from([(ticket, response)]),
-            Then::Consumers { answers, .. } => answers,
-            Then::Nothing | Then::Assign { .. } | Then::Rejoin { .. } => Vec::new(),
+        let replies = waiting.into_iter().flat_map(|on_durable| match on_durable {
+            OnDurable::Respond { ticket, response } => Vec::from([(ticket, response)]),
+            OnDurable::Consumers { replies, .. } => replies,
+            OnDurable::Nothing | OnDurable::Assign { .. } | OnDurable::Rejoin { .. } => Vec::new(),
         });
-        told.extend(answers.map(|(ticket, mut response)| {
+        responses.extend(replies.map(|(ticket, mut response)| {
             outbox::fail(&mut response, code);
             (ticket, response)
         }));
-        told
+        responses
     }
 
     /// Fires the timers that are due, and returns the next output.
@@ -374,28 +376,31 @@ impl Machine for Groups {
         let batch = self.outbox.take_oldest(token);
         let producer_id = batch.producer.map(|producer| producer.producer_id);
         for record in &batch.records {
-            self.keep(Fact::decode(record).expect("our own records are well-formed"), producer_id);
+            self.apply_durable(
+                DecodedRecord::decode(record).expect("our own records are well-formed"),
+                producer_id,
+            );
         }
-        match batch.then {
-            Then::Nothing => {}
-            Then::Answer { ticket, response } => self.outbox.answer(ticket, response),
-            Then::Consumers { group, answers } => {
-                for (ticket, response) in answers {
-                    self.outbox.answer(ticket, response);
+        match batch.on_durable {
+            OnDurable::Nothing => {}
+            OnDurable::Respond { ticket, response } => self.outbox.respond(ticket, response),
+            OnDurable::Consumers { group, replies } => {
+                for (ticket, response) in replies {
+                    self.outbox.respond(ticket, response);
                 }
-                self.forget_if_bare(&group);
+                self.remove_if_unused(&group);
             }
-            Then::Assign { group, generation, assignments } => {
+            OnDurable::Assign { group, generation, assignments } => {
                 self.with_group(now, &group, |group, cx| {
                     if group.state == State::CompletingRebalance && group.generation == generation {
                         group.assigned(cx, assignments);
                     }
                 });
             }
-            Then::Rejoin { group, generation, member, ticket, leader } => {
+            OnDurable::Rejoin { group, generation, member, ticket, leader } => {
                 self.with_group(now, &group, |group, cx| {
                     if group.generation == generation {
-                        group.static_kept(cx, &member, ticket, leader.unwrap_or_default());
+                        group.on_static_durable(cx, &member, ticket, leader.unwrap_or_default());
                     }
                 });
             }
@@ -404,30 +409,30 @@ impl Machine for Groups {
 
     /// Sends the error `code` to the clients that wait for a rejected batch.
     fn refused(&mut self, now: Time, token: AppendToken, code: ErrorCode) {
-        let Some(batch) = self.outbox.take(token) else { return };
-        let code = coordinator::refused_append(code);
-        match batch.then {
-            Then::Nothing => {}
-            Then::Answer { ticket, mut response } => {
+        let Some(batch) = self.outbox.remove(token) else { return };
+        let code = coordinator::append_error_code(code);
+        match batch.on_durable {
+            OnDurable::Nothing => {}
+            OnDurable::Respond { ticket, mut response } => {
                 outbox::fail(&mut response, code);
-                self.outbox.answer(ticket, response);
+                self.outbox.respond(ticket, response);
             }
-            Then::Consumers { answers, .. } => {
+            OnDurable::Consumers { replies, .. } => {
                 self.undo(now, token, code);
-                self.refuse_all(answers, code);
+                self.fail_all(replies, code);
             }
-            Then::Assign { group, generation, .. } => {
+            OnDurable::Assign { group, generation, .. } => {
                 self.with_group(now, &group, |group, cx| {
                     if group.state == State::CompletingRebalance && group.generation == generation {
-                        group.assignment_refused(cx, code);
+                        group.on_assignment_rejected(cx, code);
                     }
                 });
             }
-            Then::Rejoin { group, member, ticket, .. } => {
+            OnDurable::Rejoin { group, member, ticket, .. } => {
                 self.with_group(now, &group, |group, cx| {
                     let waiting = group.members.get(&member).map(|m| m.awaiting_join);
                     if waiting == Some(Some(ticket)) {
-                        group.answer_join(cx, &member, join_error("", code));
+                        group.respond_to_join(cx, &member, join_error("", code));
                     }
                 });
             }

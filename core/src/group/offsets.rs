@@ -1,8 +1,8 @@
 //! Committed offsets: whether a commit is allowed, and when offsets expire.
 
-use super::capacity::OffsetsRoom;
+use super::capacity::OffsetsBudget;
 use super::outbox::Context;
-use super::records::{self, Fact};
+use super::records::{self, DecodedRecord};
 use super::state::{Group, State};
 use super::{KnownTopic, Record, Topics};
 use alloc::collections::BTreeSet;
@@ -96,7 +96,9 @@ impl Group {
     /// Whether a commit's records only repeat offsets that were committed within `age_max_ms`.
     pub fn has_committed(&self, records: &[Record], age_max_ms: i64) -> bool {
         let is_known = |record: &Record| {
-            let Ok(Fact::Offset { key, committed: Some(new) }) = Fact::decode(record) else {
+            let Ok(DecodedRecord::Offset { key, committed: Some(new) }) =
+                DecodedRecord::decode(record)
+            else {
                 return false;
             };
             self.committed(&key.topic, key.partition).is_some_and(|known| {
@@ -157,7 +159,7 @@ impl Group {
 
     /// Tombstones for the offsets of deleted topics, including offsets in open transactions.
     pub fn orphaned(&self, topics: &impl Topics) -> Vec<Record> {
-        let is_there = |topic: &str, committed: &Committed| {
+        let exists = |topic: &str, committed: &Committed| {
             topics.by_name(topic).is_some_and(|known| {
                 committed.topic_id == TopicId::NONE || committed.topic_id == known.id
             })
@@ -165,7 +167,7 @@ impl Group {
         let uncommitted = self.uncommitted.values().flatten();
         let uncommitted = uncommitted.map(|((topic, index), it)| (topic.as_str(), *index, it));
         let offsets = self.all_offsets().chain(uncommitted);
-        let orphans = offsets.filter(|(topic, _, committed)| !is_there(topic, committed));
+        let orphans = offsets.filter(|(topic, _, committed)| !exists(topic, committed));
         orphans.map(|(topic, partition, _)| self.offset_tombstone(topic, partition)).collect()
     }
 
@@ -205,7 +207,7 @@ pub(super) fn decide_commit(
     api_version: i16,
     topics: &impl Topics,
     wall_ms: i64,
-    mut room: OffsetsRoom,
+    mut budget: OffsetsBudget,
 ) -> (Vec<Record>, OffsetCommitResponse) {
     let mut records = Vec::new();
     let mut answered = Vec::new();
@@ -213,19 +215,19 @@ pub(super) fn decide_commit(
         let known = find(topics, api_version, &topic.name, topic.topic_id);
         let name = known.map_or(topic.name.as_str(), |known| known.name);
         // A topic id that does not exist needs no authorization.
-        let is_refused = !(name.is_empty() || topics.is_allowed(name));
+        let is_forbidden = !(name.is_empty() || topics.is_allowed(name));
         let mut partitions = Vec::new();
         let mut is_new_topic = group.is_none_or(|group| !group.offsets.contains_key(name));
         for partition in &topic.partitions {
             let index = partition.partition_index;
             let error_code = match check_partition(known, api_version, partition) {
-                _ if is_refused => ErrorCode::TOPIC_AUTHORIZATION_FAILED,
+                _ if is_forbidden => ErrorCode::TOPIC_AUTHORIZATION_FAILED,
                 Err(code) => code,
                 Ok(known) => {
                     let id = &request.group_id;
                     let old = group.and_then(|group| group.committed(known.name, index));
                     let new = Committed::new(request, partition, known.id, wall_ms);
-                    if room.take(id, old, &new, is_new_topic) {
+                    if budget.reserve(id, old, &new, is_new_topic) {
                         is_new_topic = false;
                         records.push(records::offset(id, known.name, index, &new));
                         ErrorCode::NONE

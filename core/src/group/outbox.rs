@@ -13,7 +13,7 @@ use weir_protocol::wire::AnyResponse;
 use weir_protocol::wire::consumer_group::ConsumerGroupHeartbeatResponse;
 use weir_protocol::wire::streams_group::StreamsGroupHeartbeatResponse;
 
-pub(super) type Outbox = coordinator::Outbox<Then>;
+pub(super) type Outbox = coordinator::Outbox<OnDurable>;
 
 /// The context of every step of a group's state machine.
 pub(super) struct Context<'a> {
@@ -35,10 +35,10 @@ impl Context<'_> {
 
 /// The action to run once a batch is durable.
 #[derive(Clone, Debug, Default)]
-pub(super) enum Then {
+pub(super) enum OnDurable {
     #[default]
     Nothing,
-    Answer {
+    Respond {
         ticket: Ticket,
         response: AnyResponse,
     },
@@ -59,7 +59,7 @@ pub(super) enum Then {
     /// Send the responses that depend on this change of a consumer group.
     Consumers {
         group: String,
-        answers: Vec<(Ticket, AnyResponse)>,
+        replies: Vec<(Ticket, AnyResponse)>,
     },
 }
 

@@ -93,7 +93,7 @@ pub(super) fn offset(group: &str, topic: &str, partition: i32, committed: &Commi
 }
 
 /// A decoded record.
-pub(super) enum Fact {
+pub(super) enum DecodedRecord {
     Offset {
         key: OffsetCommitKey,
         committed: Option<Committed>,
@@ -106,7 +106,7 @@ pub(super) enum Fact {
     /// A part of a consumer group.
     Consumer {
         group: String,
-        fact: consumer::Fact,
+        delta: consumer::Delta,
     },
     /// A share group, with its epoch when the record was written.
     ShareGroup {
@@ -122,31 +122,35 @@ pub(super) enum Fact {
     Unknown,
 }
 
-impl Fact {
-    pub fn decode(record: &Record) -> Result<Fact> {
+impl DecodedRecord {
+    pub fn decode(record: &Record) -> Result<DecodedRecord> {
         Ok(match Key::decode(record.key.clone())? {
             Key::Offset(key) => {
                 let value = record.value.clone().map(decode_value::<OffsetCommitValue>);
-                Fact::Offset { key, committed: value.transpose()?.map(Committed::from) }
+                DecodedRecord::Offset { key, committed: value.transpose()?.map(Committed::from) }
             }
             Key::Group(GroupMetadataKey { group }) => {
                 let decoded = record.value.clone().map(decode_value::<GroupMetadataValue>);
                 // Copied, because a slice would keep the entire batch in memory.
                 let bytes = record.value.as_deref().map(Bytes::copy_from_slice);
-                Fact::Group { group, record: bytes.zip(decoded.transpose()?) }
+                DecodedRecord::Group { group, record: bytes.zip(decoded.transpose()?) }
             }
             Key::ConsumerGroup(part, ConsumerGroupKey { group, name }) => {
-                let fact = consumer::Fact::decode(part, name, record.value.clone())?;
-                Fact::Consumer { group, fact }
+                let delta = consumer::Delta::decode(part, name, record.value.clone())?;
+                DecodedRecord::Consumer { group, delta }
             }
             Key::ShareGroup(GroupMetadataKey { group }) => {
-                let said = record.value.clone().map(decode_value::<ShareGroupMetadataValue>);
-                Fact::ShareGroup { group, epoch: said.transpose()?.map(|said| said.epoch) }
+                let stored = record.value.clone().map(decode_value::<ShareGroupMetadataValue>);
+                DecodedRecord::ShareGroup {
+                    group,
+                    epoch: stored.transpose()?.map(|stored| stored.epoch),
+                }
             }
-            Key::ShareState(key) => {
-                Fact::Share { key, state: record.value.clone().map(decode_value).transpose()? }
-            }
-            Key::Other(_) => Fact::Unknown,
+            Key::ShareState(key) => DecodedRecord::Share {
+                key,
+                state: record.value.clone().map(decode_value).transpose()?,
+            },
+            Key::Other(_) => DecodedRecord::Unknown,
         })
     }
 }

@@ -3,7 +3,7 @@
 use super::capacity::check_member_bytes;
 use super::consumer::Commit;
 use super::offsets::{GROUP_ID_NOT_FOUND_FROM, decide_commit};
-use super::outbox::Then;
+use super::outbox::OnDurable;
 use super::state::{Group, Member, State, join_error, sync_error};
 use super::{Caller, Groups, Record, Ticket, Topics, join};
 use alloc::format;
@@ -33,7 +33,7 @@ impl Groups {
         }
         if let Err(code) = self.check_join(caller, &request) {
             let response = join_error(&request.member_id, code);
-            return self.outbox.answer(ticket, AnyResponse::JoinGroup(response));
+            return self.outbox.respond(ticket, AnyResponse::JoinGroup(response));
         }
         let new_id = self.new_member_id(caller, &request);
         let group_id = request.group_id.clone();
@@ -51,7 +51,7 @@ impl Groups {
             group.join(cx, join);
             group.measure();
         });
-        self.forget_if_bare(&group_id);
+        self.remove_if_unused(&group_id);
     }
 
     fn check_join(&self, caller: &Caller, request: &JoinGroupRequest) -> Result<(), ErrorCode> {
@@ -111,7 +111,7 @@ impl Groups {
         }
         if self.with_group(now, &group_id, |group, cx| group.sync(cx, request, ticket)).is_none() {
             let response = sync_error(unknown_group(&group_id));
-            self.outbox.answer(ticket, AnyResponse::SyncGroup(response));
+            self.outbox.respond(ticket, AnyResponse::SyncGroup(response));
         }
     }
 
@@ -151,19 +151,19 @@ impl Groups {
                 codes
             }),
         };
-        self.forget_if_bare(&request.group_id);
+        self.remove_if_unused(&request.group_id);
         let codes =
             left.unwrap_or_else(|| members.iter().map(|_| ErrorCode::UNKNOWN_MEMBER_ID).collect());
         if api_version < LEAVE_SEVERAL_FROM {
             let error_code = codes.first().copied().unwrap_or_default();
             return LeaveGroupResponse { error_code, ..LeaveGroupResponse::default() };
         }
-        let answer = |(identity, error_code): (MemberIdentity, ErrorCode)| MemberResponse {
+        let reply = |(identity, error_code): (MemberIdentity, ErrorCode)| MemberResponse {
             member_id: identity.member_id,
             group_instance_id: identity.group_instance_id,
             error_code,
         };
-        let members = members.into_iter().zip(codes).map(answer).collect();
+        let members = members.into_iter().zip(codes).map(reply).collect();
         LeaveGroupResponse { members, ..LeaveGroupResponse::default() }
     }
 
@@ -182,21 +182,21 @@ impl Groups {
             Some(group) => group.check_commit(&request),
             None => self.check_commit_of_new_group(&request, api_version),
         };
-        let room = self.offsets_room(&request.group_id);
+        let budget = self.offsets_budget(&request.group_id);
         let group = self.groups.get(&request.group_id);
         let wall_ms = self.wall_ms(now);
         let (records, response) =
-            decide_commit(group, &request, api_version, topics, wall_ms, room);
+            decide_commit(group, &request, api_version, topics, wall_ms, budget);
         let mut response = AnyResponse::OffsetCommit(response);
         if let Err(code) = checked {
             super::outbox::fail(&mut response, code);
-            return self.outbox.answer(ticket, response);
+            return self.outbox.respond(ticket, response);
         }
         self.with_group(now, &request.group_id, |group, cx| {
             group.committed_by(cx, &request.member_id);
         });
         let records = if self.repeats(&request, &records) { Vec::new() } else { records };
-        self.append_then_answer(records, ticket, response);
+        self.append_then_respond(records, ticket, response);
     }
 
     /// Whether a member's commit repeats the stored offsets, and can be skipped. Idle Java
@@ -255,7 +255,7 @@ impl Groups {
                 .map(|topic| decide_delete(group, topic, topics, &mut records))
                 .collect();
         }
-        self.append_then_answer(records, ticket, AnyResponse::OffsetDelete(response));
+        self.append_then_respond(records, ticket, AnyResponse::OffsetDelete(response));
     }
 
     pub fn delete(&mut self, request: &DeleteGroupsRequest, ticket: Ticket) {
@@ -289,15 +289,15 @@ impl Groups {
         consumers.into_iter().for_each(|id| self.delete_consumer_group(id, None));
         match last {
             Some(id) => self.delete_consumer_group(id, Some((ticket, response))),
-            None => self.append_then_answer(records, ticket, response),
+            None => self.append_then_respond(records, ticket, response),
         }
     }
 
-    fn append_then_answer(&mut self, records: Vec<Record>, ticket: Ticket, response: AnyResponse) {
+    fn append_then_respond(&mut self, records: Vec<Record>, ticket: Ticket, response: AnyResponse) {
         if records.is_empty() {
-            self.outbox.answer(ticket, response);
+            self.outbox.respond(ticket, response);
         } else {
-            self.outbox.append(records, Then::Answer { ticket, response });
+            self.outbox.append(records, OnDurable::Respond { ticket, response });
         }
     }
 }
@@ -325,9 +325,9 @@ fn decide_delete(
             (true, true) => ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC,
             (true, false) => ErrorCode::NONE,
         };
-        let is_kept = group.committed(&topic.name, partition_index).is_some()
+        let is_stored = group.committed(&topic.name, partition_index).is_some()
             || group.has_uncommitted(&topic.name, partition_index);
-        if !error_code.is_error() && is_kept {
+        if !error_code.is_error() && is_stored {
             records.push(group.offset_tombstone(&topic.name, partition_index));
         }
         OffsetDeleteResponsePartition { partition_index, error_code }

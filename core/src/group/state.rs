@@ -287,7 +287,7 @@ impl Group {
     pub fn remove_member(&mut self, cx: &mut Context<'_>, id: &str) {
         self.pending.remove(id);
         let Some(member) = self.members.remove(id) else { return };
-        member.refuse_waiting(cx, "", ErrorCode::UNKNOWN_MEMBER_ID);
+        member.fail_waiting(cx, "", ErrorCode::UNKNOWN_MEMBER_ID);
         if let Some(instance_id) = &member.instance_id {
             self.static_members.remove(instance_id);
         }
@@ -319,27 +319,28 @@ impl Group {
     }
 
     /// Responds to a member's pending JoinGroup, if any, and starts its session.
-    pub fn answer_join(&mut self, cx: &mut Context<'_>, id: &str, response: JoinGroupResponse) {
+    pub fn respond_to_join(&mut self, cx: &mut Context<'_>, id: &str, response: JoinGroupResponse) {
         let Some(member) = self.members.get_mut(id) else { return };
         if let Some(ticket) = member.awaiting_join.take() {
-            cx.outbox.answer(ticket, AnyResponse::JoinGroup(response));
+            cx.outbox.respond(ticket, AnyResponse::JoinGroup(response));
         }
         member.renew_session(cx);
     }
 
     /// Responds to all pending SyncGroup requests.
-    pub fn answer_syncs(&mut self, cx: &mut Context<'_>, code: ErrorCode) {
-        let told = |name: &Option<String>| if code.is_error() { None } else { name.clone() };
+    pub fn respond_to_syncs(&mut self, cx: &mut Context<'_>, code: ErrorCode) {
+        let unless_error =
+            |name: &Option<String>| if code.is_error() { None } else { name.clone() };
         for member in self.members.values_mut() {
             let Some(ticket) = member.awaiting_sync.take() else { continue };
             let response = SyncGroupResponse {
                 error_code: code,
-                protocol_type: told(&self.protocol_type),
-                protocol_name: told(&self.protocol_name),
+                protocol_type: unless_error(&self.protocol_type),
+                protocol_name: unless_error(&self.protocol_name),
                 assignment: member.assignment.clone(),
                 ..SyncGroupResponse::default()
             };
-            cx.outbox.answer(ticket, AnyResponse::SyncGroup(response));
+            cx.outbox.respond(ticket, AnyResponse::SyncGroup(response));
             member.renew_session(cx);
         }
     }
@@ -352,12 +353,12 @@ impl Member {
     }
 
     /// Fails the member's pending requests.
-    pub fn refuse_waiting(&self, cx: &mut Context<'_>, id: &str, code: ErrorCode) {
+    pub fn fail_waiting(&self, cx: &mut Context<'_>, id: &str, code: ErrorCode) {
         if let Some(ticket) = self.awaiting_join {
-            cx.outbox.answer(ticket, AnyResponse::JoinGroup(join_error(id, code)));
+            cx.outbox.respond(ticket, AnyResponse::JoinGroup(join_error(id, code)));
         }
         if let Some(ticket) = self.awaiting_sync {
-            cx.outbox.answer(ticket, AnyResponse::SyncGroup(sync_error(code)));
+            cx.outbox.respond(ticket, AnyResponse::SyncGroup(sync_error(code)));
         }
     }
 }

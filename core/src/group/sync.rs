@@ -1,6 +1,6 @@
 //! SyncGroup, Heartbeat and LeaveGroup, and the timers of a group.
 
-use super::outbox::{Context, Then};
+use super::outbox::{Context, OnDurable};
 use super::state::{Group, State, sync_error};
 use super::{Ticket, records};
 use alloc::collections::BTreeMap;
@@ -19,7 +19,7 @@ impl Group {
     pub fn sync(&mut self, cx: &mut Context<'_>, request: SyncGroupRequest, ticket: Ticket) {
         let checked = self.check_sync(&request);
         if let Err(code) = checked {
-            return cx.outbox.answer(ticket, AnyResponse::SyncGroup(sync_error(code)));
+            return cx.outbox.respond(ticket, AnyResponse::SyncGroup(sync_error(code)));
         }
         let is_leader = self.is_leader(&request.member_id);
         let member = self.members.get_mut(&request.member_id).expect("check_sync found it");
@@ -31,12 +31,12 @@ impl Group {
                 assignment: member.assignment.clone(),
                 ..SyncGroupResponse::default()
             };
-            cx.outbox.answer(ticket, AnyResponse::SyncGroup(response));
+            cx.outbox.respond(ticket, AnyResponse::SyncGroup(response));
         } else {
             // The member has retried, and its earlier request still needs a response.
             if let Some(old) = member.awaiting_sync.replace(ticket) {
                 let response = sync_error(ErrorCode::REBALANCE_IN_PROGRESS);
-                cx.outbox.answer(old, AnyResponse::SyncGroup(response));
+                cx.outbox.respond(old, AnyResponse::SyncGroup(response));
             }
             if is_leader && !self.assigning {
                 self.append_assignment(cx, request);
@@ -55,8 +55,8 @@ impl Group {
         if request.generation_id != self.generation {
             return Err(ErrorCode::ILLEGAL_GENERATION);
         }
-        let differs = |asked: &Option<String>, ours: &Option<String>| {
-            asked.is_some() && ours.is_some() && asked != ours
+        let differs = |requested: &Option<String>, ours: &Option<String>| {
+            requested.is_some() && ours.is_some() && requested != ours
         };
         if differs(&request.protocol_type, &self.protocol_type)
             || differs(&request.protocol_name, &self.protocol_name)
@@ -82,11 +82,11 @@ impl Group {
         let record = records::group(self, &assignments);
         if record.value.as_ref().is_some_and(|value| value.len() > GROUP_RECORD_BYTES_MAX) {
             super::capacity::log_large_group(&self.id);
-            return self.assignment_refused(cx, ErrorCode::UNKNOWN_SERVER_ERROR);
+            return self.on_assignment_rejected(cx, ErrorCode::UNKNOWN_SERVER_ERROR);
         }
         self.assigning = true;
         let (group, generation) = (self.id.clone(), self.generation);
-        cx.outbox.append(Vec::from([record]), Then::Assign { group, generation, assignments });
+        cx.outbox.append(Vec::from([record]), OnDurable::Assign { group, generation, assignments });
     }
 
     /// Distributes an assignment that has become durable before another rebalance started.
@@ -96,13 +96,13 @@ impl Group {
             member.assignment = assignments.remove(id).unwrap_or_default();
         }
         self.set_state(cx, State::Stable);
-        self.answer_syncs(cx, ErrorCode::NONE);
+        self.respond_to_syncs(cx, ErrorCode::NONE);
     }
 
     /// Makes all members rejoin, because the assignment could not be written.
-    pub fn assignment_refused(&mut self, cx: &mut Context<'_>, code: ErrorCode) {
+    pub fn on_assignment_rejected(&mut self, cx: &mut Context<'_>, code: ErrorCode) {
         self.assigning = false;
-        self.answer_syncs(cx, code);
+        self.respond_to_syncs(cx, code);
         self.rebalance_or_complete(cx);
     }
 
@@ -168,10 +168,10 @@ impl Group {
             self.complete_if_joined(cx);
         }
         if self.join_deadline.is_some_and(|at| at <= now) {
-            self.join_time_over(cx);
+            self.on_join_timeout(cx);
         }
         if self.sync_deadline.is_some_and(|at| at <= now) {
-            self.sync_time_over(cx);
+            self.on_sync_timeout(cx);
         }
         self.measure();
         let members = self.members.values().filter_map(|member| member.expires);
@@ -182,7 +182,7 @@ impl Group {
     /// The members whose session has expired. A member that waits for a response sends no
     /// heartbeats and is exempt, unless it is new: its client may have died.
     fn expired_members(&mut self, now: Time) -> Vec<String> {
-        let mut gone = Vec::new();
+        let mut removed = Vec::new();
         for (id, member) in &mut self.members {
             if member.expires.is_none_or(|expires| expires > now) {
                 continue;
@@ -191,15 +191,15 @@ impl Group {
             if waits && !member.is_new {
                 member.expires = None;
             } else {
-                gone.push(id.clone());
+                removed.push(id.clone());
             }
         }
-        gone
+        removed
     }
 
     /// Removes members that joined but never sent SyncGroup, since their partitions would go
     /// unread.
-    fn sync_time_over(&mut self, cx: &mut Context<'_>) {
+    fn on_sync_timeout(&mut self, cx: &mut Context<'_>) {
         self.sync_deadline = None;
         let lost = self.members.iter().filter(|(_, member)| !member.synced);
         for id in lost.map(|(id, _)| id.clone()).collect::<Vec<_>>() {

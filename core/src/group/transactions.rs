@@ -12,7 +12,7 @@
 
 use super::consumer::Commit;
 use super::offsets::{Committed, decide_commit};
-use super::outbox::{self, Then};
+use super::outbox::{self, OnDurable};
 use super::records;
 use super::state::Group;
 use super::{Groups, Topics};
@@ -60,24 +60,24 @@ impl Groups {
                 .check_new_group(&request.group_id)
                 .map_err(|_| ErrorCode::INVALID_COMMIT_OFFSET_SIZE),
         };
-        let room = self.offsets_room(&request.group_id);
+        let budget = self.offsets_budget(&request.group_id);
         let wall_ms = self.clock.wall_ms(now);
-        let (records, response) = decide_commit(group, &request, BY_NAME, topics, wall_ms, room);
+        let (records, response) = decide_commit(group, &request, BY_NAME, topics, wall_ms, budget);
         let mut response = AnyResponse::TxnOffsetCommit(as_transactional(response));
         if let Err(code) = checked {
             outbox::fail(&mut response, code);
-            return self.outbox.answer(ticket, response);
+            return self.outbox.respond(ticket, response);
         }
         self.with_group(now, &request.group_id, |group, cx| {
             group.committed_by(cx, &request.member_id);
         });
         if records.is_empty() {
-            return self.outbox.answer(ticket, response);
+            return self.outbox.respond(ticket, response);
         }
-        self.outbox.append_for(Some(producer), records, Then::Answer { ticket, response });
+        self.outbox.append_for(Some(producer), records, OnDurable::Respond { ticket, response });
     }
 
-    pub(super) fn keep_uncommitted(
+    pub(super) fn apply_uncommitted(
         &mut self,
         producer_id: i64,
         key: OffsetCommitKey,
@@ -98,9 +98,9 @@ impl Groups {
         if group.uncommitted.is_empty() {
             return;
         }
-        let place = (key.topic.clone(), key.partition);
+        let partition = (key.topic.clone(), key.partition);
         let offsets = group.uncommitted.values_mut();
-        for old in offsets.filter_map(|offsets| offsets.remove(&place)) {
+        for old in offsets.filter_map(|offsets| offsets.remove(&partition)) {
             self.offsets_count -= 1;
             group.offsets_bytes -= old.bytes();
         }
@@ -120,7 +120,7 @@ impl Groups {
             }
             done.push(id.clone());
         }
-        done.iter().for_each(|id| self.forget_if_bare(id));
+        done.iter().for_each(|id| self.remove_if_unused(id));
     }
 
     /// Whether an open transaction may change this offset.

@@ -323,13 +323,13 @@ fn per_mille(ratio: &str) -> u32 {
 }
 
 /// `limits::MESSAGE_BYTES_MAX` as text, which replaces any larger value.
-const MESSAGE_BYTES_HELD: &str = "4177920";
+const MESSAGE_BYTES_CAP: &str = "4177920";
 
 /// The effective value of a config: the topic's own, else the node's default, else Kafka's.
 pub fn effective<'a>(name: &str, configs: &'a Configs, defaults: &'a Configs) -> &'a str {
     let set = configs.get(name).or_else(|| defaults.get(name)).map(|value| value.trim());
-    let held = set.map(|set| if check_held(name, set).is_ok() { set } else { MESSAGE_BYTES_HELD });
-    held.unwrap_or_else(|| definition(name).map_or("", |definition| definition.default))
+    let capped = set.map(|set| if check_held(name, set).is_ok() { set } else { MESSAGE_BYTES_CAP });
+    capped.unwrap_or_else(|| definition(name).map_or("", |definition| definition.default))
 }
 
 #[cfg(test)]
@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn definitions_stand_in_order_and_their_defaults_are_valid() {
+    fn definitions_are_sorted_and_their_defaults_are_valid() {
         assert!(DEFINITIONS.is_sorted_by(|a, b| a.name < b.name));
         for definition in DEFINITIONS {
             check(definition.name, definition.default, true);
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_judged_as_kafka_judges_them() {
+    fn values_are_validated_as_in_kafka() {
         check("retention.ms", "-1", true);
         check("retention.ms", "-2", false);
         check("retention.ms", "soon", false);
@@ -365,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said_in_kafkas_words() {
+    fn errors_use_kafkas_messages() {
         for (name, value, why) in [
             (
                 "cleanup.policy",
@@ -421,10 +421,10 @@ mod tests {
     }
 
     #[test]
-    fn a_larger_bound_than_a_gateway_holds_to_is_shown_as_what_holds() {
+    fn a_value_above_the_gateways_limit_is_shown_as_that_limit() {
         let own = Configs::from([(MAX_MESSAGE_BYTES.into(), "10485760".into())]);
-        let held = effective(MAX_MESSAGE_BYTES, &own, &Configs::new()).parse();
-        assert_eq!(held, Ok(limits::MESSAGE_BYTES_MAX));
+        let capped = effective(MAX_MESSAGE_BYTES, &own, &Configs::new()).parse();
+        assert_eq!(capped, Ok(limits::MESSAGE_BYTES_MAX));
         let policy = Policy::new(&own, &Configs::new());
         assert_eq!(policy.max_message_bytes, limits::MESSAGE_BYTES_MAX as usize);
     }

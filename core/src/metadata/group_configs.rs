@@ -125,19 +125,19 @@ fn duration_ms(text: &str) -> Option<i64> {
     let parts = [(days, &[('D', 86_400.0)][..]), (time.unwrap_or("0S"), &TIMES[..])];
     for (mut rest, units) in parts {
         for (unit, seconds) in units {
-            if let Some((number, behind)) = rest.split_once(*unit) {
+            if let Some((number, after)) = rest.split_once(*unit) {
                 let is_number = |c: char| c.is_ascii_digit() || (*unit == 'S' && c == '.');
                 let number = Some(number).filter(|it| it.chars().all(is_number))?;
                 total += number.parse::<f64>().ok()? * seconds;
-                rest = behind;
+                rest = after;
             }
         }
         if !rest.is_empty() {
             return None;
         }
     }
-    let is_said = !days.is_empty() || time.is_some_and(|time| !time.is_empty());
-    is_said.then_some((total * 1_000.0) as i64)
+    let has_parts = !days.is_empty() || time.is_some_and(|time| !time.is_empty());
+    has_parts.then_some((total * 1_000.0) as i64)
 }
 
 const TIMES: [(char, f64); 3] = [('H', 3_600.0), ('M', 60.0), ('S', 1.0)];

@@ -89,44 +89,44 @@ impl Placement {
 
     /// Places one partition. The replication factor must already be validated.
     pub fn place(&mut self, factor: usize, rng: &mut Rng) -> PartitionState {
-        let mut taken: Vec<usize> = Vec::new();
+        let mut chosen: Vec<usize> = Vec::new();
         for _ in 0..factor {
-            let free = (0..self.brokers.len()).filter(|at| !taken.contains(at));
+            let free = (0..self.brokers.len()).filter(|at| !chosen.contains(at));
             let cost = |at: usize| {
                 let broker = &self.brokers[at];
                 let in_rack =
-                    taken.iter().filter(|t| self.brokers[**t].rack == broker.rack).count();
+                    chosen.iter().filter(|t| self.brokers[**t].rack == broker.rack).count();
                 (!broker.active, !broker.alive, in_rack, broker.replicas)
             };
             let best = free.min_by_key(|at| (cost(*at), rng.next_u64()));
-            taken.extend(best);
+            chosen.extend(best);
         }
         let cost = |at: usize| {
             let broker = &self.brokers[at];
             (!broker.active, !broker.alive, broker.preferred)
         };
-        let leader = taken.iter().copied().min_by_key(|at| (cost(*at), rng.next_u64()));
-        taken.sort_by_key(|at| Some(*at) != leader);
-        let replicas = taken.iter().map(|at| self.brokers[*at].node).collect();
+        let leader = chosen.iter().copied().min_by_key(|at| (cost(*at), rng.next_u64()));
+        chosen.sort_by_key(|at| Some(*at) != leader);
+        let replicas = chosen.iter().map(|at| self.brokers[*at].node).collect();
         self.placed(replicas)
     }
 
     /// Validates a manual replica assignment.
     pub fn check_replicas(&self, replicas: &[i32]) -> Result<Vec<NodeId>, Refusal> {
-        let refuse = |why: String| Err(Refusal::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, why));
+        let reject = |why: String| Err(Refusal::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, why));
         if replicas.is_empty() {
-            return refuse(
+            return reject(
                 "The manual partition assignment includes an empty replica list.".into(),
             );
         }
         for (at, node) in replicas.iter().enumerate() {
             if replicas[..at].contains(node) {
-                return refuse(format!(
+                return reject(format!(
                     "The manual partition assignment includes the broker {node} more than once."
                 ));
             }
             if !self.brokers.iter().any(|broker| broker.node.0 == *node) {
-                return refuse(format!(
+                return reject(format!(
                     "The manual partition assignment includes broker {node}, but no such broker is \
                      registered."
                 ));
@@ -134,7 +134,7 @@ impl Placement {
         }
         if replicas.len() > limits::REPLICAS_MAX {
             let max = limits::REPLICAS_MAX;
-            return refuse(format!("A partition can have at most {max} replicas."));
+            return reject(format!("A partition can have at most {max} replicas."));
         }
         Ok(replicas.iter().map(|node| NodeId(*node)).collect())
     }

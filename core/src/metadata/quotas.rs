@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rate_holds_however_much_is_used_at_once() {
+    fn a_rate_holds_for_bursts_of_any_size() {
         let second = |seconds: u64| Time(seconds * 1_000_000_000);
         let mut usage = Usage::new(second(0));
         assert_eq!(usage.add(second(0), 1000.0, 10_000.0), 0);

@@ -120,7 +120,7 @@ fn a_partition_number_is_never_given_out_twice() {
 }
 
 #[test]
-fn topic_names_are_judged_as_kafka_judges_them() {
+fn topic_names_are_validated_as_in_kafka() {
     let long = "x".repeat(250);
     for bad in ["", ".", "..", "a b", "a/b", "ä", long.as_str()] {
         assert_eq!(check_name(bad).unwrap_err().code, ErrorCode::INVALID_TOPIC_EXCEPTION);
@@ -133,7 +133,7 @@ fn topic_names_are_judged_as_kafka_judges_them() {
 }
 
 #[test]
-fn what_a_lone_gateway_cannot_do_is_refused_with_kafkas_codes() {
+fn a_standalone_gateway_rejects_impossible_requests_with_kafkas_codes() {
     let mut image = Image::new(Configs::new());
     let mut check = |new: NewTopic, code| {
         let said = change(&mut image, 9, |plan| plan.create_topic(&new, DEFAULTS));

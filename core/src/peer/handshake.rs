@@ -217,10 +217,10 @@ impl Handshake {
         let state = core::mem::replace(&mut self.state, State::Over);
         match (state, kind) {
             (_, Kind::Refusal) => {
-                let said = postcard::from_bytes::<String>(payload).unwrap_or_default();
+                let reason = postcard::from_bytes::<String>(payload).unwrap_or_default();
                 Step::Refused {
                     send: None,
-                    why: format!("the peer refused the connection: {}", shown(&said)),
+                    why: format!("the peer refused the connection: {}", sanitize(&reason)),
                 }
             }
             (State::Listening, Kind::Hello) => self.on_hello(payload),
@@ -237,8 +237,8 @@ impl Handshake {
                     return self.wrong_secret(&peer);
                 }
                 let welcome = Some(frame(Kind::Welcome, &[], &[]));
-                match self.judge(&peer, None) {
-                    Err(why) => self.refuse(why),
+                match self.check_peer(&peer, None) {
+                    Err(why) => self.reject(why),
                     Ok(()) => Step::Done { send: welcome, peer, purpose: self.purpose },
                 }
             }
@@ -278,8 +278,8 @@ impl Handshake {
         else {
             return self.wrong_secret(&peer);
         };
-        if let Err(why) = self.judge(&peer, expected) {
-            return self.refuse(why);
+        if let Err(why) = self.check_peer(&peer, expected) {
+            return self.reject(why);
         }
         let (role, kind) = self.purpose.proof();
         let mac = self.mac(secret, role, hellos);
@@ -318,20 +318,20 @@ impl Handshake {
                 None => "",
             }
         );
-        self.refuse(why)
+        self.reject(why)
     }
 
     fn malformed(&self, what: &str) -> Step {
-        self.refuse(format!("the {what} is malformed or uses a protocol version below 1"))
+        self.reject(format!("the {what} is malformed or uses a protocol version below 1"))
     }
 
-    fn refuse(&self, why: String) -> Step {
-        let said = postcard::to_allocvec(&why).expect("a string is no problem for postcard");
-        Step::Refused { send: Some(frame(Kind::Refusal, &said, &[])), why }
+    fn reject(&self, why: String) -> Step {
+        let reason = postcard::to_allocvec(&why).expect("a string is no problem for postcard");
+        Step::Refused { send: Some(frame(Kind::Refusal, &reason, &[])), why }
     }
 
     /// Checks that an authenticated gateway may join this cluster. The error is the reason to log.
-    fn judge(&self, peer: &Hello, expected: Option<NodeId>) -> Result<(), String> {
+    fn check_peer(&self, peer: &Hello, expected: Option<NodeId>) -> Result<(), String> {
         let (me, peer_node) = (&self.me, peer.node.0);
         if peer.version < me.version_min || me.version < peer.version_min {
             return Err(format!(
@@ -420,8 +420,8 @@ fn hex(id: &[u8; 16]) -> String {
 }
 
 /// Makes text from an unauthenticated peer safe to log: one line of limited length.
-fn shown(said: &str) -> String {
-    let printable = said.chars().filter(|c| !c.is_control());
+fn sanitize(reason: &str) -> String {
+    let printable = reason.chars().filter(|c| !c.is_control());
     printable
         .scan(0, |bytes, c| {
             *bytes += c.len_utf8();

@@ -150,7 +150,9 @@ impl Message {
             Message::RangeFetch(fetch) => frame(Kind::RangeFetch, &[], &[fetch]),
             Message::Records(head, records) => with_head(Kind::Records, head, &records),
             Message::Range(head, records) => with_head(Kind::Range, head, &records),
-            Message::ClientRequest(who, frame) => with_head(Kind::ClientRequest, who, &frame),
+            Message::ClientRequest(identity, frame) => {
+                with_head(Kind::ClientRequest, identity, &frame)
+            }
         }
     }
 
@@ -166,21 +168,21 @@ fn with_head(kind: Kind, head: Bytes, records: &[Bytes]) -> Frame {
     frame(kind, &head, records)
 }
 
-/// Builds a frame. `pieces` are shared, not copied.
-pub fn frame(kind: Kind, head: &[u8], pieces: &[Bytes]) -> Frame {
-    let bytes: usize = pieces.iter().map(Bytes::len).sum();
-    let behind_size = HEADER_BYTES - SIZE_BYTES + head.len() + bytes;
-    let size = u32::try_from(behind_size).expect("a frame is far below 4 GiB");
+/// Builds a frame. `chunks` are shared, not copied.
+pub fn frame(kind: Kind, head: &[u8], chunks: &[Bytes]) -> Frame {
+    let bytes: usize = chunks.iter().map(Bytes::len).sum();
+    let after_size = HEADER_BYTES - SIZE_BYTES + head.len() + bytes;
+    let size = u32::try_from(after_size).expect("a frame is far below 4 GiB");
     let mut crc = checksum::crc32c_append(checksum::crc32c(&[kind as u8]), head);
-    for piece in pieces {
-        crc = checksum::crc32c_append(crc, piece);
+    for chunk in chunks {
+        crc = checksum::crc32c_append(crc, chunk);
     }
     let mut first = Vec::with_capacity(HEADER_BYTES + head.len());
     first.extend_from_slice(&size.to_be_bytes());
     first.extend_from_slice(&crc.to_be_bytes());
     first.push(kind as u8);
     first.extend_from_slice(head);
-    let rest = pieces.iter().filter(|piece| !piece.is_empty()).cloned();
+    let rest = chunks.iter().filter(|chunk| !chunk.is_empty()).cloned();
     Frame(core::iter::once(Bytes::from(first)).chain(rest).collect())
 }
 

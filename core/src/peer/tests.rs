@@ -133,7 +133,7 @@ fn a_gateway_in_the_middle_is_refused_though_both_sides_know_the_secret() {
 }
 
 #[test]
-fn only_an_older_release_is_taken_without_tls() {
+fn only_an_older_release_is_accepted_without_tls() {
     let plain = |version: u16| {
         let other = Hello { version, ..hello(2) };
         shake_over([None; 2], Purpose::Peers, [SECRET; 2], hello(1), other)
@@ -148,7 +148,7 @@ fn only_an_older_release_is_taken_without_tls() {
 }
 
 #[test]
-fn both_sides_know_what_a_connection_is_for() {
+fn both_sides_know_the_purpose_of_a_connection() {
     let channels = [Some([5; 32]); 2];
     let ends = shake_over(channels, Purpose::Kafka, [SECRET; 2], hello(1), hello(2));
     for side in [ends.0, ends.1] {
@@ -157,7 +157,7 @@ fn both_sides_know_what_a_connection_is_for() {
 }
 
 #[test]
-fn whoever_does_not_belong_here_is_refused_with_a_sentence_on_both_sides() {
+fn a_foreign_gateway_is_rejected_with_a_reason_on_both_sides() {
     both_say(hello(2), hello(2), "two gateways have node.id 2");
     both_say(hello(1), hello(3), "found gateway 3 at the address that cluster.voters");
     let newer = Hello { version: VERSION + 2, version_min: VERSION + 1, ..hello(2) };
@@ -182,7 +182,7 @@ fn whoever_does_not_belong_here_is_refused_with_a_sentence_on_both_sides() {
 }
 
 #[test]
-fn of_two_gateways_with_one_id_the_second_stays_outside() {
+fn the_second_of_two_gateways_with_one_id_is_rejected() {
     let greet = |connected: [u8; 16]| {
         let (mut dialer, first) = dial();
         let listener = listen(hello(2));
@@ -210,7 +210,7 @@ fn of_two_gateways_with_one_id_the_second_stays_outside() {
 }
 
 #[test]
-fn a_proof_that_was_heard_before_is_worth_nothing() {
+fn a_replayed_proof_is_rejected() {
     let (mut dialer, first) = dial();
     let mut listener = listen(hello(2));
     let (kind, payload) = received(&first);
@@ -330,7 +330,7 @@ fn no_frame_before_login_gets_past_the_handshake() {
 }
 
 #[test]
-fn a_hello_that_says_more_than_it_is_long_is_refused() {
+fn a_hello_that_would_decode_too_large_is_rejected() {
     let mut large = hello(1);
     large.voters = (0..2_100).map(|node| (NodeId(node % 64), String::new())).collect();
     let (_, first) = Handshake::dial(SECRET, large, Purpose::Peers, None);

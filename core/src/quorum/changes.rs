@@ -51,7 +51,7 @@ impl Quorum {
 
     /// Demotes a voter to an observer.
     pub fn demote_voter(&mut self, now: Time, node: NodeId) -> Result<Position, Refused> {
-        self.take_vote(now, node, true)
+        self.remove_voter(now, node, true)
     }
 
     /// Removes a voter or an observer. A leader that removes itself leads until the change is
@@ -59,7 +59,7 @@ impl Quorum {
     pub fn remove(&mut self, now: Time, node: NodeId) -> Result<Position, Refused> {
         let mut members = self.changeable()?;
         if !members.observers.iter().any(|observer| observer.node == node) {
-            return self.take_vote(now, node, false);
+            return self.remove_voter(now, node, false);
         }
         members.observers.retain(|observer| observer.node != node);
         Ok(self.change(now, members))
@@ -81,7 +81,12 @@ impl Quorum {
         self.change(now, members);
     }
 
-    fn take_vote(&mut self, now: Time, node: NodeId, observes: bool) -> Result<Position, Refused> {
+    fn remove_voter(
+        &mut self,
+        now: Time,
+        node: NodeId,
+        observes: bool,
+    ) -> Result<Position, Refused> {
         let mut members = self.changeable()?;
         let Some(voter) = members.voters.iter().copied().find(|voter| voter.node == node) else {
             return Err(Refused::UnknownMember);

@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use weir_protocol::types::{NodeId, Time};
 
 /// The number of pre-vote rounds after which a voter checks that it is still a member.
-const ASKS_TO_FOLLOW_EVERY: u32 = 8;
+const ROUNDS_PER_HELLO: u32 = 8;
 
 impl Quorum {
     /// Starts a pre-vote, after the leader was silent for an election timeout or an election
@@ -17,19 +17,19 @@ impl Quorum {
     pub(super) fn on_election_due(&mut self, now: Time) {
         self.leader = None;
         if !self.members().is_voter(&self.me) || self.lacks_entries() {
-            self.ask_to_follow();
-            self.wake_later(now);
+            self.request_to_join();
+            self.reset_election_timer(now);
             return;
         }
-        if self.round % ASKS_TO_FOLLOW_EVERY == ASKS_TO_FOLLOW_EVERY - 1 {
-            self.ask_to_follow();
+        if self.round % ROUNDS_PER_HELLO == ROUNDS_PER_HELLO - 1 {
+            self.request_to_join();
         }
         // A pre-vote disrupts nothing, so it is retried sooner than an election.
         let heartbeat = self.settings.heartbeat_ms;
         self.wake_at = now.plus_ms(heartbeat + self.rng.below(heartbeat + 1));
         self.round = self.round.wrapping_add(1);
-        self.asking = Some(BTreeSet::from([self.me.node]));
-        if !self.campaign_if_wanted(now) {
+        self.pre_votes = Some(BTreeSet::from([self.me.node]));
+        if !self.campaign_if_granted(now) {
             let (term, last) = (self.term(), self.last_position());
             for to in self.other_voters() {
                 let body = Body::PreVote { round: self.round, term, last };
@@ -46,12 +46,12 @@ impl Quorum {
 
     /// Sends a hello to all known nodes, as a new store does. This store may have been removed
     /// while it was offline, which its own log would not show.
-    fn ask_to_follow(&mut self) {
+    fn request_to_join(&mut self) {
         let members = self.members().all().map(|member| member.node);
         let known: BTreeSet<NodeId> = members.chain(self.forming.others()).collect();
         for node in known {
             if node != self.me.node {
-                self.say_hello(node);
+                self.send_hello(node);
             }
         }
     }
@@ -73,7 +73,7 @@ impl Quorum {
         // Two voters that pre-vote simultaneously would both become candidates and split the vote.
         // The one with the shorter log, or else the higher id, yields for this round.
         if granted && (last.rank() > self.last_position().rank() || from < self.me.node) {
-            self.asking = None;
+            self.pre_votes = None;
         }
         log::trace!("node {} requests a vote in term {term}: {granted}", from.0);
         let body = Body::PreVoteReply { round, term: self.term(), granted };
@@ -93,10 +93,10 @@ impl Quorum {
             self.on_vote_reply(now, from, term, false);
         } else if granted
             && round == self.round
-            && let Some(asking) = &mut self.asking
+            && let Some(pre_votes) = &mut self.pre_votes
         {
-            asking.insert(from);
-            self.campaign_if_wanted(now);
+            pre_votes.insert(from);
+            self.campaign_if_granted(now);
         }
     }
 
@@ -106,7 +106,7 @@ impl Quorum {
         if disrupts || self.lacks_entries() || !self.may_be_elected(from, last) {
             return;
         }
-        self.tell_raft(noraft::Message::RequestVoteCall {
+        self.pass_to_raft(noraft::Message::RequestVoteCall {
             from: id(from),
             term: noraft::Term::new(term),
             last_position: self.credited(last).into(),
@@ -129,7 +129,7 @@ impl Quorum {
     }
 
     pub(super) fn on_vote_reply(&mut self, now: Time, from: NodeId, term: u64, granted: bool) {
-        self.tell_raft(noraft::Message::RequestVoteReply {
+        self.pass_to_raft(noraft::Message::RequestVoteReply {
             from: id(from),
             term: noraft::Term::new(term),
             vote_granted: granted,
@@ -171,18 +171,18 @@ impl Quorum {
             Some(term) => {
                 log::debug!("this node leads the metadata quorum in term {term}");
                 self.leader = Some((term, self.me.node));
-                self.asking = None;
+                self.pre_votes = None;
                 self.wake_at = now.plus_ms(self.settings.heartbeat_ms);
             }
             None => {
                 self.leader = None;
-                self.wake_later(now);
+                self.reset_election_timer(now);
             }
         }
     }
 
     /// Resets the election timer to a random timeout.
-    pub(super) fn wake_later(&mut self, now: Time) {
+    pub(super) fn reset_election_timer(&mut self, now: Time) {
         let (min, max) = (self.settings.election_min_ms, self.settings.election_max_ms);
         self.wake_at = now.plus_ms(min + self.rng.below(max.saturating_sub(min) + 1));
     }
@@ -204,13 +204,14 @@ impl Quorum {
     }
 
     /// Becomes a candidate in the next term if a majority has granted the pre-vote.
-    fn campaign_if_wanted(&mut self, now: Time) -> bool {
-        let wanted =
-            |asking: &BTreeSet<NodeId>| self.members().majority(|node| asking.contains(&node));
-        if !self.asking.as_ref().is_some_and(wanted) {
+    fn campaign_if_granted(&mut self, now: Time) -> bool {
+        let is_granted = |pre_votes: &BTreeSet<NodeId>| {
+            self.members().majority(|node| pre_votes.contains(&node))
+        };
+        if !self.pre_votes.as_ref().is_some_and(is_granted) {
             return false;
         }
-        self.asking = None;
+        self.pre_votes = None;
         self.raft.handle_election_timeout();
         self.perform(now, Source::None);
         true
@@ -229,7 +230,7 @@ impl Quorum {
         if self.leading.is_some() {
             return self.hears_a_majority(now, shortest);
         }
-        self.leader_heard.is_some_and(|heard| now < heard.plus_ms(shortest))
+        self.leader_last_seen.is_some_and(|last_seen| now < last_seen.plus_ms(shortest))
     }
 
     /// Whether this node leads and has heard from a majority in the last `ms` milliseconds.
@@ -237,11 +238,11 @@ impl Quorum {
         let Some((_, since)) = self.leading else {
             return false;
         };
-        let heard = |node: NodeId| {
-            let last = self.followers.get(&node).map_or(since, |follower| follower.heard);
+        let is_alive = |node: NodeId| {
+            let last = self.followers.get(&node).map_or(since, |follower| follower.last_seen);
             node == self.me.node || now < last.max(since).plus_ms(ms)
         };
-        self.members().majority(heard)
+        self.members().majority(is_alive)
     }
 
     pub(super) fn step_down(&mut self, now: Time) {

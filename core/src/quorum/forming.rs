@@ -31,9 +31,9 @@ pub(super) struct Forming {
     voters: Vec<NodeId>,
     /// Whether this store has entries from before it used a quorum.
     old: bool,
-    heard: BTreeMap<NodeId, Hello>,
+    hellos: BTreeMap<NodeId, Hello>,
     /// The cluster of a peer that does not list this store as a member.
-    elsewhere: Option<ClusterId>,
+    foreign_cluster: Option<ClusterId>,
     /// The obstacle that was logged last.
     logged: Option<Obstacle>,
 }
@@ -96,7 +96,7 @@ impl Forming {
         let mut voters = voters.to_vec();
         voters.sort();
         voters.dedup();
-        Forming { me, voters, old, heard: BTreeMap::new(), elsewhere: None, logged: None }
+        Forming { me, voters, old, hellos: BTreeMap::new(), foreign_cluster: None, logged: None }
     }
 
     /// The other configured voters.
@@ -114,15 +114,15 @@ impl Forming {
     }
 
     /// Records a peer's hello. Returns whether it differs from the previous one.
-    pub fn hear(&mut self, from: NodeId, hello: Hello) -> bool {
+    pub fn record_hello(&mut self, from: NodeId, hello: Hello) -> bool {
         if !self.others().any(|node| node == from) {
             if hello.voters.contains(&self.me.node) {
                 self.log(Obstacle::ListsDiffer([from].to_vec()));
             }
             return false;
         }
-        let news = self.heard.get(&from) != Some(&hello);
-        self.heard.insert(from, hello);
+        let news = self.hellos.get(&from) != Some(&hello);
+        self.hellos.insert(from, hello);
         self.log(self.obstacle());
         news
     }
@@ -136,14 +136,14 @@ impl Forming {
 
     /// Records that a peer has formed a cluster without this store.
     pub fn refused(&mut self, from: NodeId, cluster: ClusterId) {
-        self.heard.remove(&from);
-        self.elsewhere = Some(cluster);
+        self.hellos.remove(&from);
+        self.foreign_cluster = Some(cluster);
         self.log(self.obstacle());
     }
 
     /// The reason why no cluster has formed yet.
     pub fn obstacle(&self) -> Obstacle {
-        match (self.elsewhere, self.proposal()) {
+        match (self.foreign_cluster, self.proposal()) {
             (Some(cluster), _) => Obstacle::NotMember(cluster),
             (None, Err(obstacle)) => obstacle,
             (None, Ok(_)) => Obstacle::Agreeing,
@@ -164,7 +164,7 @@ impl Forming {
             return Err(Obstacle::NotVoter);
         }
         let others = |yes: &dyn Fn(Option<&Hello>) -> bool| -> Vec<NodeId> {
-            self.others().filter(|node| yes(self.heard.get(node))).collect()
+            self.others().filter(|node| yes(self.hellos.get(node))).collect()
         };
         let differ = others(&|hello| hello.is_some_and(|hello| hello.voters != self.voters));
         if !differ.is_empty() {
@@ -174,11 +174,11 @@ impl Forming {
         if !missing.is_empty() {
             return Err(Obstacle::Missing(missing));
         }
-        let heard = |node: NodeId| match self.heard.get(&node) {
+        let member_of = |node: NodeId| match self.hellos.get(&node) {
             Some(hello) => (Member { node, directory: hello.directory }, hello.old),
             None => (self.me, self.old),
         };
-        let all: Vec<(Member, bool)> = self.voters.iter().map(|node| heard(*node)).collect();
+        let all: Vec<(Member, bool)> = self.voters.iter().map(|node| member_of(*node)).collect();
         let mut old = all.iter().filter(|(_, old)| *old).map(|(member, _)| member.node);
         let (founder, second) = (old.next(), old.next());
         if let (Some(one), Some(other)) = (founder, second) {
@@ -192,7 +192,7 @@ impl Forming {
     /// This node's proposal, if all other voters propose the same.
     pub fn agreed(&self) -> Option<Formation> {
         let proposal = self.proposal().ok()?;
-        let agree = self.heard.values().all(|hello| hello.proposes == Some(proposal.cluster));
+        let agree = self.hellos.values().all(|hello| hello.proposes == Some(proposal.cluster));
         agree.then_some(proposal)
     }
 }

@@ -24,7 +24,7 @@ impl Journal {
     }
 
     /// Sets the initial members of a new cluster, keeping any entries from before it.
-    pub fn found(&mut self, members: Members) {
+    pub fn set_initial_members(&mut self, members: Members) {
         self.base = members;
     }
 
@@ -78,8 +78,8 @@ impl Journal {
             "entries follow those that are there"
         );
         while self.last_index() >= from_index {
-            let gone = self.entries.pop_back().expect("the last index is an entry's");
-            self.bytes -= gone.size() as u64;
+            let removed = self.entries.pop_back().expect("the last index is an entry's");
+            self.bytes -= removed.size() as u64;
         }
         self.members.split_off(&from_index);
         for entry in entries {
@@ -92,14 +92,14 @@ impl Journal {
     }
 
     /// Drops the entries that a snapshot at `start` replaces.
-    pub fn begin_at(&mut self, start: Position, members: Members) {
+    pub fn compact_to(&mut self, start: Position, members: Members) {
         if self.term(start.index) != Some(start.term) {
             *self = Journal::new(start, members);
             return;
         }
         while self.start.index < start.index {
-            let gone = self.entries.pop_front().expect("the position is in the log");
-            self.bytes -= gone.size() as u64;
+            let removed = self.entries.pop_front().expect("the position is in the log");
+            self.bytes -= removed.size() as u64;
             self.start.index += 1;
         }
         self.start = start;
@@ -120,10 +120,10 @@ impl Journal {
             // A heartbeat names the leader's last entry and carries none.
             return Some(Vec::new());
         }
-        let whole = self.term(previous.index) == Some(previous.term)
+        let is_intact = self.term(previous.index) == Some(previous.term)
             && self.term(last.index) == Some(last.term)
             && previous.index < last.index;
-        if !whole {
+        if !is_intact {
             return None;
         }
         let mut bytes = 0;

@@ -115,22 +115,22 @@ const INDEX_MAX: u64 = i64::MAX as u64 / 2;
 impl Body {
     /// Whether all fields are within their limits and the entries form a valid log. Only such
     /// messages reach `noraft`, which trusts its input.
-    pub fn is_sound(&self) -> bool {
+    pub fn is_valid(&self) -> bool {
         match self {
             Body::Hello(hello) => hello.voters.len() <= VOTERS_MAX,
-            Body::Formed { formation, .. } => formation.members().is_sound(),
+            Body::Formed { formation, .. } => formation.members().is_valid(),
             Body::PreVote { term, last, .. } | Body::Vote { term, last } => {
-                *term < TERM_MAX && is_place(*last, *term)
+                *term < TERM_MAX && is_valid_position(*last, *term)
             }
             Body::PreVoteReply { term, .. } | Body::VoteReply { term, .. } => *term < TERM_MAX,
             Body::Append { term, committed, previous, entries } => {
-                *committed < INDEX_MAX && entries_are_sound(*term, *previous, entries)
+                *committed < INDEX_MAX && entries_are_valid(*term, *previous, entries)
             }
-            Body::AppendReply { term, last } => *term < TERM_MAX && is_place(*last, *term),
-            Body::Chunk(chunk) => chunk.is_sound(),
+            Body::AppendReply { term, last } => *term < TERM_MAX && is_valid_position(*last, *term),
+            Body::Chunk(chunk) => chunk.is_valid(),
             Body::ChunkReply { term, position, received } => {
                 *term < TERM_MAX
-                    && is_place(*position, *term)
+                    && is_valid_position(*position, *term)
                     && *received <= QUORUM_SNAPSHOT_BYTES_MAX
             }
         }
@@ -138,11 +138,11 @@ impl Body {
 }
 
 impl Chunk {
-    fn is_sound(&self) -> bool {
+    fn is_valid(&self) -> bool {
         let end = self.at.checked_add(self.bytes.len() as u64);
         self.term < TERM_MAX
-            && is_place(self.position, self.term)
-            && self.members.is_sound()
+            && is_valid_position(self.position, self.term)
+            && self.members.is_valid()
             && self.bytes.len() <= QUORUM_CHUNK_BYTES_MAX
             && self.total <= QUORUM_SNAPSHOT_BYTES_MAX
             && end.is_some_and(|end| end <= self.total)
@@ -150,32 +150,32 @@ impl Chunk {
 }
 
 /// Whether a node in `term` could know of this position.
-fn is_place(position: Position, term: u64) -> bool {
+fn is_valid_position(position: Position, term: u64) -> bool {
     position.index < INDEX_MAX
         && position.term <= term
         && (position.index > 0 || position.term == 0)
 }
 
-fn entries_are_sound(term: u64, previous: Position, entries: &[Entry]) -> bool {
+fn entries_are_valid(term: u64, previous: Position, entries: &[Entry]) -> bool {
     let bytes: usize = entries.iter().map(Entry::size).sum();
     term < TERM_MAX
-        && is_place(previous, term)
+        && is_valid_position(previous, term)
         && entries.len() <= QUORUM_ENTRIES_MAX
         && (bytes <= QUORUM_ENTRIES_BYTES_MAX || entries.len() == 1)
-        && follow(previous.term, entries).is_some_and(|last| last <= term)
+        && check_terms(previous.term, entries).is_some_and(|last| last <= term)
 }
 
 /// The term of the last entry, or `None` if the entries cannot follow one of term `previous`.
-pub(super) fn follow(previous: u64, entries: &[Entry]) -> Option<u64> {
+pub(super) fn check_terms(previous: u64, entries: &[Entry]) -> Option<u64> {
     entries.iter().try_fold(previous, |term, entry| {
-        let sound = match &entry.content {
+        let valid = match &entry.content {
             Content::Leader => entry.term > term,
-            Content::Members(members) => entry.term == term && members.is_sound(),
+            Content::Members(members) => entry.term == term && members.is_valid(),
             Content::Payload(payload) => {
                 entry.term == term && payload.len() <= QUORUM_PAYLOAD_BYTES_MAX
             }
         };
-        sound.then_some(entry.term)
+        valid.then_some(entry.term)
     })
 }
 

@@ -51,8 +51,8 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use forming::Forming;
 use journal::Journal;
-use message::{Body, Mark, config, follow, id, outline};
-use replication::{Asked, Follower, Held, Source};
+use message::{Body, Mark, check_terms, config, id, outline};
+use replication::{Follower, HeldMessage, PendingWrite, Source};
 use snapshots::{Receiving, Sending};
 use weir_protocol::rng::Rng;
 use weir_protocol::types::{NodeId, Time};
@@ -154,8 +154,8 @@ pub struct Quorum {
     stopped: Option<Error>,
 
     ready: VecDeque<Output>,
-    outbox: VecDeque<Held>,
-    asked: VecDeque<Asked>,
+    outbox: VecDeque<HeldMessage>,
+    pending_writes: VecDeque<PendingWrite>,
     last_token: Token,
     durable_token: Token,
     /// The current log is durable up to this index.
@@ -168,9 +168,9 @@ pub struct Quorum {
     /// The last known leader, with its term.
     leader: Option<(u64, NodeId)>,
     /// The time of the last message from the leader. Set at startup as if one had just arrived.
-    leader_heard: Option<Time>,
+    leader_last_seen: Option<Time>,
     /// The voters that have granted the current pre-vote, if one is running.
-    asking: Option<BTreeSet<NodeId>>,
+    pre_votes: Option<BTreeSet<NodeId>>,
     round: u32,
 
     /// The term that this node leads, and since when.
@@ -192,10 +192,10 @@ impl Quorum {
         let me = Member { node: settings.me, directory: found.directory };
         let election_state = found.election_state.clone();
         let start = found.snapshot.as_ref().map_or(Position::default(), |it| it.position);
-        let behind = entries_behind(start, &found)?;
-        let restart = behind.is_none();
-        let entries = behind.unwrap_or_default();
-        let last_term = follow(start.term, &entries).ok_or(Error::EntriesMissing)?;
+        let after = entries_after(start, &found)?;
+        let restart = after.is_none();
+        let entries = after.unwrap_or_default();
+        let last_term = check_terms(start.term, &entries).ok_or(Error::EntriesMissing)?;
         if last_term > election_state.as_ref().map_or(0, |election_state| election_state.term)
             || election_state.is_none() && found.snapshot.is_some()
         {
@@ -219,15 +219,15 @@ impl Quorum {
             stopped: None,
             ready: VecDeque::new(),
             outbox: VecDeque::new(),
-            asked: VecDeque::new(),
+            pending_writes: VecDeque::new(),
             last_token: Token(0),
             durable_token: Token(0),
             durable_index: journal.last_index(),
             delivered: start.index,
             wake_at: now,
             leader: None,
-            leader_heard: Some(now),
-            asking: None,
+            leader_last_seen: Some(now),
+            pre_votes: None,
             round: 0,
             leading: None,
             leads: false,
@@ -242,7 +242,7 @@ impl Quorum {
         if let Some(snapshot) = quorum.snapshot.clone() {
             quorum.ready.push_back(Output::Restore(snapshot.clone()));
             if restart {
-                quorum.ask(Persist::Snapshot { snapshot, restart });
+                quorum.persist(Persist::Snapshot { snapshot, restart });
             }
         }
         match election_state {
@@ -257,7 +257,7 @@ impl Quorum {
         if self.stopped.is_some() || from == self.me.node || from.0 < 0 {
             return;
         }
-        if !message.body.is_sound() {
+        if !message.body.is_valid() {
             log::warn!("ignoring a quorum message from gateway {} that exceeds a limit", from.0);
             return;
         }
@@ -268,8 +268,8 @@ impl Quorum {
             // The sender is a leader, possibly not a configured voter. If it knows this store, it
             // replies with the formation. If it knew this node's previous store, it learns of the
             // new one.
-            _ if self.formation.is_none() => self.say_hello(from),
-            _ if !self.is_meant(from, mark, &body) => {
+            _ if self.formation.is_none() => self.send_hello(from),
+            _ if !self.is_for_this_store(from, mark, &body) => {
                 log::debug!("a quorum message from node {} is addressed to another store", from.0);
             }
             Body::PreVote { round, term, last } => self.on_pre_vote(now, from, round, term, last),
@@ -296,7 +296,7 @@ impl Quorum {
         }
         if self.formation.is_none() {
             self.wake_at = now.plus_ms(2 * self.settings.heartbeat_ms);
-            self.tell_forming();
+            self.broadcast_hello();
         } else if self.leading.is_some() {
             self.on_heartbeat_due(now);
         } else {
@@ -340,9 +340,9 @@ impl Quorum {
 
     fn on_hello(&mut self, now: Time, from: NodeId, hello: message::Hello) {
         let Some(formation) = &self.formation else {
-            if self.forming.hear(from, hello) {
+            if self.forming.record_hello(from, hello) {
                 // The others need this node's updated proposal to make progress.
-                self.tell_forming();
+                self.broadcast_hello();
             }
             self.form_if_agreed(now);
             return;
@@ -371,14 +371,14 @@ impl Quorum {
         }
     }
 
-    fn say_hello(&mut self, to: NodeId) {
+    fn send_hello(&mut self, to: NodeId) {
         let hello = Body::Hello(self.forming.hello());
         self.send(to, self.me.directory.into(), hello);
     }
 
-    fn tell_forming(&mut self) {
+    fn broadcast_hello(&mut self) {
         for node in self.forming.others().collect::<Vec<NodeId>>() {
-            self.say_hello(node);
+            self.send_hello(node);
         }
     }
 
@@ -393,12 +393,12 @@ impl Quorum {
         if formation.voters.len() > 1 {
             log::info!("cluster {:?} has formed", formation.cluster);
         }
-        self.journal.found(formation.members());
+        self.journal.set_initial_members(formation.members());
         let election_state = ElectionState { term: 0, vote: None, formation };
-        self.ask(Persist::ElectionState(election_state.clone()));
+        self.persist(Persist::ElectionState(election_state.clone()));
         self.join(now, election_state);
         // A new cluster has no leader yet.
-        self.leader_heard = None;
+        self.leader_last_seen = None;
     }
 
     fn join(&mut self, now: Time, election_state: ElectionState) {
@@ -417,7 +417,7 @@ impl Quorum {
     }
 
     /// Whether a message's mark matches this cluster, this store, or the sender's recorded store.
-    fn is_meant(&self, from: NodeId, mark: Mark, body: &Body) -> bool {
+    fn is_for_this_store(&self, from: NodeId, mark: Mark, body: &Body) -> bool {
         match body {
             Body::PreVote { .. } | Body::Vote { .. } => {
                 self.formation.as_ref().is_some_and(|it| mark == Mark::from(it.cluster))
@@ -441,7 +441,7 @@ impl Quorum {
 
 /// The stored entries after the snapshot. `None` if the log must restart at the snapshot, because a
 /// crash may have come between writing the snapshot and restarting the log.
-fn entries_behind(start: Position, found: &Found) -> Result<Option<Vec<Entry>>, Error> {
+fn entries_after(start: Position, found: &Found) -> Result<Option<Vec<Entry>>, Error> {
     let first = found.first_index.max(1);
     if first > start.index + 1 {
         return Err(Error::EntriesMissing);

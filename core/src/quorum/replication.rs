@@ -26,7 +26,7 @@ pub(super) enum Source<'a> {
 
 /// A requested write that is not durable yet.
 #[derive(Debug)]
-pub(super) struct Asked {
+pub(super) struct PendingWrite {
     token: Token,
     /// The first index that the write replaces, and the last index once it is durable.
     from_to: Option<(u64, u64)>,
@@ -34,7 +34,7 @@ pub(super) struct Asked {
 
 /// An outgoing message that waits for earlier writes to become durable.
 #[derive(Debug)]
-pub(super) struct Held {
+pub(super) struct HeldMessage {
     after: Token,
     to: NodeId,
     mark: Mark,
@@ -56,7 +56,7 @@ enum Outgoing {
 /// The leader's view of a peer.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Follower {
-    pub heard: Time,
+    pub last_seen: Time,
     /// The last time that the peer had the entire log.
     pub caught_up: Option<Time>,
     /// The highest index that the peer has confirmed.
@@ -89,14 +89,14 @@ impl Quorum {
 
     /// Reports that this write and all earlier ones are durable.
     pub fn durable(&mut self, now: Time, token: Token) {
-        while self.asked.front().is_some_and(|asked| asked.token <= token) {
-            let asked = self.asked.pop_front().expect("there is a first one");
-            if let Some((_, to)) = asked.from_to {
+        while self.pending_writes.front().is_some_and(|write| write.token <= token) {
+            let write = self.pending_writes.pop_front().expect("there is a first one");
+            if let Some((_, to)) = write.from_to {
                 self.durable_index = to;
             }
         }
         // Entries that a pending write truncates no longer count as durable.
-        for (from, _) in self.asked.iter().filter_map(|asked| asked.from_to) {
+        for (from, _) in self.pending_writes.iter().filter_map(|write| write.from_to) {
             self.durable_index = self.durable_index.min(from - 1);
         }
         self.durable_token = self.durable_token.max(token);
@@ -120,7 +120,7 @@ impl Quorum {
         if term >= self.term() && self.contradicts(previous, entries) {
             return self.stop(Error::CommittedDiffers);
         }
-        self.tell_raft(noraft::Message::AppendEntriesCall {
+        self.pass_to_raft(noraft::Message::AppendEntriesCall {
             from: id(from),
             term: Term::new(term),
             commit_index: LogIndex::new(committed),
@@ -131,8 +131,8 @@ impl Quorum {
         }
         if term == self.term() && self.leading.is_none() {
             self.leader = Some((term, from));
-            self.leader_heard = Some(now);
-            self.asking = None;
+            self.leader_last_seen = Some(now);
+            self.pre_votes = None;
         }
         self.perform(now, Source::Leader(previous.index + 1, entries));
     }
@@ -156,7 +156,7 @@ impl Quorum {
         let short_since = is_short.then(|| short_since.unwrap_or(now));
         let confirmed = confirmed.max(last.index);
         let resent = before.and_then(|follower| follower.resent);
-        let follower = Follower { heard: now, caught_up, confirmed, short_since, resent };
+        let follower = Follower { last_seen: now, caught_up, confirmed, short_since, resent };
         self.followers.insert(from, follower);
         if short_since.is_some_and(|since| since.plus_ms(self.settings.election_max_ms) <= now) {
             // `noraft` never resends entries that were confirmed in the current term.
@@ -181,7 +181,7 @@ impl Quorum {
 
     fn acknowledge(&mut self, now: Time, from: NodeId, last: Position) {
         let committed = self.raft.commit_index();
-        self.tell_raft(noraft::Message::AppendEntriesReply {
+        self.pass_to_raft(noraft::Message::AppendEntriesReply {
             from: id(from),
             term: self.raft.current_term(),
             last_position: last.into(),
@@ -195,7 +195,7 @@ impl Quorum {
         }
     }
 
-    pub(super) fn tell_raft(&mut self, message: noraft::Message) {
+    pub(super) fn pass_to_raft(&mut self, message: noraft::Message) {
         if self.raft.handle_message(&message).is_err() {
             self.stop(Error::SnapshotDiffers);
         }
@@ -212,7 +212,7 @@ impl Quorum {
         if actions.save_current_term || actions.save_voted_for {
             // An election has begun. A late reply to an earlier pre-vote must not start another,
             // which would depose its winner.
-            self.asking = None;
+            self.pre_votes = None;
             self.persist_election_state();
         }
         if let Some(outline) = &actions.append_log_entries {
@@ -233,7 +233,7 @@ impl Quorum {
             self.start_sending(now, node(to));
         }
         if actions.set_election_timeout && self.leading.is_none() {
-            self.wake_later(now);
+            self.reset_election_timer(now);
         }
     }
 
@@ -253,7 +253,7 @@ impl Quorum {
         true
     }
 
-    pub(super) fn ask(&mut self, what: Persist) {
+    pub(super) fn persist(&mut self, what: Persist) {
         self.last_token.0 += 1;
         let from_to = match &what {
             Persist::ElectionState(_) | Persist::Snapshot { restart: false, .. } => None,
@@ -266,7 +266,7 @@ impl Quorum {
             self.durable_index = self.durable_index.min(from - 1);
         }
         let token = self.last_token;
-        self.asked.push_back(Asked { token, from_to });
+        self.pending_writes.push_back(PendingWrite { token, from_to });
         self.ready.push_back(Output::Persist { token, what: Box::new(what) });
     }
 
@@ -328,7 +328,7 @@ impl Quorum {
     fn persist_election_state(&mut self) {
         let formation = self.formation.clone().expect("only a member of a cluster votes");
         let vote = self.raft.voted_for().map(node);
-        self.ask(Persist::ElectionState(super::ElectionState {
+        self.persist(Persist::ElectionState(super::ElectionState {
             term: self.term(),
             vote,
             formation,
@@ -367,7 +367,7 @@ impl Quorum {
             entries.push(Entry { term, content });
         }
         self.journal.replace(from_index, &entries);
-        self.ask(Persist::Entries { from_index, entries });
+        self.persist(Persist::Entries { from_index, entries });
     }
 
     /// Mirrors a truncation by `noraft`, which silently drops conflicting entries before the
@@ -428,7 +428,7 @@ impl Quorum {
 
     fn hold(&mut self, to: NodeId, mark: Mark, what: Outgoing) {
         if self.outbox.len() < QUORUM_OUTBOX_MAX {
-            self.outbox.push_back(Held { after: self.last_token, to, mark, what });
+            self.outbox.push_back(HeldMessage { after: self.last_token, to, mark, what });
         }
     }
 }

@@ -55,7 +55,7 @@ impl Quorum {
             return false;
         }
         let snapshot = Snapshot { position, members, payload };
-        self.keep(snapshot, false);
+        self.store_snapshot(snapshot, false);
         true
     }
 
@@ -83,8 +83,8 @@ impl Quorum {
         let Some(sending) = self.sending.get_mut(&from) else {
             return;
         };
-        if let Some(Follower { heard, .. }) = self.followers.get_mut(&from) {
-            *heard = now;
+        if let Some(Follower { last_seen, .. }) = self.followers.get_mut(&from) {
+            *last_seen = now;
         }
         let total = sending.snapshot.payload.len() as u64;
         if sending.position() != position || received == sending.at || received >= total {
@@ -106,12 +106,12 @@ impl Quorum {
     /// heartbeat.
     pub(super) fn resend_chunks(&mut self, now: Time) {
         let since = |time: Time, ms: u64| now >= time.plus_ms(ms);
-        let (heartbeat, gone) = (self.settings.heartbeat_ms, self.settings.election_max_ms);
+        let (heartbeat, timeout) = (self.settings.heartbeat_ms, self.settings.election_max_ms);
         let followers = &self.followers;
         let members = self.journal.latest_members();
         self.sending.retain(|to, _| {
             members.directory(*to).is_some()
-                && followers.get(to).is_some_and(|follower| !since(follower.heard, gone))
+                && followers.get(to).is_some_and(|follower| !since(follower.last_seen, timeout))
         });
         let late = self.sending.iter().filter(|(_, sending)| since(sending.sent, 2 * heartbeat));
         for to in late.map(|(to, _)| *to).collect::<Vec<NodeId>>() {
@@ -123,10 +123,10 @@ impl Quorum {
         if chunk.term != self.term() || self.leader() != Some(from) || self.leading.is_some() {
             return;
         }
-        self.leader_heard = Some(now);
+        self.leader_last_seen = Some(now);
         let position = chunk.position;
         if position.index <= self.committed().max(self.delivered) {
-            return self.say_log_end(from);
+            return self.send_log_end(from);
         }
         let receiving = match self.receiving.take() {
             Some(receiving) if receiving.position == position => receiving,
@@ -144,7 +144,7 @@ impl Quorum {
         let payload = Bytes::from(core::mem::take(&mut receiving.bytes));
         self.receiving = None;
         self.install(now, Snapshot { position, members: chunk.members, payload });
-        self.say_log_end(from);
+        self.send_log_end(from);
     }
 
     fn install(&mut self, now: Time, snapshot: Snapshot) {
@@ -156,17 +156,17 @@ impl Quorum {
         let restart = self.journal.term(position.index) != Some(position.term);
         self.delivered = position.index;
         self.ready.push_back(Output::Restore(snapshot.clone()));
-        self.keep(snapshot, restart);
+        self.store_snapshot(snapshot, restart);
         self.perform(now, Source::None);
     }
 
-    fn keep(&mut self, snapshot: Snapshot, restart: bool) {
-        self.journal.begin_at(snapshot.position, snapshot.members.clone());
+    fn store_snapshot(&mut self, snapshot: Snapshot, restart: bool) {
+        self.journal.compact_to(snapshot.position, snapshot.members.clone());
         self.snapshot = Some(snapshot.clone());
-        self.ask(Persist::Snapshot { snapshot, restart });
+        self.persist(Persist::Snapshot { snapshot, restart });
     }
 
-    fn say_log_end(&mut self, to: NodeId) {
+    fn send_log_end(&mut self, to: NodeId) {
         let body = Body::AppendReply { term: self.term(), last: self.last_position() };
         self.send(to, self.me.directory.into(), body);
     }

@@ -54,10 +54,10 @@ pub struct Replica {
 
 impl Quorum {
     pub fn status(&self, now: Time) -> Status {
-        let asking = self.applicants.iter();
-        let asking = asking.map(|(&node, &directory)| Member { node, directory });
+        let joining = self.applicants.iter();
+        let joining = joining.map(|(&node, &directory)| Member { node, directory });
         // A member that could not hear its leader may have sent a hello too.
-        let applicants = asking.filter(|it| self.members().all().all(|known| known != it));
+        let applicants = joining.filter(|it| self.members().all().all(|known| known != it));
         Status {
             stage: self.stage(),
             cluster: self.formation.as_ref().map(|formation| formation.cluster),
@@ -106,7 +106,7 @@ impl Quorum {
                 node,
                 directory,
                 log_end: self.raft.follower_match_index(id(node)).map_or(0, |index| index.get()),
-                last_fetch: follower.map(|follower| follower.heard),
+                last_fetch: follower.map(|follower| follower.last_seen),
                 last_caught_up: follower.and_then(|follower| follower.caught_up),
             }
         };

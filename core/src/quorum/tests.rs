@@ -36,34 +36,34 @@ fn start(voters: &[i32], found: Found) -> Result<Quorum, Error> {
 
 /// Collects the node's output over `ticks` ticks, completing each write immediately.
 fn run(quorum: &mut Quorum, ticks: usize) -> Vec<Output> {
-    let mut said = Vec::new();
+    let mut outputs = Vec::new();
     for _ in 0..=ticks {
         while let Some(output) = quorum.poll() {
             if let Output::Persist { token, .. } = &output {
                 quorum.durable(Time(2_000), *token);
             }
-            said.push(output);
+            outputs.push(output);
         }
         // A standalone node has no deadline.
         let Some(deadline) = quorum.deadline() else { continue };
         quorum.tick(deadline);
     }
-    said
+    outputs
 }
 
-fn committed(said: &[Output]) -> Vec<(u64, Bytes)> {
+fn committed(outputs: &[Output]) -> Vec<(u64, Bytes)> {
     let of = |output: &Output| match output {
         Output::Committed { position, payload } => Some((position.index, payload.clone())),
         _ => None,
     };
-    said.iter().filter_map(of).collect()
+    outputs.iter().filter_map(of).collect()
 }
 
 #[test]
-fn a_single_voter_leads_at_once_and_commits_what_is_durable() {
+fn a_single_voter_leads_immediately_and_commits_durable_entries() {
     let mut quorum = start(&[1], found()).unwrap();
-    let said = run(&mut quorum, 2);
-    assert!(said.contains(&Output::Leads { term: 1 }));
+    let outputs = run(&mut quorum, 2);
+    assert!(outputs.contains(&Output::Leads { term: 1 }));
     let position = quorum.propose(Time(3_000), Bytes::from_static(b"a")).unwrap();
     let Some(Output::Persist { token, what }) = quorum.poll() else { panic!("it is persisted") };
     assert!(matches!(*what, Persist::Entries { from_index: 2, .. }));
@@ -77,14 +77,14 @@ fn a_single_voter_leads_at_once_and_commits_what_is_durable() {
 fn a_gateway_of_a_time_without_quorum_keeps_its_entries() {
     let entries = [payload("a"), payload("b")].to_vec();
     let mut quorum = start(&[1], Found { entries, ..found() }).unwrap();
-    let said = run(&mut quorum, 2);
+    let outputs = run(&mut quorum, 2);
     let expected = [(1, Bytes::from_static(b"a")), (2, Bytes::from_static(b"b"))];
-    assert_eq!(committed(&said), expected);
+    assert_eq!(committed(&outputs), expected);
     assert_eq!(quorum.status(Time(5_000)).stage, Stage::Voter);
 }
 
 #[test]
-fn a_store_that_cannot_be_whole_is_refused_by_name() {
+fn an_inconsistent_store_is_rejected_with_a_specific_error() {
     let election_state =
         |term| Some(ElectionState { term, vote: None, formation: formation(&[1]) });
     let leader = |term| Entry { term, content: Content::Leader };
@@ -248,7 +248,7 @@ fn voters_whose_timeouts_are_close_need_only_one_election() {
 }
 
 #[test]
-fn a_store_that_was_forgotten_while_it_was_away_asks_to_be_taken_in() {
+fn a_store_that_was_removed_while_offline_requests_to_join() {
     // Its own log still names it as a voter.
     let election_state = ElectionState { term: 4, vote: None, formation: formation(&[1, 2, 3]) };
     let mut quorum =

@@ -96,7 +96,7 @@ impl Members {
     }
 
     /// Validates members that were read from a peer or from the store.
-    pub fn is_sound(&self) -> bool {
+    pub fn is_valid(&self) -> bool {
         let lists = [&self.voters, &self.new_voters, &self.observers, &self.demoted];
         let unique = |list: &Vec<Member>| {
             list.windows(2).all(|two| two[0].node < two[1].node)

@@ -188,12 +188,12 @@ impl Follower {
         match answer.content {
             Content::Batches { from, bytes } if from == log.end => {
                 self.outstanding = self.outstanding.filter(|_| !current && bytes == 0);
-                self.took(now, answer, bytes)
+                self.accept_batches(now, answer, bytes)
             }
             _ if !current => Vec::new(),
             Content::Diverging { epoch, end } => {
                 let to = common_end(epoch, end, log, epoch_end);
-                self.cut(now, to, answer.log_start, log)
+                self.on_divergence(now, to, answer.log_start, log)
             }
             Content::OutOfRange => {
                 self.matched = false;
@@ -214,7 +214,7 @@ impl Follower {
     }
 
     /// Handles a response that continues our log, with or without batches.
-    fn took(&mut self, now: Time, answer: &Answer, bytes: u64) -> Vec<Step> {
+    fn accept_batches(&mut self, now: Time, answer: &Answer, bytes: u64) -> Vec<Step> {
         self.matched = true;
         self.failures = 0;
         let mut steps = Vec::new();
@@ -231,7 +231,13 @@ impl Follower {
     }
 
     /// Handles divergence: the logs match at most up to `to`.
-    fn cut(&mut self, now: Time, to: Offset, leader_start: Offset, log: &LogState) -> Vec<Step> {
+    fn on_divergence(
+        &mut self,
+        now: Time,
+        to: Offset,
+        leader_start: Offset,
+        log: &LogState,
+    ) -> Vec<Step> {
         self.matched = false;
         self.outstanding = None;
         if log.end == log.start && log.last_epoch.is_some() {

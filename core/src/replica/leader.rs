@@ -178,7 +178,7 @@ impl Leader {
             in_sync.for_each(|remote| remote.before_append(now, self.log.end));
         }
         self.log = log;
-        self.raise(now);
+        self.raise_high_watermark(now);
     }
 
     /// Starts deleting the committed records below `to` on all replicas. The owner trims its own
@@ -194,7 +194,7 @@ impl Leader {
         let mut waited_for = self.remotes.iter().filter(|remote| self.is_maximal(remote.node));
         !self.is_under_min()
             && self.log.durable_start >= to
-            && waited_for.all(|remote| remote.durable.is_some() && remote.begins_at(to))
+            && waited_for.all(|remote| remote.durable.is_some() && remote.starts_at(to))
     }
 
     /// Whether the follower has yet to learn of a deletion.
@@ -214,7 +214,7 @@ impl Leader {
                 remote.registered = Some(broker_epoch);
             }
         }
-        self.raise(now);
+        self.raise_high_watermark(now);
     }
 
     /// Records the store that a follower fetches with. Offsets that it confirmed with another
@@ -234,19 +234,19 @@ impl Leader {
         fetch: &Fetch,
         epoch_end: impl Fn(LeaderEpoch) -> Option<(LeaderEpoch, Offset)>,
     ) -> Verdict {
-        let refuse = |code| Verdict::Say(Content::refused(code));
+        let reject = |code| Verdict::Say(Content::refused(code));
         let Some(at) = self.remotes.iter().position(|remote| remote.node == from) else {
-            return refuse(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+            return reject(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         };
         if fetch.leader_epoch < self.epoch {
-            return refuse(ErrorCode::FENCED_LEADER_EPOCH);
+            return reject(ErrorCode::FENCED_LEADER_EPOCH);
         }
         if fetch.leader_epoch > self.epoch {
-            return refuse(ErrorCode::UNKNOWN_LEADER_EPOCH);
+            return reject(ErrorCode::UNKNOWN_LEADER_EPOCH);
         }
         let remote = &mut self.remotes[at];
         if remote.registered.is_some_and(|registered| fetch.broker_epoch < registered) {
-            return refuse(ErrorCode::STALE_BROKER_EPOCH);
+            return reject(ErrorCode::STALE_BROKER_EPOCH);
         }
         if (fetch.broker_epoch, fetch.sequence) <= (remote.broker_epoch, remote.sequence) {
             return Verdict::Ignore;
@@ -255,13 +255,13 @@ impl Leader {
             remote.falls_behind(now, self.log.end);
         }
         (remote.broker_epoch, remote.sequence) = (fetch.broker_epoch, fetch.sequence);
-        if let Some(content) = part(&self.log, fetch, epoch_end) {
+        if let Some(content) = divergence(&self.log, fetch, epoch_end) {
             return Verdict::Say(content);
         }
         let in_sync = self.isr.contains(&from);
-        let owed = if in_sync { self.high_watermark } else { Offset::ZERO };
-        remote.confirm(now, fetch, &self.log, owed);
-        self.raise(now);
+        let required = if in_sync { self.high_watermark } else { Offset::ZERO };
+        remote.confirm(now, fetch, &self.log, required);
+        self.raise_high_watermark(now);
         Verdict::Serve { from: fetch.fetch_offset }
     }
 
@@ -269,7 +269,7 @@ impl Leader {
     pub fn has_news(&self, node: NodeId) -> bool {
         let remote = self.remotes.iter().find(|remote| remote.node == node);
         remote.is_some_and(|remote| {
-            remote.fetch_offset < self.log.end || remote.told < self.high_watermark
+            remote.fetch_offset < self.log.end || remote.known_high_watermark < self.high_watermark
         })
     }
 
@@ -297,12 +297,12 @@ impl Leader {
 
     /// Returns the request to send to the controller now, if any: a new one or a retry.
     pub fn alter_partition(&mut self, now: Time) -> Option<AlterPartition> {
-        self.raise(now);
+        self.raise_high_watermark(now);
         let due = self.altering_until.unwrap_or(self.alter_not_before);
         if now < due || !self.needs_alter_partition(now) {
             return None;
         }
-        let isr: Vec<IsrMember> = self.wanted(now).collect();
+        let isr: Vec<IsrMember> = self.desired_isr(now).collect();
         for member in &isr {
             if !self.requested.contains(&member.node) {
                 self.requested.push(member.node);
@@ -353,7 +353,7 @@ impl Leader {
                 _ => {}
             }
         }
-        self.raise(now);
+        self.raise_high_watermark(now);
     }
 
     /// Whether fewer than `min.insync.replicas` are in sync. The high watermark then stops, so that
@@ -364,7 +364,7 @@ impl Leader {
     }
 
     /// Moves the high watermark as far as the maximal in-sync set allows.
-    fn raise(&mut self, now: Time) {
+    fn raise_high_watermark(&mut self, now: Time) {
         if self.is_under_min() {
             return;
         }
@@ -390,22 +390,22 @@ impl Leader {
     /// Whether the in-sync set should change, or an earlier request to add a replica is still
     /// undecided.
     fn needs_alter_partition(&self, now: Time) -> bool {
-        let same = self.wanted(now).count() == self.isr.len()
-            && self.wanted(now).all(|member| self.isr.contains(&member.node));
+        let same = self.desired_isr(now).count() == self.isr.len()
+            && self.desired_isr(now).all(|member| self.isr.contains(&member.node));
         !same || self.requested.iter().any(|node| !self.isr.contains(node))
     }
 
     /// The members that the in-sync set should have now.
-    fn wanted(&self, now: Time) -> impl Iterator<Item = IsrMember> {
+    fn desired_isr(&self, now: Time) -> impl Iterator<Item = IsrMember> {
         let me = IsrMember { node: self.node, broker_epoch: self.broker_epoch };
         let remotes = self.remotes.iter().filter(move |remote| {
             if self.isr.contains(&remote.node) {
-                remote.owes.is_none() && !remote.lags(now, self.log.end, self.settings.lag)
+                remote.lost_up_to.is_none() && !remote.lags(now, self.log.end, self.settings.lag)
             } else {
                 remote.may_join()
                     && remote.has(self.high_watermark)
                     && remote.has(remote.in_sync_from)
-                    && remote.begins_at(self.deleted_below)
+                    && remote.starts_at(self.deleted_below)
             }
         });
         let others = remotes
@@ -415,7 +415,7 @@ impl Leader {
 }
 
 /// The response for a follower whose log is not a prefix of ours, or `None` if it is one.
-fn part(
+fn divergence(
     log: &LogState,
     fetch: &Fetch,
     epoch_end: impl Fn(LeaderEpoch) -> Option<(LeaderEpoch, Offset)>,

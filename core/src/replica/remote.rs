@@ -19,11 +19,11 @@ pub(super) struct Remote {
     /// `None` before the first fetch of this epoch that matched our log.
     pub durable: Option<Offset>,
     /// The high watermark that the follower last reported.
-    pub told: Offset,
+    pub known_high_watermark: Offset,
     /// From the latest fetch. Also `None` if the follower's release does not send it.
     pub starts: Option<Starts>,
     /// An offset that the follower confirmed, then lost, and has not reached again.
-    pub owes: Option<Offset>,
+    pub lost_up_to: Option<Offset>,
     pub lies: u32,
     /// The store that `durable` refers to, if the owner reports it.
     store: Option<[u8; 16]>,
@@ -36,7 +36,7 @@ pub(super) struct Remote {
     /// A time and our log end at that time. Once the follower's durable end reaches the offset, it
     /// counts as caught up to that time. Kafka compares with the previous fetch instead, but a
     /// flush spans several fetches.
-    mark: (Time, Offset),
+    catch_up_target: (Time, Offset),
 }
 
 impl Remote {
@@ -49,14 +49,14 @@ impl Remote {
             in_sync_from: log_end,
             fetch_offset: Offset::ZERO,
             durable: None,
-            told: Offset::ZERO,
+            known_high_watermark: Offset::ZERO,
             starts: None,
-            owes: None,
+            lost_up_to: None,
             lies: 0,
             store: None,
             is_behind: false,
             caught_up: None,
-            mark: (now, log_end),
+            catch_up_target: (now, log_end),
         }
     }
 
@@ -64,13 +64,13 @@ impl Remote {
     pub fn joined(&mut self, now: Time, log_end: Offset) {
         self.is_behind = false;
         self.caught_up = self.caught_up.max(Some(now));
-        self.mark = (now, log_end);
+        self.catch_up_target = (now, log_end);
     }
 
     /// Marks the follower as behind, after it left the in-sync set or restarted.
     pub fn falls_behind(&mut self, now: Time, log_end: Offset) {
         self.is_behind = true;
-        self.mark = (now, log_end);
+        self.catch_up_target = (now, log_end);
     }
 
     /// Call before our log grows. A follower that has the entire log counts as caught up until now,
@@ -83,40 +83,40 @@ impl Remote {
 
     pub fn note_store(&mut self, store: [u8; 16]) {
         if self.store.replace(store).is_some_and(|before| before != store) {
-            (self.durable, self.owes, self.lies) = (None, None, 0);
+            (self.durable, self.lost_up_to, self.lies) = (None, None, 0);
         }
     }
 
-    /// Records a fetch that matched our log. `owed` is the offset that the follower must already
-    /// have on flash.
-    pub fn confirm(&mut self, now: Time, fetch: &Fetch, log: &LogState, owed: Offset) {
+    /// Records a fetch that matched our log. `required` is the offset that the follower must
+    /// already have on flash.
+    pub fn confirm(&mut self, now: Time, fetch: &Fetch, log: &LogState, required: Offset) {
         let log_end = log.end;
         let durable = fetch.durable_offset.min(fetch.fetch_offset);
-        let owed = self.durable.map_or(owed, |before| before.max(owed));
+        let required = self.durable.map_or(required, |before| before.max(required));
         // An empty follower moves its start back to store a batch that straddles ours.
-        let owed_in_all = self.owes.unwrap_or(owed).max(owed);
-        if durable >= owed_in_all || owed_in_all <= log.start {
-            self.owes = None;
-        } else if self.owes.is_none() {
+        let required_total = self.lost_up_to.unwrap_or(required).max(required);
+        if durable >= required_total || required_total <= log.start {
+            self.lost_up_to = None;
+        } else if self.lost_up_to.is_none() {
             log::error!(
-                "gateway {} had confirmed records up to {owed} but now has only {durable}: its \
+                "gateway {} had confirmed records up to {required} but now has only {durable}: its \
                  storage loses flushed data",
                 self.node.0
             );
             self.lies += 1;
-            self.owes = Some(owed);
+            self.lost_up_to = Some(required);
         }
         self.fetch_offset = fetch.fetch_offset;
-        self.told = fetch.high_watermark;
+        self.known_high_watermark = fetch.high_watermark;
         self.starts = fetch.starts;
         self.durable = Some(durable);
-        self.is_behind &= durable < self.mark.1;
+        self.is_behind &= durable < self.catch_up_target.1;
         if durable >= log_end {
             self.caught_up = Some(now);
-            self.mark = (now, log_end);
-        } else if durable >= self.mark.1 {
-            self.caught_up = self.caught_up.max(Some(self.mark.0));
-            self.mark = (now, log_end);
+            self.catch_up_target = (now, log_end);
+        } else if durable >= self.catch_up_target.1 {
+            self.caught_up = self.caught_up.max(Some(self.catch_up_target.0));
+            self.catch_up_target = (now, log_end);
         }
     }
 
@@ -127,12 +127,12 @@ impl Remote {
     /// Whether the follower has reported that the logs match. Releases that do not send their log
     /// start offset never learn this while the partition is idle.
     pub fn is_readable(&self) -> bool {
-        self.starts.is_some() && self.told != Offset::NONE
+        self.starts.is_some() && self.known_high_watermark != Offset::NONE
     }
 
     /// Whether the follower's durable log start offset is at least `start`. True for releases that
     /// do not report it, which trim their log on the next response.
-    pub fn begins_at(&self, start: Offset) -> bool {
+    pub fn starts_at(&self, start: Offset) -> bool {
         self.starts.is_none_or(|starts| starts.own >= start)
     }
 
@@ -149,7 +149,9 @@ impl Remote {
     /// Whether the follower may join the in-sync set: its log matches, it has lost nothing, and it
     /// is the registered incarnation.
     pub fn may_join(&self) -> bool {
-        self.durable.is_some() && self.owes.is_none() && self.registered == Some(self.broker_epoch)
+        self.durable.is_some()
+            && self.lost_up_to.is_none()
+            && self.registered == Some(self.broker_epoch)
     }
 
     /// Whether the follower is about to join the in-sync set. The high watermark waits for it,

@@ -31,9 +31,9 @@ type Range = (Offset, Offset);
 #[derive(Clone, Debug)]
 pub struct Mender {
     epoch: LeaderEpoch,
-    asked: Option<Asked>,
+    pending: Option<PendingFetch>,
     /// The sources that cannot supply a range, by the range's first offset.
-    without: BTreeMap<Offset, Without>,
+    unavailable: BTreeMap<Offset, Unavailable>,
     /// The source that failed last. Other sources are tried first.
     failed_last: Option<NodeId>,
     /// The first offset of the request that failed last. Other ranges are tried first.
@@ -43,14 +43,14 @@ pub struct Mender {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Asked {
+struct PendingFetch {
     node: NodeId,
     fetch: RangeFetch,
     until: Time,
 }
 
 #[derive(Clone, Debug)]
-struct Without {
+struct Unavailable {
     /// All of `nodes` have lost the range at least up to this offset.
     until: Offset,
     nodes: BTreeSet<NodeId>,
@@ -78,8 +78,8 @@ impl Mender {
     pub fn new(epoch: LeaderEpoch) -> Mender {
         Mender {
             epoch,
-            asked: None,
-            without: BTreeMap::new(),
+            pending: None,
+            unavailable: BTreeMap::new(),
             failed_last: None,
             failed_at: None,
             failures: 0,
@@ -101,68 +101,71 @@ impl Mender {
         sources: &[(NodeId, bool)],
         sequence: u64,
     ) -> Next {
-        self.without.retain(|from, _| lost.iter().any(|(begin, end)| begin <= from && from < end));
-        if let Some(asked) = self.asked {
-            if now < asked.until {
-                return Next::Wait(asked.until);
+        self.unavailable
+            .retain(|from, _| lost.iter().any(|(begin, end)| begin <= from && from < end));
+        if let Some(request) = self.pending {
+            if now < request.until {
+                return Next::Wait(request.until);
             }
-            self.failed(now, asked.node, &asked.fetch);
+            self.failed(now, request.node, &request.fetch);
         }
         if now < self.not_before {
             return Next::Wait(self.not_before);
         }
-        let mut nobody = None;
+        let mut unrecoverable = None;
         let (last, first): (Vec<Range>, Vec<Range>) =
             lost.iter().partition(|(from, _)| self.failed_at == Some(*from));
         for (from, until) in first.into_iter().chain(last) {
-            let without = self.without.get(&from);
-            let until = without.map_or(until, |without| until.min(without.until));
-            let may = |node| without.is_none_or(|without| !without.nodes.contains(node));
+            let unavailable = self.unavailable.get(&from);
+            let until = unavailable.map_or(until, |unavailable| until.min(unavailable.until));
+            let may =
+                |node| unavailable.is_none_or(|unavailable| !unavailable.nodes.contains(node));
             let mut left = sources.iter().filter(|(node, _)| may(node));
-            let there = left.clone().filter(|(_, reachable)| *reachable);
-            match there.min_by_key(|(node, _)| self.failed_last == Some(*node)) {
+            let online = left.clone().filter(|(_, reachable)| *reachable);
+            match online.min_by_key(|(node, _)| self.failed_last == Some(*node)) {
                 Some(&(node, _)) => {
                     let fetch = RangeFetch { leader_epoch: self.epoch, sequence, from, until };
-                    self.asked = Some(Asked { node, fetch, until: now + TIMEOUT });
+                    self.pending = Some(PendingFetch { node, fetch, until: now + TIMEOUT });
                     return Next::Ask(node, fetch);
                 }
                 None if left.next().is_none() => {
-                    let unfit = without.is_some_and(|without| without.unfit);
-                    nobody = nobody.or(Some(Next::Nobody { from, until, unfit }));
+                    let unfit = unavailable.is_some_and(|unavailable| unavailable.unfit);
+                    unrecoverable = unrecoverable.or(Some(Next::Nobody { from, until, unfit }));
                 }
                 None => {}
             }
         }
-        nobody.unwrap_or(Next::Nowhere)
+        unrecoverable.unwrap_or(Next::Nowhere)
     }
 
     /// The time at which the request in flight times out.
     pub fn deadline(&self) -> Option<Time> {
-        self.asked.map(|asked| asked.until)
+        self.pending.map(|request| request.until)
     }
 
     /// Completes and returns the request in flight, if this response belongs to it.
     pub fn answered(&mut self, from: NodeId, sequence: u64) -> Option<RangeFetch> {
-        let is_it = |asked: &mut Asked| asked.node == from && asked.fetch.sequence == sequence;
-        Some(self.asked.take_if(is_it)?.fetch)
+        let is_it =
+            |request: &mut PendingFetch| request.node == from && request.fetch.sequence == sequence;
+        Some(self.pending.take_if(is_it)?.fetch)
     }
 
     /// Records that a source has also lost the requested range, up to `until`.
-    pub fn lost_too(&mut self, node: NodeId, asked: &RangeFetch, until: Offset) {
-        self.is_without(node, asked, until, false);
+    pub fn lost_too(&mut self, node: NodeId, request: &RangeFetch, until: Offset) {
+        self.mark_unavailable(node, request, until, false);
     }
 
     /// Records that a source sent invalid batches, so that it is not tried for this range again.
-    pub fn unfit(&mut self, node: NodeId, asked: &RangeFetch) {
-        self.is_without(node, asked, asked.until, true);
+    pub fn unfit(&mut self, node: NodeId, request: &RangeFetch) {
+        self.mark_unavailable(node, request, request.until, true);
     }
 
-    fn is_without(&mut self, node: NodeId, asked: &RangeFetch, until: Offset, unfit: bool) {
-        let none = Without { until: asked.until, nodes: BTreeSet::new(), unfit: false };
-        let without = self.without.entry(asked.from).or_insert(none);
-        without.until = without.until.min(until.max(asked.from.plus(1)));
-        without.nodes.insert(node);
-        without.unfit |= unfit;
+    fn mark_unavailable(&mut self, node: NodeId, request: &RangeFetch, until: Offset, unfit: bool) {
+        let none = Unavailable { until: request.until, nodes: BTreeSet::new(), unfit: false };
+        let unavailable = self.unavailable.entry(request.from).or_insert(none);
+        unavailable.until = unavailable.until.min(until.max(request.from.plus(1)));
+        unavailable.nodes.insert(node);
+        unavailable.unfit |= unfit;
     }
 
     /// Resets the backoff after part of a range was repaired.
@@ -178,23 +181,25 @@ impl Mender {
     }
 
     /// Backs off after a source timed out or rejected the request.
-    pub fn failed(&mut self, now: Time, node: NodeId, asked: &RangeFetch) {
-        self.asked = None;
-        (self.failed_last, self.failed_at) = (Some(node), Some(asked.from));
+    pub fn failed(&mut self, now: Time, node: NodeId, request: &RangeFetch) {
+        self.pending = None;
+        (self.failed_last, self.failed_at) = (Some(node), Some(request.from));
         self.pause(now);
     }
 
     /// Fails the request in flight if it went to `node`, whose connection has closed.
     pub fn gone(&mut self, now: Time, node: NodeId) {
-        if let Some(asked) = self.asked.filter(|asked| asked.node == node) {
-            self.failed(now, node, &asked.fetch);
+        if let Some(request) = self.pending.filter(|request| request.node == node) {
+            self.failed(now, node, &request.fetch);
         }
     }
 
     /// Whether `node` has reported that it also lacks our lost range below `until`.
     pub fn is_known_without(&self, node: NodeId, until: Offset) -> bool {
-        let below = self.without.range(..until).next_back();
-        below.is_some_and(|(_, without)| until <= without.until && without.nodes.contains(&node))
+        let below = self.unavailable.range(..until).next_back();
+        below.is_some_and(|(_, unavailable)| {
+            until <= unavailable.until && unavailable.nodes.contains(&node)
+        })
     }
 }
 
@@ -231,14 +236,14 @@ impl core::fmt::Display for Unfit {
 /// Validates a repair response that claims to cover the offsets below `until`. The batches must be
 /// complete, have correct checksums, be in order, and lie within the requested range.
 pub fn check_range(
-    asked: &RangeFetch,
+    request: &RangeFetch,
     until: Offset,
     mut records: Bytes,
 ) -> Result<Vec<(Header, Bytes)>, Unfit> {
-    if until <= asked.from || until > asked.until {
+    if until <= request.from || until > request.until {
         return Err(Unfit::Covers(until));
     }
-    let (mut next, mut epoch) = (asked.from, LeaderEpoch(0));
+    let (mut next, mut epoch) = (request.from, LeaderEpoch(0));
     let mut batches = Vec::new();
     while let Some(found) = batch::next_batch(&mut records) {
         let (header, batch) = found.map_err(Unfit::Malformed)?;
@@ -250,7 +255,7 @@ pub fn check_range(
             return Err(Unfit::Large(header.batch_bytes));
         }
         let its_epoch = LeaderEpoch(header.partition_leader_epoch);
-        if its_epoch < epoch || its_epoch > asked.leader_epoch {
+        if its_epoch < epoch || its_epoch > request.leader_epoch {
             return Err(Unfit::Epoch(base, its_epoch));
         }
         (next, epoch) = (end, its_epoch);
@@ -270,7 +275,7 @@ mod tests {
     const OTHER: NodeId = NodeId(2);
     const LOST: [Range; 1] = [(Offset(10), Offset(20))];
 
-    fn asked(next: Next) -> (NodeId, RangeFetch) {
+    fn request(next: Next) -> (NodeId, RangeFetch) {
         match next {
             Next::Ask(node, fetch) => (node, fetch),
             other => panic!("{other:?}"),
@@ -278,50 +283,50 @@ mod tests {
     }
 
     #[test]
-    fn each_source_is_asked_and_then_nobody_has_it() {
-        let (mut mender, now) = (Mender::new(EPOCH), Time(1));
+    fn a_range_is_unrecoverable_once_every_source_was_tried() {
+        let (mut repair, now) = (Mender::new(EPOCH), Time(1));
         let sources = [(LEADER, true), (OTHER, true)];
-        let (node, fetch) = asked(mender.next(now, &LOST, &sources, 1));
+        let (node, fetch) = request(repair.next(now, &LOST, &sources, 1));
         assert_eq!((node, fetch.from, fetch.until), (LEADER, Offset(10), Offset(20)));
-        assert!(matches!(mender.next(now, &LOST, &sources, 2), Next::Wait(_)));
-        assert_eq!(mender.answered(OTHER, 1), None, "it was not asked");
-        let fetch = mender.answered(LEADER, 1).unwrap();
-        mender.lost_too(LEADER, &fetch, Offset(15));
-        let (node, fetch) = asked(mender.next(now, &LOST, &sources, 2));
+        assert!(matches!(repair.next(now, &LOST, &sources, 2), Next::Wait(_)));
+        assert_eq!(repair.answered(OTHER, 1), None, "it was not asked");
+        let fetch = repair.answered(LEADER, 1).unwrap();
+        repair.lost_too(LEADER, &fetch, Offset(15));
+        let (node, fetch) = request(repair.next(now, &LOST, &sources, 2));
         assert_eq!((node, fetch.until), (OTHER, Offset(15)));
-        mender.answered(OTHER, 2).unwrap();
-        mender.lost_too(OTHER, &fetch, Offset(40));
-        let nobody = Next::Nobody { from: Offset(10), until: Offset(15), unfit: false };
-        assert_eq!(mender.next(now, &LOST, &sources, 3), nobody);
-        assert!(mender.is_known_without(OTHER, Offset(15)));
-        assert!(!mender.is_known_without(OTHER, Offset(20)));
+        repair.answered(OTHER, 2).unwrap();
+        repair.lost_too(OTHER, &fetch, Offset(40));
+        let unrecoverable = Next::Nobody { from: Offset(10), until: Offset(15), unfit: false };
+        assert_eq!(repair.next(now, &LOST, &sources, 3), unrecoverable);
+        assert!(repair.is_known_without(OTHER, Offset(15)));
+        assert!(!repair.is_known_without(OTHER, Offset(20)));
         // An unreachable source may still have it.
-        let away = [sources[0], sources[1], (NodeId(3), false)];
-        assert_eq!(mender.next(now, &LOST, &away, 4), Next::Nowhere);
+        let offline = [sources[0], sources[1], (NodeId(3), false)];
+        assert_eq!(repair.next(now, &LOST, &offline, 4), Next::Nowhere);
     }
 
     #[test]
-    fn whoever_fails_is_asked_again_after_the_others_and_after_a_pause() {
-        let (mut mender, mut now) = (Mender::new(EPOCH), Time(1));
+    fn a_failed_source_is_retried_last_and_after_a_backoff() {
+        let (mut repair, mut now) = (Mender::new(EPOCH), Time(1));
         let sources = [(LEADER, true), (OTHER, true)];
-        asked(mender.next(now, &LOST, &sources, 1));
-        let fetch = mender.answered(LEADER, 1).unwrap();
-        mender.failed(now, LEADER, &fetch);
+        request(repair.next(now, &LOST, &sources, 1));
+        let fetch = repair.answered(LEADER, 1).unwrap();
+        repair.failed(now, LEADER, &fetch);
         for node in [OTHER, LEADER] {
-            let Next::Wait(until) = mender.next(now, &LOST, &sources, 2) else { panic!() };
+            let Next::Wait(until) = repair.next(now, &LOST, &sources, 2) else { panic!() };
             now = until;
-            assert_eq!(asked(mender.next(now, &LOST, &sources, 2)).0, node);
+            assert_eq!(request(repair.next(now, &LOST, &sources, 2)).0, node);
             // It never answers.
-            now = mender.deadline().unwrap();
+            now = repair.deadline().unwrap();
         }
         // Other lost ranges do not wait for this one.
         let two = [LOST[0], (Offset(30), Offset(40))];
-        let Next::Wait(until) = mender.next(now, &two, &sources, 3) else { panic!() };
-        assert_eq!(asked(mender.next(until, &two, &sources, 3)).1.from, Offset(30));
+        let Next::Wait(until) = repair.next(now, &two, &sources, 3) else { panic!() };
+        assert_eq!(request(repair.next(until, &two, &sources, 3)).1.from, Offset(30));
     }
 
     #[test]
-    fn what_does_not_lie_where_it_was_asked_for_is_named() {
+    fn batches_outside_the_requested_range_are_rejected() {
         let fetch =
             RangeFetch { leader_epoch: EPOCH, sequence: 1, from: Offset(10), until: Offset(20) };
         let batch = |base: i64, records: i64, epoch: i32| {

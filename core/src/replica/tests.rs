@@ -128,7 +128,7 @@ fn a_fetch_of_another_epoch_or_incarnation_is_refused() {
 }
 
 #[test]
-fn a_leader_says_where_its_log_and_a_followers_part() {
+fn a_leader_reports_where_a_followers_log_diverges() {
     let mut site = Site::new(&[1, 2, 3]);
     site.grows(20, 20);
     let mut check = |end, last_epoch, says: Verdict| {
@@ -190,7 +190,7 @@ fn a_follower_that_lags_leaves_and_one_that_keeps_up_stays() {
 }
 
 #[test]
-fn the_high_watermark_waits_for_who_is_about_to_join_but_not_for_the_dead() {
+fn the_high_watermark_waits_for_a_joining_follower_but_not_for_a_dead_one() {
     let mut site = Site::new(&[1]);
     site.confirms(NOW, 2, 10, 10);
     site.grows(20, 20);
@@ -200,7 +200,7 @@ fn the_high_watermark_waits_for_who_is_about_to_join_but_not_for_the_dead() {
 }
 
 #[test]
-fn nobody_waits_for_who_comes_back_far_behind_however_short_it_was_away() {
+fn the_high_watermark_does_not_wait_for_a_follower_that_returns_far_behind() {
     let mut site = Site::new(&[1, 2, 3]);
     site.grows(20, 20);
     for node in [2, 3] {
@@ -227,7 +227,7 @@ fn nobody_waits_for_who_comes_back_far_behind_however_short_it_was_away() {
 }
 
 #[test]
-fn who_comes_back_with_less_than_it_confirmed_leaves_until_it_has_it_again() {
+fn a_follower_that_lost_confirmed_records_is_out_of_sync_until_it_refetches_them() {
     let mut site = Site::new(&[1, 2, 3]);
     site.grows(20, 20);
     site.confirms(NOW, 3, 20, 20);
@@ -248,14 +248,14 @@ fn who_comes_back_with_less_than_it_confirmed_leaves_until_it_has_it_again() {
 }
 
 #[test]
-fn a_member_without_what_is_committed_leaves() {
+fn a_member_that_lacks_committed_records_leaves() {
     let mut site = Site::new(&[1, 2, 3]);
     site.confirms(NOW, 2, 5, 5);
     assert_eq!(site.requests(NOW), Some(vec![1, 3]), "6 was the high watermark before");
 }
 
 #[test]
-fn with_too_few_in_sync_nothing_is_taken_or_committed() {
+fn with_too_few_in_sync_nothing_is_accepted_or_committed() {
     let mut site = Site::new(&[1]);
     site.leader.settings.min_insync_replicas = 2;
     site.grows(20, 20);
@@ -326,7 +326,7 @@ fn a_follower_truncates_to_the_common_epoch() {
 }
 
 #[test]
-fn a_follower_begins_anew_where_the_leaders_log_begins() {
+fn a_follower_restarts_at_the_leaders_log_start_offset() {
     let mut replica = Replica::new(&[(1, 0)], 12);
     let sequence = replica.fetch().sequence;
     let answer = Answer {
@@ -341,7 +341,7 @@ fn a_follower_begins_anew_where_the_leaders_log_begins() {
 }
 
 #[test]
-fn only_what_fits_the_log_is_appended() {
+fn only_batches_that_continue_the_log_are_appended() {
     let mut replica = Replica::new(&[(1, 0)], 12);
     let first = replica.fetch().sequence;
     replica.follower.failed(Time::ZERO);
@@ -372,7 +372,7 @@ fn a_flush_is_reported_while_a_fetch_is_held() {
 }
 
 #[test]
-fn a_flush_is_reported_before_the_leader_has_said_anything() {
+fn a_flush_is_reported_before_the_leaders_first_response() {
     let mut replica = Replica::new(&[(1, 0)], 15);
     replica.log = log(0, 15, 12, 5);
     assert_eq!(replica.fetch().durable_offset, Offset(12));
@@ -381,7 +381,7 @@ fn a_flush_is_reported_before_the_leader_has_said_anything() {
 }
 
 #[test]
-fn the_first_fetch_of_an_epoch_is_answered_also_where_nothing_is_new() {
+fn the_first_fetch_of_an_epoch_gets_a_response_even_without_new_data() {
     let mut site = Site::new(&[1, 2]);
     let mut replica = Replica::new(&[(4, 0)], 10);
     let first = replica.fetch();
@@ -400,7 +400,7 @@ fn the_first_fetch_of_an_epoch_is_answered_also_where_nothing_is_new() {
 }
 
 #[test]
-fn deleted_records_are_gone_when_they_are_on_no_flash_of_the_in_sync_set() {
+fn a_deletion_completes_when_it_is_durable_on_the_in_sync_set() {
     let mut site = Site::new(&[1, 2]);
     site.confirms(NOW, 2, 10, 10);
     site.leader.delete_below(Offset(7));
@@ -430,7 +430,7 @@ fn deleted_records_are_gone_when_they_are_on_no_flash_of_the_in_sync_set() {
 }
 
 #[test]
-fn a_follower_lets_go_of_what_the_leader_has_deleted_once_it_is_on_flash() {
+fn a_follower_trims_deleted_records_once_they_are_on_flash() {
     let mut replica = Replica::new(&[(1, 0)], 12);
     let answer = Answer {
         leader_epoch: LeaderEpoch(5),
@@ -452,7 +452,7 @@ fn a_follower_lets_go_of_what_the_leader_has_deleted_once_it_is_on_flash() {
 }
 
 #[test]
-fn a_follower_waits_longer_after_each_failure_and_as_the_throttle_says() {
+fn a_follower_backs_off_after_failures_and_obeys_the_throttle() {
     let mut replica = Replica::new(&[(1, 0)], 12);
     let mut pauses = Vec::new();
     for _ in 0..8 {
@@ -468,7 +468,7 @@ fn a_follower_waits_longer_after_each_failure_and_as_the_throttle_says() {
 }
 
 #[test]
-fn what_gateways_say_survives_postcard() {
+fn replication_messages_round_trip_through_postcard() {
     let (number, fetch) = (PartitionNumber(300), Site::new(&[1]).fetch(3, 2, 1));
     let bytes = fetch.encode(number);
     assert_eq!(Fetch::decode(&bytes).unwrap(), (number, fetch));

@@ -157,7 +157,7 @@ impl SharePartition {
             let state = if run.is_done { RecordState::Done } else { RecordState::Available };
             partition.push(run.span.last, state, run.deliveries);
         }
-        partition.settle(state.start, partition.end);
+        partition.merge_runs(state.start, partition.end);
         partition
     }
 
@@ -204,10 +204,10 @@ impl SharePartition {
             if want.whole_batches {
                 left = left.max(batch.len());
             }
-            let taken = self.take(now, holder, (batch, left), limits, &mut acquired);
+            let count = self.acquire_batch(now, holder, (batch, left), limits, &mut acquired);
             // Stop at a batch that did not fit.
-            let Some(taken) = taken.filter(|_| batch.last < self.end) else { return acquired };
-            left -= taken;
+            let Some(count) = count.filter(|_| batch.last < self.end) else { return acquired };
+            left -= count;
             next = batch.last.plus(1);
         }
         if left > 0 {
@@ -216,43 +216,43 @@ impl SharePartition {
         acquired
     }
 
-    /// Acquires up to `wanted` available records of a batch, and returns their number. `None` means
-    /// that no later records may be acquired.
-    fn take(
+    /// Acquires up to `requested` available records of a batch, and returns their number. `None`
+    /// means that no later records may be acquired.
+    fn acquire_batch(
         &mut self,
         now: Time,
         holder: Holder,
-        (batch, wanted): (Span, usize),
+        (batch, requested): (Span, usize),
         limits: Limits,
         acquired: &mut Vec<Acquired>,
     ) -> Option<usize> {
-        let room = limits.open_max.saturating_sub(self.open);
-        if batch.last >= self.end && room > 0 {
-            let new = Span { first: self.end, last: batch.last }.len().min(room).min(wanted);
+        let capacity = limits.open_max.saturating_sub(self.open);
+        if batch.last >= self.end && capacity > 0 {
+            let new = Span { first: self.end, last: batch.last }.len().min(capacity).min(requested);
             self.push(Span::of_len(self.end, new).last, RecordState::Available, 0);
         }
         let until = now + limits.lock;
-        let mut taken = 0;
+        let mut count = 0;
         for (span, deliveries) in self.free_in(batch) {
             let (most, is_last) = throttled(span.len(), deliveries, limits.deliveries_max);
             if is_last && !acquired.is_empty() {
                 return None;
             }
-            let span = Span::of_len(span.first, most.min(wanted - taken));
+            let span = Span::of_len(span.first, most.min(requested - count));
             let deliveries = deliveries.saturating_add(1);
             let held = RecordState::Acquired { by: holder, until };
             self.change(span, |run| Run { state: held, deliveries, ..run });
             self.wake = Some(self.wake.map_or(until, |wake| wake.min(until)));
             acquired.push(Acquired { span, deliveries });
-            taken += span.len();
+            count += span.len();
             if is_last {
                 return None;
             }
-            if taken == wanted {
+            if count == requested {
                 break;
             }
         }
-        Some(taken)
+        Some(count)
     }
 
     /// Acknowledges records: all spans, or none if the member has not acquired one of them. Records
@@ -367,7 +367,7 @@ impl SharePartition {
         if span.first <= self.end && span.last >= self.end {
             let first = self.end;
             self.push(span.last, RecordState::Done, 0);
-            self.settle(first, span.last);
+            self.merge_runs(first, span.last);
         }
     }
 
@@ -395,21 +395,21 @@ impl SharePartition {
             *run = to(*run);
             self.open += run.open(*first);
         }
-        self.settle(span.first, span.last);
+        self.merge_runs(span.first, span.last);
     }
 
     /// Splits the run that contains `at`, if there is one.
     fn split(&mut self, at: Offset) {
         let Some((_, run)) = self.runs.range_mut(..at).next_back() else { return };
         if run.last >= at {
-            let behind = *run;
+            let tail = *run;
             run.last = at.plus(-1);
-            self.runs.insert(at, behind);
+            self.runs.insert(at, tail);
         }
     }
 
     /// Merges equal runs around a change, and removes those at the start that are done.
-    fn settle(&mut self, first: Offset, last: Offset) {
+    fn merge_runs(&mut self, first: Offset, last: Offset) {
         let mut at = self.runs.range(..first).next_back().map_or(first, |(at, _)| *at);
         while let Some(run) = self.runs.get(&at).copied().filter(|_| at <= last) {
             let next = run.last.plus(1);

@@ -38,8 +38,8 @@ impl Filter {
         // The pattern must match the entire id, as in Kafka.
         let pattern = request.transactional_id_pattern.filter(|pattern| !pattern.is_empty());
         let pattern = pattern.map(|pattern| {
-            let whole = alloc::format!("^(?:{pattern})$");
-            RegexBuilder::new(&whole).size_limit(PATTERN_BYTES_MAX).build()
+            let anchored = alloc::format!("^(?:{pattern})$");
+            RegexBuilder::new(&anchored).size_limit(PATTERN_BYTES_MAX).build()
         });
         let filter = Filter {
             states: request.state_filters,
@@ -50,10 +50,10 @@ impl Filter {
         Ok((filter, unknown))
     }
 
-    fn passes(&self, wall_ms: i64, id: &str, one: &Transaction) -> bool {
-        let is_long = |ms: i64| one.started_ms >= 0 && wall_ms - one.started_ms > ms;
-        (self.states.is_empty() || self.states.iter().any(|name| name == one.state.name()))
-            && (self.producer_ids.is_empty() || self.producer_ids.contains(&one.producer_id))
+    fn passes(&self, wall_ms: i64, id: &str, txn: &Transaction) -> bool {
+        let is_long = |ms: i64| txn.started_ms >= 0 && wall_ms - txn.started_ms > ms;
+        (self.states.is_empty() || self.states.iter().any(|name| name == txn.state.name()))
+            && (self.producer_ids.is_empty() || self.producer_ids.contains(&txn.producer_id))
             && (self.duration_ms < 0 || is_long(self.duration_ms))
             && self.pattern.as_ref().is_none_or(|pattern| pattern.is_match(id))
     }
@@ -62,36 +62,36 @@ impl Filter {
 impl Transactions {
     pub fn list(&self, now: Time, filter: &Filter) -> impl Iterator<Item = ListedTransaction> {
         let wall_ms = self.clock.wall_ms(now);
-        let known = self.by_id.iter().filter(|(_, one)| one.producer_epoch >= 0);
-        let passing = known.filter(move |(id, one)| filter.passes(wall_ms, id, one));
-        passing.map(|(id, one)| ListedTransaction {
+        let known = self.by_id.iter().filter(|(_, txn)| txn.producer_epoch >= 0);
+        let passing = known.filter(move |(id, txn)| filter.passes(wall_ms, id, txn));
+        passing.map(|(id, txn)| ListedTransaction {
             transactional_id: id.clone(),
-            producer_id: one.producer_id,
-            transaction_state: one.state.name().into(),
+            producer_id: txn.producer_id,
+            transaction_state: txn.state.name().into(),
         })
     }
 
     pub fn describe(&self, id: &str) -> DescribedTransaction {
-        let known = self.by_id.get(id).filter(|one| one.producer_epoch >= 0);
-        let Some(one) = known else {
+        let known = self.by_id.get(id).filter(|txn| txn.producer_epoch >= 0);
+        let Some(txn) = known else {
             return DescribedTransaction {
                 error_code: ErrorCode::TRANSACTIONAL_ID_NOT_FOUND,
                 transactional_id: id.into(),
                 ..DescribedTransaction::default()
             };
         };
-        let topics = one.partitions().iter().map(|(topic, indexes)| DescribedTransactionTopic {
+        let topics = txn.partitions().iter().map(|(topic, indexes)| DescribedTransactionTopic {
             topic: topic.clone(),
             partitions: indexes.iter().copied().collect(),
         });
         DescribedTransaction {
             error_code: ErrorCode::NONE,
             transactional_id: id.into(),
-            transaction_state: one.state.name().into(),
-            transaction_timeout_ms: one.timeout_ms,
-            transaction_start_time_ms: one.started_ms,
-            producer_id: one.producer_id,
-            producer_epoch: one.producer_epoch,
+            transaction_state: txn.state.name().into(),
+            transaction_timeout_ms: txn.timeout_ms,
+            transaction_start_time_ms: txn.started_ms,
+            producer_id: txn.producer_id,
+            producer_epoch: txn.producer_epoch,
             topics: topics.collect(),
         }
     }

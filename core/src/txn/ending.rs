@@ -1,7 +1,7 @@
 //! Transaction markers, timeouts, and the records of state changes that no request triggers.
 
 use super::state::{self, Partitions, Protocol, State, Transaction};
-use super::{Then, Transactions};
+use super::{OnDurable, Transactions};
 use crate::coordinator::AppendToken;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -36,11 +36,11 @@ impl Transactions {
     /// Reports the outcome for one partition of [`Markers`]. `is_marked` means that the partition
     /// has the marker, or was deleted.
     pub fn marked(&mut self, now: Time, id: &str, topic: &str, index: i32, is_marked: bool) {
-        let Some(one) = self.by_id.get_mut(id) else { return };
-        let Some(progress) = &mut one.progress else { return };
-        progress.asked = progress.asked.saturating_sub(1);
+        let Some(txn) = self.by_id.get_mut(id) else { return };
+        let Some(progress) = &mut txn.progress else { return };
+        progress.markers_in_flight = progress.markers_in_flight.saturating_sub(1);
         // Markers that were written before the record was known to be durable are sent again.
-        if !one.state.is_prepared() {
+        if !txn.state.is_prepared() {
             return;
         }
         if is_marked && let Some(indexes) = progress.partitions.get_mut(topic) {
@@ -49,7 +49,7 @@ impl Transactions {
                 progress.partitions.remove(topic);
             }
         }
-        match (progress.asked, progress.partitions.is_empty()) {
+        match (progress.markers_in_flight, progress.partitions.is_empty()) {
             (0, true) => self.complete(now, id),
             (0, false) => {
                 let at = now.plus_ms(MARK_AGAIN_MS);
@@ -61,30 +61,30 @@ impl Transactions {
     }
 
     /// Acts on an id's newest state: starts its timeout, or sends its markers.
-    pub(super) fn follow(&mut self, now: Time, id: &str) {
-        let Some(one) = self.by_id.get_mut(id) else { return };
-        match one.state {
+    pub(super) fn act_on_state(&mut self, now: Time, id: &str) {
+        let Some(txn) = self.by_id.get_mut(id) else { return };
+        match txn.state {
             State::Ongoing => {
-                let timeout_ms = u64::try_from(one.timeout_ms).unwrap_or(0);
-                let timeout_ms = if one.predates_restore() { 0 } else { timeout_ms };
-                let at = *one.progress_mut().due.get_or_insert(now.plus_ms(timeout_ms));
+                let timeout_ms = u64::try_from(txn.timeout_ms).unwrap_or(0);
+                let timeout_ms = if txn.predates_restore() { 0 } else { timeout_ms };
+                let at = *txn.progress_mut().due.get_or_insert(now.plus_ms(timeout_ms));
                 self.outbox.wake_at(at);
             }
-            State::PrepareCommit | State::PrepareAbort => self.mark(now, id),
+            State::PrepareCommit | State::PrepareAbort => self.send_markers(now, id),
             State::Empty | State::CompleteCommit | State::CompleteAbort => {}
         }
     }
 
-    fn mark(&mut self, now: Time, id: &str) {
-        let Some(one) = self.by_id.get_mut(id) else { return };
-        if one.partitions().is_empty() {
+    fn send_markers(&mut self, now: Time, id: &str) {
+        let Some(txn) = self.by_id.get_mut(id) else { return };
+        if txn.partitions().is_empty() {
             return self.complete(now, id);
         }
-        one.set_due(None);
+        txn.set_due(None);
         // Otherwise `appended` has already requested the markers.
-        if one.progress().asked == 0 {
-            one.progress_mut().asked = one.partitions_count() as u32;
-            self.markers.push_back(one.markers(id, self.epoch));
+        if txn.progress().markers_in_flight == 0 {
+            txn.progress_mut().markers_in_flight = txn.partitions_count() as u32;
+            self.markers.push_back(txn.markers(id, self.epoch));
         }
     }
 
@@ -103,20 +103,21 @@ impl Transactions {
         are_local: impl Fn(&Partitions) -> bool,
     ) -> bool {
         let Some(batch) = self.outbox.in_flight_mut(token) else { return false };
-        let said = batch.records.first().map(state::read);
-        let Some(Ok(Some((id, Some(next))))) = said else { return false };
+        let stored = batch.records.first().map(state::read);
+        let Some(Ok(Some((id, Some(next))))) = stored else { return false };
         if next.partitions().is_empty() || !are_local(next.partitions()) {
             return false;
         }
         match next.state {
-            State::Ongoing if batch.then.is_local => {
-                let answer = batch.then.answer.take();
-                answer.into_iter().for_each(|(ticket, answer)| self.outbox.answer(ticket, answer));
+            State::Ongoing if batch.on_durable.is_local => {
+                let reply = batch.on_durable.reply.take();
+                reply.into_iter().for_each(|(ticket, reply)| self.outbox.respond(ticket, reply));
             }
             State::PrepareCommit | State::PrepareAbort => {
-                let Some(one) = self.by_id.get_mut(&id) else { return false };
-                let progress = one.progress_mut();
-                (progress.is_ending, progress.asked) = (true, next.partitions_count() as u32);
+                let Some(txn) = self.by_id.get_mut(&id) else { return false };
+                let progress = txn.progress_mut();
+                (progress.is_ending, progress.markers_in_flight) =
+                    (true, next.partitions_count() as u32);
                 self.markers.push_back(next.markers(&id, self.epoch));
             }
             _ => return false,
@@ -128,35 +129,35 @@ impl Transactions {
     /// record is written later.
     fn complete(&mut self, now: Time, id: &str) {
         let wall_ms = self.clock.wall_ms(now);
-        let Some(one) = self.by_id.get_mut(id) else { return };
-        one.state = match one.state {
+        let Some(txn) = self.by_id.get_mut(id) else { return };
+        txn.state = match txn.state {
             State::PrepareCommit => State::CompleteCommit,
             _ => State::CompleteAbort,
         };
-        one.updated_ms = wall_ms;
-        (one.producer_id, one.producer_epoch) = one.successor();
-        one.progress_mut().next_producer_id = -1;
+        txn.updated_ms = wall_ms;
+        (txn.producer_id, txn.producer_epoch) = txn.successor();
+        txn.progress_mut().next_producer_id = -1;
         self.write_completion_later(now, id);
         self.resume(now, id);
     }
 
     fn write_completion_later(&mut self, now: Time, id: &str) {
         let at = now.plus_ms(COMPLETE_WITHIN_MS);
-        if let Some(one) = self.by_id.get_mut(id) {
-            one.set_due(Some(at));
+        if let Some(txn) = self.by_id.get_mut(id) {
+            txn.set_due(Some(at));
             self.outbox.wake_at(at);
         }
     }
 
     /// Handles a rejected append. The id keeps its previous state.
-    pub(super) fn not_written(&mut self, now: Time, id: &str, token: AppendToken) {
-        let Some(one) = self.by_id.get_mut(id) else { return };
-        if one.progress().pending == Some(token) {
-            one.progress_mut().pending = None;
+    pub(super) fn on_rejected(&mut self, now: Time, id: &str, token: AppendToken) {
+        let Some(txn) = self.by_id.get_mut(id) else { return };
+        if txn.progress().pending == Some(token) {
+            txn.progress_mut().pending = None;
         }
-        if one.producer_epoch < 0 {
+        if txn.producer_epoch < 0 {
             self.by_id.remove(id);
-        } else if one.state.is_complete() && !one.is_pending() {
+        } else if txn.state.is_complete() && !txn.is_pending() {
             self.write_completion_later(now, id);
         }
         self.resume(now, id);
@@ -166,23 +167,23 @@ impl Transactions {
         // Firing may set new timers, so the next deadline is computed at the end.
         self.outbox.set_wake(None);
         self.expire_held(now);
-        let is_due = |one: &Transaction| one.progress().due.is_some_and(|due| due <= now);
+        let is_due = |txn: &Transaction| txn.progress().due.is_some_and(|due| due <= now);
         let due: Vec<String> =
-            self.by_id.iter().filter(|(_, one)| is_due(one)).map(|(id, _)| id.clone()).collect();
+            self.by_id.iter().filter(|(_, txn)| is_due(txn)).map(|(id, _)| id.clone()).collect();
         let mut completes = false;
         for id in due {
-            let Some(one) = self.by_id.get_mut(&id) else { continue };
-            match one.state {
+            let Some(txn) = self.by_id.get_mut(&id) else { continue };
+            match txn.state {
                 State::Ongoing => self.time_out(now, &id),
-                State::PrepareCommit | State::PrepareAbort => self.mark(now, &id),
+                State::PrepareCommit | State::PrepareAbort => self.send_markers(now, &id),
                 State::CompleteCommit | State::CompleteAbort => completes = true,
-                State::Empty => one.set_due(None),
+                State::Empty => txn.set_due(None),
             }
         }
         if completes {
             self.write_completions();
         }
-        let timers = self.by_id.values().filter_map(|one| one.progress().due);
+        let timers = self.by_id.values().filter_map(|txn| txn.progress().due);
         let held = self.held.values().flatten().map(|held| held.until);
         let next = timers.chain(held).min();
         if let Some(next) = next {
@@ -192,12 +193,12 @@ impl Transactions {
 
     /// Aborts a transaction that exceeds `transaction.timeout.ms`, or that was open in a backup.
     fn time_out(&mut self, now: Time, id: &str) {
-        let Some(one) = self.by_id.get_mut(id) else { return };
-        if one.is_pending() {
-            one.set_due(Some(now.plus_ms(MARK_AGAIN_MS)));
+        let Some(txn) = self.by_id.get_mut(id) else { return };
+        if txn.is_pending() {
+            txn.set_due(Some(now.plus_ms(MARK_AGAIN_MS)));
             return;
         }
-        match (one.predates_restore(), one.timeout_ms) {
+        match (txn.predates_restore(), txn.timeout_ms) {
             (true, _) => log::info!(
                 "transactional id {id:?}: aborted a transaction that was open in the restored \
                  backup"
@@ -206,35 +207,35 @@ impl Transactions {
                 "transactional id {id:?}: transaction timed out after {ms} ms and was aborted"
             ),
         }
-        one.set_due(Some(now.plus_ms(MARK_AGAIN_MS)));
-        let aborted = one.aborted(one.producer(), self.clock.wall_ms(now));
-        self.write(id, &aborted, Then::default());
+        txn.set_due(Some(now.plus_ms(MARK_AGAIN_MS)));
+        let aborted = txn.aborted(txn.producer(), self.clock.wall_ms(now));
+        self.write(id, &aborted, OnDurable::default());
     }
 
     /// Writes the records of all complete transactions in one batch.
     fn write_completions(&mut self) {
         let mut records = Vec::new();
-        for (id, one) in &mut self.by_id {
-            let is_due = one.progress().due.is_some();
-            if one.state.is_complete() && !one.is_pending() && is_due {
-                one.set_due(None);
-                records.push(one.record(id));
+        for (id, txn) in &mut self.by_id {
+            let is_due = txn.progress().due.is_some();
+            if txn.state.is_complete() && !txn.is_pending() && is_due {
+                txn.set_due(None);
+                records.push(txn.record(id));
             }
         }
         if !records.is_empty() {
-            self.outbox.append(records, Then::default());
+            self.outbox.append(records, OnDurable::default());
         }
     }
 
     /// Appends an id's next state. No other change to the id starts until it is durable.
-    pub(super) fn write(&mut self, id: &str, next: &Transaction, then: Then) {
-        let token = self.outbox.append(Vec::from([next.record(id)]), then);
-        let one = self.by_id.entry(id.into()).or_default();
-        one.progress_mut().pending = Some(token);
-        one.previous = next.previous;
+    pub(super) fn write(&mut self, id: &str, next: &Transaction, on_durable: OnDurable) {
+        let token = self.outbox.append(Vec::from([next.record(id)]), on_durable);
+        let txn = self.by_id.entry(id.into()).or_default();
+        txn.progress_mut().pending = Some(token);
+        txn.previous = next.previous;
         // This record also implies that the last transaction is complete.
-        if one.state.is_complete() {
-            one.set_due(None);
+        if txn.state.is_complete() {
+            txn.set_due(None);
         }
     }
 }

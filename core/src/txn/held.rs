@@ -1,7 +1,7 @@
 //! Requests that wait until an earlier change of the same transactional id is complete. Kafka
 //! instead returns CONCURRENT_TRANSACTIONS immediately, and clients retry.
 
-use super::requests::uninitialised;
+use super::requests::init_error;
 use super::{Enrolment, Transactions};
 use crate::coordinator::Ticket;
 use alloc::boxed::Box;
@@ -21,21 +21,21 @@ const HELD_MAX: usize = 16;
 pub(super) struct Held {
     pub until: Time,
     ticket: Ticket,
-    asked: Asked,
+    request: HeldRequest,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Asked {
+pub(super) enum HeldRequest {
     /// InitProducerId, with a new producer id if one is needed.
-    Begin(InitProducerIdRequest, Option<i64>),
-    Enrol(Box<Enrolment>),
+    InitProducerId(InitProducerIdRequest, Option<i64>),
+    AddPartitions(Box<Enrolment>),
 }
 
 impl Held {
     pub fn refused(self, code: ErrorCode) -> (Ticket, AnyResponse) {
-        let response = match self.asked {
-            Asked::Begin(..) => uninitialised(code),
-            Asked::Enrol(enrolment) => enrolment.refused(code),
+        let response = match self.request {
+            HeldRequest::InitProducerId(..) => init_error(code),
+            HeldRequest::AddPartitions(addition) => addition.refused(code),
         };
         (self.ticket, response)
     }
@@ -43,13 +43,13 @@ impl Held {
 
 impl Transactions {
     /// Queues a request after the others for the same id.
-    pub(super) fn hold(&mut self, now: Time, id: &str, ticket: Ticket, asked: Asked) {
+    pub(super) fn hold(&mut self, now: Time, id: &str, ticket: Ticket, request: HeldRequest) {
         let until = now.plus_ms(HELD_MS);
-        let held = Held { until, ticket, asked };
+        let held = Held { until, ticket, request };
         let all = self.held.entry(id.into()).or_default();
         if all.len() >= HELD_MAX {
             let (ticket, response) = held.refused(ErrorCode::CONCURRENT_TRANSACTIONS);
-            return self.outbox.answer(ticket, response);
+            return self.outbox.respond(ticket, response);
         }
         all.push_back(held);
         self.outbox.wake_at(until);
@@ -57,18 +57,22 @@ impl Transactions {
 
     /// Processes held requests in order, until one of them begins another change.
     pub(super) fn resume(&mut self, now: Time, id: &str) {
-        while self.by_id.get(id).is_none_or(|one| !one.is_busy()) {
+        while self.by_id.get(id).is_none_or(|txn| !txn.is_busy()) {
             let Some(all) = self.held.get_mut(id) else { return };
             let next = all.pop_front();
             if all.is_empty() {
                 self.held.remove(id);
             }
             match next {
-                Some(Held { ticket, asked: Asked::Begin(request, new_id), .. }) => {
+                Some(Held {
+                    ticket,
+                    request: HeldRequest::InitProducerId(request, new_id),
+                    ..
+                }) => {
                     self.init_producer_id(now, request, new_id, ticket);
                 }
-                Some(Held { ticket, asked: Asked::Enrol(enrolment), .. }) => {
-                    self.enrol(now, *enrolment, ticket);
+                Some(Held { ticket, request: HeldRequest::AddPartitions(addition), .. }) => {
+                    self.enrol(now, *addition, ticket);
                 }
                 None => {}
             }
@@ -82,7 +86,7 @@ impl Transactions {
                 && let Some(held) = all.pop_front()
             {
                 let (ticket, response) = held.refused(ErrorCode::CONCURRENT_TRANSACTIONS);
-                outbox.answer(ticket, response);
+                outbox.respond(ticket, response);
             }
             !all.is_empty()
         });

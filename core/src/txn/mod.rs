@@ -56,7 +56,7 @@ mod state;
 mod tests;
 
 use crate::coordinator::{
-    AppendToken, Clock, Ended, Machine, Outbox, Output, Record, Ticket, refused_append,
+    AppendToken, Clock, Ended, Machine, Outbox, Output, Record, Ticket, append_error_code,
 };
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::String;
@@ -75,7 +75,7 @@ pub use requests::{Enrolment, refusal};
 pub use state::{Partitions, Protocol, State};
 
 /// The minimum interval between repeats of a warning.
-const SAY_EVERY_MS: u64 = 60_000;
+const LOG_EVERY_MS: u64 = 60_000;
 
 /// Kafka's broker configs for transactions.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -104,15 +104,15 @@ impl Default for Settings {
 
 /// The response to send once a batch is durable.
 #[derive(Clone, Debug, Default)]
-struct Then {
-    answer: Option<(Ticket, AnyResponse)>,
+struct OnDurable {
+    reply: Option<(Ticket, AnyResponse)>,
     /// Whether the request came from this gateway itself: see [`Transactions::appended`].
     is_local: bool,
 }
 
-impl Then {
-    fn answer(ticket: Ticket, response: AnyResponse) -> Then {
-        Then { answer: Some((ticket, response)), is_local: false }
+impl OnDurable {
+    fn respond(ticket: Ticket, response: AnyResponse) -> OnDurable {
+        OnDurable { reply: Some((ticket, response)), is_local: false }
     }
 }
 
@@ -127,17 +127,17 @@ pub struct Transactions {
     /// The total number of partitions in all transactions.
     partitions_count: usize,
     /// The number of ids in this gateway's other coordinators.
-    elsewhere: usize,
+    other_ids: usize,
     clock: Clock,
     /// The time of the next check for expired ids.
     expiry_due: Time,
-    outbox: Outbox<Then>,
+    outbox: Outbox<OnDurable>,
     markers: VecDeque<Markers>,
     /// Requests that wait for an earlier change of the same id.
     held: BTreeMap<String, VecDeque<Held>>,
     /// The time of the last warning about the id limit, which is rate-limited because clients
     /// retry.
-    limit_said: Option<Time>,
+    limit_logged_at: Option<Time>,
 }
 
 impl Transactions {
@@ -147,13 +147,13 @@ impl Transactions {
             epoch,
             by_id: BTreeMap::new(),
             partitions_count: 0,
-            elsewhere: 0,
+            other_ids: 0,
             clock: Clock::default(),
             expiry_due: Time::ZERO,
             outbox: Outbox::default(),
             markers: VecDeque::new(),
             held: BTreeMap::new(),
-            limit_said: None,
+            limit_logged_at: None,
         }
     }
 
@@ -168,12 +168,12 @@ impl Transactions {
 
     /// Sets the number of ids in this gateway's other coordinators, which share the limit.
     pub fn set_elsewhere(&mut self, ids: usize) {
-        self.elsewhere = ids;
+        self.other_ids = ids;
     }
 
-    fn say_limit(&mut self, now: Time, id: &str) {
-        if self.limit_said.is_none_or(|said| now >= said.plus_ms(SAY_EVERY_MS)) {
-            self.limit_said = Some(now);
+    fn log_limit(&mut self, now: Time, id: &str) {
+        if self.limit_logged_at.is_none_or(|at| now >= at.plus_ms(LOG_EVERY_MS)) {
+            self.limit_logged_at = Some(now);
             log::warn!(
                 "transactional id {id:?} is refused: this gateway has reached its limit of \
                  {TRANSACTIONAL_IDS_MAX} ids. Unused ids expire after a week. Give each producer a \
@@ -183,7 +183,7 @@ impl Transactions {
     }
 
     fn is_full(&self) -> bool {
-        self.by_id.len() + self.elsewhere >= TRANSACTIONAL_IDS_MAX
+        self.by_id.len() + self.other_ids >= TRANSACTIONAL_IDS_MAX
     }
 
     /// Removes ids that have been idle for longer than the expiration time. `latest_ms` caps the
@@ -194,58 +194,59 @@ impl Transactions {
         };
         self.expiry_due = now.plus_ms(self.settings.expiration_interval_ms);
         let before_ms = self.clock.wall_ms(now).min(latest_ms) - self.settings.expiration_ms;
-        let is_old = |one: &Transaction| {
-            let updated_ms = if one.updated_ms < 0 { first_ms } else { one.updated_ms };
-            let is_idle = one.state == State::Empty || one.state.is_complete();
-            is_idle && !one.is_pending() && updated_ms <= before_ms
+        let is_old = |txn: &Transaction| {
+            let updated_ms = if txn.updated_ms < 0 { first_ms } else { txn.updated_ms };
+            let is_idle = txn.state == State::Empty || txn.state.is_complete();
+            is_idle && !txn.is_pending() && updated_ms <= before_ms
         };
-        let old = self.by_id.iter_mut().filter(|(_, one)| is_old(one));
+        let old = self.by_id.iter_mut().filter(|(_, txn)| is_old(txn));
         let mut records = Vec::new();
-        for (id, one) in old {
+        for (id, txn) in old {
             // Cancel the timer of an id that is about to be removed.
-            one.set_due(None);
-            records.push(Record { key: one.record(id).key, value: None });
+            txn.set_due(None);
+            records.push(Record { key: txn.record(id).key, value: None });
         }
         if !records.is_empty() {
-            self.outbox.append(records, Then::default());
+            self.outbox.append(records, OnDurable::default());
         }
     }
 
     /// Applies an id's durable state, or removes the id for a tombstone.
-    fn keep(&mut self, id: String, said: Option<Transaction>) {
+    fn apply_durable(&mut self, id: String, stored: Option<Transaction>) {
         let before = self.by_id.get(&id).map_or(0, Transaction::partitions_count);
-        let after = said.as_ref().map_or(0, Transaction::partitions_count);
+        let after = stored.as_ref().map_or(0, Transaction::partitions_count);
         self.partitions_count = self.partitions_count - before + after;
-        let Some(said) = said else {
+        let Some(stored) = stored else {
             // A producer may have reinitialised the id meanwhile.
-            if self.by_id.get(&id).is_some_and(|one| !one.is_pending()) {
+            if self.by_id.get(&id).is_some_and(|txn| !txn.is_pending()) {
                 self.by_id.remove(&id);
             }
             return;
         };
-        let one = self.by_id.entry(id).or_default();
-        let previous = match said.protocol {
-            Protocol::First => one.previous,
-            Protocol::Second => said.previous,
+        let txn = self.by_id.entry(id).or_default();
+        let previous = match stored.protocol {
+            Protocol::First => txn.previous,
+            Protocol::Second => stored.previous,
         };
-        let Progress { pending, asked, due, .. } = *one.progress();
-        let due = due.filter(|_| one.state == said.state);
-        let predates_restore = said.producer_id < self.settings.first_producer_id;
-        *one = Transaction { previous, ..said };
+        let Progress { pending, markers_in_flight, due, .. } = *txn.progress();
+        let due = due.filter(|_| txn.state == stored.state);
+        let predates_restore = stored.producer_id < self.settings.first_producer_id;
+        *txn = Transaction { previous, ..stored };
         if predates_restore {
-            one.progress_mut().predates_restore = true;
+            txn.progress_mut().predates_restore = true;
         }
-        if pending.is_some() || asked > 0 || due.is_some() {
-            let progress = one.progress_mut();
-            (progress.pending, progress.asked, progress.due) = (pending, asked, due);
+        if pending.is_some() || markers_in_flight > 0 || due.is_some() {
+            let progress = txn.progress_mut();
+            (progress.pending, progress.markers_in_flight, progress.due) =
+                (pending, markers_in_flight, due);
         }
     }
 }
 
 impl Machine for Transactions {
     fn apply(&mut self, record: &Record, _: Option<i64>) -> Result<(), Malformed> {
-        if let Some((id, said)) = state::read(record)? {
-            self.keep(id, said);
+        if let Some((id, stored)) = state::read(record)? {
+            self.apply_durable(id, stored);
         }
         Ok(())
     }
@@ -258,39 +259,39 @@ impl Machine for Transactions {
         self.expiry_due = now.plus_ms(self.settings.expiration_interval_ms);
         let ids: Vec<String> = self.by_id.keys().cloned().collect();
         for id in ids {
-            self.follow(now, &id);
+            self.act_on_state(now, &id);
         }
     }
 
     fn durable(&mut self, now: Time, token: AppendToken) {
         let batch = self.outbox.take_oldest(token);
         for record in &batch.records {
-            let said = state::read(record).expect("our own records are well-formed");
-            let Some((id, said)) = said else { continue };
-            if let Some(one) = self.by_id.get_mut(&id)
-                && one.progress().pending == Some(token)
+            let stored = state::read(record).expect("our own records are well-formed");
+            let Some((id, stored)) = stored else { continue };
+            if let Some(txn) = self.by_id.get_mut(&id)
+                && txn.progress().pending == Some(token)
             {
-                one.progress_mut().pending = None;
+                txn.progress_mut().pending = None;
             }
-            self.keep(id.clone(), said);
-            self.follow(now, &id);
+            self.apply_durable(id.clone(), stored);
+            self.act_on_state(now, &id);
             self.resume(now, &id);
         }
-        if let Some((ticket, response)) = batch.then.answer {
-            self.outbox.answer(ticket, response);
+        if let Some((ticket, response)) = batch.on_durable.reply {
+            self.outbox.respond(ticket, response);
         }
     }
 
     fn refused(&mut self, now: Time, token: AppendToken, code: ErrorCode) {
-        let Some(batch) = self.outbox.take(token) else { return };
+        let Some(batch) = self.outbox.remove(token) else { return };
         for record in &batch.records {
             if let Ok(Some((id, _))) = state::read(record) {
-                self.not_written(now, &id, token);
+                self.on_rejected(now, &id, token);
             }
         }
-        if let Some((ticket, mut response)) = batch.then.answer {
-            requests::fail(&mut response, refused_append(code));
-            self.outbox.answer(ticket, response);
+        if let Some((ticket, mut response)) = batch.on_durable.reply {
+            requests::fail(&mut response, append_error_code(code));
+            self.outbox.respond(ticket, response);
         }
     }
 
@@ -311,14 +312,14 @@ impl Machine for Transactions {
 
     fn resign(self, _: Time) -> Vec<(Ticket, AnyResponse)> {
         let code = ErrorCode::NOT_COORDINATOR;
-        let (mut told, waiting) = self.outbox.resign();
+        let (mut responses, waiting) = self.outbox.resign();
         let held = self.held.into_values().flatten();
-        told.extend(held.map(|held| held.refused(code)));
-        let waiting = waiting.into_iter().filter_map(|then| then.answer);
-        told.extend(waiting.map(|(ticket, mut response)| {
+        responses.extend(held.map(|held| held.refused(code)));
+        let waiting = waiting.into_iter().filter_map(|on_durable| on_durable.reply);
+        responses.extend(waiting.map(|(ticket, mut response)| {
             requests::fail(&mut response, code);
             (ticket, response)
         }));
-        told
+        responses
     }
 }

@@ -8,7 +8,7 @@
 
 use super::requests::fail;
 use super::state::{NO_PRODUCER, Protocol, State, Transaction};
-use super::{Enrolment, Then, Transactions};
+use super::{Enrolment, OnDurable, Transactions};
 use crate::coordinator::Ticket;
 use weir_protocol::error::ErrorCode;
 use weir_protocol::types::Time;
@@ -18,8 +18,8 @@ use weir_protocol::wire::txn::{AddPartitionsToTxnResponse, EndTxnRequest, EndTxn
 impl Transactions {
     /// Whether [`Transactions::end_and_bump`] needs a new producer id for this id.
     pub fn end_needs_producer_id(&self, transactional_id: &str) -> bool {
-        let one = self.by_id.get(transactional_id);
-        one.is_some_and(|one| one.is_exhausted() && !one.is_busy())
+        let txn = self.by_id.get(transactional_id);
+        txn.is_some_and(|txn| txn.is_exhausted() && !txn.is_busy())
     }
 
     /// Handles EndTxn of protocol version 2. An abort without partitions is allowed, because
@@ -37,43 +37,43 @@ impl Transactions {
         let decided = match self.by_id.get(id) {
             _ if id.is_empty() => Err(ErrorCode::INVALID_REQUEST),
             None => Err(ErrorCode::INVALID_PRODUCER_ID_MAPPING),
-            Some(one) => one.check_end(producer, request.committed).and_then(|how| match how {
-                Some(state) => one.bumped(state, new_id, wall_ms).map(Ok),
-                None => Ok(Err(one.producer())),
+            Some(txn) => txn.check_end(producer, request.committed).and_then(|how| match how {
+                Some(state) => txn.bumped(state, new_id, wall_ms).map(Ok),
+                None => Ok(Err(txn.producer())),
             }),
         };
         match decided {
             Ok(Ok(next)) => {
                 let response = ended(ErrorCode::NONE, next.successor());
-                self.write(id, &next, Then::answer(ticket, response));
+                self.write(id, &next, OnDurable::respond(ticket, response));
             }
-            Ok(Err(producer)) => self.outbox.answer(ticket, ended(ErrorCode::NONE, producer)),
-            Err(code) => self.outbox.answer(ticket, ended(code, NO_PRODUCER)),
+            Ok(Err(producer)) => self.outbox.respond(ticket, ended(ErrorCode::NONE, producer)),
+            Err(code) => self.outbox.respond(ticket, ended(code, NO_PRODUCER)),
         }
     }
 
     /// Verifies that partitions are in a producer's transaction. Records that are not durable yet
     /// can be ignored, because the partition's leader notices a marker that arrives meanwhile.
-    pub fn verify(&self, enrolment: Enrolment) -> AnyResponse {
+    pub fn verify(&self, addition: Enrolment) -> AnyResponse {
         let Enrolment { transactional_id, producer_id, producer_epoch, mut response, .. } =
-            enrolment;
-        let one = self.by_id.get(&transactional_id).filter(|one| one.producer_id == producer_id);
-        let refused = match one {
+            addition;
+        let txn = self.by_id.get(&transactional_id).filter(|txn| txn.producer_id == producer_id);
+        let refused = match txn {
             None => Some(ErrorCode::INVALID_PRODUCER_ID_MAPPING),
             // It may be the transaction of this epoch, whose markers are being written.
-            Some(one) if one.state.is_prepared() || one.progress().is_ending => {
+            Some(txn) if txn.state.is_prepared() || txn.progress().is_ending => {
                 Some(ErrorCode::CONCURRENT_TRANSACTIONS)
             }
-            Some(one) if one.producer_epoch != producer_epoch || one.predates_restore() => {
+            Some(txn) if txn.producer_epoch != producer_epoch || txn.predates_restore() => {
                 Some(ErrorCode::PRODUCER_FENCED)
             }
             Some(_) => None,
         };
         if let Some(code) = refused {
             fail(&mut response, code);
-        } else if let (Some(one), AnyResponse::AddPartitionsToTxn(response)) = (one, &mut response)
+        } else if let (Some(txn), AnyResponse::AddPartitionsToTxn(response)) = (txn, &mut response)
         {
-            one.refuse_unknown(response);
+            txn.reject_unknown(response);
         }
         response
     }
@@ -137,7 +137,7 @@ impl Transaction {
         Ok(next)
     }
 
-    fn refuse_unknown(&self, response: &mut AddPartitionsToTxnResponse) {
+    fn reject_unknown(&self, response: &mut AddPartitionsToTxnResponse) {
         let transactions = response.results_by_transaction.iter_mut();
         for topic in transactions.flat_map(|transaction| &mut transaction.topic_results) {
             let known = self.partitions().get(&topic.name);

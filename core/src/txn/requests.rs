@@ -1,8 +1,8 @@
 //! The requests of producers: InitProducerId, AddPartitionsToTxn, AddOffsetsToTxn and EndTxn.
 
-use super::held::Asked;
+use super::held::HeldRequest;
 use super::state::{NO_PRODUCER, Partitions, Protocol, State, Transaction};
-use super::{Then, Transactions};
+use super::{OnDurable, Transactions};
 use crate::coordinator::Ticket;
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -32,8 +32,8 @@ pub struct Enrolment {
 impl Transactions {
     /// Whether [`Transactions::init_producer_id`] needs a new producer id for this id.
     pub fn needs_producer_id(&self, transactional_id: &str) -> bool {
-        self.by_id.get(transactional_id).is_none_or(|one| {
-            one.producer_epoch < 0 || one.is_exhausted() && one.state != State::Ongoing
+        self.by_id.get(transactional_id).is_none_or(|txn| {
+            txn.producer_epoch < 0 || txn.is_exhausted() && txn.state != State::Ongoing
         })
     }
 
@@ -54,30 +54,30 @@ impl Transactions {
         } else if !(1..=self.settings.timeout_ms_max).contains(&request.transaction_timeout_ms) {
             Some(ErrorCode::INVALID_TRANSACTION_TIMEOUT)
         } else if !is_known && self.is_full() {
-            self.say_limit(now, &id);
+            self.log_limit(now, &id);
             Some(ErrorCode::COORDINATOR_NOT_AVAILABLE)
         } else {
             None
         };
         if let Some(code) = refused {
-            return self.outbox.answer(ticket, uninitialised(code));
+            return self.outbox.respond(ticket, init_error(code));
         }
         let new = Transaction::default();
-        let one = self.by_id.get(&id).unwrap_or(&new);
-        if one.is_busy() {
-            return self.hold(now, &id, ticket, Asked::Begin(request, new_id));
+        let txn = self.by_id.get(&id).unwrap_or(&new);
+        if txn.is_busy() {
+            return self.hold(now, &id, ticket, HeldRequest::InitProducerId(request, new_id));
         }
         let wall_ms = self.clock.wall_ms(now);
-        match one.initialised(producer, new_id) {
-            Err(code) => self.outbox.answer(ticket, uninitialised(code)),
+        match txn.initialised(producer, new_id) {
+            Err(code) => self.outbox.respond(ticket, init_error(code)),
             // The client retries, and gets the epoch after the one that the abort takes.
-            Ok(_) if one.state == State::Ongoing => {
-                let aborted = one.aborted(producer, wall_ms);
-                let response = uninitialised(ErrorCode::CONCURRENT_TRANSACTIONS);
-                self.write(&id, &aborted, Then::answer(ticket, response));
+            Ok(_) if txn.state == State::Ongoing => {
+                let aborted = txn.aborted(producer, wall_ms);
+                let response = init_error(ErrorCode::CONCURRENT_TRANSACTIONS);
+                self.write(&id, &aborted, OnDurable::respond(ticket, response));
             }
             Ok((producer_id, producer_epoch)) => {
-                let mut next = one.next(State::Empty, wall_ms);
+                let mut next = txn.next(State::Empty, wall_ms);
                 (next.producer_id, next.producer_epoch) = (producer_id, producer_epoch);
                 next.timeout_ms = request.transaction_timeout_ms;
                 next.started_ms = -1;
@@ -85,36 +85,36 @@ impl Transactions {
                 let response =
                     InitProducerIdResponse { producer_id, producer_epoch, ..Default::default() };
                 let response = AnyResponse::InitProducerId(response);
-                self.write(&id, &next, Then::answer(ticket, response));
+                self.write(&id, &next, OnDurable::respond(ticket, response));
             }
         }
     }
 
     /// Adds partitions to a producer's transaction, and starts the transaction if necessary.
-    pub fn enrol(&mut self, now: Time, enrolment: Enrolment, ticket: Ticket) {
-        let Enrolment { transactional_id: id, producer_id, producer_epoch, .. } = &enrolment;
+    pub fn enrol(&mut self, now: Time, addition: Enrolment, ticket: Ticket) {
+        let Enrolment { transactional_id: id, producer_id, producer_epoch, .. } = &addition;
         // The producer may have the id and epoch of a record that is not on flash yet.
         if self.by_id.get(id).is_some_and(Transaction::is_busy) {
             let id = id.clone();
-            return self.hold(now, &id, ticket, Asked::Enrol(Box::new(enrolment)));
+            return self.hold(now, &id, ticket, HeldRequest::AddPartitions(Box::new(addition)));
         }
         let checked = self.check_producer(id, (*producer_id, *producer_epoch));
-        let one = match checked {
-            Ok(one) => one,
-            Err(code) => return self.outbox.answer(ticket, enrolment.refused(code)),
+        let txn = match checked {
+            Ok(txn) => txn,
+            Err(code) => return self.outbox.respond(ticket, addition.refused(code)),
         };
         let wall_ms = self.clock.wall_ms(now);
-        let mut next = one.next(State::Ongoing, wall_ms);
-        next.protocol = enrolment.protocol;
-        if one.state != State::Ongoing {
+        let mut next = txn.next(State::Ongoing, wall_ms);
+        next.protocol = addition.protocol;
+        if txn.state != State::Ongoing {
             next.started_ms = wall_ms;
         }
-        for (topic, indexes) in &enrolment.partitions {
+        for (topic, indexes) in &addition.partitions {
             next.progress_mut().partitions.entry(topic.clone()).or_default().extend(indexes);
         }
-        let added = next.partitions_count() - one.partitions_count();
-        if one.state == State::Ongoing && added == 0 {
-            return self.outbox.answer(ticket, enrolment.response);
+        let added = next.partitions_count() - txn.partitions_count();
+        if txn.state == State::Ongoing && added == 0 {
+            return self.outbox.respond(ticket, addition.response);
         }
         if self.partitions_count + added > TRANSACTION_PARTITIONS_MAX {
             weir_protocol::limit_reached!(
@@ -122,10 +122,10 @@ impl Transactions {
                  partitions: producers wait until other transactions end"
             );
             let code = ErrorCode::COORDINATOR_NOT_AVAILABLE;
-            return self.outbox.answer(ticket, enrolment.refused(code));
+            return self.outbox.respond(ticket, addition.refused(code));
         }
-        let answer = Some((ticket, enrolment.response.clone()));
-        self.write(id, &next, Then { answer, is_local: enrolment.is_local });
+        let reply = Some((ticket, addition.response.clone()));
+        self.write(id, &next, OnDurable { reply, is_local: addition.is_local });
     }
 
     /// Handles EndTxn of protocol version 1. It may end a transaction that started with version 2,
@@ -133,14 +133,14 @@ impl Transactions {
     pub fn end(&mut self, now: Time, request: &EndTxnRequest, ticket: Ticket) {
         let id = &request.transactional_id;
         let producer = (request.producer_id, request.producer_epoch);
-        let decided = self.check_producer(id, producer).and_then(|one| {
+        let decided = self.check_producer(id, producer).and_then(|txn| {
             let (prepared, complete) = match request.committed {
                 true => (State::PrepareCommit, State::CompleteCommit),
                 false => (State::PrepareAbort, State::CompleteAbort),
             };
-            match one.state {
+            match txn.state {
                 State::Ongoing => {
-                    let next = one.next(prepared, self.clock.wall_ms(now));
+                    let next = txn.next(prepared, self.clock.wall_ms(now));
                     Ok(Some(Transaction { protocol: Protocol::First, ..next }))
                 }
                 // A retry after a lost response.
@@ -149,15 +149,15 @@ impl Transactions {
                 _ => Err(ErrorCode::INVALID_TXN_STATE),
             }
         });
-        let answer = |error_code| {
+        let reply = |error_code| {
             AnyResponse::EndTxn(EndTxnResponse { error_code, ..EndTxnResponse::default() })
         };
         match decided {
             Ok(Some(next)) => {
-                self.write(id, &next, Then::answer(ticket, answer(ErrorCode::NONE)));
+                self.write(id, &next, OnDurable::respond(ticket, reply(ErrorCode::NONE)));
             }
-            Ok(None) => self.outbox.answer(ticket, answer(ErrorCode::NONE)),
-            Err(code) => self.outbox.answer(ticket, answer(code)),
+            Ok(None) => self.outbox.respond(ticket, reply(ErrorCode::NONE)),
+            Err(code) => self.outbox.respond(ticket, reply(code)),
         }
     }
 
@@ -165,17 +165,17 @@ impl Transactions {
         if id.is_empty() {
             return Err(ErrorCode::INVALID_REQUEST);
         }
-        let one = self.by_id.get(id).ok_or(ErrorCode::INVALID_PRODUCER_ID_MAPPING)?;
-        if one.producer_id != producer.0 {
+        let txn = self.by_id.get(id).ok_or(ErrorCode::INVALID_PRODUCER_ID_MAPPING)?;
+        if txn.producer_id != producer.0 {
             return Err(ErrorCode::INVALID_PRODUCER_ID_MAPPING);
         }
-        if one.producer_epoch != producer.1 || one.predates_restore() {
+        if txn.producer_epoch != producer.1 || txn.predates_restore() {
             return Err(ErrorCode::PRODUCER_FENCED);
         }
-        if one.is_pending() {
+        if txn.is_pending() {
             return Err(ErrorCode::CONCURRENT_TRANSACTIONS);
         }
-        Ok(one)
+        Ok(txn)
     }
 }
 
@@ -207,7 +207,7 @@ impl Transaction {
     }
 }
 
-pub(super) fn uninitialised(error_code: ErrorCode) -> AnyResponse {
+pub(super) fn init_error(error_code: ErrorCode) -> AnyResponse {
     AnyResponse::InitProducerId(InitProducerIdResponse {
         error_code,
         producer_epoch: -1,
@@ -218,7 +218,7 @@ pub(super) fn uninitialised(error_code: ErrorCode) -> AnyResponse {
 /// Turns a response into an error response.
 pub(super) fn fail(response: &mut AnyResponse, code: ErrorCode) {
     match response {
-        AnyResponse::InitProducerId(_) => *response = uninitialised(code),
+        AnyResponse::InitProducerId(_) => *response = init_error(code),
         AnyResponse::AddPartitionsToTxn(response) => {
             let named = response.results_by_transaction.iter_mut();
             let topics = named.flat_map(|transaction| &mut transaction.topic_results);
@@ -237,8 +237,8 @@ pub(super) fn fail(response: &mut AnyResponse, code: ErrorCode) {
 /// The error response to a transaction request. `None` for any other request.
 pub fn refusal(request: &AnyRequest, code: ErrorCode) -> Option<AnyResponse> {
     let mut response = match request {
-        AnyRequest::InitProducerId(_) => uninitialised(code),
-        AnyRequest::AddPartitionsToTxn(request) => enrolled(request),
+        AnyRequest::InitProducerId(_) => init_error(code),
+        AnyRequest::AddPartitionsToTxn(request) => added_response(request),
         AnyRequest::AddOffsetsToTxn(_) => AnyResponse::AddOffsetsToTxn(Default::default()),
         AnyRequest::EndTxn(_) => AnyResponse::EndTxn(Default::default()),
         _ => return None,
@@ -248,14 +248,14 @@ pub fn refusal(request: &AnyRequest, code: ErrorCode) -> Option<AnyResponse> {
 }
 
 /// The response that reports all requested partitions as added.
-pub(super) fn enrolled(request: &AddPartitionsToTxnRequest) -> AnyResponse {
+pub(super) fn added_response(request: &AddPartitionsToTxnRequest) -> AnyResponse {
     AnyResponse::AddPartitionsToTxn(AddPartitionsToTxnResponse {
-        results_by_topic_v3_and_below: all_enrolled(&request.v3_and_below_topics),
+        results_by_topic_v3_and_below: all_added(&request.v3_and_below_topics),
         ..AddPartitionsToTxnResponse::default()
     })
 }
 
-fn all_enrolled(topics: &[AddPartitionsToTxnTopic]) -> Vec<AddPartitionsToTxnTopicResult> {
+fn all_added(topics: &[AddPartitionsToTxnTopic]) -> Vec<AddPartitionsToTxnTopicResult> {
     let partition = |index: &i32| AddPartitionsToTxnPartitionResult {
         partition_index: *index,
         partition_error_code: ErrorCode::NONE,
@@ -283,23 +283,23 @@ impl Enrolment {
             producer_epoch: request.v3_and_below_producer_epoch,
             protocol: Protocol::First,
             partitions: partitions_of(&request.v3_and_below_topics),
-            response: enrolled(request),
+            response: added_response(request),
             is_local: false,
         }
     }
 
     /// Converts AddPartitionsToTxn version 4 or later, which gateways send on behalf of producers.
-    pub fn of_transaction(asked: AddPartitionsToTxnTransaction, is_local: bool) -> Enrolment {
+    pub fn of_transaction(request: AddPartitionsToTxnTransaction, is_local: bool) -> Enrolment {
         let result = AddPartitionsToTxnResult {
-            transactional_id: asked.transactional_id.clone(),
-            topic_results: all_enrolled(&asked.topics),
+            transactional_id: request.transactional_id.clone(),
+            topic_results: all_added(&request.topics),
         };
         Enrolment {
-            transactional_id: asked.transactional_id,
-            producer_id: asked.producer_id,
-            producer_epoch: asked.producer_epoch,
+            transactional_id: request.transactional_id,
+            producer_id: request.producer_id,
+            producer_epoch: request.producer_epoch,
             protocol: Protocol::Second,
-            partitions: partitions_of(&asked.topics),
+            partitions: partitions_of(&request.topics),
             response: AnyResponse::AddPartitionsToTxn(AddPartitionsToTxnResponse {
                 results_by_transaction: Vec::from([result]),
                 ..AddPartitionsToTxnResponse::default()

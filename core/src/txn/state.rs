@@ -134,7 +134,7 @@ pub(super) struct Progress {
     /// Whether the markers were requested before the record with the outcome was flushed.
     pub is_ending: bool,
     /// The number of partitions whose leaders have not responded to WriteTxnMarkers.
-    pub asked: u32,
+    pub markers_in_flight: u32,
     /// The id's timer, depending on its state: the transaction timeout (ongoing), the retry of
     /// WriteTxnMarkers (prepared), or the write of the completion record (complete).
     pub due: Option<Time>,
@@ -148,7 +148,7 @@ static NO_PROGRESS: Progress = Progress {
     next_producer_id: -1,
     pending: None,
     is_ending: false,
-    asked: 0,
+    markers_in_flight: 0,
     due: None,
     predates_restore: false,
 };

@@ -170,19 +170,19 @@ fn a_campaign_loses_nothing() {
 
 /// Two segments of a slot had the same number, and the footer of the first hid the second.
 #[test]
-fn what_stands_in_a_slot_whose_header_was_torn_twice_is_found() {
+fn records_in_a_slot_whose_header_was_torn_twice_are_recovered() {
     run(3_029).expect("the campaign passes");
 }
 
 /// The footer that recovery built from a misdirected write named wrong positions.
 #[test]
-fn what_stands_behind_a_group_that_went_astray_is_found() {
+fn records_after_a_misdirected_group_are_recovered() {
     run(3_693).expect("the campaign passes");
 }
 
 /// Frames that recovery had salvaged were dropped by the recovery after the next.
 #[test]
-fn what_was_taken_out_of_a_damaged_group_stays() {
+fn frames_salvaged_from_a_damaged_group_survive_later_restarts() {
     run(5_312).expect("the campaign passes");
 }
 

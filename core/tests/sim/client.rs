@@ -3,7 +3,7 @@
 use crate::admin::Admin;
 use crate::checks::{Bounded, Verdict, Violation};
 use crate::consumer::Consumer;
-use crate::garbage_client::Vandal;
+use crate::garbage_client::GarbageClient;
 use crate::history::{BatchId, History, Sent};
 use crate::life::User;
 use crate::producer::Producer;
@@ -48,27 +48,29 @@ pub enum Call {
 
 /// The broker that a request must go to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Goes {
+pub enum Destination {
     Anywhere,
     ToLeader(Target),
     ToCoordinator,
 }
 
 impl Call {
-    pub fn goes(&self) -> Goes {
+    pub fn destination(&self) -> Destination {
         match self {
             Call::Produce(_, target) | Call::Start(target) | Call::Trim(target, _) => {
-                Goes::ToLeader(target.clone())
+                Destination::ToLeader(target.clone())
             }
-            Call::Fetch(offsets) => {
-                offsets.first().map_or(Goes::Anywhere, |(target, _)| Goes::ToLeader(target.clone()))
+            Call::Fetch(offsets) => offsets
+                .first()
+                .map_or(Destination::Anywhere, |(target, _)| Destination::ToLeader(target.clone())),
+            Call::Transact => Destination::ToLeader(transactor::target()),
+            Call::Join | Call::Sync | Call::Heartbeat => Destination::ToCoordinator,
+            Call::OffsetFetch | Call::OffsetCommit(_) | Call::Coordinate => {
+                Destination::ToCoordinator
             }
-            Call::Transact => Goes::ToLeader(transactor::target()),
-            Call::Join | Call::Sync | Call::Heartbeat => Goes::ToCoordinator,
-            Call::OffsetFetch | Call::OffsetCommit(_) | Call::Coordinate => Goes::ToCoordinator,
-            Call::InitProducerId | Call::Find | Call::Noise => Goes::Anywhere,
-            Call::Create(_) | Call::Delete(_) => Goes::Anywhere,
-            Call::Change | Call::Question(_) => Goes::Anywhere,
+            Call::InitProducerId | Call::Find | Call::Noise => Destination::Anywhere,
+            Call::Create(_) | Call::Delete(_) => Destination::Anywhere,
+            Call::Change | Call::Question(_) => Destination::Anywhere,
         }
     }
 }
@@ -90,7 +92,7 @@ pub struct Shared {
     /// The number of `KAFKA_STORAGE_ERROR` responses, which only disk faults justify.
     pub storage_errors: u64,
     /// Whether the last response indicated that the client has the wrong broker.
-    pub astray: bool,
+    pub misdirected: bool,
     pub answers: u64,
     /// Whether the disk budget may have run out, which allows old records to be deleted.
     pub short: bool,
@@ -121,7 +123,7 @@ pub enum Role {
     Producer(Producer),
     Consumer(Consumer),
     Admin(Admin),
-    Vandal(Vandal),
+    GarbageClient(GarbageClient),
     User(Box<User>),
     Transactor(Transactor),
 }
@@ -148,7 +150,7 @@ impl Client {
             Role::Producer(role) => role.act(&mut context, in_flight),
             Role::Consumer(role) => role.act(&mut context, in_flight),
             Role::Admin(role) => role.act(&mut context, in_flight),
-            Role::Vandal(role) => role.act(&mut context, in_flight),
+            Role::GarbageClient(role) => role.act(&mut context, in_flight),
             Role::User(role) => role.act(&mut context, in_flight),
             Role::Transactor(role) => role.act(&mut context, in_flight),
         };
@@ -186,7 +188,7 @@ impl Client {
             Role::Admin(role) => role.answer(&mut context, call, frame),
             Role::User(role) => role.answer(&mut context, call, frame),
             Role::Transactor(role) => role.answer(&mut context, &call, frame),
-            Role::Vandal(_) => Ok(()),
+            Role::GarbageClient(_) => Ok(()),
         }
     }
 
@@ -200,7 +202,7 @@ impl Client {
             Role::Admin(role) => role.lost(),
             Role::User(role) => role.lost(),
             Role::Transactor(role) => role.lost(),
-            Role::Vandal(_) => {}
+            Role::GarbageClient(_) => {}
         }
     }
 }
@@ -253,7 +255,7 @@ impl Shared {
     /// Records a retriable error.
     pub fn refused(&mut self, code: ErrorCode) {
         self.storage_errors += u64::from(code == ErrorCode::KAFKA_STORAGE_ERROR);
-        self.astray = true;
+        self.misdirected = true;
     }
 
     pub fn history(&mut self, target: &Target) -> &mut History {

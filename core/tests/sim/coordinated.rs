@@ -167,7 +167,7 @@ pub fn pretend_ended(frame: &Bytes) -> Option<Bytes> {
 }
 
 #[test]
-fn coordinated_transactions_are_read_once_and_whole_whatever_is_cut() {
+fn coordinated_transactions_are_read_once_and_completely_despite_power_cuts() {
     seeds("coordinated_transactions", 4, |seed| alone(seed, |plan| plan.coordinated = true));
 }
 
@@ -188,7 +188,7 @@ fn cuts_during_the_commits_of_a_transaction_keep_its_records_in_order() {
 }
 
 #[test]
-fn coordinated_transactions_are_read_once_and_whole_at_a_site() {
+fn coordinated_transactions_are_read_once_and_completely_at_a_site() {
     seeds("coordinated_transactions_at_a_site", 2, |seed| {
         cluster::random(seed, |plan| {
             (plan.store.transactors, plan.store.coordinated) = (3, true);

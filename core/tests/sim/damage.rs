@@ -52,7 +52,7 @@ fn damaged(seed: u64, how: Hurt, bug: Bug) -> Result<Tally, Violation> {
     run.kill();
     let hurts = 1 + run.world.rng.below(3);
     // More damage could hit both a footer and the data that the footer would have located.
-    run.disk.harm.footers_whole = hurts == 1;
+    run.disk.harm.footers_intact = hurts == 1;
     for _ in 0..hurts {
         hurt(&mut run, writes, how);
     }
@@ -124,7 +124,7 @@ fn a_sector_that_cannot_be_read_costs_its_block_and_nothing_else() {
 }
 
 #[test]
-fn what_a_bad_sector_takes_with_it_is_found() {
+fn losses_beyond_a_bad_sectors_block_are_found() {
     let lost = |seed| damaged(seed, Hurt::Unreadable, Bug::FailWholeReads);
     must_find("FailWholeReads", &["DamageIsNamed"], lost);
 }
@@ -164,12 +164,12 @@ fn uncut(seed: u64, bug: Bug) -> Result<Tally, Violation> {
 }
 
 #[test]
-fn what_was_truncated_stays_away_though_what_said_so_is_lost() {
-    seeds("what_was_truncated_stays_away", 40, |seed| uncut(seed, Bug::None));
+fn truncations_hold_although_their_frames_are_lost() {
+    seeds("truncations_hold_although_their", 40, |seed| uncut(seed, Bug::None));
 }
 
 #[test]
-fn what_a_lost_truncation_hides_is_found() {
+fn records_hidden_by_a_lost_truncation_are_found() {
     let checkers = &["AckedIsDurable", "DamageIsNamed", "OrderKept", "CommittedStays"];
     must_find("KeepStale", checkers, |seed| uncut(seed, Bug::KeepStale));
 }
@@ -187,18 +187,18 @@ fn without_checkpoints(seed: u64, bug: Bug) -> Result<Tally, Violation> {
 }
 
 #[test]
-fn what_is_lost_where_a_partition_begins_is_named_without_a_checkpoint() {
-    seeds("what_is_lost_at_a_begin", 40, |seed| without_checkpoints(seed, Bug::None));
+fn losses_at_the_start_of_a_partition_are_reported_without_a_checkpoint() {
+    seeds("losses_at_the_start_of_a", 40, |seed| without_checkpoints(seed, Bug::None));
 }
 
 #[test]
-fn what_is_lost_and_taken_for_trimmed_is_found() {
+fn lost_records_that_are_treated_as_trimmed_are_found() {
     let lost = |seed| without_checkpoints(seed, Bug::TrimWhatIsLost);
     must_find("TrimWhatIsLost", &["CommittedStays"], lost);
 }
 
 /// A run with writes that are misdirected by one page, and frequent restarts.
-fn astray(seed: u64, bug: Bug) -> Result<Tally, Violation> {
+fn misdirected(seed: u64, bug: Bug) -> Result<Tally, Violation> {
     random(seed, |plan| {
         plan.bug = bug;
         plan.boots = 12;
@@ -207,45 +207,47 @@ fn astray(seed: u64, bug: Bug) -> Result<Tally, Violation> {
 }
 
 #[test]
-fn what_was_written_beside_its_place_hides_nothing_else() {
-    seeds("what_was_written_beside_its_place", 100, |seed| astray(seed, Bug::None));
+fn a_misdirected_write_hides_no_other_records() {
+    seeds("a_misdirected_write_hides_no_other", 100, |seed| misdirected(seed, Bug::None));
 }
 
 #[test]
 fn a_checkpoint_counts_although_the_write_that_opened_its_slot_was_lost() {
-    astray(292, Bug::None).unwrap_or_else(|violation| panic!("{}", violation.what));
+    misdirected(292, Bug::None).unwrap_or_else(|violation| panic!("{}", violation.what));
 }
 
 #[test]
 fn a_checkpoint_that_was_not_completed_expires_nothing_early() {
-    astray(783, Bug::None).unwrap_or_else(|violation| panic!("{}", violation.what));
+    misdirected(783, Bug::None).unwrap_or_else(|violation| panic!("{}", violation.what));
 }
 
 #[test]
-fn a_slot_whose_first_write_was_lost_is_not_taken_for_a_free_one() {
+fn a_slot_whose_first_write_was_lost_is_not_treated_as_free() {
     for seed in [887, 909, 1091, 1196] {
-        astray(seed, Bug::None).unwrap_or_else(|violation| panic!("{seed}: {}", violation.what));
+        misdirected(seed, Bug::None)
+            .unwrap_or_else(|violation| panic!("{seed}: {}", violation.what));
     }
 }
 
 #[test]
 fn a_log_starts_although_lost_writes_left_old_groups_in_a_slot_without_a_header() {
     for seed in [276, 825] {
-        astray(seed, Bug::None).unwrap_or_else(|violation| panic!("{seed}: {}", violation.what));
+        misdirected(seed, Bug::None)
+            .unwrap_or_else(|violation| panic!("{seed}: {}", violation.what));
     }
 }
 
 #[test]
 fn a_torn_group_in_front_of_a_misdirected_one_is_not_salvaged() {
-    astray(683, Bug::None).unwrap_or_else(|violation| panic!("{}", violation.what));
+    misdirected(683, Bug::None).unwrap_or_else(|violation| panic!("{}", violation.what));
 }
 
 #[test]
-fn a_group_that_counts_at_a_strange_place_is_found() {
-    must_find("CountStrays", &["DamageIsNamed"], |seed| astray(seed, Bug::CountStrays));
+fn accepting_a_misdirected_group_is_found() {
+    must_find("CountStrays", &["DamageIsNamed"], |seed| misdirected(seed, Bug::CountStrays));
 }
 
 #[test]
-fn a_medium_that_lies_costs_only_what_it_hits() {
+fn a_device_that_loses_flushed_data_costs_only_the_affected_records() {
     seeds("a_medium_that_lies", 40, |seed| random(seed, |_| {}));
 }

@@ -346,7 +346,7 @@ impl Disk {
         self.harm.written(at, bytes);
         let mut at = at;
         if self.armed && rng.below(1000) < self.faults.misdirected {
-            self.harm.went_astray(at, bytes, self.slot_bytes);
+            self.harm.note_misdirected(at, bytes, self.slot_bytes);
             let beyond = at + PAGE + bytes.len() as u64 > self.flash.len();
             at = if beyond { at.saturating_sub(PAGE) } else { at + PAGE };
             self.harm.harm(at, bytes.len() as u64);

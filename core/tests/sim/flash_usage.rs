@@ -92,13 +92,13 @@ impl LogRun {
     /// Checks an I/O request of the log. Recovery has its own flushes, and is exempt.
     pub fn weigh(&mut self, io: &Io) -> Verdict {
         let Some(log) = self.log.as_ref().filter(|_| self.ready) else {
-            self.thrift = KindToFlash::default();
+            self.flash_usage = KindToFlash::default();
             return Ok(());
         };
         let each = self.plan.bug == Bug::FlushEachWrite;
         match io {
             Io::Write { at, bytes, .. } => {
-                self.thrift.write(&self.plan, *at, bytes.len() as u64);
+                self.flash_usage.write(&self.plan, *at, bytes.len() as u64);
                 self.uncopied_writes +=
                     u64::from(self.plan.reads_rarely && self.is_uncopied(bytes));
             }
@@ -106,6 +106,6 @@ impl LogRun {
             _ => return Ok(()),
         }
         let flushes = each || matches!(io, Io::Flush { .. });
-        if flushes { self.thrift.flush(&log.stats(), &self.plan) } else { Ok(()) }
+        if flushes { self.flash_usage.flush(&log.stats(), &self.plan) } else { Ok(()) }
     }
 }

@@ -8,9 +8,9 @@ use weir_protocol::wire::metadata::MetadataRequest;
 use weir_protocol::wire::{SUPPORTED, encode_request};
 
 #[derive(Default)]
-pub struct Vandal {}
+pub struct GarbageClient {}
 
-impl Vandal {
+impl GarbageClient {
     pub fn act(&mut self, context: &mut Context<'_>, in_flight: usize) -> Nanos {
         if in_flight < 8 {
             let frame = self.noise(context);

@@ -116,7 +116,7 @@ fn records_that_expire_early_because_others_were_moved_are_found() {
 }
 
 #[test]
-fn what_comes_back_because_it_was_being_gathered_is_found() {
+fn a_removed_batch_that_gathering_brings_back_is_found() {
     must_find("GatherStale", &["CommittedStays", "OrderKept"], |seed| {
         random(seed, |plan| {
             plan.bug = Bug::GatherStale;

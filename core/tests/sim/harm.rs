@@ -60,7 +60,7 @@ pub struct Harm {
     /// The number of injected damages.
     pub count: u64,
     /// Whether every sealed slot has its footer.
-    pub footers_whole: bool,
+    pub footers_intact: bool,
     /// The groups by start position.
     groups: BTreeMap<u64, Group>,
     unfinished: Option<Progress>,
@@ -175,7 +175,7 @@ impl Harm {
 
     /// Records a misdirected write. If it opened a slot, the slot looks unused, so all its contents
     /// count as hit.
-    pub fn went_astray(&mut self, at: u64, bytes: &[u8], slot_bytes: u32) {
+    pub fn note_misdirected(&mut self, at: u64, bytes: &[u8], slot_bytes: u32) {
         self.harm(at, bytes.len() as u64);
         if bytes.get(BLOCK..BLOCK + 4) == Some(GROUP_MAGIC) && !bytes.starts_with(GROUP_MAGIC) {
             self.headless.push((at, at + u64::from(slot_bytes)));
@@ -275,7 +275,7 @@ impl Harm {
     /// without a footer (after a failed write, or a hit on the footer), any hit in its group is
     /// enough.
     pub fn is_hit(&self, number: PartitionNumber, base: i64) -> bool {
-        let keys = if self.footers_whole { &self.hit } else { &self.near };
+        let keys = if self.footers_intact { &self.hit } else { &self.near };
         keys.contains(&(number, base))
     }
 

@@ -88,7 +88,7 @@ pub struct LogRun {
     pub slots_cleaned: u64,
     pub runs_gathered: u64,
     pub uncopied_writes: u64,
-    pub thrift: KindToFlash,
+    pub flash_usage: KindToFlash,
     /// The state at each disk operation boundary, if crash points are being recorded.
     pub snapshots: Option<Vec<Snapshot>>,
 }
@@ -135,7 +135,7 @@ impl LogRun {
             slots_cleaned: 0,
             runs_gathered: 0,
             uncopied_writes: 0,
-            thrift: KindToFlash::default(),
+            flash_usage: KindToFlash::default(),
             snapshots: None,
         }
     }

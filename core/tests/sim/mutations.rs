@@ -60,7 +60,7 @@ fn a_forgotten_sequence_is_found() {
 }
 
 #[test]
-fn serving_what_is_not_flushed_is_found() {
+fn serving_unflushed_records_is_found() {
     // A search by timestamp misses records that its client has already received.
     log_must_find(Bug::ServeUnflushed, &["CommittedStays", "OrderKept"], |_| {});
 }

@@ -4,7 +4,7 @@
 use crate::admin::Admin;
 use crate::client::{Client, Role, Target};
 use crate::consumer::Consumer;
-use crate::garbage_client::Vandal;
+use crate::garbage_client::GarbageClient;
 use crate::life::User;
 use crate::plan::Plan;
 use crate::producer::Producer;
@@ -58,7 +58,7 @@ fn usual(rng: &mut Rng, plan: &Plan) -> Vec<Role> {
     let transactors = (0..plan.transactors).map(|index| Transactor::new(index, plan.coordinated));
     roles.extend(transactors.map(Role::Transactor));
     if rng.percent(30) {
-        roles.push(Role::Vandal(Vandal::default()));
+        roles.push(Role::GarbageClient(GarbageClient::default()));
     }
     roles
 }

@@ -61,8 +61,8 @@ pub fn scrub(run: &mut LogRun, definite: bool) -> Verdict {
 }
 
 #[test]
-fn the_scrub_finds_what_rots() {
-    seeds("the_scrub_finds_what_rots", 100, |seed| rotten(seed, Bug::None));
+fn the_scrub_finds_bit_rot() {
+    seeds("the_scrub_finds_bit_rot", 100, |seed| rotten(seed, Bug::None));
 }
 
 #[test]

@@ -244,8 +244,8 @@ fn by_footers(seed: u64, bug: Bug) -> Result<Tally, Violation> {
 }
 
 #[test]
-fn what_was_truncated_stays_away_when_footers_stand_for_the_log() {
-    seeds("what_was_truncated", 60, |seed| by_footers(seed, Bug::None));
+fn truncations_hold_when_the_log_is_recovered_from_footers() {
+    seeds("truncations_hold_when", 60, |seed| by_footers(seed, Bug::None));
 }
 
 /// A footer that recovery has rebuilt knows only the truncations in its own slot.
@@ -323,12 +323,12 @@ fn torn_reuse(seed: u64, bug: Bug) -> Result<Tally, Violation> {
 }
 
 #[test]
-fn what_was_truncated_stays_away_when_its_slot_is_torn_in_its_next_use() {
-    seeds("what_was_truncated_stays_away_when", 40, |seed| torn_reuse(seed, Bug::None));
+fn truncations_hold_when_the_reuse_of_their_slot_is_torn() {
+    seeds("truncations_hold_when_the_reuse_of", 40, |seed| torn_reuse(seed, Bug::None));
 }
 
 #[test]
-fn what_comes_back_out_of_slots_that_were_free_is_found() {
+fn records_resurrected_from_freed_slots_are_found() {
     let checkers = &["AckedIsDurable", "CommittedStays", "OrderKept"];
     must_find("SalvageFreed", checkers, |seed| torn_reuse(seed, Bug::SalvageFreed));
 }

@@ -72,6 +72,6 @@ fn responses_that_are_read_are_written_so_that_they_are_read_alike() {
 }
 
 #[test]
-fn record_batches_that_are_judged_good_can_be_read_and_stamped() {
+fn valid_record_batches_can_be_read_and_stamped() {
     check(targets::record_batch, batches());
 }

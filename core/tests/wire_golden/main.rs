@@ -78,7 +78,7 @@ fn again(golden: &Golden, bytes: &Bytes) -> Option<Vec<u8>> {
 }
 
 #[test]
-fn what_clients_and_kafka_said_is_read_and_written_back_unchanged() {
+fn frames_of_clients_and_kafka_are_read_and_written_back_unchanged() {
     for golden in golden() {
         let what = (golden.key, golden.version, golden.is_request, &golden.client);
         let bytes = again(&golden, &golden.bytes).unwrap_or_else(|| panic!("{what:?} is refused"));
@@ -91,7 +91,7 @@ fn what_clients_and_kafka_said_is_read_and_written_back_unchanged() {
 const UNHEARD: &[(ApiKey, i16)] = &[(ApiKey::AddPartitionsToTxn, 4)];
 
 #[test]
-fn every_version_that_is_served_has_been_heard_from_a_client_and_from_kafka() {
+fn every_served_version_has_been_captured_from_a_client_and_from_kafka() {
     let heard = golden();
     let mut unheard = Vec::new();
     for range in SUPPORTED {

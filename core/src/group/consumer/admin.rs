@@ -59,23 +59,23 @@ impl ConsumerGroup {
         member: &Member,
         topics: &impl Topics,
     ) -> weir_protocol::wire::consumer_group::Member {
-        let said = &member.subscription;
+        let subscription = &member.subscription;
         // A member still owns the partitions that it must revoke.
         let mut owned: Vec<Partition> = member.current.owned().copied().collect();
         owned.sort_unstable();
         let target = self.targets.get(id).into_iter().flatten();
         weir_protocol::wire::consumer_group::Member {
             member_id: id.to_string(),
-            instance_id: said.instance_id.clone(),
-            rack_id: said.rack_id.clone(),
+            instance_id: subscription.instance_id.clone(),
+            rack_id: subscription.rack_id.clone(),
             member_epoch: member.current.epoch,
-            client_id: said.client_id.clone(),
-            client_host: said.client_host.clone(),
-            subscribed_topic_names: said.topics.iter().cloned().collect::<Vec<String>>(),
-            subscribed_topic_regex: said.regex.clone(),
+            client_id: subscription.client_id.clone(),
+            client_host: subscription.client_host.clone(),
+            subscribed_topic_names: subscription.topics.iter().cloned().collect::<Vec<String>>(),
+            subscribed_topic_regex: subscription.regex.clone(),
             assignment: named(owned.iter(), topics),
             target_assignment: named(target, topics),
-            member_type: i8::from(said.classic.is_none()),
+            member_type: i8::from(subscription.classic.is_none()),
         }
     }
 }

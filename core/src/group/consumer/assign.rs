@@ -29,9 +29,9 @@ pub(super) fn assign(
     topics: &BTreeMap<TopicId, i32>,
 ) -> Vec<Partitions> {
     let mut readers: BTreeMap<TopicId, Vec<usize>> = BTreeMap::new();
-    for (place, candidate) in candidates.iter().enumerate() {
+    for (position, candidate) in candidates.iter().enumerate() {
         for topic in candidate.topics.iter().filter(|topic| topics.contains_key(topic)) {
-            readers.entry(*topic).or_default().push(place);
+            readers.entry(*topic).or_default().push(position);
         }
     }
     match assignor {
@@ -47,21 +47,21 @@ fn uniform(
     topics: &BTreeMap<TopicId, i32>,
     readers: &BTreeMap<TopicId, Vec<usize>>,
 ) -> Vec<Partitions> {
-    let is_there = |candidate: &Candidate<'_>, (topic, index): &Partition| {
+    let exists = |candidate: &Candidate<'_>, (topic, index): &Partition| {
         candidate.topics.contains(topic) && topics.get(topic).is_some_and(|count| index < count)
     };
     let mut owners: BTreeMap<Partition, usize> = BTreeMap::new();
     let mut loads = vec![0usize; candidates.len()];
-    for (place, candidate) in candidates.iter().enumerate() {
+    for (position, candidate) in candidates.iter().enumerate() {
         for partition in candidate.target.into_iter().flatten() {
-            if is_there(candidate, partition) && !owners.contains_key(partition) {
-                owners.insert(*partition, place);
-                loads[place] += 1;
+            if exists(candidate, partition) && !owners.contains_key(partition) {
+                owners.insert(*partition, position);
+                loads[position] += 1;
             }
         }
     }
     let least = |loads: &[usize], readers: &[usize]| {
-        readers.iter().copied().min_by_key(|place| (loads[*place], *place))
+        readers.iter().copied().min_by_key(|position| (loads[*position], *position))
     };
     // Topics with few readers first: the others have more choice.
     let mut by_readers: Vec<(&TopicId, &Vec<usize>)> = readers.iter().collect();
@@ -69,10 +69,10 @@ fn uniform(
     for (topic, readers) in &by_readers {
         for partition in (0..topics[*topic]).map(|index| (**topic, index)) {
             if !owners.contains_key(&partition)
-                && let Some(place) = least(&loads, readers)
+                && let Some(position) = least(&loads, readers)
             {
-                owners.insert(partition, place);
-                loads[place] += 1;
+                owners.insert(partition, position);
+                loads[position] += 1;
             }
         }
     }
@@ -81,18 +81,18 @@ fn uniform(
     while has_moved {
         has_moved = false;
         for (partition, owner) in &mut owners {
-            let Some(place) = least(&loads, &readers[&partition.0]) else { continue };
-            if loads[place] + 1 < loads[*owner] {
+            let Some(position) = least(&loads, &readers[&partition.0]) else { continue };
+            if loads[position] + 1 < loads[*owner] {
                 loads[*owner] -= 1;
-                loads[place] += 1;
-                *owner = place;
+                loads[position] += 1;
+                *owner = position;
                 has_moved = true;
             }
         }
     }
     let mut assigned = vec![Partitions::new(); candidates.len()];
-    for (partition, place) in owners {
-        assigned[place].insert(partition);
+    for (partition, position) in owners {
+        assigned[position].insert(partition);
     }
     assigned
 }
@@ -110,8 +110,8 @@ fn range(
         let (least, mut extra) = (count / readers.len(), count % readers.len());
         let mut left: BTreeSet<i32> = (0..topics[topic]).collect();
         let mut wanting = Vec::new();
-        for place in readers {
-            let before = candidates[*place].target.into_iter().flatten();
+        for position in readers {
+            let before = candidates[*position].target.into_iter().flatten();
             let before = before.filter(|(it, index)| it == topic && left.contains(index));
             let before: Vec<i32> = before.map(|(_, index)| *index).collect();
             // A member may keep one more than the minimum while extra partitions remain.
@@ -120,15 +120,15 @@ fn range(
             let kept = before.into_iter().take(least + usize::from(has_extra));
             let kept: Vec<i32> = kept.collect();
             left.retain(|index| !kept.contains(index));
-            assigned[*place].extend(kept.iter().map(|index| (*topic, *index)));
-            wanting.push((*place, least - kept.len().min(least), has_extra));
+            assigned[*position].extend(kept.iter().map(|index| (*topic, *index)));
+            wanting.push((*position, least - kept.len().min(least), has_extra));
         }
-        for (place, missing, has_extra) in wanting {
+        for (position, missing, has_extra) in wanting {
             let gets_extra = extra > 0 && !has_extra;
             extra -= usize::from(gets_extra);
             for _ in 0..missing + usize::from(gets_extra) {
                 let Some(index) = left.pop_first() else { break };
-                assigned[place].insert((*topic, index));
+                assigned[position].insert((*topic, index));
             }
         }
     }
@@ -151,7 +151,7 @@ mod tests {
         let topics: BTreeMap<TopicId, i32> = TOPICS.into_iter().zip(sizes).collect();
         let candidate = |(reads, target): &(&[usize], Partitions)| {
             (
-                reads.iter().map(|place| TOPICS[*place]).collect::<BTreeSet<TopicId>>(),
+                reads.iter().map(|position| TOPICS[*position]).collect::<BTreeSet<TopicId>>(),
                 target.clone(),
             )
         };
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn random_groups_are_assigned_whole_and_even() {
+    fn random_groups_are_assigned_completely_and_evenly() {
         let mut rng = weir_protocol::rng::Rng::new(848);
         for _ in 0..300 {
             let sizes = [rng.below(9) as i32, 1 + rng.below(9) as i32];

@@ -11,7 +11,7 @@
 //! A classic group becomes a consumer group when the first member of the consumer protocol joins,
 //! and reverts when the last one leaves. Members keep their partitions throughout.
 
-use super::draft::{Around, Refusal};
+use super::draft::{Env, GroupError};
 use super::{
     Classic, ConsumerGroup, Current, Draft, Member, MemberState, Partition, Partitions,
     Subscription,
@@ -39,7 +39,7 @@ impl Draft<'_> {
     /// Handles JoinGroup: a first join, or a rejoin after REBALANCE_IN_PROGRESS.
     pub fn join_classic(
         &mut self,
-        around: &Around<'_, impl Topics>,
+        env: &Env<'_, impl Topics>,
         caller: &Caller,
         id: &str,
         request: &JoinGroupRequest,
@@ -50,7 +50,7 @@ impl Draft<'_> {
             return Err(inconsistent);
         }
         let first = request.protocols.first().ok_or(inconsistent)?;
-        let said: ConsumerProtocolSubscription =
+        let declared: ConsumerProtocolSubscription =
             decode(first.metadata.clone()).map_err(|_| inconsistent)?;
         let instance_id = request.group_instance_id.as_deref();
         let known = instance_id.and_then(|instance_id| self.group().static_member(instance_id));
@@ -60,21 +60,21 @@ impl Draft<'_> {
             Some(_) => return Err(ErrorCode::FENCED_INSTANCE_ID),
             None => {}
         }
-        let reported = by_id(&said.owned_partitions, around.topics);
+        let reported = by_id(&declared.owned_partitions, env.topics);
         let protocols = request.protocols.iter();
         let protocols =
             protocols.map(|it| (it.name.clone(), Bytes::copy_from_slice(&it.metadata))).collect();
-        let said = Subscription {
+        let declared = Subscription {
             instance_id: request.group_instance_id.clone(),
-            rack_id: said.rack_id,
+            rack_id: declared.rack_id,
             client_id: caller.client_id.clone(),
             client_host: caller.client_host.clone(),
-            topics: said.topics.into_iter().collect(),
+            topics: declared.topics.into_iter().collect(),
             rebalance_timeout_ms: request.rebalance_timeout_ms,
             classic: Some(Classic { session_timeout_ms: request.session_timeout_ms, protocols }),
             ..Subscription::default()
         };
-        self.subscribe(around, id, said, Some(&reported));
+        self.subscribe(env, id, declared, Some(&reported));
         let current = self.group().members.get(id).map(|member| member.current.epoch);
         Ok(JoinGroupResponse {
             generation_id: current.unwrap_or_default(),
@@ -97,8 +97,8 @@ impl ConsumerGroup {
     }
 
     /// Whether all members but these use the classic protocol.
-    pub fn is_classic_without(&self, gone: &[String]) -> bool {
-        let mut left = self.members.iter().filter(|(id, _)| !gone.contains(id)).peekable();
+    pub fn is_classic_without(&self, removed: &[String]) -> bool {
+        let mut left = self.members.iter().filter(|(id, _)| !removed.contains(id)).peekable();
         left.peek().is_some() && left.all(|(_, member)| member.subscription.classic.is_some())
     }
 
@@ -168,8 +168,8 @@ impl ConsumerGroup {
         let member = self.classic_member(id, instance_id, request.generation_id)?;
         let protocol = member.subscription.classic.as_ref().and_then(|it| it.protocols.first());
         let (name, metadata) = protocol.ok_or(ErrorCode::INCONSISTENT_GROUP_PROTOCOL)?;
-        let is_other = |asked: &Option<String>, known: &str| {
-            asked.as_ref().is_some_and(|asked| asked != known)
+        let is_other = |requested: &Option<String>, known: &str| {
+            requested.as_ref().is_some_and(|requested| requested != known)
         };
         if is_other(&request.protocol_type, CONSUMER) || is_other(&request.protocol_name, name) {
             return Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
@@ -210,7 +210,7 @@ impl ConsumerGroup {
     }
 
     /// Converts a classic group with members. They keep the leader's last assignment.
-    pub fn upgraded(group: &Group, topics: &impl Topics) -> Result<ConsumerGroup, Refusal> {
+    pub fn upgraded(group: &Group, topics: &impl Topics) -> Result<ConsumerGroup, GroupError> {
         let refused = |why: &str| {
             let why = format!(
                 "Cannot upgrade classic group {} to consumer group because {why}.",
@@ -231,7 +231,7 @@ impl ConsumerGroup {
                 name => name,
             };
             let malformed = || refused("the embedded consumer protocol is malformed");
-            let said: ConsumerProtocolSubscription =
+            let declared: ConsumerProtocolSubscription =
                 decode(member.metadata(protocol)).map_err(|_| malformed())?;
             let assigned: ConsumerProtocolAssignment = match member.assignment.is_empty() {
                 true => ConsumerProtocolAssignment::default(),
@@ -247,10 +247,10 @@ impl ConsumerGroup {
             };
             let subscription = Subscription {
                 instance_id: member.instance_id.clone(),
-                rack_id: said.rack_id,
+                rack_id: declared.rack_id,
                 client_id: member.client_id.clone(),
                 client_host: member.client_host.clone(),
-                topics: said.topics.into_iter().collect(),
+                topics: declared.topics.into_iter().collect(),
                 rebalance_timeout_ms: member.rebalance_timeout_ms,
                 classic: Some(classic),
                 ..Subscription::default()
@@ -270,13 +270,13 @@ impl ConsumerGroup {
         // Use the members' current epoch, so that their next heartbeat gets REBALANCE_IN_PROGRESS.
         group.generation = self.assignment_epoch;
         for (id, member) in &self.members {
-            let said = &member.subscription;
-            let Some(classic) = &said.classic else { continue };
+            let declared = &member.subscription;
+            let Some(classic) = &declared.classic else { continue };
             let member = state::Member {
-                instance_id: said.instance_id.clone(),
-                client_id: said.client_id.clone(),
-                client_host: said.client_host.clone(),
-                rebalance_timeout_ms: said.rebalance_timeout_ms,
+                instance_id: declared.instance_id.clone(),
+                client_id: declared.client_id.clone(),
+                client_host: declared.client_host.clone(),
+                rebalance_timeout_ms: declared.rebalance_timeout_ms,
                 session_timeout_ms: classic.session_timeout_ms,
                 protocols: classic.protocols.clone(),
                 assignment: Bytes::new(),

@@ -2,7 +2,7 @@
 
 use super::assign::{ASSIGNORS, Candidate, UNIFORM, assign};
 use super::reconcile::Step;
-use super::{ConsumerGroup, Current, Fact, Matched, MemberState, Partitions};
+use super::{ConsumerGroup, Current, Delta, Matched, MemberState, Partitions};
 use crate::coordinator::Record;
 use crate::group::{GroupConfigs, Topics, streams};
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -17,10 +17,10 @@ use weir_protocol::types::{Time, TopicId};
 const REGEX_BYTES_MAX: usize = 64 << 10;
 
 /// An error code and its message, which is Kafka's if there is one.
-pub(in crate::group) type Refusal = (ErrorCode, String);
+pub(in crate::group) type GroupError = (ErrorCode, String);
 
 /// The environment of a request: time, topics and the group's configs.
-pub(in crate::group) struct Around<'a, T> {
+pub(in crate::group) struct Env<'a, T> {
     pub now: Time,
     /// Milliseconds since 1970, or -1.
     pub wall_ms: i64,
@@ -47,9 +47,9 @@ impl<'a> Draft<'a> {
         self.after.as_ref().unwrap_or(self.before)
     }
 
-    pub fn say(&mut self, fact: Fact) {
-        self.records.push(self.group().record(&fact, self.id));
-        self.after.get_or_insert_with(|| self.before.clone()).apply(fact);
+    pub fn emit(&mut self, delta: Delta) {
+        self.records.push(self.group().record(&delta, self.id));
+        self.after.get_or_insert_with(|| self.before.clone()).apply(delta);
     }
 
     /// The changed group and its records, or `None` if nothing has changed.
@@ -58,14 +58,14 @@ impl<'a> Draft<'a> {
     }
 
     /// Raises the group epoch, unless the present one has no assignment yet.
-    pub fn begin_epoch(&mut self, metadata_hash: i64) {
+    pub fn bump_epoch(&mut self, metadata_hash: i64) {
         let group = self.group();
         let epoch = match group.epoch > group.assignment_epoch {
             true => group.epoch,
             false => group.epoch.saturating_add(1),
         };
         if (epoch, metadata_hash) != (group.epoch, group.metadata_hash) {
-            self.say(Fact::Epoch(Some((epoch, metadata_hash))));
+            self.emit(Delta::Epoch(Some((epoch, metadata_hash))));
         }
     }
 
@@ -75,18 +75,18 @@ impl<'a> Draft<'a> {
             self.remove_one(id);
         }
         self.forget_regexes();
-        self.begin_epoch(self.group().metadata_hash);
+        self.bump_epoch(self.group().metadata_hash);
         if self.group().members.is_empty() {
             // The retention of offsets counts from when the last member left.
             let epoch = self.group().epoch;
-            self.say(Fact::AssignmentEpoch(Some((epoch, wall_ms.max(0)))));
+            self.emit(Delta::AssignmentEpoch(Some((epoch, wall_ms.max(0)))));
         }
     }
 
     fn remove_one(&mut self, id: &str) {
-        self.say(Fact::Current(id.into(), None));
-        self.say(Fact::Target(id.into(), None));
-        self.say(Fact::Member(id.into(), None));
+        self.emit(Delta::Current(id.into(), None));
+        self.emit(Delta::Target(id.into(), None));
+        self.emit(Delta::Member(id.into(), None));
     }
 
     /// Gives a static member another member id.
@@ -94,18 +94,18 @@ impl<'a> Draft<'a> {
         let Some(member) = self.group().members.get(old_id).cloned() else { return };
         let target = self.group().targets.get(old_id).cloned().unwrap_or_default();
         self.remove_one(old_id);
-        self.say(Fact::Member(id.into(), Some(member.subscription)));
-        self.say(Fact::Target(id.into(), Some(target)));
+        self.emit(Delta::Member(id.into(), Some(member.subscription)));
+        self.emit(Delta::Target(id.into(), Some(target)));
         let current = Current { epoch: 0, previous_epoch: 0, ..member.current };
-        self.say(Fact::Current(id.into(), Some(current)));
+        self.emit(Delta::Current(id.into(), Some(current)));
     }
 
     /// Matches regular expressions against the topics, and raises the group epoch if subscribed
     /// topics have changed. `is_new` means that a member has changed its subscription.
-    pub fn follow_topics(&mut self, around: &Around<'_, impl Topics>, is_new: bool) {
-        let version = around.topics.version();
-        let has_looked = self.group().checked_version == Some(version);
-        if has_looked && !is_new {
+    pub fn follow_topics(&mut self, env: &Env<'_, impl Topics>, is_new: bool) {
+        let version = env.topics.version();
+        let is_checked = self.group().checked_version == Some(version);
+        if is_checked && !is_new {
             return;
         }
         self.forget_regexes();
@@ -113,23 +113,23 @@ impl<'a> Draft<'a> {
         let regexes = members.filter_map(|member| member.subscription.regex.clone());
         for regex in regexes.collect::<BTreeSet<String>>() {
             let known = self.group().regexes.get(&regex);
-            if has_looked && known.is_some() {
+            if is_checked && known.is_some() {
                 continue;
             }
             // It was valid when the member sent it.
             let Ok(compiled) = compile(&regex) else { continue };
-            let names = around.topics.names().filter(|name| compiled.is_match(name));
-            let names = names.filter(|name| around.topics.is_allowed(name));
+            let names = env.topics.names().filter(|name| compiled.is_match(name));
+            let names = names.filter(|name| env.topics.is_allowed(name));
             let topics: BTreeSet<String> = names.map(String::from).collect();
             if known.is_none_or(|known| known.topics != topics) {
                 let version = i64::try_from(version).unwrap_or(i64::MAX);
-                let matched_ms = around.wall_ms.max(0);
-                self.say(Fact::Regex(regex, Some(Matched { topics, version, matched_ms })));
+                let matched_ms = env.wall_ms.max(0);
+                self.emit(Delta::Regex(regex, Some(Matched { topics, version, matched_ms })));
             }
         }
-        let hash = self.metadata_hash(around.topics);
+        let hash = self.metadata_hash(env.topics);
         if is_new || hash != self.group().metadata_hash {
-            self.begin_epoch(hash);
+            self.bump_epoch(hash);
         }
     }
 
@@ -140,7 +140,7 @@ impl<'a> Draft<'a> {
             members.filter_map(|member| member.subscription.regex.as_ref()).collect();
         let unused = group.regexes.keys().filter(|regex| !used.contains(regex));
         for regex in unused.cloned().collect::<Vec<_>>() {
-            self.say(Fact::Regex(regex, None));
+            self.emit(Delta::Regex(regex, None));
         }
     }
 
@@ -150,57 +150,57 @@ impl<'a> Draft<'a> {
 
     /// Computes the target assignment, if the group epoch has none and the assignment interval has
     /// passed.
-    pub fn assign(&mut self, around: &Around<'_, impl Topics>) {
+    pub fn assign(&mut self, env: &Env<'_, impl Topics>) {
         if self.group().epoch > self.group().assignment_epoch {
             // A member that has left may have been the only one with a topic.
-            self.begin_epoch(self.metadata_hash(around.topics));
+            self.bump_epoch(self.metadata_hash(env.topics));
         }
         let group = self.group();
-        if group.epoch <= group.assignment_epoch || self.is_early(around) {
+        if group.epoch <= group.assignment_epoch || self.is_early(env) {
             return;
         }
         let mut topics: BTreeMap<TopicId, i32> = BTreeMap::new();
         let known = group.subscribed_topics().into_iter();
-        for topic in known.filter_map(|name| around.topics.by_name(name)) {
+        for topic in known.filter_map(|name| env.topics.by_name(name)) {
             topics.insert(topic.id, topic.partitions);
         }
         let candidate = |(id, member): (&String, &super::Member)| Candidate {
-            topics: group.topic_ids_of(&member.subscription, around.topics),
+            topics: group.topic_ids_of(&member.subscription, env.topics),
             target: group.targets.get(id),
         };
         let candidates: Vec<Candidate<'_>> = group.members.iter().map(candidate).collect();
         let assigned = assign(group.assignor(), &candidates, &topics);
-        self.set_targets(around, assigned);
+        self.set_targets(env, assigned);
     }
 
     /// Whether the assignment interval since the last assignment has yet to pass.
-    pub fn is_early(&self, around: &Around<'_, impl Topics>) -> bool {
+    pub fn is_early(&self, env: &Env<'_, impl Topics>) -> bool {
         let group = self.group();
-        let interval_ms = u64::try_from(around.configs.assignment_interval_ms).unwrap_or(0);
-        let is_young = group.assigned_at.is_some_and(|at| around.now < at.plus_ms(interval_ms));
+        let interval_ms = u64::try_from(env.configs.assignment_interval_ms).unwrap_or(0);
+        let is_young = group.assigned_at.is_some_and(|at| env.now < at.plus_ms(interval_ms));
         is_young && group.assignment_epoch > 0
     }
 
     /// Sets the target assignment for the group epoch. `assigned` is in member id order.
-    pub fn set_targets(&mut self, around: &Around<'_, impl Topics>, assigned: Vec<Partitions>) {
+    pub fn set_targets(&mut self, env: &Env<'_, impl Topics>, assigned: Vec<Partitions>) {
         let group = self.group();
-        let mut facts = Vec::new();
+        let mut deltas = Vec::new();
         for (id, target) in group.members.keys().zip(assigned) {
             if *group.targets.get(id).unwrap_or(&Partitions::new()) != target {
-                facts.push(Fact::Target(id.clone(), Some(target)));
+                deltas.push(Delta::Target(id.clone(), Some(target)));
             }
         }
-        facts.push(Fact::AssignmentEpoch(Some((group.epoch, around.wall_ms.max(0)))));
-        facts.into_iter().for_each(|fact| self.say(fact));
+        deltas.push(Delta::AssignmentEpoch(Some((group.epoch, env.wall_ms.max(0)))));
+        deltas.into_iter().for_each(|delta| self.emit(delta));
         if let Some(group) = &mut self.after {
-            group.assigned_at = Some(around.now);
+            group.assigned_at = Some(env.now);
         }
     }
 
     /// Updates the current assignment of a member.
     pub fn reconcile(
         &mut self,
-        around: &Around<'_, impl Topics>,
+        env: &Env<'_, impl Topics>,
         id: &str,
         is_changed: bool,
         reported: Option<&Partitions>,
@@ -209,7 +209,7 @@ impl<'a> Draft<'a> {
         let Some(member) = group.members.get(id) else { return };
         let topics = match &group.streams {
             Some(_) => group.targets.get(id).into_iter().flatten().map(|task| task.0).collect(),
-            None => group.topic_ids_of(&member.subscription, around.topics),
+            None => group.topic_ids_of(&member.subscription, env.topics),
         };
         let next = Step { group, id, member, topics, is_changed, reported }.next();
         if next == member.current {
@@ -219,9 +219,9 @@ impl<'a> Draft<'a> {
         let is_classic = member.subscription.classic.is_some();
         let revokes = (next.state == MemberState::Unrevoked && !is_classic).then(|| {
             let timeout_ms = u64::try_from(member.subscription.rebalance_timeout_ms).unwrap_or(0);
-            around.now.plus_ms(timeout_ms)
+            env.now.plus_ms(timeout_ms)
         });
-        self.say(Fact::Current(id.into(), Some(next)));
+        self.emit(Delta::Current(id.into(), Some(next)));
         if let Some(member) = self.after.as_mut().and_then(|group| group.members.get_mut(id)) {
             member.revokes = revokes;
         }
@@ -260,7 +260,7 @@ impl ConsumerGroup {
 }
 
 /// Compiles a subscription pattern, which must match the entire topic name, as in Kafka.
-pub(super) fn compile(regex: &str) -> Result<Regex, Refusal> {
+pub(super) fn compile(regex: &str) -> Result<Regex, GroupError> {
     let compiled = RegexBuilder::new(&format!("^(?:{regex})$")).size_limit(REGEX_BYTES_MAX).build();
     compiled.map_err(|why| {
         let why = why.to_string();

@@ -1,10 +1,10 @@
 //! ConsumerGroupHeartbeat: a member joins, keeps its session, or leaves.
 
 use super::assign::ASSIGNORS;
-use super::draft::{Around, Refusal, compile};
+use super::draft::{Env, GroupError, compile};
 use super::{
-    AWAY_EPOCH, ConsumerGroup, Current, Draft, Fact, JOIN_EPOCH, LEAVE_EPOCH, Member, Partitions,
-    Subscription,
+    ConsumerGroup, Current, Delta, Draft, JOIN_EPOCH, LEAVE_EPOCH, Member, Partitions,
+    STATIC_LEAVE_EPOCH, Subscription,
 };
 use crate::group::{Caller, Topics};
 use alloc::format;
@@ -20,7 +20,7 @@ use weir_protocol::wire::consumer_group::{
 const MEMBER_ID_FROM: i16 = 1;
 
 pub(super) fn leaves(request: &ConsumerGroupHeartbeatRequest) -> bool {
-    matches!(request.member_epoch, LEAVE_EPOCH | AWAY_EPOCH)
+    matches!(request.member_epoch, LEAVE_EPOCH | STATIC_LEAVE_EPOCH)
 }
 
 pub(super) fn joins(request: &ConsumerGroupHeartbeatRequest) -> bool {
@@ -31,7 +31,7 @@ pub(super) fn joins(request: &ConsumerGroupHeartbeatRequest) -> bool {
 pub(super) fn check(
     api_version: i16,
     request: &ConsumerGroupHeartbeatRequest,
-) -> Result<(), Refusal> {
+) -> Result<(), GroupError> {
     let needs_id = api_version >= MEMBER_ID_FROM
         || request.member_epoch > JOIN_EPOCH
         || request.member_epoch == LEAVE_EPOCH;
@@ -52,8 +52,8 @@ pub(super) fn check(
             "Either SubscribedTopicNames or SubscribedTopicRegex must be non-null when \
              (re-)joining."
         }
-        AWAY_EPOCH if request.instance_id.is_none() => "InstanceId can't be null.",
-        ..AWAY_EPOCH => "MemberEpoch is invalid.",
+        STATIC_LEAVE_EPOCH if request.instance_id.is_none() => "InstanceId can't be null.",
+        ..STATIC_LEAVE_EPOCH => "MemberEpoch is invalid.",
         _ => "",
     };
     if !why.is_empty() {
@@ -75,11 +75,11 @@ impl Draft<'_> {
     /// may be new.
     pub fn heartbeat(
         &mut self,
-        around: &Around<'_, impl Topics>,
+        env: &Env<'_, impl Topics>,
         caller: &Caller,
         id: &str,
         request: &ConsumerGroupHeartbeatRequest,
-    ) -> Result<ConsumerGroupHeartbeatResponse, Refusal> {
+    ) -> Result<ConsumerGroupHeartbeatResponse, GroupError> {
         let reported: Option<Partitions> = request.topic_partitions.as_ref().map(|topics| {
             let indexes = |it: &TopicPartitions| {
                 let topic = it.topic_id;
@@ -89,34 +89,35 @@ impl Draft<'_> {
         });
         self.enter(id, request, reported.as_ref())?;
         let before = self.group().members.get(id).cloned().unwrap_or_default();
-        let said = before.subscription.updated(caller, request);
-        if let Some(regex) = said.regex.as_ref().filter(|_| said.regex != before.subscription.regex)
+        let subscription = before.subscription.updated(caller, request);
+        if let Some(regex) =
+            subscription.regex.as_ref().filter(|_| subscription.regex != before.subscription.regex)
         {
             compile(regex)?;
         }
-        self.subscribe(around, id, said, reported.as_ref());
-        Ok(self.answer(around, id, &before, request, reported.as_ref()))
+        self.subscribe(env, id, subscription, reported.as_ref());
+        Ok(self.build_response(env, id, &before, request, reported.as_ref()))
     }
 
     /// Updates a member's subscription, and the assignment that depends on it.
     pub(super) fn subscribe(
         &mut self,
-        around: &Around<'_, impl Topics>,
+        env: &Env<'_, impl Topics>,
         id: &str,
-        said: Subscription,
+        subscription: Subscription,
         reported: Option<&Partitions>,
     ) {
         let before = self.group().members.get(id).map(|member| &member.subscription);
-        let is_same = before == Some(&said);
+        let is_same = before == Some(&subscription);
         let new = Subscription::default();
         let before = before.unwrap_or(&new);
-        let is_changed = said.regex != before.regex || said.topics != before.topics;
+        let is_changed = subscription.regex != before.regex || subscription.topics != before.topics;
         if !is_same {
-            self.say(Fact::Member(id.into(), Some(said)));
+            self.emit(Delta::Member(id.into(), Some(subscription)));
         }
-        self.follow_topics(around, is_changed || self.group().epoch == 0);
-        self.assign(around);
-        self.reconcile(around, id, is_changed, reported);
+        self.follow_topics(env, is_changed || self.group().epoch == 0);
+        self.assign(env);
+        self.reconcile(env, id, is_changed, reported);
     }
 
     /// Checks that the member exists, or may join.
@@ -125,7 +126,7 @@ impl Draft<'_> {
         id: &str,
         request: &ConsumerGroupHeartbeatRequest,
         reported: Option<&Partitions>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), GroupError> {
         let joins = joins(request);
         let instance_id = request.instance_id.as_deref();
         let group = self.group();
@@ -168,9 +169,9 @@ impl Draft<'_> {
 
     /// Builds the response. It includes the assignment if the heartbeat was a full one, or if the
     /// member may not know it.
-    fn answer(
+    fn build_response(
         &self,
-        around: &Around<'_, impl Topics>,
+        env: &Env<'_, impl Topics>,
         id: &str,
         before: &Member,
         request: &ConsumerGroupHeartbeatRequest,
@@ -182,15 +183,16 @@ impl Draft<'_> {
         let asks_all =
             request.rebalance_timeout_ms != -1 && subscribes && request.topic_partitions.is_some();
         let has_more = |has: &Partitions| has.iter().any(|it| !current.assigned.contains_key(it));
-        let is_told = asks_all
+        let sends_assignment = asks_all
             || reported.is_some_and(has_more)
             || current.epoch != request.member_epoch
             || !current.assigned.keys().eq(before.current.assigned.keys());
         ConsumerGroupHeartbeatResponse {
             member_id: Some(id.into()),
             member_epoch: current.epoch,
-            heartbeat_interval_ms: around.configs.heartbeat_interval_ms,
-            assignment: is_told.then(|| Assignment { topic_partitions: by_topic(&current) }),
+            heartbeat_interval_ms: env.configs.heartbeat_interval_ms,
+            assignment: sends_assignment
+                .then(|| Assignment { topic_partitions: by_topic(&current) }),
             ..ConsumerGroupHeartbeatResponse::default()
         }
     }
@@ -201,7 +203,7 @@ impl Draft<'_> {
         &mut self,
         wall_ms: i64,
         request: &ConsumerGroupHeartbeatRequest,
-    ) -> Result<ConsumerGroupHeartbeatResponse, Refusal> {
+    ) -> Result<ConsumerGroupHeartbeatResponse, GroupError> {
         let id = &request.member_id;
         if let Some(instance_id) = &request.instance_id {
             match self.group().static_member(instance_id) {
@@ -215,10 +217,10 @@ impl Draft<'_> {
         let Some(member) = self.group().members.get(id) else {
             return Err(unknown_member(id, self.id));
         };
-        if request.member_epoch == AWAY_EPOCH {
+        if request.member_epoch == STATIC_LEAVE_EPOCH {
             let revoking = super::Owned::new();
-            let current = Current { epoch: AWAY_EPOCH, revoking, ..member.current.clone() };
-            self.say(Fact::Current(id.clone(), Some(current)));
+            let current = Current { epoch: STATIC_LEAVE_EPOCH, revoking, ..member.current.clone() };
+            self.emit(Delta::Current(id.clone(), Some(current)));
         } else {
             self.remove(core::slice::from_ref(id), wall_ms);
         }
@@ -257,12 +259,12 @@ impl Subscription {
 impl Member {
     /// Whether another process may replace it, with the same instance id.
     fn is_replaceable(&self) -> bool {
-        self.current.epoch == AWAY_EPOCH || self.subscription.classic.is_some()
+        self.current.epoch == STATIC_LEAVE_EPOCH || self.subscription.classic.is_some()
     }
 
     /// Validates a heartbeat's member epoch. The previous epoch, from a member that missed the last
     /// response, is accepted if the member reports only partitions that are assigned to it.
-    pub fn check_epoch(&self, epoch: i32, reported: Option<&Partitions>) -> Result<(), Refusal> {
+    pub fn check_epoch(&self, epoch: i32, reported: Option<&Partitions>) -> Result<(), GroupError> {
         let current = &self.current;
         let has_no_more =
             || reported.is_some_and(|has| has.iter().all(|it| current.assigned.contains_key(it)));
@@ -308,16 +310,16 @@ fn by_topic(current: &Current) -> Vec<TopicPartitions> {
     topics
 }
 
-pub(in crate::group) fn unknown_member(id: &str, group: &str) -> Refusal {
+pub(in crate::group) fn unknown_member(id: &str, group: &str) -> GroupError {
     let why = format!("Member {id} is not a member of group {group}.");
     (ErrorCode::UNKNOWN_MEMBER_ID, why)
 }
 
-fn unknown_instance(instance_id: &str) -> Refusal {
+fn unknown_instance(instance_id: &str) -> GroupError {
     (ErrorCode::UNKNOWN_MEMBER_ID, format!("Instance id {instance_id} is unknown."))
 }
 
-fn fenced_instance(id: &str, instance_id: &str, owner: &str) -> Refusal {
+fn fenced_instance(id: &str, instance_id: &str, owner: &str) -> GroupError {
     let why =
         format!("Static member {id} with instance id {instance_id} was fenced by member {owner}.");
     (ErrorCode::FENCED_INSTANCE_ID, why)

@@ -1,6 +1,6 @@
 //! Migration between the classic and the consumer protocol, with members of both in one group.
 
-use super::draft::Around;
+use super::draft::Env;
 use super::{Change, ConsumerGroup, Draft};
 use crate::coordinator::Ticket;
 use crate::group::join::MEMBER_ID_REQUIRED_FROM;
@@ -63,14 +63,14 @@ impl Groups {
         };
         let (change, response) = match answered {
             Ok(joined) => joined,
-            Err(response) => return self.outbox.answer(ticket, AnyResponse::JoinGroup(response)),
+            Err(response) => return self.outbox.respond(ticket, AnyResponse::JoinGroup(response)),
         };
-        let answer = (ticket, AnyResponse::JoinGroup(response));
+        let reply = (ticket, AnyResponse::JoinGroup(response));
         match change {
             Some((group, records)) => {
-                self.change_consumer_group(group_id, Some(group), records, Some(answer));
+                self.change_consumer_group(group_id, Some(group), records, Some(reply));
             }
-            None => self.answer_behind_changes(group_id, answer),
+            None => self.respond_after_changes(group_id, reply),
         }
         let Some(consumers) = self.consumers_of(group_id) else { return };
         consumers.checked_version = Some(topics.version());
@@ -79,7 +79,7 @@ impl Groups {
             let timeout_ms = u64::try_from(request.rebalance_timeout_ms).unwrap_or(0);
             (member.expires, member.revokes) = (None, Some(now.plus_ms(timeout_ms)));
         }
-        consumers.begin_classic_sessions(now);
+        consumers.start_classic_sessions(now);
         if let Some(at) = consumers.deadline() {
             self.outbox.wake_at(at);
         }
@@ -98,8 +98,8 @@ impl Groups {
         let before = before.ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
         let (wall_ms, configs) = (self.wall_ms(now), topics.configs(group_id));
         let mut draft = Draft::new(group_id, before);
-        let around = Around { now, wall_ms, topics, configs };
-        let response = draft.join_classic(&around, caller, id, request)?;
+        let env = Env { now, wall_ms, topics, configs };
+        let response = draft.join_classic(&env, caller, id, request)?;
         let change = draft.into_change();
         if let Some((after, records)) = &change {
             self.check_change(group_id, before, after, records).map_err(|(code, _)| code)?;
@@ -116,7 +116,7 @@ impl Groups {
     ) {
         let Some(consumers) = self.consumers_of(&request.group_id) else { return };
         let synced = consumers.classic_sync(now, request, topics).unwrap_or_else(sync_error);
-        self.answer_behind_changes(&request.group_id, (ticket, AnyResponse::SyncGroup(synced)));
+        self.respond_after_changes(&request.group_id, (ticket, AnyResponse::SyncGroup(synced)));
     }
 
     pub(in crate::group) fn leave_consumer_group(
@@ -127,20 +127,21 @@ impl Groups {
     ) -> Vec<ErrorCode> {
         let Some(consumers) = self.consumers_of(group_id) else { return Vec::new() };
         let found = consumers.classic_leavers(members);
-        let gone: Vec<String> = found.iter().filter_map(|it| it.as_ref().ok().cloned()).collect();
-        if !gone.is_empty() {
-            self.remove_consumers(now, group_id, &gone);
+        let removed: Vec<String> =
+            found.iter().filter_map(|it| it.as_ref().ok().cloned()).collect();
+        if !removed.is_empty() {
+            self.remove_consumers(now, group_id, &removed);
         }
         found.into_iter().map(|it| it.err().unwrap_or_default()).collect()
     }
 
-    pub(super) fn remove_consumers(&mut self, now: Time, group_id: &str, gone: &[String]) {
+    pub(super) fn remove_consumers(&mut self, now: Time, group_id: &str, removed: &[String]) {
         let wall_ms = self.wall_ms(now);
         let Some(before) = self.groups.get(group_id).and_then(|it| it.consumer.as_ref()) else {
             return;
         };
         let mut draft = Draft::new(group_id, before);
-        draft.remove(gone, wall_ms);
+        draft.remove(removed, wall_ms);
         if let Some((after, records)) = draft.into_change() {
             self.change_consumer_group(group_id, Some(after), records, None);
         }
@@ -153,12 +154,12 @@ impl Groups {
         let consumers = self.groups.get(group_id).and_then(|group| group.consumer.as_ref());
         let Some(consumers) = consumers.filter(|it| it.is_classic_without(&[])) else { return };
         let mut classic = consumers.downgraded(group_id);
-        let mut said = consumers.tombstones(group_id);
+        let mut stored = consumers.tombstones(group_id);
         // Store the next generation, so that members also rejoin if this gateway restarts first.
         classic.generation += 1;
-        said.push(records::group(&classic, &BTreeMap::new()));
+        stored.push(records::group(&classic, &BTreeMap::new()));
         classic.generation -= 1;
-        self.change_consumer_group(group_id, None, said, None);
+        self.change_consumer_group(group_id, None, stored, None);
         self.group_or_new(group_id).replace_classic(classic);
         self.with_group(now, group_id, |group, cx| {
             group.members.values_mut().for_each(|member| member.renew_session(cx));
@@ -178,7 +179,7 @@ impl Groups {
         self.groups.get(group_id).filter(|group| !group.members.is_empty())?;
         self.with_group(now, group_id, |group, cx| {
             for (id, member) in &mut group.members {
-                member.refuse_waiting(cx, id, ErrorCode::REBALANCE_IN_PROGRESS);
+                member.fail_waiting(cx, id, ErrorCode::REBALANCE_IN_PROGRESS);
                 (member.awaiting_join, member.awaiting_sync) = (None, None);
             }
             Box::new(group.forget_classic())
@@ -188,7 +189,7 @@ impl Groups {
 
 impl ConsumerGroup {
     /// Starts the sessions of members that were in the classic group.
-    pub(super) fn begin_classic_sessions(&mut self, now: Time) {
+    pub(super) fn start_classic_sessions(&mut self, now: Time) {
         let silent = self.members.values_mut().filter(|member| member.expires.is_none());
         silent.for_each(|member| member.renew_classic_session(now));
     }

@@ -9,7 +9,7 @@
 //! A member keeps the partitions that are in both assignments and revokes the rest. Only then do
 //! the new owners receive them, so no member pauses for a rebalance.
 //!
-//! A heartbeat is processed on a [`Draft`] of the group. Each change is a [`Fact`]: a record of
+//! A heartbeat is processed on a [`Draft`] of the group. Each change is a [`Delta`]: a record of
 //! `__consumer_offsets`, which takes effect only through [`ConsumerGroup::apply`], both live and
 //! during loading. The next request sees the change immediately, and responses are sent once the
 //! records are durable. A heartbeat that changes nothing writes nothing.
@@ -43,10 +43,10 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use weir_protocol::types::{Time, TopicId};
 
-pub(super) use draft::{Around, Draft, Refusal, hash_topics};
+pub(super) use draft::{Draft, Env, GroupError, hash_topics};
 pub(super) use heartbeat::unknown_member;
 pub(super) use offsets::Commit;
-pub(super) use records::{Fact, assignment_epoch_value, by_topic, decoded, encoded, owned};
+pub(super) use records::{Delta, assignment_epoch_value, by_topic, decoded, encoded, owned};
 pub(super) use requests::{Change, Undo};
 
 /// A topic id and a partition index.
@@ -160,7 +160,7 @@ pub(super) struct Matched {
 /// temporarily as a static member that is restarting.
 pub(super) const JOIN_EPOCH: i32 = 0;
 pub(super) const LEAVE_EPOCH: i32 = -1;
-pub(super) const AWAY_EPOCH: i32 = -2;
+pub(super) const STATIC_LEAVE_EPOCH: i32 = -2;
 
 impl ConsumerGroup {
     /// Kafka's name of the group's state.
@@ -228,14 +228,19 @@ impl ConsumerGroup {
 
 impl Member {
     fn bytes(&self) -> usize {
-        let said = &self.subscription;
-        let texts = [&said.instance_id, &said.rack_id, &said.regex, &said.assignor];
+        let subscription = &self.subscription;
+        let texts = [
+            &subscription.instance_id,
+            &subscription.rack_id,
+            &subscription.regex,
+            &subscription.assignor,
+        ];
         let texts = texts.into_iter().flatten().map(String::len).sum::<usize>();
-        let topics = said.topics.iter().map(|topic| topic.len() + 32).sum::<usize>();
-        let protocols = said.classic.iter().flat_map(|classic| &classic.protocols);
+        let topics = subscription.topics.iter().map(|topic| topic.len() + 32).sum::<usize>();
+        let protocols = subscription.classic.iter().flat_map(|classic| &classic.protocols);
         let protocols = protocols.map(|(name, metadata)| name.len() + metadata.len());
-        let process = said.process.as_ref().map_or(0, |process| process.bytes());
+        let process = subscription.process.as_ref().map_or(0, |process| process.bytes());
         let others = protocols.sum::<usize>() + process;
-        size_of::<Member>() + said.client_id.len() + texts + topics + others
+        size_of::<Member>() + subscription.client_id.len() + texts + topics + others
     }
 }

@@ -29,8 +29,8 @@ impl ConsumerGroup {
         topics: &impl Topics,
     ) -> Result<(), ErrorCode> {
         let epoch = request.generation_id_or_member_epoch;
-        let names_nobody = request.member_id.is_empty() && request.group_instance_id.is_none();
-        let is_outside = how == Commit::Transactional && names_nobody;
+        let is_anonymous = request.member_id.is_empty() && request.group_instance_id.is_none();
+        let is_outside = how == Commit::Transactional && is_anonymous;
         if epoch < 0 && (self.members.is_empty() || is_outside) {
             return Ok(());
         }

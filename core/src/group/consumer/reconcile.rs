@@ -60,8 +60,8 @@ impl Step<'_> {
         let mut assigned = kept;
         let kept_count = assigned.len();
         assigned.extend(free);
-        let is_whole = assigned.len() - kept_count == missing.len();
-        let state = if is_whole { MemberState::Stable } else { MemberState::Unreleased };
+        let is_complete = assigned.len() - kept_count == missing.len();
+        let state = if is_complete { MemberState::Stable } else { MemberState::Unreleased };
         let previous_epoch = current.epoch_before(epoch);
         Current { epoch, previous_epoch, state, assigned, revoking: Owned::new() }
     }
@@ -69,13 +69,13 @@ impl Step<'_> {
     /// Revokes partitions of topics that are not in the subscription any more.
     fn shrink(&self) -> Current {
         let current = &self.member.current;
-        let (kept, gone): (Owned, Owned) =
+        let (kept, removed): (Owned, Owned) =
             current.assigned.iter().partition(|(partition, _)| self.topics.contains(&partition.0));
-        if gone.is_empty() {
+        if removed.is_empty() {
             return current.clone();
         }
         let mut revoking = current.revoking.clone();
-        revoking.extend(gone);
+        revoking.extend(removed);
         match self.still_has(&revoking) {
             true => {
                 let state = MemberState::Unrevoked;

@@ -16,7 +16,7 @@ use weir_protocol::wire::streams_group::Topology;
 
 /// A decoded record of a consumer group. A value of `None` is a tombstone.
 #[derive(Clone, Debug, PartialEq)]
-pub(in crate::group) enum Fact {
+pub(in crate::group) enum Delta {
     /// The group epoch, and the hash of its topics. Its tombstone deletes the group.
     Epoch(Option<(i32, i64)>),
     /// The assignment epoch, and when it began.
@@ -31,129 +31,129 @@ pub(in crate::group) enum Fact {
 
 impl ConsumerGroup {
     /// Applies a change. Nothing else changes the durable state of a group.
-    pub fn apply(&mut self, fact: Fact) {
-        match fact {
-            Fact::Epoch(said) => (self.epoch, self.metadata_hash) = said.unwrap_or_default(),
-            Fact::AssignmentEpoch(said) => {
-                (self.assignment_epoch, self.assigned_ms) = said.unwrap_or_default();
+    pub fn apply(&mut self, delta: Delta) {
+        match delta {
+            Delta::Epoch(stored) => (self.epoch, self.metadata_hash) = stored.unwrap_or_default(),
+            Delta::AssignmentEpoch(stored) => {
+                (self.assignment_epoch, self.assigned_ms) = stored.unwrap_or_default();
             }
-            Fact::Member(id, Some(subscription)) => {
+            Delta::Member(id, Some(subscription)) => {
                 self.members.entry(id).or_default().subscription = subscription;
             }
-            Fact::Member(id, None) => drop(self.members.remove(&id)),
-            Fact::Target(id, Some(partitions)) => drop(self.targets.insert(id, partitions)),
-            Fact::Target(id, None) => drop(self.targets.remove(&id)),
-            Fact::Current(id, Some(current)) => {
+            Delta::Member(id, None) => drop(self.members.remove(&id)),
+            Delta::Target(id, Some(partitions)) => drop(self.targets.insert(id, partitions)),
+            Delta::Target(id, None) => drop(self.targets.remove(&id)),
+            Delta::Current(id, Some(current)) => {
                 self.members.entry(id).or_default().current = current
             }
-            Fact::Current(id, None) => {
+            Delta::Current(id, None) => {
                 if let Some(member) = self.members.get_mut(&id) {
                     member.current = Current::default();
                 }
             }
-            Fact::Regex(regex, Some(matched)) => drop(self.regexes.insert(regex, matched)),
-            Fact::Regex(regex, None) => drop(self.regexes.remove(&regex)),
-            Fact::Topology(said) => self.streams = said.map(|it| Box::new(Streams::new(it))),
+            Delta::Regex(regex, Some(matched)) => drop(self.regexes.insert(regex, matched)),
+            Delta::Regex(regex, None) => drop(self.regexes.remove(&regex)),
+            Delta::Topology(stored) => self.streams = stored.map(|it| Box::new(Streams::new(it))),
         }
     }
 
     /// All records of the group.
-    pub fn facts(&self) -> Vec<Fact> {
+    pub fn deltas(&self) -> Vec<Delta> {
         let member = |(id, member): (&String, &super::Member)| {
-            Fact::Member(id.clone(), Some(member.subscription.clone()))
+            Delta::Member(id.clone(), Some(member.subscription.clone()))
         };
         let target =
-            |(id, target): (&String, &Partitions)| Fact::Target(id.clone(), Some(target.clone()));
+            |(id, target): (&String, &Partitions)| Delta::Target(id.clone(), Some(target.clone()));
         let current = |(id, member): (&String, &super::Member)| {
-            Fact::Current(id.clone(), Some(member.current.clone()))
+            Delta::Current(id.clone(), Some(member.current.clone()))
         };
         let regex = |(regex, matched): (&String, &Matched)| {
-            Fact::Regex(regex.clone(), Some(matched.clone()))
+            Delta::Regex(regex.clone(), Some(matched.clone()))
         };
-        let topology = self.streams.iter().map(|it| Fact::Topology(Some(it.topology.clone())));
-        let mut facts: Vec<Fact> = topology.chain(self.members.iter().map(member)).collect();
-        facts.extend(self.regexes.iter().map(regex));
-        facts.push(Fact::Epoch(Some((self.epoch, self.metadata_hash))));
-        facts.extend(self.targets.iter().map(target));
-        facts.push(Fact::AssignmentEpoch(Some((self.assignment_epoch, self.assigned_ms))));
-        facts.extend(self.members.iter().map(current));
-        facts
+        let topology = self.streams.iter().map(|it| Delta::Topology(Some(it.topology.clone())));
+        let mut deltas: Vec<Delta> = topology.chain(self.members.iter().map(member)).collect();
+        deltas.extend(self.regexes.iter().map(regex));
+        deltas.push(Delta::Epoch(Some((self.epoch, self.metadata_hash))));
+        deltas.extend(self.targets.iter().map(target));
+        deltas.push(Delta::AssignmentEpoch(Some((self.assignment_epoch, self.assigned_ms))));
+        deltas.extend(self.members.iter().map(current));
+        deltas
     }
 
     /// The tombstones of all records, the group epoch last.
     pub fn tombstones(&self, group: &str) -> Vec<Record> {
-        let mut gone: Vec<Fact> = Vec::new();
-        gone.extend(self.members.keys().map(|id| Fact::Current(id.clone(), None)));
-        gone.extend(self.targets.keys().map(|id| Fact::Target(id.clone(), None)));
-        gone.push(Fact::AssignmentEpoch(None));
-        gone.extend(self.members.keys().map(|id| Fact::Member(id.clone(), None)));
-        gone.extend(self.regexes.keys().map(|regex| Fact::Regex(regex.clone(), None)));
-        gone.extend(self.streams.iter().map(|_| Fact::Topology(None)));
-        gone.push(Fact::Epoch(None));
-        gone.iter().map(|fact| self.record(fact, group)).collect()
+        let mut removed: Vec<Delta> = Vec::new();
+        removed.extend(self.members.keys().map(|id| Delta::Current(id.clone(), None)));
+        removed.extend(self.targets.keys().map(|id| Delta::Target(id.clone(), None)));
+        removed.push(Delta::AssignmentEpoch(None));
+        removed.extend(self.members.keys().map(|id| Delta::Member(id.clone(), None)));
+        removed.extend(self.regexes.keys().map(|regex| Delta::Regex(regex.clone(), None)));
+        removed.extend(self.streams.iter().map(|_| Delta::Topology(None)));
+        removed.push(Delta::Epoch(None));
+        removed.iter().map(|delta| self.record(delta, group)).collect()
     }
 }
 
-impl Fact {
+impl Delta {
     pub fn record(&self, group: &str) -> Record {
         use ConsumerGroupPart::*;
         let (part, name, value) = match self {
-            Fact::Epoch(said) => (GroupMetadata, "", said.map(epoch_value)),
-            Fact::AssignmentEpoch(said) => {
-                (TargetAssignmentMetadata, "", said.map(assignment_epoch_value))
+            Delta::Epoch(stored) => (GroupMetadata, "", stored.map(epoch_value)),
+            Delta::AssignmentEpoch(stored) => {
+                (TargetAssignmentMetadata, "", stored.map(assignment_epoch_value))
             }
-            Fact::Member(id, said) => (MemberMetadata, &**id, said.as_ref().map(member_value)),
-            Fact::Target(id, said) => {
+            Delta::Member(id, stored) => (MemberMetadata, &**id, stored.as_ref().map(member_value)),
+            Delta::Target(id, stored) => {
                 let value = |partitions: &Partitions| {
                     let topic_partitions = by_topic(partitions.iter().map(|it| (*it, None)));
                     encoded(&ConsumerGroupTargetAssignmentMemberValue { topic_partitions })
                 };
-                (TargetAssignmentMember, &**id, said.as_ref().map(value))
+                (TargetAssignmentMember, &**id, stored.as_ref().map(value))
             }
-            Fact::Current(id, said) => {
-                (CurrentMemberAssignment, &**id, said.as_ref().map(current_value))
+            Delta::Current(id, stored) => {
+                (CurrentMemberAssignment, &**id, stored.as_ref().map(current_value))
             }
-            Fact::Regex(regex, said) => {
-                (RegularExpression, &**regex, said.as_ref().map(regex_value))
+            Delta::Regex(regex, stored) => {
+                (RegularExpression, &**regex, stored.as_ref().map(regex_value))
             }
-            Fact::Topology(said) => (StreamsTopology, "", said.as_ref().map(encoded)),
+            Delta::Topology(stored) => (StreamsTopology, "", stored.as_ref().map(encoded)),
         };
         let key = ConsumerGroupKey { group: group.into(), name: name.into() };
         Record { key: Key::ConsumerGroup(part, key).encode().into(), value }
     }
 
-    pub fn decode(part: ConsumerGroupPart, name: String, value: Option<Bytes>) -> Result<Fact> {
+    pub fn decode(part: ConsumerGroupPart, name: String, value: Option<Bytes>) -> Result<Delta> {
         use ConsumerGroupPart::*;
         Ok(match part {
             GroupMetadata => {
-                let said = decoded::<ConsumerGroupMetadataValue>(value)?;
-                Fact::Epoch(said.map(|said| (said.epoch, said.metadata_hash)))
+                let stored = decoded::<ConsumerGroupMetadataValue>(value)?;
+                Delta::Epoch(stored.map(|stored| (stored.epoch, stored.metadata_hash)))
             }
             TargetAssignmentMetadata => {
-                let said = decoded::<ConsumerGroupTargetAssignmentMetadataValue>(value)?;
-                Fact::AssignmentEpoch(
-                    said.map(|said| (said.assignment_epoch, said.assignment_timestamp)),
+                let stored = decoded::<ConsumerGroupTargetAssignmentMetadataValue>(value)?;
+                Delta::AssignmentEpoch(
+                    stored.map(|stored| (stored.assignment_epoch, stored.assignment_timestamp)),
                 )
             }
-            MemberMetadata => Fact::Member(name, decoded(value)?.map(subscription)),
+            MemberMetadata => Delta::Member(name, decoded(value)?.map(subscription)),
             TargetAssignmentMember => {
-                let said = decoded::<ConsumerGroupTargetAssignmentMemberValue>(value)?;
-                let partitions = |said: ConsumerGroupTargetAssignmentMemberValue| {
-                    owned(said.topic_partitions, 0).into_keys().collect()
+                let stored = decoded::<ConsumerGroupTargetAssignmentMemberValue>(value)?;
+                let partitions = |stored: ConsumerGroupTargetAssignmentMemberValue| {
+                    owned(stored.topic_partitions, 0).into_keys().collect()
                 };
-                Fact::Target(name, said.map(partitions))
+                Delta::Target(name, stored.map(partitions))
             }
             CurrentMemberAssignment => {
-                Fact::Current(name, decoded(value)?.map(current).transpose()?)
+                Delta::Current(name, decoded(value)?.map(current).transpose()?)
             }
             RegularExpression => {
-                let said = decoded::<ConsumerGroupRegularExpressionValue>(value)?;
-                Fact::Regex(
+                let stored = decoded::<ConsumerGroupRegularExpressionValue>(value)?;
+                Delta::Regex(
                     name,
-                    said.map(|said| Matched {
-                        topics: said.topics.into_iter().collect(),
-                        version: said.version,
-                        matched_ms: said.timestamp,
+                    stored.map(|stored| Matched {
+                        topics: stored.topics.into_iter().collect(),
+                        version: stored.version,
+                        matched_ms: stored.timestamp,
                     }),
                 )
             }
@@ -180,8 +180,8 @@ pub(in crate::group) fn assignment_epoch_value(
     encoded(&ConsumerGroupTargetAssignmentMetadataValue { assignment_epoch, assignment_timestamp })
 }
 
-fn member_value(said: &Subscription) -> Bytes {
-    let classic = said.classic.as_ref().map(|classic| ClassicMemberMetadata {
+fn member_value(stored: &Subscription) -> Bytes {
+    let classic = stored.classic.as_ref().map(|classic| ClassicMemberMetadata {
         session_timeout_ms: classic.session_timeout_ms,
         supported_protocols: classic
             .protocols
@@ -193,31 +193,31 @@ fn member_value(said: &Subscription) -> Bytes {
             .collect(),
     });
     encoded(&ConsumerGroupMemberMetadataValue {
-        instance_id: said.instance_id.clone(),
-        rack_id: said.rack_id.clone(),
-        client_id: said.client_id.clone(),
-        client_host: said.client_host.clone(),
-        subscribed_topic_names: said.topics.iter().cloned().collect(),
-        subscribed_topic_regex: said.regex.clone(),
-        rebalance_timeout_ms: said.rebalance_timeout_ms,
-        server_assignor: said.assignor.clone(),
+        instance_id: stored.instance_id.clone(),
+        rack_id: stored.rack_id.clone(),
+        client_id: stored.client_id.clone(),
+        client_host: stored.client_host.clone(),
+        subscribed_topic_names: stored.topics.iter().cloned().collect(),
+        subscribed_topic_regex: stored.regex.clone(),
+        rebalance_timeout_ms: stored.rebalance_timeout_ms,
+        server_assignor: stored.assignor.clone(),
         classic_member_metadata: classic,
     })
 }
 
-fn subscription(said: ConsumerGroupMemberMetadataValue) -> Subscription {
+fn subscription(stored: ConsumerGroupMemberMetadataValue) -> Subscription {
     // Copied, because a slice would keep the entire batch in memory.
     let protocol = |it: ClassicProtocol| (it.name, Bytes::copy_from_slice(&it.metadata));
     Subscription {
-        instance_id: said.instance_id,
-        rack_id: said.rack_id,
-        client_id: said.client_id,
-        client_host: said.client_host,
-        topics: said.subscribed_topic_names.into_iter().collect(),
-        regex: said.subscribed_topic_regex.filter(|regex| !regex.is_empty()),
-        rebalance_timeout_ms: said.rebalance_timeout_ms,
-        assignor: said.server_assignor,
-        classic: said.classic_member_metadata.map(|classic| Classic {
+        instance_id: stored.instance_id,
+        rack_id: stored.rack_id,
+        client_id: stored.client_id,
+        client_host: stored.client_host,
+        topics: stored.subscribed_topic_names.into_iter().collect(),
+        regex: stored.subscribed_topic_regex.filter(|regex| !regex.is_empty()),
+        rebalance_timeout_ms: stored.rebalance_timeout_ms,
+        assignor: stored.server_assignor,
+        classic: stored.classic_member_metadata.map(|classic| Classic {
             session_timeout_ms: classic.session_timeout_ms,
             protocols: classic.supported_protocols.into_iter().map(protocol).collect(),
         }),
@@ -225,32 +225,32 @@ fn subscription(said: ConsumerGroupMemberMetadataValue) -> Subscription {
     }
 }
 
-fn current_value(said: &Current) -> Bytes {
+fn current_value(stored: &Current) -> Bytes {
     let with_epochs = |owned: &Owned| by_topic(owned.iter().map(|(it, epoch)| (*it, Some(*epoch))));
     encoded(&ConsumerGroupCurrentMemberAssignmentValue {
-        member_epoch: said.epoch,
-        previous_member_epoch: said.previous_epoch,
-        state: said.state as i8,
-        assigned_partitions: with_epochs(&said.assigned),
-        partitions_pending_revocation: with_epochs(&said.revoking),
+        member_epoch: stored.epoch,
+        previous_member_epoch: stored.previous_epoch,
+        state: stored.state as i8,
+        assigned_partitions: with_epochs(&stored.assigned),
+        partitions_pending_revocation: with_epochs(&stored.revoking),
     })
 }
 
-fn current(said: ConsumerGroupCurrentMemberAssignmentValue) -> Result<Current> {
+fn current(stored: ConsumerGroupCurrentMemberAssignmentValue) -> Result<Current> {
     Ok(Current {
-        epoch: said.member_epoch,
-        previous_epoch: said.previous_member_epoch,
-        state: MemberState::from_code(said.state).ok_or(Malformed)?,
-        assigned: owned(said.assigned_partitions, said.member_epoch),
-        revoking: owned(said.partitions_pending_revocation, said.member_epoch),
+        epoch: stored.member_epoch,
+        previous_epoch: stored.previous_member_epoch,
+        state: MemberState::from_code(stored.state).ok_or(Malformed)?,
+        assigned: owned(stored.assigned_partitions, stored.member_epoch),
+        revoking: owned(stored.partitions_pending_revocation, stored.member_epoch),
     })
 }
 
-fn regex_value(said: &Matched) -> Bytes {
+fn regex_value(stored: &Matched) -> Bytes {
     encoded(&ConsumerGroupRegularExpressionValue {
-        topics: said.topics.iter().cloned().collect(),
-        version: said.version,
-        timestamp: said.matched_ms,
+        topics: stored.topics.iter().cloned().collect(),
+        version: stored.version,
+        timestamp: stored.matched_ms,
     })
 }
 
@@ -276,9 +276,9 @@ pub(in crate::group) fn owned(topics: Vec<TopicPartitions>, member_epoch: i32) -
     let partitions = topics.into_iter().flat_map(|topic| {
         let TopicPartitions { topic_id, partitions, assignment_epochs } = topic;
         let epochs = assignment_epochs.unwrap_or_default();
-        let epoch = move |place: usize| epochs.get(place).copied().unwrap_or(member_epoch);
-        let with_epoch = move |(place, index): (usize, i32)| -> ((TopicId, i32), i32) {
-            ((topic_id, index), epoch(place))
+        let epoch = move |position: usize| epochs.get(position).copied().unwrap_or(member_epoch);
+        let with_epoch = move |(position, index): (usize, i32)| -> ((TopicId, i32), i32) {
+            ((topic_id, index), epoch(position))
         };
         partitions.into_iter().enumerate().map(with_epoch)
     });

@@ -1,10 +1,10 @@
 //! Handles consumer group requests and session timeouts, and writes the resulting records.
 
-use super::draft::{Around, Refusal};
-use super::{ConsumerGroup, Draft, Fact, heartbeat};
+use super::draft::{Env, GroupError};
+use super::{ConsumerGroup, Delta, Draft, heartbeat};
 use crate::coordinator::{AppendToken, Record, Ticket};
 use crate::group::capacity::{check_member_bytes, log_large_group};
-use crate::group::outbox::{Then, fail};
+use crate::group::outbox::{OnDurable, fail};
 use crate::group::state::{Group, State};
 use crate::group::{Caller, Groups, Topics, records};
 use alloc::boxed::Box;
@@ -61,47 +61,47 @@ impl Groups {
                     error_message,
                     ..Default::default()
                 };
-                return self.outbox.answer(ticket, AnyResponse::ConsumerGroupHeartbeat(response));
+                return self.outbox.respond(ticket, AnyResponse::ConsumerGroupHeartbeat(response));
             }
         };
         let group_id = &request.group_id;
-        let answer = (ticket, AnyResponse::ConsumerGroupHeartbeat(response));
+        let reply = (ticket, AnyResponse::ConsumerGroupHeartbeat(response));
         let session_ms = topics.configs(group_id).session_timeout_ms;
         let stays = !heartbeat::leaves(request);
-        let heard = stays.then_some((new_id.as_str(), session_ms));
-        self.settle(now, group_id, change, answer, heard);
+        let session = stays.then_some((new_id.as_str(), session_ms));
+        self.finish_heartbeat(now, group_id, change, reply, session);
         if let Some(group) = self.consumers_of(group_id).filter(|_| stays) {
             group.checked_version = Some(topics.version());
         }
     }
 
-    /// Applies the outcome of a heartbeat. `heard` is the member whose session to renew, with its
+    /// Applies the outcome of a heartbeat. `session` is the member whose session to renew, with its
     /// session timeout in milliseconds.
-    pub(in crate::group) fn settle(
+    pub(in crate::group) fn finish_heartbeat(
         &mut self,
         now: Time,
         group_id: &str,
         change: Change,
-        answer: (Ticket, AnyResponse),
-        heard: Option<(&str, i32)>,
+        reply: (Ticket, AnyResponse),
+        session: Option<(&str, i32)>,
     ) {
         match change {
             Some((group, records)) => {
                 let classic = self.retire_classic(now, group_id);
-                self.change_consumer_group(group_id, Some(group), records, Some(answer));
+                self.change_consumer_group(group_id, Some(group), records, Some(reply));
                 if let Some(undo) = self.undo.back_mut() {
                     undo.classic = classic;
                 }
             }
-            None => self.answer_behind_changes(group_id, answer),
+            None => self.respond_after_changes(group_id, reply),
         }
         let Some(group) = self.groups.get_mut(group_id).and_then(|it| it.consumer.as_mut()) else {
             return;
         };
-        if let Some((id, session_ms)) = heard {
+        if let Some((id, session_ms)) = session {
             group.renew_session(id, now.plus_ms(u64::try_from(session_ms).unwrap_or(0)));
         }
-        group.begin_classic_sessions(now);
+        group.start_classic_sessions(now);
         if let Some(at) = group.deadline() {
             self.outbox.wake_at(at);
         }
@@ -115,7 +115,7 @@ impl Groups {
         id: &str,
         request: &ConsumerGroupHeartbeatRequest,
         topics: &impl Topics,
-    ) -> Result<Decided, Refusal> {
+    ) -> Result<Decided, GroupError> {
         heartbeat::check(caller.api_version, request)?;
         self.check_size(caller, request)?;
         let names = request.subscribed_topic_names.iter().flatten();
@@ -148,7 +148,7 @@ impl Groups {
             Some((group, None)) => {
                 new = ConsumerGroup::upgraded(group, topics)?;
                 records.extend(group.classic_tombstone());
-                records.extend(new.facts().iter().map(|fact| fact.record(group_id)));
+                records.extend(new.deltas().iter().map(|delta| delta.record(group_id)));
                 &new
             }
             None if self.shares.get(group_id).is_some() => {
@@ -166,8 +166,8 @@ impl Groups {
         let response = if heartbeat::leaves(request) {
             draft.leave(wall_ms, request)?
         } else {
-            let around = Around { now, wall_ms, topics, configs };
-            draft.heartbeat(&around, caller, id, request)?
+            let env = Env { now, wall_ms, topics, configs };
+            draft.heartbeat(&env, caller, id, request)?
         };
         let change = self.changed(group_id, before, draft.into_change(), records)?;
         Ok(Decided { change, response })
@@ -180,11 +180,11 @@ impl Groups {
         before: &ConsumerGroup,
         mut change: Change,
         mut records: Vec<Record>,
-    ) -> Result<Change, Refusal> {
-        if let Some((after, said)) = &mut change {
-            records.append(said);
-            *said = records;
-            self.check_change(group_id, before, after, said)?;
+    ) -> Result<Change, GroupError> {
+        if let Some((after, change_records)) = &mut change {
+            records.append(change_records);
+            *change_records = records;
+            self.check_change(group_id, before, after, change_records)?;
         }
         Ok(change)
     }
@@ -194,7 +194,7 @@ impl Groups {
         &self,
         caller: &Caller,
         request: &ConsumerGroupHeartbeatRequest,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), GroupError> {
         let texts = [&request.instance_id, &request.rack_id, &request.subscribed_topic_regex];
         let texts = texts.into_iter().flatten().map(String::len).sum::<usize>();
         let names = request.subscribed_topic_names.iter().flatten().map(|name| name.len() + 32);
@@ -210,7 +210,7 @@ impl Groups {
         before: &ConsumerGroup,
         after: &ConsumerGroup,
         records: &[Record],
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), GroupError> {
         let grows = after.bytes().saturating_sub(before.bytes());
         self.check_members_bytes(id, grows)?;
         if records.iter().map(Record::bytes).sum::<usize>() > GROUP_RECORD_BYTES_MAX {
@@ -227,24 +227,26 @@ impl Groups {
         id: &str,
         after: Option<ConsumerGroup>,
         records: Vec<Record>,
-        answer: Option<(Ticket, AnyResponse)>,
+        reply: Option<(Ticket, AnyResponse)>,
     ) {
         let group = self.group_or_new(id);
         let before = core::mem::replace(&mut group.consumer, after.map(Box::new));
         group.measure();
-        let answers = answer.into_iter().collect();
-        let token =
-            self.outbox.append_whole(records, Then::Consumers { group: id.into(), answers });
+        let replies = reply.into_iter().collect();
+        let token = self
+            .outbox
+            .append_atomically(records, OnDurable::Consumers { group: id.into(), replies });
         self.undo.push_back(Undo { token, group: id.into(), before, classic: None });
     }
 
     /// Responds once the group's earlier changes are durable, because the response may depend on
     /// them.
-    pub(super) fn answer_behind_changes(&mut self, id: &str, answer: (Ticket, AnyResponse)) {
-        let changes = |then: &Then| matches!(then, Then::Consumers { group, .. } if group == id);
+    pub(super) fn respond_after_changes(&mut self, id: &str, reply: (Ticket, AnyResponse)) {
+        let changes =
+            |it: &OnDurable| matches!(it, OnDurable::Consumers { group, .. } if group == id);
         match self.outbox.last_in_flight(changes) {
-            Some(Then::Consumers { answers, .. }) => answers.push(answer),
-            _ => self.outbox.answer(answer.0, answer.1),
+            Some(OnDurable::Consumers { replies, .. }) => replies.push(reply),
+            _ => self.outbox.respond(reply.0, reply.1),
         }
     }
 
@@ -256,13 +258,15 @@ impl Groups {
 
     /// Rolls a group back to before a change that the log rejected, and fails all later requests.
     pub(in crate::group) fn undo(&mut self, now: Time, refused: AppendToken, code: ErrorCode) {
-        let Some(place) = self.undo.iter().position(|undo| undo.token == refused) else { return };
-        let Some(undo) = self.undo.remove(place) else { return };
+        let Some(position) = self.undo.iter().position(|undo| undo.token == refused) else {
+            return;
+        };
+        let Some(undo) = self.undo.remove(position) else { return };
         let Undo { group, before, classic, .. } = undo;
         let later = self.undo.iter().filter(|undo| undo.group == group);
         for token in later.map(|undo| undo.token).collect::<Vec<_>>() {
-            if let Some(Then::Consumers { answers, .. }) = self.outbox.withdraw(token) {
-                self.refuse_all(answers, code);
+            if let Some(OnDurable::Consumers { replies, .. }) = self.outbox.withdraw(token) {
+                self.fail_all(replies, code);
             }
         }
         self.undo.retain(|undo| undo.group != group);
@@ -273,17 +277,17 @@ impl Groups {
         }
         kept.consumer = before;
         kept.measure();
-        self.forget_if_bare(&group);
+        self.remove_if_unused(&group);
     }
 
-    pub(in crate::group) fn refuse_all(
+    pub(in crate::group) fn fail_all(
         &mut self,
-        answers: Vec<(Ticket, AnyResponse)>,
+        replies: Vec<(Ticket, AnyResponse)>,
         code: ErrorCode,
     ) {
-        for (ticket, mut response) in answers {
+        for (ticket, mut response) in replies {
             fail(&mut response, code);
-            self.outbox.answer(ticket, response);
+            self.outbox.respond(ticket, response);
         }
     }
 
@@ -295,34 +299,39 @@ impl Groups {
             self.groups.iter().filter_map(|(id, it)| Some((id, it.consumer.as_ref()?)))
         {
             let members = consumer.members.iter();
-            let gone = members.filter(|(_, it)| is_late(it.expires) || is_late(it.revokes));
-            let gone: Vec<String> = gone.map(|(id, _)| id.clone()).collect();
-            if !gone.is_empty() {
-                late.push((id.clone(), gone));
+            let removed = members.filter(|(_, it)| is_late(it.expires) || is_late(it.revokes));
+            let removed: Vec<String> = removed.map(|(id, _)| id.clone()).collect();
+            if !removed.is_empty() {
+                late.push((id.clone(), removed));
             }
         }
-        for (id, gone) in late {
-            self.remove_consumers(now, &id, &gone);
+        for (id, removed) in late {
+            self.remove_consumers(now, &id, &removed);
         }
         let consumers = self.groups.values().filter_map(|group| group.consumer.as_ref());
         consumers.filter_map(|it| it.deadline()).min()
     }
 
     /// Applies a record while loading.
-    pub(in crate::group) fn load_consumer_group(&mut self, id: &str, fact: &Fact, record: &Record) {
+    pub(in crate::group) fn load_consumer_group(
+        &mut self,
+        id: &str,
+        delta: &Delta,
+        record: &Record,
+    ) {
         if record.value.is_none() && self.groups.get(id).is_none_or(|it| it.consumer.is_none()) {
             return;
         }
         let group = self.group_or_new(id);
-        match fact {
-            Fact::Epoch(None) => group.consumer = None,
-            fact => group.consumer.get_or_insert_default().apply(fact.clone()),
+        match delta {
+            Delta::Epoch(None) => group.consumer = None,
+            delta => group.consumer.get_or_insert_default().apply(delta.clone()),
         }
-        self.forget_if_bare(id);
+        self.remove_if_unused(id);
     }
 
     /// Starts the sessions of all members after loading.
-    pub(in crate::group) fn begin_sessions(&mut self, now: Time) {
+    pub(in crate::group) fn start_sessions(&mut self, now: Time) {
         let session_ms = u64::try_from(crate::group::GroupConfigs::default().session_timeout_ms);
         let expires = now.plus_ms(session_ms.unwrap_or(0));
         for group in self.groups.values_mut().filter_map(|group| group.consumer.as_mut()) {
@@ -341,10 +350,10 @@ impl Groups {
     pub(in crate::group) fn delete_consumer_group(
         &mut self,
         id: &str,
-        answer: Option<(Ticket, AnyResponse)>,
+        reply: Option<(Ticket, AnyResponse)>,
     ) {
         let Some(records) = self.groups.get(id).map(Group::tombstones) else { return };
-        self.change_consumer_group(id, None, records, answer);
+        self.change_consumer_group(id, None, records, reply);
     }
 }
 

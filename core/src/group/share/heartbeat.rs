@@ -15,7 +15,7 @@ use weir_protocol::wire::share_group::{
     Assignment, ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse, TopicPartitions,
 };
 
-type Refusal = (ErrorCode, String);
+type GroupError = (ErrorCode, String);
 
 impl Groups {
     pub fn share_heartbeat(
@@ -39,7 +39,7 @@ impl Groups {
             _ => group.heartbeat(caller, request, topics, expires),
         };
         response.heartbeat_interval_ms = configs.heartbeat_interval_ms;
-        self.shares.forget_if_bare(&request.group_id);
+        self.shares.remove_if_unused(&request.group_id);
         self.outbox.wake_at(expires);
         response
     }
@@ -50,7 +50,7 @@ impl Groups {
         caller: &Caller,
         request: &ShareGroupHeartbeatRequest,
         topics: &impl Topics,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), GroupError> {
         let (group_id, id, epoch) = (&request.group_id, &request.member_id, request.member_epoch);
         let names = request.subscribed_topic_names.iter().flatten();
         let bytes = names.clone().map(|name| name.len() + 32).sum::<usize>()
@@ -58,7 +58,7 @@ impl Groups {
             + [group_id, id, &caller.client_id].map(String::len).iter().sum::<usize>();
         check_member_bytes(bytes)?;
         if !names.clone().all(|name| topics.is_allowed(name)) {
-            return refuse(ErrorCode::TOPIC_AUTHORIZATION_FAILED, "Topic authorization failed.");
+            return reject(ErrorCode::TOPIC_AUTHORIZATION_FAILED, "Topic authorization failed.");
         }
         if self.groups.contains_key(group_id) {
             let why = format!("Group {group_id} is not a share group.");
@@ -76,7 +76,7 @@ impl Groups {
                 _ if members >= SHARE_GROUP_MEMBERS_MAX => {
                     crate::group::capacity::log_full_group(group_id, SHARE_GROUP_MEMBERS_MAX);
                     let why = "The share group has reached its maximum capacity.";
-                    refuse(ErrorCode::GROUP_MAX_SIZE_REACHED, why)
+                    reject(ErrorCode::GROUP_MAX_SIZE_REACHED, why)
                 }
                 _ => {
                     if group.is_none() {
@@ -122,7 +122,7 @@ impl ShareGroups {
 }
 
 /// The checks that do not depend on the group.
-fn check(request: &ShareGroupHeartbeatRequest) -> Result<(), Refusal> {
+fn check(request: &ShareGroupHeartbeatRequest) -> Result<(), GroupError> {
     let topics = request.subscribed_topic_names.as_ref();
     let why = match request.member_epoch {
         _ if request.group_id.is_empty() => "GroupId can't be empty.",
@@ -134,10 +134,10 @@ fn check(request: &ShareGroupHeartbeatRequest) -> Result<(), Refusal> {
         epoch if epoch < LEAVE_EPOCH => "MemberEpoch is invalid.",
         _ => return Ok(()),
     };
-    refuse(ErrorCode::INVALID_REQUEST, why)
+    reject(ErrorCode::INVALID_REQUEST, why)
 }
 
-fn refuse(code: ErrorCode, why: &str) -> Result<(), Refusal> {
+fn reject(code: ErrorCode, why: &str) -> Result<(), GroupError> {
     Err((code, why.into()))
 }
 
@@ -161,19 +161,19 @@ impl ShareGroup {
             is_changed |= names != member.topics;
             member.topics = names;
         }
-        self.follow(topics, is_changed);
+        self.update_assignment(topics, is_changed);
         let epoch = self.epoch;
         let Some(member) = self.members.get_mut(&request.member_id) else {
             return ShareGroupHeartbeatResponse::default();
         };
-        let is_told = request.member_epoch != epoch;
+        let sends_assignment = request.member_epoch != epoch;
         if member.epoch != epoch {
             member.previous_epoch = core::mem::replace(&mut member.epoch, epoch);
         }
         ShareGroupHeartbeatResponse {
             member_id: Some(request.member_id.clone()),
             member_epoch: epoch,
-            assignment: is_told
+            assignment: sends_assignment
                 .then(|| Assignment { topic_partitions: by_topic(member.assigned.iter()) }),
             ..ShareGroupHeartbeatResponse::default()
         }
@@ -185,7 +185,7 @@ impl ShareGroup {
         topics: &impl Topics,
     ) -> ShareGroupHeartbeatResponse {
         self.members.remove(&request.member_id);
-        self.follow(topics, true);
+        self.update_assignment(topics, true);
         ShareGroupHeartbeatResponse {
             member_id: Some(request.member_id.clone()),
             member_epoch: LEAVE_EPOCH,
@@ -194,7 +194,7 @@ impl ShareGroup {
     }
 
     /// Computes the assignment if members or topics may have changed.
-    fn follow(&mut self, topics: &impl Topics, is_changed: bool) {
+    fn update_assignment(&mut self, topics: &impl Topics, is_changed: bool) {
         if !is_changed && self.checked_version == Some(topics.version()) {
             return;
         }

@@ -49,7 +49,7 @@ pub(super) struct ShareGroup {
     pub epoch: i32,
     pub members: BTreeMap<String, Member>,
     /// Whether the group has a record, which it does from its first state until it is deleted.
-    is_kept: bool,
+    is_stored: bool,
     /// The durable states.
     pub states: BTreeMap<Partition, ShareStateValue>,
     /// The newest leader epoch that has read each partition's state: earlier leaders are fenced.
@@ -97,7 +97,7 @@ impl ShareGroups {
         members.map(|(id, member)| id.len() + member.bytes()).sum()
     }
 
-    fn forget_if_bare(&mut self, id: &str) {
+    fn remove_if_unused(&mut self, id: &str) {
         if self.by_id.get(id).is_some_and(ShareGroup::is_bare) {
             self.by_id.remove(id);
         }
@@ -106,7 +106,7 @@ impl ShareGroups {
 
 impl ShareGroup {
     fn is_bare(&self) -> bool {
-        self.members.is_empty() && self.states.is_empty() && !self.is_kept
+        self.members.is_empty() && self.states.is_empty() && !self.is_stored
     }
 
     /// Kafka's name of the group's state.

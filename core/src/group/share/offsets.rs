@@ -33,15 +33,16 @@ impl Groups {
                 ..Default::default()
             };
         };
-        let mut asked: BTreeMap<String, Vec<i32>> = BTreeMap::new();
+        let mut requested: BTreeMap<String, Vec<i32>> = BTreeMap::new();
         match &request.topics {
             Some(named) => {
-                asked.extend(named.iter().map(|it| (it.topic_name.clone(), it.partitions.clone())));
+                requested
+                    .extend(named.iter().map(|it| (it.topic_name.clone(), it.partitions.clone())));
             }
             None => {
                 for (id, index) in group.described() {
                     if let Some(topic) = topics.by_id(id).filter(|it| topics.is_allowed(it.name)) {
-                        asked.entry(topic.name.into()).or_default().push(index);
+                        requested.entry(topic.name.into()).or_default().push(index);
                     }
                 }
             }
@@ -68,7 +69,7 @@ impl Groups {
             let partitions = indexes.into_iter().map(describe).collect();
             DescribeShareGroupOffsetsResponseTopic { topic_name, topic_id, partitions }
         };
-        let topics = asked.into_iter().map(describe).collect();
+        let topics = requested.into_iter().map(describe).collect();
         DescribeShareGroupOffsetsResponseGroup { group_id, topics, ..Default::default() }
     }
 
@@ -88,11 +89,11 @@ impl Groups {
         } else {
             for topic in &request.topics {
                 let known = check_topic(topics, &topic.topic_name);
-                let partitions = topic.partitions.iter().map(|asked| {
-                    let new = self.decide_reset(now, &request.group_id, &known, asked);
+                let partitions = topic.partitions.iter().map(|requested| {
+                    let new = self.decide_reset(now, &request.group_id, &known, requested);
                     let error_code = new.as_ref().err().copied().unwrap_or_default();
                     records.extend(new);
-                    let partition_index = asked.partition_index;
+                    let partition_index = requested.partition_index;
                     AlterShareGroupOffsetsResponsePartition {
                         partition_index,
                         error_code,
@@ -115,21 +116,21 @@ impl Groups {
         now: Time,
         group_id: &str,
         topic: &Result<KnownTopic<'_>, ErrorCode>,
-        asked: &AlterShareGroupOffsetsRequestPartition,
+        requested: &AlterShareGroupOffsetsRequestPartition,
     ) -> Result<Record, ErrorCode> {
         let topic = topic.as_ref().map_err(|code| *code)?;
-        if !(0..topic.partitions).contains(&asked.partition_index) {
+        if !(0..topic.partitions).contains(&requested.partition_index) {
             return Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
         }
-        let partition: Partition = (topic.id, asked.partition_index);
+        let partition: Partition = (topic.id, requested.partition_index);
         let before = self.shares.get(group_id).and_then(|group| group.states.get(&partition));
-        let key = share_key(group_id, topic.id, asked.partition_index);
-        if self.is_on_its_way(&key) || (before.is_none() && !self.has_room_for_share_state()) {
+        let key = share_key(group_id, topic.id, requested.partition_index);
+        if self.is_in_flight(&key) || (before.is_none() && !self.can_add_share_state()) {
             return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
         }
         let state = ShareStateValue {
             state_epoch: before.map_or(0, |state| state.state_epoch).wrapping_add(1),
-            start_offset: asked.start_offset.max(0),
+            start_offset: requested.start_offset.max(0),
             delivery_complete_count: 0,
             ..self.next_share_state(now, before)
         };
@@ -199,12 +200,12 @@ impl Groups {
         id: &str,
     ) -> Option<Result<Vec<Record>, ErrorCode>> {
         let group = self.shares.get(id)?;
-        let gone =
+        let removed =
             |(topic, index): &Partition| records::share_state(&share_key(id, *topic, *index), None);
         Some(match group.members.is_empty() {
             true => {
                 let itself = records::share_group(id, None);
-                Ok(group.states.keys().map(gone).chain([itself]).collect())
+                Ok(group.states.keys().map(removed).chain([itself]).collect())
             }
             false => Err(ErrorCode::NON_EMPTY_GROUP),
         })
@@ -214,9 +215,9 @@ impl Groups {
     pub(in crate::group) fn orphaned_shares(&self, topics: &impl Topics) -> Vec<Record> {
         let mut orphans = Vec::new();
         for (id, group) in self.shares.iter() {
-            let gone = group.states.keys().filter(|(topic, _)| topics.by_id(*topic).is_none());
+            let removed = group.states.keys().filter(|(topic, _)| topics.by_id(*topic).is_none());
             orphans.extend(
-                gone.map(|(topic, index)| {
+                removed.map(|(topic, index)| {
                     records::share_state(&share_key(id, *topic, *index), None)
                 }),
             );

@@ -10,7 +10,7 @@
 
 use super::{Partition, ShareGroup, ShareGroups};
 use crate::coordinator::{Record, Ticket};
-use crate::group::outbox::Then;
+use crate::group::outbox::OnDurable;
 use crate::group::{Groups, records};
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -30,18 +30,19 @@ impl Groups {
         request: &ReadShareGroupStateRequest,
     ) -> ReadShareGroupStateResponse {
         let group = self.shares.get(&request.group_id);
-        let read = |topic_id: TopicId, asked: &ReadPartition| {
-            let key = share_key(&request.group_id, topic_id, asked.partition);
-            let state = group.and_then(|group| group.states.get(&(topic_id, asked.partition)));
-            let newest = group.map_or(-1, |group| group.newest_leader((topic_id, asked.partition)));
-            let error_code = match self.is_on_its_way(&key) {
+        let read = |topic_id: TopicId, requested: &ReadPartition| {
+            let key = share_key(&request.group_id, topic_id, requested.partition);
+            let state = group.and_then(|group| group.states.get(&(topic_id, requested.partition)));
+            let newest =
+                group.map_or(-1, |group| group.newest_leader((topic_id, requested.partition)));
+            let error_code = match self.is_in_flight(&key) {
                 true => ErrorCode::COORDINATOR_LOAD_IN_PROGRESS,
-                false if asked.leader_epoch < newest => ErrorCode::FENCED_LEADER_EPOCH,
+                false if requested.leader_epoch < newest => ErrorCode::FENCED_LEADER_EPOCH,
                 false => ErrorCode::NONE,
             };
             let state = state.filter(|_| !error_code.is_error());
             ReadPartitionResult {
-                partition: asked.partition,
+                partition: requested.partition,
                 error_code,
                 error_message: None,
                 state_epoch: state.map_or(0, |state| state.state_epoch),
@@ -56,10 +57,10 @@ impl Groups {
         let results = results.collect();
         if let Some(group) = self.shares.by_id.get_mut(&request.group_id) {
             for topic in &request.topics {
-                for asked in &topic.partitions {
-                    let reader = group.readers.entry((topic.topic_id, asked.partition));
-                    let newest = reader.or_insert(asked.leader_epoch);
-                    *newest = asked.leader_epoch.max(*newest);
+                for requested in &topic.partitions {
+                    let reader = group.readers.entry((topic.topic_id, requested.partition));
+                    let newest = reader.or_insert(requested.leader_epoch);
+                    *newest = requested.leader_epoch.max(*newest);
                 }
             }
         }
@@ -75,10 +76,10 @@ impl Groups {
         let (mut records, mut results) = (Vec::new(), Vec::new());
         for topic in request.topics {
             let mut partitions = Vec::new();
-            for asked in topic.partitions {
-                let partition = asked.partition;
+            for requested in topic.partitions {
+                let partition = requested.partition;
                 let key = share_key(&request.group_id, topic.topic_id, partition);
-                let decided = self.decide_share_write(now, &key, asked);
+                let decided = self.decide_share_write(now, &key, requested);
                 let error_code = decided.as_ref().err().copied().unwrap_or_default();
                 records.extend(decided);
                 partitions.push(WritePartitionResult {
@@ -97,38 +98,38 @@ impl Groups {
         &self,
         now: Time,
         key: &ShareStateKey,
-        asked: WritePartition,
+        requested: WritePartition,
     ) -> Result<Record, ErrorCode> {
         let group = self.shares.get(&key.group);
         let before = group.and_then(|group| group.states.get(&(key.topic_id, key.partition)));
-        if self.is_on_its_way(key) {
+        if self.is_in_flight(key) {
             return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
         }
         let state_epoch = before.map_or(0, |state| state.state_epoch);
         let newest = group.map_or(-1, |group| group.newest_leader((key.topic_id, key.partition)));
-        if asked.leader_epoch < newest {
+        if requested.leader_epoch < newest {
             return Err(ErrorCode::FENCED_LEADER_EPOCH);
         }
-        if asked.state_epoch != state_epoch {
+        if requested.state_epoch != state_epoch {
             return Err(ErrorCode::FENCED_STATE_EPOCH);
         }
-        if before.is_none() && !self.has_room_for_share_state() {
+        if before.is_none() && !self.can_add_share_state() {
             return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
         }
         let kept = self.shares.batches_count - before.map_or(0, |state| state.state_batches.len());
-        let has_room = kept + asked.state_batches.len() <= SHARE_BATCHES_MAX;
-        if !has_room {
+        let fits = kept + requested.state_batches.len() <= SHARE_BATCHES_MAX;
+        if !fits {
             weir_protocol::limit_reached!(
                 "share groups have reached their limit of {SHARE_BATCHES_MAX} batches of delivery \
                  state: acknowledged records may be redelivered after a leader change"
             );
         }
-        let state_batches = if has_room { asked.state_batches } else { Vec::new() };
-        let is_known = !state_batches.is_empty() || has_room;
+        let state_batches = if fits { requested.state_batches } else { Vec::new() };
+        let is_known = !state_batches.is_empty() || fits;
         let state = ShareStateValue {
-            leader_epoch: asked.leader_epoch,
-            start_offset: asked.start_offset,
-            delivery_complete_count: if is_known { asked.delivery_complete_count } else { 0 },
+            leader_epoch: requested.leader_epoch,
+            start_offset: requested.start_offset,
+            delivery_complete_count: if is_known { requested.delivery_complete_count } else { 0 },
             state_batches,
             ..self.next_share_state(now, before)
         };
@@ -166,7 +167,7 @@ impl Groups {
         response: AnyResponse,
     ) {
         let group = self.shares.get(id);
-        if !records.is_empty() && group.is_none_or(|group| !group.is_kept) {
+        if !records.is_empty() && group.is_none_or(|group| !group.is_stored) {
             let epoch = group.map_or(0, |group| group.epoch);
             records.insert(0, records::share_group(id, Some(epoch)));
         }
@@ -180,13 +181,13 @@ impl Groups {
         response: AnyResponse,
     ) {
         match records.is_empty() {
-            true => self.outbox.answer(ticket, response),
-            false => drop(self.outbox.append(records, Then::Answer { ticket, response })),
+            true => self.outbox.respond(ticket, response),
+            false => drop(self.outbox.append(records, OnDurable::Respond { ticket, response })),
         }
     }
 
     /// Whether a write of this state is in flight.
-    pub(super) fn is_on_its_way(&self, key: &ShareStateKey) -> bool {
+    pub(super) fn is_in_flight(&self, key: &ShareStateKey) -> bool {
         let key = records::share_state(key, None).key;
         self.outbox.in_flight().any(|batch| batch.records.iter().any(|it| it.key == key))
     }
@@ -208,24 +209,24 @@ impl ShareGroups {
             let record = |((topic, index), state): (&Partition, &ShareStateValue)| {
                 records::share_state(&share_key(id, *topic, *index), Some(state))
             };
-            let itself = group.is_kept.then(|| records::share_group(id, Some(group.epoch)));
+            let itself = group.is_stored.then(|| records::share_group(id, Some(group.epoch)));
             itself.into_iter().chain(group.states.iter().map(record))
         })
     }
 
-    pub fn keep_group(&mut self, id: &str, epoch: Option<i32>) {
+    pub fn apply_group(&mut self, id: &str, epoch: Option<i32>) {
         let group = self.by_id.entry(id.into()).or_default();
-        group.is_kept = epoch.is_some();
+        group.is_stored = epoch.is_some();
         group.epoch = group.epoch.max(epoch.unwrap_or(0));
-        self.forget_if_bare(id);
+        self.remove_if_unused(id);
     }
 
     /// Applies a durable state.
-    pub fn keep(&mut self, key: ShareStateKey, state: Option<ShareStateValue>) {
+    pub fn apply_durable(&mut self, key: ShareStateKey, state: Option<ShareStateValue>) {
         let partition: Partition = (key.topic_id, key.partition);
         let group = self.by_id.entry(key.group.clone()).or_default();
         let batches = state.as_ref().map_or(0, |state| state.state_batches.len());
-        let is_kept = state.is_some();
+        let is_stored = state.is_some();
         let before = match state {
             Some(state) => group.states.insert(partition, state),
             None => {
@@ -234,12 +235,12 @@ impl ShareGroups {
             }
         };
         self.batches_count += batches;
-        self.states_count += usize::from(is_kept);
+        self.states_count += usize::from(is_stored);
         if let Some(before) = before {
             self.batches_count -= before.state_batches.len();
             self.states_count -= 1;
         }
-        self.forget_if_bare(&key.group);
+        self.remove_if_unused(&key.group);
     }
 }
 
@@ -282,8 +283,8 @@ fn unread(
     request: ReadShareGroupStateRequest,
     error_code: ErrorCode,
 ) -> ReadShareGroupStateResponse {
-    let partition = |asked: ReadPartition| ReadPartitionResult {
-        partition: asked.partition,
+    let partition = |requested: ReadPartition| ReadPartitionResult {
+        partition: requested.partition,
         error_code,
         ..ReadPartitionResult::default()
     };
@@ -298,8 +299,8 @@ fn unwritten(
     request: WriteShareGroupStateRequest,
     error_code: ErrorCode,
 ) -> WriteShareGroupStateResponse {
-    let partition = |asked: WritePartition| WritePartitionResult {
-        partition: asked.partition,
+    let partition = |requested: WritePartition| WritePartitionResult {
+        partition: requested.partition,
         error_code,
         error_message: None,
     };

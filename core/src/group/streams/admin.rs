@@ -47,8 +47,8 @@ impl ConsumerGroup {
             };
         }
         // With the partition counts that were decided at their creation.
-        let internal = |said: &[TopicInfo]| -> Vec<TopicInfo> {
-            let sized = said.iter().map(|topic| TopicInfo {
+        let internal = |declared: &[TopicInfo]| -> Vec<TopicInfo> {
+            let sized = declared.iter().map(|topic| TopicInfo {
                 partitions: topics
                     .by_name(&topic.name)
                     .map_or(topic.partitions, |it| it.partitions),
@@ -98,9 +98,9 @@ impl ConsumerGroup {
             return (0, all);
         }
         let mut written = Writer::default();
-        let told = Some(all.clone());
+        let endpoints = Some(all.clone());
         let response = StreamsGroupHeartbeatResponse {
-            partitions_by_user_endpoint: told,
+            partitions_by_user_endpoint: endpoints,
             ..StreamsGroupHeartbeatResponse::default()
         };
         response.encode(&mut written, 0);
@@ -137,8 +137,8 @@ fn described_member(
     member: &Member,
     target: &Partitions,
 ) -> weir_protocol::wire::streams_group::Member {
-    let said = &member.subscription;
-    let process = said.process.as_deref().cloned().unwrap_or_default();
+    let declared = &member.subscription;
+    let process = declared.process.as_deref().cloned().unwrap_or_default();
     let assignment = |tasks: &Partitions| Assignment {
         active_tasks: task_ids(tasks, Role::Active),
         standby_tasks: task_ids(tasks, Role::Standby),
@@ -147,10 +147,10 @@ fn described_member(
     weir_protocol::wire::streams_group::Member {
         member_id: id.into(),
         member_epoch: member.current.epoch,
-        instance_id: said.instance_id.clone(),
-        rack_id: said.rack_id.clone(),
-        client_id: said.client_id.clone(),
-        client_host: said.client_host.clone(),
+        instance_id: declared.instance_id.clone(),
+        rack_id: declared.rack_id.clone(),
+        client_id: declared.client_id.clone(),
+        client_host: declared.client_host.clone(),
         topology_epoch: process.topology_epoch,
         process_id: process.id,
         user_endpoint: process.endpoint,

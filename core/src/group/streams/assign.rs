@@ -103,10 +103,10 @@ impl<'a> Assignor<'a> {
         let members = candidates.len();
         let (mut owners, mut processes) = (BTreeMap::new(), Vec::with_capacity(members));
         let mut sizes = vec![0; members];
-        for (place, candidate) in candidates.iter().enumerate() {
-            owners.extend(candidate.target.into_iter().flatten().map(|task| (*task, place)));
+        for (position, candidate) in candidates.iter().enumerate() {
+            owners.extend(candidate.target.into_iter().flatten().map(|task| (*task, position)));
             let process = candidates.iter().position(|it| it.process == candidate.process);
-            let process = process.unwrap_or(place);
+            let process = process.unwrap_or(position);
             processes.push(process);
             sizes[process] += 1;
         }
@@ -133,22 +133,22 @@ impl<'a> Assignor<'a> {
 
     /// Assigns an active task to a member that has its state, if the quota permits it.
     fn assign_to_previous(&mut self, task: Partition, member: Option<usize>) -> bool {
-        let has_room = |place: &usize| self.assigned[*place].len() < self.active.each();
-        let member = member.filter(has_room);
-        member.inspect(|place| self.assign_to(*place, task, Role::Active)).is_some()
+        let fits = |position: &usize| self.assigned[*position].len() < self.active.each();
+        let member = member.filter(fits);
+        member.inspect(|position| self.assign_to(*position, task, Role::Active)).is_some()
     }
 
     fn assign_standbys(&mut self, tasks: &[Partition], replicas: usize) {
         let mut left: BTreeMap<Partition, usize> = BTreeMap::new();
         for task in tasks.iter().rev() {
             for given in 0..replicas {
-                let has_room = |place: &usize| {
-                    self.assigned[*place].len() < self.all.each()
-                        && !self.process_has(*place, *task)
+                let fits = |position: &usize| {
+                    self.assigned[*position].len() < self.all.each()
+                        && !self.process_has(*position, *task)
                 };
-                let owner = self.owners.get(task).copied().filter(has_room);
-                match owner.or_else(|| self.previous_standby(*task).filter(has_room)) {
-                    Some(place) => self.assign_to(place, *task, Role::Standby),
+                let owner = self.owners.get(task).copied().filter(fits);
+                match owner.or_else(|| self.previous_standby(*task).filter(fits)) {
+                    Some(position) => self.assign_to(position, *task, Role::Standby),
                     None => {
                         left.insert(*task, replicas - given);
                         break;
@@ -165,41 +165,41 @@ impl<'a> Assignor<'a> {
     /// The least loaded member that had the standby task, in a process that has not got the task.
     fn previous_standby(&self, task: Partition) -> Option<usize> {
         let copy = with_role(Role::Standby, task);
-        let had_it = |place: &usize| {
-            self.candidates[*place].target.is_some_and(|target| target.contains(&copy))
+        let had_it = |position: &usize| {
+            self.candidates[*position].target.is_some_and(|target| target.contains(&copy))
         };
         let members = (0..self.candidates.len()).filter(had_it);
         members
-            .filter(|place| !self.process_has(*place, task))
-            .min_by_key(|place| self.load(*place))
+            .filter(|position| !self.process_has(*position, task))
+            .min_by_key(|position| self.load(*position))
     }
 
     fn assign_to_least_loaded(&mut self, task: Partition, role: Role) -> bool {
-        let free = (0..self.candidates.len()).filter(|place| !self.process_has(*place, task));
-        let least = free.min_by_key(|place| self.load(*place));
-        least.inspect(|place| self.assign_to(*place, task, role)).is_some()
+        let free = (0..self.candidates.len()).filter(|position| !self.process_has(*position, task));
+        let least = free.min_by_key(|position| self.load(*position));
+        least.inspect(|position| self.assign_to(*position, task, role)).is_some()
     }
 
-    fn assign_to(&mut self, place: usize, task: Partition, role: Role) {
-        self.assigned[place].insert(with_role(role, task));
-        self.process_tasks[self.processes[place]].insert(task);
-        let tasks = self.assigned[place].len();
+    fn assign_to(&mut self, position: usize, task: Partition, role: Role) {
+        self.assigned[position].insert(with_role(role, task));
+        self.process_tasks[self.processes[position]].insert(task);
+        let tasks = self.assigned[position].len();
         self.all.count(tasks);
         if role == Role::Active {
             self.active.count(tasks);
         }
     }
 
-    fn process_has(&self, place: usize, task: Partition) -> bool {
-        self.process_tasks[self.processes[place]].contains(&task)
+    fn process_has(&self, position: usize, task: Partition) -> bool {
+        self.process_tasks[self.processes[position]].contains(&task)
     }
 
     /// The load of the member's process, then its own.
-    fn load(&self, place: usize) -> (usize, usize) {
-        let process = self.processes[place];
+    fn load(&self, position: usize) -> (usize, usize) {
+        let process = self.processes[position];
         (
             (self.process_tasks[process].len() << 16) / self.sizes[process],
-            self.assigned[place].len(),
+            self.assigned[position].len(),
         )
     }
 }

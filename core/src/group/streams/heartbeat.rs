@@ -4,7 +4,7 @@ use super::assign::{Candidate, assign};
 use super::topology::{ConfiguredSubtopology, TopologyError, configure};
 use super::{Process, Role, id_of_key, subtopology_key, task_ids, topics_of, with_role};
 use crate::group::consumer::{
-    AWAY_EPOCH, Around, Draft, Fact, JOIN_EPOCH, LEAVE_EPOCH, Member, Partitions, Refusal,
+    Delta, Draft, Env, GroupError, JOIN_EPOCH, LEAVE_EPOCH, Member, Partitions, STATIC_LEAVE_EPOCH,
     Subscription, hash_topics, unknown_member,
 };
 use crate::group::{Caller, Topics};
@@ -42,7 +42,7 @@ pub(in crate::group) struct LiveState {
 }
 
 /// The response, and the internal topics to create.
-pub(in crate::group) type Answer = (StreamsGroupHeartbeatResponse, Vec<CreatableTopic>);
+pub(in crate::group) type Outcome = (StreamsGroupHeartbeatResponse, Vec<CreatableTopic>);
 
 pub(super) fn joins(request: &StreamsGroupHeartbeatRequest) -> bool {
     request.member_epoch == JOIN_EPOCH
@@ -53,7 +53,7 @@ pub(super) fn leaves(request: &StreamsGroupHeartbeatRequest) -> bool {
 }
 
 /// Validates a request without looking at the group.
-pub(super) fn check(request: &StreamsGroupHeartbeatRequest) -> Result<(), Refusal> {
+pub(super) fn check(request: &StreamsGroupHeartbeatRequest) -> Result<(), GroupError> {
     let tasks = [&request.active_tasks, &request.standby_tasks, &request.warmup_tasks];
     let is_empty = |tasks: &Option<Vec<TaskIds>>| tasks.as_ref().is_some_and(Vec::is_empty);
     let subtopologies = request.topology.iter().flat_map(|it| &it.subtopologies);
@@ -83,8 +83,8 @@ pub(super) fn check(request: &StreamsGroupHeartbeatRequest) -> Result<(), Refusa
         JOIN_EPOCH if !is_empty(tasks[1]) => "StandbyTasks must be empty when (re-)joining.",
         JOIN_EPOCH if !is_empty(tasks[2]) => "WarmupTasks must be empty when (re-)joining.",
         JOIN_EPOCH if request.topology.is_none() => "Topology must be non-null when (re-)joining.",
-        AWAY_EPOCH => "InstanceId can't be null.",
-        ..AWAY_EPOCH => "MemberEpoch must be greater than or equal to -2.",
+        STATIC_LEAVE_EPOCH => "InstanceId can't be null.",
+        ..STATIC_LEAVE_EPOCH => "MemberEpoch must be greater than or equal to -2.",
         _ if tasks.iter().any(|it| it.is_some()) && tasks.iter().any(|it| it.is_none()) => {
             "If one task-type is non-null, all must be non-null."
         }
@@ -113,39 +113,45 @@ impl Draft<'_> {
     /// Handles the heartbeat of a new or known member.
     pub fn streams_heartbeat(
         &mut self,
-        around: &Around<'_, impl Topics>,
+        env: &Env<'_, impl Topics>,
         live: &LiveState,
         caller: &Caller,
         request: &StreamsGroupHeartbeatRequest,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<Outcome, GroupError> {
         let id = &request.member_id;
         let reported = reported(request)?;
         let before = self.find_streams_member(request, reported.as_ref())?;
-        self.take_topology(request.topology.as_ref())?;
+        self.adopt_topology(request.topology.as_ref())?;
         let Some(streams) = &self.group().streams else { return Err(unknown_member(id, self.id)) };
         let topology = streams.topology.clone();
-        let said = before.subscription.updated_by(caller, request);
-        let mut status: Vec<Status> = stale(&said, &topology).into_iter().collect();
-        let is_changed = said != before.subscription;
+        let declared = before.subscription.updated_by(caller, request);
+        let mut status: Vec<Status> = stale(&declared, &topology).into_iter().collect();
+        let is_changed = declared != before.subscription;
         if is_changed {
-            self.say(Fact::Member(id.clone(), Some(said)));
+            self.emit(Delta::Member(id.clone(), Some(declared)));
         }
         let Readiness { configured, missing, interval_ms } =
-            readiness(&topology, around, live, &mut status)?;
+            readiness(&topology, env, live, &mut status)?;
         if let (Some(configured), Some(reported)) = (&configured, &reported) {
             check_tasks(configured, reported)?;
         }
-        self.follow(around, &topology, configured.is_some(), live.standby_replicas, is_changed);
+        self.bump_epoch_if_changed(
+            env,
+            &topology,
+            configured.is_some(),
+            live.standby_replicas,
+            is_changed,
+        );
         if self.group().epoch > self.group().assignment_epoch {
-            if self.is_early(around) {
+            if self.is_early(env) {
                 let why = "Assignment delayed due to the configured assignment interval.";
                 status.push(Status { status_code: ASSIGNMENT_DELAYED, status_detail: why.into() });
             } else {
                 let targets = self.targets(&configured.unwrap_or_default(), live.standby_replicas);
-                self.set_targets(around, targets);
+                self.set_targets(env, targets);
             }
         }
-        self.reconcile(around, id, false, reported.as_ref());
+        self.reconcile(env, id, false, reported.as_ref());
         status.extend(live.shutdown_by.as_ref().map(|by| Status {
             status_code: SHUTDOWN_APPLICATION,
             status_detail: format!(
@@ -156,7 +162,7 @@ impl Draft<'_> {
         let response = StreamsGroupHeartbeatResponse {
             heartbeat_interval_ms: interval_ms,
             status: Some(status),
-            ..self.answer_tasks(around, &before, request, reported.as_ref())
+            ..self.streams_response(env, &before, request, reported.as_ref())
         };
         Ok((response, missing))
     }
@@ -166,7 +172,7 @@ impl Draft<'_> {
         &self,
         request: &StreamsGroupHeartbeatRequest,
         reported: Option<&Partitions>,
-    ) -> Result<Member, Refusal> {
+    ) -> Result<Member, GroupError> {
         let id = &request.member_id;
         match self.group().members.get(id) {
             Some(member) => {
@@ -187,11 +193,11 @@ impl Draft<'_> {
     }
 
     /// Adopts the first member's topology, which is fixed until the group is deleted.
-    fn take_topology(&mut self, said: Option<&Topology>) -> Result<(), Refusal> {
-        let (Some(said), known) = (said, &self.group().streams) else { return Ok(()) };
+    fn adopt_topology(&mut self, declared: Option<&Topology>) -> Result<(), GroupError> {
+        let (Some(declared), known) = (declared, &self.group().streams) else { return Ok(()) };
         match known.as_ref().map(|streams| &streams.topology) {
-            None => self.say(Fact::Topology(Some(said.clone()))),
-            Some(known) if known.epoch > said.epoch || known == said => {}
+            None => self.emit(Delta::Topology(Some(declared.clone()))),
+            Some(known) if known.epoch > declared.epoch || known == declared => {}
             Some(_) => {
                 let why = "Topology updates are not supported yet.".into();
                 return Err((ErrorCode::INVALID_REQUEST, why));
@@ -201,19 +207,19 @@ impl Draft<'_> {
     }
 
     /// Bumps the group epoch if members, topics or configs have changed.
-    fn follow(
+    fn bump_epoch_if_changed(
         &mut self,
-        around: &Around<'_, impl Topics>,
+        env: &Env<'_, impl Topics>,
         topology: &Topology,
         is_ready: bool,
         standby_replicas: i32,
         is_changed: bool,
     ) {
         let names: BTreeSet<&str> = topology.subtopologies.iter().flat_map(topics_of).collect();
-        let hash = hash_topics(&names, around.topics) ^ i64::from(standby_replicas) << 1;
+        let hash = hash_topics(&names, env.topics) ^ i64::from(standby_replicas) << 1;
         let hash = hash & !1 | i64::from(is_ready);
         if is_changed || hash != self.group().metadata_hash {
-            self.begin_epoch(hash);
+            self.bump_epoch(hash);
         }
     }
 
@@ -232,9 +238,9 @@ impl Draft<'_> {
     }
 
     /// Builds the response, which includes the assignment if the member may not know it.
-    fn answer_tasks(
+    fn streams_response(
         &self,
-        around: &Around<'_, impl Topics>,
+        env: &Env<'_, impl Topics>,
         before: &Member,
         request: &StreamsGroupHeartbeatRequest,
         reported: Option<&Partitions>,
@@ -243,13 +249,13 @@ impl Draft<'_> {
         let current = group.members.get(&request.member_id).map(|it| it.current.clone());
         let current = current.unwrap_or_default();
         let tasks = current.tasks();
-        let is_told = joins(request)
+        let sends_assignment = joins(request)
             || request.member_epoch < before.current.epoch
             || reported.is_some_and(|has| !has.is_subset(&tasks))
             || !tasks.iter().eq(before.current.assigned.keys());
         let [active_tasks, standby_tasks, warmup_tasks] =
-            Role::ALL.map(|role| is_told.then(|| task_ids(&tasks, role)));
-        let (endpoint_information_epoch, endpoints) = group.endpoints(around.topics);
+            Role::ALL.map(|role| sends_assignment.then(|| task_ids(&tasks, role)));
+        let (endpoint_information_epoch, endpoints) = group.endpoints(env.topics);
         let is_known = endpoint_information_epoch == request.endpoint_information_epoch;
         StreamsGroupHeartbeatResponse {
             member_id: request.member_id.clone(),
@@ -267,7 +273,7 @@ impl Draft<'_> {
         &mut self,
         wall_ms: i64,
         request: &StreamsGroupHeartbeatRequest,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<Outcome, GroupError> {
         let id = &request.member_id;
         if !self.group().members.contains_key(id) {
             return Err(unknown_member(id, self.id));
@@ -295,18 +301,17 @@ struct Readiness {
 
 fn readiness(
     topology: &Topology,
-    around: &Around<'_, impl Topics>,
+    env: &Env<'_, impl Topics>,
     live: &LiveState,
     status: &mut Vec<Status>,
-) -> Result<Readiness, Refusal> {
-    let mut interval_ms = around.configs.heartbeat_interval_ms;
-    let (mut configured, missing) = match configure(topology, around.topics) {
+) -> Result<Readiness, GroupError> {
+    let mut interval_ms = env.configs.heartbeat_interval_ms;
+    let (mut configured, missing) = match configure(topology, env.topics) {
         Ok(configured) => (Some(configured), Vec::new()),
         Err(TopologyError::Invalid(why)) => return Err((ErrorCode::STREAMS_INVALID_TOPOLOGY, why)),
         Err(TopologyError::Topics(status_code, mut status_detail, mut missing)) => {
             let names = missing.iter().map(|topic| topic.name.as_str());
-            let forbidden: Vec<&str> =
-                names.filter(|name| !around.topics.may_create(name)).collect();
+            let forbidden: Vec<&str> = names.filter(|name| !env.topics.may_create(name)).collect();
             if !forbidden.is_empty() {
                 let names = forbidden.join(", ");
                 status_detail.push_str(&format!("; Unauthorized to CREATE on topics {names}."));
@@ -320,18 +325,18 @@ fn readiness(
             (None, missing)
         }
     };
-    if let Some(until) = live.delayed_until.filter(|until| around.now < *until) {
+    if let Some(until) = live.delayed_until.filter(|until| env.now < *until) {
         let why = "Assignment delayed due to the configured initial rebalance delay.";
         status.push(Status { status_code: ASSIGNMENT_DELAYED, status_detail: why.into() });
-        let left_ms = until.since(around.now).0 / 1_000_000 + 1;
+        let left_ms = until.since(env.now).0 / 1_000_000 + 1;
         interval_ms = interval_ms.min(i32::try_from(left_ms).unwrap_or(i32::MAX));
         configured = None;
     }
     Ok(Readiness { configured, missing, interval_ms })
 }
 
-fn stale(said: &Subscription, topology: &Topology) -> Option<Status> {
-    let epoch = said.process.as_ref().map_or(0, |process| process.topology_epoch);
+fn stale(declared: &Subscription, topology: &Topology) -> Option<Status> {
+    let epoch = declared.process.as_ref().map_or(0, |process| process.topology_epoch);
     let status_detail = format!(
         "The member's topology epoch {epoch} is behind the group's topology epoch {}.",
         topology.epoch
@@ -340,13 +345,13 @@ fn stale(said: &Subscription, topology: &Topology) -> Option<Status> {
 }
 
 /// The tasks that the member owns, if the request has them.
-fn reported(request: &StreamsGroupHeartbeatRequest) -> Result<Option<Partitions>, Refusal> {
-    let said = [&request.active_tasks, &request.standby_tasks, &request.warmup_tasks];
-    if said.iter().any(|tasks| tasks.is_none()) {
+fn reported(request: &StreamsGroupHeartbeatRequest) -> Result<Option<Partitions>, GroupError> {
+    let declared = [&request.active_tasks, &request.standby_tasks, &request.warmup_tasks];
+    if declared.iter().any(|tasks| tasks.is_none()) {
         return Ok(None);
     }
     let mut all = Partitions::new();
-    for (role, tasks) in Role::ALL.into_iter().zip(said) {
+    for (role, tasks) in Role::ALL.into_iter().zip(declared) {
         for TaskIds { subtopology_id, partitions } in tasks.iter().flatten() {
             let key = subtopology_key(role, subtopology_id)
                 .ok_or_else(|| no_subtopology(subtopology_id))?;
@@ -356,7 +361,10 @@ fn reported(request: &StreamsGroupHeartbeatRequest) -> Result<Option<Partitions>
     Ok(Some(all))
 }
 
-fn check_tasks(configured: &[ConfiguredSubtopology], reported: &Partitions) -> Result<(), Refusal> {
+fn check_tasks(
+    configured: &[ConfiguredSubtopology],
+    reported: &Partitions,
+) -> Result<(), GroupError> {
     let counts = configured.iter().map(|subtopology| (subtopology.key, subtopology.tasks));
     let counts: BTreeMap<TopicId, i32> = counts.collect();
     for task in reported {
@@ -374,7 +382,7 @@ fn check_tasks(configured: &[ConfiguredSubtopology], reported: &Partitions) -> R
     Ok(())
 }
 
-fn no_subtopology(id: &str) -> Refusal {
+fn no_subtopology(id: &str) -> GroupError {
     let why = format!("Subtopology {id} does not exist in the topology.");
     (ErrorCode::INVALID_REQUEST, why)
 }

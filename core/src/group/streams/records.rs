@@ -1,9 +1,9 @@
-//! Converts between streams group records in `__consumer_offsets` and consumer group [`Fact`]s.
+//! Converts between streams group records in `__consumer_offsets` and consumer group [`Delta`]s.
 
 use super::{Process, Role, id_of_key, subtopology_key};
 use crate::coordinator::Record;
 use crate::group::consumer::{
-    ConsumerGroup, Current, Fact, MemberState, Owned, Partitions, Subscription,
+    ConsumerGroup, Current, Delta, MemberState, Owned, Partitions, Subscription,
     assignment_epoch_value, by_topic, decoded, encoded, owned,
 };
 use alloc::boxed::Box;
@@ -18,9 +18,9 @@ const STATE_BASE: i8 = 1;
 
 impl ConsumerGroup {
     /// The record for a change of this group.
-    pub fn record(&self, fact: &Fact, group: &str) -> Record {
+    pub fn record(&self, delta: &Delta, group: &str) -> Record {
         use ConsumerGroupPart::*;
-        let Some(streams) = &self.streams else { return fact.record(group) };
+        let Some(streams) = &self.streams else { return delta.record(group) };
         let epoch = |(epoch, metadata_hash): (i32, i64)| {
             let validated = if metadata_hash & 1 == 1 { streams.topology.epoch } else { -1 };
             encoded(&StreamsGroupMetadataValue {
@@ -30,21 +30,21 @@ impl ConsumerGroup {
                 last_assignment_configs: None,
             })
         };
-        let (part, name, value) = match fact {
-            Fact::Epoch(said) => (StreamsGroupMetadata, "", said.map(epoch)),
-            Fact::AssignmentEpoch(said) => {
-                (StreamsTargetAssignmentMetadata, "", said.map(assignment_epoch_value))
+        let (part, name, value) = match delta {
+            Delta::Epoch(stored) => (StreamsGroupMetadata, "", stored.map(epoch)),
+            Delta::AssignmentEpoch(stored) => {
+                (StreamsTargetAssignmentMetadata, "", stored.map(assignment_epoch_value))
             }
-            Fact::Member(id, said) => {
-                (StreamsMemberMetadata, &**id, said.as_ref().map(member_value))
+            Delta::Member(id, stored) => {
+                (StreamsMemberMetadata, &**id, stored.as_ref().map(member_value))
             }
-            Fact::Target(id, said) => {
-                (StreamsTargetAssignmentMember, &**id, said.as_ref().map(target_value))
+            Delta::Target(id, stored) => {
+                (StreamsTargetAssignmentMember, &**id, stored.as_ref().map(target_value))
             }
-            Fact::Current(id, said) => {
-                (StreamsCurrentMemberAssignment, &**id, said.as_ref().map(current_value))
+            Delta::Current(id, stored) => {
+                (StreamsCurrentMemberAssignment, &**id, stored.as_ref().map(current_value))
             }
-            Fact::Topology(_) | Fact::Regex(..) => return fact.record(group),
+            Delta::Topology(_) | Delta::Regex(..) => return delta.record(group),
         };
         let key = ConsumerGroupKey { group: group.into(), name: name.into() };
         Record { key: Key::ConsumerGroup(part, key).encode().into(), value }
@@ -55,37 +55,37 @@ pub(in crate::group) fn decode(
     part: ConsumerGroupPart,
     name: String,
     value: Option<Bytes>,
-) -> Result<Fact> {
+) -> Result<Delta> {
     use ConsumerGroupPart::*;
     Ok(match part {
         StreamsGroupMetadata => {
-            let said = decoded::<StreamsGroupMetadataValue>(value)?;
-            Fact::Epoch(said.map(|said| (said.epoch, said.metadata_hash)))
+            let stored = decoded::<StreamsGroupMetadataValue>(value)?;
+            Delta::Epoch(stored.map(|stored| (stored.epoch, stored.metadata_hash)))
         }
         StreamsTargetAssignmentMetadata => {
-            let said = decoded::<ConsumerGroupTargetAssignmentMetadataValue>(value)?;
-            Fact::AssignmentEpoch(said.map(|it| (it.assignment_epoch, it.assignment_timestamp)))
+            let stored = decoded::<ConsumerGroupTargetAssignmentMetadataValue>(value)?;
+            Delta::AssignmentEpoch(stored.map(|it| (it.assignment_epoch, it.assignment_timestamp)))
         }
-        StreamsMemberMetadata => Fact::Member(name, decoded(value)?.map(subscription)),
+        StreamsMemberMetadata => Delta::Member(name, decoded(value)?.map(subscription)),
         StreamsTargetAssignmentMember => {
-            Fact::Target(name, decoded(value)?.map(target).transpose()?)
+            Delta::Target(name, decoded(value)?.map(target).transpose()?)
         }
         StreamsCurrentMemberAssignment => {
-            Fact::Current(name, decoded(value)?.map(current).transpose()?)
+            Delta::Current(name, decoded(value)?.map(current).transpose()?)
         }
-        StreamsTopology => Fact::Topology(decoded(value)?),
+        StreamsTopology => Delta::Topology(decoded(value)?),
         _ => return Err(Malformed),
     })
 }
 
-fn member_value(said: &Subscription) -> Bytes {
-    let process = said.process.as_deref().cloned().unwrap_or_default();
+fn member_value(stored: &Subscription) -> Bytes {
+    let process = stored.process.as_deref().cloned().unwrap_or_default();
     encoded(&StreamsGroupMemberMetadataValue {
-        instance_id: said.instance_id.clone(),
-        rack_id: said.rack_id.clone(),
-        client_id: said.client_id.clone(),
-        client_host: said.client_host.clone(),
-        rebalance_timeout_ms: said.rebalance_timeout_ms,
+        instance_id: stored.instance_id.clone(),
+        rack_id: stored.rack_id.clone(),
+        client_id: stored.client_id.clone(),
+        client_host: stored.client_host.clone(),
+        rebalance_timeout_ms: stored.rebalance_timeout_ms,
         topology_epoch: process.topology_epoch,
         process_id: process.id,
         user_endpoint: process.endpoint,
@@ -93,43 +93,43 @@ fn member_value(said: &Subscription) -> Bytes {
     })
 }
 
-fn subscription(said: StreamsGroupMemberMetadataValue) -> Subscription {
+fn subscription(stored: StreamsGroupMemberMetadataValue) -> Subscription {
     let process = Process {
-        id: said.process_id,
-        topology_epoch: said.topology_epoch,
-        endpoint: said.user_endpoint,
-        tags: said.client_tags,
+        id: stored.process_id,
+        topology_epoch: stored.topology_epoch,
+        endpoint: stored.user_endpoint,
+        tags: stored.client_tags,
     };
     Subscription {
-        instance_id: said.instance_id,
-        rack_id: said.rack_id,
-        client_id: said.client_id,
-        client_host: said.client_host,
-        rebalance_timeout_ms: said.rebalance_timeout_ms,
+        instance_id: stored.instance_id,
+        rack_id: stored.rack_id,
+        client_id: stored.client_id,
+        client_host: stored.client_host,
+        rebalance_timeout_ms: stored.rebalance_timeout_ms,
         process: Some(Box::new(process)),
         ..Subscription::default()
     }
 }
 
-fn target_value(said: &Partitions) -> Bytes {
-    let all = by_topic(said.iter().map(|task| (*task, None)));
+fn target_value(stored: &Partitions) -> Bytes {
+    let all = by_topic(stored.iter().map(|task| (*task, None)));
     let [active_tasks, standby_tasks, warmup_tasks] = by_role(&all);
     encoded(&StreamsGroupTargetAssignmentMemberValue { active_tasks, standby_tasks, warmup_tasks })
 }
 
-fn target(said: StreamsGroupTargetAssignmentMemberValue) -> Result<Partitions> {
-    let all = [said.active_tasks, said.standby_tasks, said.warmup_tasks];
+fn target(stored: StreamsGroupTargetAssignmentMemberValue) -> Result<Partitions> {
+    let all = [stored.active_tasks, stored.standby_tasks, stored.warmup_tasks];
     Ok(tasks(all, 0)?.into_keys().collect())
 }
 
-fn current_value(said: &Current) -> Bytes {
+fn current_value(stored: &Current) -> Bytes {
     let with_epochs = |owned: &Owned| by_topic(owned.iter().map(|(it, epoch)| (*it, Some(*epoch))));
-    let [active_tasks, standby_tasks, warmup_tasks] = by_role(&with_epochs(&said.assigned));
-    let [active, standby, warmup] = by_role(&with_epochs(&said.revoking));
+    let [active_tasks, standby_tasks, warmup_tasks] = by_role(&with_epochs(&stored.assigned));
+    let [active, standby, warmup] = by_role(&with_epochs(&stored.revoking));
     encoded(&StreamsGroupCurrentMemberAssignmentValue {
-        member_epoch: said.epoch,
-        previous_member_epoch: said.previous_epoch,
-        state: said.state as i8 + STATE_BASE,
+        member_epoch: stored.epoch,
+        previous_member_epoch: stored.previous_epoch,
+        state: stored.state as i8 + STATE_BASE,
         active_tasks,
         standby_tasks,
         warmup_tasks,
@@ -139,19 +139,19 @@ fn current_value(said: &Current) -> Bytes {
     })
 }
 
-fn current(said: StreamsGroupCurrentMemberAssignmentValue) -> Result<Current> {
-    let assigned = [said.active_tasks, said.standby_tasks, said.warmup_tasks];
+fn current(stored: StreamsGroupCurrentMemberAssignmentValue) -> Result<Current> {
+    let assigned = [stored.active_tasks, stored.standby_tasks, stored.warmup_tasks];
     let revoking = [
-        said.active_tasks_pending_revocation,
-        said.standby_tasks_pending_revocation,
-        said.warmup_tasks_pending_revocation,
+        stored.active_tasks_pending_revocation,
+        stored.standby_tasks_pending_revocation,
+        stored.warmup_tasks_pending_revocation,
     ];
     Ok(Current {
-        epoch: said.member_epoch,
-        previous_epoch: said.previous_member_epoch,
-        state: MemberState::from_code(said.state.wrapping_sub(STATE_BASE)).ok_or(Malformed)?,
-        assigned: tasks(assigned, said.member_epoch)?,
-        revoking: tasks(revoking, said.member_epoch)?,
+        epoch: stored.member_epoch,
+        previous_epoch: stored.previous_member_epoch,
+        state: MemberState::from_code(stored.state.wrapping_sub(STATE_BASE)).ok_or(Malformed)?,
+        assigned: tasks(assigned, stored.member_epoch)?,
+        revoking: tasks(revoking, stored.member_epoch)?,
     })
 }
 

@@ -1,9 +1,9 @@
 //! Heartbeat requests of streams groups, and their state in memory.
 
-use super::heartbeat::{self, Answer, LiveState};
+use super::heartbeat::{self, LiveState, Outcome};
 use crate::coordinator::Ticket;
 use crate::group::capacity::check_member_bytes;
-use crate::group::consumer::{Around, Change, ConsumerGroup, Draft, Refusal};
+use crate::group::consumer::{Change, ConsumerGroup, Draft, Env, GroupError};
 use crate::group::state::{Group, State};
 use crate::group::{Caller, Groups, StreamsConfigs, Topics};
 use alloc::format;
@@ -30,8 +30,8 @@ impl Groups {
         let group_id = &request.group_id;
         let configs = topics.streams_configs(group_id);
         let live = self.live(now, request, &configs);
-        let around = Around { now, wall_ms: self.wall_ms(now), topics, configs: configs.members };
-        let decided = self.decide_streams_heartbeat(&around, &live, caller, request);
+        let env = Env { now, wall_ms: self.wall_ms(now), topics, configs: configs.members };
+        let decided = self.decide_streams_heartbeat(&env, &live, caller, request);
         let (change, (response, missing)) = match decided {
             Ok(decided) => decided,
             Err((error_code, why)) => {
@@ -40,15 +40,15 @@ impl Groups {
                     error_message: Some(why),
                     ..StreamsGroupHeartbeatResponse::default()
                 };
-                self.outbox.answer(ticket, AnyResponse::StreamsGroupHeartbeat(response));
+                self.outbox.respond(ticket, AnyResponse::StreamsGroupHeartbeat(response));
                 return Vec::new();
             }
         };
-        let answer = (ticket, AnyResponse::StreamsGroupHeartbeat(response));
+        let reply = (ticket, AnyResponse::StreamsGroupHeartbeat(response));
         let stays = !heartbeat::leaves(request);
-        let session_ms = around.configs.session_timeout_ms;
-        let heard = stays.then_some((request.member_id.as_str(), session_ms));
-        self.settle(now, group_id, change, answer, heard);
+        let session_ms = env.configs.session_timeout_ms;
+        let session = stays.then_some((request.member_id.as_str(), session_ms));
+        self.finish_heartbeat(now, group_id, change, reply, session);
         if let Some(streams) = self.consumers_of(group_id).and_then(|it| it.streams.as_mut()) {
             streams.delayed_until = live.delayed_until;
             streams.shutdown_by = live.shutdown_by;
@@ -82,15 +82,15 @@ impl Groups {
 
     fn decide_streams_heartbeat(
         &self,
-        around: &Around<'_, impl Topics>,
+        env: &Env<'_, impl Topics>,
         live: &LiveState,
         caller: &Caller,
         request: &StreamsGroupHeartbeatRequest,
-    ) -> Result<(Change, Answer), Refusal> {
+    ) -> Result<(Change, Outcome), GroupError> {
         heartbeat::check(request)?;
-        let mut said = Writer::default();
-        request.encode(&mut said, 0);
-        check_member_bytes(said.len() + caller.client_id.len())?;
+        let mut encoded = Writer::default();
+        request.encode(&mut encoded, 0);
+        check_member_bytes(encoded.len() + caller.client_id.len())?;
         let group_id = &request.group_id;
         let (new, mut records) = (ConsumerGroup::default(), Vec::new());
         let known = self.groups.get(group_id);
@@ -121,11 +121,11 @@ impl Groups {
             }
         };
         let mut draft = Draft::new(group_id, before);
-        let answer = match heartbeat::leaves(request) {
-            true => draft.leave_streams_group(around.wall_ms, request)?,
-            false => draft.streams_heartbeat(around, live, caller, request)?,
+        let reply = match heartbeat::leaves(request) {
+            true => draft.leave_streams_group(env.wall_ms, request)?,
+            false => draft.streams_heartbeat(env, live, caller, request)?,
         };
-        Ok((self.changed(group_id, before, draft.into_change(), records)?, answer))
+        Ok((self.changed(group_id, before, draft.into_change(), records)?, reply))
     }
 
     /// Keeps the errors of an attempt to create internal topics, for the members' status.

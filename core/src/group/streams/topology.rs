@@ -55,7 +55,7 @@ type Counts<'a> = BTreeMap<&'a str, i32>;
 struct PartitionCounts<'a> {
     topology: &'a Topology,
     /// The partition counts of existing topics.
-    there: Counts<'a>,
+    existing: Counts<'a>,
     /// The partition counts decided for internal topics.
     decided: Counts<'a>,
     /// Repartition topics with an explicit count.
@@ -68,8 +68,10 @@ pub(super) fn configure(
     topics: &impl Topics,
 ) -> Result<Vec<ConfiguredSubtopology>, TopologyError> {
     let names = topology.subtopologies.iter().flat_map(topics_of);
-    let there = names.filter_map(|name| Some((name, topics.by_name(name)?.partitions))).collect();
-    PartitionCounts { topology, there, decided: Counts::new(), fixed: BTreeSet::new() }.configure()
+    let existing =
+        names.filter_map(|name| Some((name, topics.by_name(name)?.partitions))).collect();
+    PartitionCounts { topology, existing, decided: Counts::new(), fixed: BTreeSet::new() }
+        .configure()
 }
 
 fn incorrect<T>(why: String) -> Result<T, TopologyError> {
@@ -105,13 +107,13 @@ impl<'a> PartitionCounts<'a> {
     }
 
     fn count(&self, topic: &str) -> Option<i32> {
-        self.there.get(topic).or_else(|| self.decided.get(topic)).copied()
+        self.existing.get(topic).or_else(|| self.decided.get(topic)).copied()
     }
 
     fn check_sources(&self) -> Result<(), TopologyError> {
         let subtopologies = self.topology.subtopologies.iter();
         let names = subtopologies.flat_map(|it| &it.source_topics).map(String::as_str);
-        let missing: BTreeSet<&str> = names.filter(|it| !self.there.contains_key(it)).collect();
+        let missing: BTreeSet<&str> = names.filter(|it| !self.existing.contains_key(it)).collect();
         if missing.is_empty() {
             return Ok(());
         }
@@ -138,7 +140,7 @@ impl<'a> PartitionCounts<'a> {
                 let internal = subtopology.repartition_source_topics.iter();
                 let internal = internal.filter_map(|it| self.decided.get(it.name.as_str()));
                 let external = subtopology.source_topics.iter();
-                let external = external.filter_map(|name| self.there.get(name.as_str()));
+                let external = external.filter_map(|name| self.existing.get(name.as_str()));
                 let most = internal.chain(external).max().copied();
                 for sink in &subtopology.repartition_sink_topics {
                     match most {
@@ -217,7 +219,7 @@ impl<'a> PartitionCounts<'a> {
             all += i64::from(tasks);
             for (topic, count) in self.internal_topics(subtopology, tasks) {
                 let name = topic.name.as_str();
-                match self.there.get(name) {
+                match self.existing.get(name) {
                     Some(found) if *found != count => {
                         return incorrect(format!(
                             "Existing topic {name} has different number of partitions: expected \

@@ -68,10 +68,10 @@ impl Client {
     }
 
     /// A new process: with a new member id, and for a static member the same instance id.
-    fn start(&mut self, place: usize) {
+    fn start(&mut self, position: usize) {
         self.starts += 1;
         let instance = self.consumer.instance.clone();
-        let id = format!("{place}-{}", self.starts);
+        let id = format!("{position}-{}", self.starts);
         *self =
             Client { consumer: Consumer { id, instance, ..Consumer::default() }, ..self.stopped() };
         self.is_on = true;
@@ -91,8 +91,8 @@ impl Client {
 impl Simulation {
     fn new(seed: u64, mutation: Mutation) -> Simulation {
         let mut rng = Rng::new(seed);
-        let client = |place: u64| {
-            let instance = (place % 2 == 1).then(|| format!("pump-{place}"));
+        let client = |position: u64| {
+            let instance = (position % 2 == 1).then(|| format!("pump-{position}"));
             Client { consumer: Consumer { instance, ..Consumer::default() }, ..Client::default() }
         };
         let clients = (0..2 + rng.below(3)).map(client).collect();
@@ -252,17 +252,17 @@ impl Simulation {
         let committed: BTreeMap<i32, i64> =
             self.world.groups.committed(GROUP).map(|(_, index, offset)| (index, offset)).collect();
         let client = &mut self.clients[who];
-        if client.commit.is_some_and(|ticket| self.world.answers.remove(&ticket).is_some()) {
+        if client.commit.is_some_and(|ticket| self.world.replies.remove(&ticket).is_some()) {
             client.commit = None;
         }
         let Some((ticket, sent)) = client.beat else { return };
-        let said = match self.world.answers.remove(&ticket) {
-            Some(AnyResponse::ConsumerGroupHeartbeat(said)) => said,
-            Some(AnyResponse::StreamsGroupHeartbeat(said)) => streams::as_consumers(&said),
+        let response = match self.world.replies.remove(&ticket) {
+            Some(AnyResponse::ConsumerGroupHeartbeat(response)) => response,
+            Some(AnyResponse::StreamsGroupHeartbeat(response)) => streams::as_consumers(&response),
             _ => return,
         };
         client.beat = None;
-        match said.error_code {
+        match response.error_code {
             ErrorCode::NONE => {}
             ErrorCode::UNRELEASED_INSTANCE_ID | ErrorCode::FENCED_INSTANCE_ID => {
                 *client = client.stopped();
@@ -275,7 +275,7 @@ impl Simulation {
             _ => return client.begin_anew(),
         }
         client.heard = sent;
-        client.consumer.take(&said);
+        client.consumer.take(&response);
         let read = client.consumer.has.iter().filter(|partition| partition.0 == SENSORS);
         let has: Vec<i32> = read.map(|(_, index)| *index).collect();
         if self.mutation != Mutation::KeepWhatIsGivenUp {
@@ -403,7 +403,7 @@ impl Simulation {
 }
 
 #[test]
-fn consumer_groups_keep_their_promises_in_disorder_and_come_to_rest() {
+fn consumer_groups_keep_their_promises_under_faults_and_become_stable() {
     let seeds = option_env!("GROUP_SEEDS").and_then(|seeds| seeds.parse().ok()).unwrap_or(100);
     for seed in 0..seeds {
         if let Err(why) = Simulation::new(seed, Mutation::None).run(600) {
@@ -413,7 +413,7 @@ fn consumer_groups_keep_their_promises_in_disorder_and_come_to_rest() {
 }
 
 #[test]
-fn streams_groups_keep_their_promises_in_disorder_and_come_to_rest() {
+fn streams_groups_keep_their_promises_under_faults_and_become_stable() {
     let seeds = option_env!("GROUP_SEEDS").and_then(|seeds| seeds.parse().ok()).unwrap_or(60);
     for seed in 0..seeds {
         if let Err(why) = Simulation::of_streams(seed, Mutation::None).run(600) {

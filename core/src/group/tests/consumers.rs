@@ -50,9 +50,9 @@ impl Consumer {
         }
     }
 
-    pub fn take(&mut self, said: &ConsumerGroupHeartbeatResponse) {
-        self.epoch = said.member_epoch;
-        if let Some(assignment) = &said.assignment {
+    pub fn take(&mut self, response: &ConsumerGroupHeartbeatResponse) {
+        self.epoch = response.member_epoch;
+        if let Some(assignment) = &response.assignment {
             let topics = assignment.topic_partitions.iter();
             let partitions =
                 topics.flat_map(|it| it.partitions.iter().map(|index| (it.topic_id, *index)));
@@ -62,9 +62,9 @@ impl Consumer {
 
     /// Sends a heartbeat, applies the response, and returns the number of owned partitions.
     pub fn beat(&mut self, world: &mut World) -> usize {
-        let said = world.consumer_beat(self.request());
-        assert_eq!(said.error_code, NONE, "{said:?}");
-        self.take(&said);
+        let response = world.consumer_beat(self.request());
+        assert_eq!(response.error_code, NONE, "{response:?}");
+        self.take(&response);
         self.has.len()
     }
 
@@ -140,17 +140,17 @@ fn pair(world: &mut World) -> (Consumer, Consumer) {
 }
 
 #[test]
-fn members_share_what_there_is_and_a_heartbeat_that_changes_nothing_writes_nothing() {
+fn members_share_the_partitions_and_an_unchanged_heartbeat_writes_nothing() {
     let mut world = World::new();
     let (mut a, mut b) = pair(&mut world);
     let written = world.log.len();
     for _ in 0..100 {
         world.pass(5_000);
         let (before, request) = (a.clone(), a.request());
-        let said = world
+        let response = world
             .consumer_beat(ConsumerGroupHeartbeatRequest { topic_partitions: None, ..request });
         assert_eq!(
-            (said.member_epoch, said.assignment, said.heartbeat_interval_ms),
+            (response.member_epoch, response.assignment, response.heartbeat_interval_ms),
             (a.epoch, None, 5_000)
         );
         assert_eq!((a.beat(&mut world), b.beat(&mut world)), (2, 2));
@@ -159,9 +159,9 @@ fn members_share_what_there_is_and_a_heartbeat_that_changes_nothing_writes_nothi
     assert_eq!(world.log.len(), written);
     // One member leaves. The other gets all partitions with its next heartbeat, and revokes none.
     let left = b.clone();
-    let said =
+    let response =
         world.consumer_beat(ConsumerGroupHeartbeatRequest { member_epoch: -1, ..b.request() });
-    assert_eq!((said.error_code, said.member_epoch), (NONE, -1));
+    assert_eq!((response.error_code, response.member_epoch), (NONE, -1));
     assert_eq!(left.code(&mut world), ErrorCode::UNKNOWN_MEMBER_ID);
     assert_eq!(a.beat(&mut world), 4);
     // A silent member is removed after its session timeout.
@@ -271,8 +271,8 @@ fn new_topics_that_match_a_regular_expression_are_assigned() {
     let mut world = World::new();
     let mut a = Consumer { regex: Some("sens.*|plant-[0-9]+".into()), ..Consumer::new("a") };
     assert_eq!(a.beat(&mut world), 4);
-    for (place, name) in ["plant-7", "plant-x", "xplant-1"].into_iter().enumerate() {
-        world.topics.0.push((name.into(), TopicId([place as u8 + 1; 16]), 3));
+    for (position, name) in ["plant-7", "plant-x", "xplant-1"].into_iter().enumerate() {
+        world.topics.0.push((name.into(), TopicId([position as u8 + 1; 16]), 3));
     }
     assert_eq!(a.beat(&mut world), 7);
     // New partitions of a matched topic are assigned too.
@@ -280,9 +280,9 @@ fn new_topics_that_match_a_regular_expression_are_assigned() {
     assert_eq!(a.beat(&mut world), 9);
     world.restart();
     assert_eq!((a.beat(&mut world), world.described().members.len()), (9, 1));
-    let said = &world.described().members[0];
-    assert_eq!(said.subscribed_topic_regex, a.regex);
-    assert_eq!(said.assignment, said.target_assignment);
+    let response = &world.described().members[0];
+    assert_eq!(response.subscribed_topic_regex, a.regex);
+    assert_eq!(response.assignment, response.target_assignment);
 }
 
 #[test]
@@ -336,8 +336,8 @@ fn offsets_are_committed_in_the_members_epoch_or_for_partitions_kept_since() {
             topics: None,
         };
         let request = OffsetFetchRequest { groups: vec![group], ..Default::default() };
-        let answer = world.groups.fetch_offsets(9, &request, &world.topics).groups.remove(0);
-        (answer.error_code, answer.topics.len())
+        let reply = world.groups.fetch_offsets(9, &request, &world.topics).groups.remove(0);
+        (reply.error_code, reply.topics.len())
     };
     assert_eq!((fetch(&a), fetch(&behind)), ((NONE, 1), (stale, 0)));
     assert_eq!(fetch(&Consumer::new("x")), (ErrorCode::UNKNOWN_MEMBER_ID, 0));
@@ -403,8 +403,8 @@ fn a_change_that_the_log_rejects_is_undone_with_those_that_depend_on_it() {
     let Some(Output::Append { token, .. }) = world.groups.poll(world.now) else { panic!() };
     world.groups.refused(world.now, token, ErrorCode::NOT_ENOUGH_REPLICAS);
     for ticket in [Ticket(91), Ticket(92)] {
-        let AnyResponse::ConsumerGroupHeartbeat(said) = world.take(ticket) else { panic!() };
-        assert_eq!(said.error_code, ErrorCode::COORDINATOR_NOT_AVAILABLE);
+        let AnyResponse::ConsumerGroupHeartbeat(response) = world.take(ticket) else { panic!() };
+        assert_eq!(response.error_code, ErrorCode::COORDINATOR_NOT_AVAILABLE);
     }
     assert!(world.unflushed.is_empty());
     assert_eq!(world.groups.groups[GROUP].consumer.as_ref().unwrap().members.len(), 1);
@@ -424,6 +424,6 @@ fn members_are_answered_when_changes_are_durable() {
     assert!(world.is_answered(first) && world.is_answered(again));
     let third = world.ask_consumer_beat(Consumer::new("b").request());
     world.fail_over(0);
-    let AnyResponse::ConsumerGroupHeartbeat(said) = world.take(third) else { panic!() };
-    assert_eq!(said.error_code, ErrorCode::NOT_COORDINATOR);
+    let AnyResponse::ConsumerGroupHeartbeat(response) = world.take(third) else { panic!() };
+    assert_eq!(response.error_code, ErrorCode::NOT_COORDINATOR);
 }

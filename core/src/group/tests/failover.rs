@@ -13,7 +13,7 @@ struct Partition {
     now: Time,
     batches: Vec<(Offset, Bytes)>,
     end: Offset,
-    answers: BTreeMap<Ticket, AnyResponse>,
+    replies: BTreeMap<Ticket, AnyResponse>,
 }
 
 fn fresh(seed: u64) -> Groups {
@@ -30,7 +30,7 @@ impl Partition {
             now: Time::ZERO.plus_ms(1_000),
             batches: Vec::new(),
             end: Offset::ZERO,
-            answers: BTreeMap::new(),
+            replies: BTreeMap::new(),
         };
         assert!(partition.coordinator.advance(partition.now, Offset::ZERO));
         partition
@@ -41,7 +41,7 @@ impl Partition {
         while let Some(output) = self.coordinator.poll(self.now) {
             match output {
                 Output::Answer { ticket, response } => {
-                    assert!(self.answers.insert(ticket, response).is_none(), "answered twice");
+                    assert!(self.replies.insert(ticket, response).is_none(), "answered twice");
                 }
                 Output::Append { token, records, producer } => {
                     let mut batch = batch_of(&records, 0, producer).to_vec();
@@ -65,7 +65,7 @@ impl Partition {
         let begun = Coordinator::new(fresh(2), epoch, Offset::ZERO, self.end);
         let ended = core::mem::replace(&mut self.coordinator, begun);
         for (ticket, response) in ended.resign(self.now) {
-            assert!(self.answers.insert(ticket, response).is_none(), "answered twice");
+            assert!(self.replies.insert(ticket, response).is_none(), "answered twice");
         }
     }
 
@@ -108,7 +108,7 @@ impl Partition {
     }
 
     fn joined(&mut self, ticket: u64) -> JoinGroupResponse {
-        match self.answers.remove(&Ticket(ticket)) {
+        match self.replies.remove(&Ticket(ticket)) {
             Some(AnyResponse::JoinGroup(response)) => response,
             other => panic!("{other:?}"),
         }
@@ -121,7 +121,7 @@ impl Partition {
 
     /// The error code of a request's response, if it has one yet.
     fn outcome(&self, ticket: u64) -> Option<ErrorCode> {
-        self.answers.get(&Ticket(ticket)).map(|answer| match answer {
+        self.replies.get(&Ticket(ticket)).map(|reply| match reply {
             AnyResponse::OffsetCommit(response) => response.topics[0].partitions[0].error_code,
             AnyResponse::JoinGroup(response) => response.error_code,
             AnyResponse::SyncGroup(response) => response.error_code,
@@ -258,7 +258,7 @@ fn every_request_about_groups_can_be_refused() {
     let old = OffsetFetchRequest { topics: Some(vec![topic]), ..Default::default() };
     let group = OffsetFetchRequestGroup { group_id: "g".into(), ..Default::default() };
     let new = OffsetFetchRequest { groups: vec![group], ..Default::default() };
-    let said = |version, request: OffsetFetchRequest| match refusal(
+    let response = |version, request: OffsetFetchRequest| match refusal(
         version,
         AnyRequest::OffsetFetch(request),
         code,
@@ -266,13 +266,13 @@ fn every_request_about_groups_can_be_refused() {
         Some(AnyResponse::OffsetFetch(response)) => response,
         other => panic!("{other:?}"),
     };
-    let answer = said(1, old);
-    assert_eq!((answer.error_code, answer.topics[0].partitions[0].error_code), (code, code));
-    assert_eq!(said(8, new).groups[0].error_code, code);
+    let reply = response(1, old);
+    assert_eq!((reply.error_code, reply.topics[0].partitions[0].error_code), (code, code));
+    assert_eq!(response(8, new).groups[0].error_code, code);
     let join = JoinGroupRequest { member_id: "m".into(), ..Default::default() };
     match refusal(5, AnyRequest::JoinGroup(join), code) {
-        Some(AnyResponse::JoinGroup(said)) => {
-            assert_eq!((said.error_code, &*said.member_id), (code, "m"));
+        Some(AnyResponse::JoinGroup(response)) => {
+            assert_eq!((response.error_code, &*response.member_id), (code, "m"));
         }
         other => panic!("{other:?}"),
     }
@@ -293,9 +293,9 @@ fn every_request_about_groups_can_be_refused() {
 #[test]
 fn the_groups_of_all_partitions_share_the_limits() {
     let mut partition = Partition::new();
-    let elsewhere =
+    let other_usage =
         Usage { groups: weir_protocol::limits::Memory::default().groups(), ..Usage::default() };
-    partition.coordinator.serving().unwrap().set_elsewhere(elsewhere);
+    partition.coordinator.serving().unwrap().set_elsewhere(other_usage);
     partition.commit(1, 5);
     partition.join(2, "");
     assert_eq!(partition.outcome(1), Some(ErrorCode::INVALID_COMMIT_OFFSET_SIZE));

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_first_join_gets_a_member_id_and_old_clients_join_at_once() {
+fn a_first_join_gets_a_member_id_and_old_clients_join_immediately() {
     let mut world = World::new();
     let ticket = world.member("");
     let response = world.joined(ticket);
@@ -20,7 +20,7 @@ fn a_first_join_gets_a_member_id_and_old_clients_join_at_once() {
 }
 
 #[test]
-fn members_that_start_together_share_the_first_generation_and_only_the_leader_is_told_them() {
+fn members_that_start_together_share_a_generation_and_only_the_leader_gets_the_list() {
     let mut world = World::new();
     let (_, first) = world.new_member();
     world.pass(150);
@@ -37,11 +37,11 @@ fn members_that_start_together_share_the_first_generation_and_only_the_leader_is
 }
 
 #[test]
-fn assignments_are_told_when_the_leaders_is_on_flash_and_not_before() {
+fn assignments_are_sent_only_once_they_are_on_flash() {
     let mut world = World::new();
-    let asked = [world.new_member().1, world.new_member().1];
+    let requested = [world.new_member().1, world.new_member().1];
     world.pass(1_000);
-    let joined = asked.map(|ticket| world.joined(ticket));
+    let joined = requested.map(|ticket| world.joined(ticket));
     world.flushes_itself = false;
     let follower = world.ask_sync(&joined[1], &[]);
     let ids = [&*joined[0].member_id, &*joined[1].member_id];
@@ -120,9 +120,9 @@ fn an_unused_member_id_is_forgotten_and_an_otherwise_empty_group_with_it() {
 #[test]
 fn a_member_that_does_not_sync_in_time_is_removed() {
     let mut world = World::new();
-    let asked = [world.new_member().1, world.new_member().1];
+    let requested = [world.new_member().1, world.new_member().1];
     world.pass(1_000);
-    let joined = asked.map(|ticket| world.joined(ticket));
+    let joined = requested.map(|ticket| world.joined(ticket));
     let ids = [&*joined[0].member_id, &*joined[1].member_id];
     let sync = world.ask_sync(&joined[0], &[(ids[0], "a"), (ids[1], "b")]);
     assert_eq!(world.synced(sync), Ok("a".to_string()));
@@ -161,7 +161,8 @@ fn the_protocol_is_one_that_all_offer_and_most_prefer() {
         request.protocols = protocols.iter().map(|name| protocol(name)).collect();
         world.ask_join(3, request)
     };
-    let asked = [ask(&["range", "sticky"]), ask(&["sticky", "range"]), ask(&["sticky", "range"])];
+    let requested =
+        [ask(&["range", "sticky"]), ask(&["sticky", "range"]), ask(&["sticky", "range"])];
     let stranger = ask(&["roundrobin"]);
     let nobody = ask(&[]);
     for ticket in [stranger, nobody] {
@@ -169,7 +170,7 @@ fn the_protocol_is_one_that_all_offer_and_most_prefer() {
         assert_eq!(code, ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
     }
     world.pass(1_000);
-    for ticket in asked {
+    for ticket in requested {
         assert_eq!(world.joined(ticket).protocol_name.as_deref(), Some("sticky"));
     }
 }
@@ -269,10 +270,10 @@ fn members_keep_their_generation_and_assignment_over_a_restart() {
     let mut world = World::new();
     let members = world.stable_group(3);
     world.restart();
-    for (place, member) in members.iter().enumerate() {
+    for (position, member) in members.iter().enumerate() {
         assert_eq!(world.heartbeat(member, None), ErrorCode::NONE);
         let sync = world.ask_sync(member, &[]);
-        assert_eq!(world.synced(sync), Ok(place.to_string()));
+        assert_eq!(world.synced(sync), Ok(position.to_string()));
     }
     // Their sessions restarted, and now expire.
     world.pass(11_000);
@@ -295,7 +296,7 @@ fn a_repeated_request_answers_the_earlier_one() {
 }
 
 #[test]
-fn tools_see_groups_by_state_and_what_members_were_assigned() {
+fn tools_see_groups_by_state_and_the_assignments_of_members() {
     let mut world = World::new();
     let members = world.stable_group(2);
     let list = |state: &str, kind: &str| {

@@ -37,8 +37,8 @@ impl Old {
     fn sync(&mut self, world: &mut World, joined: Ticket) -> Ticket {
         self.joined = world.joined(joined);
         assert_eq!(self.joined.error_code, ErrorCode::NONE);
-        let assign = |(place, member): (usize, &JoinGroupResponseMember)| {
-            let first = place as i32 * 2;
+        let assign = |(position, member): (usize, &JoinGroupResponseMember)| {
+            let first = position as i32 * 2;
             let topic =
                 TopicPartition { topic: "sensors".into(), partitions: vec![first, first + 1] };
             let assigned =
@@ -63,9 +63,9 @@ impl Old {
     }
 
     fn take(&mut self, world: &mut World, synced: Ticket) {
-        let AnyResponse::SyncGroup(said) = world.take(synced) else { panic!() };
-        assert_eq!(said.error_code, ErrorCode::NONE);
-        let assigned: ConsumerProtocolAssignment = decode(said.assignment).unwrap();
+        let AnyResponse::SyncGroup(response) = world.take(synced) else { panic!() };
+        assert_eq!(response.error_code, ErrorCode::NONE);
+        let assigned: ConsumerProtocolAssignment = decode(response.assignment).unwrap();
         self.has = assigned.assigned_partitions.into_iter().flat_map(|it| it.partitions).collect();
     }
 
@@ -92,9 +92,9 @@ fn all(old: &[Old], new: &[Consumer]) -> Vec<i32> {
 /// Two clients of the classic protocol that share the topic.
 fn classic_pair(world: &mut World) -> Vec<Old> {
     let mut old = vec![Old::new(world), Old::new(world)];
-    let asked: Vec<Ticket> = old.iter_mut().map(|it| it.ask_join(world)).collect();
+    let requested: Vec<Ticket> = old.iter_mut().map(|it| it.ask_join(world)).collect();
     world.pass(2_000);
-    let synced = old.iter_mut().zip(asked).map(|(it, ticket)| it.sync(world, ticket));
+    let synced = old.iter_mut().zip(requested).map(|(it, ticket)| it.sync(world, ticket));
     let synced: Vec<Ticket> = synced.collect();
     old.iter_mut().zip(synced).for_each(|(it, ticket)| it.take(world, ticket));
     assert_eq!(all(&old, &[]), [0, 1, 2, 3]);
@@ -122,8 +122,8 @@ fn the_clients_of_a_group_are_upgraded_and_downgraded_one_by_one() {
     world.restart();
     assert_eq!((old[0].beat(&mut world), new[0].beat(&mut world) > 0), (ErrorCode::NONE, true));
     // A classic member leaves and returns with the new protocol. Then the new members leave.
-    let gone = old.pop().unwrap();
-    assert_eq!(world.leave(&[(&gone.joined.member_id, None)]), [ErrorCode::NONE]);
+    let removed = old.pop().unwrap();
+    assert_eq!(world.leave(&[(&removed.joined.member_id, None)]), [ErrorCode::NONE]);
     for _ in 0..3 {
         new[0].beat(&mut world);
         old[0].beat(&mut world);
@@ -143,8 +143,8 @@ fn the_clients_of_a_group_are_upgraded_and_downgraded_one_by_one() {
 fn a_group_with_a_custom_assignor_stays_classic() {
     let mut world = World::new();
     let members = world.stable_group(1);
-    let said = world.consumer_beat(Consumer::new("n").request());
-    assert_eq!(said.error_code, ErrorCode::GROUP_ID_NOT_FOUND);
+    let response = world.consumer_beat(Consumer::new("n").request());
+    assert_eq!(response.error_code, ErrorCode::GROUP_ID_NOT_FOUND);
     assert_eq!(world.heartbeat(&members[0], None), ErrorCode::NONE);
 }
 

@@ -72,7 +72,7 @@ struct World {
     unflushed: VecDeque<(AppendToken, Vec<Record>)>,
     /// Whether each append is flushed immediately.
     flushes_itself: bool,
-    answers: BTreeMap<Ticket, AnyResponse>,
+    replies: BTreeMap<Ticket, AnyResponse>,
     next_ticket: u64,
     starts: u64,
 }
@@ -93,7 +93,7 @@ impl World {
             log: Vec::new(),
             unflushed: VecDeque::new(),
             flushes_itself: true,
-            answers: BTreeMap::new(),
+            replies: BTreeMap::new(),
             next_ticket: 0,
             starts: 0,
         }
@@ -109,7 +109,7 @@ impl World {
         while let Some(output) = self.groups.poll(self.now) {
             match output {
                 Output::Answer { ticket, response } => {
-                    assert!(self.answers.insert(ticket, response).is_none(), "answered twice");
+                    assert!(self.replies.insert(ticket, response).is_none(), "answered twice");
                 }
                 Output::Append { token, records, .. } => self.unflushed.push_back((token, records)),
             }
@@ -144,7 +144,7 @@ impl World {
     /// Simulates a power cut, which loses unflushed batches and pending requests.
     fn restart(&mut self) {
         self.unflushed.clear();
-        self.answers.clear();
+        self.replies.clear();
         self.starts += 1;
         self.groups = Groups::new(self.settings.clone(), self.starts);
         self.groups.set_wall_clock(self.now, self.wall.map(WallTime));
@@ -162,7 +162,7 @@ impl World {
         let begun = Groups::new(self.settings.clone(), self.starts);
         let ended = core::mem::replace(&mut self.groups, begun);
         for (ticket, response) in ended.resign(self.now) {
-            assert!(self.answers.insert(ticket, response).is_none(), "answered twice");
+            assert!(self.replies.insert(ticket, response).is_none(), "answered twice");
         }
         self.groups.set_wall_clock(self.now, self.wall.map(WallTime));
         self.load();
@@ -179,12 +179,12 @@ impl World {
 
     fn take(&mut self, ticket: Ticket) -> AnyResponse {
         self.pump();
-        self.answers.remove(&ticket).expect("an answer")
+        self.replies.remove(&ticket).expect("an answer")
     }
 
     fn is_answered(&mut self, ticket: Ticket) -> bool {
         self.pump();
-        self.answers.contains_key(&ticket)
+        self.replies.contains_key(&ticket)
     }
 
     fn ask_join(&mut self, version: i16, request: JoinGroupRequest) -> Ticket {
@@ -279,21 +279,21 @@ impl World {
     /// A stable group of `count` dynamic members, the leader first. Each one's assignment is its
     /// index.
     fn stable_group(&mut self, count: usize) -> Vec<JoinGroupResponse> {
-        let asked: Vec<Ticket> = (0..count).map(|_| self.new_member().1).collect();
+        let requested: Vec<Ticket> = (0..count).map(|_| self.new_member().1).collect();
         self.pass(2_000);
-        let mut joined: Vec<_> = asked.into_iter().map(|ticket| self.joined(ticket)).collect();
+        let mut joined: Vec<_> = requested.into_iter().map(|ticket| self.joined(ticket)).collect();
         joined.sort_by_key(|response| response.member_id != response.leader);
         self.sync_all(&joined);
         joined
     }
 
     fn sync_all(&mut self, joined: &[JoinGroupResponse]) {
-        let places: Vec<String> = (0..joined.len()).map(|place| place.to_string()).collect();
+        let places: Vec<String> = (0..joined.len()).map(|position| position.to_string()).collect();
         let assigned: Vec<(&str, &str)> =
-            joined.iter().zip(&places).map(|(j, place)| (&*j.member_id, &**place)).collect();
-        for (place, member) in joined.iter().enumerate().rev() {
-            let sync = self.ask_sync(member, if place == 0 { &assigned } else { &[] });
-            if place == 0 {
+            joined.iter().zip(&places).map(|(j, position)| (&*j.member_id, &**position)).collect();
+        for (position, member) in joined.iter().enumerate().rev() {
+            let sync = self.ask_sync(member, if position == 0 { &assigned } else { &[] });
+            if position == 0 {
                 assert_eq!(self.synced(sync), Ok("0".to_string()));
             }
         }

@@ -76,7 +76,7 @@ fn a_commit_is_visible_and_answered_when_it_is_durable() {
 }
 
 #[test]
-fn a_commit_that_cannot_be_written_says_so() {
+fn a_commit_that_cannot_be_written_returns_an_error() {
     let mut world = World::new();
     world.flushes_itself = false;
     let ticket = world.ask_commit(8, None, &[(0, 10)]);
@@ -188,7 +188,7 @@ fn offsets_are_fetched_in_the_shape_of_each_version() {
     assert_eq!((got[1].committed_offset, got[1].error_code), (-1, NONE));
     let all = fetch(2, OffsetFetchRequest { topics: None, ..single });
     assert_eq!(all.topics[0].partitions.len(), 1);
-    let asked = |id: u8| OffsetFetchRequestTopics {
+    let requested = |id: u8| OffsetFetchRequestTopics {
         topic_id: TopicId([id; 16]),
         partition_indexes: vec![1],
         ..OffsetFetchRequestTopics::default()
@@ -198,8 +198,11 @@ fn offsets_are_fetched_in_the_shape_of_each_version() {
         topics,
         ..OffsetFetchRequestGroup::default()
     };
-    let groups =
-        vec![group(GROUP, Some(vec![asked(7), asked(8)])), group(GROUP, None), group("x", None)];
+    let groups = vec![
+        group(GROUP, Some(vec![requested(7), requested(8)])),
+        group(GROUP, None),
+        group("x", None),
+    ];
     let several = OffsetFetchRequest { groups, ..OffsetFetchRequest::default() };
     let got = fetch(10, several).groups;
     assert_eq!(got[0].topics[0].partitions[0].committed_offset, 11);
@@ -229,12 +232,12 @@ fn offsets_that_members_read_are_not_deleted_and_others_are() {
         let topics = response.topics.iter();
         (response.error_code, topics.map(|t| t.partitions[0].error_code).collect::<Vec<_>>())
     };
-    let (gone, used) =
+    let (removed, used) =
         (ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC);
     let members = world.stable_group(1);
-    assert_eq!(ask(&mut world), (NONE, vec![used, NONE, gone]));
+    assert_eq!(ask(&mut world), (NONE, vec![used, NONE, removed]));
     world.leave(&[(&members[0].member_id, None)]);
-    assert_eq!(ask(&mut world), (NONE, vec![NONE, NONE, gone]));
+    assert_eq!(ask(&mut world), (NONE, vec![NONE, NONE, removed]));
     world.restart();
     assert_eq!(world.offsets(), [(1, 6)]);
     let mut empty = World::new();

@@ -16,13 +16,13 @@ fn beat(world: &mut World, id: &str, epoch: i32) -> ShareGroupHeartbeatResponse 
         ..ShareGroupHeartbeatRequest::default()
     };
     let topics = world.topics.clone();
-    let said = world.groups.share_heartbeat(world.now, &Caller::default(), &request, &topics);
+    let response = world.groups.share_heartbeat(world.now, &Caller::default(), &request, &topics);
     world.pump();
-    said
+    response
 }
 
-fn assigned(said: &ShareGroupHeartbeatResponse) -> Vec<i32> {
-    let topics = said.assignment.iter().flat_map(|assignment| &assignment.topic_partitions);
+fn assigned(response: &ShareGroupHeartbeatResponse) -> Vec<i32> {
+    let topics = response.assignment.iter().flat_map(|assignment| &assignment.topic_partitions);
     topics.flat_map(|topic| topic.partitions.clone()).collect()
 }
 
@@ -45,8 +45,10 @@ fn write(world: &mut World, leader_epoch: i32, state_epoch: i32, start: i64) -> 
     let ticket = world.ticket();
     world.groups.write_share_state(world.now, request, ticket);
     world.pump();
-    match world.answers.remove(&ticket) {
-        Some(AnyResponse::WriteShareGroupState(said)) => said.results[0].partitions[0].error_code,
+    match world.replies.remove(&ticket) {
+        Some(AnyResponse::WriteShareGroupState(response)) => {
+            response.results[0].partitions[0].error_code
+        }
         other => panic!("{other:?}"),
     }
 }
@@ -94,9 +96,9 @@ fn a_state_that_is_not_durable_is_not_returned() {
     world.groups.write_share_state(world.now, request, ticket);
     world.pump();
     assert_eq!(read(&mut world, 1).error_code, ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
-    assert!(!world.answers.contains_key(&ticket));
+    assert!(!world.replies.contains_key(&ticket));
     world.flush();
     world.pump();
     assert_eq!(read(&mut world, 1).start_offset, 20);
-    assert!(world.answers.contains_key(&ticket));
+    assert!(world.replies.contains_key(&ticket));
 }

@@ -62,8 +62,8 @@ type Checked = Result<(), String>;
 impl Simulation {
     fn new(seed: u64, mutation: Mutation) -> Simulation {
         let mut rng = Rng::new(seed);
-        let client = |place: u64| Client {
-            instance: (place % 2 == 1).then(|| format!("pump-{place}")),
+        let client = |position: u64| Client {
+            instance: (position % 2 == 1).then(|| format!("pump-{position}")),
             phase: Phase::Off,
             joined: JoinGroupResponse::default(),
             positions: BTreeMap::new(),
@@ -159,7 +159,7 @@ impl Simulation {
         }
         for client in &self.clients {
             if let Phase::Joining(ticket) | Phase::Syncing(ticket) = client.phase
-                && !self.world.answers.contains_key(&ticket)
+                && !self.world.replies.contains_key(&ticket)
             {
                 return Err(format!("EverybodyIsAnswered: {client:?} waits for nobody"));
             }
@@ -191,13 +191,13 @@ impl Simulation {
             Phase::Out => self.ask_to_join(who),
             Phase::Joining(ticket) => {
                 self.world.pump();
-                if let Some(AnyResponse::JoinGroup(joined)) = self.world.answers.remove(&ticket) {
+                if let Some(AnyResponse::JoinGroup(joined)) = self.world.replies.remove(&ticket) {
                     return self.got_joined(who, joined);
                 }
             }
             Phase::Syncing(ticket) => {
                 self.world.pump();
-                if let Some(AnyResponse::SyncGroup(synced)) = self.world.answers.remove(&ticket) {
+                if let Some(AnyResponse::SyncGroup(synced)) = self.world.replies.remove(&ticket) {
                     return self.got_assigned(who, synced);
                 }
             }
@@ -208,8 +208,8 @@ impl Simulation {
 
     fn ask_to_join(&mut self, who: usize) {
         self.world.pump();
-        let answers = &mut self.world.answers;
-        self.commits.retain(|ticket, _| answers.remove(ticket).is_none());
+        let replies = &mut self.world.replies;
+        self.commits.retain(|ticket, _| replies.remove(ticket).is_none());
         // Wait for pending commits, as real consumers do. Otherwise the client would read offsets
         // from before its own commit.
         if self.commits.values().any(|committer| *committer == who) {
@@ -258,8 +258,8 @@ impl Simulation {
             members.iter().map(|member| (member.member_id.clone(), String::new())).collect();
         for partition in 0..PARTITIONS {
             let to = (first + partition as usize) % members.len();
-            for (place, (_, text)) in dealt.iter_mut().enumerate() {
-                if place == to || (self.mutation == Mutation::AssignTwice && partition == 0) {
+            for (position, (_, text)) in dealt.iter_mut().enumerate() {
+                if position == to || (self.mutation == Mutation::AssignTwice && partition == 0) {
                     text.push_str(&partition.to_string());
                 }
             }

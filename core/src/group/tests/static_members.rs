@@ -9,9 +9,9 @@ impl World {
 
     /// A stable group of two static members, the leader first.
     fn stable_static_group(&mut self) -> [JoinGroupResponse; 2] {
-        let asked = ["pump-1", "pump-2"].map(|instance| self.static_member(9, "", instance));
+        let requested = ["pump-1", "pump-2"].map(|instance| self.static_member(9, "", instance));
         self.pass(1_000);
-        let joined = asked.map(|ticket| self.joined(ticket));
+        let joined = requested.map(|ticket| self.joined(ticket));
         assert!(joined[0].member_id.starts_with("pump-1-"));
         self.sync_all(&joined);
         joined
@@ -81,7 +81,7 @@ fn a_static_member_that_is_waiting_is_fenced_by_its_successor() {
 }
 
 #[test]
-fn a_rebalance_waits_for_static_members_and_keeps_those_that_are_away() {
+fn a_rebalance_waits_for_static_members_and_keeps_offline_ones() {
     let mut world = World::new();
     let members = world.stable_static_group();
     let leader = world.static_member(9, &members[0].member_id, "pump-1");
@@ -97,9 +97,9 @@ fn a_rebalance_waits_for_static_members_and_keeps_those_that_are_away() {
 fn a_static_member_that_comes_back_during_assignment_rebalances() {
     let mut world = World::new();
     let members = world.stable_static_group();
-    let asked = [(0, "pump-1"), (1, "pump-2")]
+    let requested = [(0, "pump-1"), (1, "pump-2")]
         .map(|(i, instance)| world.static_member(9, &members[i].member_id, instance));
-    let joined = asked.map(|ticket| world.joined(ticket));
+    let joined = requested.map(|ticket| world.joined(ticket));
     let sync = world.ask_sync(&joined[0], &[]);
     assert_eq!(world.state(), State::Stable);
     assert_eq!(world.synced(sync), Ok(String::new()));

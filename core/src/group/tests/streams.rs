@@ -89,17 +89,20 @@ pub(super) fn translated(
     }
 }
 
-pub(super) fn as_consumers(said: &StreamsGroupHeartbeatResponse) -> ConsumerGroupHeartbeatResponse {
+pub(super) fn as_consumers(
+    response: &StreamsGroupHeartbeatResponse,
+) -> ConsumerGroupHeartbeatResponse {
     let of = |topic_id: TopicId, tasks: &Option<Vec<TaskIds>>| -> Vec<TopicPartitions> {
         let tasks = tasks.iter().flatten();
         tasks.map(|it| TopicPartitions { topic_id, partitions: it.partitions.clone() }).collect()
     };
-    let topics = [of(SENSORS, &said.active_tasks), of(COPIES, &said.standby_tasks)].concat();
+    let topics =
+        [of(SENSORS, &response.active_tasks), of(COPIES, &response.standby_tasks)].concat();
     let assignment = consumer_group::Assignment { topic_partitions: topics };
     ConsumerGroupHeartbeatResponse {
-        error_code: said.error_code,
-        member_epoch: said.member_epoch,
-        assignment: said.active_tasks.is_some().then_some(assignment),
+        error_code: response.error_code,
+        member_epoch: response.member_epoch,
+        assignment: response.active_tasks.is_some().then_some(assignment),
         ..ConsumerGroupHeartbeatResponse::default()
     }
 }
@@ -120,17 +123,17 @@ impl Thread {
     }
 
     pub(super) fn beat(&mut self, world: &mut World) -> StreamsGroupHeartbeatResponse {
-        let said = world.streams_beat(&self.request).0;
-        assert_eq!(said.error_code, NONE, "{said:?}");
+        let response = world.streams_beat(&self.request).0;
+        assert_eq!(response.error_code, NONE, "{response:?}");
         let request = &mut self.request;
         (request.topology, request.rebalance_timeout_ms) = (None, -1);
-        request.member_epoch = said.member_epoch;
-        request.endpoint_information_epoch = said.endpoint_information_epoch;
-        if said.active_tasks.is_some() {
-            request.active_tasks = said.active_tasks.clone();
-            request.standby_tasks = said.standby_tasks.clone();
+        request.member_epoch = response.member_epoch;
+        request.endpoint_information_epoch = response.endpoint_information_epoch;
+        if response.active_tasks.is_some() {
+            request.active_tasks = response.active_tasks.clone();
+            request.standby_tasks = response.standby_tasks.clone();
         }
-        said
+        response
     }
 
     /// Active and standby tasks.
@@ -177,8 +180,8 @@ impl World {
     }
 }
 
-pub(super) fn codes(said: &StreamsGroupHeartbeatResponse) -> Vec<i8> {
-    said.status.iter().flatten().map(|status| status.status_code).collect()
+pub(super) fn codes(response: &StreamsGroupHeartbeatResponse) -> Vec<i8> {
+    response.status.iter().flatten().map(|status| status.status_code).collect()
 }
 
 #[test]
@@ -186,11 +189,14 @@ fn members_share_the_tasks_and_give_them_up_before_others_get_them() {
     let mut world = World::new();
     world.prepare_streams(0);
     let mut first = Thread { request: joining("a", "p", counting()) };
-    let said = first.beat(&mut world);
-    assert_eq!((codes(&said), said.heartbeat_interval_ms, said.member_epoch), (vec![5], 201, 1));
+    let response = first.beat(&mut world);
+    assert_eq!(
+        (codes(&response), response.heartbeat_interval_ms, response.member_epoch),
+        (vec![5], 201, 1)
+    );
     world.pass(201);
-    let said = first.beat(&mut world);
-    assert_eq!((codes(&said), said.heartbeat_interval_ms), (vec![], 5_000));
+    let response = first.beat(&mut world);
+    assert_eq!((codes(&response), response.heartbeat_interval_ms), (vec![], 5_000));
     assert_eq!(first.has().0, "0[0, 1, 2, 3]");
     assert_eq!(world.described_streams().group_state, "Stable");
 
@@ -246,10 +252,10 @@ fn other_instances_keep_copies_of_the_state_and_take_over() {
     assert_eq!((active, copies), (4, 4), "{has:?}");
     // The other instance has a standby for each active task of this one, and no instance has both
     // roles.
-    let gone = threads.pop().unwrap();
-    let (processed, kept) = gone.has();
+    let removed = threads.pop().unwrap();
+    let (processed, kept) = removed.has();
     assert!(!processed.is_empty() && processed != kept, "{has:?}");
-    let leave = StreamsGroupHeartbeatRequest { member_epoch: -1, ..gone.request };
+    let leave = StreamsGroupHeartbeatRequest { member_epoch: -1, ..removed.request };
     world.streams_beat(&leave);
     for _ in 0..3 {
         threads.iter_mut().for_each(|thread| drop(thread.beat(&mut world)));
@@ -260,7 +266,7 @@ fn other_instances_keep_copies_of_the_state_and_take_over() {
 }
 
 #[test]
-fn applications_are_told_where_the_state_is_and_when_to_end() {
+fn applications_receive_endpoints_and_shutdown_requests() {
     let mut world = World::new();
     world.prepare_streams(0);
     let mut first = Thread { request: joining("a", "p", counting()) };
@@ -280,7 +286,7 @@ fn applications_are_told_where_the_state_is_and_when_to_end() {
 }
 
 #[test]
-fn requests_that_make_no_sense_get_the_codes_of_kafka() {
+fn invalid_requests_get_kafkas_codes() {
     let mut world = World::new();
     world.prepare_streams(0);
     let mut thread = Thread::started(&mut world, "a", "p", counting());
@@ -289,8 +295,8 @@ fn requests_that_make_no_sense_get_the_codes_of_kafka() {
         for request in [&known, &joining("z", "p", counting())] {
             let mut request = request.clone();
             change(&mut request);
-            let said = world.streams_beat(&request).0;
-            assert_eq!(said.error_code, want, "{said:?} to {request:?}");
+            let response = world.streams_beat(&request).0;
+            assert_eq!(response.error_code, want, "{response:?} to {request:?}");
         }
     };
     let invalid = ErrorCode::INVALID_REQUEST;
@@ -353,7 +359,7 @@ fn other_protocols_and_offsets_find_a_streams_group() {
         let topics = world.topics.clone();
         world.groups.commit_offsets(world.now, version, request, &topics, ticket);
         match world.take(ticket) {
-            AnyResponse::OffsetCommit(said) => said.topics[0].partitions[0].error_code,
+            AnyResponse::OffsetCommit(response) => response.topics[0].partitions[0].error_code,
             other => panic!("{other:?}"),
         }
     };
@@ -376,7 +382,7 @@ fn other_protocols_and_offsets_find_a_streams_group() {
         let ticket = world.ticket();
         world.groups.delete(&delete, ticket);
         match world.take(ticket) {
-            AnyResponse::DeleteGroups(said) => said.results[0].error_code,
+            AnyResponse::DeleteGroups(response) => response.results[0].error_code,
             other => panic!("{other:?}"),
         }
     };

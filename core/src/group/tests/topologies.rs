@@ -31,8 +31,8 @@ fn internal_topics_get_the_partitions_that_follow_from_those_before_them() {
         subtopology("3", &["sensors"], &[topic("app-own-repartition", 2)], &[]),
     ];
     let request = joining("a", "p", topology);
-    let (said, missing) = world.streams_beat(&request);
-    assert_eq!((codes(&said), said.heartbeat_interval_ms), (vec![3, 5], 201));
+    let (response, missing) = world.streams_beat(&request);
+    assert_eq!((codes(&response), response.heartbeat_interval_ms), (vec![3, 5], 201));
     let sizes = missing.iter().map(|topic| (topic.name.as_str(), topic.num_partitions));
     let want = [
         ("app-by-meter-repartition", 6),
@@ -44,11 +44,11 @@ fn internal_topics_get_the_partitions_that_follow_from_those_before_them() {
     assert!(missing.iter().all(|topic| topic.replication_factor == -1));
     world.groups.note_internal_topics(GROUP, Some("x (no room)".into()));
     let mut thread = Thread { request };
-    let said = thread.beat(&mut world);
-    let detail = &said.status.as_ref().unwrap()[0].status_detail;
+    let response = thread.beat(&mut world);
+    let detail = &response.status.as_ref().unwrap()[0].status_detail;
     assert!(detail.ends_with("and 1 additional topics; Creation failed: x (no room)."), "{detail}");
-    for (place, (name, partitions)) in want.into_iter().enumerate() {
-        world.topics.0.push((name.into(), TopicId([20 + place as u8; 16]), partitions));
+    for (position, (name, partitions)) in want.into_iter().enumerate() {
+        world.topics.0.push((name.into(), TopicId([20 + position as u8; 16]), partitions));
     }
     world.pass(201);
     thread.beat(&mut world);
@@ -57,16 +57,20 @@ fn internal_topics_get_the_partitions_that_follow_from_those_before_them() {
 }
 
 #[test]
-fn members_are_told_which_topics_do_not_fit() {
+fn members_get_a_status_for_missing_or_wrong_topics() {
     let status = |topics: &[(&str, i32)], of: Vec<Subtopology>| {
         let mut world = World::new();
-        for (place, (name, partitions)) in topics.iter().enumerate() {
-            world.topics.0.push((name.to_string(), TopicId([20 + place as u8; 16]), *partitions));
+        for (position, (name, partitions)) in topics.iter().enumerate() {
+            world.topics.0.push((
+                name.to_string(),
+                TopicId([20 + position as u8; 16]),
+                *partitions,
+            ));
         }
-        let said = world.streams_beat(&joining("a", "p", of)).0;
-        let status = said.status.into_iter().flatten().next();
+        let response = world.streams_beat(&joining("a", "p", of)).0;
+        let status = response.status.into_iter().flatten().next();
         let status = status.map(|it| (it.status_code, it.status_detail));
-        status.unwrap_or_else(|| (-1, said.error_message.unwrap_or_default()))
+        status.unwrap_or_else(|| (-1, response.error_message.unwrap_or_default()))
     };
     let reads = |names: &[&str]| vec![subtopology("0", names, &[], &[])];
     let (code, why) = status(&[], reads(&["sensors", "x", "y"]));

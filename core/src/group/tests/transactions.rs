@@ -50,8 +50,8 @@ impl World {
             let group = OffsetFetchRequestGroup { group_id, topics, ..Default::default() };
             let groups = vec![group];
             let request = OffsetFetchRequest { groups, require_stable, ..Default::default() };
-            let mut answer = self.groups.fetch_offsets(8, &request, &self.topics);
-            let topic = answer.groups.remove(0).topics.pop();
+            let mut reply = self.groups.fetch_offsets(8, &request, &self.topics);
+            let topic = reply.groups.remove(0).topics.pop();
             topic.map(|mut topic| topic.partitions.remove(0))
         };
         let one = fetch(Some(vec![topic])).unwrap();

@@ -2,7 +2,7 @@
 
 use super::super::configs::{TLS_HOST, TLS_PORT};
 use super::super::{Image, PartitionState, Record, Refusal};
-use super::draft::{Draft, Left};
+use super::draft::{Draft, LogCondition};
 use super::{Controller, Decision};
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -55,38 +55,38 @@ impl Controller {
         &mut self,
         now: Time,
         image: &Image,
-        asked: &Registration,
+        request: &Registration,
     ) -> Decision<Result<(), Refusal>> {
-        self.run(now, image);
-        if let Err(refusal) = self.check_registration(now, image, asked) {
-            log::warn!("refused to register gateway {}: {}", asked.node.0, refusal.message);
+        self.forgive_stall(now, image);
+        if let Err(refusal) = self.check_registration(now, image, request) {
+            log::warn!("refused to register gateway {}: {}", request.node.0, refusal.message);
             return Decision::only(Err(refusal));
         }
-        self.hear(now, asked.node);
+        self.renew_session(now, request.node);
         let mut draft = Draft::new(image);
-        if let Some(known) = image.broker(asked.node) {
-            if known.incarnation == asked.incarnation {
+        if let Some(known) = image.broker(request.node) {
+            if known.incarnation == request.incarnation {
                 return Decision::only(Ok(()));
             }
-            let left = match asked {
-                _ if known.directory != asked.directory => Left::Wiped,
-                Registration { intact: false, .. } => Left::InDoubt,
-                _ => Left::WithItsLog,
+            let condition = match request {
+                _ if known.directory != request.directory => LogCondition::Wiped,
+                Registration { intact: false, .. } => LogCondition::Incomplete,
+                _ => LogCondition::Intact,
             };
-            draft.leave(asked.node, left);
-            draft.renew_epochs(asked.node, self.clock_epoch);
+            draft.leave(request.node, condition);
+            draft.renew_epochs(request.node, self.clock_epoch);
         }
         draft.push(Record::Broker {
-            node: asked.node,
-            directory: asked.directory,
-            incarnation: asked.incarnation,
-            rack: asked.rack.clone(),
-            kafka: asked.kafka.clone(),
-            peer: asked.peer.clone(),
-            broker: asked.holds_partitions,
+            node: request.node,
+            directory: request.directory,
+            incarnation: request.incarnation,
+            rack: request.rack.clone(),
+            kafka: request.kafka.clone(),
+            peer: request.peer.clone(),
+            broker: request.holds_partitions,
         });
-        if asked.node == self.settings.node {
-            adopt(&mut draft, asked.node);
+        if request.node == self.settings.node {
+            adopt(&mut draft, request.node);
         }
         Decision { records: draft.into_records(), answer: Ok(()) }
     }
@@ -95,44 +95,44 @@ impl Controller {
         &self,
         now: Time,
         image: &Image,
-        asked: &Registration,
+        request: &Registration,
     ) -> Result<(), Refusal> {
-        let node = asked.node.0;
-        let refuse = |code, why: String| Err(Refusal::new(code, why));
-        if let (Some(theirs), Some(ours)) = (asked.cluster_id, image.cluster_id())
+        let node = request.node.0;
+        let reject = |code, why: String| Err(Refusal::new(code, why));
+        if let (Some(theirs), Some(ours)) = (request.cluster_id, image.cluster_id())
             && theirs != ours
         {
             let why =
                 format!("Gateway {node} belongs to cluster {theirs}, but this is cluster {ours}.");
-            return refuse(ErrorCode::INCONSISTENT_CLUSTER_ID, why);
+            return reject(ErrorCode::INCONSISTENT_CLUSTER_ID, why);
         }
         let twin = image
             .brokers()
-            .find(|other| other.node != asked.node && other.directory == asked.directory);
+            .find(|other| other.node != request.node && other.directory == request.directory);
         if let Some(twin) = twin {
             let why = format!(
                 "The data of gateway {node} is a copy of the data of gateway {}. Start it with an \
                  empty data directory, or remove the other gateway from the cluster.",
                 twin.node.0
             );
-            return refuse(ErrorCode::INVALID_REGISTRATION, why);
+            return reject(ErrorCode::INVALID_REGISTRATION, why);
         }
-        let Some(known) = image.broker(asked.node) else {
+        let Some(known) = image.broker(request.node) else {
             if image.brokers().count() < limits::BROKERS_MAX {
                 return Ok(());
             }
             let why = format!("A cluster can have at most {} gateways.", limits::BROKERS_MAX);
-            return refuse(ErrorCode::POLICY_VIOLATION, why);
+            return reject(ErrorCode::POLICY_VIOLATION, why);
         };
         let session = self.sessions.get(&known.node);
         // A store cannot be open twice unless it was copied, and then the other copy would have
         // been heard.
-        let came_back =
-            known.directory == asked.directory && session.is_none_or(|session| !session.in_person);
-        let may = known.incarnation == asked.incarnation
+        let came_back = known.directory == request.directory
+            && session.is_none_or(|session| !session.is_confirmed);
+        let may = known.incarnation == request.incarnation
             || known.fenced
             || came_back
-            || asked.node == self.settings.node
+            || request.node == self.settings.node
             || self.is_silent(now, known.node);
         if may {
             return Ok(());
@@ -142,36 +142,36 @@ impl Controller {
              ms. Give this gateway a different [node] id, or wait.",
             known.peer.0, known.peer.1, self.settings.session_ms
         );
-        refuse(ErrorCode::DUPLICATE_BROKER_REGISTRATION, why)
+        reject(ErrorCode::DUPLICATE_BROKER_REGISTRATION, why)
     }
 
     pub fn heartbeat(
         &mut self,
         now: Time,
         image: &Image,
-        heard: &Heartbeat,
+        heartbeat: &Heartbeat,
     ) -> Decision<Result<Standing, ErrorCode>> {
-        self.run(now, image);
-        let broker = match check_epoch(image, heard.node, heard.epoch) {
+        self.forgive_stall(now, image);
+        let broker = match check_epoch(image, heartbeat.node, heartbeat.epoch) {
             Ok(broker) => broker,
             Err(code) => return Decision::only(Err(code)),
         };
-        self.hear(now, heard.node);
+        self.renew_session(now, heartbeat.node);
         let mut draft = Draft::new(image);
         let mut standing =
             Standing { fenced: broker.fenced, draining: broker.draining, may_stop: false };
-        if heard.stopping && broker.fenced {
+        if heartbeat.stopping && broker.fenced {
             standing.may_stop = true;
-        } else if heard.stopping && !broker.draining {
-            draft.drain(heard.node);
+        } else if heartbeat.stopping && !broker.draining {
+            draft.drain(heartbeat.node);
             standing.draining = true;
-        } else if heard.stopping && others_can_lead(image, heard.node) {
-            draft.relieve(heard.node);
-        } else if heard.stopping {
-            draft.fence(heard.node);
+        } else if heartbeat.stopping && others_can_lead(image, heartbeat.node) {
+            draft.hand_over_leaderships(heartbeat.node);
+        } else if heartbeat.stopping {
+            draft.fence(heartbeat.node);
             (standing.fenced, standing.may_stop) = (true, true);
-        } else if broker.fenced && heard.applied >= heard.epoch.0 {
-            draft.unfence(heard.node, broker.draining);
+        } else if broker.fenced && heartbeat.applied >= heartbeat.epoch.0 {
+            draft.unfence(heartbeat.node, broker.draining);
             standing.fenced = false;
         }
         Decision { records: draft.into_records(), answer: Ok(standing) }
@@ -215,10 +215,10 @@ impl Controller {
     /// Unregisters a gateway that will not return.
     pub fn remove(&self, now: Time, image: &Image, node: NodeId) -> Decision<Result<(), Refusal>> {
         let Some(broker) = image.broker(node) else { return Decision::only(Err(unknown(node))) };
-        let refuse =
+        let reject =
             |why: String| Decision::only(Err(Refusal::new(ErrorCode::INVALID_REQUEST, why)));
         if !broker.fenced && !self.is_silent(now, node) {
-            return refuse(format!("Gateway {} is still running; stop it first.", node.0));
+            return reject(format!("Gateway {} is still running; stop it first.", node.0));
         }
         let only = |state: &&PartitionState| {
             let mut complete = state.isr.iter().chain(&state.elr).peekable();
@@ -227,14 +227,14 @@ impl Controller {
         let states = image.replicas_on(node).filter_map(|number| image.state(number));
         let needed = states.filter(only).count();
         if needed > 0 {
-            return refuse(format!(
+            return reject(format!(
                 "Gateway {} has the only complete copy of {needed} partition(s). Run an unclean \
                  leader election for them, or delete their topics first.",
                 node.0
             ));
         }
         let mut draft = Draft::new(image);
-        draft.leave(node, Left::Wiped);
+        draft.leave(node, LogCondition::Wiped);
         draft.push(Record::BrokerRemoved { node });
         Decision { records: draft.into_records(), answer: Ok(()) }
     }

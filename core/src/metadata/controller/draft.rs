@@ -82,7 +82,7 @@ impl<'a> Draft<'a> {
         let mut requested = before.clone();
         alter_partition(&mut requested);
         let liveness = |node| self.liveness(node);
-        let changed = election::follow(before, requested, &topic.policy, cause, liveness);
+        let changed = election::derive_state(before, requested, &topic.policy, cause, liveness);
         let Some(mut state) = changed else { return false };
         if state.leader.is_some() {
             state.leader_epoch = state.leader_epoch.max(self.restore_epoch);
@@ -96,26 +96,26 @@ impl<'a> Draft<'a> {
     pub fn fence(&mut self, node: NodeId) {
         let draining = self.image.broker(node).is_some_and(|broker| broker.draining);
         self.set_state_of(node, true, draining);
-        self.leave(node, Left::WithItsLog);
+        self.leave(node, LogCondition::Intact);
     }
 
-    /// Removes a gateway from the in-sync sets. `left` determines whether it stays eligible to
+    /// Removes a gateway from the in-sync sets. `condition` determines whether it stays eligible to
     /// lead.
-    pub fn leave(&mut self, node: NodeId, left: Left) {
+    pub fn leave(&mut self, node: NodeId, condition: LogCondition) {
         self.liveness.insert(node, Liveness { alive: false, active: false });
         for number in self.image.replicas_on(node) {
             let Some(state) = self.state(number) else { continue };
             // After a restore, each gateway of the in-sync set may still claim the partition.
-            if self.is_unclaimed(state) && left != Left::Wiped {
+            if self.is_unclaimed(state) && condition != LogCondition::Wiped {
                 continue;
             }
             // A partition with one replica keeps its leader, and clients wait for it to return.
             let alone = state.replicas == [node];
             let only = state.isr.iter().chain(&state.elr).all(|other| *other == node);
-            let lost = match left {
-                Left::WithItsLog => false,
-                Left::InDoubt => !only,
-                Left::Wiped => true,
+            let lost = match condition {
+                LogCondition::Intact => false,
+                LogCondition::Incomplete => !only,
+                LogCondition::Wiped => true,
             };
             if !lost && alone {
                 continue;
@@ -139,11 +139,11 @@ impl<'a> Draft<'a> {
     /// Marks a gateway as draining, and moves its leaderships where possible.
     pub fn drain(&mut self, node: NodeId) {
         self.set_state_of(node, false, true);
-        self.relieve(node);
+        self.hand_over_leaderships(node);
     }
 
     /// Moves each of a gateway's leaderships that another replica can take over.
-    pub fn relieve(&mut self, node: NodeId) {
+    pub fn hand_over_leaderships(&mut self, node: NodeId) {
         for number in self.image.led_by(node) {
             self.change(number, Cause::default(), |_| {});
         }
@@ -159,10 +159,10 @@ impl<'a> Draft<'a> {
 
 /// The state of the log of a gateway that has left.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Left {
-    WithItsLog,
+pub(super) enum LogCondition {
+    Intact,
     /// The log lacks some flushed data. It counts only if no other replica is complete.
-    InDoubt,
+    Incomplete,
     /// The store has been replaced.
     Wiped,
 }

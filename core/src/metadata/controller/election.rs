@@ -52,7 +52,7 @@ impl PartitionState {
 }
 
 /// Derives the full new state from a requested change. `None` if nothing changes.
-pub(super) fn follow(
+pub(super) fn derive_state(
     before: &PartitionState,
     requested: PartitionState,
     policy: &Policy,

@@ -78,10 +78,10 @@ const RECONNECT_MS: u64 = 700;
 
 #[derive(Clone, Copy, Debug)]
 struct Session {
-    heard: Time,
+    last_seen: Time,
     /// Whether this controller has actually heard from the gateway, as opposed to assuming so at
     /// its start.
-    in_person: bool,
+    is_confirmed: bool,
 }
 
 /// The cluster's controller. It exists while its gateway leads the quorum.
@@ -96,7 +96,7 @@ pub struct Controller {
 
 impl Controller {
     pub fn new(now: Time, settings: Settings, image: &Image) -> Controller {
-        let session = Session { heard: now, in_person: false };
+        let session = Session { last_seen: now, is_confirmed: false };
         Controller {
             settings,
             sessions: image.brokers().map(|broker| (broker.node, session)).collect(),
@@ -114,7 +114,7 @@ impl Controller {
 
     /// Fences gateways whose sessions have expired, and restores preferred leaders.
     pub fn tick(&mut self, now: Time, image: &Image) -> Vec<Record> {
-        self.run(now, image);
+        self.forgive_stall(now, image);
         let mut draft = Draft::new(image);
         for broker in image.brokers().filter(|broker| !broker.fenced) {
             if self.is_silent(now, broker.node) {
@@ -127,18 +127,18 @@ impl Controller {
         }
         if now >= self.imbalance_check {
             self.imbalance_check = now.plus_ms(self.settings.imbalance_check_ms);
-            give_back(&mut draft);
+            restore_preferred_leaders(&mut draft);
         }
         draft.into_records()
     }
 
     /// Restarts all sessions if the controller stalled well past its deadline, since it could not
     /// have received heartbeats meanwhile.
-    fn run(&mut self, now: Time, image: &Image) {
+    fn forgive_stall(&mut self, now: Time, image: &Image) {
         let late = now.since(self.deadline(image));
         if late > Nanos::from_ms(self.settings.session_ms / 4) {
             for session in self.sessions.values_mut() {
-                session.heard = now;
+                session.last_seen = now;
             }
         }
     }
@@ -146,7 +146,7 @@ impl Controller {
     /// Renews a gateway's session after any message from its current incarnation.
     pub fn heard(&mut self, now: Time, node: NodeId) {
         if let Some(session) = self.sessions.get_mut(&node) {
-            *session = Session { heard: now, in_person: true };
+            *session = Session { last_seen: now, is_confirmed: true };
         }
     }
 
@@ -156,7 +156,7 @@ impl Controller {
     pub fn heard_before(&mut self, now: Time, node: NodeId, heard: Time) {
         let least = self.at_most_left(now, GRACE_MS);
         if let Some(session) = self.sessions.get_mut(&node) {
-            session.heard = heard.max(least).min(now);
+            session.last_seen = heard.max(least).min(now);
         }
     }
 
@@ -165,8 +165,8 @@ impl Controller {
     pub fn disconnected(&mut self, now: Time, node: NodeId) {
         let latest = self.at_most_left(now, RECONNECT_MS);
         if let Some(session) = self.sessions.get_mut(&node) {
-            session.heard = session.heard.min(latest);
-            session.in_person = false;
+            session.last_seen = session.last_seen.min(latest);
+            session.is_confirmed = false;
         }
     }
 
@@ -176,12 +176,12 @@ impl Controller {
         Time(now.0.saturating_sub(ago))
     }
 
-    fn hear(&mut self, now: Time, node: NodeId) {
-        self.sessions.insert(node, Session { heard: now, in_person: true });
+    fn renew_session(&mut self, now: Time, node: NodeId) {
+        self.sessions.insert(node, Session { last_seen: now, is_confirmed: true });
     }
 
     fn session_end(&self, node: NodeId) -> Option<Time> {
-        Some(self.sessions.get(&node)?.heard.plus_ms(self.settings.session_ms))
+        Some(self.sessions.get(&node)?.last_seen.plus_ms(self.settings.session_ms))
     }
 
     fn is_silent(&self, now: Time, node: NodeId) -> bool {
@@ -190,20 +190,20 @@ impl Controller {
 }
 
 /// Returns partitions to their preferred leaders that are in sync again.
-fn give_back(draft: &mut Draft<'_>) {
+fn restore_preferred_leaders(draft: &mut Draft<'_>) {
     let image = draft.image;
-    let away = image.states().filter(|(_, state)| {
+    let displaced = image.states().filter(|(_, state)| {
         let preferred = state.replicas.first().copied();
         state.leader.is_some()
             && state.leader != preferred
             && preferred.is_some_and(|node| state.is_in_sync(node) && image.is_active(node))
     });
     let preferred = Cause { election: Election::Preferred, ..Cause::default() };
-    for (number, _) in away.take(limits::GIVEN_BACK_MAX) {
+    for (number, _) in displaced.take(limits::GIVEN_BACK_MAX) {
         draft.change(number, preferred, |_| {});
     }
     for broker in image.brokers().filter(|broker| broker.draining && !broker.fenced) {
-        draft.relieve(broker.node);
+        draft.hand_over_leaderships(broker.node);
     }
 }
 

@@ -37,7 +37,7 @@ impl Controller {
         (node, epoch): (NodeId, BrokerEpoch),
         alter_partitions: &[IsrChange],
     ) -> Decision<Result<Vec<Result<(), ErrorCode>>, ErrorCode>> {
-        self.run(now, image);
+        self.forgive_stall(now, image);
         if let Err(code) = check_epoch(image, node, epoch) {
             return Decision::only(Err(code));
         }
@@ -83,11 +83,11 @@ impl Controller {
         &self,
         image: &Image,
         election: Election,
-        asked: Option<&[(String, i32)]>,
+        requested: Option<&[(String, i32)]>,
     ) -> Decision<Vec<Elected>> {
         let mut draft = Draft::new(image);
-        let all: Vec<(String, i32)> = match asked {
-            Some(asked) => asked.to_vec(),
+        let all: Vec<(String, i32)> = match requested {
+            Some(requested) => requested.to_vec(),
             None => image
                 .topics_by_name()
                 .flat_map(|topic| {
@@ -102,7 +102,7 @@ impl Controller {
                 .as_ref()
                 .err()
                 .is_none_or(|refusal| refusal.code != ErrorCode::ELECTION_NOT_NEEDED);
-            if needed || asked.is_some() {
+            if needed || requested.is_some() {
                 answer.push((topic, index, elected));
             }
         }

@@ -42,8 +42,9 @@ impl Controller {
         may_change_factor: bool,
     ) -> Decision<Vec<Result<(), Refusal>>> {
         let mut draft = Draft::new(image);
-        let places = Placement::new(image, self.settings.node);
-        let one = |reassignment| reassign_one(&mut draft, &places, reassignment, may_change_factor);
+        let placement = Placement::new(image, self.settings.node);
+        let one =
+            |reassignment| reassign_one(&mut draft, &placement, reassignment, may_change_factor);
         let answer = reassignments.iter().map(one).collect();
         Decision { records: draft.into_records(), answer }
     }
@@ -51,7 +52,7 @@ impl Controller {
 
 fn reassign_one(
     draft: &mut Draft<'_>,
-    places: &Placement,
+    placement: &Placement,
     reassignment: &Reassignment,
     may_change_factor: bool,
 ) -> Result<(), Refusal> {
@@ -67,7 +68,7 @@ fn reassign_one(
     let target = match &reassignment.replicas {
         None => cancelled(state, &topic.name, reassignment.index)?,
         Some(replicas) => {
-            let replicas = places.check_replicas(replicas)?;
+            let replicas = placement.check_replicas(replicas)?;
             let current = state.replicas.len() - state.adding.len();
             if !may_change_factor && replicas.len() != current {
                 let why = format!(
@@ -76,7 +77,7 @@ fn reassign_one(
                 );
                 return Err(Refusal::new(ErrorCode::INVALID_REPLICATION_FACTOR, why));
             }
-            begun(state, replicas)
+            started(state, replicas)
         }
     };
     draft.change(number, Cause::default(), |state| *state = target);
@@ -101,7 +102,7 @@ fn cancelled(state: &PartitionState, topic: &str, index: i32) -> Result<Partitio
 }
 
 /// The state that starts a reassignment to `target`, replacing any that is in progress.
-fn begun(state: &PartitionState, target: Vec<NodeId>) -> PartitionState {
+fn started(state: &PartitionState, target: Vec<NodeId>) -> PartitionState {
     // Drop replicas that only the replaced reassignment added, unless no other replica is complete.
     let stray = |node: &NodeId| state.adding.contains(node) && !target.contains(node);
     let strays: Vec<NodeId> = state.replicas.iter().copied().filter(stray).collect();
@@ -110,18 +111,18 @@ fn begun(state: &PartitionState, target: Vec<NodeId>) -> PartitionState {
         true => state.clone(),
         false => trimmed,
     };
-    let settled = |node: &NodeId| state.replicas.contains(node) && !state.adding.contains(node);
+    let is_original = |node: &NodeId| state.replicas.contains(node) && !state.adding.contains(node);
     let leaves = |node: &NodeId| !target.contains(node);
     next.removing = next.replicas.iter().copied().filter(leaves).collect();
-    next.adding = target.iter().copied().filter(|node| !settled(node)).collect();
+    next.adding = target.iter().copied().filter(|node| !is_original(node)).collect();
     next.replicas = target.into_iter().chain(next.removing.iter().copied()).collect();
     next
 }
 
-fn without(state: &PartitionState, gone: &[NodeId]) -> PartitionState {
+fn without(state: &PartitionState, removed: &[NodeId]) -> PartitionState {
     let mut state = state.clone();
     for nodes in [&mut state.replicas, &mut state.isr, &mut state.elr, &mut state.adding] {
-        nodes.retain(|node| !gone.contains(node));
+        nodes.retain(|node| !removed.contains(node));
     }
     state
 }

@@ -52,7 +52,7 @@ impl Draft<'_> {
             if complete.contains(&node) {
                 let (isr, elr, leader) = (Vec::from([node]), Vec::new(), Some(node));
                 let state = PartitionState { isr, elr, leader, ..state.clone() };
-                self.begin_epoch(number, state, self.restore_epoch());
+                self.start_epoch(number, state, self.restore_epoch());
             }
         }
     }
@@ -68,11 +68,11 @@ impl Draft<'_> {
         let by_clock = self.image.restore_point().shifted(clock_epoch);
         let epoch = next.fold(by_clock.max(self.restore_epoch()), i32::max);
         for (number, state) in own {
-            self.begin_epoch(number, state, epoch);
+            self.start_epoch(number, state, epoch);
         }
     }
 
-    fn begin_epoch(&mut self, number: PartitionNumber, state: PartitionState, leader_epoch: i32) {
+    fn start_epoch(&mut self, number: PartitionNumber, state: PartitionState, leader_epoch: i32) {
         let partition_epoch = state.partition_epoch.saturating_add(1);
         self.set_state(number, PartitionState { leader_epoch, partition_epoch, ..state });
     }

@@ -154,7 +154,7 @@ impl World {
 }
 
 #[test]
-fn a_topic_for_which_nobody_chose_replicas_outlives_any_minority() {
+fn a_topic_with_default_replication_survives_the_loss_of_any_minority() {
     let minimum = |gateways, factor, configured: Option<&str>| {
         let configs = configured.map(|value| ("min.insync.replicas".into(), value.into()));
         let mut world = World::with(gateways, configs.into_iter().collect());
@@ -188,7 +188,7 @@ fn a_living_gateway_keeps_its_node_id() {
 }
 
 #[test]
-fn a_restarted_gateway_is_taken_back_at_once_by_a_controller_that_has_not_heard_it() {
+fn a_new_controller_registers_a_restarted_gateway_immediately() {
     let mut world = World::new(2);
     world.controller = Controller::new(world.now, Settings::new(NodeId(1)), &world.image);
     assert_eq!(world.register(2, 9, 1), Err(ErrorCode::DUPLICATE_BROKER_REGISTRATION));
@@ -208,7 +208,7 @@ fn a_silent_leader_is_fenced_after_its_session_and_another_leads() {
 }
 
 #[test]
-fn a_new_controller_and_one_that_slept_give_everybody_a_full_session() {
+fn a_new_or_stalled_controller_gives_every_gateway_a_full_session() {
     let mut world = World::new(3);
     world.create(&[1, 2, 3], "1");
     world.pass_ms(1_000, &[]);
@@ -223,7 +223,7 @@ fn a_new_controller_and_one_that_slept_give_everybody_a_full_session() {
 }
 
 #[test]
-fn whoever_was_silent_before_a_new_controller_came_gets_no_full_session() {
+fn an_already_silent_gateway_gets_no_full_session_from_a_new_controller() {
     let mut world = World::new(3);
     world.create(&[1, 2, 3], "1");
     world.pass_ms(1_000, &[]);
@@ -236,7 +236,7 @@ fn whoever_was_silent_before_a_new_controller_came_gets_no_full_session() {
 }
 
 #[test]
-fn a_gateway_whose_connection_has_ended_is_fenced_sooner_and_may_come_back_at_once() {
+fn a_disconnected_gateway_is_fenced_sooner_and_may_register_again_immediately() {
     let mut world = World::new(3);
     world.create(&[1, 2, 3], "1");
     world.controller.disconnected(world.now, NodeId(1));
@@ -253,7 +253,7 @@ fn a_gateway_whose_connection_has_ended_is_fenced_sooner_and_may_come_back_at_on
 }
 
 #[test]
-fn who_left_below_the_minimum_stays_eligible_and_who_left_above_it_does_not() {
+fn only_replicas_that_leave_below_the_minimum_stay_eligible() {
     let mut world = World::new(3);
     world.create(&[1, 2, 3], "2");
     world.pass_ms(4_000, &[1, 2]);
@@ -346,7 +346,7 @@ fn a_preferred_leader_that_is_in_sync_again_leads_again() {
 }
 
 #[test]
-fn a_gateway_that_stops_gives_its_leaderships_away_first() {
+fn a_stopping_gateway_hands_over_its_leaderships_first() {
     let mut world = World::new(2);
     world.create(&[1, 2], "1");
     let standing = world.beat(1, true).unwrap();
@@ -381,7 +381,7 @@ fn a_reassignment_ends_when_all_that_it_adds_are_in_sync() {
 }
 
 #[test]
-fn only_a_dead_gateway_that_nobody_needs_is_removed() {
+fn only_a_dead_gateway_whose_data_is_not_needed_is_removed() {
     let mut world = World::new(3);
     world.create(&[2], "1");
     let remove = |world: &mut World, node| {

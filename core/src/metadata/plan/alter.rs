@@ -161,8 +161,8 @@ impl Plan<'_> {
 
 /// The changes that turn `set` into exactly `configs`.
 fn replacing(set: &Configs, configs: &[(String, Option<String>)]) -> Vec<Change> {
-    let gone = set.keys().filter(|name| !configs.iter().any(|(n, _)| n == *name));
-    let deletes = gone.map(|name| (name.clone(), ConfigOperation::Delete, None));
+    let removed = set.keys().filter(|name| !configs.iter().any(|(n, _)| n == *name));
+    let deletes = removed.map(|name| (name.clone(), ConfigOperation::Delete, None));
     let sets = configs.iter().map(|(name, value)| match value {
         Some(value) => (name.clone(), ConfigOperation::Set, Some(value.clone())),
         None => (name.clone(), ConfigOperation::Delete, None),

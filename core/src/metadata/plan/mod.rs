@@ -79,17 +79,17 @@ pub struct Plan<'a> {
 
 /// The requested placement of new partitions.
 #[derive(Debug)]
-enum Wanted {
+enum Layout {
     Placed { partitions: i32, factor: usize },
     Chosen(Vec<Vec<NodeId>>),
 }
 
-impl Wanted {
+impl Layout {
     /// The number of partitions and the replication factor.
     fn size(&self) -> (i32, i16) {
         match self {
-            Wanted::Placed { partitions, factor } => (*partitions, *factor as i16),
-            Wanted::Chosen(chosen) => {
+            Layout::Placed { partitions, factor } => (*partitions, *factor as i16),
+            Layout::Chosen(chosen) => {
                 (chosen.len() as i32, chosen.first().map_or(0, Vec::len) as i16)
             }
         }
@@ -100,9 +100,9 @@ impl Wanted {
 /// and groups. With three or more replicas it is a majority, so that acknowledged records survive
 /// the loss of any minority. Two replicas keep Kafka's default of 1, so that either can continue on
 /// its own.
-fn outliving(new: &NewTopic, factor: i16) -> Option<String> {
-    let nobody_chose = new.replication_factor == -1 && new.assignments.is_empty();
-    (nobody_chose && factor >= 3).then(|| (factor / 2 + 1).to_string())
+fn majority_min_isr(new: &NewTopic, factor: i16) -> Option<String> {
+    let is_default = new.replication_factor == -1 && new.assignments.is_empty();
+    (is_default && factor >= 3).then(|| (factor / 2 + 1).to_string())
 }
 
 impl<'a> Plan<'a> {
@@ -138,7 +138,7 @@ impl<'a> Plan<'a> {
     ) -> Result<CreatedTopic, Refusal> {
         check_name(&new.name)?;
         self.check_collision(&new.name)?;
-        let wanted = self.wanted(new, defaults)?;
+        let layout = self.layout(new, defaults)?;
         let mut set = Configs::new();
         for (name, value) in &new.configs {
             let Some(value) = value else {
@@ -149,15 +149,15 @@ impl<'a> Plan<'a> {
             set.insert(name.clone(), value.clone());
         }
         self.check_together(&set)?;
-        let (partitions, replication_factor) = wanted.size();
+        let (partitions, replication_factor) = layout.size();
         // Store the value with the topic: the controller and the leaders must agree on it, and
         // their defaults may differ.
         let default = self.image.defaults().get(MIN_INSYNC_REPLICAS).cloned();
-        if let Some(replicas) = default.or_else(|| outliving(new, replication_factor)) {
+        if let Some(replicas) = default.or_else(|| majority_min_isr(new, replication_factor)) {
             set.entry(MIN_INSYNC_REPLICAS.into()).or_insert(replicas);
         }
-        let numbers = self.take_numbers(partitions)?;
-        let states = self.place(wanted)?;
+        let numbers = self.allocate_numbers(partitions)?;
+        let states = self.place(layout)?;
         let id = self.new_id();
         self.new_names.insert(new.name.clone());
         let configs = set.into_iter().collect();
@@ -193,8 +193,8 @@ impl<'a> Plan<'a> {
             return Err(Refusal::new(ErrorCode::INVALID_PARTITIONS, message));
         }
         let factor = self.factor_of(topic);
-        let wanted = match assignments {
-            None => Wanted::Placed { partitions: total - current, factor },
+        let layout = match assignments {
+            None => Layout::Placed { partitions: total - current, factor },
             Some(assignments) => {
                 if assignments.len() as i64 != i64::from(total - current) {
                     let message = format!(
@@ -211,8 +211,8 @@ impl<'a> Plan<'a> {
         if assignments.is_none() {
             self.placement.check_factor(factor)?;
         }
-        let numbers = self.take_numbers(total - current)?;
-        let states = self.place(wanted)?;
+        let numbers = self.allocate_numbers(total - current)?;
+        let states = self.place(layout)?;
         self.push_partitions(topic.id, current, numbers, states);
         Ok(())
     }
@@ -224,7 +224,7 @@ impl<'a> Plan<'a> {
         first
     }
 
-    fn wanted(&self, new: &NewTopic, defaults: TopicDefaults) -> Result<Wanted, Refusal> {
+    fn layout(&self, new: &NewTopic, defaults: TopicDefaults) -> Result<Layout, Refusal> {
         if !new.assignments.is_empty() {
             if new.partitions != -1 || new.replication_factor != -1 {
                 let message = "A manual partition assignment was specified, but numPartitions or \
@@ -252,8 +252,8 @@ impl<'a> Plan<'a> {
         };
         self.placement.check_factor(factor)?;
         match new.partitions {
-            -1 => Ok(Wanted::Placed { partitions: defaults.partitions, factor }),
-            1.. => Ok(Wanted::Placed { partitions: new.partitions, factor }),
+            -1 => Ok(Layout::Placed { partitions: defaults.partitions, factor }),
+            1.. => Ok(Layout::Placed { partitions: new.partitions, factor }),
             _ => {
                 let message =
                     "Number of partitions was set to an invalid non-positive value.".to_string();
@@ -268,7 +268,7 @@ impl<'a> Plan<'a> {
         &self,
         assignments: impl Iterator<Item = &'r [i32]>,
         mut factor: Option<usize>,
-    ) -> Result<Wanted, Refusal> {
+    ) -> Result<Layout, Refusal> {
         let mut chosen = Vec::new();
         for replicas in assignments {
             let replicas = self.placement.check_replicas(replicas)?;
@@ -284,16 +284,16 @@ impl<'a> Plan<'a> {
             }
             chosen.push(replicas);
         }
-        Ok(Wanted::Chosen(chosen))
+        Ok(Layout::Chosen(chosen))
     }
 
-    fn place(&mut self, wanted: Wanted) -> Result<Vec<PartitionState>, Refusal> {
+    fn place(&mut self, layout: Layout) -> Result<Vec<PartitionState>, Refusal> {
         let (placement, rng) = (&mut self.placement, &mut *self.rng);
-        match wanted {
-            Wanted::Placed { partitions, factor } => {
+        match layout {
+            Layout::Placed { partitions, factor } => {
                 Ok((0..partitions).map(|_| placement.place(factor, rng)).collect())
             }
-            Wanted::Chosen(chosen) => chosen
+            Layout::Chosen(chosen) => chosen
                 .into_iter()
                 .enumerate()
                 .map(|(at, replicas)| {
@@ -356,7 +356,7 @@ impl<'a> Plan<'a> {
         }
     }
 
-    fn take_numbers(&mut self, count: i32) -> Result<Vec<PartitionNumber>, Refusal> {
+    fn allocate_numbers(&mut self, count: i32) -> Result<Vec<PartitionNumber>, Refusal> {
         let count = usize::try_from(count).unwrap_or(0);
         if self.partitions_count.saturating_add(count) > limits::PARTITIONS_MAX {
             weir_protocol::limit_reached!(
@@ -392,20 +392,20 @@ impl<'a> Plan<'a> {
 
 /// Kafka's rule for topic names (`Topic.validate`).
 pub fn check_name(name: &str) -> Result<(), Refusal> {
-    let refuse = |why: String| Err(Refusal::new(ErrorCode::INVALID_TOPIC_EXCEPTION, why));
+    let reject = |why: String| Err(Refusal::new(ErrorCode::INVALID_TOPIC_EXCEPTION, why));
     match name {
-        "" => return refuse("Topic name is invalid: the empty string is not allowed".into()),
-        "." | ".." => return refuse("Topic name is invalid: '.' or '..' is not allowed".into()),
+        "" => return reject("Topic name is invalid: the empty string is not allowed".into()),
+        "." | ".." => return reject("Topic name is invalid: '.' or '..' is not allowed".into()),
         _ => {}
     }
     if name.len() > limits::TOPIC_NAME_BYTES_MAX {
         let max = limits::TOPIC_NAME_BYTES_MAX;
-        return refuse(format!("Topic name is invalid: the length is longer than {max}"));
+        return reject(format!("Topic name is invalid: the length is longer than {max}"));
     }
     if name.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-')) {
         return Ok(());
     }
-    refuse(format!(
+    reject(format!(
         "Topic name is invalid: '{name}' contains one or more characters other than ASCII \
          alphanumerics, '.', '_' and '-'"
     ))

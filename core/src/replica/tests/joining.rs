@@ -21,7 +21,7 @@ fn a_follower_joins_with_high_watermark_and_epoch_start_on_flash() {
 
 /// Records appended by a sole replica may have been relied on before they were flushed.
 #[test]
-fn a_replica_that_is_added_joins_with_what_was_in_the_log_then() {
+fn an_added_replica_joins_once_it_has_the_log_as_of_its_addition() {
     let mut site = Site::new(&[1, 2]);
     let without = PartitionState { replicas: vec![ME, NodeId(2)], ..state(&[1, 2], 8) };
     site.leader.decided(NOW, &without);
@@ -36,7 +36,7 @@ fn a_replica_that_is_added_joins_with_what_was_in_the_log_then() {
 }
 
 #[test]
-fn the_first_record_after_a_quiet_minute_costs_no_follower_its_place() {
+fn followers_stay_in_sync_when_a_record_follows_an_idle_minute() {
     let mut site = Site::new(&[1, 2, 3]);
     site.confirms(NOW, 2, 10, 10);
     site.confirms(NOW, 3, 10, 10);

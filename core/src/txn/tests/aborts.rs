@@ -35,9 +35,9 @@ fn end(world: &mut World, producer: (i64, i16), committed: bool) -> Result<(i64,
     let ticket = world.ticket();
     world.transactions.end_and_bump(world.now, &request, None, ticket);
     world.pump();
-    let Some(AnyResponse::EndTxn(answer)) = world.answers.remove(&ticket) else { panic!() };
-    match answer.error_code {
-        NONE => Ok((answer.producer_id, answer.producer_epoch)),
+    let Some(AnyResponse::EndTxn(reply)) = world.replies.remove(&ticket) else { panic!() };
+    match reply.error_code {
+        NONE => Ok((reply.producer_id, reply.producer_epoch)),
         code => Err(code),
     }
 }

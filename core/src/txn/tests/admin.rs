@@ -37,7 +37,7 @@ fn transactions_are_listed_by_state_producer_duration_and_pattern() {
 }
 
 #[test]
-fn an_id_is_described_with_what_its_transaction_holds() {
+fn an_id_is_described_with_the_partitions_of_its_transaction() {
     let mut world = World::new();
     let producer = world.begin().unwrap();
     world.enrol(producer, &[2, 1]);

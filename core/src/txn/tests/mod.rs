@@ -33,7 +33,7 @@ struct World {
     are_local: bool,
     /// Markers that wait to be written by leaders.
     markers: VecDeque<Markers>,
-    answers: BTreeMap<Ticket, AnyResponse>,
+    replies: BTreeMap<Ticket, AnyResponse>,
     next_ticket: u64,
     next_producer_id: i64,
 }
@@ -50,7 +50,7 @@ impl World {
             flushes_itself: true,
             are_local: false,
             markers: VecDeque::new(),
-            answers: BTreeMap::new(),
+            replies: BTreeMap::new(),
             next_ticket: 0,
             next_producer_id: 1_000,
         };
@@ -69,7 +69,7 @@ impl World {
             while let Some(output) = self.transactions.poll(self.now) {
                 match output {
                     Output::Answer { ticket, response } => {
-                        assert!(self.answers.insert(ticket, response).is_none(), "answered twice");
+                        assert!(self.replies.insert(ticket, response).is_none(), "answered twice");
                     }
                     Output::Append { token, records, producer } => {
                         assert_eq!(producer, None);
@@ -132,7 +132,7 @@ impl World {
         let begun = Transactions::new(self.settings.clone(), self.epoch);
         let ended = core::mem::replace(&mut self.transactions, begun);
         for (ticket, response) in ended.resign(self.now) {
-            assert!(self.answers.insert(ticket, response).is_none(), "answered twice");
+            assert!(self.replies.insert(ticket, response).is_none(), "answered twice");
         }
         self.transactions.set_wall_clock(self.now, Some(WallTime(1_000_000)));
         for record in &self.log {
@@ -155,7 +155,7 @@ impl World {
     }
 
     fn begun(&mut self, ticket: Ticket) -> Result<(i64, i16), ErrorCode> {
-        match self.answers.remove(&ticket).expect("an answer") {
+        match self.replies.remove(&ticket).expect("an answer") {
             AnyResponse::InitProducerId(InitProducerIdResponse {
                 error_code: ErrorCode::NONE,
                 producer_id,
@@ -189,7 +189,7 @@ impl World {
     }
 
     fn outcome(&mut self, ticket: Ticket) -> Option<ErrorCode> {
-        Some(match self.answers.remove(&ticket)? {
+        Some(match self.replies.remove(&ticket)? {
             AnyResponse::AddPartitionsToTxn(response) => {
                 let topic = &response.results_by_topic_v3_and_below[0];
                 topic.results_by_partition[0].partition_error_code

@@ -91,7 +91,7 @@ fn init_producer_id_fences_the_previous_producer_and_aborts_its_transaction() {
 }
 
 #[test]
-fn a_transaction_that_times_out_is_aborted_and_takes_nothing_more() {
+fn a_transaction_that_times_out_is_aborted_and_accepts_nothing_more() {
     let mut world = World::new();
     let producer = world.begin().unwrap();
     assert_eq!(world.enrol(producer, &[0]), NONE);
@@ -163,7 +163,7 @@ fn a_change_that_the_log_rejects_has_no_effect() {
                 world.transactions.refused(world.now, token, ErrorCode::NOT_ENOUGH_REPLICAS);
             } else if let Output::Answer { ticket: of, response } = output {
                 assert_eq!(of, ticket);
-                world.answers.insert(of, response);
+                world.replies.insert(of, response);
             }
         }
     };
@@ -198,14 +198,14 @@ fn records_have_kafkas_format() {
     for line in golden.lines() {
         let (key, value) = line.split_once(' ').unwrap();
         let record = Record { key: unhex(key).into(), value: Some(unhex(value).into()) };
-        let (id, said) = state::read(&record).unwrap().unwrap();
-        let said = said.unwrap();
-        states.push(said.state as i8);
+        let (id, stored) = state::read(&record).unwrap().unwrap();
+        let stored = stored.unwrap();
+        states.push(stored.state as i8);
         // Only protocol version 1 is compared byte for byte, and Kafka does not sort the
         // partitions.
         if value.starts_with("0000") {
-            let written = said.record(&id);
-            assert_eq!(state::read(&written).unwrap(), Some((id, Some(said))));
+            let written = stored.record(&id);
+            assert_eq!(state::read(&written).unwrap(), Some((id, Some(stored))));
             let sorted = |record: Record| {
                 let mut bytes = record.value.unwrap().to_vec();
                 bytes.sort_unstable();

@@ -30,7 +30,7 @@ impl World {
         let ticket = self.ticket();
         self.transactions.enrol(self.now, asked(producer, partitions), ticket);
         self.pump();
-        codes(self.answers.remove(&ticket).expect("an answer"))
+        codes(self.replies.remove(&ticket).expect("an answer"))
     }
 
     /// Ends a transaction, and returns the producer id and epoch for the next one.
@@ -48,7 +48,7 @@ impl World {
         });
         self.transactions.end_and_bump(self.now, &request, new_id, ticket);
         self.pump();
-        match self.answers.remove(&ticket).expect("an answer") {
+        match self.replies.remove(&ticket).expect("an answer") {
             AnyResponse::EndTxn(response) if response.error_code == NONE => {
                 Ok((response.producer_id, response.producer_epoch))
             }
@@ -119,7 +119,7 @@ fn after_exhausted_epochs_the_next_transaction_has_another_producer_id() {
     let ticket = world.ticket();
     world.transactions.enrol(world.now, asked(next, &[0]), ticket);
     assert_eq!(world.mark(true).unwrap().producer_epoch, i16::MAX);
-    assert_eq!(codes(world.answers.remove(&ticket).unwrap()), [NONE]);
+    assert_eq!(codes(world.replies.remove(&ticket).unwrap()), [NONE]);
     assert_eq!(world.bump(next, true), Ok((id + 1, 1)));
     world.mark(true);
     world.lead_anew(0);

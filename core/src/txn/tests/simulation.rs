@@ -186,7 +186,7 @@ impl Simulation {
                 let ticket = self.world.ask_begin(init(&client.id, (-1, -1)));
                 self.clients[who].step = Step::Beginning(ticket);
             }
-            Step::Beginning(ticket) if self.world.answers.contains_key(&ticket) => {
+            Step::Beginning(ticket) if self.world.replies.contains_key(&ticket) => {
                 self.clients[who].step = match self.world.begun(ticket) {
                     Ok(producer) => {
                         self.clients[who].producer = producer;

@@ -361,7 +361,7 @@ fn a_site_has_acls_when_all_its_gateways_know_them() {
 }
 
 #[test]
-fn acls_that_are_answered_and_not_kept_are_found() {
+fn acls_that_are_acknowledged_but_not_stored_are_found() {
     must_find("ForgetAcls of a site", &["RightsHoldEverywhere"], |seed| {
         site(seed, Bug::ForgetAcls, Cluster::run_access)
     });

@@ -100,7 +100,7 @@ impl Cluster {
 
     fn something_happens(&mut self) -> Verdict {
         let lies = |gateway: &Gateway| gateway.is_up() && gateway.disk.faults.lying_flush > 0;
-        if self.fragile && (self.is_whole().is_err() || self.gateways.iter().any(lies)) {
+        if self.fragile && (self.is_healthy().is_err() || self.gateways.iter().any(lies)) {
             return Ok(());
         }
         self.fragile = false;
@@ -169,7 +169,7 @@ impl Cluster {
     /// wiped replica could be the last in sync while the other restarts, and the partition would
     /// stay offline until an unclean election.
     fn may_wipe(&self) -> bool {
-        self.operator.voters() >= 3 && self.is_whole().is_ok()
+        self.operator.voters() >= 3 && self.is_healthy().is_ok()
     }
 
     /// Whether a disk may fake flushes. Its voter could then help to forget confirmed entries if
@@ -242,7 +242,7 @@ impl Cluster {
 
     pub fn unblock(&mut self) -> Verdict {
         for ((from, to), link, arrival) in self.net.unblock() {
-            let what = super::run::What::Peer { from, link, arrival };
+            let what = super::run::GatewayInput::Peer { from, link, arrival };
             match self.gateways[to].paused {
                 true => self.held.push((to, what)),
                 false => self.reach(to, what)?,
@@ -255,7 +255,7 @@ impl Cluster {
     pub fn heal(&mut self) -> Verdict {
         log::debug!("{:?} all heals", self.world.now);
         self.faulty = false;
-        self.operator.come_to_rest();
+        self.operator.return_to_normal();
         (self.net.loss, self.net.duplication, self.net.delay_us) = (0, 0, 1_000);
         self.unblock()?;
         for index in 0..self.gateways.len() {
@@ -297,7 +297,7 @@ impl Cluster {
     pub fn converge_watched(&mut self, step_ms: u64, mut look: impl FnMut(&Cluster)) -> Verdict {
         look(self);
         let until = self.world.now + Nanos::from_ms(HEAL_MS);
-        while let Err(why) = self.is_whole() {
+        while let Err(why) = self.is_healthy() {
             // An earlier failure may be noticed only now.
             for index in 0..self.gateways.len() {
                 if self.gateways[index].is_ill() && !self.gateways[index].stopping {
@@ -341,7 +341,7 @@ impl Cluster {
 
     /// Checks that all gateways serve, and that all replicas are in sync, undamaged and readable by
     /// consumers.
-    pub fn is_whole(&self) -> Result<(), String> {
+    pub fn is_healthy(&self) -> Result<(), String> {
         if let Some(gateway) = self.gateways.iter().find(|gateway| !gateway.serves) {
             return Err(format!("gateway {} does not serve", gateway.id.0));
         }

@@ -6,10 +6,10 @@
 
 use super::deletions::deleted_records;
 use super::plan::Plan;
-use super::run::{Cluster, Event, What};
+use super::run::{Cluster, Event, GatewayInput};
 use crate::admin::Admin;
 use crate::checks::{Verdict, Violation};
-use crate::client::{Call, Client, Goes, Leaders, Role, Shared, Target, read, unframed};
+use crate::client::{Call, Client, Destination, Leaders, Role, Shared, Target, read, unframed};
 use crate::consumer::Consumer;
 use crate::node_audit::Audited;
 use crate::producer::Producer;
@@ -41,7 +41,7 @@ pub struct Link {
 }
 
 /// A client and its view of the site.
-pub struct Traveller {
+pub struct SiteClient {
     client: Client,
     conns: BTreeMap<usize, ConnId>,
     coordinator: Option<NodeId>,
@@ -54,7 +54,7 @@ pub struct Traveller {
 
 pub struct Crowd {
     pub shared: Shared,
-    travellers: Vec<Traveller>,
+    site_clients: Vec<SiteClient>,
     pub links: BTreeMap<ConnId, Link>,
     next_conn: u64,
     /// Whether an audit is running, which pauses the clients.
@@ -98,7 +98,7 @@ fn roles(rng: &mut Rng, plan: &Plan) -> Vec<Role> {
 
 impl Crowd {
     pub fn new(rng: &mut Rng, plan: &Plan) -> Crowd {
-        let traveller = |role| Traveller {
+        let site_client = |role| SiteClient {
             client: Client::new(role),
             conns: BTreeMap::new(),
             coordinator: None,
@@ -108,7 +108,7 @@ impl Crowd {
         };
         Crowd {
             shared: Shared { value_bytes_max: plan.store.value_bytes_max, ..Shared::default() },
-            travellers: roles(rng, plan).into_iter().map(traveller).collect(),
+            site_clients: roles(rng, plan).into_iter().map(site_client).collect(),
             links: BTreeMap::new(),
             next_conn: 1,
             paused: false,
@@ -117,7 +117,7 @@ impl Crowd {
     }
 
     pub fn len(&self) -> usize {
-        self.travellers.len()
+        self.site_clients.len()
     }
 
     /// The number of acknowledged batches.
@@ -202,12 +202,12 @@ impl Cluster {
     }
 }
 
-impl Traveller {
-    fn gateway_for(&self, goes: &Goes, any: usize) -> Option<usize> {
-        let node = match goes {
-            Goes::Anywhere => return Some(self.conns.keys().next().copied().unwrap_or(any)),
-            Goes::ToCoordinator => self.coordinator,
-            Goes::ToLeader(target) => self.client.leaders.get(target).map(|(node, _)| *node),
+impl SiteClient {
+    fn gateway_for(&self, destination: &Destination, any: usize) -> Option<usize> {
+        let node = match destination {
+            Destination::Anywhere => return Some(self.conns.keys().next().copied().unwrap_or(any)),
+            Destination::ToCoordinator => self.coordinator,
+            Destination::ToLeader(target) => self.client.leaders.get(target).map(|(node, _)| *node),
         };
         node.map(|node| node.0 as usize - 1)
     }
@@ -217,24 +217,24 @@ impl Cluster {
     /// Lets a client refresh its metadata, send requests, or time out a connection.
     pub fn wake(&mut self, index: usize) -> Verdict {
         let now = self.world.now;
-        let is_admin = matches!(self.crowd.travellers[index].client.role, Role::Admin(_));
+        let is_admin = matches!(self.crowd.site_clients[index].client.role, Role::Admin(_));
         if self.crowd.paused || is_admin && !self.operator.is_prepared() {
             self.world.after(Nanos::from_ms(10), Event::Wake(index));
             return Ok(());
         }
         let resets = self.world.rng.below(1000) < self.plan.store.resets;
-        let traveller = &self.crowd.travellers[index];
-        let waits = !traveller.client.asked.is_empty() || traveller.looking.is_some();
-        if waits && now.since(traveller.since) > TIMEOUT || self.faulty && resets {
+        let site_client = &self.crowd.site_clients[index];
+        let waits = !site_client.client.asked.is_empty() || site_client.looking.is_some();
+        if waits && now.since(site_client.since) > TIMEOUT || self.faulty && resets {
             self.leave(index);
         }
-        let traveller = &mut self.crowd.travellers[index];
+        let site_client = &mut self.crowd.site_clients[index];
         if !waits {
-            traveller.since = now;
+            site_client.since = now;
         }
-        let pause = match traveller.lost {
+        let pause = match site_client.lost {
             Some(until) if until > now => Nanos::from_ms(20),
-            Some(_) if traveller.client.asked.is_empty() => self.look(index),
+            Some(_) if site_client.client.asked.is_empty() => self.look(index),
             Some(_) => Nanos::from_ms(20),
             None => Nanos(self.act(index).0 * self.plan.pace),
         };
@@ -246,9 +246,9 @@ impl Cluster {
     pub fn hang_up_client(&mut self, conn: ConnId) {
         let crowd = &mut self.crowd;
         let Some(link) = crowd.links.remove(&conn) else { return };
-        let Some(traveller) = crowd.travellers.get_mut(link.client) else { return };
-        traveller.conns.remove(&link.gateway);
-        if !traveller.client.asked.is_empty() || traveller.looking.is_some() {
+        let Some(site_client) = crowd.site_clients.get_mut(link.client) else { return };
+        site_client.conns.remove(&link.gateway);
+        if !site_client.client.asked.is_empty() || site_client.looking.is_some() {
             self.leave(link.client);
         }
     }
@@ -256,22 +256,22 @@ impl Cluster {
     /// Closes all of a client's connections. Its requests may or may not have taken effect, and it
     /// must refresh its metadata.
     fn leave(&mut self, index: usize) {
-        let conns = std::mem::take(&mut self.crowd.travellers[index].conns);
+        let conns = std::mem::take(&mut self.crowd.site_clients[index].conns);
         for (gateway, conn) in conns {
             if let Some(link) = self.crowd.links.remove(&conn) {
-                let what = What::Gone { conn };
+                let what = GatewayInput::Gone { conn };
                 self.world.at(link.to_node, Event::To { gateway, what });
             }
         }
-        let traveller = &mut self.crowd.travellers[index];
-        traveller.client.lost();
-        (traveller.looking, traveller.coordinator) = (None, None);
-        traveller.lost = Some(traveller.lost.unwrap_or(Time::ZERO));
+        let site_client = &mut self.crowd.site_clients[index];
+        site_client.client.lost();
+        (site_client.looking, site_client.coordinator) = (None, None);
+        site_client.lost = Some(site_client.lost.unwrap_or(Time::ZERO));
     }
 
     /// Requests metadata from a random gateway.
     fn look(&mut self, index: usize) -> Nanos {
-        if self.crowd.travellers[index].looking.is_some() {
+        if self.crowd.site_clients[index].looking.is_some() {
             return Nanos::from_ms(20);
         }
         let gateway = self.world.rng.below(self.gateways.len() as u64) as usize;
@@ -281,41 +281,41 @@ impl Cluster {
         let Some(conn) = self.conn_to(index, gateway) else { return Nanos::from_ms(50) };
         let request = MetadataRequest { topics: None, ..Default::default() };
         let frame = unframed(&encode_request(&request, METADATA_VERSION, 1, None));
-        self.crowd.travellers[index].looking = Some(conn);
-        self.crowd.travellers[index].since = self.world.now;
+        self.crowd.site_clients[index].looking = Some(conn);
+        self.crowd.site_clients[index].since = self.world.now;
         self.send(conn, frame);
         Nanos::from_ms(20)
     }
 
     /// The client's connection to a gateway, or `None` if the gateway is down.
     fn conn_to(&mut self, index: usize, gateway: usize) -> Option<ConnId> {
-        if let Some(conn) = self.crowd.travellers[index].conns.get(&gateway) {
+        if let Some(conn) = self.crowd.site_clients[index].conns.get(&gateway) {
             return Some(*conn);
         }
         if !self.gateways[gateway].serves {
             return None;
         }
         let conn = self.crowd.connect(index, gateway, self.gateways[gateway].boot);
-        self.crowd.travellers[index].conns.insert(gateway, conn);
+        self.crowd.site_clients[index].conns.insert(gateway, conn);
         Some(conn)
     }
 
     fn act(&mut self, index: usize) -> Nanos {
         let now = self.world.now;
         let crowd = &mut self.crowd;
-        let traveller = &mut crowd.travellers[index];
-        let before = traveller.client.asked.len();
-        let (frames, pause) = traveller.client.act(&mut crowd.shared, &mut self.world.rng, now);
-        let calls = traveller.client.asked.iter().skip(before);
-        let goes: Vec<Goes> = calls.map(|(_, call)| call.goes()).collect();
+        let site_client = &mut crowd.site_clients[index];
+        let before = site_client.client.asked.len();
+        let (frames, pause) = site_client.client.act(&mut crowd.shared, &mut self.world.rng, now);
+        let calls = site_client.client.asked.iter().skip(before);
+        let destination: Vec<Destination> = calls.map(|(_, call)| call.destination()).collect();
         let any = self.world.rng.below(self.gateways.len() as u64) as usize;
-        for (frame, goes) in frames.into_iter().zip(goes) {
-            let gateway = self.crowd.travellers[index].gateway_for(&goes, any);
+        for (frame, destination) in frames.into_iter().zip(destination) {
+            let gateway = self.crowd.site_clients[index].gateway_for(&destination, any);
             let conn = gateway.and_then(|gateway| self.conn_to(index, gateway));
             let Some(conn) = conn else {
                 let later = now + Nanos::from_ms(100);
                 self.leave(index);
-                self.crowd.travellers[index].lost = Some(later);
+                self.crowd.site_clients[index].lost = Some(later);
                 break;
             };
             self.send(conn, frame);
@@ -329,7 +329,7 @@ impl Cluster {
         let link = self.crowd.links.get_mut(&conn).expect("it is connected");
         link.to_node = link.to_node.max(at);
         let (gateway, at) = (link.gateway, link.to_node);
-        self.world.at(at, Event::To { gateway, what: What::Request { conn, frame } });
+        self.world.at(at, Event::To { gateway, what: GatewayInput::Request { conn, frame } });
     }
 
     pub fn send_back(&mut self, conn: ConnId, frame: Option<Bytes>) {
@@ -345,30 +345,30 @@ impl Cluster {
         let now = self.world.now;
         let crowd = &mut self.crowd;
         let Some(link) = crowd.links.get(&conn) else { return Ok(()) };
-        let Some(traveller) = crowd.travellers.get_mut(link.client) else {
+        let Some(site_client) = crowd.site_clients.get_mut(link.client) else {
             crowd.heard.entry(conn).or_default().extend(frame);
             return Ok(());
         };
-        traveller.since = now;
-        if traveller.looking == Some(conn) {
-            traveller.looking = None;
-            return traveller.learn(now, &frame.unwrap_or_default());
+        site_client.since = now;
+        if site_client.looking == Some(conn) {
+            site_client.looking = None;
+            return site_client.learn(now, &frame.unwrap_or_default());
         }
-        if let (Some((_, Call::Find)), Some(frame)) = (traveller.client.asked.front(), &frame) {
+        if let (Some((_, Call::Find)), Some(frame)) = (site_client.client.asked.front(), &frame) {
             let found = read::<FindCoordinatorRequest>(frame, 3)?;
-            traveller.coordinator =
+            site_client.coordinator =
                 (found.error_code == ErrorCode::NONE).then_some(NodeId(found.node_id));
         }
-        let deleted = match (traveller.client.asked.front(), &frame) {
+        let deleted = match (site_client.client.asked.front(), &frame) {
             (Some((_, Call::Trim(target, _))), Some(frame)) => deleted_records(target, frame)?,
             _ => None,
         };
-        crowd.shared.astray = false;
+        crowd.shared.misdirected = false;
         let rng = &mut self.world.rng;
-        let answered = traveller.client.answer(frame.as_ref(), &mut crowd.shared, rng, now);
-        if crowd.shared.astray {
+        let answered = site_client.client.answer(frame.as_ref(), &mut crowd.shared, rng, now);
+        if crowd.shared.misdirected {
             // As Kafka's `retry.backoff.ms`.
-            traveller.lost = Some(now + Nanos::from_ms(20 + rng.below(100)));
+            site_client.lost = Some(now + Nanos::from_ms(20 + rng.below(100)));
         }
         if let Some((target, below)) = deleted {
             self.note_deleted(&target, below);
@@ -377,7 +377,7 @@ impl Cluster {
     }
 }
 
-impl Traveller {
+impl SiteClient {
     fn learn(&mut self, now: Time, frame: &Bytes) -> Result<(), Violation> {
         let metadata = read::<MetadataRequest>(frame, METADATA_VERSION)?;
         let mut unknown = false;

@@ -4,7 +4,7 @@
 //! A run creates its topics after deleting another one, so every restart replays that deletion
 //! before it learns of them.
 
-use super::operator::{Asked, Operator};
+use super::operator::{Operation, Operator};
 use super::plan::{Bug, Plan};
 use super::random;
 use super::run::Cluster;
@@ -58,7 +58,7 @@ impl Cluster {
         if self.operator.first == First::There {
             let topic_names = vec![FIRST.into()];
             let request = DeleteTopicsRequest { topic_names, timeout_ms, ..Default::default() };
-            return self.ask_any(Asked::First(First::Gone), &request, 5);
+            return self.ask_any(Operation::First(First::Gone), &request, 5);
         }
         let topic = CreatableTopic {
             name: FIRST.into(),
@@ -67,7 +67,7 @@ impl Cluster {
             ..Default::default()
         };
         let request = CreateTopicsRequest { topics: vec![topic], timeout_ms, validate_only: false };
-        self.ask_any(Asked::First(First::There), &request, 5);
+        self.ask_any(Operation::First(First::There), &request, 5);
     }
 
     /// Records an acknowledged deletion of records.
@@ -122,12 +122,12 @@ fn deletes(plan: &mut Plan) {
 }
 
 #[test]
-fn deletions_are_neither_forgotten_nor_more_than_was_asked_for() {
+fn deletions_are_durable_and_remove_only_the_requested_data() {
     seeds("deletions_are_neither_forgotten", 3, |seed| random(seed, deletes));
 }
 
 #[test]
-fn a_replayed_deletion_that_takes_more_than_it_names_is_found() {
+fn a_replayed_deletion_that_removes_other_partitions_is_found() {
     let checkers = [
         "AckedIsDurable",
         "NoCommittedRecordLostGlobally",

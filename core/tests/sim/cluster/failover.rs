@@ -45,14 +45,14 @@ impl Cluster {
             self.end(dead, End::Kill);
             let after_ms = 5 + self.world.rng.below(500);
             self.pass(Nanos::from_ms(after_ms))?;
-            self.ask_who_leads(&linked, &target.0, dead)?;
+            self.query_leader(&linked, &target.0, dead)?;
             self.boot(dead)?;
             self.converge()?;
         }
         self.audit()
     }
 
-    fn ask_who_leads(&mut self, among: &[usize], topic: &str, dead: usize) -> Verdict {
+    fn query_leader(&mut self, among: &[usize], topic: &str, dead: usize) -> Verdict {
         let serving = |index: &usize| *index != dead && self.gateways[*index].serves;
         let Some(asked) = among.iter().copied().find(serving) else { return Ok(()) };
         let topic = MetadataRequestTopic { name: Some(topic.into()), ..Default::default() };
@@ -72,8 +72,8 @@ impl Cluster {
 }
 
 #[test]
-fn nobody_is_sent_to_a_leader_that_has_hung_up() {
-    seeds("nobody_is_sent_to", 6, |seed| random(seed, |_| {}));
+fn no_client_is_directed_to_a_disconnected_leader() {
+    seeds("no_client_is_directed", 6, |seed| random(seed, |_| {}));
 }
 
 #[test]

@@ -25,7 +25,7 @@ impl MajorityGoesOn {
 
 /// The maximum time that a partition may stall: three seconds of silence close a connection,
 /// sessions and elections take two more, and a client's request times out after five.
-const STANDSTILL_MS: u64 = 10_000;
+const STALL_MS: u64 = 10_000;
 const FAULT_MS: u64 = 20_000;
 const STEP_MS: u64 = 250;
 /// The silence after which the driver considers a peer dead.
@@ -47,18 +47,18 @@ pub fn random(seed: u64, change: impl Fn(&mut Plan)) -> Result<Tally, Violation>
     (plan.producers, plan.pace) = (8, 10);
     change(&mut plan);
     let mut cluster = Cluster::new(seed, plan);
-    cluster.run_outcast()?;
+    cluster.run_isolation()?;
     Ok(cluster.tally())
 }
 
 impl Cluster {
-    fn run_outcast(&mut self) -> Verdict {
+    fn run_isolation(&mut self) -> Verdict {
         self.faulty = false;
         self.begin()?;
         self.converge()?;
         for _ in 0..2 {
             let moving = self.moving()?;
-            let (outcast, cut) = self.cast_out();
+            let (outcast, cut) = self.isolate_one();
             self.go_on(moving, &format!("gateway {} is cut off: {cut:?}", outcast + 1))?;
             self.unblock()?;
             self.converge()?;
@@ -67,7 +67,7 @@ impl Cluster {
     }
 
     /// Cuts off a gateway, choosing the controller more often than others.
-    fn cast_out(&mut self) -> (usize, Cut) {
+    fn isolate_one(&mut self) -> (usize, Cut) {
         let count = self.gateways.len();
         let any = self.world.rng.below(count as u64) as usize;
         let decides = |index: &usize| {
@@ -94,7 +94,7 @@ impl Cluster {
         while self.world.now.since(begin) < Nanos::from_ms(FAULT_MS) {
             self.pass(Nanos::from_ms(STEP_MS))?;
             if let Some((target, still)) = watch.look(self)
-                && still > Nanos::from_ms(STANDSTILL_MS)
+                && still > Nanos::from_ms(STALL_MS)
             {
                 return MajorityGoesOn::fails(format!("{target:?} stands still: {what}"));
             }
@@ -148,12 +148,12 @@ impl Watch {
 }
 
 #[test]
-fn a_majority_goes_on_while_a_gateway_is_cut_off() {
+fn a_majority_makes_progress_while_a_gateway_is_cut_off() {
     seeds("a_majority_goes_on", 3, |seed| random(seed, |_| {}));
 }
 
 #[test]
-fn a_mute_gateway_that_counts_as_heard_is_found() {
+fn a_mute_gateway_that_counts_as_alive_is_found() {
     must_find("HeardForEver of a site", &["MajorityGoesOn"], |seed| {
         random(seed, |plan| plan.bug = Bug::HeardForEver)
     });

@@ -2,7 +2,7 @@
 //! rather than one per partition, because every entry needs its own flush.
 
 use super::gateway::End;
-use super::operator::Asked;
+use super::operator::Operation;
 use super::rot::calm;
 use super::run::Cluster;
 use crate::checks::{Verdict, Violation};
@@ -28,7 +28,7 @@ impl Cluster {
         let topics = vec![topic];
         let request = CreateTopicsRequest { topics, timeout_ms: 10_000, ..Default::default() };
         while !self.has_many() {
-            self.ask_any(Asked::Else, &request, 5);
+            self.ask_any(Operation::Else, &request, 5);
             self.pass(Nanos::from_ms(1_000))?;
         }
         self.converge()?;

@@ -210,12 +210,12 @@ fn an_acknowledgement_at_the_leaders_durable_end_is_found() {
 }
 
 #[test]
-fn a_follower_that_reports_what_is_not_durable_is_found() {
+fn a_follower_that_reports_unflushed_records_is_found() {
     site_must_find(Bug::UndurableEnds, &["StrongIsr"], |_| {});
 }
 
 #[test]
-fn followers_that_are_told_more_than_is_committed_are_found() {
+fn followers_that_get_too_high_a_high_watermark_are_found() {
     let checkers = [LOSS, &["MonotonicHighWatermark"]].concat();
     site_must_find(Bug::TellUncommitted, &checkers, |plan| plan.kills = true);
 }
@@ -226,7 +226,7 @@ fn a_batch_that_is_another_for_one_follower_is_found() {
 }
 
 #[test]
-fn a_start_that_is_taken_for_the_one_before_is_found() {
+fn a_restart_that_keeps_its_incarnation_is_found() {
     let checkers = [LOSS, &["SingleLeaderPerEpoch"]].concat();
     site_must_find(Bug::SameIncarnation, &checkers, |plan| {
         plan.cuts = true;
@@ -253,7 +253,7 @@ fn a_leader_that_leads_on_after_its_restart_is_found() {
 }
 
 #[test]
-fn a_high_watermark_that_is_told_lower_than_before_is_found() {
+fn a_high_watermark_that_decreases_is_found() {
     site_must_find(Bug::TellLess, &["MonotonicHighWatermark"], |_| {});
 }
 
@@ -287,7 +287,7 @@ fn a_leader_that_was_not_in_sync_is_found() {
 }
 
 #[test]
-fn damage_that_nobody_is_told_of_is_found() {
+fn unreported_damage_is_found() {
     if number("SIM_TIMES").is_none() {
         return say_line("SKIPPED: damage that nobody is told of, two minutes: tests/run --long");
     }
@@ -304,14 +304,14 @@ fn followers_that_fetch_more_than_they_can_write_are_found() {
 }
 
 #[test]
-fn a_replica_that_comes_back_before_it_is_whole_is_found() {
+fn a_replica_that_rejoins_before_it_is_repaired_is_found() {
     must_find("WholeWhileDamaged of a site", &["WholeInSync"], |seed| {
         super::rot::random(seed, |plan| plan.bug = Bug::WholeWhileDamaged)
     });
 }
 
 #[test]
-fn what_is_put_in_place_before_the_logs_are_known_to_agree_is_found() {
+fn a_repair_before_the_logs_are_known_to_match_is_found() {
     let checkers = [LOSS, &["LogMatching", "OrderKept", "Converges"]].concat();
     must_find("UnmatchedRanges of a site", &checkers, |seed| {
         super::rot::deposed(seed, |plan| plan.bug = Bug::UnmatchedRanges)
@@ -319,14 +319,14 @@ fn what_is_put_in_place_before_the_logs_are_known_to_agree_is_found() {
 }
 
 #[test]
-fn a_leader_that_serves_past_what_others_have_is_found() {
+fn a_leader_that_skips_repairable_records_is_found() {
     must_find("PastWhatIsLost of a site", &["CommittedStays", "AckedIsDurable"], |seed| {
         super::rot::restarted(seed, |plan| plan.bug = Bug::PastWhatIsLost)
     });
 }
 
 #[test]
-fn a_partition_that_is_fetched_whole_for_a_range_is_found() {
+fn refetching_a_partition_to_repair_a_range_is_found() {
     must_find("WholePartitions of a site", &["RepairsTheRange"], |seed| {
         super::rot::random(seed, |plan| plan.bug = Bug::WholePartitions)
     });

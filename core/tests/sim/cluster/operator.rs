@@ -9,7 +9,7 @@ use super::crowd::{self, AUDIT};
 use super::deletions::First;
 use super::gateway::node_id;
 use super::plan::Plan;
-use super::run::{Cluster, Event, What};
+use super::run::{Cluster, Event, GatewayInput};
 use crate::checks::{Verdict, Violation};
 use crate::client::{read, unframed};
 use bytes::Bytes;
@@ -37,7 +37,7 @@ impl MembersAsAsked {
 }
 
 /// The operator's request timeout.
-const PATIENCE: Nanos = Nanos(8_000_000_000);
+const REQUEST_TIMEOUT: Nanos = Nanos(8_000_000_000);
 
 pub struct Operator {
     /// Whether each gateway should be a voter, according to the latest request.
@@ -45,7 +45,7 @@ pub struct Operator {
     /// The gateway whose voter change is not confirmed yet.
     open: Option<usize>,
     draining: BTreeSet<usize>,
-    asked: Option<(ConnId, Asked, Time)>,
+    asked: Option<(ConnId, Operation, Time)>,
     /// Whether to make only the changes that return the site to normal.
     rests: bool,
     /// The number of voter changes.
@@ -54,7 +54,7 @@ pub struct Operator {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub enum Asked {
+pub enum Operation {
     /// Creates or deletes the first topic.
     First(First),
     Vote(usize),
@@ -80,7 +80,7 @@ impl Operator {
     }
 
     /// Starts returning the site to normal, so that it can lose any one gateway.
-    pub fn come_to_rest(&mut self) {
+    pub fn return_to_normal(&mut self) {
         self.rests = true;
     }
 
@@ -112,7 +112,7 @@ impl Cluster {
             3 | 4 if moves => self.reassign(),
             5 if moves => {
                 let request = ElectLeadersRequest { timeout_ms: 10_000, ..Default::default() };
-                self.ask_any(Asked::Else, &request, 2);
+                self.ask_any(Operation::Else, &request, 2);
             }
             6 if moves => {
                 let index = self.world.rng.below(self.gateways.len() as u64) as usize;
@@ -170,10 +170,10 @@ impl Cluster {
                 voter_directory_id,
                 ..Default::default()
             };
-            self.ask_any(Asked::Vote(index), &request, 0);
+            self.ask_any(Operation::Vote(index), &request, 0);
         } else {
             let request = RemoveRaftVoterRequest { cluster_id: None, voter_id, voter_directory_id };
-            self.ask_any(Asked::Vote(index), &request, 0);
+            self.ask_any(Operation::Vote(index), &request, 0);
         }
     }
 
@@ -194,7 +194,7 @@ impl Cluster {
         };
         let request =
             IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false };
-        let asked = if draining { Asked::Else } else { Asked::Drain(index) };
+        let asked = if draining { Operation::Else } else { Operation::Drain(index) };
         self.ask_any(asked, &request, 1);
     }
 
@@ -217,10 +217,10 @@ impl Cluster {
             topics: vec![ReassignableTopic { name, partitions }],
             ..Default::default()
         };
-        self.ask_any(Asked::Else, &request, 0);
+        self.ask_any(Operation::Else, &request, 0);
     }
 
-    pub fn ask_any<R: Request>(&mut self, asked: Asked, request: &R, version: i16) {
+    pub fn ask_any<R: Request>(&mut self, asked: Operation, request: &R, version: i16) {
         let index = self.world.rng.below(self.gateways.len() as u64) as usize;
         if !self.gateways[index].serves || !self.plan.holds_partitions(index) {
             return;
@@ -234,18 +234,18 @@ impl Cluster {
         let Some((conn, asked, since)) = self.operator.asked else { return Ok(()) };
         let answer = self.crowd.heard.remove(&conn);
         let gone = !self.crowd.links.contains_key(&conn);
-        if answer.is_none() && !gone && self.world.now.since(since) < PATIENCE {
+        if answer.is_none() && !gone && self.world.now.since(since) < REQUEST_TIMEOUT {
             return Ok(());
         }
         self.operator.asked = None;
         if let Some(link) = self.crowd.links.remove(&conn) {
-            let (gateway, what) = (link.gateway, What::Gone { conn });
+            let (gateway, what) = (link.gateway, GatewayInput::Gone { conn });
             self.world.after(Nanos::from_ms(2), Event::To { gateway, what });
         }
         match (asked, answer.and_then(|frames| frames.into_iter().next())) {
-            (Asked::First(wanted), Some(frame)) => self.operator.prepared(wanted, &frame),
-            (Asked::Vote(index), Some(frame)) => self.hear_of_vote(index, &frame),
-            (Asked::Drain(index), Some(frame)) => {
+            (Operation::First(wanted), Some(frame)) => self.operator.prepared(wanted, &frame),
+            (Operation::Vote(index), Some(frame)) => self.hear_of_vote(index, &frame),
+            (Operation::Drain(index), Some(frame)) => {
                 let response = read::<IncrementalAlterConfigsRequest>(&frame, 1)?;
                 let code = response.responses.first().map(|one| one.error_code);
                 if code == Some(ErrorCode::NONE) {

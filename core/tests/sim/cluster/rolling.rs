@@ -24,10 +24,10 @@ impl RetriesCoverRestarts {
 
 /// The maximum stall. The next leader is elected before the old one stops, so this is only the
 /// clients' time to find it.
-const STANDSTILL: Nanos = Nanos(1_500_000_000);
+const STALL_MAX: Nanos = Nanos(1_500_000_000);
 /// A stopping gateway waits up to five seconds for the others, and then writes its checkpoint.
 const STOP_MS: u64 = 8_000;
-const WHOLE_MS: u64 = 40_000;
+const HEALTHY_MS: u64 = 40_000;
 const STEP_MS: u64 = 20;
 
 pub fn random(seed: u64, change: impl Fn(&mut Plan)) -> Result<Tally, Violation> {
@@ -74,9 +74,9 @@ impl Cluster {
             }
         }
         self.boot(index)?;
-        while let Err(why) = self.is_whole() {
+        while let Err(why) = self.is_healthy() {
             self.go_on_restarting(index, watch)?;
-            if self.world.now.since(begin) > Nanos::from_ms(WHOLE_MS) {
+            if self.world.now.since(begin) > Nanos::from_ms(HEALTHY_MS) {
                 return RetriesCoverRestarts::fails(why);
             }
         }
@@ -86,7 +86,7 @@ impl Cluster {
     fn go_on_restarting(&mut self, index: usize, watch: &mut Watch) -> Verdict {
         self.pass(Nanos::from_ms(STEP_MS))?;
         match watch.look(self) {
-            Some((target, still)) if still > STANDSTILL => {
+            Some((target, still)) if still > STALL_MAX => {
                 let what = format!("{target:?} stands still: gateway {} is restarted", index + 1);
                 RetriesCoverRestarts::fails(what)
             }
@@ -96,12 +96,12 @@ impl Cluster {
 }
 
 #[test]
-fn a_rolling_restart_is_covered_by_what_clients_try_again() {
+fn a_rolling_restart_is_covered_by_client_retries() {
     seeds("a_rolling_restart", 3, |seed| random(seed, |_| {}));
 }
 
 #[test]
-fn gateways_that_stop_without_a_word_are_found() {
+fn gateways_that_stop_without_a_handover_are_found() {
     must_find("StopAtOnce of a site", &["RetriesCoverRestarts"], |seed| {
         random(seed, |plan| plan.bug = Bug::StopAtOnce)
     });

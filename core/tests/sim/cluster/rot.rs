@@ -131,7 +131,7 @@ impl Cluster {
                 self.boot(index)?;
             }
             if beside == Beside::Cuts {
-                self.cut_somebody()?;
+                self.cut_any_gateway()?;
             }
             // Otherwise continue with the damage unrepaired, perhaps on another gateway.
             if self.world.rng.percent(40) {
@@ -150,7 +150,7 @@ impl Cluster {
     }
 
     /// Cuts a gateway's power at a random time after some data has rotted.
-    fn cut_somebody(&mut self) -> Verdict {
+    fn cut_any_gateway(&mut self) -> Verdict {
         let until = self.world.now + Nanos(self.world.rng.below(3_000_000_000));
         let eager = self.world.rng.percent(60);
         while self.world.now < until && !(eager && self.knows_of_damage()) {
@@ -304,8 +304,8 @@ impl Cluster {
 }
 
 #[test]
-fn what_one_gateway_has_lost_comes_back_from_another() {
-    let total = seeds("what_one_gateway_has_lost", 10, |seed| random(seed, |_| {}));
+fn records_lost_on_one_gateway_are_repaired_from_another() {
+    let total = seeds("records_lost_on_one_gateway", 10, |seed| random(seed, |_| {}));
     assert!(total.harms > 0, "no damage was ever met, so nothing is proved");
 }
 
@@ -317,29 +317,29 @@ fn groups_keep_their_offsets_when_one_gateway_has_lost_some() {
 }
 
 #[test]
-fn what_changing_gateways_have_lost_comes_back_from_all_others_together() {
+fn records_lost_on_several_gateways_are_repaired_from_all_the_others() {
     let changing = |seed| changing(seed, Beside::Nothing, |_| {});
-    let total = seeds("what_changing_gateways_have_lost", 4, changing);
+    let total = seeds("records_lost_on_several_gateways_are", 4, changing);
     assert!(total.harms > 0, "no damage was ever met, so nothing is proved");
 }
 
 #[test]
-fn what_was_lost_comes_back_though_gateways_start_anew_meanwhile() {
+fn lost_records_are_repaired_despite_restarts() {
     let restarted = |seed| restarted(seed, |_| {});
-    let total = seeds("what_was_lost_comes_back_though_gateways", 4, restarted);
+    let total = seeds("lost_records_are_repaired_despite_restarts", 4, restarted);
     assert!(total.harms > 0, "no damage was ever met, so nothing is proved");
 }
 
 #[test]
-fn what_was_lost_comes_back_though_the_power_goes_meanwhile() {
+fn lost_records_are_repaired_despite_power_cuts() {
     let changing = |seed| changing(seed, Beside::Cuts, |_| {});
-    let total = seeds("what_was_lost_comes_back_though_the_power", 2, changing);
+    let total = seeds("lost_records_are_repaired_despite_power_cuts", 2, changing);
     assert!(total.harms > 0, "no damage was ever met, so nothing is proved");
 }
 
 #[test]
-fn what_a_gateway_has_lost_of_the_metadata_comes_back_from_the_others() {
-    seeds("what_a_gateway_has_lost_of_the_metadata", 4, |seed| {
+fn lost_metadata_is_restored_from_the_other_gateways() {
+    seeds("lost_metadata_is_restored_from_the_other", 4, |seed| {
         let mut cluster = calm(seed, |plan| plan.deletes = true);
         cluster.run_forgetful()?;
         Ok(cluster.tally())
@@ -347,6 +347,6 @@ fn what_a_gateway_has_lost_of_the_metadata_comes_back_from_the_others() {
 }
 
 #[test]
-fn what_a_deposed_leader_has_lost_does_not_come_back_as_another() {
-    seeds("what_a_deposed_leader_has_lost", 4, |seed| deposed(seed, |_| {}));
+fn a_deposed_leaders_lost_records_are_not_replaced_by_different_ones() {
+    seeds("a_deposed_leaders_lost_records_are", 4, |seed| deposed(seed, |_| {}));
 }

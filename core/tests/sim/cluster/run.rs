@@ -32,7 +32,7 @@ pub enum Event {
     /// An input arrives at a gateway.
     To {
         gateway: usize,
-        what: What,
+        what: GatewayInput,
     },
     Dial(Way),
     Connected {
@@ -53,7 +53,7 @@ pub enum Event {
 
 /// An input for a gateway, which is delayed while its process is frozen.
 #[derive(Clone, Debug)]
-pub enum What {
+pub enum GatewayInput {
     Disk { boot: u32, op: OpId },
     Tick { boot: u32 },
     Request { conn: ConnId, frame: Bytes },
@@ -66,7 +66,7 @@ pub struct Cluster {
     pub plan: Plan,
     pub gateways: Vec<Gateway>,
     /// The inputs that wait for frozen gateways, in order.
-    pub held: Vec<(usize, What)>,
+    pub held: Vec<(usize, GatewayInput)>,
     pub net: Net,
     pub crowd: Crowd,
     pub truth: Truth,
@@ -192,7 +192,7 @@ impl Cluster {
         let link = self.net.link((way.1, way.0));
         if link != 0 {
             let delay = self.world.delay_us(50, late_us);
-            let what = What::Peer { from: way.0, link, arrival: Arrival::Down };
+            let what = GatewayInput::Peer { from: way.0, link, arrival: Arrival::Down };
             self.world.after(delay, Event::To { gateway: way.1, what });
         }
     }
@@ -211,7 +211,7 @@ impl Cluster {
             }
             Event::Connected { way: (one, other), link } => {
                 for (from, to) in [(one, other), (other, one)] {
-                    let what = What::Peer { from, link, arrival: Arrival::Up };
+                    let what = GatewayInput::Peer { from, link, arrival: Arrival::Up };
                     self.world.after(Nanos(0), Event::To { gateway: to, what });
                 }
                 Ok(())
@@ -227,10 +227,10 @@ impl Cluster {
         }
     }
 
-    pub fn reach(&mut self, index: usize, what: What) -> Verdict {
+    pub fn reach(&mut self, index: usize, what: GatewayInput) -> Verdict {
         let now = self.world.now;
         // A process that has ended, or has not read its identity yet, completes no handshake.
-        if let What::Peer { from, arrival: Arrival::Up, .. } = &what
+        if let GatewayInput::Peer { from, arrival: Arrival::Up, .. } = &what
             && [*from, index].iter().any(|end| self.gateways[*end].hello.is_none())
         {
             return Ok(());
@@ -240,16 +240,18 @@ impl Cluster {
             return Ok(());
         }
         match what {
-            What::Disk { boot, op } if boot == gateway.boot => {
+            GatewayInput::Disk { boot, op } if boot == gateway.boot => {
                 let (result, started) = gateway.disk.finish(op, &mut self.world.rng);
                 gateway.handle(now, Input::Done { op, result });
                 self.schedule(index, started);
             }
-            What::Tick { boot } if boot == gateway.boot => {
+            GatewayInput::Tick { boot } if boot == gateway.boot => {
                 gateway.tick_at = None;
                 gateway.handle(now, Input::Tick);
             }
-            What::Request { conn, frame } if self.crowd.is_connected(conn, gateway.boot) => {
+            GatewayInput::Request { conn, frame }
+                if self.crowd.is_connected(conn, gateway.boot) =>
+            {
                 let frame = self.plan.bug.request(frame);
                 if let Some(answer) = self.plan.bug.pretends(&frame) {
                     self.send_back(conn, Some(answer));
@@ -257,23 +259,23 @@ impl Cluster {
                 }
                 self.gateways[index].handle(now, Input::Request { conn, frame });
             }
-            What::Gone { conn } => gateway.handle(now, Input::Closed { conn }),
-            What::Peer { from, arrival: Arrival::Message(_), .. }
+            GatewayInput::Gone { conn } => gateway.handle(now, Input::Closed { conn }),
+            GatewayInput::Peer { from, arrival: Arrival::Message(_), .. }
                 if self.plan.bug == Bug::HeardForEver && self.net.is_blocked((from, index)) =>
             {
                 self.tell_of_peer(index, from, Arrival::Message(Message::Ping));
             }
-            What::Peer { from, link, arrival } => {
+            GatewayInput::Peer { from, link, arrival } => {
                 for arrival in self.net.arrive((from, index), link, arrival) {
                     self.tell_of_peer(index, from, arrival);
                 }
             }
             // The connection belongs to an earlier process, so the operating system resets it.
-            What::Request { conn, .. } => {
+            GatewayInput::Request { conn, .. } => {
                 self.world.after(Nanos(0), Event::HangUp { conn });
                 return Ok(());
             }
-            What::Disk { .. } | What::Tick { .. } => return Ok(()),
+            GatewayInput::Disk { .. } | GatewayInput::Tick { .. } => return Ok(()),
         }
         self.pump(index)
     }
@@ -332,7 +334,7 @@ impl Cluster {
 
     fn schedule(&mut self, index: usize, started: Option<Started>) {
         if let Some((delay, op)) = started {
-            let what = What::Disk { boot: self.gateways[index].boot, op };
+            let what = GatewayInput::Disk { boot: self.gateways[index].boot, op };
             self.world.after(delay, Event::To { gateway: index, what });
         }
     }
@@ -385,7 +387,7 @@ impl Cluster {
             && gateway.tick_at.is_none_or(|tick_at| at < tick_at)
         {
             gateway.tick_at = Some(at);
-            let what = What::Tick { boot: gateway.boot };
+            let what = GatewayInput::Tick { boot: gateway.boot };
             self.world.at(at, Event::To { gateway: index, what });
         }
         self.looked += 1;
@@ -407,7 +409,7 @@ impl Cluster {
         }
         let arrival = Arrival::Message(message);
         for at in self.net.send(self.world.now, &mut self.world.rng, (from, to), &arrival) {
-            let what = What::Peer { from, link, arrival: arrival.clone() };
+            let what = GatewayInput::Peer { from, link, arrival: arrival.clone() };
             self.world.at(at, Event::To { gateway: to, what });
         }
         Ok(())

@@ -60,23 +60,23 @@ fails!(
 #[derive(Default)]
 pub struct Truth {
     /// The leader of each partition in each epoch, and its highest high watermark.
-    led: BTreeMap<(u32, i32), (Who, i64)>,
+    led: BTreeMap<(u32, i32), (Incarnation, i64)>,
     /// By partition, base offset and epoch: the batch's checksum, and the previous batch's epoch if
     /// known.
     batches: BTreeMap<(u32, i64, i32), (u32, Option<i32>)>,
     /// The checksum of the metadata image, by last applied entry.
     images: BTreeMap<u64, u32>,
-    terms: BTreeMap<u64, Who>,
+    terms: BTreeMap<u64, Incarnation>,
     /// The last high watermark sent to a follower, by partition and epoch.
     told: BTreeMap<(Way, u32, i32), i64>,
     applied: BTreeMap<NodeId, u64>,
     pub deleted: Deleted,
     /// The first offset that each gateway lacked at its last check.
-    lacked: BTreeMap<(Who, u32), i64>,
+    lacked: BTreeMap<(Incarnation, u32), i64>,
 }
 
 /// A gateway and its boot number.
-type Who = (NodeId, u32);
+type Incarnation = (NodeId, u32);
 
 impl Truth {
     /// Checks a gateway after an event.
@@ -110,7 +110,7 @@ impl Truth {
 
     /// Checks a quorum leader from its election on, before it has sent anything. A leader of an
     /// older term may lack entries that a newer one has committed.
-    fn decides(&mut self, who: Who, site: &SiteStatus) -> Verdict {
+    fn decides(&mut self, who: Incarnation, site: &SiteStatus) -> Verdict {
         let term = site.term;
         let is_new = !self.terms.contains_key(&term);
         let first = *self.terms.entry(term).or_insert(who);
@@ -135,7 +135,7 @@ impl Truth {
         epochs.last().map_or(-1, |((_, epoch), _)| *epoch)
     }
 
-    fn leads(&mut self, who: Who, replica: &ReplicaStatus) -> Verdict {
+    fn leads(&mut self, who: Incarnation, replica: &ReplicaStatus) -> Verdict {
         let (number, epoch) = (replica.number, replica.epoch);
         let before = self.led.range((number, i32::MIN)..(number, epoch)).map(|(_, (_, hw))| *hw);
         let committed = before.max().unwrap_or(0);

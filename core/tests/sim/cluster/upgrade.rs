@@ -6,7 +6,7 @@
 
 use super::gateway::End;
 use super::plan::{Bug, Plan};
-use super::run::{Cluster, What};
+use super::run::{Cluster, GatewayInput};
 use super::{net::Arrival, random};
 use crate::checks::{AlwaysStarts, Verdict, Violation};
 use crate::runner::{Tally, must_find, seeds};
@@ -49,7 +49,7 @@ impl Cluster {
             let speaks = self.gateways[other].hello.as_ref().map(|hello| hello.version);
             let link = self.net.link((index, other));
             if speaks.is_some_and(|version| version < level) && link != 0 {
-                let what = What::Peer { from: other, link, arrival: Arrival::Down };
+                let what = GatewayInput::Peer { from: other, link, arrival: Arrival::Down };
                 self.world.after(Nanos(0), super::run::Event::To { gateway: index, what });
                 self.hang_up((index, other), 10_000);
             }
@@ -149,7 +149,7 @@ fn a_site_is_upgraded_while_everything_goes_wrong() {
 }
 
 #[test]
-fn a_gateway_that_goes_back_to_an_older_release_stays_outside() {
+fn a_downgraded_gateway_cannot_rejoin() {
     seeds("a_gateway_that_goes_back", 3, back);
 }
 
@@ -170,13 +170,13 @@ fn old(seed: u64, bug: Bug) -> Result<Tally, Violation> {
 }
 
 #[test]
-fn what_a_gateway_of_an_old_cluster_has_lost_is_fetched_with_all_of_its_partition() {
-    let total = seeds("what_a_gateway_of_an_old_cluster", 2, |seed| old(seed, Bug::None));
+fn an_old_cluster_repairs_damage_by_refetching_the_partition() {
+    let total = seeds("an_old_cluster_repairs_damage_by", 2, |seed| old(seed, Bug::None));
     assert!(total.harms > 0, "nothing was ever started again, so nothing is proved");
 }
 
 #[test]
-fn what_an_old_release_does_not_know_and_is_sent_is_found() {
+fn a_message_that_an_old_release_does_not_support_is_found() {
     must_find("RangesTooEarly of a site", &["AllUnderstand"], |seed| {
         old(seed, Bug::RangesTooEarly)
     });

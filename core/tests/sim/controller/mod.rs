@@ -131,7 +131,7 @@ fn a_controller_keeps_a_site_together() {
 }
 
 #[test]
-fn giving_back_to_who_is_not_in_sync_is_found() {
+fn electing_an_out_of_sync_preferred_leader_is_found() {
     bug_is_found(Bug::GiveBackBlindly, &["LeaderIsInSyncOrElr"]);
 }
 

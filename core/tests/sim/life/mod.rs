@@ -87,12 +87,12 @@ fn violation(what: String) -> Violation {
 }
 
 #[test]
-fn everything_that_was_acknowledged_is_there_after_each_start() {
-    seeds("everything_that_was_acknowledged", 25, |seed| random(seed, |_| {}));
+fn all_acknowledged_changes_survive_each_restart() {
+    seeds("all_acknowledged_changes_survive", 25, |seed| random(seed, |_| {}));
 }
 
 #[test]
-fn users_ask_for_everything_that_is_not_left_out_for_a_reason() {
+fn users_call_every_api_that_is_not_excluded_for_a_reason() {
     let mut asked = BTreeSet::new();
     for seed in 1..=20 {
         let mut run = NodeRun::new(seed, plan(seed));
@@ -107,7 +107,7 @@ fn users_ask_for_everything_that_is_not_left_out_for_a_reason() {
 }
 
 #[test]
-fn what_users_lost_once_is_found() {
+fn past_bugs_that_lost_user_data_are_found() {
     for bug in
         [Bug::DropUnknown, Bug::FollowWallClock, Bug::AnswerDeletionsEarly, Bug::TellTimeLate]
     {

@@ -28,7 +28,7 @@ pub struct User {
     /// The name prefix of its topics and groups.
     pub prefix: String,
     ledger: Ledger,
-    asked: Option<Asked>,
+    asked: Option<PendingChange>,
     doubt: Option<Change>,
     /// The change to resend, and whether it is already stored.
     repeats: Option<(Change, bool)>,
@@ -46,7 +46,7 @@ struct Producer {
     sequences: BTreeMap<Target, i32>,
 }
 
-struct Asked {
+struct PendingChange {
     change: Change,
     answer: Answer,
     /// Whether this is a resend of a batch that is already stored.
@@ -76,8 +76,12 @@ impl User {
                 let again = self.repeats.take();
                 let (change, is_there) = again.unwrap_or_else(|| (self.decide(context), false));
                 let answer = requests::ask(context, &self.ledger, &change);
-                self.asked =
-                    Some(Asked { change, answer, is_there, wall_ms: context.shared.wall_ms });
+                self.asked = Some(PendingChange {
+                    change,
+                    answer,
+                    is_there,
+                    wall_ms: context.shared.wall_ms,
+                });
             }
         }
         match self.quiet && context.rng.percent(20) {
@@ -156,7 +160,7 @@ impl User {
             }
             call => return read_only::answered(call, frame),
         }
-        let Some(Asked { change, answer, is_there, wall_ms }) = self.asked.take() else {
+        let Some(PendingChange { change, answer, is_there, wall_ms }) = self.asked.take() else {
             return StateAsAcknowledged::fails("an answer that nobody asked for".into());
         };
         let now_ms = context.shared.true_ms;

@@ -79,7 +79,7 @@ fn a_high_watermark_of_the_committed_set_only_is_found() {
 }
 
 #[test]
-fn offsets_told_by_an_unsettled_leader_are_found() {
+fn offsets_reported_by_an_unsettled_leader_are_found() {
     finds(Bug::TellUnsettled, &["MonotonicHighWatermark"], |_| {});
 }
 
@@ -94,7 +94,7 @@ fn a_restarted_leader_that_leads_on_is_found() {
 }
 
 #[test]
-fn a_leader_whose_log_nobody_vouches_for_is_found() {
+fn a_leader_with_an_unverified_log_is_found() {
     finds(Bug::TrustAfterCut, &["NoCommittedRecordLostGlobally"], |plan| {
         plan.min_insync = 2;
         plan.liars = 1;
@@ -107,6 +107,6 @@ fn records_that_are_deleted_on_the_leader_only_are_found() {
 }
 
 #[test]
-fn requests_that_nobody_hears_are_found() {
+fn lost_alter_partition_requests_are_found() {
     finds(Bug::LoseAlterPartitions, &["Converges"], |_| {});
 }
