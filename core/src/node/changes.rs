@@ -66,7 +66,7 @@ pub(super) enum AdminRequest {
     AlterUsers(AlterUserScramCredentialsRequest),
 }
 
-/// A gateway's request to the controller (`site::asks`).
+/// A gateway's request to the controller (`site::controller_requests`).
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Ask {
     Register(Registration),

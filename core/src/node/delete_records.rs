@@ -13,8 +13,8 @@
 //! gateways: as for producers, the wait for the local flush is unlimited.
 
 use super::Node;
-use super::awaited::Awaited;
 use super::connections::Caller;
+use super::delayed::Awaited;
 use crate::metadata::is_internal;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;

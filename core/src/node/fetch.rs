@@ -10,17 +10,17 @@
 //! A `read_committed` consumer gets the records below the last stable offset, plus a list of
 //! aborted transactions whose records it must skip (KIP-98).
 
-mod answer;
 mod lazy;
+mod permissions;
 mod read;
-mod rights;
+mod response;
 
 use super::connections::Caller;
+use super::fetch_sessions::{Kind, Sessions, TopicKey, Wanted};
 use super::identity::Asking;
 use super::lazy::Ends;
 use super::read_context::ReadContext;
 use super::replication::Replicas;
-use super::session::{Kind, Sessions, TopicKey, Wanted};
 use crate::metadata::Image;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::string::String;

@@ -10,8 +10,8 @@
 //! There is no timeout: the coordinator would only write the same markers again.
 
 use super::Node;
-use super::awaited::Awaited;
 use super::connections::Caller;
+use super::delayed::Awaited;
 use super::produce::refused_by_log;
 use crate::coordinator::Ended;
 use alloc::vec::Vec;

@@ -14,7 +14,6 @@
 
 mod access;
 mod admin;
-mod awaited;
 mod caller;
 mod changes;
 mod clients;
@@ -25,9 +24,11 @@ mod configs;
 mod connections;
 mod coordinators;
 mod decide;
+mod delayed;
 mod delete_records;
 mod describe;
 mod fetch;
+mod fetch_sessions;
 mod hanging;
 mod holds;
 mod identity;
@@ -41,8 +42,7 @@ mod quotas;
 mod read_context;
 mod replication;
 mod requests;
-mod room;
-mod session;
+mod response_memory;
 mod settings;
 mod shares;
 mod site;
@@ -237,7 +237,7 @@ pub struct Node {
     holds: Holds,
     repair_server: replication::RepairServer,
     fetches: fetch::Fetches,
-    room: room::Room,
+    room: response_memory::Room,
     lazy: lazy::Lazy,
     shares: shares::Shares,
     searches: list_offsets::Searches,
@@ -296,7 +296,7 @@ impl Node {
             holds: Holds::default(),
             repair_server: replication::RepairServer::default(),
             fetches: fetch::Fetches::default(),
-            room: room::Room::default(),
+            room: response_memory::Room::default(),
             lazy: lazy::Lazy::default(),
             shares: shares::Shares::default(),
             searches: list_offsets::Searches::default(),

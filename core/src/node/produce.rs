@@ -11,11 +11,11 @@
 //! errors. They are treated like `acks=0`, so the response does not mean that they are durable.
 
 mod checks;
-mod enrolling;
 mod external;
+mod verification;
 mod waiting;
 
-pub(super) use enrolling::{Enrolled, First, SentBack};
+pub(super) use verification::{Enrolled, First, SentBack};
 pub(super) use waiting::Produces;
 
 use self::checks::{Judged, check_keys};
@@ -30,7 +30,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::{Bytes, BytesMut};
-use enrolling::check_enrolled;
+use verification::check_enrolled;
 use weir_log::{Append, AppendError, Log};
 use weir_protocol::auth::{Operation, ResourceType};
 use weir_protocol::batch::{self, BatchError, Codec, Header, Sequence};

@@ -4,7 +4,7 @@ use super::clients::Clients;
 use super::clock::Clock;
 use super::lazy::Lazy;
 use super::replication::Replicas;
-use super::room::Room;
+use super::response_memory::Room;
 use super::settings::Settings;
 use super::site::Site;
 use crate::metadata::Image;

@@ -2,7 +2,7 @@
 
 use super::super::Node;
 use super::CoordinatorState;
-use super::asking::answer_of;
+use super::internal_requests::answer_of;
 use crate::coordinator::AppendToken;
 use crate::txn::{Markers, Partitions};
 use alloc::collections::BTreeMap;

@@ -11,18 +11,18 @@
 //!
 //! One partition is loaded at a time, with one read per step.
 
-mod asking;
 mod consumers;
-mod described;
-mod enrolling;
+mod describe;
 mod groups;
-mod known;
+mod internal_requests;
 mod markers;
+mod metadata_view;
 mod shares;
 mod state;
 mod status;
 mod streams;
 mod transactions;
+mod verification;
 
 use super::Node;
 use super::connections::Caller;
@@ -33,7 +33,7 @@ use crate::txn::{self, Transactions};
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use groups::Deletion;
-use known::Known;
+use metadata_view::Known;
 use state::CoordinatorState;
 use weir_log::{Answer, Append, Batches, FetchError, FetchSpec};
 use weir_protocol::batch::{Header, ProducerStamp};
@@ -42,9 +42,9 @@ use weir_protocol::limits::Memory;
 use weir_protocol::types::{ConnId, LeaderEpoch, Offset, PartitionNumber, Time, WallTime};
 use weir_protocol::wire::AnyResponse;
 
-pub(super) use enrolling::{Codes, EnrolmentFor, is_transient};
 pub(super) use groups::partition_of_group;
 pub(super) use shares::{ShareAnswer, SharePlace, ShareRequest, ShareRequestBody};
+pub(super) use verification::{Codes, EnrolmentFor, is_transient};
 
 type Coordinator = coordinator::Coordinator<CoordinatorState>;
 
@@ -58,7 +58,7 @@ const READ_AGAIN_MAX: u32 = 3;
 #[derive(Debug)]
 enum Asked {
     Markers(markers::Asked),
-    Enrolment(enrolling::Asked),
+    Enrolment(verification::Asked),
     /// ListTransactions, to find hanging transactions.
     Transactions,
     /// A request about a share partition, with its request id.
@@ -80,7 +80,7 @@ pub(super) struct Coordinators {
     /// DeleteGroups requests that span several coordinators.
     deletions: BTreeMap<u64, Deletion>,
     /// AddPartitionsToTxn requests for several producers, which span several coordinators.
-    enrolments: BTreeMap<u64, enrolling::Gathered>,
+    enrolments: BTreeMap<u64, verification::Gathered>,
     /// Requests in flight to this gateway and to others, by their internal connection.
     asked_gateways: BTreeMap<ConnId, Asked>,
     last_asked: u64,

@@ -13,14 +13,14 @@
 //! | the peer disconnects | drops its fetch | waits for it to reconnect |
 
 mod following;
-mod fresh;
 mod leading;
-mod lending;
 mod readers;
 mod repair;
+mod repair_server;
 mod schedule;
 mod status;
 mod throttle;
+mod unflushed;
 
 use super::site::RANGES_LEVEL;
 use super::{Node, Settings, Unguarded};
@@ -32,10 +32,10 @@ use crate::replica::{
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
-use fresh::Fresh;
-pub(super) use lending::RepairServer;
+pub(super) use repair_server::RepairServer;
 use schedule::Schedule;
 pub use status::{ReplicaRole, ReplicaStatus};
+use unflushed::Fresh;
 use weir_log::{Log, Ticket};
 use weir_protocol::error::ErrorCode;
 use weir_protocol::types::{LeaderEpoch, Nanos, NodeId, Offset, PartitionNumber, Time};

@@ -17,9 +17,9 @@
 //! Requests to coordinators are queued, and the node sends them after each handler.
 
 mod acquire;
-mod answer;
-mod keep;
+mod persistence;
 mod requests;
+mod response;
 mod sessions;
 
 use super::connections::Caller;

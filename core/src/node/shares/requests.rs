@@ -1,7 +1,7 @@
 //! Handles ShareFetch and ShareAcknowledge requests.
 
 use super::acquire::BYTES_MAX;
-use super::answer::reject;
+use super::response::reject;
 use super::sessions::{Asked, Key, LAST};
 use super::{Call, Shares, Target, Wants};
 use crate::metadata::group_configs::SHARE_RENEW;

@@ -12,22 +12,22 @@
 //! | it loses leadership | the connections of waiting clients are closed |
 //! | its own registration and those of all voters are applied | it starts serving |
 
-mod asks;
-mod entry;
+mod controller_requests;
+mod enforced_access;
 mod features;
 mod forward;
-mod known_access;
+mod join;
 mod lease;
 mod leave;
-mod ledger;
 mod level;
 mod members;
 mod peers;
+mod quorum_store;
 mod renumber;
 mod rollback;
 mod status;
 mod successor;
-mod votes;
+mod voter_changes;
 
 use super::changes::Change;
 use super::{Node, Output};
@@ -43,18 +43,18 @@ use weir_log::Log;
 use weir_protocol::limits::QUORUM_PAYLOAD_BYTES_MAX;
 use weir_protocol::types::{NodeId, PartitionNumber, Time, TopicId};
 
+pub use enforced_access::{AccessCopy, AccessState};
 pub(super) use forward::{is_for_controller, to_peer};
-pub use known_access::{AccessCopy, AccessState};
-pub(super) use ledger::{Found, PARTITIONS};
 pub use level::Release;
 pub(super) use level::{
     ACCESS_LEVEL, GROUPS_LEVEL, RANGES_LEVEL, SECOND_PROTOCOL_LEVEL, SHARES_LEVEL, STREAMS_LEVEL,
     TOOLS_LEVEL, TRANSACTIONS_LEVEL,
 };
+pub(super) use quorum_store::{Found, PARTITIONS};
 pub use renumber::renumber;
 pub use rollback::History;
 pub use status::SiteStatus;
-pub(super) use votes::{Vote, Votes};
+pub(super) use voter_changes::{Vote, Votes};
 
 /// The metadata log is replaced by a snapshot once it is this many times the snapshot's size, but
 /// never while it is below the floor. Replaying such a short log at startup is too cheap to justify
@@ -67,12 +67,12 @@ pub(super) struct Site {
     node: NodeId,
     /// The quorum's records, collected during replay.
     pub found: Found,
-    access: known_access::KnownAccess,
+    access: enforced_access::KnownAccess,
     /// The copy from an earlier run, until the log has been replayed.
     access_copy: Option<AccessCopy>,
     /// Whether damage has left users or ACLs without an administrator, and there is no copy.
     lost_administrator: bool,
-    ledger: ledger::Ledger,
+    ledger: quorum_store::Ledger,
     quorum: Option<Quorum>,
     /// Present while this gateway leads the quorum.
     pub controller: Option<Controller>,
@@ -87,7 +87,7 @@ pub(super) struct Site {
     lease: lease::Lease,
     /// The latest time at which this gateway stops, once it is shutting down.
     leave_by: Option<Time>,
-    asks: asks::Asks,
+    asks: controller_requests::Asks,
     forwarded: forward::Forwarded,
     successors: successor::Successors,
     tended: members::Tended,
@@ -105,7 +105,7 @@ pub(super) struct Site {
 
 impl Site {
     pub fn new(node: NodeId, incarnation: [u8; 16]) -> Site {
-        let asks = asks::Asks::new(incarnation);
+        let asks = controller_requests::Asks::new(incarnation);
         Site { node, incarnation, asks, snapshot_above: SNAPSHOT_FLOOR_BYTES, ..Site::default() }
     }
 

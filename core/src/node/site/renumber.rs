@@ -3,7 +3,7 @@
 //! Afterwards, all metadata is in one snapshot under the new id. The caller writes the superblocks
 //! last, so a power cut leaves the log either unchanged or fully renumbered.
 
-use super::ledger::{Found, Ledger, PARTITIONS};
+use super::quorum_store::{Found, Ledger, PARTITIONS};
 use super::{Record, make_known, payload, records};
 use crate::metadata::{Image, PartitionState};
 use crate::quorum::{

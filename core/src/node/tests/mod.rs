@@ -15,16 +15,16 @@ mod holds;
 mod idle;
 mod lazy;
 mod logins;
+mod permissions;
 mod produce;
 mod protocol;
 mod quotas;
 mod restart;
-mod rights;
-mod second_protocol;
 mod shares;
 mod tools;
 mod topics;
 mod transactions;
+mod txn_protocol_v2;
 
 use super::*;
 use alloc::collections::BTreeSet;

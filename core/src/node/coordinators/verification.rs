@@ -9,7 +9,7 @@ use super::super::Node;
 use super::super::connections::{Caller, is_own};
 use super::super::hanging::{TransactionKey, is_unknown};
 use super::super::site::SECOND_PROTOCOL_LEVEL;
-use super::asking::answer_of;
+use super::internal_requests::answer_of;
 use super::{Asker, partition_for};
 use crate::metadata::CONSUMER_OFFSETS;
 use crate::txn::Enrolment;

@@ -2,8 +2,8 @@
 
 use super::read::with_aborted;
 use super::{Fetch, Fetches, Found};
+use crate::node::fetch_sessions::{Kind, Told, TopicKey, Wanted};
 use crate::node::read_context::ReadContext;
-use crate::node::session::{Kind, Told, TopicKey, Wanted};
 use alloc::string::String;
 use alloc::vec::Vec;
 use weir_protocol::error::ErrorCode;
