@@ -5,7 +5,7 @@
 
 use super::Node;
 use super::connections::Caller;
-use super::identity::Asking;
+use super::identity::Permissions;
 use alloc::string::String;
 use weir_protocol::auth::Operation;
 use weir_protocol::error::ErrorCode;
@@ -34,7 +34,7 @@ use weir_protocol::wire::{AnyRequest, Frame, Message};
 
 const CODE: ErrorCode = ErrorCode::CLUSTER_AUTHORIZATION_FAILED;
 
-fn why() -> Option<String> {
+fn denied_message() -> Option<String> {
     Some("Cluster authorization failed.".into())
 }
 
@@ -63,7 +63,7 @@ fn operation_of(request: &AnyRequest) -> Option<Operation> {
 }
 
 /// Builds the response to an unauthorized request.
-fn refusal(caller: Caller, request: &AnyRequest) -> Option<Frame> {
+fn unauthorized_response(caller: Caller, request: &AnyRequest) -> Option<Frame> {
     fn frame<M: Message>(caller: Caller, response: M) -> Option<Frame> {
         Some(caller.frame(&response))
     }
@@ -72,7 +72,11 @@ fn refusal(caller: Caller, request: &AnyRequest) -> Option<Frame> {
         ($response:ident) => {
             frame(
                 caller,
-                $response { error_code: CODE, error_message: why(), ..$response::default() },
+                $response {
+                    error_code: CODE,
+                    error_message: denied_message(),
+                    ..$response::default()
+                },
             )
         };
     }
@@ -96,12 +100,13 @@ fn refusal(caller: Caller, request: &AnyRequest) -> Option<Frame> {
             frame(caller, ElectLeadersResponse { error_code: CODE, ..Default::default() })
         }
         AnyRequest::CreateAcls(request) => {
-            let result = |_| AclCreationResult { error_code: CODE, error_message: why() };
+            let result =
+                |_| AclCreationResult { error_code: CODE, error_message: denied_message() };
             let results = request.creations.iter().map(result).collect();
             frame(caller, CreateAclsResponse { results, ..Default::default() })
         }
         AnyRequest::DeleteAcls(request) => {
-            let (error_code, error_message) = (CODE, why());
+            let (error_code, error_message) = (CODE, denied_message());
             let result = DeleteAclsFilterResult { error_code, error_message, ..Default::default() };
             let filter_results = request.filters.iter().map(|_| result.clone()).collect();
             frame(caller, DeleteAclsResponse { filter_results, ..Default::default() })
@@ -119,7 +124,7 @@ fn of_users(request: &AlterUserScramCredentialsRequest) -> AlterUserScramCredent
     let result = |user: &String| AlterUserScramCredentialsResult {
         user: user.clone(),
         error_code: CODE,
-        error_message: why(),
+        error_message: denied_message(),
     };
     let results = users.map(result).collect();
     AlterUserScramCredentialsResponse { results, ..Default::default() }
@@ -128,7 +133,7 @@ fn of_users(request: &AlterUserScramCredentialsRequest) -> AlterUserScramCredent
 fn of_quotas(request: &AlterClientQuotasRequest) -> AlterClientQuotasResponse {
     let entries = request.entries.iter().map(|entry| AlteredQuotasResult {
         error_code: CODE,
-        error_message: why(),
+        error_message: denied_message(),
         entity: entry.entity.clone(),
     });
     AlterClientQuotasResponse { entries: entries.collect(), ..Default::default() }
@@ -150,27 +155,29 @@ fn of_log_dirs(request: &AlterReplicaLogDirsRequest) -> AlterReplicaLogDirsRespo
 }
 
 impl Node {
-    /// Returns the authorizer for a request's client.
-    pub(super) fn asking(&self, caller: Caller) -> Asking<'_> {
-        self.connections.asking(caller, &self.rights)
+    /// Returns the permissions of a request's client.
+    pub(super) fn permissions(&self, caller: Caller) -> Permissions<'_> {
+        self.connections.permissions(caller, &self.rights)
     }
 
     /// Rejects a cluster-wide request if its client is not authorized. Returns whether it was
     /// rejected.
-    pub(super) fn refuses(&mut self, caller: Caller, request: &AnyRequest) -> bool {
+    pub(super) fn reject_if_unauthorized(&mut self, caller: Caller, request: &AnyRequest) -> bool {
         let Some(operation) = operation_of(request) else { return false };
         let may = match request {
             AnyRequest::DescribeAcls(_)
             | AnyRequest::DescribeUserScramCredentials(_)
-            | AnyRequest::DescribeClientQuotas(_) => self.asking(caller).may_list(operation),
-            _ => self.asking(caller).may_cluster(operation),
+            | AnyRequest::DescribeClientQuotas(_) => self.permissions(caller).may_list(operation),
+            _ => self.permissions(caller).may_cluster(operation),
         };
         if may {
             return false;
         }
-        let Some(refusal) = refusal(caller, request) else { return false };
+        let Some(unauthorized_response) = unauthorized_response(caller, request) else {
+            return false;
+        };
         self.counts.error(caller.api, CODE);
-        self.send(caller, refusal);
+        self.send(caller, unauthorized_response);
         true
     }
 }

@@ -20,16 +20,16 @@ impl Caller {
     /// Encodes a response, including the throttle time.
     pub fn frame<M: Message>(self, response: &M) -> Frame {
         if self.throttle_ms > 0 {
-            let mut told = response.clone();
-            told.set_throttle_time(self.throttle_ms);
-            return wire::encode_response(&told, self.api, self.version, self.correlation_id);
+            let mut response = response.clone();
+            response.set_throttle_time(self.throttle_ms);
+            return wire::encode_response(&response, self.api, self.version, self.correlation_id);
         }
         wire::encode_response(response, self.api, self.version, self.correlation_id)
     }
 }
 
 #[derive(Debug)]
-pub(super) enum Answered {
+pub(super) enum Completion {
     Reply(Frame),
     /// A produce request with `acks=0` has no response.
     NoReply,

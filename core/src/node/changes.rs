@@ -44,7 +44,7 @@ pub(super) enum Change {
     /// A record that needs no further decision.
     Record(Record),
     /// A request from a gateway.
-    Asked(Asker, Ask),
+    FromGateway(Requester, ControllerRequest),
     /// A request from an operator.
     Admin(Caller, AdminRequest),
     CreateTopics(Caller, CreateTopicsRequest),
@@ -68,7 +68,7 @@ pub(super) enum AdminRequest {
 
 /// A gateway's request to the controller (`site::controller_requests`).
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) enum Ask {
+pub(super) enum ControllerRequest {
     Register(Registration),
     Heartbeat(Heartbeat),
     AlterPartitions {
@@ -106,30 +106,33 @@ pub(super) enum Ask {
     Level(u16),
 }
 
-impl Ask {
+impl ControllerRequest {
     /// Encodes the request as the payload of a peer message.
     pub fn encode(&self, id: u64) -> Vec<u8> {
         let encoded = match self {
-            Ask::TlsAddress { host: Some(host), .. } => postcard::to_allocvec(&(id, self, host)),
+            ControllerRequest::TlsAddress { host: Some(host), .. } => {
+                postcard::to_allocvec(&(id, self, host))
+            }
             _ => postcard::to_allocvec(&(id, self)),
         };
         encoded.expect("what is asked has no type that postcard lacks")
     }
 
-    pub fn decode(bytes: &[u8]) -> postcard::Result<(u64, Ask)> {
-        let ((id, mut ask), rest) = postcard::take_from_bytes::<(u64, Ask)>(bytes)?;
-        if let Ask::TlsAddress { host, .. } = &mut ask
+    pub fn decode(bytes: &[u8]) -> postcard::Result<(u64, ControllerRequest)> {
+        let ((id, mut controller_request), rest) =
+            postcard::take_from_bytes::<(u64, ControllerRequest)>(bytes)?;
+        if let ControllerRequest::TlsAddress { host, .. } = &mut controller_request
             && !rest.is_empty()
         {
             *host = Some(postcard::from_bytes(rest)?);
         }
-        Ok((id, ask))
+        Ok((id, controller_request))
     }
 }
 
 /// The controller's response to a gateway, sent once the decision is committed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) enum Told {
+pub(super) enum ControllerResponse {
     /// The request was not accepted. It can be retried.
     Failed,
     /// The change is in the metadata log, at or before this index.
@@ -142,16 +145,16 @@ pub(super) enum Told {
 
 /// The origin of a controller request, with the request's id.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Asker {
+pub(super) enum Requester {
     Own(u64),
     Peer(NodeId, u64),
 }
 
 /// The continuation that this gateway runs when the controller responds.
 #[derive(Debug)]
-pub(super) enum After {
+pub(super) enum Continuation {
     Nothing,
-    Then(Then),
+    OnApplied(OnApplied),
     ProducerIds,
     AlterPartitions(Vec<PartitionNumber>),
 }
@@ -164,7 +167,7 @@ impl Change {
             | Change::NextPartition(_)
             | Change::Restored
             | Change::Record(_)
-            | Change::Asked(..) => None,
+            | Change::FromGateway(..) => None,
             Change::Admin(caller, _)
             | Change::CreateTopics(caller, _)
             | Change::DeleteTopics(caller, _)
@@ -177,7 +180,7 @@ impl Change {
 
 /// The action to take once a change has been applied.
 #[derive(Debug)]
-pub(super) enum Then {
+pub(super) enum OnApplied {
     Nothing,
     Send(Caller, Frame),
     /// Closes the connection.
@@ -188,27 +191,27 @@ pub(super) enum Then {
     ShareGroup(Caller, Box<AnyRequest>),
     StreamsGroup(Caller, Box<StreamsGroupHeartbeatRequest>),
     Features(Caller, UpdateFeaturesRequest),
-    Tell(Asker, Told),
+    Tell(Requester, ControllerResponse),
     /// Responds to a gateway that its change is committed.
-    Done(Asker),
+    Done(Requester),
 }
 
-impl Then {
-    pub fn reply<M: Message>(caller: Caller, response: &M) -> Then {
-        Then::Send(caller, caller.frame(response))
+impl OnApplied {
+    pub fn reply<M: Message>(caller: Caller, response: &M) -> OnApplied {
+        OnApplied::Send(caller, caller.frame(response))
     }
 
     pub fn caller(&self) -> Option<Caller> {
         match self {
-            Then::Send(caller, _)
-            | Then::Close(caller)
-            | Then::Metadata(caller, _)
-            | Then::Coordinator(caller, _)
-            | Then::ConsumerGroup(caller, _)
-            | Then::ShareGroup(caller, _)
-            | Then::Features(caller, _)
-            | Then::StreamsGroup(caller, _) => Some(*caller),
-            Then::Nothing | Then::Tell(..) | Then::Done(_) => None,
+            OnApplied::Send(caller, _)
+            | OnApplied::Close(caller)
+            | OnApplied::Metadata(caller, _)
+            | OnApplied::Coordinator(caller, _)
+            | OnApplied::ConsumerGroup(caller, _)
+            | OnApplied::ShareGroup(caller, _)
+            | OnApplied::Features(caller, _)
+            | OnApplied::StreamsGroup(caller, _) => Some(*caller),
+            OnApplied::Nothing | OnApplied::Tell(..) | OnApplied::Done(_) => None,
         }
     }
 }
@@ -216,7 +219,7 @@ impl Then {
 #[derive(Debug)]
 pub(super) struct InFlight {
     pub position: Position,
-    pub then: Then,
+    pub then: OnApplied,
 }
 
 #[derive(Debug, Default)]
@@ -240,9 +243,9 @@ impl Changes {
 }
 
 /// Converts a result into a response's error code and message.
-pub(super) fn said(outcome: Result<(), Refusal>) -> (ErrorCode, Option<String>) {
+pub(super) fn error_fields(outcome: Result<(), Refusal>) -> (ErrorCode, Option<String>) {
     match outcome {
         Ok(()) => (ErrorCode::NONE, None),
-        Err(refusal) => (refusal.code, Some(refusal.message)),
+        Err(rejection) => (rejection.code, Some(rejection.message)),
     }
 }

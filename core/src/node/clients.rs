@@ -2,8 +2,8 @@
 //! response goes.
 
 use super::Output;
-use super::connections::{Answered, Caller, Connection, Connections};
-use super::identity::Asking;
+use super::connections::{Caller, Completion, Connection, Connections};
+use super::identity::Permissions;
 use super::status::Counts;
 use alloc::collections::VecDeque;
 use weir_protocol::auth::Rights;
@@ -41,9 +41,9 @@ impl<'a> Clients<'a> {
         self.rights
     }
 
-    /// Returns the authorizer for a request's client.
-    pub fn asking(&self, caller: Caller) -> Asking<'_> {
-        self.connections.asking(caller, self.rights)
+    /// Returns the permissions of a request's client.
+    pub fn permissions(&self, caller: Caller) -> Permissions<'_> {
+        self.connections.permissions(caller, self.rights)
     }
 
     /// Counts the error code of a response. `NONE` is ignored.
@@ -67,15 +67,15 @@ impl<'a> Clients<'a> {
         {
             connection.fetched_bytes += frame.len();
         }
-        self.answer(caller, Answered::Reply(frame));
+        self.complete(caller, Completion::Reply(frame));
     }
 
     /// Closes the connection instead of responding, after the earlier responses have been sent.
     pub fn close(&mut self, caller: Caller) {
-        self.answer(caller, Answered::Close);
+        self.complete(caller, Completion::Close);
     }
 
-    pub fn answer(&mut self, caller: Caller, answered: Answered) {
-        self.connections.route_answer(caller, answered, self.outputs);
+    pub fn complete(&mut self, caller: Caller, completion: Completion) {
+        self.connections.route_completion(caller, completion, self.outputs);
     }
 }

@@ -5,7 +5,7 @@ use weir_protocol::types::{Nanos, Time, WallTime};
 /// The most recent wall clock reading, and the monotonic time at which it was taken.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Clock {
-    pub(super) said: Option<WallTime>,
+    pub(super) reading: Option<WallTime>,
     at: Time,
     pub(super) trusted: bool,
     /// The last time that the clock was stepped, forwards or backwards.
@@ -24,25 +24,25 @@ impl Clock {
     /// Returns milliseconds since 1970, whether or not the clock is trusted; 0 before the first
     /// reading.
     pub(super) fn wall_ms(&self, now: Time) -> i64 {
-        self.said.map_or(0, |said| said.0 + (now.since(self.at).0 / 1_000_000) as i64)
+        self.reading.map_or(0, |reading| reading.0 + (now.since(self.at).0 / 1_000_000) as i64)
     }
 
     /// Returns the wall clock time, whether or not it is trusted.
-    pub(super) fn shown(&self, now: Time) -> Option<WallTime> {
-        self.said.map(|_| WallTime(self.wall_ms(now)))
+    pub(super) fn wall_time(&self, now: Time) -> Option<WallTime> {
+        self.reading.map(|_| WallTime(self.wall_ms(now)))
     }
 
-    pub(super) fn say(&mut self, now: Time, said: WallTime, trusted: bool) {
-        let due = self.shown(now).unwrap_or(said);
-        if said.0.abs_diff(due.0) >= CLOCK_STEP_MS {
+    pub(super) fn update(&mut self, now: Time, reading: WallTime, trusted: bool) {
+        let due = self.wall_time(now).unwrap_or(reading);
+        if reading.0.abs_diff(due.0) >= CLOCK_STEP_MS {
             self.set_at = Some(now);
         }
-        *self = Clock { said: Some(said), at: now, trusted, ..*self };
+        *self = Clock { reading: Some(reading), at: now, trusted, ..*self };
     }
 
     /// Whether producers' timestamps can be validated against this clock. It must be trusted, and
     /// not have been stepped recently.
-    pub(super) fn judges_others(&self, now: Time) -> bool {
+    pub(super) fn validates_timestamps(&self, now: Time) -> bool {
         self.trusted && self.set_at.is_none_or(|at| now.since(at) >= CLOCKS_DIFFER)
     }
 
@@ -51,6 +51,7 @@ impl Clock {
     /// too. On a site, however, an obviously wrong date is not used, because the next coordinator
     /// would treat its entries as long expired.
     pub(super) fn for_expiry(&self, now: Time, is_alone: bool) -> Option<WallTime> {
-        self.shown(now).filter(|shown| self.trusted || is_alone || *shown >= WallTime::EARLIEST)
+        self.wall_time(now)
+            .filter(|wall_time| self.trusted || is_alone || *wall_time >= WallTime::EARLIEST)
     }
 }

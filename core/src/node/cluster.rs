@@ -1,10 +1,10 @@
 //! ApiVersions, Metadata, DescribeCluster and FindCoordinator.
 
 use super::Node;
-use super::changes::Then;
-use super::changes::{After, Ask};
+use super::changes::OnApplied;
+use super::changes::{Continuation, ControllerRequest};
 use super::connections::Caller;
-use super::identity::Asking;
+use super::identity::Permissions;
 use super::site::TRANSACTIONS_LEVEL;
 use crate::metadata::{
     Broker, CONSUMER_OFFSETS, TRANSACTION_STATE, Topic, check_name, is_internal,
@@ -49,50 +49,51 @@ impl Node {
         self.counts.error(ApiKey::ApiVersions, error_code);
         let mut response = api_versions::supported(error_code);
         if caller.version >= 3 && valid {
-            self.tell_features(&mut response);
+            self.add_features(&mut response);
         }
         self.reply(caller, &response);
     }
 
     pub(super) fn on_metadata(&mut self, now: Time, caller: Caller, request: MetadataRequest) {
         let creates = self.settings.auto_create_topics && request.allow_auto_topic_creation;
-        let asking = self.asking(caller);
+        let permissions = self.permissions(caller);
         let missing = |topic: &MetadataRequestTopic| {
             topic.name.as_ref().is_some_and(|name| {
                 self.image.topic(name).is_none()
                     && check_name(name).is_ok()
                     && !is_internal(name)
-                    && asking.may_topic(Operation::Describe, name)
-                    && asking.may_create_topic(name)
+                    && permissions.may_topic(Operation::Describe, name)
+                    && permissions.may_create_topic(name)
             })
         };
         let missing = request.topics.iter().flatten().filter(|topic| missing(topic));
         let names: Vec<String> = missing.filter_map(|topic| topic.name.clone()).collect();
         if creates && !names.is_empty() {
-            let after = After::Then(Then::Metadata(caller, request));
-            return self.ask(now, Ask::CreateTopics(names), after);
+            let after = Continuation::OnApplied(OnApplied::Metadata(caller, request));
+            return self.call_controller(now, ControllerRequest::CreateTopics(names), after);
         }
         if let Some(request) = self.await_successors(now, caller, request) {
-            self.answer_metadata(caller, &request);
+            self.respond_to_metadata(caller, &request);
         }
     }
 
-    pub(super) fn answer_metadata(&mut self, caller: Caller, request: &MetadataRequest) {
-        let asking = self.asking(caller);
+    pub(super) fn respond_to_metadata(&mut self, caller: Caller, request: &MetadataRequest) {
+        let permissions = self.permissions(caller);
         let operations = |name: &str| match request.include_topic_authorized_operations {
-            true => asking.operations(TOPIC_OPERATIONS, ResourceType::Topic, name),
+            true => permissions.operations(TOPIC_OPERATIONS, ResourceType::Topic, name),
             false => i32::MIN,
         };
         let creates = self.settings.auto_create_topics && request.allow_auto_topic_creation;
-        let topics: Vec<MetadataResponseTopic> = match asked_topics(caller, request) {
+        let topics: Vec<MetadataResponseTopic> = match requested_topics(caller, request) {
             None => {
                 let topics = self.image.topics_by_name();
-                let seen = topics.filter(|it| asking.may_topic(Operation::Describe, &it.name));
+                let seen = topics.filter(|it| permissions.may_topic(Operation::Describe, &it.name));
                 seen.map(|topic| self.topic_metadata(topic)).collect()
             }
-            Some(topics) => {
-                topics.iter().map(|topic| self.asked_metadata(asking, creates, topic)).collect()
-            }
+            Some(topics) => topics
+                .iter()
+                .map(|topic| self.requested_topic_metadata(permissions, creates, topic))
+                .collect(),
         };
         let with_operations = |topic: MetadataResponseTopic| MetadataResponseTopic {
             topic_authorized_operations: operations(topic.name.as_deref().unwrap_or_default()),
@@ -111,7 +112,7 @@ impl Node {
             controller_id: self.named_controller().map_or(-1, |node| node.0),
             topics: topics.into_iter().map(with_operations).collect(),
             cluster_authorized_operations: match request.include_cluster_authorized_operations {
-                true => cluster_operations(asking),
+                true => cluster_operations(permissions),
                 false => i32::MIN,
             },
             ..MetadataResponse::default()
@@ -133,32 +134,32 @@ impl Node {
 
     /// Describes one requested topic. `creates` is whether missing topics are created automatically
     /// for authorized clients.
-    fn asked_metadata(
+    fn requested_topic_metadata(
         &self,
-        asking: Asking<'_>,
+        permissions: Permissions<'_>,
         creates: bool,
-        asked: &MetadataRequestTopic,
+        requested: &MetadataRequestTopic,
     ) -> MetadataResponseTopic {
-        let may = |name: &str| asking.may_topic(Operation::Describe, name);
-        let (found, error_code) = match &asked.name {
+        let may = |name: &str| permissions.may_topic(Operation::Describe, name);
+        let (found, error_code) = match &requested.name {
             Some(name) if check_name(name).is_err() => (None, ErrorCode::INVALID_TOPIC_EXCEPTION),
             Some(name) if !may(name) => (None, ErrorCode::TOPIC_AUTHORIZATION_FAILED),
             Some(name) => match self.image.topic(name) {
-                None if creates && !asking.may_create_topic(name) => {
+                None if creates && !permissions.may_create_topic(name) => {
                     (None, ErrorCode::TOPIC_AUTHORIZATION_FAILED)
                 }
                 found => (found, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
             },
             None => {
-                let found = self.image.topic_by_id(asked.topic_id);
+                let found = self.image.topic_by_id(requested.topic_id);
                 (found.filter(|topic| may(&topic.name)), ErrorCode::UNKNOWN_TOPIC_ID)
             }
         };
         let unknown = || MetadataResponseTopic {
             error_code,
-            name: asked.name.clone(),
-            topic_id: asked.topic_id,
-            is_internal: asked.name.as_ref().is_some_and(|name| is_internal(name)),
+            name: requested.name.clone(),
+            topic_id: requested.topic_id,
+            is_internal: requested.name.as_ref().is_some_and(|name| is_internal(name)),
             ..MetadataResponseTopic::default()
         };
         found.map_or_else(unknown, |topic| self.topic_metadata(topic))
@@ -201,9 +202,9 @@ impl Node {
         match request.endpoint_type {
             1 => {
                 let known = self.image.brokers().filter(|gateway| gateway.holds_partitions);
-                let asked =
+                let requested =
                     known.filter(|gateway| request.include_fenced_brokers || !gateway.fenced);
-                response.brokers.extend(asked.map(|gateway| DescribeClusterBroker {
+                response.brokers.extend(requested.map(|gateway| DescribeClusterBroker {
                     broker_id: gateway.node.0,
                     host: self.connections.host_for(&self.settings, caller, gateway),
                     port: self.connections.port_for(&self.settings, caller, gateway),
@@ -219,7 +220,7 @@ impl Node {
             _ => response.error_code = ErrorCode::UNSUPPORTED_ENDPOINT_TYPE,
         }
         if request.include_cluster_authorized_operations {
-            response.cluster_authorized_operations = cluster_operations(self.asking(caller));
+            response.cluster_authorized_operations = cluster_operations(self.permissions(caller));
         }
         self.counts.error(ApiKey::DescribeCluster, response.error_code);
         self.reply(caller, &response);
@@ -232,21 +233,25 @@ impl Node {
         request: FindCoordinatorRequest,
     ) {
         let lacks = |topic| self.image.topic(topic).is_none();
-        let ask = match request.key_type {
-            KEY_GROUP if lacks(CONSUMER_OFFSETS) => Some(Ask::CreateOffsets),
+        let controller_request = match request.key_type {
+            KEY_GROUP if lacks(CONSUMER_OFFSETS) => Some(ControllerRequest::CreateOffsets),
             KEY_TRANSACTION if lacks(TRANSACTION_STATE) && self.controller_has_transactions() => {
-                Some(Ask::CreateTransactions)
+                Some(ControllerRequest::CreateTransactions)
             }
             _ => None,
         };
-        if let Some(ask) = ask {
-            let after = After::Then(Then::Coordinator(caller, request));
-            return self.ask(now, ask, after);
+        if let Some(controller_request) = controller_request {
+            let after = Continuation::OnApplied(OnApplied::Coordinator(caller, request));
+            return self.call_controller(now, controller_request, after);
         }
-        self.answer_coordinator(caller, &request);
+        self.respond_to_find_coordinator(caller, &request);
     }
 
-    pub(super) fn answer_coordinator(&mut self, caller: Caller, request: &FindCoordinatorRequest) {
+    pub(super) fn respond_to_find_coordinator(
+        &mut self,
+        caller: Caller,
+        request: &FindCoordinatorRequest,
+    ) {
         let batched = caller.version >= 4;
         let keys = match batched {
             true => request.coordinator_keys.clone(),
@@ -272,7 +277,7 @@ impl Node {
     }
 
     fn may_describe_transaction(&self, caller: Caller, id: &str) -> bool {
-        self.asking(caller).may(Operation::Describe, ResourceType::TransactionalId, id)
+        self.permissions(caller).may(Operation::Describe, ResourceType::TransactionalId, id)
     }
 
     fn coordinator(&self, caller: Caller, key: String, key_type: i8) -> Coordinator {
@@ -282,7 +287,7 @@ impl Node {
         };
         let leader = leader.and_then(|leader| self.image.broker(leader));
         let (error_code, message) = match key_type {
-            KEY_GROUP if !self.asking(caller).may_group(Operation::Describe, &key) => {
+            KEY_GROUP if !self.permissions(caller).may_group(Operation::Describe, &key) => {
                 (ErrorCode::GROUP_AUTHORIZATION_FAILED, "Group authorization failed.")
             }
             KEY_TRANSACTION if !self.may_describe_transaction(caller, &key) => {
@@ -320,7 +325,7 @@ impl Node {
 
 /// Returns the requested topics, or `None` for all topics. Version 0 requests all with an empty
 /// list, later versions with null.
-pub(super) fn asked_topics(
+pub(super) fn requested_topics(
     caller: Caller,
     request: &MetadataRequest,
 ) -> Option<&Vec<MetadataRequestTopic>> {
@@ -328,9 +333,9 @@ pub(super) fn asked_topics(
 }
 
 /// Returns the client's authorized operations on the cluster; none without Describe permission.
-fn cluster_operations(asking: Asking<'_>) -> i32 {
-    match asking.may_cluster(Operation::Describe) {
-        true => asking.operations(CLUSTER_OPERATIONS, ResourceType::Cluster, CLUSTER),
+fn cluster_operations(permissions: Permissions<'_>) -> i32 {
+    match permissions.may_cluster(Operation::Describe) {
+        true => permissions.operations(CLUSTER_OPERATIONS, ResourceType::Cluster, CLUSTER),
         false => 0,
     }
 }

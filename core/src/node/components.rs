@@ -112,7 +112,7 @@ impl Node {
             lazy: &self.lazy,
             log: &mut self.log,
             replicas: &mut self.replicas,
-            room: &mut self.room,
+            response_memory: &mut self.response_memory,
             clients: Clients::new(connections, rights, counts, outputs),
         };
         (Readers { fetches, shares, searches, rng }, cx)

@@ -6,9 +6,9 @@ mod brokers;
 use self::brokers::other_configs;
 use super::Node;
 use super::admin::{alter_gateway, too_early};
-use super::changes::{Then, said};
+use super::changes::{OnApplied, error_fields};
 use super::connections::Caller;
-use super::identity::Asking;
+use super::identity::Permissions;
 use super::site::{GROUPS_LEVEL, TOOLS_LEVEL};
 use crate::metadata::configs::{self, Configs, DEFINITIONS, Definition};
 use crate::metadata::controller::Controller;
@@ -77,21 +77,23 @@ pub(super) fn is_of_cluster(kind: i8, name: &str) -> bool {
 
 /// Authorizes an operation on the configs of a resource.
 fn check_access(
-    asking: Asking<'_>,
+    permissions: Permissions<'_>,
     operation: Operation,
     kind: i8,
     name: &str,
 ) -> Result<(), Refusal> {
     let (may, code, what) = match kind {
         TOPIC => {
-            let may = asking.may_topic(operation, name);
+            let may = permissions.may_topic(operation, name);
             (may, ErrorCode::TOPIC_AUTHORIZATION_FAILED, "Topic")
         }
         GROUP => {
-            let may = asking.may_group(operation, name);
+            let may = permissions.may_group(operation, name);
             (may, ErrorCode::GROUP_AUTHORIZATION_FAILED, "Group")
         }
-        _ => (asking.may_cluster(operation), ErrorCode::CLUSTER_AUTHORIZATION_FAILED, "Cluster"),
+        _ => {
+            (permissions.may_cluster(operation), ErrorCode::CLUSTER_AUTHORIZATION_FAILED, "Cluster")
+        }
     };
     may.then_some(()).ok_or_else(|| Refusal::new(code, format!("{what} authorization failed.")))
 }
@@ -100,16 +102,16 @@ pub(super) fn incremental_alter(
     mut plan: Plan<'_>,
     controller: Option<&Controller>,
     image: &Image,
-    asking: Asking<'_>,
+    permissions: Permissions<'_>,
     caller: Caller,
     request: IncrementalAlterConfigsRequest,
-) -> (Vec<Record>, Then) {
+) -> (Vec<Record>, OnApplied) {
     let mut response = IncrementalAlterConfigsResponse::default();
     let mut of_gateways = Vec::new();
     for resource in request.resources {
         let (kind, name) = (resource.resource_type, resource.resource_name);
-        if let Err(refusal) = check_access(asking, Operation::AlterConfigs, kind, &name) {
-            response.responses.push(altered(kind, name, Err(refusal)));
+        if let Err(rejection) = check_access(permissions, Operation::AlterConfigs, kind, &name) {
+            response.responses.push(altered(kind, name, Err(rejection)));
             continue;
         }
         let is_of_cluster = is_of_cluster(kind, &name);
@@ -135,28 +137,28 @@ pub(super) fn incremental_alter(
     }
     let planned = plan.into_records().into_iter().chain(of_gateways);
     let records = if request.validate_only { Vec::new() } else { planned.collect() };
-    (records, Then::reply(caller, &response))
+    (records, OnApplied::reply(caller, &response))
 }
 
 pub(super) fn alter(
     mut plan: Plan<'_>,
     image: &Image,
-    asking: Asking<'_>,
+    permissions: Permissions<'_>,
     caller: Caller,
     request: AlterConfigsRequest,
-) -> (Vec<Record>, Then) {
+) -> (Vec<Record>, OnApplied) {
     let mut response = AlterConfigsResponse::default();
     for resource in request.resources {
         let (kind, name) = (resource.resource_type, resource.resource_name);
         let configs = resource.configs.into_iter().map(|config| (config.name, config.value));
         let configs: Vec<(String, Option<String>)> = configs.collect();
-        let planned = check_access(asking, Operation::AlterConfigs, kind, &name)
+        let planned = check_access(permissions, Operation::AlterConfigs, kind, &name)
             .and_then(|()| alterable(image, kind, &name))
             .and_then(|topic| plan.replace_configs(topic, &configs));
         response.responses.push(altered(kind, name, planned));
     }
     let records = if request.validate_only { Vec::new() } else { plan.into_records() };
-    (records, Then::reply(caller, &response))
+    (records, OnApplied::reply(caller, &response))
 }
 
 /// Translates changes to cluster-wide defaults from broker config names to topic config names.
@@ -206,7 +208,7 @@ fn altered(
     resource_name: String,
     outcome: Result<(), Refusal>,
 ) -> AlterConfigsResourceResponse {
-    let (error_code, error_message) = said(outcome);
+    let (error_code, error_message) = error_fields(outcome);
     AlterConfigsResourceResponse { error_code, error_message, resource_type, resource_name }
 }
 
@@ -215,17 +217,18 @@ impl Node {
         let mut response = DescribeConfigsResponse::default();
         for resource in &request.resources {
             let (kind, name) = (resource.resource_type, &resource.resource_name);
-            let may = check_access(self.asking(caller), Operation::DescribeConfigs, kind, name);
+            let may =
+                check_access(self.permissions(caller), Operation::DescribeConfigs, kind, name);
             let described = may.and_then(|()| match kind {
                 TOPIC => self.topic_configs(resource),
                 BROKER => self.broker_configs(resource),
                 kind => other_configs(&self.image, kind, resource),
             });
-            let (configs, refusal) = match described {
+            let (configs, rejection) = match described {
                 Ok(configs) => (configs, Ok(())),
-                Err(refusal) => (Vec::new(), Err(refusal)),
+                Err(rejection) => (Vec::new(), Err(rejection)),
             };
-            let (error_code, error_message) = said(refusal);
+            let (error_code, error_message) = error_fields(rejection);
             self.counts.error(ApiKey::DescribeConfigs, error_code);
             let wanted = |config: DescribeConfigsResourceResult| DescribeConfigsResourceResult {
                 synonyms: match request.include_synonyms {
@@ -252,7 +255,8 @@ impl Node {
     ) -> Result<Vec<DescribeConfigsResourceResult>, Refusal> {
         let name = &resource.resource_name;
         let topic = self.image.topic(name).ok_or_else(|| unknown_topic(name))?;
-        let wanted = DEFINITIONS.iter().filter(|definition| is_wanted(resource, definition.name));
+        let wanted =
+            DEFINITIONS.iter().filter(|definition| is_requested(resource, definition.name));
         let described = wanted.map(|definition| {
             let (value, source) = topic_config(definition, &topic.configs, &self.image);
             DescribeConfigsResourceResult {
@@ -286,7 +290,7 @@ impl Node {
     }
 }
 
-pub(super) fn is_wanted(resource: &DescribeConfigsResource, name: &str) -> bool {
+pub(super) fn is_requested(resource: &DescribeConfigsResource, name: &str) -> bool {
     resource.configuration_keys.as_ref().is_none_or(|keys| keys.iter().any(|key| key == name))
 }
 

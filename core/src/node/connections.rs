@@ -3,10 +3,10 @@
 //! Kafka clients match responses to requests by order. Each request reserves a slot. Its response
 //! is placed in the slot when it is ready, and sent once all earlier responses have been sent.
 
-pub(super) use super::caller::{Answered, Caller};
+pub(super) use super::caller::{Caller, Completion};
 
 use super::Output;
-use super::identity::{Asking, Identity};
+use super::identity::{Identity, Permissions};
 use super::settings::Settings;
 use crate::metadata::Broker;
 use alloc::boxed::Box;
@@ -19,17 +19,17 @@ use weir_protocol::wire::ApiKey;
 
 /// Marks the id of a virtual connection that carries the client requests forwarded by a peer. The
 /// controller has one per peer.
-pub(super) const OF_PEERS: u64 = 1 << 63;
+pub(super) const PEER_BIT: u64 = 1 << 63;
 
 /// Marks the id of an internal connection, which carries one request that the node itself has sent.
-pub(super) const OWN: u64 = 1 << 62;
+pub(super) const INTERNAL_BIT: u64 = 1 << 62;
 
-pub(super) fn is_own(conn: ConnId) -> bool {
-    conn.0 & OWN != 0 && !is_of_peer(conn)
+pub(super) fn is_internal_conn(conn: ConnId) -> bool {
+    conn.0 & INTERNAL_BIT != 0 && !is_peer_conn(conn)
 }
 
-pub(super) fn is_of_peer(conn: ConnId) -> bool {
-    conn.0 & OF_PEERS != 0
+pub(super) fn is_peer_conn(conn: ConnId) -> bool {
+    conn.0 & PEER_BIT != 0
 }
 
 #[derive(Debug)]
@@ -37,7 +37,7 @@ enum Slot {
     /// The response is pending. A forwarded request carries the identity of the peer's client,
     /// which overrides that of the connection.
     Waiting(Option<Box<Identity>>),
-    Answered(Answered),
+    Completion(Completion),
 }
 
 #[derive(Debug, Default)]
@@ -71,30 +71,30 @@ impl Connection {
         self.has_records |= matches!(api, ApiKey::Produce | ApiKey::Fetch | ApiKey::ShareFetch);
     }
 
-    fn answer(
+    fn complete(
         &mut self,
         conn: ConnId,
         sequence: u64,
-        answered: Answered,
+        completion: Completion,
         outputs: &mut VecDeque<Output>,
     ) {
         let first = self.requests - self.slots.len() as u64;
         let at = sequence.checked_sub(first).and_then(|at| usize::try_from(at).ok());
         if let Some(slot) = at.and_then(|at| self.slots.get_mut(at)) {
-            *slot = Slot::Answered(answered);
+            *slot = Slot::Completion(completion);
         }
-        while let Some(Slot::Answered(_)) = self.slots.front() {
-            let Some(Slot::Answered(answered)) = self.slots.pop_front() else { return };
-            let output = match answered {
-                Answered::Reply(frame) => Output::Reply { conn, frame },
-                Answered::NoReply => Output::NoReply { conn },
+        while let Some(Slot::Completion(_)) = self.slots.front() {
+            let Some(Slot::Completion(completion)) = self.slots.pop_front() else { return };
+            let output = match completion {
+                Completion::Reply(frame) => Output::Reply { conn, frame },
+                Completion::NoReply => Output::NoReply { conn },
                 // A peer's clients share one connection, which must stay open.
-                Answered::Close if is_of_peer(conn) => Output::Close { conn },
-                Answered::Close => {
+                Completion::Close if is_peer_conn(conn) => Output::Close { conn },
+                Completion::Close => {
                     self.close();
                     Output::Close { conn }
                 }
-                Answered::Last(frame) => {
+                Completion::Last(frame) => {
                     self.close();
                     outputs.push_back(Output::Reply { conn, frame });
                     Output::Close { conn }
@@ -114,7 +114,7 @@ impl Connection {
 pub(super) struct Connections {
     by_id: BTreeMap<ConnId, Connection>,
     /// Responses to the requests that the node has sent to itself.
-    own_answers: VecDeque<Output>,
+    internal_responses: VecDeque<Output>,
 }
 
 impl Connections {
@@ -151,7 +151,7 @@ impl Connections {
         &mut self,
         conn: ConnId,
         client_id: Option<&str>,
-        whose: Option<Identity>,
+        identity: Option<Identity>,
     ) -> Option<u64> {
         let connection = self.by_id.entry(conn).or_default();
         if connection.closing {
@@ -160,51 +160,52 @@ impl Connections {
         if let Some(client_id) = client_id.filter(|id| *id != connection.client_id) {
             connection.client_id = client_id.into();
         }
-        connection.slots.push_back(Slot::Waiting(whose.map(Box::new)));
+        connection.slots.push_back(Slot::Waiting(identity.map(Box::new)));
         connection.requests += 1;
         Some(connection.requests - 1)
     }
 
     /// Fills a slot, and emits all responses that are now next in order. Does nothing if the
     /// connection has been closed.
-    pub fn answer(
+    pub fn complete(
         &mut self,
         conn: ConnId,
         sequence: u64,
-        answered: Answered,
+        completion: Completion,
         outputs: &mut VecDeque<Output>,
     ) {
         if let Some(connection) = self.by_id.get_mut(&conn) {
-            connection.answer(conn, sequence, answered, outputs);
+            connection.complete(conn, sequence, completion, outputs);
         }
     }
 
     /// Like [`Connections::answer`], but holds back the responses to the node's own requests for
-    /// [`Connections::take_own_answers`].
-    pub fn route_answer(
+    /// [`Connections::take_internal_responses`].
+    pub fn route_completion(
         &mut self,
         caller: Caller,
-        answered: Answered,
+        completion: Completion,
         outputs: &mut VecDeque<Output>,
     ) {
-        let outputs = if is_own(caller.conn) { &mut self.own_answers } else { outputs };
+        let outputs =
+            if is_internal_conn(caller.conn) { &mut self.internal_responses } else { outputs };
         if let Some(connection) = self.by_id.get_mut(&caller.conn) {
-            connection.answer(caller.conn, caller.sequence, answered, outputs);
+            connection.complete(caller.conn, caller.sequence, completion, outputs);
         }
     }
 
-    pub fn has_own_answers(&self) -> bool {
-        !self.own_answers.is_empty()
+    pub fn has_internal_responses(&self) -> bool {
+        !self.internal_responses.is_empty()
     }
 
-    pub fn take_own_answers(&mut self) -> VecDeque<Output> {
-        core::mem::take(&mut self.own_answers)
+    pub fn take_internal_responses(&mut self) -> VecDeque<Output> {
+        core::mem::take(&mut self.internal_responses)
     }
 
     /// Applies changed users and ACLs to all connections, and closes those of deleted users.
-    pub fn judge(&mut self, rights: &Rights, outputs: &mut VecDeque<Output>) {
+    pub fn reauthorize(&mut self, rights: &Rights, outputs: &mut VecDeque<Output>) {
         for (conn, connection) in &mut self.by_id {
-            connection.identity.judge(rights);
+            connection.identity.reauthorize(rights);
             let is_gone = match &connection.identity.principal {
                 Principal::User(name) => {
                     connection.sasl_mechanism.is_some() && !rights.has_user(name)
@@ -224,14 +225,14 @@ impl Connections {
         let first = connection.requests - connection.slots.len() as u64;
         let at = caller.sequence.checked_sub(first).and_then(|at| usize::try_from(at).ok());
         match at.and_then(|at| connection.slots.get(at)) {
-            Some(Slot::Waiting(Some(whose))) => Some(whose),
+            Some(Slot::Waiting(Some(identity))) => Some(identity),
             _ => Some(&connection.identity),
         }
     }
 
-    /// Returns the authorizer for a request's client.
-    pub fn asking<'a>(&'a self, caller: Caller, rights: &'a Rights) -> Asking<'a> {
-        Asking::new(self.identity(caller), rights)
+    /// Returns the permissions of a request's client.
+    pub fn permissions<'a>(&'a self, caller: Caller, rights: &'a Rights) -> Permissions<'a> {
+        Permissions::new(self.identity(caller), rights)
     }
 
     /// Returns a gateway's advertised host for the kind of listener that the client is using.
@@ -246,8 +247,8 @@ impl Connections {
         tls_host.unwrap_or(&gateway.kafka.0).into()
     }
 
-    /// Returns the port that goes with [`Connections::host_for`]. A gateway of an older release publishes
-    /// no TLS port, so it is assumed to use the same one as this gateway.
+    /// Returns the port that goes with [`Connections::host_for`]. A gateway of an older release
+    /// publishes no TLS port, so it is assumed to use the same one as this gateway.
     pub fn port_for(&self, settings: &Settings, caller: Caller, gateway: &Broker) -> i32 {
         let own = settings.advertised_tls.as_ref().map(|tls| tls.port);
         let other = gateway.tls_port().filter(|_| gateway.node != settings.node);

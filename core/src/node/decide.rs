@@ -4,7 +4,9 @@
 //! current state. Only the controller decides. This module dispatches to the API families, each of
 //! which has functions that turn a request into records.
 
-use super::changes::{Ask, Asker, Change, InFlight, Then, Told};
+use super::changes::{
+    Change, ControllerRequest, ControllerResponse, InFlight, OnApplied, Requester,
+};
 use super::site::TRANSACTIONS_LEVEL;
 use super::{Node, producer_ids};
 use crate::metadata::{CONSUMER_OFFSETS, NewTopic, Plan, Record, TRANSACTION_STATE};
@@ -24,7 +26,7 @@ impl Node {
             let Some(change) = self.changes.queue.pop_front() else { return };
             let (records, then) = self.decide(now, change);
             if records.is_empty() {
-                self.then(now, then);
+                self.run_action(now, then);
                 continue;
             }
             match self.site.propose(now, &records) {
@@ -35,47 +37,55 @@ impl Node {
         }
     }
 
-    fn decide(&mut self, now: Time, change: Change) -> (Vec<Record>, Then) {
+    fn decide(&mut self, now: Time, change: Change) -> (Vec<Record>, OnApplied) {
         if let Some(controller) = &mut self.site.controller {
-            controller.set_wall_clock(self.clock.shown(now));
+            controller.set_wall_clock(self.clock.wall_time(now));
         }
         let settings = &self.settings;
         let (image, node) = (&self.image, settings.node);
         // Built only when needed, because it counts the partitions on all gateways.
         let plan = |rng| Plan::new(image, node, rng);
         match change {
-            Change::Cluster(id) => (Vec::from([Record::Cluster { id }]), Then::Nothing),
+            Change::Cluster(id) => (Vec::from([Record::Cluster { id }]), OnApplied::Nothing),
             Change::NextPartition(highest) => {
                 let number = highest.saturating_add(1);
-                (Vec::from([Record::NextPartition { number }]), Then::Nothing)
+                (Vec::from([Record::NextPartition { number }]), OnApplied::Nothing)
             }
             Change::Tick => {
                 let own = self.heartbeat();
                 let Some(controller) = &mut self.site.controller else {
-                    return (Vec::new(), Then::Nothing);
+                    return (Vec::new(), OnApplied::Nothing);
                 };
                 // The controller's own gateway is alive for as long as it makes decisions.
                 let own = own.map(|own| controller.heartbeat(now, &self.image, &own).records);
                 let due = controller.tick(now, &self.image);
-                (own.into_iter().flatten().chain(due).collect(), Then::Nothing)
+                (own.into_iter().flatten().chain(due).collect(), OnApplied::Nothing)
             }
             Change::Restored => {
                 let random = self.rng.next_u64();
                 let records = self.site.controller.as_ref().map(|it| it.restored(image, random));
-                (records.unwrap_or_default(), Then::Nothing)
+                (records.unwrap_or_default(), OnApplied::Nothing)
             }
-            Change::Record(record) => (Vec::from([record]), Then::Nothing),
-            Change::Asked(asker, ask) => self.decide_asked(now, asker, ask),
+            Change::Record(record) => (Vec::from([record]), OnApplied::Nothing),
+            Change::FromGateway(requester, controller_request) => {
+                self.decide_gateway_request(now, requester, controller_request)
+            }
             Change::Admin(caller, request) => self.decide_admin(now, caller, request),
             Change::CreateTopics(caller, request) => self.decide_create_topics(caller, request),
             Change::DeleteTopics(caller, request) => {
-                let asking = self.connections.asking(caller, &self.rights);
-                super::topics::delete_topics(plan(&mut self.rng), image, asking, caller, request)
+                let permissions = self.connections.permissions(caller, &self.rights);
+                super::topics::delete_topics(
+                    plan(&mut self.rng),
+                    image,
+                    permissions,
+                    caller,
+                    request,
+                )
             }
             Change::CreatePartitions(caller, request) => {
-                let asking = self.connections.asking(caller, &self.rights);
+                let permissions = self.connections.permissions(caller, &self.rights);
                 let plan = plan(&mut self.rng);
-                super::topics::create_partitions(plan, image, asking, caller, request)
+                super::topics::create_partitions(plan, image, permissions, caller, request)
             }
             Change::IncrementalAlterConfigs(caller, request) => {
                 let controller = self.site.controller.as_ref();
@@ -83,62 +93,71 @@ impl Node {
                     plan(&mut self.rng),
                     controller,
                     image,
-                    self.connections.asking(caller, &self.rights),
+                    self.connections.permissions(caller, &self.rights),
                     caller,
                     request,
                 )
             }
             Change::AlterConfigs(caller, request) => {
-                let asking = self.connections.asking(caller, &self.rights);
-                super::configs::alter(plan(&mut self.rng), image, asking, caller, request)
+                let permissions = self.connections.permissions(caller, &self.rights);
+                super::configs::alter(plan(&mut self.rng), image, permissions, caller, request)
             }
         }
     }
 
     /// Decides a request from a gateway, which may be this one.
-    fn decide_asked(&mut self, now: Time, asker: Asker, ask: Ask) -> (Vec<Record>, Then) {
+    fn decide_gateway_request(
+        &mut self,
+        now: Time,
+        requester: Requester,
+        controller_request: ControllerRequest,
+    ) -> (Vec<Record>, OnApplied) {
         let Some(controller) = &mut self.site.controller else {
-            return (Vec::new(), Then::Nothing);
+            return (Vec::new(), OnApplied::Nothing);
         };
         let image = &self.image;
-        let (records, told) = match ask {
-            Ask::Register(asked) => {
-                let decided = controller.register(now, image, &asked);
-                let answer = decided.answer.map_err(|refusal| refusal.message);
-                (decided.records, Told::Registered(answer))
+        let (records, response) = match controller_request {
+            ControllerRequest::Register(requested) => {
+                let decided = controller.register(now, image, &requested);
+                let answer = decided.answer.map_err(|rejection| rejection.message);
+                (decided.records, ControllerResponse::Registered(answer))
             }
-            Ask::Heartbeat(heard) => {
+            ControllerRequest::Heartbeat(heard) => {
                 let decided = controller.heartbeat(now, image, &heard);
-                (decided.records, Told::Standing(decided.answer))
+                (decided.records, ControllerResponse::Standing(decided.answer))
             }
-            Ask::AlterPartitions { node, epoch, alter_partitions } => {
+            ControllerRequest::AlterPartitions { node, epoch, alter_partitions } => {
                 let decided =
                     controller.alter_partitions(now, image, (node, epoch), &alter_partitions);
-                (decided.records, Told::Altered(decided.answer))
+                (decided.records, ControllerResponse::Altered(decided.answer))
             }
-            Ask::ProducerIds { node, epoch } => {
+            ControllerRequest::ProducerIds { node, epoch } => {
                 let block = producer_ids::next_block(&mut self.rng);
                 let decided = controller.producer_ids(image, node, epoch, block);
-                (decided.records, Told::ProducerIds(decided.answer))
+                (decided.records, ControllerResponse::ProducerIds(decided.answer))
             }
-            Ask::Lost { node, epoch, number } => {
+            ControllerRequest::Lost { node, epoch, number } => {
                 let decided = controller.lost(image, (node, epoch), number);
-                return (decided.records, Then::Done(asker));
+                return (decided.records, OnApplied::Done(requester));
             }
-            Ask::TlsAddress { node, epoch, port, host } => {
+            ControllerRequest::TlsAddress { node, epoch, port, host } => {
                 let records = controller.tls_address(image, (node, epoch), (host, port));
-                return (records, Then::Done(asker));
+                return (records, OnApplied::Done(requester));
             }
             // Some gateways could not handle the topic. The client's response reports that.
-            Ask::CreateTransactions if image.level() < TRANSACTIONS_LEVEL => {
-                return (Vec::new(), Then::Done(asker));
+            ControllerRequest::CreateTransactions if image.level() < TRANSACTIONS_LEVEL => {
+                return (Vec::new(), OnApplied::Done(requester));
             }
             // If the level could be raised, its record was queued ahead of this request.
-            Ask::Level(_) => return (Vec::new(), Then::Done(asker)),
-            Ask::CreateTopics(_) | Ask::CreateOffsets | Ask::CreateTransactions => {
-                let new = match ask {
-                    Ask::CreateTopics(names) => names.iter().map(|name| wanted(name, -1)).collect(),
-                    Ask::CreateTransactions => {
+            ControllerRequest::Level(_) => return (Vec::new(), OnApplied::Done(requester)),
+            ControllerRequest::CreateTopics(_)
+            | ControllerRequest::CreateOffsets
+            | ControllerRequest::CreateTransactions => {
+                let new = match controller_request {
+                    ControllerRequest::CreateTopics(names) => {
+                        names.iter().map(|name| wanted(name, -1)).collect()
+                    }
+                    ControllerRequest::CreateTransactions => {
                         let partitions = limits::TRANSACTIONS_PARTITIONS;
                         Vec::from([internal_topic(TRANSACTION_STATE, partitions)])
                     }
@@ -150,10 +169,10 @@ impl Node {
                     // image.
                     let _ = plan.create_topic(new, self.settings.new_topics());
                 }
-                return (plan.into_records(), Then::Done(asker));
+                return (plan.into_records(), OnApplied::Done(requester));
             }
         };
-        (records, Then::Tell(asker, told))
+        (records, OnApplied::Tell(requester, response))
     }
 
     /// Called when a committed entry has been applied to the image. Completes the change in flight
@@ -162,8 +181,10 @@ impl Node {
         let passed = |change: &mut InFlight| change.position.index <= position.index;
         let Some(in_flight) = self.changes.in_flight.take_if(passed) else { return };
         match (in_flight.position == position, in_flight.then) {
-            (true, Then::Done(asker)) => self.tell(now, asker, Told::Done(position.index)),
-            (true, then) => self.then(now, then),
+            (true, OnApplied::Done(requester)) => {
+                self.respond_to_gateway(now, requester, ControllerResponse::Done(position.index))
+            }
+            (true, then) => self.run_action(now, then),
             // Another leader's entry has replaced it.
             (false, then) => self.give_up(now, then),
         }
@@ -171,9 +192,11 @@ impl Node {
     }
 
     /// Fails a change that was not committed, as far as this gateway knows.
-    fn give_up(&mut self, now: Time, then: Then) {
+    fn give_up(&mut self, now: Time, then: OnApplied) {
         match then {
-            Then::Tell(asker, _) | Then::Done(asker) => self.tell(now, asker, Told::Failed),
+            OnApplied::Tell(requester, _) | OnApplied::Done(requester) => {
+                self.respond_to_gateway(now, requester, ControllerResponse::Failed)
+            }
             other => {
                 if let Some(caller) = other.caller() {
                     self.close(caller);
@@ -182,23 +205,33 @@ impl Node {
         }
     }
 
-    pub(super) fn then(&mut self, now: Time, then: Then) {
+    pub(super) fn run_action(&mut self, now: Time, then: OnApplied) {
         match then {
-            Then::Nothing => {}
-            Then::Send(caller, frame) => self.send(caller, frame),
-            Then::Close(caller) => self.close(caller),
-            Then::Metadata(caller, request) => self.answer_metadata(caller, &request),
-            Then::Coordinator(caller, request) => self.answer_coordinator(caller, &request),
-            Then::ConsumerGroup(caller, request) => {
-                self.answer_consumer_group(now, caller, *request);
+            OnApplied::Nothing => {}
+            OnApplied::Send(caller, frame) => self.send(caller, frame),
+            OnApplied::Close(caller) => self.close(caller),
+            OnApplied::Metadata(caller, request) => self.respond_to_metadata(caller, &request),
+            OnApplied::Coordinator(caller, request) => {
+                self.respond_to_find_coordinator(caller, &request)
             }
-            Then::ShareGroup(caller, request) => self.answer_share_group(now, caller, *request),
-            Then::StreamsGroup(caller, request) => {
-                self.answer_streams_group(now, caller, *request);
+            OnApplied::ConsumerGroup(caller, request) => {
+                self.route_consumer_heartbeat(now, caller, *request);
             }
-            Then::Features(caller, request) => self.answer_update_features(caller, &request),
-            Then::Tell(asker, told) => self.tell(now, asker, told),
-            Then::Done(asker) => self.tell(now, asker, Told::Done(0)),
+            OnApplied::ShareGroup(caller, request) => {
+                self.route_share_request(now, caller, *request)
+            }
+            OnApplied::StreamsGroup(caller, request) => {
+                self.route_streams_heartbeat(now, caller, *request);
+            }
+            OnApplied::Features(caller, request) => {
+                self.respond_to_update_features(caller, &request)
+            }
+            OnApplied::Tell(requester, response) => {
+                self.respond_to_gateway(now, requester, response)
+            }
+            OnApplied::Done(requester) => {
+                self.respond_to_gateway(now, requester, ControllerResponse::Done(0))
+            }
         }
     }
 }

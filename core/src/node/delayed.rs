@@ -9,7 +9,7 @@ use weir_protocol::types::PartitionNumber;
 /// A set of delayed requests. `R` is the response, prepared as if every part will succeed. `P` is
 /// one part: the condition that a request waits for in one partition.
 #[derive(Debug)]
-pub(super) struct Awaited<R, P> {
+pub(super) struct DelayedRequests<R, P> {
     next_id: u64,
     requests: BTreeMap<u64, Request<R>>,
     by_partition: BTreeMap<PartitionNumber, Vec<(u64, P)>>,
@@ -20,22 +20,22 @@ struct Request<R> {
     caller: Caller,
     response: R,
     /// The number of parts that have not completed.
-    left: usize,
+    remaining: usize,
 }
 
-impl<R, P> Default for Awaited<R, P> {
-    fn default() -> Awaited<R, P> {
+impl<R, P> Default for DelayedRequests<R, P> {
+    fn default() -> DelayedRequests<R, P> {
         let (requests, by_partition) = (BTreeMap::new(), BTreeMap::new());
-        Awaited { next_id: 0, requests, by_partition }
+        DelayedRequests { next_id: 0, requests, by_partition }
     }
 }
 
-impl<R, P: Copy> Awaited<R, P> {
+impl<R, P: Copy> DelayedRequests<R, P> {
     /// Adds a request that waits for at least one part, and returns its id.
     pub fn add(&mut self, caller: Caller, response: R, parts: &[(PartitionNumber, P)]) -> u64 {
         let id = self.next_id;
         self.next_id += 1;
-        self.requests.insert(id, Request { caller, response, left: parts.len() });
+        self.requests.insert(id, Request { caller, response, remaining: parts.len() });
         for &(number, part) in parts {
             self.by_partition.entry(number).or_default().push((id, part));
         }
@@ -44,23 +44,24 @@ impl<R, P: Copy> Awaited<R, P> {
 
     /// Completes the parts of a partition that match the predicate, letting `end` record each
     /// result in the response. Returns the requests that have no parts left.
-    pub fn settle(
+    pub fn complete(
         &mut self,
         number: PartitionNumber,
-        is_over: impl Fn(u64, P) -> bool,
+        is_complete: impl Fn(u64, P) -> bool,
         end: impl Fn(&mut R, P),
     ) -> Vec<(u64, Caller, R)> {
         let Some(all) = self.by_partition.get_mut(&number) else { return Vec::new() };
-        let over: Vec<(u64, P)> = all.extract_if(.., |(id, part)| is_over(*id, *part)).collect();
+        let completed: Vec<(u64, P)> =
+            all.extract_if(.., |(id, part)| is_complete(*id, *part)).collect();
         if all.is_empty() {
             self.by_partition.remove(&number);
         }
         let mut done = Vec::new();
-        for (id, part) in over {
+        for (id, part) in completed {
             let Some(request) = self.requests.get_mut(&id) else { continue };
             end(&mut request.response, part);
-            request.left -= 1;
-            if request.left == 0
+            request.remaining -= 1;
+            if request.remaining == 0
                 && let Some(Request { caller, response, .. }) = self.requests.remove(&id)
             {
                 done.push((id, caller, response));

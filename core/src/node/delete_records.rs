@@ -14,7 +14,7 @@
 
 use super::Node;
 use super::connections::Caller;
-use super::delayed::Awaited;
+use super::delayed::DelayedRequests;
 use crate::metadata::is_internal;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -30,7 +30,7 @@ use weir_protocol::wire::topics::{
 /// DeleteRecords requests that are waiting for their deletions to become durable.
 #[derive(Debug, Default)]
 pub(super) struct Deletions {
-    awaited: Awaited<Deletion, Deleted>,
+    pending: DelayedRequests<Deletion, Deleted>,
     deadlines: BTreeSet<(Time, u64)>,
 }
 
@@ -44,7 +44,7 @@ struct Deletion {
 #[derive(Clone, Copy, Debug)]
 struct Deleted {
     /// The indexes of the topic and the partition in the response.
-    place: (usize, usize),
+    position: (usize, usize),
     /// Records below this offset are to be deleted.
     below: Offset,
 }
@@ -55,24 +55,25 @@ impl Deletions {
     }
 
     pub fn drain(&mut self) -> impl Iterator<Item = Caller> + use<> {
-        core::mem::take(self).awaited.drain()
+        core::mem::take(self).pending.drain()
     }
 
     /// Completes a partition's matching deletions with `code`. Returns the responses that are now
     /// complete.
-    fn settle(
+    fn complete(
         &mut self,
         number: PartitionNumber,
         code: ErrorCode,
-        is_over: impl Fn(u64, Deleted) -> bool,
+        is_complete: impl Fn(u64, Deleted) -> bool,
     ) -> Vec<(Caller, DeleteRecordsResponse)> {
-        let end = |deletion: &mut Deletion, Deleted { place: (topic, partition), .. }: Deleted| {
+        let end = |deletion: &mut Deletion,
+                   Deleted { position: (topic, partition), .. }: Deleted| {
             if code.is_error() {
                 let result = &mut deletion.response.topics[topic].partitions[partition];
                 (result.error_code, result.low_watermark) = (code, -1);
             }
         };
-        let done = self.awaited.settle(number, is_over, end).into_iter();
+        let done = self.pending.complete(number, is_complete, end).into_iter();
         let answer = |(id, caller, deletion): (u64, Caller, Deletion)| {
             self.deadlines.remove(&(deletion.deadline, id));
             (caller, deletion.response)
@@ -88,21 +89,21 @@ impl Node {
         caller: Caller,
         request: DeleteRecordsRequest,
     ) {
-        let (mut response, mut awaited) = (DeleteRecordsResponse::default(), Vec::new());
+        let (mut response, mut pending) = (DeleteRecordsResponse::default(), Vec::new());
         for (topic_at, topic) in request.topics.into_iter().enumerate() {
             let mut partitions = Vec::with_capacity(topic.partitions.len());
-            let may = self.asking(caller).may_topic(Operation::Delete, &topic.name);
-            for (at, asked) in topic.partitions.iter().enumerate() {
-                let (index, offset) = (asked.partition_index, asked.offset);
+            let may = self.permissions(caller).may_topic(Operation::Delete, &topic.name);
+            for (at, requested) in topic.partitions.iter().enumerate() {
+                let (index, offset) = (requested.partition_index, requested.offset);
                 let deleted = match may {
                     true => self.delete_records(now, &topic.name, index, offset),
                     false => Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED),
                 };
                 if let Ok((number, below)) = deleted {
-                    awaited.push((number, Deleted { place: (topic_at, at), below }));
+                    pending.push((number, Deleted { position: (topic_at, at), below }));
                 }
                 partitions.push(DeleteRecordsPartitionResult {
-                    partition_index: asked.partition_index,
+                    partition_index: requested.partition_index,
                     low_watermark: deleted.map_or(-1, |(_, below)| below.0),
                     error_code: deleted.err().unwrap_or_default(),
                 });
@@ -110,12 +111,12 @@ impl Node {
             response.topics.push(DeleteRecordsTopicResult { name: topic.name, partitions });
         }
         let deadline = now.plus_ms(u64::try_from(request.timeout_ms).unwrap_or(0));
-        if awaited.is_empty() || self.settings.unguarded.answers_deletions_early {
-            return self.answer_deletions(Vec::from([(caller, response)]));
+        if pending.is_empty() || self.settings.unguarded.answers_deletions_early {
+            return self.respond_to_deletions(Vec::from([(caller, response)]));
         }
-        let id = self.deletions.awaited.add(caller, Deletion { response, deadline }, &awaited);
+        let id = self.deletions.pending.add(caller, Deletion { response, deadline }, &pending);
         self.deletions.deadlines.insert((deadline, id));
-        for (number, _) in awaited {
+        for (number, _) in pending {
             self.moved(now, number);
         }
     }
@@ -164,14 +165,14 @@ impl Node {
     pub(super) fn advance_deletions(&mut self, number: PartitionNumber) {
         let Ok(leader) = self.replicas.leader(number) else { return };
         let is_gone = |_, deleted: Deleted| leader.is_deleted_below(deleted.below);
-        let done = self.deletions.settle(number, ErrorCode::NONE, is_gone);
-        self.answer_deletions(done);
+        let done = self.deletions.complete(number, ErrorCode::NONE, is_gone);
+        self.respond_to_deletions(done);
     }
 
     /// Fails a partition's pending deletions, because this gateway can no longer confirm them.
     pub(super) fn fail_deletions(&mut self, number: PartitionNumber, code: ErrorCode) {
-        let failed = self.deletions.settle(number, code, |_, _| true);
-        self.answer_deletions(failed);
+        let failed = self.deletions.complete(number, code, |_, _| true);
+        self.respond_to_deletions(failed);
     }
 
     pub(super) fn expire_deletions(&mut self, now: Time) {
@@ -179,17 +180,17 @@ impl Node {
             && time <= now
         {
             self.deletions.deadlines.remove(&(time, id));
-            let open = self.deletions.awaited.partitions_of(id);
+            let open = self.deletions.pending.partitions_of(id);
             let open = open.filter(|number| self.replicas.is_followed(*number));
             for number in open.collect::<Vec<PartitionNumber>>() {
                 let code = ErrorCode::REQUEST_TIMED_OUT;
-                let expired = self.deletions.settle(number, code, |one, _| one == id);
-                self.answer_deletions(expired);
+                let expired = self.deletions.complete(number, code, |one, _| one == id);
+                self.respond_to_deletions(expired);
             }
         }
     }
 
-    fn answer_deletions(&mut self, done: Vec<(Caller, DeleteRecordsResponse)>) {
+    fn respond_to_deletions(&mut self, done: Vec<(Caller, DeleteRecordsResponse)>) {
         for (caller, response) in done {
             for result in response.topics.iter().flat_map(|topic| &topic.partitions) {
                 self.counts.error(ApiKey::DeleteRecords, result.error_code);

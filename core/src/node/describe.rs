@@ -22,7 +22,7 @@ use weir_protocol::wire::topics::{
 };
 
 /// The maximum number of partitions in one response: Kafka's `max.request.partition.size.limit`.
-const PARTITIONS_PER_ANSWER: i32 = 2000;
+const PARTITIONS_PER_RESPONSE: i32 = 2000;
 
 /// The name that tools see for a gateway's only log directory.
 const LOG_DIR: &str = "flash.log";
@@ -35,11 +35,11 @@ impl Node {
     ) {
         let first = request.cursor.as_ref().map_or("", |cursor| cursor.topic_name.as_str());
         let first_index = request.cursor.as_ref().map_or(0, |cursor| cursor.partition_index.max(0));
-        let asking = self.asking(caller);
+        let permissions = self.permissions(caller);
         let mut names: Vec<&str> = match request.topics.is_empty() {
             true => {
                 let topics = self.image.topics_from(first).map(|topic| topic.name.as_str());
-                topics.filter(|name| asking.may_topic(Operation::Describe, name)).collect()
+                topics.filter(|name| permissions.may_topic(Operation::Describe, name)).collect()
             }
             false => request.topics.iter().map(|topic| topic.name.as_str()).collect(),
         };
@@ -47,7 +47,7 @@ impl Node {
         names.dedup();
         let limit = request.response_partition_limit;
         let mut left =
-            if limit > 0 { limit.min(PARTITIONS_PER_ANSWER) } else { PARTITIONS_PER_ANSWER };
+            if limit > 0 { limit.min(PARTITIONS_PER_RESPONSE) } else { PARTITIONS_PER_RESPONSE };
         let mut response = DescribeTopicPartitionsResponse::default();
         for name in names.into_iter().filter(|name| *name >= first) {
             if left == 0 {
@@ -56,7 +56,7 @@ impl Node {
                 break;
             }
             let from = if name == first { first_index } else { 0 };
-            let topic = match asking.topic(&self.image, name, Operation::Describe) {
+            let topic = match permissions.topic(&self.image, name, Operation::Describe) {
                 Ok(topic) => topic,
                 Err(code) => {
                     response.topics.push(unknown(name, code));
@@ -66,7 +66,7 @@ impl Node {
             let count = topic.partitions.len() as i32;
             let end = count.min(from.saturating_add(left));
             response.topics.push(DescribeTopicPartitionsResponseTopic {
-                topic_authorized_operations: asking.operations(
+                topic_authorized_operations: permissions.operations(
                     TOPIC_OPERATIONS,
                     ResourceType::Topic,
                     name,
@@ -130,10 +130,10 @@ impl Node {
             let partitions = (0..).zip(&topic.partitions);
             self.sizes(&topic.name, partitions.map(|(index, number)| (index, *number)))
         };
-        let some = |asked: &DescribableLogDirTopic| {
-            let topic = self.image.topic(&asked.topic)?;
+        let some = |requested: &DescribableLogDirTopic| {
+            let topic = self.image.topic(&requested.topic)?;
             let known = |index: &i32| Some((*index, topic.partition(*index)?));
-            Some(self.sizes(&topic.name, asked.partitions.iter().filter_map(known)))
+            Some(self.sizes(&topic.name, requested.partitions.iter().filter_map(known)))
         };
         let topics: Vec<DescribeLogDirsTopic> = match &request.topics {
             None => self.image.topics_by_name().map(whole).collect(),

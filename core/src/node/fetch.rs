@@ -16,8 +16,8 @@ mod read;
 mod response;
 
 use super::connections::Caller;
-use super::fetch_sessions::{Kind, Sessions, TopicKey, Wanted};
-use super::identity::Asking;
+use super::fetch_sessions::{RequestedPartition, SessionKind, Sessions, TopicKey};
+use super::identity::Permissions;
 use super::lazy::Ends;
 use super::read_context::ReadContext;
 use super::replication::Replicas;
@@ -65,7 +65,7 @@ pub(super) struct Fetches {
 #[derive(Debug)]
 struct Fetch {
     caller: Caller,
-    kind: Kind,
+    kind: SessionKind,
     /// The consumer's `client.rack` (KIP-392).
     rack: String,
     targets: Vec<Target>,
@@ -79,7 +79,7 @@ struct Fetch {
 
 #[derive(Debug)]
 struct Target {
-    wanted: Wanted,
+    requested: RequestedPartition,
     /// Whether to stop at the last stable offset.
     read_committed: bool,
     /// The partition, or the error to return for it.
@@ -92,7 +92,7 @@ struct Target {
 struct Reading {
     fetch: Fetch,
     /// The result for each target.
-    found: Vec<Found>,
+    found: Vec<PartitionResult>,
     /// The number of disk reads in flight.
     outstanding: usize,
     bytes_max: usize,
@@ -100,7 +100,7 @@ struct Reading {
 
 /// The result of reading one target.
 #[derive(Debug, Default)]
-struct Found {
+struct PartitionResult {
     error_code: ErrorCode,
     high_watermark: i64,
     last_stable_offset: i64,
@@ -112,10 +112,16 @@ struct Found {
     nearby: Option<NodeId>,
 }
 
-impl Found {
-    fn error(error_code: ErrorCode) -> Found {
+impl PartitionResult {
+    fn error(error_code: ErrorCode) -> PartitionResult {
         let (high_watermark, last_stable_offset, log_start) = (-1, -1, -1);
-        Found { error_code, high_watermark, last_stable_offset, log_start, ..Found::default() }
+        PartitionResult {
+            error_code,
+            high_watermark,
+            last_stable_offset,
+            log_start,
+            ..PartitionResult::default()
+        }
     }
 }
 
@@ -162,24 +168,24 @@ impl Fetches {
 
 impl Target {
     fn new(
-        (asking, image): (Asking<'_>, &Image),
+        (permissions, image): (Permissions<'_>, &Image),
         replicas: &Replicas,
         nearby: bool,
         read_committed: bool,
-        wanted: Wanted,
+        requested: RequestedPartition,
     ) -> Target {
-        let topic = match &wanted.topic {
-            TopicKey::Name(name) => asking.topic(image, name, Operation::Read),
-            TopicKey::Id(id) => asking.topic_by_id(image, *id, Operation::Read),
+        let topic = match &requested.topic {
+            TopicKey::Name(name) => permissions.topic(image, name, Operation::Read),
+            TopicKey::Id(id) => permissions.topic_by_id(image, *id, Operation::Read),
         };
         let partition = topic.and_then(|topic| {
-            let known = topic.partition(wanted.partition);
+            let known = topic.partition(requested.partition);
             known.ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)
         });
-        let epoch = wanted.current_leader_epoch;
+        let epoch = requested.current_leader_epoch;
         let partition = partition
             .and_then(|number| replicas.check_reader(number, nearby, epoch).map(|()| number));
-        Target { counted: Offset(wanted.from), wanted, read_committed, partition }
+        Target { counted: Offset(requested.from), requested, read_committed, partition }
     }
 
     /// Whether the partition is unknown, or the client is not authorized to read it.
@@ -201,11 +207,11 @@ impl Target {
             return true;
         }
         // A new leader's high watermark may be below what consumers have already seen.
-        if replicas.is_unsettled(number) {
+        if replicas.is_high_watermark_stale(number) {
             return false;
         }
         let Some(view) = log.partition(number) else { return true };
-        let from = Offset(self.wanted.from);
+        let from = Offset(self.requested.from);
         if from < view.log_start || from > view.log_end {
             return true;
         }
@@ -252,7 +258,7 @@ impl Fetches {
         request: FetchRequest,
         quota_bytes: usize,
     ) {
-        let (kind, wanted) = match self.sessions.resolve(now, rng, caller.version, &request) {
+        let (kind, requested) = match self.sessions.resolve(now, rng, caller.version, &request) {
             Ok(resolved) => resolved,
             Err(error_code) => {
                 cx.clients.count_error(ApiKey::Fetch, error_code);
@@ -261,15 +267,15 @@ impl Fetches {
             }
         };
         let bytes_max = quota_bytes.min(limits::FETCH_BYTES_MAX);
-        let asking = cx.clients.asking(caller);
-        let (known, replicas) = ((asking, cx.image), &*cx.replicas);
+        let permissions = cx.clients.permissions(caller);
+        let (known, replicas) = ((permissions, cx.image), &*cx.replicas);
         let (nearby, committed) = (caller.version >= NEARBY, request.isolation_level == 1);
         let mut fetch = Fetch {
             caller,
             kind,
-            targets: wanted
+            targets: requested
                 .into_iter()
-                .map(|wanted| Target::new(known, replicas, nearby, committed, wanted))
+                .map(|requested| Target::new(known, replicas, nearby, committed, requested))
                 .collect(),
             rack: request.rack_id,
             bytes_max: usize::try_from(request.max_bytes).unwrap_or(0).min(bytes_max),
@@ -331,27 +337,28 @@ impl Fetches {
     }
 
     fn read(&mut self, cx: &mut ReadContext<'_>, fetch: Fetch) {
-        let Some(bytes_max) = cx.room.share(fetch.bytes_max) else {
+        let Some(bytes_max) = cx.response_memory.share(fetch.bytes_max) else {
             return self.queue.push_back(fetch);
         };
         let key = (fetch.caller.conn, fetch.caller.sequence);
         let mut found = Vec::with_capacity(fetch.targets.len());
         let (mut bytes_left, mut any, mut outstanding) = (bytes_max, false, 0);
         for (at, target) in fetch.targets.iter().enumerate() {
-            let bytes_max = usize::try_from(target.wanted.bytes_max).unwrap_or(0).min(bytes_left);
-            let from = Offset(target.wanted.from);
+            let bytes_max =
+                usize::try_from(target.requested.bytes_max).unwrap_or(0).min(bytes_left);
+            let from = Offset(target.requested.from);
             let nearby = preferred_replica(cx, &fetch, target);
             let bytes_max = if nearby.is_some() { 0 } else { bytes_max };
             let at_least_one = !any && nearby.is_none();
             let (one, answer) =
                 read_one(cx.log, cx.replicas, target, from, bytes_max, at_least_one);
-            let one = Found { nearby, ..one };
+            let one = PartitionResult { nearby, ..one };
             match answer {
                 Answer::Now(records) => {
                     any |= !records.is_empty();
                     let bytes = records.iter().map(|batch| batch.len()).sum();
                     bytes_left = bytes_left.saturating_sub(bytes);
-                    found.push(Found { records, ..one });
+                    found.push(PartitionResult { records, ..one });
                 }
                 Answer::Later(ticket) => {
                     any = true;
@@ -365,7 +372,7 @@ impl Fetches {
         match outstanding {
             0 => self.respond(cx, fetch, found),
             _ => {
-                cx.room.begin_read(bytes_max);
+                cx.response_memory.begin_read(bytes_max);
                 let reading = Reading { fetch, found, outstanding, bytes_max };
                 self.reading.insert(key, reading);
             }
@@ -381,13 +388,13 @@ impl Fetches {
         let Some((key, at)) = self.tickets.remove(&ticket) else { return };
         let Some(reading) = self.reading.get_mut(&key) else { return };
         let Some(target) = reading.fetch.targets.get(at) else { return };
-        let from = Offset(target.wanted.from);
+        let from = Offset(target.requested.from);
         let answer = match result {
             Ok(batches) => Ok(batches),
             Err(FetchError::Damaged { until })
-                if !target.partition.is_ok_and(|it| cx.replicas.may_come_back(it, until)) =>
+                if !target.partition.is_ok_and(|it| cx.replicas.may_be_repaired(it, until)) =>
             {
-                let bytes_max = usize::try_from(target.wanted.bytes_max).unwrap_or(0);
+                let bytes_max = usize::try_from(target.requested.bytes_max).unwrap_or(0);
                 match read_one(cx.log, cx.replicas, target, until, bytes_max, true) {
                     (_, Answer::Later(ticket)) => {
                         self.tickets.insert(ticket, (key, at));
@@ -407,14 +414,14 @@ impl Fetches {
         if let Some(found) = reading.found.get_mut(at) {
             match answer {
                 Ok(batches) => found.records = batches,
-                Err(error_code) => *found = Found::error(error_code),
+                Err(error_code) => *found = PartitionResult::error(error_code),
             }
         }
         reading.outstanding -= 1;
         if reading.outstanding == 0
             && let Some(reading) = self.reading.remove(&key)
         {
-            cx.room.end_read(reading.bytes_max);
+            cx.response_memory.end_read(reading.bytes_max);
             self.respond(cx, reading.fetch, reading.found);
             self.read_queued(cx);
         }
@@ -422,7 +429,7 @@ impl Fetches {
 
     /// Reads for the queued fetches while response memory is available.
     pub fn read_queued(&mut self, cx: &mut ReadContext<'_>) {
-        while cx.room.share(0).is_some()
+        while cx.response_memory.share(0).is_some()
             && let Some(fetch) = self.queue.pop_front()
         {
             self.read(cx, fetch);
@@ -439,7 +446,7 @@ fn preferred_replica(cx: &ReadContext<'_>, fetch: &Fetch, target: &Target) -> Op
         cx.image,
         target.partition.ok()?,
         &fetch.rack,
-        Offset(target.wanted.from),
+        Offset(target.requested.from),
     )
 }
 

@@ -31,32 +31,32 @@ pub(super) enum TopicKey {
 
 /// A partition to fetch.
 #[derive(Clone, Debug)]
-pub(super) struct Wanted {
+pub(super) struct RequestedPartition {
     pub topic: TopicKey,
     pub partition: i32,
     pub from: i64,
     pub bytes_max: i32,
     pub current_leader_epoch: i32,
     /// The high watermark and log start offset last sent to the session's client.
-    pub told: Option<(i64, i64)>,
+    pub sent: Option<(i64, i64)>,
 }
 
-impl Wanted {
-    fn new(topic: TopicKey, partition: &FetchPartition) -> Wanted {
-        Wanted {
+impl RequestedPartition {
+    fn new(topic: TopicKey, partition: &FetchPartition) -> RequestedPartition {
+        RequestedPartition {
             topic,
             partition: partition.partition,
             from: partition.fetch_offset,
             bytes_max: partition.partition_max_bytes,
             current_leader_epoch: partition.current_leader_epoch,
-            told: None,
+            sent: None,
         }
     }
 }
 
 /// The relation of a fetch to a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum SessionKind {
     Sessionless,
     /// A full fetch, whose response carries the id of the new session.
     Opened(i32),
@@ -69,7 +69,7 @@ struct Session {
     epoch: i32,
     by_id: bool,
     /// The partitions, in the order in which they are read.
-    partitions: BTreeMap<u64, Wanted>,
+    partitions: BTreeMap<u64, RequestedPartition>,
     turns: BTreeMap<(TopicKey, i32), u64>,
     next_turn: u64,
     used: Time,
@@ -93,16 +93,16 @@ impl Sessions {
         rng: &mut Rng,
         version: i16,
         request: &FetchRequest,
-    ) -> Result<(Kind, Vec<Wanted>), ErrorCode> {
+    ) -> Result<(SessionKind, Vec<RequestedPartition>), ErrorCode> {
         let by_id = version >= 13;
         if request.session_epoch <= 0 {
             self.remove(request.session_id);
-            let wanted = named(request, by_id);
-            if request.session_epoch < 0 || wanted.is_empty() {
-                return Ok((Kind::Sessionless, wanted));
+            let requested = named(request, by_id);
+            if request.session_epoch < 0 || requested.is_empty() {
+                return Ok((SessionKind::Sessionless, requested));
             }
-            let kind = self.open(now, rng, by_id, &wanted);
-            return Ok((kind, wanted));
+            let kind = self.open(now, rng, by_id, &requested);
+            return Ok((kind, requested));
         }
         let id = request.session_id;
         let session = self.by_id.get_mut(&id).ok_or(ErrorCode::FETCH_SESSION_ID_NOT_FOUND)?;
@@ -121,35 +121,45 @@ impl Sessions {
                 session.forget(&(key.clone(), *partition));
             }
         }
-        for wanted in named(request, by_id) {
-            session.put(wanted);
+        for requested in named(request, by_id) {
+            session.put(requested);
         }
         self.partitions += session.partitions.len();
-        let wanted: Vec<Wanted> = session.partitions.values().cloned().collect();
+        let requested: Vec<RequestedPartition> = session.partitions.values().cloned().collect();
         if session.partitions.is_empty() {
             self.by_id.remove(&id);
-            return Ok((Kind::Sessionless, wanted));
+            return Ok((SessionKind::Sessionless, requested));
         }
         if self.partitions > limits::FETCH_PARTITIONS_MAX {
             self.remove(id);
             return Err(ErrorCode::FETCH_SESSION_ID_NOT_FOUND);
         }
-        Ok((Kind::Incremental(id), wanted))
+        Ok((SessionKind::Incremental(id), requested))
     }
 
     /// Records the offsets sent to the client, and moves partitions that had records to the end.
-    pub fn told(&mut self, kind: Kind, told: impl Iterator<Item = (TopicKey, i32, Told)>) {
-        let (Kind::Opened(id) | Kind::Incremental(id)) = kind else { return };
+    pub fn sent(
+        &mut self,
+        kind: SessionKind,
+        sent: impl Iterator<Item = (TopicKey, i32, SentOffsets)>,
+    ) {
+        let (SessionKind::Opened(id) | SessionKind::Incremental(id)) = kind else { return };
         let Some(session) = self.by_id.get_mut(&id) else { return };
-        for (topic, partition, told) in told {
-            session.told(&(topic, partition), told);
+        for (topic, partition, sent) in sent {
+            session.sent(&(topic, partition), sent);
         }
     }
 
-    fn open(&mut self, now: Time, rng: &mut Rng, by_id: bool, wanted: &[Wanted]) -> Kind {
+    fn open(
+        &mut self,
+        now: Time,
+        rng: &mut Rng,
+        by_id: bool,
+        requested: &[RequestedPartition],
+    ) -> SessionKind {
         let full = |sessions: &Sessions| {
             sessions.by_id.len() >= limits::FETCH_SESSIONS_MAX
-                || sessions.partitions + wanted.len() > limits::FETCH_PARTITIONS_MAX
+                || sessions.partitions + requested.len() > limits::FETCH_PARTITIONS_MAX
         };
         while full(self) {
             let idlest = self.by_id.iter().min_by_key(|(_, session)| session.used);
@@ -163,7 +173,7 @@ impl Sessions {
                         limits::FETCH_SESSIONS_MAX,
                         limits::FETCH_PARTITIONS_MAX
                     );
-                    return Kind::Sessionless;
+                    return SessionKind::Sessionless;
                 }
             }
         }
@@ -181,12 +191,12 @@ impl Sessions {
             next_turn: 0,
             used: now,
         };
-        for wanted in wanted {
-            session.put(wanted.clone());
+        for requested in requested {
+            session.put(requested.clone());
         }
         self.partitions += session.partitions.len();
         self.by_id.insert(id, session);
-        Kind::Opened(id)
+        SessionKind::Opened(id)
     }
 
     fn remove(&mut self, id: i32) {
@@ -198,20 +208,20 @@ impl Sessions {
 
 /// The state of one partition as sent in a response.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Told {
+pub(super) struct SentOffsets {
     pub high_watermark: i64,
     pub log_start: i64,
     pub had_records: bool,
 }
 
 impl Session {
-    fn put(&mut self, wanted: Wanted) {
-        let key = (wanted.topic.clone(), wanted.partition);
+    fn put(&mut self, requested: RequestedPartition) {
+        let key = (requested.topic.clone(), requested.partition);
         match self.turns.get(&key).and_then(|turn| self.partitions.get_mut(turn)) {
-            Some(known) => *known = Wanted { told: known.told, ..wanted },
+            Some(known) => *known = RequestedPartition { sent: known.sent, ..requested },
             None => {
                 self.turns.insert(key, self.next_turn);
-                self.partitions.insert(self.next_turn, wanted);
+                self.partitions.insert(self.next_turn, requested);
                 self.next_turn += 1;
             }
         }
@@ -223,26 +233,26 @@ impl Session {
         }
     }
 
-    fn told(&mut self, key: &(TopicKey, i32), told: Told) {
+    fn sent(&mut self, key: &(TopicKey, i32), sent: SentOffsets) {
         let Some(turn) = self.turns.get_mut(key) else { return };
-        let Some(mut wanted) = self.partitions.remove(turn) else { return };
-        wanted.told = Some((told.high_watermark, told.log_start));
-        if told.had_records {
+        let Some(mut requested) = self.partitions.remove(turn) else { return };
+        requested.sent = Some((sent.high_watermark, sent.log_start));
+        if sent.had_records {
             *turn = self.next_turn;
             self.next_turn += 1;
         }
-        self.partitions.insert(*turn, wanted);
+        self.partitions.insert(*turn, requested);
     }
 }
 
 /// Returns the partitions listed in the request itself.
-fn named(request: &FetchRequest, by_id: bool) -> Vec<Wanted> {
-    let mut wanted = Vec::new();
+fn named(request: &FetchRequest, by_id: bool) -> Vec<RequestedPartition> {
+    let mut requested = Vec::new();
     for topic in &request.topics {
         let key = topic_key(by_id, &topic.topic, topic.topic_id);
-        wanted.extend(topic.partitions.iter().map(|p| Wanted::new(key.clone(), p)));
+        requested.extend(topic.partitions.iter().map(|p| RequestedPartition::new(key.clone(), p)));
     }
-    wanted
+    requested
 }
 
 fn topic_key(by_id: bool, name: &str, id: TopicId) -> TopicKey {

@@ -12,7 +12,7 @@
 //! transaction is not hanging if its producer has written in the meantime.
 
 use super::Node;
-use super::coordinators::EnrolmentFor;
+use super::coordinators::VerificationFor;
 use crate::metadata::TRANSACTION_STATE;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -21,7 +21,7 @@ use weir_protocol::error::ErrorCode;
 use weir_protocol::types::{NodeId, Offset, PartitionNumber, Time};
 use weir_protocol::wire::txn::*;
 
-const LOOK_EVERY_MS: u64 = 60_000;
+const CHECK_EVERY_MS: u64 = 60_000;
 
 /// The number of consecutive checks in which a transaction must be unknown before it is aborted.
 const UNKNOWN_TIMES: u32 = 2;
@@ -59,11 +59,11 @@ pub(super) fn is_unknown(code: ErrorCode) -> bool {
 
 impl Node {
     /// Runs the periodic check for transactions that have been open for a minute, if it is due.
-    pub(super) fn look_for_hanging(&mut self, now: Time) {
-        if now < self.hanging.next || !self.asks_coordinators() {
+    pub(super) fn check_hanging(&mut self, now: Time) {
+        if now < self.hanging.next || !self.verifies_transactions() {
             return;
         }
-        self.hanging.next = now.plus_ms(LOOK_EVERY_MS);
+        self.hanging.next = now.plus_ms(CHECK_EVERY_MS);
         let mut open = BTreeMap::new();
         for (number, _) in self.log.partitions() {
             let view = self.log.partition(number).filter(|_| self.replicas.leader(number).is_ok());
@@ -79,14 +79,13 @@ impl Node {
         }
         let old = open.iter().filter(|(_, (_, is_old))| *is_old);
         let producers: BTreeSet<i64> = old.map(|((_, producer_id), _)| *producer_id).collect();
-        self.hanging.open =
-            open.into_iter().map(|(place, (suspect, _))| (place, suspect)).collect();
+        self.hanging.open = open.into_iter().map(|(key, (suspect, _))| (key, suspect)).collect();
         if !producers.is_empty() {
-            self.ask_for_producers(now, producers.into_iter().collect());
+            self.look_up_producers(now, producers.into_iter().collect());
         }
     }
 
-    fn ask_for_producers(&mut self, now: Time, producer_id_filters: Vec<i64>) {
+    fn look_up_producers(&mut self, now: Time, producer_id_filters: Vec<i64>) {
         let Some(topic) = self.image.topic(TRANSACTION_STATE) else { return };
         let partitions = (0..topic.partitions.len() as i32).map(|index| topic.partition(index));
         let leaders = partitions.map(|number| self.known_leader(number?));
@@ -96,20 +95,23 @@ impl Node {
         (self.hanging.left, self.hanging.ids) = (leaders.len(), Some(BTreeMap::new()));
         let request = ListTransactionsRequest { producer_id_filters, ..Default::default() };
         for leader in leaders {
-            self.ask_for_transactions(now, leader, &request);
+            self.send_list_transactions(now, leader, &request);
         }
     }
 
     /// Handles a coordinator's ListTransactions response.
-    pub(super) fn on_transactions_told(
+    pub(super) fn on_transactions_listed(
         &mut self,
         now: Time,
         response: Option<ListTransactionsResponse>,
     ) {
         self.hanging.left = self.hanging.left.saturating_sub(1);
         match (response.filter(|it| !it.error_code.is_error()), &mut self.hanging.ids) {
-            (Some(told), Some(ids)) => ids.extend(
-                told.transaction_states.into_iter().map(|it| (it.producer_id, it.transactional_id)),
+            (Some(listed), Some(ids)) => ids.extend(
+                listed
+                    .transaction_states
+                    .into_iter()
+                    .map(|it| (it.producer_id, it.transactional_id)),
             ),
             _ => self.hanging.ids = None,
         }
@@ -117,15 +119,15 @@ impl Node {
             return;
         }
         let Some(ids) = self.hanging.ids.take() else { return };
-        let places: Vec<TransactionKey> = self.hanging.open.keys().copied().collect();
-        for (number, producer_id) in places {
+        let keys: Vec<TransactionKey> = self.hanging.open.keys().copied().collect();
+        for (number, producer_id) in keys {
             let view = self.log.partition(number);
             let epoch = view.and_then(|view| view.producers.epoch_of(producer_id));
             let (Some((name, index)), Some(producer_epoch)) = (self.name_of(number), epoch) else {
                 continue;
             };
             let Some(transactional_id) = ids.get(&producer_id).cloned() else {
-                self.on_suspect_judged(now, (number, producer_id), false);
+                self.on_suspect_checked(now, (number, producer_id), false);
                 continue;
             };
             let topics = Vec::from([AddPartitionsToTxnTopic { name, partitions: [index].into() }]);
@@ -136,13 +138,17 @@ impl Node {
                 verify_only: true,
                 topics,
             };
-            self.ask_enrolment(now, transaction, EnrolmentFor::Suspect((number, producer_id)));
+            self.verify_transaction(
+                now,
+                transaction,
+                VerificationFor::Suspect((number, producer_id)),
+            );
         }
     }
 
-    pub(super) fn on_suspect_judged(&mut self, now: Time, place: TransactionKey, is_known: bool) {
-        let (number, producer_id) = place;
-        let Some(suspect) = self.hanging.open.get_mut(&place) else { return };
+    pub(super) fn on_suspect_checked(&mut self, now: Time, key: TransactionKey, is_known: bool) {
+        let (number, producer_id) = key;
+        let Some(suspect) = self.hanging.open.get_mut(&key) else { return };
         suspect.unknown = if is_known { 0 } else { suspect.unknown + 1 };
         let (unknown, last) = (suspect.unknown, suspect.last);
         let view = self.log.partition(number);
@@ -150,7 +156,7 @@ impl Node {
         if unknown < UNKNOWN_TIMES || !is_same {
             return;
         }
-        self.hanging.open.remove(&place);
+        self.hanging.open.remove(&key);
         let Some((name, index)) = self.name_of(number) else { return };
         let view = self.log.partition(number);
         let active = view.and_then(|view| {

@@ -14,11 +14,11 @@ pub(super) struct Identity {
     /// Whether the connection is safe from eavesdropping.
     pub encrypted: bool,
     /// The access level under the current users and ACLs, cached between requests.
-    pub standing: Standing,
+    pub access_level: AccessLevel,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Standing {
+pub(super) enum AccessLevel {
     /// Must log in first.
     Unauthenticated,
     /// Is subject to the ACLs.
@@ -34,7 +34,7 @@ impl Default for Identity {
             principal: Principal::Gateway,
             host: String::new(),
             encrypted: true,
-            standing: Standing::Administrator,
+            access_level: AccessLevel::Administrator,
         }
     }
 }
@@ -42,12 +42,12 @@ impl Default for Identity {
 impl Identity {
     pub fn new(principal: Principal, host: String, encrypted: bool, rights: &Rights) -> Identity {
         let mut identity = Identity { principal, host, encrypted, ..Identity::default() };
-        identity.judge(rights);
+        identity.reauthorize(rights);
         identity
     }
 
     /// Returns the identity used for a client that has disconnected or is unknown.
-    pub fn nobody(rights: &Rights) -> Identity {
+    pub fn unknown(rights: &Rights) -> Identity {
         Identity::new(Principal::Anonymous, String::new(), false, rights)
     }
 
@@ -56,50 +56,50 @@ impl Identity {
     }
 
     /// Recomputes the access level from the given users and ACLs.
-    pub fn judge(&mut self, rights: &Rights) {
+    pub fn reauthorize(&mut self, rights: &Rights) {
         let client = self.client();
-        self.standing = match rights.lets_in(&client) {
-            _ if rights.is_administrator(&client) => Standing::Administrator,
-            true => Standing::Client,
-            false => Standing::Unauthenticated,
+        self.access_level = match rights.lets_in(&client) {
+            _ if rights.is_administrator(&client) => AccessLevel::Administrator,
+            true => AccessLevel::Client,
+            false => AccessLevel::Unauthenticated,
         };
     }
 }
 
 /// Authorizes operations for the client of one request.
 #[derive(Clone, Copy)]
-pub(super) struct Asking<'a> {
+pub(super) struct Permissions<'a> {
     client: Client<'a>,
-    standing: Standing,
+    access_level: AccessLevel,
     rights: &'a Rights,
 }
 
 static ANONYMOUS: Principal = Principal::Anonymous;
 
-impl<'a> Asking<'a> {
-    pub fn new(identity: Option<&'a Identity>, rights: &'a Rights) -> Asking<'a> {
-        let (client, standing) = match identity {
-            Some(identity) => (identity.client(), identity.standing),
+impl<'a> Permissions<'a> {
+    pub fn new(identity: Option<&'a Identity>, rights: &'a Rights) -> Permissions<'a> {
+        let (client, access_level) = match identity {
+            Some(identity) => (identity.client(), identity.access_level),
             None => {
-                let nobody = Identity::nobody(rights);
-                (Client { principal: &ANONYMOUS, host: "" }, nobody.standing)
+                let unknown = Identity::unknown(rights);
+                (Client { principal: &ANONYMOUS, host: "" }, unknown.access_level)
             }
         };
-        Asking { client, standing, rights }
+        Permissions { client, access_level, rights }
     }
 
     /// Whether the client has all permissions, so that no ACL lookup is needed.
     pub fn is_administrator(self) -> bool {
-        self.standing == Standing::Administrator
+        self.access_level == AccessLevel::Administrator
     }
 
     pub fn may(self, operation: Operation, resource: ResourceType, name: &str) -> bool {
-        match self.standing {
-            Standing::Administrator => true,
-            Standing::Client => {
+        match self.access_level {
+            AccessLevel::Administrator => true,
+            AccessLevel::Client => {
                 self.rights.decide_by_acls(&self.client, operation, resource, name).is_allowed()
             }
-            Standing::Unauthenticated => false,
+            AccessLevel::Unauthenticated => false,
         }
     }
 
@@ -137,7 +137,7 @@ impl<'a> Asking<'a> {
     }
 
     /// Whether the client may write to at least one topic.
-    pub fn may_write_something(self) -> bool {
+    pub fn may_write_any_topic(self) -> bool {
         self.is_administrator()
             || self.rights.allows_any(&self.client, Operation::Write, ResourceType::Topic)
     }

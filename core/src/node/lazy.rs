@@ -111,9 +111,10 @@ impl Node {
         let ends = match &request {
             AnyRequest::ListOffsets(request) if !self.measures_lag(caller.conn) => {
                 self.lazy.ends_of(&mut request.topics.iter().flat_map(|topic| {
-                    let asked = topic.partitions.iter();
-                    let asked = asked.filter(|it| it.timestamp != super::list_offsets::EARLIEST);
-                    asked.filter_map(|it| number(&topic.name, it.partition_index))
+                    let requested = topic.partitions.iter();
+                    let requested =
+                        requested.filter(|it| it.timestamp != super::list_offsets::EARLIEST);
+                    requested.filter_map(|it| number(&topic.name, it.partition_index))
                 }))
             }
             AnyRequest::DeleteRecords(request) => {

@@ -95,25 +95,25 @@ impl Searches {
         let mut response = ListOffsetsResponse::default();
         for (topic_at, topic) in request.topics.into_iter().enumerate() {
             let mut partitions = alloc::vec::Vec::with_capacity(topic.partitions.len());
-            let may = cx.clients.asking(caller).may_topic(Operation::Describe, &topic.name);
-            for (at, asked) in topic.partitions.iter().enumerate() {
-                let fresh = seen.insert((topic.name.clone(), asked.partition_index));
+            let may = cx.clients.permissions(caller).may_topic(Operation::Describe, &topic.name);
+            for (at, requested) in topic.partitions.iter().enumerate() {
+                let fresh = seen.insert((topic.name.clone(), requested.partition_index));
                 let answer = match fresh {
                     _ if !may => Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED),
-                    true => list_offset(cx, caller.version, &topic.name, asked, up_to),
+                    true => list_offset(cx, caller.version, &topic.name, requested, up_to),
                     false => Err(ErrorCode::INVALID_REQUEST),
                 };
                 let mut one = ListOffsetsPartitionResponse {
-                    partition_index: asked.partition_index,
+                    partition_index: requested.partition_index,
                     ..ListOffsetsPartitionResponse::default()
                 };
                 match answer {
                     Ok(Listed::Found(hit)) => fill(&mut one, hit),
                     Ok(Listed::Searched { ticket, end }) => {
                         outstanding += 1;
-                        let place =
+                        let position =
                             PendingPartition { search, topic: topic_at, partition: at, end };
-                        self.tickets.insert(ticket, place);
+                        self.tickets.insert(ticket, position);
                     }
                     Err(code) => {
                         cx.clients.count_error(ApiKey::ListOffsets, code);
@@ -136,18 +136,18 @@ impl Searches {
         ticket: Ticket,
         result: Result<Option<TimestampHit>, FetchError>,
     ) {
-        let Some(place) = self.tickets.remove(&ticket) else { return };
-        let Some(waiting) = self.waiting.get_mut(&place.search) else { return };
-        let topic = waiting.response.topics.get_mut(place.topic);
-        if let Some(one) = topic.and_then(|topic| topic.partitions.get_mut(place.partition)) {
+        let Some(position) = self.tickets.remove(&ticket) else { return };
+        let Some(waiting) = self.waiting.get_mut(&position.search) else { return };
+        let topic = waiting.response.topics.get_mut(position.topic);
+        if let Some(one) = topic.and_then(|topic| topic.partitions.get_mut(position.partition)) {
             match result {
-                Ok(hit) => fill(one, hit.filter(|hit| hit.offset < place.end)),
+                Ok(hit) => fill(one, hit.filter(|hit| hit.offset < position.end)),
                 Err(_) => one.error_code = ErrorCode::KAFKA_STORAGE_ERROR,
             }
         }
         waiting.outstanding -= 1;
         if waiting.outstanding == 0
-            && let Some(waiting) = self.waiting.remove(&place.search)
+            && let Some(waiting) = self.waiting.remove(&position.search)
         {
             cx.clients.reply(waiting.caller, &waiting.response);
         }
@@ -159,13 +159,13 @@ fn list_offset(
     cx: &mut ReadContext<'_>,
     version: i16,
     topic: &str,
-    asked: &ListOffsetsPartition,
+    requested: &ListOffsetsPartition,
     up_to: UpTo,
 ) -> Result<Listed, ErrorCode> {
     let topic = cx.image.topic(topic).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
-    let number = topic.partition(asked.partition_index);
+    let number = topic.partition(requested.partition_index);
     let number = number.ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
-    let leader = cx.replicas.check_epoch(number, asked.current_leader_epoch)?;
+    let leader = cx.replicas.check_epoch(number, requested.current_leader_epoch)?;
     if !leader.is_settled() {
         return Err(ErrorCode::OFFSET_NOT_AVAILABLE);
     }
@@ -178,7 +178,7 @@ fn list_offset(
     let (log_start, log_end, max_timestamp) = (view.log_start, view.log_end, view.max_timestamp);
     let at = |offset| Ok(Listed::Found(Some(TimestampHit { offset, timestamp: -1, leader_epoch })));
     let nowhere = Ok(Listed::Found(None));
-    let timestamp = match asked.timestamp {
+    let timestamp = match requested.timestamp {
         LATEST if up_to == UpTo::LogEnd => return at(log_end),
         LATEST => return at(end),
         EARLIEST => return at(log_start),
@@ -187,7 +187,7 @@ fn list_offset(
         LATEST_TIERED if version >= 9 => return nowhere,
         EARLIEST_PENDING_UPLOAD if version >= 11 => return nowhere,
         MAX_TIMESTAMP if version >= 7 => max_timestamp,
-        0.. => asked.timestamp,
+        0.. => requested.timestamp,
         _ => return Err(ErrorCode::UNSUPPORTED_VERSION),
     };
     if log_start == end {
@@ -206,18 +206,18 @@ pub(super) fn on_offset_for_leader_epoch(
     request: OffsetForLeaderEpochRequest,
 ) {
     let mut response = OffsetForLeaderEpochResponse::default();
-    for asked in request.topics {
-        let asking = cx.clients.asking(caller);
-        let topic = asking.topic(cx.image, &asked.topic, Operation::Describe);
-        let partitions = asked.partitions.iter().map(|asked| {
+    for requested in request.topics {
+        let permissions = cx.clients.permissions(caller);
+        let topic = permissions.topic(cx.image, &requested.topic, Operation::Describe);
+        let partitions = requested.partitions.iter().map(|requested| {
             let unknown = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
-            let known = topic.and_then(|topic| topic.partition(asked.partition).ok_or(unknown));
-            let epoch = asked.current_leader_epoch;
+            let known = topic.and_then(|topic| topic.partition(requested.partition).ok_or(unknown));
+            let epoch = requested.current_leader_epoch;
             let checked =
                 known.and_then(|known| cx.replicas.check_epoch(known, epoch).map(|_| known));
             let mut one =
-                EpochEndOffset { partition: asked.partition, ..EpochEndOffset::default() };
-            match checked.map(|number| epoch_end(cx, number, asked.leader_epoch)) {
+                EpochEndOffset { partition: requested.partition, ..EpochEndOffset::default() };
+            match checked.map(|number| epoch_end(cx, number, requested.leader_epoch)) {
                 Ok(Some((epoch, end))) => {
                     (one.leader_epoch, one.end_offset) = (epoch.0, end.0);
                 }
@@ -227,7 +227,7 @@ pub(super) fn on_offset_for_leader_epoch(
             one
         });
         let partitions = partitions.collect();
-        response.topics.push(OffsetForLeaderTopicResult { topic: asked.topic, partitions });
+        response.topics.push(OffsetForLeaderTopicResult { topic: requested.topic, partitions });
     }
     cx.clients.reply(caller, &response);
 }
@@ -242,10 +242,10 @@ fn epoch_end(
     epoch: i32,
 ) -> Option<(LeaderEpoch, Offset)> {
     let leader = cx.replicas.leader(number).ok()?;
-    let asked = Some(LeaderEpoch(epoch)).filter(|it| it.0 >= 0 && *it <= leader.epoch())?;
+    let requested = Some(LeaderEpoch(epoch)).filter(|it| it.0 >= 0 && *it <= leader.epoch())?;
     let start = cx.log.partition(number)?.log_start;
-    let (epoch, end) = cx.log.epoch_end(number, asked).unwrap_or((asked, start));
-    let is_current = asked == leader.epoch() && leader.is_settled();
+    let (epoch, end) = cx.log.epoch_end(number, requested).unwrap_or((requested, start));
+    let is_current = requested == leader.epoch() && leader.is_settled();
     Some((epoch, if is_current { end.min(leader.high_watermark()) } else { end }))
 }
 

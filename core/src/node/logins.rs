@@ -4,10 +4,10 @@
 //! |---|---|---|
 //! | none | SaslHandshake | chosen |
 //! | chosen, SCRAM | the client's first message | proving |
-//! | proving | the client's proof | judged |
+//! | proving | the client's proof | delaying |
 //! | chosen, PLAIN | name and password | checking: done on other threads |
-//! | checking | [`super::Input::PasswordChecked`] | judged |
-//! | judged | the delay has passed | none: the client is logged in, or is disconnected |
+//! | checking | [`super::Input::PasswordChecked`] | delaying |
+//! | delaying | the delay has passed | none: the client is logged in, or is disconnected |
 //!
 //! [`Failures`] determines the delay.
 //!
@@ -17,8 +17,8 @@
 //! are not accepted.
 
 use super::clients::Clients;
-use super::connections::{Answered, Caller, Connection};
-use super::identity::{Identity, Standing};
+use super::connections::{Caller, Completion, Connection};
+use super::identity::{AccessLevel, Identity};
 use super::{Node, Output};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -35,7 +35,7 @@ use weir_protocol::wire::sasl::{
 };
 
 /// The minimum interval between warnings about unauthenticated clients.
-const SAY_EVERY: Nanos = Nanos(60_000_000_000);
+const LOG_EVERY: Nanos = Nanos(60_000_000_000);
 
 const MALFORMED: &str = "Authentication failed: the client's message is malformed";
 const WRONG: &str = "Authentication failed: Invalid username or password";
@@ -67,7 +67,7 @@ enum Step {
     Chosen(Mechanism),
     Proving(Mechanism, Exchange),
     Checking(Caller, String),
-    Judged(Time, Caller, Mechanism, Outcome),
+    Delaying(Time, Caller, Mechanism, Outcome),
 }
 
 /// The user name and the final SASL token, or an error message.
@@ -82,14 +82,14 @@ pub(super) struct Logins {
     due: BTreeSet<(Time, ConnId)>,
     failures: Failures,
     /// The earliest time at which each warning may be logged again.
-    say_at: [Time; 3],
+    log_at: [Time; 3],
 }
 
 /// The warnings that an unauthenticated client can trigger, which are therefore rate-limited.
 #[derive(Clone, Copy, Debug)]
-enum Said {
+enum Warning {
     NoLogin,
-    Readable,
+    Unencrypted,
     Failed,
 }
 
@@ -113,13 +113,13 @@ impl Logins {
     ) -> bool {
         use ApiKey::{ApiVersions, SaslAuthenticate, SaslHandshake};
         let api = caller.api;
-        let awaits_login = connection.identity.standing == Standing::Unauthenticated;
+        let awaits_login = connection.identity.access_level == AccessLevel::Unauthenticated;
         let is_open = !awaits_login && !self.steps.contains_key(&caller.conn);
-        let is_of_login = matches!(api, ApiVersions | SaslHandshake | SaslAuthenticate);
-        if is_open || is_of_login && bytes <= BEFORE_LOGIN_BYTES_MAX {
+        let is_login_api = matches!(api, ApiVersions | SaslHandshake | SaslAuthenticate);
+        if is_open || is_login_api && bytes <= BEFORE_LOGIN_BYTES_MAX {
             return true;
         }
-        if awaits_login && self.may_say(now, Said::NoLogin) {
+        if awaits_login && self.may_log(now, Warning::NoLogin) {
             log::warn!(
                 "kafka: {} from {} is refused because the client has not logged in. Create a user \
                  for it (weir user add NAME) and set its sasl.mechanism to SCRAM-SHA-512",
@@ -143,7 +143,7 @@ impl Logins {
         let mechanisms = offered.map(|mechanism| mechanism.name().into()).collect();
         let chosen = Mechanism::offered(identity).find(|one| one.name() == request.mechanism);
         let is_busy =
-            matches!(self.steps.get(&caller.conn), Some(Step::Checking(..) | Step::Judged(..)));
+            matches!(self.steps.get(&caller.conn), Some(Step::Checking(..) | Step::Delaying(..)));
         let error_code = match chosen {
             _ if identity.principal == Principal::Gateway || is_busy => {
                 ErrorCode::ILLEGAL_SASL_STATE
@@ -153,7 +153,7 @@ impl Logins {
         };
         let is_unsupported = error_code == ErrorCode::UNSUPPORTED_SASL_MECHANISM;
         let wants_plain = request.mechanism == Mechanism::Plain.name();
-        if is_unsupported && wants_plain && self.may_say(now, Said::Readable) {
+        if is_unsupported && wants_plain && self.may_log(now, Warning::Unencrypted) {
             log::warn!(
                 "kafka: {} may not log in with PLAIN because the password would cross the network \
                  unencrypted. Use SCRAM-SHA-512, or connect to kafka.listen_tls",
@@ -166,7 +166,7 @@ impl Logins {
         clients.count_error(caller.api, error_code);
         let response = SaslHandshakeResponse { error_code, mechanisms };
         match is_unsupported {
-            true => clients.answer(caller, Answered::Last(caller.frame(&response))),
+            true => clients.complete(caller, Completion::Last(caller.frame(&response))),
             false => clients.reply(caller, &response),
         }
     }
@@ -213,7 +213,7 @@ impl Logins {
                 }
                 Err(why) => reject(clients, caller, why),
             },
-            Some(step @ (Step::Checking(..) | Step::Judged(..))) => {
+            Some(step @ (Step::Checking(..) | Step::Delaying(..))) => {
                 self.steps.insert(caller.conn, step);
                 clients.close(caller);
             }
@@ -240,10 +240,10 @@ impl Logins {
     ) {
         let nonce = self.nonces.take();
         match clients.rights().begin_scram(mechanism, message, &nonce) {
-            Ok((exchange, answer)) => {
+            Ok((exchange, token)) => {
                 let step = Step::Proving(Mechanism::Scram(mechanism), exchange);
                 self.steps.insert(caller.conn, step);
-                reply_token(clients, caller, answer);
+                reply_token(clients, caller, token);
             }
             Err(_) => reject(clients, caller, MALFORMED.into()),
         }
@@ -280,7 +280,7 @@ impl Logins {
     ) {
         let Some(connection) = clients.connections().get(caller.conn) else { return };
         let host = &connection.identity.host;
-        if outcome.is_err() && self.may_say(now, Said::Failed) {
+        if outcome.is_err() && self.may_log(now, Warning::Failed) {
             log::warn!(
                 "kafka: {host} could not log in as {user:?} with {}: there is no such user, or the \
                  password is wrong. Further failures are not logged for a minute",
@@ -289,7 +289,7 @@ impl Logins {
         }
         let address = host.parse().ok();
         let at = now + self.failures.judged(now, address, user, outcome.is_ok());
-        self.steps.insert(caller.conn, Step::Judged(at, caller, mechanism, outcome));
+        self.steps.insert(caller.conn, Step::Delaying(at, caller, mechanism, outcome));
         self.due.insert((at, caller.conn));
         self.finish_due(clients, now);
     }
@@ -302,24 +302,25 @@ impl Logins {
             self.due.pop_first();
             let rights = clients.rights();
             let Some(connection) = clients.connection_mut(conn) else { continue };
-            let Some(Step::Judged(_, caller, mechanism, outcome)) = self.steps.remove(&conn) else {
+            let Some(Step::Delaying(_, caller, mechanism, outcome)) = self.steps.remove(&conn)
+            else {
                 continue;
             };
             let identity = &mut connection.identity;
-            let outcome = outcome.and_then(|(user, answer)| match connection.sasl_mechanism {
+            let outcome = outcome.and_then(|(user, token)| match connection.sasl_mechanism {
                 Some(_) if identity.principal.name() != user => Err(format!(
                     "Cannot change principals during re-authentication from User.{}: User.{user}",
                     identity.principal.name()
                 )),
-                _ => Ok((user, answer)),
+                _ => Ok((user, token)),
             });
             match outcome {
-                Ok((user, answer)) => {
+                Ok((user, token)) => {
                     log::debug!("connection {}: {user:?} has logged in", conn.0);
                     connection.sasl_mechanism = Some(mechanism.name());
                     identity.principal = Principal::User(user.into());
-                    identity.judge(rights);
-                    reply_token(clients, caller, answer);
+                    identity.reauthorize(rights);
+                    reply_token(clients, caller, token);
                 }
                 Err(why) => reject(clients, caller, why),
             }
@@ -328,16 +329,16 @@ impl Logins {
 
     /// Drops the exchange and the delayed response of a closed connection.
     pub fn on_closed(&mut self, conn: ConnId) {
-        if let Some(Step::Judged(at, ..)) = self.steps.remove(&conn) {
+        if let Some(Step::Delaying(at, ..)) = self.steps.remove(&conn) {
             self.due.remove(&(at, conn));
         }
     }
 
-    fn may_say(&mut self, now: Time, what: Said) -> bool {
-        let say_at = &mut self.say_at[what as usize];
-        let may = now >= *say_at;
+    fn may_log(&mut self, now: Time, warning: Warning) -> bool {
+        let log_at = &mut self.log_at[warning as usize];
+        let may = now >= *log_at;
         if may {
-            *say_at = now + SAY_EVERY;
+            *log_at = now + LOG_EVERY;
         }
         may
     }
@@ -348,7 +349,7 @@ impl Node {
     /// it little memory and time.
     pub fn awaits_login(&self, conn: ConnId) -> bool {
         let connection = self.connections.get(conn);
-        connection.is_some_and(|it| it.identity.standing == Standing::Unauthenticated)
+        connection.is_some_and(|it| it.identity.access_level == AccessLevel::Unauthenticated)
     }
 }
 
@@ -364,7 +365,7 @@ fn reject(clients: &mut Clients<'_>, caller: Caller, why: String) {
         ..Default::default()
     };
     clients.count_error(caller.api, response.error_code);
-    clients.answer(caller, Answered::Last(caller.frame(&response)));
+    clients.complete(caller, Completion::Last(caller.frame(&response)));
 }
 
 /// Parses a PLAIN message (RFC 4616), with the same validation as Kafka's `PlainSaslServer`.

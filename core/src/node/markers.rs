@@ -11,8 +11,8 @@
 
 use super::Node;
 use super::connections::Caller;
-use super::delayed::Awaited;
-use super::produce::refused_by_log;
+use super::delayed::DelayedRequests;
+use super::produce::append_rejection;
 use crate::coordinator::Ended;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -28,13 +28,13 @@ use weir_protocol::wire::txn::{
 };
 
 /// Requests that are waiting for all in-sync replicas to store their markers.
-pub(super) type Markers = Awaited<WriteTxnMarkersResponse, Marked>;
+pub(super) type Markers = DelayedRequests<WriteTxnMarkersResponse, Marked>;
 
 /// One marker in one partition.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Marked {
     /// The indexes of the marker, the topic and the partition in the response.
-    place: [usize; 3],
+    position: [usize; 3],
     end: Offset,
 }
 
@@ -45,9 +45,10 @@ impl Node {
         caller: Caller,
         request: WriteTxnMarkersRequest,
     ) {
-        let asking = self.asking(caller);
-        let may = [Operation::Alter, Operation::ClusterAction].map(|it| asking.may_cluster(it));
-        let (mut response, mut awaited) = (WriteTxnMarkersResponse::default(), Vec::new());
+        let permissions = self.permissions(caller);
+        let may =
+            [Operation::Alter, Operation::ClusterAction].map(|it| permissions.may_cluster(it));
+        let (mut response, mut pending) = (WriteTxnMarkersResponse::default(), Vec::new());
         for (marker_at, marker) in request.markers.iter().enumerate() {
             let mut topics = Vec::with_capacity(marker.topics.len());
             for (topic_at, topic) in marker.topics.iter().enumerate() {
@@ -58,8 +59,8 @@ impl Node {
                         false => Err(ErrorCode::CLUSTER_AUTHORIZATION_FAILED),
                     };
                     if let Ok((number, end)) = written {
-                        let place = [marker_at, topic_at, at];
-                        awaited.push((number, Marked { place, end }));
+                        let position = [marker_at, topic_at, at];
+                        pending.push((number, Marked { position, end }));
                     }
                     let error_code = written.err().unwrap_or_default();
                     partitions
@@ -70,11 +71,11 @@ impl Node {
             let producer_id = marker.producer_id;
             response.markers.push(WritableTxnMarkerResult { producer_id, topics });
         }
-        if awaited.is_empty() {
-            return self.answer_markers(caller, &response);
+        if pending.is_empty() {
+            return self.respond_to_markers(caller, &response);
         }
-        self.markers.add(caller, response, &awaited);
-        for (number, _) in awaited {
+        self.markers.add(caller, response, &pending);
+        for (number, _) in pending {
             self.advance_markers(number);
         }
     }
@@ -99,8 +100,8 @@ impl Node {
             transactional: true,
         };
         let (committed, coordinator_epoch) = (marker.transaction_result, marker.coordinator_epoch);
-        let said = Marker { committed, coordinator_epoch };
-        let batch = Bytes::from(marker_batch(producer, said, self.clock.wall_ms(now)));
+        let control = Marker { committed, coordinator_epoch };
+        let batch = Bytes::from(marker_batch(producer, control, self.clock.wall_ms(now)));
         let header = Header::parse(&batch).expect("our own batch has a header");
         let view = self.log.partition(number).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
         let base_offset = view.log_end;
@@ -117,7 +118,7 @@ impl Node {
         }
         let copy = batch.clone();
         let append = Append { partition: number, leader_epoch, base_offset, header, batch };
-        self.log.append(now, append).map_err(|error| refused_by_log(error).code)?;
+        self.log.append(now, append).map_err(|error| append_rejection(error).code)?;
         self.note_appended(now, number, base_offset, &copy);
         let end = base_offset.plus(1);
         let producer_id = marker.producer_id;
@@ -129,9 +130,9 @@ impl Node {
     pub(super) fn advance_markers(&mut self, number: PartitionNumber) {
         let Ok(leader) = self.replicas.leader(number) else { return };
         let high_watermark = leader.high_watermark();
-        let is_over = |_, marked: Marked| marked.end <= high_watermark;
-        for (_, caller, response) in self.markers.settle(number, is_over, |_, _| {}) {
-            self.answer_markers(caller, &response);
+        let is_complete = |_, marked: Marked| marked.end <= high_watermark;
+        for (_, caller, response) in self.markers.complete(number, is_complete, |_, _| {}) {
+            self.respond_to_markers(caller, &response);
         }
     }
 
@@ -139,15 +140,15 @@ impl Node {
     /// the new leader.
     pub(super) fn fail_markers(&mut self, number: PartitionNumber, code: ErrorCode) {
         let fail = |response: &mut WriteTxnMarkersResponse, marked: Marked| {
-            let [marker, topic, partition] = marked.place;
+            let [marker, topic, partition] = marked.position;
             response.markers[marker].topics[topic].partitions[partition].error_code = code;
         };
-        for (_, caller, response) in self.markers.settle(number, |_, _| true, fail) {
-            self.answer_markers(caller, &response);
+        for (_, caller, response) in self.markers.complete(number, |_, _| true, fail) {
+            self.respond_to_markers(caller, &response);
         }
     }
 
-    fn answer_markers(&mut self, caller: Caller, response: &WriteTxnMarkersResponse) {
+    fn respond_to_markers(&mut self, caller: Caller, response: &WriteTxnMarkersResponse) {
         let topics = response.markers.iter().flat_map(|marker| &marker.topics);
         for result in topics.flat_map(|topic| &topic.partitions) {
             self.counts.error(ApiKey::WriteTxnMarkers, result.error_code);

@@ -237,7 +237,7 @@ pub struct Node {
     holds: Holds,
     repair_server: replication::RepairServer,
     fetches: fetch::Fetches,
-    room: response_memory::Room,
+    response_memory: response_memory::ResponseMemory,
     lazy: lazy::Lazy,
     shares: shares::Shares,
     searches: list_offsets::Searches,
@@ -296,7 +296,7 @@ impl Node {
             holds: Holds::default(),
             repair_server: replication::RepairServer::default(),
             fetches: fetch::Fetches::default(),
-            room: response_memory::Room::default(),
+            response_memory: response_memory::ResponseMemory::default(),
             lazy: lazy::Lazy::default(),
             shares: shares::Shares::default(),
             searches: list_offsets::Searches::default(),
@@ -309,7 +309,7 @@ impl Node {
     }
 
     pub fn handle(&mut self, now: Time, input: Input) {
-        self.keep_lease(now);
+        self.check_lease(now);
         match input {
             Input::Opened { conn, host, encrypted, principal, dialed_host } => {
                 let quotas = self.image.quotas();
@@ -339,12 +339,12 @@ impl Node {
             Input::Peer { from, message } => self.on_peer(now, from, message),
             Input::Done { op, result } => self.log.done(now, op, result),
             Input::Tick => {}
-            Input::WallClock { now: said, trusted } => {
-                self.clock.say(now, said, trusted);
+            Input::WallClock { now: reading, trusted } => {
+                self.clock.update(now, reading, trusted);
                 self.set_coordinators_clock(now);
             }
             Input::ReplyRoom { bytes } => {
-                self.room.set(bytes);
+                self.response_memory.set(bytes);
                 self.with_fetches(|fetches, cx| fetches.read_queued(cx));
             }
             Input::DiskFull(full) => self.log.set_disk_full(full),
@@ -364,7 +364,7 @@ impl Node {
             }
             let mut any = false;
             while let Some(output) = self.outputs.pop_front() {
-                match self.own_answer(now, output) {
+                match self.intercept_internal(now, output) {
                     Some(output) => return Some(site::to_peer(output)),
                     None => any = true,
                 }
@@ -375,7 +375,7 @@ impl Node {
                 break;
             }
         }
-        self.room.taken();
+        self.response_memory.on_drained();
         if self.phase == Phase::Stopping && self.log.is_idle() {
             self.phase = Phase::Stopped;
             return Some(Output::Stopped);
@@ -420,7 +420,7 @@ impl Node {
                 }
                 Event::Unpacked { ticket, batch } => self.on_unpacked(now, ticket, batch.as_ref()),
                 Event::Replaced { partition } | Event::Probed { partition } => {
-                    self.mend(now, partition);
+                    self.advance_repair(now, partition);
                     self.moved(now, partition);
                 }
                 Event::Trimmed { partition, .. } | Event::Stable { partition } => {
@@ -434,10 +434,10 @@ impl Node {
                 Event::Fenced => self.on_fenced(),
             }
         }
-        any |= self.produces.checks.wants_room && self.append_checked(now);
+        any |= self.produces.checks.waits_for_log_space && self.append_checked(now);
         any |= self.with_shares(now, |shares, cx| shares.serve_moved(cx, now));
         any |= self.poll_coordinators(now);
-        any | self.take_own_answers(now)
+        any | self.take_internal_responses(now)
     }
 
     fn on_durable(&mut self, now: Time, partitions: &[PartitionNumber]) {

@@ -15,13 +15,13 @@ mod external;
 mod verification;
 mod waiting;
 
-pub(super) use verification::{Enrolled, First, SentBack};
+pub(super) use verification::{FirstBatch, RetrySequences, Verified};
 pub(super) use waiting::Produces;
 
-use self::checks::{Judged, check_keys};
+use self::checks::{CheckResults, check_keys};
 use self::waiting::Acks;
-use super::connections::{Answered, Caller};
-use super::identity::Asking;
+use super::connections::{Caller, Completion};
+use super::identity::Permissions;
 use super::lazy::LAZY_BYTES_MAX;
 use super::replication::Replicas;
 use super::{Clock, Node};
@@ -30,7 +30,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::{Bytes, BytesMut};
-use verification::check_enrolled;
+use verification::check_verified;
 use weir_log::{Append, AppendError, Log};
 use weir_protocol::auth::{Operation, ResourceType};
 use weir_protocol::batch::{self, BatchError, Codec, Header, Sequence};
@@ -53,29 +53,29 @@ struct Appended {
 
 /// The reason for rejecting a batch.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Refused {
+pub(super) struct BatchRejection {
     pub code: ErrorCode,
     pub message: Option<String>,
     /// The invalid records, with an error message for each.
     pub records: Vec<BatchIndexAndErrorMessage>,
 }
 
-impl From<ErrorCode> for Refused {
-    fn from(code: ErrorCode) -> Refused {
-        Refused { code, ..Refused::default() }
+impl From<ErrorCode> for BatchRejection {
+    fn from(code: ErrorCode) -> BatchRejection {
+        BatchRejection { code, ..BatchRejection::default() }
     }
 }
 
-fn refuse<T>(code: ErrorCode, message: &str) -> Result<T, Refused> {
-    Err(Refused { code, message: Some(message.into()), records: Vec::new() })
+fn reject<T>(code: ErrorCode, message: &str) -> Result<T, BatchRejection> {
+    Err(BatchRejection { code, message: Some(message.into()), records: Vec::new() })
 }
 
 /// The node state and request context needed to validate and append batches.
-struct Leader<'a> {
+struct Appender<'a> {
     now: Time,
     version: i16,
     clock: Clock,
-    asking: Asking<'a>,
+    permissions: Permissions<'a>,
     image: &'a Image,
     log: &'a mut Log,
     replicas: &'a Replicas,
@@ -89,11 +89,11 @@ struct Leader<'a> {
     /// Whether the sender is authenticated as a gateway, so that only the checksums of its batches
     /// need checking.
     is_built_by_gateway: bool,
-    judged: Judged,
+    results: CheckResults,
     /// Whether a transactional batch is accepted only after its coordinator has confirmed the
     /// partition.
-    asks_coordinators: bool,
-    sent_back: &'a mut SentBack,
+    verifies_transactions: bool,
+    retry_sequences: &'a mut RetrySequences,
     /// Topics that are being replaced.
     replaced: &'a [TopicId],
     /// The end offsets that the response waits for.
@@ -111,23 +111,23 @@ impl Node {
         now: Time,
         caller: Caller,
         request: ProduceRequest,
-        judged: Judged,
+        results: CheckResults,
     ) {
         let acks = request.acks;
         let waits_for = if acks == -1 { Acks::All } else { Acks::Leader };
         let (version, mut clock) = (caller.version, self.clock);
-        let asks_coordinators = self.asks_coordinators();
+        let verifies_transactions = self.verifies_transactions();
         let is_for_devices = self.holds_publishes(caller);
         // Devices have no control over the clock of the gateway that timestamps their messages.
         clock.trusted &= !is_for_devices;
         let flush_by = self.lazy_deadline(now, caller, acks);
         let (image, log, replicas) = (&self.image, &mut self.log, &self.replicas);
         let timeout_ms = u64::try_from(request.timeout_ms).unwrap_or(0);
-        let mut leader = Leader {
+        let mut leader = Appender {
             now,
             version,
             clock,
-            asking: self.connections.asking(caller, &self.rights),
+            permissions: self.connections.permissions(caller, &self.rights),
             image,
             log,
             replicas,
@@ -136,9 +136,9 @@ impl Node {
             is_transactional: request.transactional_id.is_some(),
             is_for_devices,
             is_built_by_gateway: self.connections.is_for_devices(caller.conn),
-            judged,
-            asks_coordinators,
-            sent_back: &mut self.produces.sent_back,
+            results,
+            verifies_transactions,
+            retry_sequences: &mut self.produces.retry_sequences,
             replaced: if self.changes.is_idle() { &[] } else { &self.produces.replaced },
             waits: Vec::new(),
             lazy: Vec::new(),
@@ -160,7 +160,7 @@ impl Node {
             // With `acks=0` there is no response, so errors are signalled by closing the
             // connection, as in Kafka.
             _ if acks == 0 && failed => self.close(caller),
-            true if acks == 0 => self.clients().answer(caller, Answered::NoReply),
+            true if acks == 0 => self.clients().complete(caller, Completion::NoReply),
             true => self.reply(caller, &response),
             false => {
                 let deadline = (others && acks == -1).then(|| now.plus_ms(timeout_ms));
@@ -180,40 +180,40 @@ impl Node {
 
     pub(super) fn expire_produces(&mut self, now: Time) {
         let expired = self.produces.expired(now);
-        self.answer_produces(expired);
+        self.respond_to_produces(expired);
     }
 
     /// Fails the requests waiting on a partition whose unacknowledged records may be lost.
     pub(super) fn fail_produces(&mut self, number: PartitionNumber, code: ErrorCode) {
         let failed = self.produces.failed(number, code);
-        self.answer_produces(failed);
+        self.respond_to_produces(failed);
     }
 
-    pub(super) fn answer_produces(&mut self, answers: Vec<(Caller, Answered)>) {
-        for (caller, answered) in answers {
-            self.clients().answer(caller, answered);
+    pub(super) fn respond_to_produces(&mut self, completions: Vec<(Caller, Completion)>) {
+        for (caller, completion) in completions {
+            self.clients().complete(caller, completion);
         }
     }
 }
 
-impl Leader<'_> {
+impl Appender<'_> {
     fn produce(&mut self, request: ProduceRequest) -> ProduceResponse {
-        let refused = refused_whole(self.asking, &request);
+        let rejected = request_error(self.permissions, &request);
         let mut response = ProduceResponse::default();
         for (topic_at, data) in request.topic_data.into_iter().enumerate() {
             let topic = match self.version {
-                ..=12 => self.asking.topic(self.image, &data.name, Operation::Write),
-                _ => self.asking.topic_by_id(self.image, data.topic_id, Operation::Write),
+                ..=12 => self.permissions.topic(self.image, &data.name, Operation::Write),
+                _ => self.permissions.topic_by_id(self.image, data.topic_id, Operation::Write),
             };
-            let topic = refused.map_or(topic, Err);
+            let topic = rejected.map_or(topic, Err);
             let mut partition_responses = Vec::with_capacity(data.partition_data.len());
             for (at, partition) in data.partition_data.into_iter().enumerate() {
                 let index = partition.index;
-                let place = (topic_at, at);
-                let outcome = match (topic, self.judged.refused.remove(&place)) {
+                let position = (topic_at, at);
+                let outcome = match (topic, self.results.rejected.remove(&position)) {
                     (Err(code), _) => Err(code.into()),
-                    (Ok(_), Some(refused)) => Err(refused),
-                    (Ok(topic), None) => self.append(topic, partition, place),
+                    (Ok(_), Some(rejected)) => Err(rejected),
+                    (Ok(topic), None) => self.append(topic, partition, position),
                 };
                 partition_responses.push(partition_response(index, outcome));
             }
@@ -230,11 +230,11 @@ impl Leader<'_> {
         &mut self,
         topic: &Topic,
         data: PartitionProduceData,
-        place: (usize, usize),
-    ) -> Result<Appended, Refused> {
+        position: (usize, usize),
+    ) -> Result<Appended, BatchRejection> {
         let number = topic.partition(data.index).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
         if is_internal(&topic.name) || topic.name == MQTT_DELIVERY && !self.is_for_devices {
-            return refuse(
+            return reject(
                 ErrorCode::INVALID_TOPIC_EXCEPTION,
                 "Clients cannot write to internal topics.",
             );
@@ -248,7 +248,7 @@ impl Leader<'_> {
         }
         let leader_epoch = leader.epoch();
         let high_watermark = leader.high_watermark();
-        let first = the_batch(data.records, self.version)?;
+        let first = single_batch(data.records, self.version)?;
         let (header, batch) = self.check(topic, data.index, first)?;
         let view = self.log.partition(number).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
         let (base_offset, durable_end, log_start) =
@@ -259,9 +259,10 @@ impl Leader<'_> {
             Sequence::Duplicate { base_offset } => Some(base_offset),
             Sequence::Append => None,
         };
-        if duplicate.is_none() && header.is_transactional() && self.asks_coordinators {
-            let (whose, enrolled) = ((self.version, number), self.judged.enrolled.remove(&place));
-            check_enrolled(whose, view.producers, &header, enrolled, self.sent_back)?;
+        if duplicate.is_none() && header.is_transactional() && self.verifies_transactions {
+            let (whose, verified) =
+                ((self.version, number), self.results.verified.remove(&position));
+            check_verified(whose, view.producers, &header, verified, self.retry_sequences)?;
         }
         let append = Append { partition: number, leader_epoch, base_offset, header, batch };
         let is_followed = leader.followers().next().is_some();
@@ -283,17 +284,17 @@ impl Leader<'_> {
     }
 
     /// Appends a batch to the log, and returns whether it will be flushed lazily.
-    fn store(&mut self, mut append: Append, is_followed: bool) -> Result<bool, Refused> {
+    fn store(&mut self, mut append: Append, is_followed: bool) -> Result<bool, BatchRejection> {
         let fits = |_: &Time| self.log.pending_bytes() + append.batch.len() <= LAZY_BYTES_MAX;
         if let Some(flush_by) = self.flush_by.filter(|_| !is_followed).filter(fits) {
             // The request's buffer may be much larger, and no longer counts against any limit.
             append.batch = Bytes::copy_from_slice(&append.batch);
-            self.log.append_lazily(flush_by, append).map_err(refused_by_log)?;
+            self.log.append_lazily(flush_by, append).map_err(append_rejection)?;
             return Ok(true);
         }
         let copy =
             is_followed.then(|| (append.partition, append.base_offset, append.batch.clone()));
-        self.log.append(self.now, append).map_err(refused_by_log)?;
+        self.log.append(self.now, append).map_err(append_rejection)?;
         self.followed.extend(copy);
         Ok(false)
     }
@@ -305,7 +306,7 @@ impl Leader<'_> {
         topic: &Topic,
         index: i32,
         (header, batch): (Header, Bytes),
-    ) -> Result<(Header, Bytes), Refused> {
+    ) -> Result<(Header, Bytes), BatchRejection> {
         let policy = &topic.policy;
         if batch.len() > policy.max_message_bytes {
             let message = format!(
@@ -316,7 +317,7 @@ impl Leader<'_> {
                 policy.max_message_bytes,
                 limits::MESSAGE_BYTES_MAX
             );
-            return refuse(ErrorCode::MESSAGE_TOO_LARGE, &message);
+            return reject(ErrorCode::MESSAGE_TOO_LARGE, &message);
         }
         if header.is_transactional() && !self.is_transactional {
             return Err(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED.into());
@@ -341,19 +342,19 @@ impl Leader<'_> {
         topic: &Topic,
         (mut header, batch): (Header, Bytes),
         max_timestamp: i64,
-    ) -> Result<(Header, Bytes), Refused> {
+    ) -> Result<(Header, Bytes), BatchRejection> {
         let (policy, wall_ms) = (&topic.policy, self.clock.wall_ms(self.now));
         if policy.log_append_time {
             let mut stamped = BytesMut::from(&batch[..]);
             batch::stamp_append_time(&mut stamped, wall_ms);
             return reparsed(stamped.freeze());
         }
-        if self.clock.judges_others(self.now) {
+        if self.clock.validates_timestamps(self.now) {
             let ahead = max_timestamp.saturating_sub(wall_ms);
             let behind = wall_ms.saturating_sub(header.base_timestamp);
             if ahead > policy.timestamp_after_max_ms || behind > policy.timestamp_before_max_ms {
                 let message = "Timestamp of a message is out of range.";
-                return refuse(ErrorCode::INVALID_TIMESTAMP, message);
+                return reject(ErrorCode::INVALID_TIMESTAMP, message);
             }
         }
         if max_timestamp != header.max_timestamp {
@@ -367,47 +368,47 @@ impl Leader<'_> {
 }
 
 /// Returns the error that applies to the entire request, and so to each of its partitions.
-fn refused_whole(asking: Asking<'_>, request: &ProduceRequest) -> Option<ErrorCode> {
+fn request_error(permissions: Permissions<'_>, request: &ProduceRequest) -> Option<ErrorCode> {
     if !(-1..=1).contains(&request.acks) {
         return Some(ErrorCode::INVALID_REQUIRED_ACKS);
     }
     let id = request.transactional_id.as_ref()?;
-    let may = asking.may(Operation::Write, ResourceType::TransactionalId, id);
+    let may = permissions.may(Operation::Write, ResourceType::TransactionalId, id);
     (!may).then_some(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
 }
 
 /// Extracts a partition's record batch. There must be exactly one (`ProduceRequest.validateRecords`
 /// in Kafka).
-fn the_batch(records: Records, version: i16) -> Result<(Header, Bytes), Refused> {
+fn single_batch(records: Records, version: i16) -> Result<(Header, Bytes), BatchRejection> {
     let mut bytes = records.into_first().unwrap_or_default();
     let Some(first) = batch::next_batch(&mut bytes) else {
-        return refuse(
+        return reject(
             ErrorCode::INVALID_RECORD,
             "The request must contain a record batch for each partition.",
         );
     };
-    let (header, batch) = first.map_err(refused_bytes)?;
+    let (header, batch) = first.map_err(batch_rejection)?;
     if !bytes.is_empty() {
-        return refuse(
+        return reject(
             ErrorCode::INVALID_RECORD,
             "The request must contain only one record batch for each partition.",
         );
     }
     if version < 7 && header.codec() == Some(Codec::Zstd) {
         let message = "zstd compression requires Produce version 7 or later.";
-        return refuse(ErrorCode::UNSUPPORTED_COMPRESSION_TYPE, message);
+        return reject(ErrorCode::UNSUPPORTED_COMPRESSION_TYPE, message);
     }
     Ok((header, batch))
 }
 
-fn reparsed(batch: Bytes) -> Result<(Header, Bytes), Refused> {
-    let header = Header::parse(&batch).map_err(refused_bytes)?;
+fn reparsed(batch: Bytes) -> Result<(Header, Bytes), BatchRejection> {
+    let header = Header::parse(&batch).map_err(batch_rejection)?;
     Ok((header, batch))
 }
 
-pub(super) fn refused_bytes(error: BatchError) -> Refused {
+pub(super) fn batch_rejection(error: BatchError) -> BatchRejection {
     match error {
-        BatchError::OldMagic(_) => Refused {
+        BatchError::OldMagic(_) => BatchRejection {
             code: error.code(),
             message: Some("Only record batches with magic version 2 are accepted.".into()),
             records: Vec::new(),
@@ -416,7 +417,7 @@ pub(super) fn refused_bytes(error: BatchError) -> Refused {
     }
 }
 
-pub(super) fn refused_by_log(error: AppendError) -> Refused {
+pub(super) fn append_rejection(error: AppendError) -> BatchRejection {
     let (code, message) = match error {
         AppendError::UnknownPartition => return ErrorCode::UNKNOWN_TOPIC_OR_PARTITION.into(),
         AppendError::TooLarge => {
@@ -434,10 +435,13 @@ pub(super) fn refused_by_log(error: AppendError) -> Refused {
             "This gateway's flash storage no longer accepts writes.",
         ),
     };
-    Refused { code, message: Some(message.into()), records: Vec::new() }
+    BatchRejection { code, message: Some(message.into()), records: Vec::new() }
 }
 
-fn partition_response(index: i32, outcome: Result<Appended, Refused>) -> PartitionProduceResponse {
+fn partition_response(
+    index: i32,
+    outcome: Result<Appended, BatchRejection>,
+) -> PartitionProduceResponse {
     match outcome {
         Ok(appended) => PartitionProduceResponse {
             index,
@@ -446,12 +450,12 @@ fn partition_response(index: i32, outcome: Result<Appended, Refused>) -> Partiti
             log_start_offset: appended.log_start.0,
             ..PartitionProduceResponse::default()
         },
-        Err(refused) => PartitionProduceResponse {
+        Err(rejected) => PartitionProduceResponse {
             index,
-            error_code: refused.code,
+            error_code: rejected.code,
             base_offset: -1,
-            record_errors: refused.records,
-            error_message: refused.message,
+            record_errors: rejected.records,
+            error_message: rejected.message,
             ..PartitionProduceResponse::default()
         },
     }

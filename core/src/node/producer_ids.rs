@@ -2,7 +2,7 @@
 //! allocates in the metadata log, so that none is used twice, even after a power cut.
 
 use super::Node;
-use super::changes::{After, Ask};
+use super::changes::{Continuation, ControllerRequest};
 use super::connections::Caller;
 use alloc::collections::VecDeque;
 use core::ops::Range;
@@ -35,16 +35,16 @@ pub(super) fn next_block(rng: &mut Rng) -> Range<i64> {
 pub(super) struct ProducerIds {
     block: Range<i64>,
     /// Requests that wait for the next block.
-    waiting: VecDeque<(Caller, For)>,
+    waiting: VecDeque<(Caller, ProducerIdFor)>,
 }
 
 /// The request that needs a producer id.
 #[derive(Debug)]
-pub(super) enum For {
+pub(super) enum ProducerIdFor {
     /// A producer without a transactional id.
-    Nobody,
+    Idempotent,
     /// A transactional producer, through its coordinator.
-    Begin(InitProducerIdRequest),
+    Init(InitProducerIdRequest),
     End(EndTxnRequest),
 }
 
@@ -61,20 +61,20 @@ impl Node {
         caller: Caller,
         request: InitProducerIdRequest,
     ) {
-        let asking = self.asking(caller);
-        let refused = match &request.transactional_id {
-            Some(id) if !asking.may(Operation::Write, ResourceType::TransactionalId, id) => {
+        let permissions = self.permissions(caller);
+        let rejected = match &request.transactional_id {
+            Some(id) if !permissions.may(Operation::Write, ResourceType::TransactionalId, id) => {
                 Some(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
             }
             Some(_) => None,
-            None if asking.may_cluster(Operation::IdempotentWrite)
-                || asking.may_write_something() =>
+            None if permissions.may_cluster(Operation::IdempotentWrite)
+                || permissions.may_write_any_topic() =>
             {
                 None
             }
             None => Some(ErrorCode::CLUSTER_AUTHORIZATION_FAILED),
         };
-        if let Some(error_code) = refused {
+        if let Some(error_code) = rejected {
             self.counts.error(ApiKey::InitProducerId, error_code);
             let response = InitProducerIdResponse {
                 error_code,
@@ -83,39 +83,45 @@ impl Node {
             };
             return self.reply(caller, &response);
         }
-        let whose = match request.transactional_id {
-            Some(_) => match self.begin_producer(now, caller, request, None) {
-                Some(request) => For::Begin(request),
+        let purpose = match request.transactional_id {
+            Some(_) => match self.init_transactional_producer(now, caller, request, None) {
+                Some(request) => ProducerIdFor::Init(request),
                 None => return,
             },
-            None => For::Nobody,
+            None => ProducerIdFor::Idempotent,
         };
-        self.want_producer_id(now, caller, whose);
+        self.require_producer_id(now, caller, purpose);
     }
 
-    pub(super) fn want_producer_id(&mut self, now: Time, caller: Caller, whose: For) {
-        self.producer_ids.waiting.push_back((caller, whose));
+    pub(super) fn require_producer_id(
+        &mut self,
+        now: Time,
+        caller: Caller,
+        purpose: ProducerIdFor,
+    ) {
+        self.producer_ids.waiting.push_back((caller, purpose));
         if !self.producer_ids.block.is_empty() {
             return self.on_producer_ids(now, self.producer_ids.block.clone());
         }
         if self.producer_ids.waiting.len() == 1 {
-            self.ask_producer_ids(now);
+            self.request_producer_ids(now);
         }
     }
 
-    fn ask_producer_ids(&mut self, now: Time) {
+    fn request_producer_ids(&mut self, now: Time) {
         let Some(own) = self.image.broker(self.settings.node) else {
             return self.on_no_producer_ids(ErrorCode::COORDINATOR_NOT_AVAILABLE);
         };
-        let ask = Ask::ProducerIds { node: own.node, epoch: own.epoch };
-        self.ask(now, ask, After::ProducerIds);
+        let controller_request =
+            ControllerRequest::ProducerIds { node: own.node, epoch: own.epoch };
+        self.call_controller(now, controller_request, Continuation::ProducerIds);
     }
 
     /// Fails all waiting requests, because the controller did not allocate a block.
     pub(super) fn on_no_producer_ids(&mut self, error_code: ErrorCode) {
-        for (caller, whose) in core::mem::take(&mut self.producer_ids.waiting) {
-            if let For::End(request) = whose {
-                self.refuse_transaction(caller, &AnyRequest::EndTxn(request), error_code);
+        for (caller, purpose) in core::mem::take(&mut self.producer_ids.waiting) {
+            if let ProducerIdFor::End(request) = purpose {
+                self.reject_transaction(caller, &AnyRequest::EndTxn(request), error_code);
                 continue;
             }
             self.counts.error(ApiKey::InitProducerId, error_code);
@@ -132,18 +138,20 @@ impl Node {
         self.producer_ids.block = block;
         while !self.producer_ids.waiting.is_empty() {
             let Some(producer_id) = self.producer_ids.block.next() else {
-                return self.ask_producer_ids(now);
+                return self.request_producer_ids(now);
             };
-            let Some((caller, whose)) = self.producer_ids.waiting.pop_front() else { return };
-            match whose {
-                For::Nobody => {
+            let Some((caller, purpose)) = self.producer_ids.waiting.pop_front() else { return };
+            match purpose {
+                ProducerIdFor::Idempotent => {
                     let response = InitProducerIdResponse { producer_id, ..Default::default() };
                     self.reply(caller, &response);
                 }
-                For::Begin(request) => {
-                    self.begin_producer(now, caller, request, Some(producer_id));
+                ProducerIdFor::Init(request) => {
+                    self.init_transactional_producer(now, caller, request, Some(producer_id));
                 }
-                For::End(request) => self.end_and_bump(now, caller, request, Some(producer_id)),
+                ProducerIdFor::End(request) => {
+                    self.end_and_bump(now, caller, request, Some(producer_id))
+                }
             }
         }
     }
@@ -154,9 +162,10 @@ impl Node {
         request: DescribeProducersRequest,
     ) {
         let mut response = DescribeProducersResponse::default();
-        for asked in request.topics {
-            let topic = self.asking(caller).topic(&self.image, &asked.name, Operation::Read);
-            let partitions = asked.partition_indexes.iter().map(|index| {
+        for requested in request.topics {
+            let topic =
+                self.permissions(caller).topic(&self.image, &requested.name, Operation::Read);
+            let partitions = requested.partition_indexes.iter().map(|index| {
                 let number = topic.ok().and_then(|topic| topic.partition(*index));
                 let Some(view) = number.and_then(|number| self.log.partition(number)) else {
                     return PartitionResponse {
@@ -180,7 +189,7 @@ impl Node {
                 }
             });
             let partitions = partitions.collect();
-            response.topics.push(TopicResponse { name: asked.name, partitions });
+            response.topics.push(TopicResponse { name: requested.name, partitions });
         }
         self.reply(caller, &response);
     }

@@ -150,7 +150,7 @@ impl Meters {
                 "the limit of {QUOTA_PAYERS_MAX} clients with an active quota has been reached: \
                  usage is reset for the least active clients"
             );
-            self.make_room(now);
+            self.evict(now);
         }
         let (known_rate, usage) = self.used.entry(payer).or_insert((rate, Usage::new(now)));
         *known_rate = rate;
@@ -159,13 +159,13 @@ impl Meters {
 
     /// Evicts the entries with no remaining usage or, failing that, the one whose usage expires
     /// first.
-    fn make_room(&mut self, now: Time) {
+    fn evict(&mut self, now: Time) {
         self.used.retain(|_, (rate, usage)| usage.left(now, *rate) > 0.0);
         if self.used.len() < QUOTA_PAYERS_MAX {
             return;
         }
-        let owed = |(rate, usage): &(f64, Usage)| usage.left(now, *rate) / rate;
-        let least = self.used.iter().min_by(|(_, a), (_, b)| owed(a).total_cmp(&owed(b)));
+        let time_left = |(rate, usage): &(f64, Usage)| usage.left(now, *rate) / rate;
+        let least = self.used.iter().min_by(|(_, a), (_, b)| time_left(a).total_cmp(&time_left(b)));
         if let Some(payer) = least.map(|(payer, _)| payer.clone()) {
             self.used.remove(&payer);
         }

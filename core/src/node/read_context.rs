@@ -4,7 +4,7 @@ use super::clients::Clients;
 use super::clock::Clock;
 use super::lazy::Lazy;
 use super::replication::Replicas;
-use super::response_memory::Room;
+use super::response_memory::ResponseMemory;
 use super::settings::Settings;
 use super::site::Site;
 use crate::metadata::Image;
@@ -21,6 +21,6 @@ pub(super) struct ReadContext<'a> {
     pub log: &'a mut Log,
     /// Mutable only to report damage.
     pub replicas: &'a mut Replicas,
-    pub room: &'a mut Room,
+    pub response_memory: &'a mut ResponseMemory,
     pub clients: Clients<'a>,
 }

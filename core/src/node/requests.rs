@@ -6,7 +6,7 @@
 
 use super::changes::{AdminRequest, Change};
 use super::configs::{GROUP, is_of_cluster};
-use super::connections::{Answered, Caller, is_of_peer};
+use super::connections::{Caller, Completion, is_peer_conn};
 use super::identity::Identity;
 use super::list_offsets::on_offset_for_leader_epoch;
 use super::site::{ACCESS_LEVEL, GROUPS_LEVEL, TOOLS_LEVEL, is_for_controller};
@@ -16,20 +16,20 @@ use weir_protocol::types::{ConnId, Time};
 use weir_protocol::wire::{self, AnyRequest, ApiKey, RequestHeader};
 
 impl Node {
-    /// Handles a request frame. `whose` is the client's identity if a peer has forwarded the
+    /// Handles a request frame. `identity` is the client's identity if a peer has forwarded the
     /// request.
     pub(super) fn on_request(
         &mut self,
         now: Time,
         conn: ConnId,
         frame: &Bytes,
-        whose: Option<Identity>,
+        identity: Option<Identity>,
     ) {
         let header = wire::decode_request_header(frame);
         let client_id = header.as_ref().ok().and_then(|(header, _)| header.client_id.as_deref());
-        let Some(sequence) = self.connections.open_slot(conn, client_id, whose) else { return };
+        let Some(sequence) = self.connections.open_slot(conn, client_id, identity) else { return };
         let serves = matches!(self.phase, Phase::Serving | Phase::Fenced);
-        let answered = match header {
+        let completion = match header {
             Ok((header, mut reader)) if serves => match header.served_api() {
                 Some(api) => {
                     let (version, correlation_id) = (header.api_version, header.correlation_id);
@@ -39,12 +39,12 @@ impl Node {
                     let connection = self.connections.get(conn);
                     let is_permitted = connection
                         .is_some_and(|it| self.logins.permits(now, caller, it, frame.len()));
-                    if !is_permitted || self.lacks_way(api) {
+                    if !is_permitted || self.is_lookup_while_cut_off(api) {
                         return self.close(caller);
                     }
-                    let known = self.is_known_to_controller(api);
+                    let known = self.controller_supports_api(api);
                     if is_for_controller(api) && !self.site.leads() && known {
-                        return match is_of_peer(conn) {
+                        return match is_peer_conn(conn) {
                             // The peer has a stale view of the controller. Its client will retry.
                             true => self.close(caller),
                             false => self.forward(now, caller, frame.clone()),
@@ -62,29 +62,29 @@ impl Node {
                                  {version}) is malformed",
                                 conn.0
                             );
-                            Answered::Close
+                            Completion::Close
                         }
                     }
                 }
                 None if header.api_key == ApiKey::ApiVersions as i16 => {
                     let frame = wire::encode_unsupported_api_versions(header.correlation_id);
-                    Answered::Reply(frame)
+                    Completion::Reply(frame)
                 }
                 None => {
-                    say_unserved(conn, &header);
-                    Answered::Close
+                    log_unsupported(conn, &header);
+                    Completion::Close
                 }
             },
-            Ok(_) => Answered::Close,
+            Ok(_) => Completion::Close,
             Err(_) => {
                 log::warn!(
                     "connection {}: closed because its request has an invalid header",
                     conn.0
                 );
-                Answered::Close
+                Completion::Close
             }
         };
-        self.connections.answer(conn, sequence, answered, &mut self.outputs);
+        self.connections.complete(conn, sequence, completion, &mut self.outputs);
     }
 
     /// Charges a request to its client's quotas. Returns the throttle time in milliseconds.
@@ -97,7 +97,7 @@ impl Node {
     }
 
     /// Handles a request whose response slot is already reserved.
-    pub(super) fn answer_frame(&mut self, now: Time, caller: Caller, frame: &Bytes) {
+    pub(super) fn dispatch_frame(&mut self, now: Time, caller: Caller, frame: &Bytes) {
         let header = wire::decode_request_header(frame);
         let request = header.and_then(|(_, mut reader)| {
             AnyRequest::decode(caller.api, caller.version, &mut reader)
@@ -160,14 +160,14 @@ impl Node {
             }
             ListTransactions(request) => self.on_list_transactions(now, caller, request),
             DescribeTransactions(request) => self.on_describe_transactions(caller, request),
-            request => self.dispatch_of_tools(now, caller, request),
+            request => self.dispatch_admin(now, caller, request),
         }
     }
 
     /// Dispatches administrative requests.
-    fn dispatch_of_tools(&mut self, now: Time, caller: Caller, request: AnyRequest) {
+    fn dispatch_admin(&mut self, now: Time, caller: Caller, request: AnyRequest) {
         use AnyRequest::*;
-        if self.refuses(caller, &request) {
+        if self.reject_if_unauthorized(caller, &request) {
             return;
         }
         match request {
@@ -193,10 +193,10 @@ impl Node {
                     .iter()
                     .any(|it| is_of_cluster(it.resource_type, &it.resource_name))
                 {
-                    self.want_level(now, TOOLS_LEVEL);
+                    self.require_level(now, TOOLS_LEVEL);
                 }
                 if request.resources.iter().any(|it| it.resource_type == GROUP) {
-                    self.want_level(now, GROUPS_LEVEL);
+                    self.require_level(now, GROUPS_LEVEL);
                 }
                 self.change(now, Change::IncrementalAlterConfigs(caller, request));
             }
@@ -236,7 +236,7 @@ impl Node {
     }
 }
 
-fn say_unserved(conn: ConnId, header: &RequestHeader) {
+fn log_unsupported(conn: ConnId, header: &RequestHeader) {
     let (conn, key, version) = (conn.0, header.api_key, header.api_version);
     match wire::unserved::unserved(key) {
         Some(api) => {

@@ -11,17 +11,17 @@ use weir_protocol::limits::{FETCHES_READING_MAX, MESSAGE_BYTES_MAX};
 const SHARE: usize = 8;
 
 #[derive(Debug, Default)]
-pub(super) struct Room {
+pub(super) struct ResponseMemory {
     /// The memory that the driver last reported as available. Unlimited while `None`.
     bytes: Option<usize>,
     /// The size of the responses that the driver has not drained yet, and so has not accounted for.
-    answered: usize,
+    unreported: usize,
     /// The memory reserved for disk reads in flight.
     reserved: usize,
     reading: usize,
 }
 
-impl Room {
+impl ResponseMemory {
     pub fn set(&mut self, bytes: usize) {
         self.bytes = Some(bytes);
     }
@@ -33,7 +33,7 @@ impl Room {
             return None;
         }
         let Some(bytes) = self.bytes else { return Some(wanted) };
-        let left = bytes.saturating_sub(self.answered + self.reserved);
+        let left = bytes.saturating_sub(self.unreported + self.reserved);
         (left >= MESSAGE_BYTES_MAX as usize).then(|| wanted.min(left / SHARE))
     }
 
@@ -48,13 +48,13 @@ impl Room {
         self.reserved -= bytes;
     }
 
-    pub fn answered(&mut self, bytes: usize) {
-        self.answered += bytes;
+    pub fn note_response(&mut self, bytes: usize) {
+        self.unreported += bytes;
     }
 
     /// Called when the driver has drained all responses. Its next report accounts for them.
-    pub fn taken(&mut self) {
-        self.answered = 0;
+    pub fn on_drained(&mut self) {
+        self.unreported = 0;
     }
 }
 
@@ -65,32 +65,32 @@ mod tests {
     const MIB: usize = 1 << 20;
 
     #[test]
-    fn answers_that_nobody_reads_stay_within_the_room() {
-        let mut room = Room::default();
-        assert_eq!(room.share(8 * MIB), Some(8 * MIB));
-        room.set(32 * MIB);
+    fn unread_responses_stay_within_the_memory_limit() {
+        let mut response_memory = ResponseMemory::default();
+        assert_eq!(response_memory.share(8 * MIB), Some(8 * MIB));
+        response_memory.set(32 * MIB);
         let mut taken = 0;
-        while let Some(bytes) = room.share(8 * MIB) {
-            room.answered(bytes.max(MIB));
+        while let Some(bytes) = response_memory.share(8 * MIB) {
+            response_memory.note_response(bytes.max(MIB));
             taken += bytes.max(MIB);
         }
         let filled = 32 * MIB - MESSAGE_BYTES_MAX as usize..=32 * MIB;
         assert!(filled.contains(&taken), "{taken}");
-        room.taken();
-        assert_eq!(room.share(8 * MIB), Some(4 * MIB));
+        response_memory.on_drained();
+        assert_eq!(response_memory.share(8 * MIB), Some(4 * MIB));
     }
 
     #[test]
-    fn what_the_disk_will_bring_counts() {
-        let mut room = Room::default();
-        room.set(4 * MIB);
-        room.begin_read(3 * MIB);
-        assert_eq!(room.share(MIB), None);
-        room.end_read(3 * MIB);
-        assert_eq!(room.share(MIB), Some(MIB / 2));
+    fn disk_reads_in_flight_count_against_the_limit() {
+        let mut response_memory = ResponseMemory::default();
+        response_memory.set(4 * MIB);
+        response_memory.begin_read(3 * MIB);
+        assert_eq!(response_memory.share(MIB), None);
+        response_memory.end_read(3 * MIB);
+        assert_eq!(response_memory.share(MIB), Some(MIB / 2));
         for _ in 0..FETCHES_READING_MAX {
-            room.begin_read(0);
+            response_memory.begin_read(0);
         }
-        assert_eq!(room.share(MIB), None);
+        assert_eq!(response_memory.share(MIB), None);
     }
 }

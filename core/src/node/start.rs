@@ -23,7 +23,7 @@ use weir_protocol::types::{MQTT_DELIVERY, Offset, PartitionNumber, Time, TopicId
 const REPLAY_BYTES: usize = 1 << 20;
 
 /// The number of retries of a failed read before the rest of the partition is skipped.
-const READ_AGAIN_MAX: u32 = 3;
+const READ_RETRIES_MAX: u32 = 3;
 
 /// Internal partitions never expire. The metadata log is replaced by snapshots, internal topics are
 /// compacted.
@@ -77,7 +77,7 @@ impl Node {
             return;
         }
         self.phase = Phase::Replaying;
-        site::make_known(&mut self.log, INTERNAL);
+        site::configure_partitions(&mut self.log, INTERNAL);
         self.start.next.extend(site::PARTITIONS);
         self.replay(now);
     }
@@ -150,7 +150,7 @@ impl Node {
                 self.start.metadata_damaged |= partition.is_reserved();
                 reading.from = until.max(reading.from.plus(1));
             }
-            Err(FetchError::Device) if reading.failures < READ_AGAIN_MAX => reading.failures += 1,
+            Err(FetchError::Device) if reading.failures < READ_RETRIES_MAX => reading.failures += 1,
             Err(error) => {
                 log::error!("partition {} of the flash log cannot be read: {error:?}", partition.0);
                 self.start.metadata_damaged |= partition.is_reserved();
@@ -178,11 +178,11 @@ impl Node {
         if self.start.stage != Stage::Joining {
             return;
         }
-        self.name_unnamed_partitions();
+        self.keep_orphaned_partitions();
         self.start.stage = Stage::Over;
         let topics: Vec<TopicId> = self.image.topics().map(|topic| topic.id).collect();
         for topic in topics {
-            self.make_known(now, topic);
+            self.configure_topic(now, topic);
         }
         // If the topic does not exist, there has never been a transaction.
         if self.image.topic(metadata::TRANSACTION_STATE).is_none() {
@@ -197,7 +197,7 @@ impl Node {
 
     /// Keeps the partitions that belong to no topic in the metadata. Only a topic deletion drops
     /// partitions.
-    fn name_unnamed_partitions(&mut self) {
+    fn keep_orphaned_partitions(&mut self) {
         let image = &self.image;
         let is_named =
             |number: PartitionNumber| number.is_reserved() || image.partition_of(number).is_some();
@@ -212,7 +212,7 @@ impl Node {
     }
 
     /// Sets the policy and the holds of a topic's partitions in the log.
-    pub(super) fn make_known(&mut self, now: Time, topic: TopicId) {
+    pub(super) fn configure_topic(&mut self, now: Time, topic: TopicId) {
         let Some(topic) = self.image.topic_by_id(topic) else { return };
         let policy = match metadata::is_internal(&topic.name) {
             true => Policy { cleanup: topic.policy.cleanup, ..INTERNAL },

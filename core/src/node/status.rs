@@ -209,7 +209,7 @@ impl Node {
             node: self.settings.node.0,
             cluster_id: self.image.cluster_id().map_or_else(String::new, |id| id.to_string()),
             phase: self.phase,
-            wall_clock_ms: self.clock.said.map(|said| said.0),
+            wall_clock_ms: self.clock.reading.map(|reading| reading.0),
             clock_trusted: self.clock.trusted,
             controller_reachable: !self.replicas.cut_off,
             partitions_without_leader: count(|state| state.leader.is_none()),

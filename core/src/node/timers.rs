@@ -47,9 +47,9 @@ impl Node {
         }
         self.timers.expire = now + EXPIRE_EVERY;
         if matches!(self.phase, Phase::Serving) {
-            self.log.expire(now, self.clock.shown(now));
+            self.log.expire(now, self.clock.wall_time(now));
             self.expire_coordinated(now);
-            self.look_for_hanging(now);
+            self.check_hanging(now);
         }
     }
 }

@@ -3,11 +3,11 @@
 //! Each request is planned against the image and its response is built immediately. The response is
 //! sent once the plan's records are durable (`changes`).
 
-use super::changes::Then;
-use super::changes::said;
+use super::changes::OnApplied;
+use super::changes::error_fields;
 use super::configs::topic_config;
 use super::connections::Caller;
-use super::identity::Asking;
+use super::identity::Permissions;
 use super::{Node, Settings};
 use crate::metadata::configs::{Configs, DEFINITIONS};
 use crate::metadata::{Image, NewTopic, PartitionOf, Plan, Record, Refusal, Topic};
@@ -24,14 +24,14 @@ use weir_protocol::wire::topics::{
 };
 
 /// The result of a decision: the records to commit, and the action to take afterwards.
-type Decision = (Vec<Record>, Then);
+type Decision = (Vec<Record>, OnApplied);
 
 /// `unused` are the placeholders that the request may replace.
 fn create_topics(
     mut plan: Plan<'_>,
     unused: &[&Topic],
     settings: &Settings,
-    asking: Asking<'_>,
+    permissions: Permissions<'_>,
     caller: Caller,
     request: CreateTopicsRequest,
 ) -> Decision {
@@ -42,7 +42,7 @@ fn create_topics(
     let mut response = CreateTopicsResponse::default();
     for topic in &request.topics {
         let planned = match named.get(topic.name.as_str()) {
-            Some(1) if !asking.may_create_topic(&topic.name) => Err(forbidden()),
+            Some(1) if !permissions.may_create_topic(&topic.name) => Err(forbidden()),
             Some(1) => create_topic(&mut plan, unused, settings, caller.version, topic),
             _ => {
                 let message = "Duplicate topic name.";
@@ -51,7 +51,7 @@ fn create_topics(
         };
         let name = topic.name.clone();
         response.topics.push(match planned {
-            Ok(result) if asking.may_topic(Operation::DescribeConfigs, &name) => {
+            Ok(result) if permissions.may_topic(Operation::DescribeConfigs, &name) => {
                 CreatableTopicResult { name, ..result }
             }
             Ok(result) => CreatableTopicResult {
@@ -60,16 +60,16 @@ fn create_topics(
                 topic_config_error_code: ErrorCode::TOPIC_AUTHORIZATION_FAILED,
                 ..CreatableTopicResult::default()
             },
-            Err(refusal) => CreatableTopicResult {
+            Err(rejection) => CreatableTopicResult {
                 name,
-                error_code: refusal.code,
-                error_message: Some(refusal.message),
+                error_code: rejection.code,
+                error_message: Some(rejection.message),
                 ..CreatableTopicResult::default()
             },
         });
     }
     let records = if request.validate_only { Vec::new() } else { plan.into_records() };
-    (records, Then::reply(caller, &response))
+    (records, OnApplied::reply(caller, &response))
 }
 
 fn create_topic(
@@ -131,7 +131,7 @@ fn create_topic(
 pub(super) fn delete_topics(
     mut plan: Plan<'_>,
     image: &Image,
-    asking: Asking<'_>,
+    permissions: Permissions<'_>,
     caller: Caller,
     request: DeleteTopicsRequest,
 ) -> Decision {
@@ -140,41 +140,41 @@ pub(super) fn delete_topics(
         by_name.map(|name| DeleteTopicState { name: Some(name), topic_id: TopicId::NONE });
     let mut response = DeleteTopicsResponse::default();
     let mut seen = Vec::new();
-    for asked in request.topics.into_iter().chain(by_name) {
-        let deleted = delete_topic(&mut plan, image, asking, &asked, &mut seen);
+    for requested in request.topics.into_iter().chain(by_name) {
+        let deleted = delete_topic(&mut plan, image, permissions, &requested, &mut seen);
         let (name, topic_id) = match &deleted {
             Ok(topic) => (Some(topic.name.clone()), topic.id),
-            Err(_) => (asked.name, asked.topic_id),
+            Err(_) => (requested.name, requested.topic_id),
         };
-        let (error_code, error_message) = said(deleted.map(|_| ()));
+        let (error_code, error_message) = error_fields(deleted.map(|_| ()));
         let result = DeletableTopicResult { name, topic_id, error_code, error_message };
         response.responses.push(result);
     }
-    (plan.into_records(), Then::reply(caller, &response))
+    (plan.into_records(), OnApplied::reply(caller, &response))
 }
 
 fn delete_topic<'a>(
     plan: &mut Plan<'_>,
     image: &'a Image,
-    asking: Asking<'_>,
-    asked: &DeleteTopicState,
+    permissions: Permissions<'_>,
+    requested: &DeleteTopicState,
     seen: &mut Vec<TopicId>,
 ) -> Result<&'a Topic, Refusal> {
     let may_delete = |name: &str| {
-        asking.may_cluster(Operation::Delete) || asking.may_topic(Operation::Delete, name)
+        permissions.may_cluster(Operation::Delete) || permissions.may_topic(Operation::Delete, name)
     };
-    let topic = match &asked.name {
-        Some(name) if asked.topic_id == TopicId::NONE => {
+    let topic = match &requested.name {
+        Some(name) if requested.topic_id == TopicId::NONE => {
             // A client without Describe permission must not learn whether the topic exists.
-            if !asking.may_topic(Operation::Describe, name) && !may_delete(name) {
+            if !permissions.may_topic(Operation::Describe, name) && !may_delete(name) {
                 return Err(forbidden());
             }
             image.topic(name).ok_or_else(unknown)?
         }
-        None if asked.topic_id != TopicId::NONE => {
+        None if requested.topic_id != TopicId::NONE => {
             let unknown =
                 || Refusal::new(ErrorCode::UNKNOWN_TOPIC_ID, "The topic id does not exist.");
-            image.topic_by_id(asked.topic_id).ok_or_else(unknown)?
+            image.topic_by_id(requested.topic_id).ok_or_else(unknown)?
         }
         _ => {
             let message = "Specify a topic either by name or by id.";
@@ -195,32 +195,32 @@ fn delete_topic<'a>(
 pub(super) fn create_partitions(
     mut plan: Plan<'_>,
     image: &Image,
-    asking: Asking<'_>,
+    permissions: Permissions<'_>,
     caller: Caller,
     request: CreatePartitionsRequest,
 ) -> Decision {
     let mut response = CreatePartitionsResponse::default();
     let mut seen: Vec<&str> = Vec::new();
-    for asked in &request.topics {
+    for requested in &request.topics {
         let replicas =
             |one: &weir_protocol::wire::topics::CreatePartitionsAssignment| one.broker_ids.clone();
         let assignments: Option<Vec<Vec<i32>>> =
-            asked.assignments.as_ref().map(|all| all.iter().map(replicas).collect());
-        let planned = match image.topic(&asked.name) {
-            _ if seen.contains(&asked.name.as_str()) => {
+            requested.assignments.as_ref().map(|all| all.iter().map(replicas).collect());
+        let planned = match image.topic(&requested.name) {
+            _ if seen.contains(&requested.name.as_str()) => {
                 Err(Refusal::new(ErrorCode::INVALID_REQUEST, "Duplicate topic name."))
             }
-            _ if !asking.may_topic(Operation::Alter, &asked.name) => Err(forbidden()),
+            _ if !permissions.may_topic(Operation::Alter, &requested.name) => Err(forbidden()),
             None => Err(unknown()),
-            Some(topic) => plan.create_partitions(topic, asked.count, assignments.as_deref()),
+            Some(topic) => plan.create_partitions(topic, requested.count, assignments.as_deref()),
         };
-        seen.push(&asked.name);
-        let (error_code, error_message) = said(planned);
-        let name = asked.name.clone();
+        seen.push(&requested.name);
+        let (error_code, error_message) = error_fields(planned);
+        let name = requested.name.clone();
         response.results.push(CreatePartitionsTopicResult { name, error_code, error_message });
     }
     let records = if request.validate_only { Vec::new() } else { plan.into_records() };
-    (records, Then::reply(caller, &response))
+    (records, OnApplied::reply(caller, &response))
 }
 
 fn unknown() -> Refusal {
@@ -244,7 +244,8 @@ impl Node {
         caller: Caller,
         request: CreateTopicsRequest,
     ) -> Decision {
-        let (image, asking) = (&self.image, self.connections.asking(caller, &self.rights));
+        let (image, permissions) =
+            (&self.image, self.connections.permissions(caller, &self.rights));
         let is_for_devices = self.connections.is_for_devices(caller.conn);
         let is_empty = |number: &PartitionNumber| {
             image.state(*number).is_some_and(|state| state.isr.contains(&self.settings.node))
@@ -254,11 +255,11 @@ impl Node {
         let unused: Vec<&Topic> = named
             .filter(|topic| !is_for_devices && topic.is_placeholder())
             .filter(|topic| topic.partitions.iter().all(is_empty))
-            .filter(|topic| asking.may_topic(Operation::Delete, &topic.name))
+            .filter(|topic| permissions.may_topic(Operation::Delete, &topic.name))
             .collect();
         let plan = Plan::new(image, self.settings.node, &mut self.rng);
         let plan = if is_for_devices { plan.for_placeholders() } else { plan };
-        let decision = create_topics(plan, &unused, &self.settings, asking, caller, request);
+        let decision = create_topics(plan, &unused, &self.settings, permissions, caller, request);
         let deleted = decision.0.iter().filter_map(|record| match record {
             Record::TopicDeleted { id } => Some(*id),
             _ => None,

@@ -9,10 +9,10 @@
 //! is deleted, and repeating a deletion does not open it.
 
 use super::super::Node;
-use super::super::changes::Then;
-use super::super::changes::said;
+use super::super::changes::OnApplied;
+use super::super::changes::error_fields;
 use super::super::connections::Caller;
-use super::super::identity::Asking;
+use super::super::identity::Permissions;
 use super::super::site::{ACCESS_LEVEL, fits};
 use super::too_early;
 use crate::metadata::{Image, Record, Refusal};
@@ -44,10 +44,10 @@ fn invalid<T>(why: impl Into<String>) -> Result<T, Refusal> {
 
 pub(super) fn create(
     image: &Image,
-    asking: Asking<'_>,
+    permissions: Permissions<'_>,
     caller: Caller,
     request: CreateAclsRequest,
-) -> (Vec<Record>, Then) {
+) -> (Vec<Record>, OnApplied) {
     let access = image.access();
     let mut new: BTreeSet<Acl> = BTreeSet::new();
     let mut replaced: BTreeSet<Acl> = BTreeSet::new();
@@ -57,7 +57,7 @@ pub(super) fn create(
             if access.acls.contains(&acl) || new.contains(&acl) {
                 return Ok(());
             }
-            check_first_administrator(access, asking, &acl)?;
+            check_first_administrator(access, permissions, &acl)?;
             let placeholder = is_grant(&acl).then(|| acl.placeholder());
             let placeholder =
                 placeholder.filter(|it| access.acls.contains(it) && !replaced.contains(it));
@@ -76,7 +76,7 @@ pub(super) fn create(
             new.insert(acl);
             Ok(())
         });
-        let (error_code, error_message) = said(planned);
+        let (error_code, error_message) = error_fields(planned);
         results.push(AclCreationResult { error_code, error_message });
     }
     let mut records = records(new, replaced);
@@ -86,7 +86,7 @@ pub(super) fn create(
         let result = AclCreationResult { error_code: ErrorCode::INVALID_REQUEST, error_message };
         results.fill(result);
     }
-    (records, Then::reply(caller, &CreateAclsResponse { results, ..Default::default() }))
+    (records, OnApplied::reply(caller, &CreateAclsResponse { results, ..Default::default() }))
 }
 
 fn records(
@@ -151,12 +151,12 @@ fn acl_of(new: AclCreation) -> Result<Acl, Refusal> {
 /// for all other clients.
 fn check_first_administrator(
     access: &Access,
-    asking: Asking<'_>,
+    permissions: Permissions<'_>,
     acl: &Acl,
 ) -> Result<(), Refusal> {
     let user = acl.principal.strip_prefix("User:").unwrap_or_default();
     let is_first = acl.makes_administrator() && access.acls.administrators_count() == 0;
-    if !is_first || access.users.contains_key(user) || asking.knows(user) {
+    if !is_first || access.users.contains_key(user) || permissions.knows(user) {
         return Ok(());
     }
     invalid(format!(
@@ -170,25 +170,25 @@ pub(super) fn delete(
     local: &Local,
     caller: Caller,
     request: &DeleteAclsRequest,
-) -> (Vec<Record>, Then) {
+) -> (Vec<Record>, OnApplied) {
     let access = image.access();
-    let mut gone: BTreeSet<&Acl> = BTreeSet::new();
+    let mut deleting: BTreeSet<&Acl> = BTreeSet::new();
     let mut filter_results = Vec::new();
     for filter in &request.filters {
         let found = Filter::to_delete(filter).and_then(|filter| {
             let found = filter.find(&access.acls);
             if found.iter().any(|acl| acl.makes_administrator()) {
-                let all = gone.iter().chain(&found).copied();
+                let all = deleting.iter().chain(&found).copied();
                 check_last_administrator(access, local, &all.collect())?;
             }
-            gone.extend(&found);
+            deleting.extend(&found);
             Ok(found)
         });
-        let (found, refusal) = match found {
+        let (found, rejection) = match found {
             Ok(found) => (found, Ok(())),
-            Err(refusal) => (Vec::new(), Err(refusal)),
+            Err(rejection) => (Vec::new(), Err(rejection)),
         };
-        let (error_code, error_message) = said(refusal);
+        let (error_code, error_message) = error_fields(rejection);
         let matching_acls = found.into_iter().map(deleted).collect();
         filter_results.push(DeleteAclsFilterResult { error_code, error_message, matching_acls });
     }
@@ -196,10 +196,10 @@ pub(super) fn delete(
     let is_closed_anyway = local.default == Permission::Deny && image.brokers().count() <= 1;
     let placeholders = match is_closed_anyway {
         true => BTreeSet::new(),
-        false => placeholders(&access.acls, &gone),
+        false => placeholders(&access.acls, &deleting),
     };
-    gone.retain(|acl| !placeholders.contains(*acl));
-    let mut records = records(placeholders, gone.into_iter().cloned());
+    deleting.retain(|acl| !placeholders.contains(*acl));
+    let mut records = records(placeholders, deleting.into_iter().cloned());
     if !fits(&records) {
         records.clear();
         let result = DeleteAclsFilterResult {
@@ -209,16 +209,19 @@ pub(super) fn delete(
         };
         filter_results.fill(result);
     }
-    (records, Then::reply(caller, &DeleteAclsResponse { filter_results, ..Default::default() }))
+    (
+        records,
+        OnApplied::reply(caller, &DeleteAclsResponse { filter_results, ..Default::default() }),
+    )
 }
 
 /// Returns placeholders for the resources that lose their last grant.
-fn placeholders(acls: &Acls, gone: &BTreeSet<&Acl>) -> BTreeSet<Acl> {
-    let grants = gone.iter().filter(|acl| is_grant(acl));
+fn placeholders(acls: &Acls, deleting: &BTreeSet<&Acl>) -> BTreeSet<Acl> {
+    let grants = deleting.iter().filter(|acl| is_grant(acl));
     let mut placeholders: BTreeSet<Acl> = grants.map(|acl| acl.placeholder()).collect();
     placeholders.retain(|it| {
         let mut all = acls.of_pattern(it.resource, it.pattern, &it.name);
-        !all.any(|acl| is_grant(acl) && !gone.contains(acl))
+        !all.any(|acl| is_grant(acl) && !deleting.contains(acl))
     });
     placeholders
 }
@@ -228,9 +231,9 @@ fn placeholders(acls: &Acls, gone: &BTreeSet<&Acl>) -> BTreeSet<Acl> {
 pub(super) fn check_last_administrator(
     access: &Access,
     local: &Local,
-    gone: &BTreeSet<&Acl>,
+    deleting: &BTreeSet<&Acl>,
 ) -> Result<(), Refusal> {
-    let removed: Vec<&&Acl> = gone.iter().filter(|acl| acl.makes_administrator()).collect();
+    let removed: Vec<&&Acl> = deleting.iter().filter(|acl| acl.makes_administrator()).collect();
     if removed.is_empty() || removed.len() < access.acls.administrators_count() {
         return Ok(());
     }
@@ -283,28 +286,28 @@ fn part<T>(code: i8, of_code: fn(i8) -> Option<T>, what: &str) -> Result<Option<
 }
 
 impl<'a> Filter<'a> {
-    fn to_describe(asked: &'a DescribeAclsRequest) -> Result<Filter<'a>, Refusal> {
+    fn to_describe(requested: &'a DescribeAclsRequest) -> Result<Filter<'a>, Refusal> {
         Filter {
-            resource: part(asked.resource_type_filter, ResourceType::of_code, "patternFilter")?,
-            pattern: asked.pattern_type_filter,
-            name: asked.resource_name_filter.as_deref(),
-            principal: asked.principal_filter.as_deref(),
-            host: asked.host_filter.as_deref(),
-            operation: part(asked.operation, Operation::of_code, "entryFilter")?,
-            permission: part(asked.permission_type, Permission::of_code, "entryFilter")?,
+            resource: part(requested.resource_type_filter, ResourceType::of_code, "patternFilter")?,
+            pattern: requested.pattern_type_filter,
+            name: requested.resource_name_filter.as_deref(),
+            principal: requested.principal_filter.as_deref(),
+            host: requested.host_filter.as_deref(),
+            operation: part(requested.operation, Operation::of_code, "entryFilter")?,
+            permission: part(requested.permission_type, Permission::of_code, "entryFilter")?,
         }
         .checked()
     }
 
-    fn to_delete(asked: &'a DeleteAclsFilter) -> Result<Filter<'a>, Refusal> {
+    fn to_delete(requested: &'a DeleteAclsFilter) -> Result<Filter<'a>, Refusal> {
         Filter {
-            resource: part(asked.resource_type_filter, ResourceType::of_code, "patternFilter")?,
-            pattern: asked.pattern_type_filter,
-            name: asked.resource_name_filter.as_deref(),
-            principal: asked.principal_filter.as_deref(),
-            host: asked.host_filter.as_deref(),
-            operation: part(asked.operation, Operation::of_code, "entryFilter")?,
-            permission: part(asked.permission_type, Permission::of_code, "entryFilter")?,
+            resource: part(requested.resource_type_filter, ResourceType::of_code, "patternFilter")?,
+            pattern: requested.pattern_type_filter,
+            name: requested.resource_name_filter.as_deref(),
+            principal: requested.principal_filter.as_deref(),
+            host: requested.host_filter.as_deref(),
+            operation: part(requested.operation, Operation::of_code, "entryFilter")?,
+            permission: part(requested.permission_type, Permission::of_code, "entryFilter")?,
         }
         .checked()
     }
@@ -365,7 +368,7 @@ impl Node {
                 response.resources.push(describe_settings(self.rights.local(), user));
             }
             // `kafka-acls --add` lists the ACLs of a name before it creates the first one.
-            Ok(filter) if filter.name.is_none() && self.has_no_rights() => {
+            Ok(filter) if filter.name.is_none() && self.has_no_access_control() => {
                 response.error_code = ErrorCode::SECURITY_DISABLED;
                 response.error_message = Some("No Authorizer is configured.".into());
             }
@@ -378,7 +381,9 @@ impl Node {
                 });
                 file.for_each(|acl| describe(&mut response.resources, &acl));
             }
-            Err(refusal) => (response.error_code, response.error_message) = said(Err(refusal)),
+            Err(rejection) => {
+                (response.error_code, response.error_message) = error_fields(Err(rejection))
+            }
         }
         self.counts.error(caller.api, response.error_code);
         self.reply(caller, &response);
@@ -386,7 +391,7 @@ impl Node {
 
     /// Whether no users or ACLs have been set up. The gateway then behaves like Kafka without an
     /// authorizer, so that MirrorMaker 2 stops requesting ACLs.
-    fn has_no_rights(&self) -> bool {
+    fn has_no_access_control(&self) -> bool {
         let (access, local) = (self.image.access(), self.rights.local());
         let site_has_none = access.users.is_empty() && access.acls.is_empty();
         let is_open = local.anonymous && local.default == Permission::Allow;

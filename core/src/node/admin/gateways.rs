@@ -3,8 +3,8 @@
 //! Kafka's protocol has no drain request, because its brokers drain themselves on shutdown. Weir
 //! uses a broker config, `weir.draining`, which any Kafka tool can set and show.
 
-use super::super::changes::Then;
-use super::super::changes::said;
+use super::super::changes::OnApplied;
+use super::super::changes::error_fields;
 use super::super::connections::Caller;
 use crate::metadata::configs::{DEFINITIONS, THROTTLES};
 use crate::metadata::controller::{Controller, Decision};
@@ -23,14 +23,14 @@ pub(in crate::node) const DRAINING: &str = "weir.draining";
 pub(super) fn removed(
     caller: Caller,
     decided: Result<Decision<Result<(), Refusal>>, Refusal>,
-) -> (Vec<Record>, Then) {
+) -> (Vec<Record>, OnApplied) {
     let (records, answer) = match decided {
         Ok(decided) => (decided.records, decided.answer),
-        Err(refusal) => (Vec::new(), Err(refusal)),
+        Err(rejection) => (Vec::new(), Err(rejection)),
     };
-    let (error_code, error_message) = said(answer);
+    let (error_code, error_message) = error_fields(answer);
     let response = UnregisterBrokerResponse { error_code, error_message, ..Default::default() };
-    (records, Then::reply(caller, &response))
+    (records, OnApplied::reply(caller, &response))
 }
 
 pub(super) fn is_voter(node: i32) -> Refusal {

@@ -15,7 +15,7 @@ pub(super) use gateways::{DRAINING, alter_gateway, draining};
 pub(super) use quotas::too_early;
 
 use super::Node;
-use super::changes::{AdminRequest, Change, Then};
+use super::changes::{AdminRequest, Change, OnApplied};
 use super::connections::Caller;
 use crate::metadata::Record;
 use alloc::vec::Vec;
@@ -31,13 +31,13 @@ impl Node {
         request: AdminRequest,
     ) {
         if self.site.leads() {
-            self.want_level(now, level);
+            self.require_level(now, level);
             return self.change(now, Change::Admin(caller, request));
         }
         // The controller's release is too old, so the feature level is too low and the decision is
         // a rejection.
         let (_, refused) = self.decide_admin(now, caller, request);
-        self.then(now, refused);
+        self.run_action(now, refused);
     }
 
     pub(super) fn decide_admin(
@@ -45,29 +45,37 @@ impl Node {
         now: Time,
         caller: Caller,
         request: AdminRequest,
-    ) -> (Vec<Record>, Then) {
+    ) -> (Vec<Record>, OnApplied) {
         let (image, local) = (&self.image, self.rights.local());
-        let asking = self.connections.asking(caller, &self.rights);
+        let permissions = self.connections.permissions(caller, &self.rights);
         match (request, &self.site.controller, self.site.quorum()) {
-            (AdminRequest::AlterQuotas(asked), ..) => quotas::alter_quotas(image, caller, asked),
-            (AdminRequest::CreateAcls(asked), ..) => acls::create(image, asking, caller, asked),
-            (AdminRequest::DeleteAcls(asked), ..) => acls::delete(image, local, caller, &asked),
-            (AdminRequest::AlterUsers(asked), ..) => users::alter(image, local, caller, &asked),
-            (AdminRequest::ElectLeaders(asked), Some(controller), _) => {
-                partitions::elect(controller, image, caller, asked)
+            (AdminRequest::AlterQuotas(requested), ..) => {
+                quotas::alter_quotas(image, caller, requested)
             }
-            (AdminRequest::Reassign(asked), Some(controller), _) => {
-                partitions::reassign(controller, image, caller, asked)
+            (AdminRequest::CreateAcls(requested), ..) => {
+                acls::create(image, permissions, caller, requested)
             }
-            (AdminRequest::Unregister(asked), Some(controller), Some(quorum)) => {
-                let removed = match quorum.members().majority_counts(NodeId(asked.broker_id)) {
-                    true => Err(gateways::is_voter(asked.broker_id)),
-                    false => Ok(controller.remove(now, image, NodeId(asked.broker_id))),
+            (AdminRequest::DeleteAcls(requested), ..) => {
+                acls::delete(image, local, caller, &requested)
+            }
+            (AdminRequest::AlterUsers(requested), ..) => {
+                users::alter(image, local, caller, &requested)
+            }
+            (AdminRequest::ElectLeaders(requested), Some(controller), _) => {
+                partitions::elect(controller, image, caller, requested)
+            }
+            (AdminRequest::Reassign(requested), Some(controller), _) => {
+                partitions::reassign(controller, image, caller, requested)
+            }
+            (AdminRequest::Unregister(requested), Some(controller), Some(quorum)) => {
+                let removed = match quorum.members().majority_counts(NodeId(requested.broker_id)) {
+                    true => Err(gateways::is_voter(requested.broker_id)),
+                    false => Ok(controller.remove(now, image, NodeId(requested.broker_id))),
                 };
                 gateways::removed(caller, removed)
             }
             // This gateway is no longer the controller, so the client must retry.
-            _ => (Vec::new(), Then::Close(caller)),
+            _ => (Vec::new(), OnApplied::Close(caller)),
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Partition leadership and placement: ElectLeaders (KIP-460), AlterPartitionReassignments and
 //! ListPartitionReassignments (KIP-455).
 
-use super::super::changes::Then;
-use super::super::changes::said;
+use super::super::changes::OnApplied;
+use super::super::changes::error_fields;
 use super::super::cluster::numbers;
 use super::super::connections::Caller;
 use super::Node;
@@ -23,27 +23,27 @@ pub(super) fn elect(
     image: &Image,
     caller: Caller,
     request: ElectLeadersRequest,
-) -> (Vec<Record>, Then) {
+) -> (Vec<Record>, OnApplied) {
     let election = match request.election_type {
         0 => Election::Preferred,
         1 => Election::Unclean,
         _ => {
             let error_code = ErrorCode::INVALID_REQUEST;
             let response = ElectLeadersResponse { error_code, ..Default::default() };
-            return (Vec::new(), Then::reply(caller, &response));
+            return (Vec::new(), OnApplied::reply(caller, &response));
         }
     };
-    let asked: Option<Vec<(String, i32)>> = request.topic_partitions.map(|topics| {
+    let requested: Option<Vec<(String, i32)>> = request.topic_partitions.map(|topics| {
         let named = topics.into_iter().flat_map(|topic| {
             let name = topic.topic;
             topic.partitions.into_iter().map(move |index| (name.clone(), index))
         });
         named.collect()
     });
-    let decided = controller.elect(image, election, asked.as_deref());
+    let decided = controller.elect(image, election, requested.as_deref());
     let mut response = ElectLeadersResponse::default();
     for (topic, partition_id, elected) in decided.answer {
-        let (error_code, error_message) = said(elected);
+        let (error_code, error_message) = error_fields(elected);
         let result = PartitionResult { partition_id, error_code, error_message };
         let results = &mut response.replica_election_results;
         match results.last_mut().filter(|last| last.topic == topic) {
@@ -54,7 +54,7 @@ pub(super) fn elect(
             }
         }
     }
-    (decided.records, Then::reply(caller, &response))
+    (decided.records, OnApplied::reply(caller, &response))
 }
 
 pub(super) fn reassign(
@@ -62,7 +62,7 @@ pub(super) fn reassign(
     image: &Image,
     caller: Caller,
     request: AlterPartitionReassignmentsRequest,
-) -> (Vec<Record>, Then) {
+) -> (Vec<Record>, OnApplied) {
     let may_change_factor = request.allow_replication_factor_change;
     let reassignments = request.topics.iter().flat_map(|topic| {
         topic.partitions.iter().map(|partition| Reassignment {
@@ -79,15 +79,15 @@ pub(super) fn reassign(
         ..AlterPartitionReassignmentsResponse::default()
     };
     for topic in request.topics {
-        let partitions = topic.partitions.iter().zip(&mut answers).map(|(asked, answer)| {
-            let (error_code, error_message) = said(answer);
-            let partition_index = asked.partition_index;
+        let partitions = topic.partitions.iter().zip(&mut answers).map(|(requested, answer)| {
+            let (error_code, error_message) = error_fields(answer);
+            let partition_index = requested.partition_index;
             ReassignablePartitionResponse { partition_index, error_code, error_message }
         });
         let partitions = partitions.collect();
         response.responses.push(ReassignableTopicResponse { name: topic.name, partitions });
     }
-    (decided.records, Then::reply(caller, &response))
+    (decided.records, OnApplied::reply(caller, &response))
 }
 
 impl Node {
@@ -96,7 +96,7 @@ impl Node {
         caller: Caller,
         request: &ListPartitionReassignmentsRequest,
     ) {
-        let is_asked = |name: &str, index: i32| {
+        let is_requested = |name: &str, index: i32| {
             request.topics.as_ref().is_none_or(|topics| {
                 let mut named = topics.iter().filter(|topic| topic.name == name);
                 named.any(|topic| topic.partition_indexes.contains(&index))
@@ -104,7 +104,7 @@ impl Node {
         };
         let mut response = ListPartitionReassignmentsResponse::default();
         for (topic, partition_index, state) in self.image.reassignments() {
-            if !is_asked(&topic.name, partition_index) {
+            if !is_requested(&topic.name, partition_index) {
                 continue;
             }
             let ongoing = OngoingPartitionReassignment {

@@ -6,9 +6,9 @@
 //! answered in order. Instead the client must retry, which Kafka's tools do.
 
 use super::super::Node;
-use super::super::changes::said;
+use super::super::changes::error_fields;
 use super::super::connections::Caller;
-use super::super::site::Vote;
+use super::super::site::VoterChange;
 use crate::metadata::Refusal;
 use crate::quorum::{Directory, Member, Members, Quorum, Refused, Replica};
 use alloc::format;
@@ -108,20 +108,26 @@ impl Node {
         let directory = Directory(request.voter_directory_id.0);
         let voter = Member { node: NodeId(request.voter_id), directory };
         let ours = self.check_cluster(request.cluster_id.as_deref());
-        let asked = ours.and_then(|()| match self.site.quorum_mut() {
+        let requested = ours.and_then(|()| match self.site.quorum_mut() {
             Some(quorum) => add(quorum, now, voter),
-            None => Err(refusal(Refused::NotLeader)),
+            None => Err(rejection(Refused::NotLeader)),
         });
-        let answer = |outcome: Result<(), Refusal>| {
-            let (error_code, error_message) = said(outcome);
+        let response = |outcome: Result<(), Refusal>| {
+            let (error_code, error_message) = error_fields(outcome);
             AddRaftVoterResponse { error_code, error_message, ..Default::default() }
         };
-        match asked {
+        match requested {
             Ok(since) if request.ack_when_committed => {
-                let answer = caller.frame(&answer(Ok(())));
-                self.await_vote(Vote { caller, answer, voter, given: true, since });
+                let response = caller.frame(&response(Ok(())));
+                self.await_voter_change(VoterChange {
+                    caller,
+                    response,
+                    voter,
+                    is_addition: true,
+                    since,
+                });
             }
-            outcome => self.reply(caller, &answer(outcome.map(drop))),
+            outcome => self.reply(caller, &response(outcome.map(drop))),
         }
         self.poll_quorum(now);
     }
@@ -135,32 +141,38 @@ impl Node {
         let directory = Directory(request.voter_directory_id.0);
         let voter = Member { node: NodeId(request.voter_id), directory };
         let ours = self.check_cluster(request.cluster_id.as_deref());
-        let asked = ours.and_then(|()| match self.site.quorum_mut() {
+        let requested = ours.and_then(|()| match self.site.quorum_mut() {
             Some(quorum) if !quorum.members().is_voter(&voter) => {
                 let why =
                     format!("Gateway {} with this directory id is not a voter.", voter.node.0);
                 Err(Refusal::new(ErrorCode::VOTER_NOT_FOUND, why))
             }
-            Some(quorum) => quorum.demote_voter(now, voter.node).map_err(refusal),
-            None => Err(refusal(Refused::NotLeader)),
+            Some(quorum) => quorum.demote_voter(now, voter.node).map_err(rejection),
+            None => Err(rejection(Refused::NotLeader)),
         });
-        let answer = |outcome: Result<(), Refusal>| {
-            let (error_code, error_message) = said(outcome);
+        let response = |outcome: Result<(), Refusal>| {
+            let (error_code, error_message) = error_fields(outcome);
             RemoveRaftVoterResponse { error_code, error_message, ..Default::default() }
         };
-        match asked {
+        match requested {
             Ok(begun) => {
-                let answer = caller.frame(&answer(Ok(())));
-                self.await_vote(Vote { caller, answer, voter, given: false, since: begun.index });
+                let response = caller.frame(&response(Ok(())));
+                self.await_voter_change(VoterChange {
+                    caller,
+                    response,
+                    voter,
+                    is_addition: false,
+                    since: begun.index,
+                });
             }
-            Err(refusal) => self.reply(caller, &answer(Err(refusal))),
+            Err(rejection) => self.reply(caller, &response(Err(rejection))),
         }
         self.poll_quorum(now);
     }
 
-    fn check_cluster(&self, asked: Option<&str>) -> Result<(), Refusal> {
+    fn check_cluster(&self, requested: Option<&str>) -> Result<(), Refusal> {
         let ours = self.image.cluster_id().map(|id| id.to_string());
-        match asked.is_none_or(|asked| ours.as_deref() == Some(asked)) {
+        match requested.is_none_or(|requested| ours.as_deref() == Some(requested)) {
             true => Ok(()),
             false => {
                 let why = format!(
@@ -173,20 +185,20 @@ impl Node {
     }
 
     /// Delays the response until the voter change has completed.
-    fn await_vote(&mut self, vote: Vote) {
-        if let Some(earlier) = self.site.votes.waiting.replace(vote) {
+    fn await_voter_change(&mut self, change: VoterChange) {
+        if let Some(earlier) = self.site.voter_changes.waiting.replace(change) {
             self.close(earlier.caller);
         }
     }
 
     /// Handles the quorum membership that took effect at `index` of the metadata log.
     pub(in crate::node) fn on_members(&mut self, index: u64, members: &Members) {
-        let is_over = |vote: &mut Vote| index > vote.since && !members.is_changing();
-        let Some(vote) = self.site.votes.waiting.take_if(is_over) else { return };
-        match members.is_voter(&vote.voter) == vote.given {
-            true => self.send(vote.caller, vote.answer),
+        let is_complete = |change: &mut VoterChange| index > change.since && !members.is_changing();
+        let Some(change) = self.site.voter_changes.waiting.take_if(is_complete) else { return };
+        match members.is_voter(&change.voter) == change.is_addition {
+            true => self.send(change.caller, change.response),
             // Another controller has reverted the change.
-            false => self.close(vote.caller),
+            false => self.close(change.caller),
         }
     }
 }
@@ -202,17 +214,17 @@ fn add(quorum: &mut Quorum, now: Time, voter: Member) -> Result<u64, Refusal> {
             Err(Refusal::new(ErrorCode::DUPLICATE_VOTER, why))
         }
         Some(directory) if directory == voter.directory => {
-            quorum.add_voter(now, voter).map(|begun| begun.index).map_err(refusal)
+            quorum.add_voter(now, voter).map(|begun| begun.index).map_err(rejection)
         }
         Some(_) => {
             let why = format!("Gateway {node} is registered with a different directory id.");
             Err(later(why))
         }
         None if !quorum.status(now).applicants.contains(&voter) => {
-            Err(refusal(Refused::UnknownMember))
+            Err(rejection(Refused::UnknownMember))
         }
         None => {
-            quorum.add_observer(now, voter).map_err(refusal)?;
+            quorum.add_observer(now, voter).map_err(rejection)?;
             Err(later(format!(
                 "Gateway {node} was added as an observer and must catch up first; try again."
             )))
@@ -220,7 +232,7 @@ fn add(quorum: &mut Quorum, now: Time, voter: Member) -> Result<u64, Refusal> {
     }
 }
 
-fn refusal(refused: Refused) -> Refusal {
+fn rejection(refused: Refused) -> Refusal {
     let (code, why) = match refused {
         Refused::NotLeader => (ErrorCode::NOT_CONTROLLER, "This gateway is not the controller."),
         Refused::ChangeInProgress => {

@@ -2,8 +2,8 @@
 //! `ClientQuotaControlManager` and `ClientQuotasImage`.
 
 use super::super::Node;
-use super::super::changes::Then;
-use super::super::changes::said;
+use super::super::changes::OnApplied;
+use super::super::changes::error_fields;
 use super::super::connections::Caller;
 use super::super::site::TOOLS_LEVEL;
 use crate::metadata::quotas::{Entity, EntityKind, QuotaKey};
@@ -34,7 +34,7 @@ pub(in crate::node) fn alter_quotas(
     image: &Image,
     caller: Caller,
     request: AlterClientQuotasRequest,
-) -> (Vec<Record>, Then) {
+) -> (Vec<Record>, OnApplied) {
     let mut response = AlterClientQuotasResponse::default();
     let (mut records, mut seen) = (Vec::new(), BTreeSet::new());
     let mut count = image.quotas().iter().count();
@@ -59,12 +59,13 @@ pub(in crate::node) fn alter_quotas(
                 false => Err(too_early()),
             }
         });
-        let (error_code, error_message) = said(planned.map(|planned| records.extend(planned)));
+        let (error_code, error_message) =
+            error_fields(planned.map(|planned| records.extend(planned)));
         let entity = altered.entity;
         response.entries.push(AlteredQuotasResult { error_code, error_message, entity });
     }
     let records = if request.validate_only { Vec::new() } else { records };
-    (records, Then::reply(caller, &response))
+    (records, OnApplied::reply(caller, &response))
 }
 
 /// Returns the error for a change whose record older gateways could not read.
@@ -94,14 +95,14 @@ fn plan(image: &Image, entity: &Entity, altered: &AlteredQuotas) -> Result<Vec<R
             }
         }
     }
-    let news =
+    let changed =
         requested.into_iter().filter(|(key, value)| image.quotas().get(entity, *key) != *value);
     let record = |(key, value): (QuotaKey, Option<f64>)| Record::ClientQuota {
         entity: entity.clone(),
         key,
         value: value.map(f64::to_bits),
     };
-    Ok(news.map(record).collect())
+    Ok(changed.map(record).collect())
 }
 
 fn check(entity: &Entity, key: QuotaKey, operation: &QuotaOperation) -> Result<f64, Refusal> {
@@ -159,11 +160,11 @@ impl Node {
         let filters = filters(&request.components);
         let response = match filters {
             Ok(filters) => {
-                let is_wanted = |entity: &Entity| {
+                let is_requested = |entity: &Entity| {
                     (!request.strict || entity.len() == filters.len())
                         && filters.iter().all(|filter| filter.matches(entity))
                 };
-                let found = quotas.iter().filter(|(entity, _)| is_wanted(entity));
+                let found = quotas.iter().filter(|(entity, _)| is_requested(entity));
                 let entry = |(entity, quotas): (&Entity, &BTreeMap<QuotaKey, f64>)| QuotaEntry {
                     entity: entity.iter().map(entity_data).collect(),
                     values: quotas.iter().map(quota_value).collect(),
@@ -171,8 +172,8 @@ impl Node {
                 let entries = Some(found.map(entry).collect());
                 DescribeClientQuotasResponse { entries, ..Default::default() }
             }
-            Err(refusal) => {
-                let (error_code, error_message) = said(Err(refusal));
+            Err(rejection) => {
+                let (error_code, error_message) = error_fields(Err(rejection));
                 DescribeClientQuotasResponse { error_code, error_message, ..Default::default() }
             }
         };

@@ -3,8 +3,8 @@
 //! credentials for both mechanisms.
 
 use super::super::Node;
-use super::super::changes::Then;
-use super::super::changes::said;
+use super::super::changes::OnApplied;
+use super::super::changes::error_fields;
 use super::super::connections::Caller;
 use super::super::site::{ACCESS_LEVEL, fits};
 use super::acls::check_last_administrator;
@@ -37,7 +37,7 @@ pub(super) fn alter(
     local: &Local,
     caller: Caller,
     request: &AlterUserScramCredentialsRequest,
-) -> (Vec<Record>, Then) {
+) -> (Vec<Record>, OnApplied) {
     let deletions = request.deletions.iter().map(|it| (&it.name, it.mechanism, delete(image, it)));
     let upsertions = request.upsertions.iter().map(|it| (&it.name, it.mechanism, upsert(it)));
     let mut requested: BTreeMap<&String, Result<Vec<Record>, Refusal>> = BTreeMap::new();
@@ -52,7 +52,7 @@ pub(super) fn alter(
                 records.push(record);
                 Ok(records)
             }
-            (Err(refusal), _) | (_, Err(refusal)) => Err(refusal),
+            (Err(rejection), _) | (_, Err(rejection)) => Err(rejection),
         };
     }
     let mut after = Access::clone(image.access());
@@ -63,7 +63,8 @@ pub(super) fn alter(
             ACCESS_LEVEL.. => plan(&mut after, local, user, requested),
             _ => Err(too_early()),
         });
-        let (error_code, error_message) = said(planned.map(|planned| records.extend(planned)));
+        let (error_code, error_message) =
+            error_fields(planned.map(|planned| records.extend(planned)));
         let user = user.clone();
         results.push(AlterUserScramCredentialsResult { user, error_code, error_message });
     }
@@ -75,7 +76,7 @@ pub(super) fn alter(
         }
     }
     let response = AlterUserScramCredentialsResponse { results, ..Default::default() };
-    (records, Then::reply(caller, &response))
+    (records, OnApplied::reply(caller, &response))
 }
 
 /// Applies one user's changes to `after`. Returns them, together with any changes that they imply.
@@ -95,7 +96,7 @@ fn plan(
             _ => {}
         }
     }
-    let refusal = if after.users.len() > USERS_MAX {
+    let rejection = if after.users.len() > USERS_MAX {
         weir_protocol::limit_reached!("a new user is rejected: the limit is {USERS_MAX} users");
         let why = format!("A site can have at most {USERS_MAX} users.");
         Refusal::new(ErrorCode::POLICY_VIOLATION, why)
@@ -103,20 +104,20 @@ fn plan(
         return Ok(changes);
     } else {
         let own: BTreeSet<&Acl> = administrators(after).collect();
-        let Err(refusal) = check_last_administrator(after, local, &own) else {
+        let Err(rejection) = check_last_administrator(after, local, &own) else {
             // No user is left to log in, so the site becomes as open as it was before the first
             // one.
             changes
                 .extend(own.into_iter().map(|acl| Record::Acl { acl: acl.clone(), exists: false }));
             return Ok(changes);
         };
-        refusal
+        rejection
     };
     match before {
         Some(before) => drop(after.users.insert(user.into(), before)),
         None => drop(after.users.remove(user)),
     }
-    Err(refusal)
+    Err(rejection)
 }
 
 fn administrators(access: &Access) -> impl Iterator<Item = &Acl> {
@@ -129,35 +130,35 @@ fn is_only_administrator(access: &Access, user: &str) -> bool {
     administrators.peek().is_some() && administrators.all(is_his)
 }
 
-fn delete(image: &Image, asked: &ScramCredentialDeletion) -> Result<Record, Refusal> {
-    let mechanism = check(&asked.name, asked.mechanism)?;
-    let credentials = image.access().users.get(&asked.name);
+fn delete(image: &Image, wanted: &ScramCredentialDeletion) -> Result<Record, Refusal> {
+    let mechanism = check(&wanted.name, wanted.mechanism)?;
+    let credentials = image.access().users.get(&wanted.name);
     if !credentials.into_iter().flatten().any(|one| one.mechanism == mechanism) {
         let why = "Attempt to delete a user credential that does not exist";
         return Err(Refusal::new(ErrorCode::RESOURCE_NOT_FOUND, why));
     }
-    Ok(Record::Credential { user: asked.name.clone(), mechanism, credential: None })
+    Ok(Record::Credential { user: wanted.name.clone(), mechanism, credential: None })
 }
 
-fn upsert(asked: &ScramCredentialUpsertion) -> Result<Record, Refusal> {
-    let mechanism = check(&asked.name, asked.mechanism)?;
-    let iterations = u32::try_from(asked.iterations).unwrap_or(0);
+fn upsert(wanted: &ScramCredentialUpsertion) -> Result<Record, Refusal> {
+    let mechanism = check(&wanted.name, wanted.mechanism)?;
+    let iterations = u32::try_from(wanted.iterations).unwrap_or(0);
     match iterations {
         ..ITERATIONS_MIN => return unacceptable("Too few iterations"),
         ITERATIONS_MIN..=ITERATIONS_MAX => {}
         _ => return unacceptable("Too many iterations"),
     }
-    if asked.salt.is_empty() || asked.salt.len() > SALT_BYTES_MAX {
+    if wanted.salt.is_empty() || wanted.salt.len() > SALT_BYTES_MAX {
         return unacceptable("The salt is empty or too long");
     }
-    if asked.salted_password.len() != mechanism.bytes() {
+    if wanted.salted_password.len() != mechanism.bytes() {
         return unacceptable(
             "The length of the salted password does not match the mechanism's hash",
         );
     }
-    let (salt, salted) = (&asked.salt, &asked.salted_password);
+    let (salt, salted) = (&wanted.salt, &wanted.salted_password);
     let credential = Some(Credential::new(mechanism, salt, iterations, salted));
-    Ok(Record::Credential { user: asked.name.clone(), mechanism, credential })
+    Ok(Record::Credential { user: wanted.name.clone(), mechanism, credential })
 }
 
 fn check(user: &str, mechanism: i8) -> Result<Mechanism, Refusal> {
@@ -183,9 +184,9 @@ impl Node {
         request: &DescribeUserScramCredentialsRequest,
     ) {
         let users = &self.image.access().users;
-        let asked = request.users.as_ref().filter(|asked| !asked.is_empty());
-        let names: Vec<&String> = match asked {
-            Some(asked) => asked.iter().map(|user| &user.name).collect(),
+        let wanted = request.users.as_ref().filter(|wanted| !wanted.is_empty());
+        let names: Vec<&String> = match wanted {
+            Some(wanted) => wanted.iter().map(|user| &user.name).collect(),
             None => users.keys().collect(),
         };
         let mut counts: BTreeMap<&String, usize> = BTreeMap::new();
@@ -205,16 +206,16 @@ impl Node {
                     format!("Attempt to describe a user credential that does not exist: {user}"),
                 )),
             };
-            let (credential_infos, refusal) = match found {
+            let (credential_infos, rejection) = match found {
                 Ok(infos) => (infos, Ok(())),
-                Err(refusal) => (Vec::new(), Err(refusal)),
+                Err(rejection) => (Vec::new(), Err(rejection)),
             };
-            let (error_code, error_message) = said(refusal);
+            let (error_code, error_message) = error_fields(rejection);
             let user = user.clone();
             DescribeUserScramCredentialsResult { user, error_code, error_message, credential_infos }
         });
         let mut results: Vec<DescribeUserScramCredentialsResult> = described.collect();
-        if asked.is_none() {
+        if wanted.is_none() {
             results.extend(self.file_users());
         }
         self.reply(caller, &DescribeUserScramCredentialsResponse { results, ..Default::default() });

@@ -7,7 +7,7 @@ use super::super::connections::Caller;
 use super::super::timers::EXPIRE_EVERY;
 use super::super::{Node, Settings};
 use super::{
-    BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, Source, TOPIC, default_source, is_wanted,
+    BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, Source, TOPIC, default_source, is_requested,
 };
 use crate::group;
 use crate::metadata::configs::{self, DEFINITIONS, Definition, FOLLOWER_RATE, TLS_HOST, TLS_PORT};
@@ -36,7 +36,7 @@ type Described = Result<Vec<DescribeConfigsResourceResult>, Refusal>;
 impl Node {
     pub(in crate::node) fn broker_configs(&self, resource: &DescribeConfigsResource) -> Described {
         let wanted = |mut configs: Vec<DescribeConfigsResourceResult>| {
-            configs.retain(|config| is_wanted(resource, &config.name));
+            configs.retain(|config| is_requested(resource, &config.name));
             Ok(configs)
         };
         if resource.resource_name.is_empty() {
@@ -87,21 +87,23 @@ impl Node {
     ) {
         // Loggers and metrics subscriptions have no configs here, so none is listed.
         const KNOWN: [i8; 5] = [TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP];
-        let asked = &request.resource_types;
-        let response = match asked.iter().all(|kind| KNOWN.contains(kind)) {
+        let requested = &request.resource_types;
+        let response = match requested.iter().all(|kind| KNOWN.contains(kind)) {
             false => ListConfigResourcesResponse {
                 error_code: ErrorCode::UNSUPPORTED_VERSION,
                 ..Default::default()
             },
             true => {
                 // Version 0 lists only client metrics subscriptions.
-                let is_asked =
-                    |kind| caller.version > 0 && (asked.is_empty() || asked.contains(&kind));
+                let is_requested = |kind| {
+                    caller.version > 0 && (requested.is_empty() || requested.contains(&kind))
+                };
                 let topics = self.image.topics_by_name().map(|topic| (TOPIC, topic.name.clone()));
                 let brokers = self.image.brokers().filter(|broker| Broker::serves(broker));
                 let brokers = brokers.map(|broker| (BROKER, broker.node.0.to_string()));
                 let groups = self.image.group_configs().map(|(group, _)| (GROUP, group.into()));
-                let found = topics.chain(brokers).chain(groups).filter(|(kind, _)| is_asked(*kind));
+                let found =
+                    topics.chain(brokers).chain(groups).filter(|(kind, _)| is_requested(*kind));
                 let resource = |(resource_type, resource_name)| ConfigResource {
                     resource_name,
                     resource_type,
@@ -225,7 +227,7 @@ pub(in crate::node) fn other_configs(
         GROUP if name.is_empty() => invalid("Group name must not be empty"),
         GROUP => {
             let set = image.group_configs().find(|(group, _)| group == name);
-            let wanted = GROUP_CONFIGS.iter().filter(|config| is_wanted(resource, config.name));
+            let wanted = GROUP_CONFIGS.iter().filter(|config| is_requested(resource, config.name));
             let described = wanted.map(|config| {
                 let is_set = set.is_some_and(|(_, set)| set.contains_key(config.name));
                 let source = if is_set { Source::DynamicGroup } else { Source::Default };

@@ -2,7 +2,7 @@
 //! support it, as any of them may become the coordinator.
 
 use super::super::Node;
-use super::super::changes::{After, Ask, Then};
+use super::super::changes::{Continuation, ControllerRequest, OnApplied};
 use super::super::connections::Caller;
 use super::super::site::GROUPS_LEVEL;
 use alloc::boxed::Box;
@@ -23,16 +23,16 @@ impl Node {
         caller: Caller,
         request: ConsumerGroupHeartbeatRequest,
     ) {
-        let may = self.asking(caller).may_group(Operation::Read, &request.group_id);
+        let may = self.permissions(caller).may_group(Operation::Read, &request.group_id);
         let is_known = self.image.level() >= GROUPS_LEVEL;
-        if is_known || !may || !self.controller_knows(GROUPS_LEVEL) {
-            return self.answer_consumer_group(now, caller, request);
+        if is_known || !may || !self.controller_supports(GROUPS_LEVEL) {
+            return self.route_consumer_heartbeat(now, caller, request);
         }
-        let after = After::Then(Then::ConsumerGroup(caller, Box::new(request)));
-        self.ask(now, Ask::Level(GROUPS_LEVEL), after);
+        let after = Continuation::OnApplied(OnApplied::ConsumerGroup(caller, Box::new(request)));
+        self.call_controller(now, ControllerRequest::Level(GROUPS_LEVEL), after);
     }
 
-    pub(in crate::node) fn answer_consumer_group(
+    pub(in crate::node) fn route_consumer_heartbeat(
         &mut self,
         now: Time,
         caller: Caller,
@@ -43,7 +43,7 @@ impl Node {
             return self.on_group_request(now, caller, request);
         }
         // Clients give up after the first error, and retry after the second.
-        let (error_code, why) = match self.level_of_those_here() < GROUPS_LEVEL {
+        let (error_code, why) = match self.connected_level() < GROUPS_LEVEL {
             true => (
                 ErrorCode::UNSUPPORTED_VERSION,
                 "A gateway in this site runs an older release that does not support the KIP-848 \

@@ -2,7 +2,7 @@
 
 use super::super::Node;
 use super::super::connections::Caller;
-use super::Known;
+use super::MetadataView;
 use crate::group::{ALL_OPERATIONS, Groups};
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -35,14 +35,14 @@ impl Node {
         caller: Caller,
         ids: Vec<String>,
         includes_operations: bool,
-        describe: impl Fn(&Groups, &str, &Known<'_>) -> D,
+        describe: impl Fn(&Groups, &str, &MetadataView<'_>) -> D,
     ) -> Vec<D> {
-        let asking = self.connections.asking(caller, &self.rights);
-        let client = Some((asking, Operation::Describe));
-        let known = Known { image: &self.image, client, version: self.site.applied };
+        let permissions = self.connections.permissions(caller, &self.rights);
+        let client = Some((permissions, Operation::Describe));
+        let known = MetadataView { image: &self.image, client, version: self.site.applied };
         let coordinators = &mut self.coordinators;
         let describe_one = |id: String| {
-            let serving = coordinators.described(&asking, &self.image, &id);
+            let serving = coordinators.described(&permissions, &self.image, &id);
             let (mut described, refused) = match serving {
                 Ok(serving) => (describe(serving, &id, &known), None),
                 Err(code) => (D::default(), Some(code)),
@@ -50,7 +50,7 @@ impl Node {
             let (error_code, group_id, operations) = described.head();
             *error_code = refused.unwrap_or(*error_code);
             if includes_operations && !error_code.is_error() {
-                *operations = asking.operations(ALL_OPERATIONS, ResourceType::Group, &id);
+                *operations = permissions.operations(ALL_OPERATIONS, ResourceType::Group, &id);
             }
             *group_id = id;
             described

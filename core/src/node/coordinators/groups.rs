@@ -2,9 +2,9 @@
 
 use super::super::Node;
 use super::super::connections::Caller;
-use super::super::identity::Asking;
+use super::super::identity::Permissions;
 use super::transactions::for_version;
-use super::{Asker, CoordinatorState, Coordinators, Known, partition_for};
+use super::{CoordinatorState, Coordinators, MetadataView, Recipient, partition_for};
 use crate::coordinator::Ticket;
 use crate::group::{self, GROUPS_FROM, Groups, Usage, refusal};
 use crate::metadata::{CONSUMER_OFFSETS, Image};
@@ -30,7 +30,7 @@ pub(super) struct Deletion {
 
 impl Coordinators {
     /// Returns the combined usage of the groups in all other partitions.
-    pub(super) fn usage_beside(&self, number: PartitionNumber) -> Usage {
+    pub(super) fn usage_elsewhere(&self, number: PartitionNumber) -> Usage {
         let others = self.by_number.iter().filter(|(other, _)| **other != number);
         let usage = others.map(|(_, one)| match one.machine() {
             CoordinatorState::Groups(groups) => groups.usage(),
@@ -42,11 +42,11 @@ impl Coordinators {
     /// Returns a group's coordinator, if the client is authorized to describe the group.
     pub(super) fn described(
         &mut self,
-        asking: &Asking<'_>,
+        permissions: &Permissions<'_>,
         image: &Image,
         group: &str,
     ) -> Result<&mut Groups, ErrorCode> {
-        if !asking.may_group(Operation::Describe, group) {
+        if !permissions.may_group(Operation::Describe, group) {
             return Err(ErrorCode::GROUP_AUTHORIZATION_FAILED);
         }
         self.serving(partition_of_group(image, group)?)
@@ -101,19 +101,19 @@ impl Node {
             AnyRequest::DeleteGroups(request) => self.delete_groups(caller, request),
             one => {
                 let (group, operation) = group_of(&one).unwrap_or(("", Operation::Read));
-                let refused = match (&one, self.asking(caller)) {
-                    (_, asking) if !asking.may_group(operation, group) => {
+                let refused = match (&one, self.permissions(caller)) {
+                    (_, permissions) if !permissions.may_group(operation, group) => {
                         Some(ErrorCode::GROUP_AUTHORIZATION_FAILED)
                     }
-                    (AnyRequest::TxnOffsetCommit(one), asking) => {
+                    (AnyRequest::TxnOffsetCommit(one), permissions) => {
                         let (write, resource) = (Operation::Write, ResourceType::TransactionalId);
-                        let may = asking.may(write, resource, &one.transactional_id);
+                        let may = permissions.may(write, resource, &one.transactional_id);
                         (!may).then_some(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
                     }
                     _ => None,
                 };
                 if let Some(code) = refused {
-                    return self.refuse_group_request(caller, one, code);
+                    return self.reject_group_request(caller, one, code);
                 }
                 let number = partition_of_group(&self.image, group);
                 let serving = number.and_then(|number| {
@@ -122,28 +122,31 @@ impl Node {
                 });
                 match serving {
                     Ok(number) => {
-                        if let Some(one) = self.enrol_offsets(now, number, caller, one) {
-                            self.ask_coordinator(now, number, caller, one);
+                        if let Some(one) = self.verify_offsets(now, number, caller, one) {
+                            self.call_group_coordinator(now, number, caller, one);
                         }
                     }
-                    Err(code) => self.refuse_group_request(caller, one, code),
+                    Err(code) => self.reject_group_request(caller, one, code),
                 }
             }
         }
     }
 
-    pub(super) fn refuse_group_request(
+    pub(super) fn reject_group_request(
         &mut self,
         caller: Caller,
         request: AnyRequest,
         code: ErrorCode,
     ) {
         let refusal = refusal(caller.version, request, code);
-        self.answer_coordinated(caller, refusal.expect("only requests about groups come here"));
+        self.send_coordinator_response(
+            caller,
+            refusal.expect("only requests about groups come here"),
+        );
     }
 
     /// Passes a request about one group to its coordinator, which must be loaded.
-    pub(super) fn ask_coordinator(
+    pub(super) fn call_group_coordinator(
         &mut self,
         now: Time,
         number: PartitionNumber,
@@ -160,10 +163,10 @@ impl Node {
             | AnyRequest::ConsumerGroupHeartbeat(_)
             | AnyRequest::StreamsGroupHeartbeat(_)
             | AnyRequest::OffsetCommit(_)
-            | AnyRequest::TxnOffsetCommit(_) => Some(self.coordinators.usage_beside(number)),
+            | AnyRequest::TxnOffsetCommit(_) => Some(self.coordinators.usage_elsewhere(number)),
             _ => None,
         };
-        let ticket = waits.then(|| self.coordinators.ticket(Asker::Caller(caller)));
+        let ticket = waits.then(|| self.coordinators.ticket(Recipient::Caller(caller)));
         let ticket = ticket.unwrap_or(Ticket(u64::MAX));
         let operation = match request {
             AnyRequest::OffsetFetch(_)
@@ -171,9 +174,8 @@ impl Node {
             | AnyRequest::StreamsGroupHeartbeat(_) => Operation::Describe,
             _ => Operation::Read,
         };
-        let asking = self.connections.asking(caller, &self.rights);
-        let version = self.site.applied;
-        let known = Known { image: &self.image, client: Some((asking, operation)), version };
+        let client = Some((self.connections.permissions(caller, &self.rights), operation));
+        let known = MetadataView { image: &self.image, client, version: self.site.applied };
         let Ok(groups) = self.coordinators.serving(number) else { return };
         if let Some(usage) = elsewhere {
             groups.set_elsewhere(usage);
@@ -211,7 +213,7 @@ impl Node {
             }
             other => unreachable!("{other:?} is no request about one group"),
         };
-        self.answer_coordinated(caller, response);
+        self.send_coordinator_response(caller, response);
     }
 
     pub(super) fn group_caller(&self, caller: Caller) -> group::Caller {
@@ -226,15 +228,14 @@ impl Node {
     }
 
     fn fetch_offsets(&mut self, caller: Caller, request: OffsetFetchRequest) {
-        let asking = self.connections.asking(caller, &self.rights);
-        let client = Some((asking, Operation::Describe));
-        let known = Known { image: &self.image, client, version: self.site.applied };
+        let permissions = self.connections.permissions(caller, &self.rights);
+        let client = Some((permissions, Operation::Describe));
+        let known = MetadataView { image: &self.image, client, version: self.site.applied };
         let (mut groups, require_stable) = (Vec::new(), request.require_stable);
         for group in request.groups {
-            let serving = self.coordinators.described(&asking, &self.image, &group.group_id);
-            let groups_asked = Vec::from([group]);
-            let one =
-                OffsetFetchRequest { groups: groups_asked, require_stable, ..Default::default() };
+            let serving = self.coordinators.described(&permissions, &self.image, &group.group_id);
+            let single = Vec::from([group]);
+            let one = OffsetFetchRequest { groups: single, require_stable, ..Default::default() };
             let answered = match serving {
                 Ok(serving) => serving.fetch_offsets(caller.version, &one, &known),
                 Err(code) => group::unfetched(caller.version, one, code),
@@ -245,10 +246,10 @@ impl Node {
     }
 
     fn describe_groups(&mut self, caller: Caller, request: DescribeGroupsRequest) {
-        let asking = self.connections.asking(caller, &self.rights);
+        let permissions = self.connections.permissions(caller, &self.rights);
         let mut groups = Vec::new();
         for id in request.groups {
-            let serving = self.coordinators.described(&asking, &self.image, &id);
+            let serving = self.coordinators.described(&permissions, &self.image, &id);
             let one = DescribeGroupsRequest { groups: Vec::from([id.clone()]), ..request };
             match serving {
                 Ok(serving) => groups.extend(serving.describe(caller.version, &one).groups),
@@ -260,7 +261,7 @@ impl Node {
         if request.include_authorized_operations {
             for group in groups.iter_mut().filter(|group| group.authorized_operations >= 0) {
                 let (all, id) = (group.authorized_operations, &group.group_id);
-                group.authorized_operations = asking.operations(all, ResourceType::Group, id);
+                group.authorized_operations = permissions.operations(all, ResourceType::Group, id);
             }
         }
         self.reply(caller, &DescribeGroupsResponse { groups, ..Default::default() });
@@ -283,9 +284,10 @@ impl Node {
             }
         }
         // Describe on the cluster allows all groups.
-        let asking = self.connections.asking(caller, &self.rights);
-        if !asking.may_cluster(Operation::Describe) {
-            let may = |group: &ListedGroup| asking.may_group(Operation::Describe, &group.group_id);
+        let permissions = self.connections.permissions(caller, &self.rights);
+        if !permissions.may_cluster(Operation::Describe) {
+            let may =
+                |group: &ListedGroup| permissions.may_group(Operation::Describe, &group.group_id);
             response.groups.retain(may);
         }
         self.counts.error(caller.api, response.error_code);
@@ -296,7 +298,7 @@ impl Node {
         let mut by_number: BTreeMap<PartitionNumber, Vec<String>> = BTreeMap::new();
         let mut results = Vec::new();
         for group_id in request.groups_names {
-            let number = match self.asking(caller).may_group(Operation::Delete, &group_id) {
+            let number = match self.permissions(caller).may_group(Operation::Delete, &group_id) {
                 true => partition_of_group(&self.image, &group_id),
                 false => Err(ErrorCode::GROUP_AUTHORIZATION_FAILED),
             };
@@ -310,12 +312,12 @@ impl Node {
         let left = by_number.len();
         if left == 0 {
             let response = DeleteGroupsResponse { results, ..Default::default() };
-            return self.answer_coordinated(caller, AnyResponse::DeleteGroups(response));
+            return self.send_coordinator_response(caller, AnyResponse::DeleteGroups(response));
         }
         let id = self.coordinators.next_ticket;
         self.coordinators.deletions.insert(id, Deletion { caller, left, results });
         for (number, groups_names) in by_number {
-            let ticket = self.coordinators.ticket(Asker::Deletion(id));
+            let ticket = self.coordinators.ticket(Recipient::Deletion(id));
             let Ok(groups) = self.coordinators.serving(number) else { continue };
             groups.delete(&DeleteGroupsRequest { groups_names }, ticket);
         }
@@ -332,11 +334,11 @@ impl Node {
             && let Some(Deletion { caller, results, .. }) = self.coordinators.deletions.remove(&id)
         {
             let response = DeleteGroupsResponse { results, ..Default::default() };
-            self.answer_coordinated(caller, AnyResponse::DeleteGroups(response));
+            self.send_coordinator_response(caller, AnyResponse::DeleteGroups(response));
         }
     }
 
-    pub(super) fn answer_coordinated(&mut self, caller: Caller, response: AnyResponse) {
+    pub(super) fn send_coordinator_response(&mut self, caller: Caller, response: AnyResponse) {
         let frame = match &for_version(caller, response) {
             AnyResponse::JoinGroup(response) => {
                 self.counts.error(caller.api, response.error_code);

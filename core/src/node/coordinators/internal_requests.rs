@@ -2,9 +2,9 @@
 //! internal connection, and remote ones the peer connection. Each request has its own connection
 //! id, because responses on one connection would wait for each other.
 
-use super::super::connections::{Caller, OWN, is_own};
+use super::super::connections::{Caller, INTERNAL_BIT, is_internal_conn};
 use super::super::{Node, Output};
-use super::Asked;
+use super::InternalRequest;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use weir_protocol::types::{ConnId, NodeId, Time};
@@ -14,16 +14,16 @@ use weir_protocol::wire::{self, Frame, Request};
 const LIST_VERSION: i16 = 1;
 
 impl Node {
-    pub(super) fn ask_gateway<R: Request>(
+    pub(super) fn send_internal_request<R: Request>(
         &mut self,
         now: Time,
         gateway: NodeId,
         (request, version): (&R, i16),
-        asked: Asked,
+        pending: InternalRequest,
     ) {
-        self.coordinators.last_asked += 1;
-        let conn = ConnId(OWN | self.coordinators.last_asked);
-        self.coordinators.asked_gateways.insert(conn, asked);
+        self.coordinators.last_internal_id += 1;
+        let conn = ConnId(INTERNAL_BIT | self.coordinators.last_internal_id);
+        self.coordinators.internal_requests.insert(conn, pending);
         let frame = Bytes::from(unframed(&wire::encode_request(request, version, 0, None)));
         if gateway == self.settings.node {
             return self.on_request(now, conn, &frame, None);
@@ -31,25 +31,30 @@ impl Node {
         let Some(sequence) = self.connections.open_slot(conn, None, None) else { return };
         let api = R::API_KEY;
         let caller = Caller { conn, sequence, api, version, correlation_id: 0, throttle_ms: 0 };
-        self.ask_peer(gateway, caller, frame);
+        self.forward_to_peer(gateway, caller, frame);
     }
 
-    pub(in crate::node) fn ask_for_transactions(
+    pub(in crate::node) fn send_list_transactions(
         &mut self,
         now: Time,
         gateway: NodeId,
         request: &ListTransactionsRequest,
     ) {
-        self.ask_gateway(now, gateway, (request, LIST_VERSION), Asked::Transactions);
+        self.send_internal_request(
+            now,
+            gateway,
+            (request, LIST_VERSION),
+            InternalRequest::Transactions,
+        );
     }
 
     /// Handles the responses to requests that this gateway has sent to itself. This happens
     /// immediately, so that dependent writes share the same log commit.
-    pub(in crate::node) fn take_own_answers(&mut self, now: Time) -> bool {
-        let any = self.connections.has_own_answers();
-        while self.connections.has_own_answers() {
-            for output in self.connections.take_own_answers() {
-                self.own_answer(now, output);
+    pub(in crate::node) fn take_internal_responses(&mut self, now: Time) -> bool {
+        let any = self.connections.has_internal_responses();
+        while self.connections.has_internal_responses() {
+            for output in self.connections.take_internal_responses() {
+                self.intercept_internal(now, output);
             }
             self.poll_coordinators(now);
         }
@@ -58,31 +63,43 @@ impl Node {
 
     /// Consumes an output that responds to one of the node's own requests, and returns any other
     /// output.
-    pub(in crate::node) fn own_answer(&mut self, now: Time, output: Output) -> Option<Output> {
+    pub(in crate::node) fn intercept_internal(
+        &mut self,
+        now: Time,
+        output: Output,
+    ) -> Option<Output> {
         match output {
-            Output::Reply { conn, frame } if is_own(conn) => {
-                self.on_gateway_answered(now, conn, Some(&frame));
+            Output::Reply { conn, frame } if is_internal_conn(conn) => {
+                self.on_internal_response(now, conn, Some(&frame));
             }
-            Output::Close { conn } if is_own(conn) => self.on_gateway_answered(now, conn, None),
-            Output::Mute { conn, .. } if is_own(conn) => {}
+            Output::Close { conn } if is_internal_conn(conn) => {
+                self.on_internal_response(now, conn, None)
+            }
+            Output::Mute { conn, .. } if is_internal_conn(conn) => {}
             other => return Some(other),
         }
         None
     }
 
-    fn on_gateway_answered(&mut self, now: Time, conn: ConnId, frame: Option<&Frame>) {
+    fn on_internal_response(&mut self, now: Time, conn: ConnId, frame: Option<&Frame>) {
         self.connections.remove(conn);
-        match self.coordinators.asked_gateways.remove(&conn) {
-            Some(Asked::Markers(asked)) => self.on_markers_answered(now, asked, frame),
-            Some(Asked::Enrolment(asked)) => self.on_enrolment_answered(now, asked, frame),
-            Some(Asked::Transactions) => {
-                let response = answer_of::<ListTransactionsRequest>(frame, LIST_VERSION);
-                self.on_transactions_told(now, response);
+        match self.coordinators.internal_requests.remove(&conn) {
+            Some(InternalRequest::Markers(pending)) => {
+                self.on_markers_response(now, pending, frame)
             }
-            Some(Asked::Share(place, number, question)) => {
-                self.on_share_question_answered(now, (&place, number), question, frame);
+            Some(InternalRequest::Enrolment(pending)) => {
+                self.on_verification_response(now, pending, frame)
             }
-            Some(Asked::StreamsTopics(group)) => self.on_streams_topics_created(&group, frame),
+            Some(InternalRequest::Transactions) => {
+                let response = decode_response_to::<ListTransactionsRequest>(frame, LIST_VERSION);
+                self.on_transactions_listed(now, response);
+            }
+            Some(InternalRequest::Share(share, number, kind)) => {
+                self.on_share_response(now, (&share, number), kind, frame);
+            }
+            Some(InternalRequest::StreamsTopics(group)) => {
+                self.on_streams_topics_created(&group, frame)
+            }
             None => {}
         }
     }
@@ -94,7 +111,10 @@ fn unframed(frame: &Frame) -> Vec<u8> {
 }
 
 /// Decodes a response. Returns `None` if the connection was closed or the response is malformed.
-pub(super) fn answer_of<R: Request>(frame: Option<&Frame>, version: i16) -> Option<R::Response> {
+pub(super) fn decode_response_to<R: Request>(
+    frame: Option<&Frame>,
+    version: i16,
+) -> Option<R::Response> {
     let bytes = unframed(frame?);
     wire::decode_response::<R>(&bytes.into(), version).ok().map(|(_, response)| response)
 }

@@ -2,7 +2,7 @@
 
 use super::super::Node;
 use super::CoordinatorState;
-use super::internal_requests::answer_of;
+use super::internal_requests::decode_response_to;
 use crate::coordinator::AppendToken;
 use crate::txn::{Markers, Partitions};
 use alloc::collections::BTreeMap;
@@ -19,7 +19,7 @@ const VERSION: i16 = 2;
 
 /// A WriteTxnMarkers request in flight to one leader.
 #[derive(Debug)]
-pub(super) struct Asked {
+pub(super) struct PendingMarkers {
     /// The partition of the coordinator that sent it.
     number: PartitionNumber,
     epoch: LeaderEpoch,
@@ -61,13 +61,13 @@ impl Node {
             for index in indexes {
                 let partition = self.image.topic(topic).and_then(|topic| topic.partition(*index));
                 let leader = partition.and_then(|number| self.known_leader(number));
-                let is_near = |it: &NodeId| self.site.is_reachable(*it);
-                let place = match (partition, leader.filter(is_near)) {
+                let is_reachable = |it: &NodeId| self.site.is_reachable(*it);
+                let set = match (partition, leader.filter(is_reachable)) {
                     (None, _) => &mut deleted,
                     (_, None) => &mut unreachable,
                     (_, Some(leader)) => by_leader.entry(leader).or_default(),
                 };
-                place.entry(topic.clone()).or_default().insert(*index);
+                set.entry(topic.clone()).or_default().insert(*index);
             }
         }
         let id = &markers.transactional_id;
@@ -77,13 +77,23 @@ impl Node {
         for (leader, partitions) in by_leader {
             let request = request(&markers, &partitions);
             let transactional_id = markers.transactional_id.clone();
-            let asked = Asked { number, epoch, transactional_id, partitions };
-            self.ask_gateway(now, leader, (&request, VERSION), super::Asked::Markers(asked));
+            let pending = PendingMarkers { number, epoch, transactional_id, partitions };
+            self.send_internal_request(
+                now,
+                leader,
+                (&request, VERSION),
+                super::InternalRequest::Markers(pending),
+            );
         }
     }
 
-    pub(super) fn on_markers_answered(&mut self, now: Time, asked: Asked, frame: Option<&Frame>) {
-        let response = answer_of::<WriteTxnMarkersRequest>(frame, VERSION);
+    pub(super) fn on_markers_response(
+        &mut self,
+        now: Time,
+        pending: PendingMarkers,
+        frame: Option<&Frame>,
+    ) {
+        let response = decode_response_to::<WriteTxnMarkersRequest>(frame, VERSION);
         let topics = response.into_iter().flat_map(|response| response.markers);
         let topics: Vec<_> = topics.flat_map(|marker| marker.topics).collect();
         let is_marked = |name: &str, index: i32| {
@@ -94,8 +104,8 @@ impl Node {
             // no transaction of this epoch is open.
             matches!(code, Some(ErrorCode::NONE | ErrorCode::INVALID_PRODUCER_EPOCH))
         };
-        let (coordinator, id) = ((asked.number, asked.epoch), &asked.transactional_id);
-        self.marked(now, coordinator, id, &asked.partitions, is_marked);
+        let (coordinator, id) = ((pending.number, pending.epoch), &pending.transactional_id);
+        self.marked(now, coordinator, id, &pending.partitions, is_marked);
     }
 
     /// Reports the outcome for some partitions to the coordinator, if its epoch is the same.

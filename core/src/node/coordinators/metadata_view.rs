@@ -1,28 +1,28 @@
 //! The group coordinators' view of the cluster metadata: topics, configs and authorization.
 
-use super::super::identity::Asking;
+use super::super::identity::Permissions;
 use crate::group::{GroupConfigs, KnownTopic, ShareConfigs, StreamsConfigs, Topics};
 use crate::metadata::{Image, Topic, group_configs};
 use weir_protocol::auth::Operation;
 use weir_protocol::types::TopicId;
 
 /// The metadata as coordinators see it.
-pub(super) struct Known<'a> {
+pub(super) struct MetadataView<'a> {
     pub image: &'a Image,
     /// The client, and the operation that it must be authorized for on topics.
-    pub client: Option<(Asking<'a>, Operation)>,
+    pub client: Option<(Permissions<'a>, Operation)>,
     /// The last applied entry of the metadata log.
     pub version: u64,
 }
 
-impl<'a> Known<'a> {
+impl<'a> MetadataView<'a> {
     /// Returns the view of the gateway itself, which is not subject to authorization.
-    pub fn new(image: &'a Image) -> Known<'a> {
-        Known { image, client: None, version: 0 }
+    pub fn new(image: &'a Image) -> MetadataView<'a> {
+        MetadataView { image, client: None, version: 0 }
     }
 }
 
-impl Topics for Known<'_> {
+impl Topics for MetadataView<'_> {
     fn by_name(&self, name: &str) -> Option<KnownTopic<'_>> {
         self.image.topic(name).map(known)
     }
@@ -70,11 +70,11 @@ impl Topics for Known<'_> {
     }
 
     fn may_create(&self, name: &str) -> bool {
-        self.client.is_none_or(|(asking, _)| asking.may_create_topic(name))
+        self.client.is_none_or(|(permissions, _)| permissions.may_create_topic(name))
     }
 
     fn is_allowed(&self, name: &str) -> bool {
-        self.client.is_none_or(|(asking, operation)| asking.may_topic(operation, name))
+        self.client.is_none_or(|(permissions, operation)| permissions.may_topic(operation, name))
     }
 }
 

@@ -33,7 +33,7 @@ use crate::txn::{self, Transactions};
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use groups::Deletion;
-use metadata_view::Known;
+use metadata_view::MetadataView;
 use state::CoordinatorState;
 use weir_log::{Answer, Append, Batches, FetchError, FetchSpec};
 use weir_protocol::batch::{Header, ProducerStamp};
@@ -43,8 +43,8 @@ use weir_protocol::types::{ConnId, LeaderEpoch, Offset, PartitionNumber, Time, W
 use weir_protocol::wire::AnyResponse;
 
 pub(super) use groups::partition_of_group;
-pub(super) use shares::{ShareAnswer, SharePlace, ShareRequest, ShareRequestBody};
-pub(super) use verification::{Codes, EnrolmentFor, is_transient};
+pub(super) use shares::{ShareKey, ShareRequest, ShareRequestBody, ShareResponse};
+pub(super) use verification::{PartitionErrors, VerificationFor, is_transient};
 
 type Coordinator = coordinator::Coordinator<CoordinatorState>;
 
@@ -52,17 +52,17 @@ type Coordinator = coordinator::Coordinator<CoordinatorState>;
 const LOAD_BYTES: usize = 1 << 20;
 
 /// The number of retries of a failed read before its offset is skipped.
-const READ_AGAIN_MAX: u32 = 3;
+const READ_RETRIES_MAX: u32 = 3;
 
 /// A request in flight to another gateway, or to this one.
 #[derive(Debug)]
-enum Asked {
-    Markers(markers::Asked),
-    Enrolment(verification::Asked),
+enum InternalRequest {
+    Markers(markers::PendingMarkers),
+    Enrolment(verification::PendingVerification),
     /// ListTransactions, to find hanging transactions.
     Transactions,
     /// A request about a share partition, with its request id.
-    Share(SharePlace, u64, shares::Question),
+    Share(ShareKey, u64, shares::ShareRequestKind),
     /// CreateTopics, for the internal topics of a streams group.
     StreamsTopics(String),
 }
@@ -76,22 +76,22 @@ pub(super) struct Coordinators {
     /// with the coordinator.
     lost: BTreeMap<PartitionNumber, Offset>,
     next_ticket: u64,
-    asked: BTreeMap<Ticket, Asker>,
+    pending: BTreeMap<Ticket, Recipient>,
     /// DeleteGroups requests that span several coordinators.
     deletions: BTreeMap<u64, Deletion>,
     /// AddPartitionsToTxn requests for several producers, which span several coordinators.
-    enrolments: BTreeMap<u64, verification::Gathered>,
+    add_partitions: BTreeMap<u64, verification::PendingAddPartitions>,
     /// Requests in flight to this gateway and to others, by their internal connection.
-    asked_gateways: BTreeMap<ConnId, Asked>,
-    last_asked: u64,
+    internal_requests: BTreeMap<ConnId, InternalRequest>,
+    last_internal_id: u64,
 }
 
 /// The recipient of a coordinator's response.
 #[derive(Clone, Copy, Debug)]
-enum Asker {
+enum Recipient {
     Caller(Caller),
     Deletion(u64),
-    Enrolments(u64),
+    AddPartitions(u64),
 }
 
 /// A log read that loads a coordinator.
@@ -110,24 +110,24 @@ impl Coordinators {
         self.by_number.values().filter_map(|one| one.machine().deadline()).min()
     }
 
-    fn ticket(&mut self, asker: Asker) -> Ticket {
+    fn ticket(&mut self, recipient: Recipient) -> Ticket {
         let ticket = Ticket(self.next_ticket);
         self.next_ticket += 1;
-        self.asked.insert(ticket, asker);
+        self.pending.insert(ticket, recipient);
         ticket
     }
 
     /// Removes all pending requests and returns their callers. Used when the log becomes read-only.
     pub fn drain(&mut self) -> impl Iterator<Item = Caller> + use<> {
-        let asked = core::mem::take(&mut self.asked).into_values();
+        let pending = core::mem::take(&mut self.pending).into_values();
         let deletions = core::mem::take(&mut self.deletions).into_values();
-        let callers = asked.filter_map(|asker| match asker {
-            Asker::Caller(caller) => Some(caller),
-            Asker::Deletion(_) | Asker::Enrolments(_) => None,
+        let callers = pending.filter_map(|recipient| match recipient {
+            Recipient::Caller(caller) => Some(caller),
+            Recipient::Deletion(_) | Recipient::AddPartitions(_) => None,
         });
-        let enrolments = core::mem::take(&mut self.enrolments).into_values();
-        let enrolments = enrolments.map(|gathered| gathered.caller);
-        callers.chain(deletions.map(|deletion| deletion.caller)).chain(enrolments)
+        let add_partitions = core::mem::take(&mut self.add_partitions).into_values();
+        let add_partitions = add_partitions.map(|pending_add| pending_add.caller);
+        callers.chain(deletions.map(|deletion| deletion.caller)).chain(add_partitions)
     }
 
     /// Returns the groups of a partition, if they are loaded.
@@ -179,12 +179,12 @@ impl Node {
         self.coordinators.lost.remove(&number);
         if let Some(ended) = self.coordinators.by_number.remove(&number) {
             for (ticket, response) in ended.resign(now) {
-                self.answer_ticket(ticket, response);
+                self.deliver_response(ticket, response);
             }
         }
         let view = self.log.partition(number);
         if let (Some(epoch), Some(view)) = (epoch, view) {
-            let mut kept = match keeps_groups {
+            let mut state = match keeps_groups {
                 true => {
                     let seed = self.rng.next_u64();
                     let memory = self.coordinators.memory;
@@ -199,8 +199,8 @@ impl Node {
                     epoch.0,
                 )),
             };
-            kept.set_wall_clock(now, self.coordinators_clock(now));
-            let begun = Coordinator::new(kept, epoch, view.log_start, view.log_end);
+            state.set_wall_clock(now, self.coordinators_clock(now));
+            let begun = Coordinator::new(state, epoch, view.log_start, view.log_end);
             self.coordinators.by_number.insert(number, begun);
             self.advance_coordinator(now, number);
         }
@@ -213,7 +213,7 @@ impl Node {
         if coordinator.advance(now, self.replicas.high_watermark(number))
             && let Ok(CoordinatorState::Groups(groups)) = coordinator.serving()
         {
-            groups.forget_deleted_topics(&Known::new(&self.image));
+            groups.forget_deleted_topics(&MetadataView::new(&self.image));
         }
     }
 
@@ -248,7 +248,7 @@ impl Node {
                     self.append_records(now, number, token, &records, producer);
                 }
                 Some(coordinator::Output::Answer { ticket, response }) => {
-                    self.answer_ticket(ticket, response);
+                    self.deliver_response(ticket, response);
                 }
                 None => {
                     let markers = match one.serving() {
@@ -266,11 +266,11 @@ impl Node {
         }
     }
 
-    fn answer_ticket(&mut self, ticket: Ticket, response: AnyResponse) {
-        match self.coordinators.asked.remove(&ticket) {
-            Some(Asker::Caller(caller)) => self.answer_coordinated(caller, response),
-            Some(Asker::Deletion(id)) => self.deleted(id, response),
-            Some(Asker::Enrolments(id)) => self.gather_enrolment(id, response),
+    fn deliver_response(&mut self, ticket: Ticket, response: AnyResponse) {
+        match self.coordinators.pending.remove(&ticket) {
+            Some(Recipient::Caller(caller)) => self.send_coordinator_response(caller, response),
+            Some(Recipient::Deletion(id)) => self.deleted(id, response),
+            Some(Recipient::AddPartitions(id)) => self.collect_add_partitions(id, response),
             None => {}
         }
     }
@@ -327,7 +327,7 @@ impl Node {
         }
         let (log, replicas, lost) = (&self.log, &self.replicas, &self.coordinators.lost);
         let is_to_come = |number: PartitionNumber| {
-            lost.get(&number).is_some_and(|until| replicas.may_come_back(number, *until))
+            lost.get(&number).is_some_and(|until| replicas.may_be_repaired(number, *until))
         };
         let readable = |(number, one): (&PartitionNumber, &Coordinator)| {
             let (from, end) = one.to_read().filter(|_| !is_to_come(*number))?;
@@ -359,8 +359,8 @@ impl Node {
         ticket: weir_log::Ticket,
         result: &Result<Batches, FetchError>,
     ) -> bool {
-        let awaited = |reading: &mut Reading| reading.ticket == Some(ticket);
-        let Some(reading) = self.coordinators.reading.take_if(awaited) else { return false };
+        let pending = |reading: &mut Reading| reading.ticket == Some(ticket);
+        let Some(reading) = self.coordinators.reading.take_if(pending) else { return false };
         self.loaded(now, reading, result);
         true
     }
@@ -373,12 +373,12 @@ impl Node {
         let Some((from, _)) = coordinator.to_read() else { return };
         let lost = match result {
             Err(FetchError::Damaged { until }) => Some(*until),
-            Err(FetchError::Device) if reading.failures == READ_AGAIN_MAX => Some(from.plus(1)),
+            Err(FetchError::Device) if reading.failures == READ_RETRIES_MAX => Some(from.plus(1)),
             _ => None,
         };
-        if let Some(until) = lost.filter(|until| self.replicas.may_come_back(number, *until)) {
+        if let Some(until) = lost.filter(|until| self.replicas.may_be_repaired(number, *until)) {
             self.coordinators.lost.insert(number, until);
-            return self.replicas.met_damage();
+            return self.replicas.note_damage();
         }
         match result {
             Ok(batches) if batches.is_empty() => coordinator.skip_to(end),
@@ -400,7 +400,7 @@ impl Node {
                 );
                 coordinator.skip_to((*until).max(from.plus(1)));
             }
-            Err(FetchError::Device) if reading.failures < READ_AGAIN_MAX => {
+            Err(FetchError::Device) if reading.failures < READ_RETRIES_MAX => {
                 let failures = reading.failures + 1;
                 self.coordinators.reading = Some(Reading { ticket: None, failures, ..reading });
             }
@@ -416,9 +416,9 @@ impl Node {
     }
 
     pub(super) fn forget_deleted_topics(&mut self) {
-        let known = Known::new(&self.image);
-        for kept in self.coordinators.all() {
-            if let CoordinatorState::Groups(groups) = kept {
+        let known = MetadataView::new(&self.image);
+        for state in self.coordinators.all() {
+            if let CoordinatorState::Groups(groups) = state {
                 groups.forget_deleted_topics(&known);
             }
         }
@@ -427,8 +427,8 @@ impl Node {
     /// Expires offsets and transactional ids that have long been unused.
     pub(super) fn expire_coordinated(&mut self, now: Time) {
         let Some(latest_ms) = self.log.date_ms() else { return };
-        for kept in self.coordinators.all() {
-            match kept {
+        for state in self.coordinators.all() {
+            match state {
                 CoordinatorState::Groups(groups) => groups.expire_offsets(now, latest_ms),
                 CoordinatorState::Transactions(transactions) => transactions.expire(now, latest_ms),
             }

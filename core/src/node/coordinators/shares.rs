@@ -4,12 +4,12 @@
 //! They can be used once all gateways of the site support them, as any may become the coordinator.
 
 use super::super::Node;
-use super::super::changes::{After, Ask, Then};
+use super::super::changes::{Continuation, ControllerRequest, OnApplied};
 use super::super::connections::Caller;
 use super::super::site::SHARES_LEVEL;
 use super::groups::partition_of_group;
-use super::internal_requests::answer_of;
-use super::{Asked, Asker, Known};
+use super::internal_requests::decode_response_to;
+use super::{InternalRequest, MetadataView, Recipient};
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -30,14 +30,14 @@ const OFFSETS_VERSION: i16 = 7;
 
 /// A partition that a share group reads.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::node) struct SharePlace {
+pub(in crate::node) struct ShareKey {
     pub number: PartitionNumber,
     pub group: String,
 }
 
 /// The response to a share partition's request.
 #[derive(Debug)]
-pub(in crate::node) enum ShareAnswer {
+pub(in crate::node) enum ShareResponse {
     Read(ReadPartitionResult),
     /// The start offset for a group that is new to the partition.
     Start(Result<i64, ErrorCode>),
@@ -50,7 +50,7 @@ pub(in crate::node) enum ShareAnswer {
 #[derive(Debug)]
 pub(in crate::node) struct ShareRequest {
     pub gateway: NodeId,
-    pub place: SharePlace,
+    pub share: ShareKey,
     /// Returned with the response, so that stale responses can be ignored.
     pub id: u64,
     pub body: ShareRequestBody,
@@ -70,7 +70,7 @@ pub(in crate::node) enum ShareRequestBody {
 
 /// The kind of request that a share partition sends.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Question {
+pub(super) enum ShareRequestKind {
     /// Reads the group's state for the partition.
     Read,
     /// Writes that state.
@@ -92,14 +92,14 @@ impl Node {
             AnyRequest::ShareGroupHeartbeat(_) | AnyRequest::AlterShareGroupOffsets(_)
         );
         let is_known = self.image.level() >= SHARES_LEVEL;
-        if is_known || !creates || !self.controller_knows(SHARES_LEVEL) {
-            return self.answer_share_group(now, caller, request);
+        if is_known || !creates || !self.controller_supports(SHARES_LEVEL) {
+            return self.route_share_request(now, caller, request);
         }
-        let after = After::Then(Then::ShareGroup(caller, Box::new(request)));
-        self.ask(now, Ask::Level(SHARES_LEVEL), after);
+        let after = Continuation::OnApplied(OnApplied::ShareGroup(caller, Box::new(request)));
+        self.call_controller(now, ControllerRequest::Level(SHARES_LEVEL), after);
     }
 
-    pub(in crate::node) fn answer_share_group(
+    pub(in crate::node) fn route_share_request(
         &mut self,
         now: Time,
         caller: Caller,
@@ -111,8 +111,8 @@ impl Node {
                 self.describe_share_offsets(caller, request);
             }
             one => match self.coordinator_of_share(caller, &one) {
-                Ok(number) => self.ask_share_coordinator(now, number, caller, one),
-                Err(code) => self.refuse_group_request(caller, one, code),
+                Ok(number) => self.call_share_coordinator(now, number, caller, one),
+                Err(code) => self.reject_group_request(caller, one, code),
             },
         }
     }
@@ -132,20 +132,20 @@ impl Node {
             AnyRequest::WriteShareGroupState(it) => (&it.group_id, None),
             other => unreachable!("{other:?} is no request about one share group"),
         };
-        let asking = self.asking(caller);
+        let permissions = self.permissions(caller);
         match operation {
-            Some(operation) if !asking.may_group(operation, group) => {
+            Some(operation) if !permissions.may_group(operation, group) => {
                 return Err(ErrorCode::GROUP_AUTHORIZATION_FAILED);
             }
             // Only gateways send these.
-            None if !asking.may_cluster(Operation::ClusterAction) => {
+            None if !permissions.may_cluster(Operation::ClusterAction) => {
                 return Err(ErrorCode::CLUSTER_AUTHORIZATION_FAILED);
             }
             _ => {}
         }
         if self.image.level() < SHARES_LEVEL {
             // Clients give up after the first error, and retry after the second.
-            return Err(match self.level_of_those_here() < SHARES_LEVEL {
+            return Err(match self.connected_level() < SHARES_LEVEL {
                 true => ErrorCode::UNSUPPORTED_VERSION,
                 false => ErrorCode::COORDINATOR_NOT_AVAILABLE,
             });
@@ -154,7 +154,7 @@ impl Node {
         self.coordinators.serving(number).map(|_| number)
     }
 
-    fn ask_share_coordinator(
+    fn call_share_coordinator(
         &mut self,
         now: Time,
         number: PartitionNumber,
@@ -162,21 +162,21 @@ impl Node {
         request: AnyRequest,
     ) {
         let who = self.group_caller(caller);
-        let elsewhere = self.coordinators.usage_beside(number);
+        let elsewhere = self.coordinators.usage_elsewhere(number);
         let waits = !matches!(
             request,
             AnyRequest::ShareGroupHeartbeat(_) | AnyRequest::ReadShareGroupState(_)
         );
-        let ticket = waits.then(|| self.coordinators.ticket(Asker::Caller(caller)));
-        let asking = self.connections.asking(caller, &self.rights);
-        let client = Some((asking, Operation::Describe));
-        let known = Known { image: &self.image, client, version: self.site.applied };
+        let ticket = waits.then(|| self.coordinators.ticket(Recipient::Caller(caller)));
+        let permissions = self.connections.permissions(caller, &self.rights);
+        let client = Some((permissions, Operation::Describe));
+        let known = MetadataView { image: &self.image, client, version: self.site.applied };
         let Ok(groups) = self.coordinators.serving(number) else { return };
         groups.set_elsewhere(elsewhere);
         let response = match (request, ticket) {
             (AnyRequest::ShareGroupHeartbeat(request), _) => {
-                let said = groups.share_heartbeat(now, &who, &request, &known);
-                AnyResponse::ShareGroupHeartbeat(said)
+                let response = groups.share_heartbeat(now, &who, &request, &known);
+                AnyResponse::ShareGroupHeartbeat(response)
             }
             (AnyRequest::ReadShareGroupState(request), _) => {
                 AnyResponse::ReadShareGroupState(groups.read_share_state(&request))
@@ -192,7 +192,7 @@ impl Node {
             }
             (other, _) => unreachable!("{other:?} is no request about one share group"),
         };
-        self.answer_coordinated(caller, response);
+        self.send_coordinator_response(caller, response);
     }
 
     fn describe_share_groups(&mut self, caller: Caller, request: ShareGroupDescribeRequest) {
@@ -211,9 +211,9 @@ impl Node {
         caller: Caller,
         request: DescribeShareGroupOffsetsRequest,
     ) {
-        let asking = self.connections.asking(caller, &self.rights);
-        let client = Some((asking, Operation::Describe));
-        let known = Known { image: &self.image, client, version: self.site.applied };
+        let permissions = self.connections.permissions(caller, &self.rights);
+        let client = Some((permissions, Operation::Describe));
+        let known = MetadataView { image: &self.image, client, version: self.site.applied };
         let (image, log, replicas) = (&self.image, &self.log, &self.replicas);
         // The lag is known only for partitions that this gateway has.
         let end = |topic: TopicId, index: i32| {
@@ -221,11 +221,11 @@ impl Node {
             log.partition(number).map(|_| replicas.high_watermark(number).0)
         };
         let mut groups = Vec::new();
-        for asked in request.groups {
-            groups.push(match self.coordinators.described(&asking, image, &asked.group_id) {
-                Ok(serving) => serving.describe_share_offsets(&asked, &known, end),
+        for group in request.groups {
+            groups.push(match self.coordinators.described(&permissions, image, &group.group_id) {
+                Ok(serving) => serving.describe_share_offsets(&group, &known, end),
                 Err(error_code) => {
-                    let group_id = asked.group_id;
+                    let group_id = group.group_id;
                     let refused = DescribeShareGroupOffsetsResponseGroup::default();
                     DescribeShareGroupOffsetsResponseGroup { group_id, error_code, ..refused }
                 }
@@ -256,14 +256,24 @@ impl Node {
 
     /// Sends a request that a share partition has queued.
     pub(in crate::node) fn send_share_request(&mut self, now: Time, request: ShareRequest) {
-        let ShareRequest { gateway, place, id, body } = request;
-        let asked = |question| Asked::Share(place, id, question);
+        let ShareRequest { gateway, share, id, body } = request;
+        let pending = |kind| InternalRequest::Share(share, id, kind);
         match body {
             ShareRequestBody::Read(request) => {
-                self.ask_gateway(now, gateway, (&request, READ_VERSION), asked(Question::Read));
+                self.send_internal_request(
+                    now,
+                    gateway,
+                    (&request, READ_VERSION),
+                    pending(ShareRequestKind::Read),
+                );
             }
             ShareRequestBody::Write(request) => {
-                self.ask_gateway(now, gateway, (&request, WRITE_VERSION), asked(Question::Write));
+                self.send_internal_request(
+                    now,
+                    gateway,
+                    (&request, WRITE_VERSION),
+                    pending(ShareRequestKind::Write),
+                );
             }
             ShareRequestBody::Start { topic, index: partition_index, timestamp } => {
                 let name = self.image.topic_by_id(topic).map(|topic| topic.name.clone());
@@ -273,39 +283,46 @@ impl Node {
                 let topics =
                     Vec::from([ListOffsetsTopic { name, partitions: Vec::from([partition]) }]);
                 let request = ListOffsetsRequest { replica_id: -1, topics, ..Default::default() };
-                self.ask_gateway(now, gateway, (&request, OFFSETS_VERSION), asked(Question::Start));
+                self.send_internal_request(
+                    now,
+                    gateway,
+                    (&request, OFFSETS_VERSION),
+                    pending(ShareRequestKind::Start),
+                );
             }
         }
     }
 
-    pub(super) fn on_share_question_answered(
+    pub(super) fn on_share_response(
         &mut self,
         now: Time,
-        (place, number): (&SharePlace, u64),
-        question: Question,
+        (share, number): (&ShareKey, u64),
+        kind: ShareRequestKind,
         frame: Option<&Frame>,
     ) {
         let lost = ErrorCode::COORDINATOR_NOT_AVAILABLE;
-        let answer = match question {
-            Question::Read => {
-                let response = answer_of::<ReadShareGroupStateRequest>(frame, READ_VERSION);
+        let answer = match kind {
+            ShareRequestKind::Read => {
+                let response =
+                    decode_response_to::<ReadShareGroupStateRequest>(frame, READ_VERSION);
                 let results = response.into_iter().flat_map(|response| response.results);
                 let read = results.flat_map(|topic| topic.partitions).next();
                 let nothing = ReadPartitionResult { error_code: lost, ..Default::default() };
-                ShareAnswer::Read(read.unwrap_or(nothing))
+                ShareResponse::Read(read.unwrap_or(nothing))
             }
-            Question::Write => {
-                let response = answer_of::<WriteShareGroupStateRequest>(frame, WRITE_VERSION);
+            ShareRequestKind::Write => {
+                let response =
+                    decode_response_to::<WriteShareGroupStateRequest>(frame, WRITE_VERSION);
                 let results = response.into_iter().flat_map(|response| response.results);
                 let written = results.flat_map(|topic| topic.partitions).next();
-                ShareAnswer::Written(written.map_or(lost, |written| written.error_code))
+                ShareResponse::Written(written.map_or(lost, |written| written.error_code))
             }
-            Question::Start => {
-                let response = answer_of::<ListOffsetsRequest>(frame, OFFSETS_VERSION);
+            ShareRequestKind::Start => {
+                let response = decode_response_to::<ListOffsetsRequest>(frame, OFFSETS_VERSION);
                 let topics = response.into_iter().flat_map(|response| response.topics);
                 let found = topics.flat_map(|topic| topic.partitions).next();
-                let end = self.replicas.high_watermark(place.number);
-                ShareAnswer::Start(match found {
+                let end = self.replicas.high_watermark(share.number);
+                ShareResponse::Start(match found {
                     Some(found) if found.error_code.is_error() => Err(found.error_code),
                     // All records are older.
                     Some(found) if found.offset < 0 => Ok(end.max(Offset::ZERO).0),
@@ -315,7 +332,7 @@ impl Node {
             }
         };
         self.with_shares(now, |shares, cx| {
-            shares.on_state_response(cx, now, (place, number), answer)
+            shares.on_state_response(cx, now, (share, number), answer)
         });
     }
 }

@@ -17,8 +17,8 @@ pub(super) enum CoordinatorState {
 
 /// Calls the same method on either variant.
 macro_rules! each {
-    ($kept:expr, $one:ident => $does:expr) => {
-        match $kept {
+    ($state:expr, $one:ident => $does:expr) => {
+        match $state {
             CoordinatorState::Groups($one) => $does,
             CoordinatorState::Transactions($one) => $does,
         }

@@ -3,12 +3,12 @@
 //! They need cluster level 9, because any gateway may become the coordinator.
 
 use super::super::Node;
-use super::super::changes::{After, Ask, Then};
+use super::super::changes::{Continuation, ControllerRequest, OnApplied};
 use super::super::connections::Caller;
 use super::super::site::STREAMS_LEVEL;
-use super::Asked;
+use super::InternalRequest;
 use super::groups::partition_of_group;
-use super::internal_requests::answer_of;
+use super::internal_requests::decode_response_to;
 use crate::group;
 use crate::metadata::{check_name, is_internal};
 use alloc::boxed::Box;
@@ -38,22 +38,22 @@ impl Node {
         caller: Caller,
         request: StreamsGroupHeartbeatRequest,
     ) {
-        let may = self.asking(caller).may_group(Operation::Read, &request.group_id);
+        let may = self.permissions(caller).may_group(Operation::Read, &request.group_id);
         let is_known = self.image.level() >= STREAMS_LEVEL;
-        if is_known || !may || !self.controller_knows(STREAMS_LEVEL) {
-            return self.answer_streams_group(now, caller, request);
+        if is_known || !may || !self.controller_supports(STREAMS_LEVEL) {
+            return self.route_streams_heartbeat(now, caller, request);
         }
-        let after = After::Then(Then::StreamsGroup(caller, Box::new(request)));
-        self.ask(now, Ask::Level(STREAMS_LEVEL), after);
+        let after = Continuation::OnApplied(OnApplied::StreamsGroup(caller, Box::new(request)));
+        self.call_controller(now, ControllerRequest::Level(STREAMS_LEVEL), after);
     }
 
-    pub(in crate::node) fn answer_streams_group(
+    pub(in crate::node) fn route_streams_heartbeat(
         &mut self,
         now: Time,
         caller: Caller,
         request: StreamsGroupHeartbeatRequest,
     ) {
-        let Some((error_code, why)) = self.refuses_streams(caller, &request) else {
+        let Some((error_code, why)) = self.streams_rejection(caller, &request) else {
             let request = AnyRequest::StreamsGroupHeartbeat(request);
             return self.on_group_request(now, caller, request);
         };
@@ -66,14 +66,14 @@ impl Node {
 
     /// Checks the cluster level, topic names and authorization, which the group coordinator does
     /// not. Returns the error, if any.
-    fn refuses_streams(
+    fn streams_rejection(
         &self,
         caller: Caller,
         request: &StreamsGroupHeartbeatRequest,
     ) -> Option<(ErrorCode, String)> {
         if self.image.level() < STREAMS_LEVEL {
             // Clients retry after the second error only.
-            return Some(match self.level_of_those_here() < STREAMS_LEVEL {
+            return Some(match self.connected_level() < STREAMS_LEVEL {
                 true => (
                     ErrorCode::UNSUPPORTED_VERSION,
                     "A gateway in this site runs an older release that does not support streams \
@@ -88,8 +88,8 @@ impl Node {
                 ),
             });
         }
-        let asking = self.asking(caller);
-        if !asking.may_group(Operation::Read, &request.group_id) {
+        let permissions = self.permissions(caller);
+        if !permissions.may_group(Operation::Read, &request.group_id) {
             return Some((ErrorCode::GROUP_AUTHORIZATION_FAILED, String::new()));
         }
         let subtopologies = request.topology.iter().flat_map(|it| &it.subtopologies);
@@ -104,7 +104,7 @@ impl Node {
         if let Some(name) = names().find(|name| check_name(name).is_err()) {
             return Some((invalid, format!("Topic names {name} are not valid topic names.")));
         }
-        let is_allowed = names().all(|name| asking.may_topic(Operation::Describe, name));
+        let is_allowed = names().all(|name| permissions.may_topic(Operation::Describe, name));
         (!is_allowed).then(|| (ErrorCode::TOPIC_AUTHORIZATION_FAILED, String::new()))
     }
 
@@ -116,15 +116,21 @@ impl Node {
     ) {
         if !topics.is_empty() {
             let request = CreateTopicsRequest { topics, ..CreateTopicsRequest::default() };
-            let asked = Asked::StreamsTopics(group);
-            self.ask_gateway(now, self.settings.node, (&request, CREATE_VERSION), asked);
+            let pending = InternalRequest::StreamsTopics(group);
+            self.send_internal_request(
+                now,
+                self.settings.node,
+                (&request, CREATE_VERSION),
+                pending,
+            );
         }
     }
 
     /// Records which internal topics could not be created. The next heartbeat of any member retries
     /// them.
     pub(super) fn on_streams_topics_created(&mut self, group: &str, frame: Option<&Frame>) {
-        let Some(response) = answer_of::<CreateTopicsRequest>(frame, CREATE_VERSION) else {
+        let Some(response) = decode_response_to::<CreateTopicsRequest>(frame, CREATE_VERSION)
+        else {
             return;
         };
         let has_failed = |topic: &&CreatableTopicResult| {

@@ -2,10 +2,10 @@
 //! ListTransactions, which all coordinators answer.
 
 use super::super::Node;
-use super::super::changes::{After, Ask};
+use super::super::changes::{Continuation, ControllerRequest};
 use super::super::connections::Caller;
-use super::super::producer_ids::For;
-use super::{Asker, CoordinatorState, Coordinators, partition_for};
+use super::super::producer_ids::ProducerIdFor;
+use super::{CoordinatorState, Coordinators, Recipient, partition_for};
 use crate::metadata::{CONSUMER_OFFSETS, TRANSACTION_STATE, is_internal};
 use crate::txn::{Enrolment, Filter, Transactions, refusal};
 use alloc::string::String;
@@ -21,7 +21,7 @@ use weir_protocol::wire::{AnyRequest, AnyResponse, ApiKey};
 const SEVERAL_FROM: i16 = 4;
 
 /// The first EndTxn version of transaction protocol version 2.
-const SECOND_FROM: i16 = 5;
+const PROTOCOL_V2_FROM: i16 = 5;
 
 impl Coordinators {
     /// Returns the transactions of a partition, if they are loaded.
@@ -37,7 +37,7 @@ impl Coordinators {
     }
 
     /// The number of transactional ids in all other partitions.
-    fn ids_beside(&self, number: PartitionNumber) -> usize {
+    fn ids_elsewhere(&self, number: PartitionNumber) -> usize {
         let others = self.by_number.iter().filter(|(other, _)| **other != number);
         let ids = others.map(|(_, one)| match one.machine() {
             CoordinatorState::Transactions(transactions) => transactions.len(),
@@ -59,7 +59,7 @@ impl Node {
 
     /// Handles InitProducerId with a transactional id. Returns the request if it needs a new
     /// producer id and `new_id` is `None`.
-    pub(in crate::node) fn begin_producer(
+    pub(in crate::node) fn init_transactional_producer(
         &mut self,
         now: Time,
         caller: Caller,
@@ -75,12 +75,12 @@ impl Node {
                 number
             }
             Err(code) => {
-                self.refuse_transaction(caller, &AnyRequest::InitProducerId(request), code);
+                self.reject_transaction(caller, &AnyRequest::InitProducerId(request), code);
                 return None;
             }
         };
-        let ticket = self.coordinators.ticket(Asker::Caller(caller));
-        let elsewhere = self.coordinators.ids_beside(number);
+        let ticket = self.coordinators.ticket(Recipient::Caller(caller));
+        let elsewhere = self.coordinators.ids_elsewhere(number);
         if let Ok(transactions) = self.coordinators.transactions(number) {
             transactions.set_elsewhere(elsewhere);
             transactions.init_producer_id(now, request, new_id, ticket);
@@ -104,39 +104,42 @@ impl Node {
         request: AnyRequest,
     ) {
         let id = match &request {
-            AnyRequest::AddPartitionsToTxn(asked) if caller.version >= SEVERAL_FROM => {
-                return self.on_enrolments(now, caller, asked.transactions.clone());
+            AnyRequest::AddPartitionsToTxn(requested) if caller.version >= SEVERAL_FROM => {
+                return self.on_add_partitions(now, caller, requested.transactions.clone());
             }
-            AnyRequest::EndTxn(asked) if caller.version >= SECOND_FROM => {
-                return self.end_and_bump(now, caller, asked.clone(), None);
+            AnyRequest::EndTxn(requested) if caller.version >= PROTOCOL_V2_FROM => {
+                return self.end_and_bump(now, caller, requested.clone(), None);
             }
-            AnyRequest::AddPartitionsToTxn(asked) => &asked.v3_and_below_transactional_id,
-            AnyRequest::AddOffsetsToTxn(asked) => &asked.transactional_id,
-            AnyRequest::EndTxn(asked) => &asked.transactional_id,
+            AnyRequest::AddPartitionsToTxn(requested) => &requested.v3_and_below_transactional_id,
+            AnyRequest::AddOffsetsToTxn(requested) => &requested.transactional_id,
+            AnyRequest::EndTxn(requested) => &requested.transactional_id,
             _ => return self.close(caller),
         };
         let id = id.clone();
-        let may = self.asking(caller).may(Operation::Write, ResourceType::TransactionalId, &id);
+        let may =
+            self.permissions(caller).may(Operation::Write, ResourceType::TransactionalId, &id);
         let number = match may {
             true => self.transactions_of(&id).map(|(number, _)| number),
             false => Err(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED),
         };
         let number = match number {
             Ok(number) => number,
-            Err(code) => return self.refuse_transaction(caller, &request, code),
+            Err(code) => return self.reject_transaction(caller, &request, code),
         };
         let enrolment = match &request {
-            AnyRequest::AddPartitionsToTxn(asked) => match self.refused_partitions(caller, asked) {
-                Some(refused) => return self.answer_coordinated(caller, refused),
-                None => Some(Enrolment::of_partitions(asked)),
-            },
+            AnyRequest::AddPartitionsToTxn(requested) => {
+                match self.partition_rejection(caller, requested) {
+                    Some(refused) => return self.send_coordinator_response(caller, refused),
+                    None => Some(Enrolment::of_partitions(requested)),
+                }
+            }
             AnyRequest::AddOffsetsToTxn(add) => match self.offsets_of(now, caller, &add.group_id) {
                 Ok(index) => Some(Enrolment::of_offsets(add.clone(), CONSUMER_OFFSETS, index)),
-                Err(code) => return self.refuse_transaction(caller, &request, code),
+                Err(code) => return self.reject_transaction(caller, &request, code),
             },
             _ => None,
         };
-        let ticket = self.coordinators.ticket(Asker::Caller(caller));
+        let ticket = self.coordinators.ticket(Recipient::Caller(caller));
         let Ok(transactions) = self.coordinators.transactions(number) else { return };
         match (enrolment, request) {
             (Some(enrolment), _) => transactions.enrol(now, enrolment, ticket),
@@ -155,21 +158,21 @@ impl Node {
         new_id: Option<i64>,
     ) {
         let id = &request.transactional_id;
-        let may = self.asking(caller).may(Operation::Write, ResourceType::TransactionalId, id);
+        let may = self.permissions(caller).may(Operation::Write, ResourceType::TransactionalId, id);
         let found = match may {
             true => self.transactions_of(id),
             false => Err(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED),
         };
         let number = match found {
             Ok((_, transactions)) if new_id.is_none() && transactions.end_needs_producer_id(id) => {
-                return self.want_producer_id(now, caller, For::End(request));
+                return self.require_producer_id(now, caller, ProducerIdFor::End(request));
             }
             Ok((number, _)) => number,
             Err(code) => {
-                return self.refuse_transaction(caller, &AnyRequest::EndTxn(request), code);
+                return self.reject_transaction(caller, &AnyRequest::EndTxn(request), code);
             }
         };
-        let ticket = self.coordinators.ticket(Asker::Caller(caller));
+        let ticket = self.coordinators.ticket(Recipient::Caller(caller));
         if let Ok(transactions) = self.coordinators.transactions(number) {
             transactions.end_and_bump(now, &request, new_id, ticket);
         }
@@ -177,32 +180,32 @@ impl Node {
 
     /// Returns the partition of `__consumer_offsets` that stores a group's offsets.
     fn offsets_of(&mut self, now: Time, caller: Caller, group: &str) -> Result<i32, ErrorCode> {
-        if !self.asking(caller).may_group(Operation::Read, group) {
+        if !self.permissions(caller).may_group(Operation::Read, group) {
             return Err(ErrorCode::GROUP_AUTHORIZATION_FAILED);
         }
         if self.image.topic(CONSUMER_OFFSETS).is_none() {
             // Producers look up the group's coordinator only after this request has succeeded, so
             // no other request might ever create the topic. They retry until it exists.
-            self.ask(now, Ask::CreateOffsets, After::Nothing);
+            self.call_controller(now, ControllerRequest::CreateOffsets, Continuation::Nothing);
         }
         partition_for(&self.image, CONSUMER_OFFSETS, group).map(|(_, index)| index)
     }
 
     /// Returns the error response if any partition does not exist or the client may not write to
     /// it. No partition is then added to the transaction.
-    fn refused_partitions(
+    fn partition_rejection(
         &self,
         caller: Caller,
         request: &AddPartitionsToTxnRequest,
     ) -> Option<AnyResponse> {
-        let asking = self.asking(caller);
+        let permissions = self.permissions(caller);
         let mut is_refused = false;
         let mut topics = Vec::new();
-        for asked in &request.v3_and_below_topics {
+        for requested in &request.v3_and_below_topics {
             // Only gateways may add internal topics, which they do for AddOffsetsToTxn.
-            let topic = match is_internal(&asked.name) {
+            let topic = match is_internal(&requested.name) {
                 true => Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED),
-                false => asking.topic(&self.image, &asked.name, Operation::Write),
+                false => permissions.topic(&self.image, &requested.name, Operation::Write),
             };
             let result = |index: &i32| {
                 let found = topic.map(|topic| topic.partition(*index));
@@ -213,12 +216,12 @@ impl Node {
                 };
                 AddPartitionsToTxnPartitionResult { partition_index: *index, partition_error_code }
             };
-            let results: Vec<_> = asked.partitions.iter().map(result).collect();
+            let results: Vec<_> = requested.partitions.iter().map(result).collect();
             let attempted = |it: &AddPartitionsToTxnPartitionResult| {
                 it.partition_error_code != ErrorCode::OPERATION_NOT_ATTEMPTED
             };
             is_refused |= results.iter().any(attempted);
-            let name = asked.name.clone();
+            let name = requested.name.clone();
             topics.push(AddPartitionsToTxnTopicResult { name, results_by_partition: results });
         }
         is_refused.then(|| {
@@ -229,14 +232,14 @@ impl Node {
         })
     }
 
-    pub(in crate::node) fn refuse_transaction(
+    pub(in crate::node) fn reject_transaction(
         &mut self,
         caller: Caller,
         request: &AnyRequest,
         code: ErrorCode,
     ) {
         let refusal = refusal(request, code).expect("only requests about transactions come here");
-        self.answer_coordinated(caller, refusal);
+        self.send_coordinator_response(caller, refusal);
     }
 
     /// Lists the transactions of all coordinators on this gateway. Tools query every gateway, and
@@ -269,9 +272,13 @@ impl Node {
         if response.error_code.is_error() {
             response.transaction_states.clear();
         }
-        let asking = self.connections.asking(caller, &self.rights);
+        let permissions = self.connections.permissions(caller, &self.rights);
         response.transaction_states.retain(|one| {
-            asking.may(Operation::Describe, ResourceType::TransactionalId, &one.transactional_id)
+            permissions.may(
+                Operation::Describe,
+                ResourceType::TransactionalId,
+                &one.transactional_id,
+            )
         });
         self.counts.error(caller.api, response.error_code);
         self.reply(caller, &response);
@@ -293,7 +300,7 @@ impl Node {
 
     fn described(&mut self, caller: Caller, transactional_id: String) -> DescribedTransaction {
         let resource = ResourceType::TransactionalId;
-        let may = self.asking(caller).may(Operation::Describe, resource, &transactional_id);
+        let may = self.permissions(caller).may(Operation::Describe, resource, &transactional_id);
         let described = match may {
             false => Err(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED),
             true if transactional_id.is_empty() => Err(ErrorCode::INVALID_REQUEST),
@@ -305,10 +312,10 @@ impl Node {
                 .transactions_of(&transactional_id)
                 .map(|(_, it)| it.describe(&transactional_id)),
         };
-        let asking = self.asking(caller);
+        let permissions = self.permissions(caller);
         match described {
             Ok(mut one) => {
-                one.topics.retain(|topic| asking.may_topic(Operation::Describe, &topic.topic));
+                one.topics.retain(|topic| permissions.may_topic(Operation::Describe, &topic.topic));
                 one
             }
             Err(error_code) => {

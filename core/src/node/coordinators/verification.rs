@@ -6,11 +6,11 @@
 //! transaction. Older producers have already added it themselves, so it is only verified.
 
 use super::super::Node;
-use super::super::connections::{Caller, is_own};
+use super::super::connections::{Caller, is_internal_conn};
 use super::super::hanging::{TransactionKey, is_unknown};
-use super::super::site::SECOND_PROTOCOL_LEVEL;
-use super::internal_requests::answer_of;
-use super::{Asker, partition_for};
+use super::super::site::TRANSACTIONS_V2_LEVEL;
+use super::internal_requests::decode_response_to;
+use super::{Recipient, partition_for};
 use crate::metadata::CONSUMER_OFFSETS;
 use crate::txn::Enrolment;
 use alloc::vec::Vec;
@@ -24,14 +24,14 @@ use weir_protocol::wire::{AnyRequest, AnyResponse, Frame};
 const VERSION: i16 = 5;
 
 /// The first TxnOffsetCommit version that adds its partition to the transaction.
-const OFFSETS_ENROL_FROM: i16 = 5;
+const OFFSETS_ADD_PARTITION_FROM: i16 = 5;
 
 /// The first TxnOffsetCommit version that supports TRANSACTION_ABORTABLE.
 const OFFSETS_ABORTABLE_FROM: i16 = 4;
 
 /// A response that is assembled from the results of several coordinators.
 #[derive(Debug)]
-pub(super) struct Gathered {
+pub(super) struct PendingAddPartitions {
     pub caller: Caller,
     left: usize,
     response: AddPartitionsToTxnResponse,
@@ -39,13 +39,13 @@ pub(super) struct Gathered {
 
 /// An AddPartitionsToTxn request in flight, and its purpose.
 #[derive(Debug)]
-pub(super) struct Asked {
+pub(super) struct PendingVerification {
     topics: Vec<AddPartitionsToTxnTopic>,
-    purpose: EnrolmentFor,
+    purpose: VerificationFor,
 }
 
 #[derive(Debug)]
-pub(in crate::node) enum EnrolmentFor {
+pub(in crate::node) enum VerificationFor {
     /// A Produce request that is held.
     Produce(u64),
     /// A transaction that may be hanging.
@@ -56,9 +56,9 @@ pub(in crate::node) enum EnrolmentFor {
 }
 
 /// The coordinator's error code for each partition.
-pub(in crate::node) struct Codes(Vec<AddPartitionsToTxnTopicResult>);
+pub(in crate::node) struct PartitionErrors(Vec<AddPartitionsToTxnTopicResult>);
 
-impl Codes {
+impl PartitionErrors {
     pub fn of(&self, topic: &str, index: i32) -> ErrorCode {
         let topic = self.0.iter().find(|it| it.name == topic);
         let mut partitions = topic.into_iter().flat_map(|topic| &topic.results_by_partition);
@@ -69,67 +69,75 @@ impl Codes {
 
 impl Node {
     /// Whether leaders verify transactions. All gateways of the site must support that.
-    pub(in crate::node) fn asks_coordinators(&self) -> bool {
-        self.image.level() >= SECOND_PROTOCOL_LEVEL
+    pub(in crate::node) fn verifies_transactions(&self) -> bool {
+        self.image.level() >= TRANSACTIONS_V2_LEVEL
     }
 
-    pub(in crate::node) fn ask_enrolment(
+    pub(in crate::node) fn verify_transaction(
         &mut self,
         now: Time,
         transaction: AddPartitionsToTxnTransaction,
-        purpose: EnrolmentFor,
+        purpose: VerificationFor,
     ) {
         let topics = transaction.topics.clone();
         let coordinator = self.transaction_coordinator_of(&transaction.transactional_id);
-        let is_near = |it: &NodeId| self.site.is_reachable(*it);
-        let asked = Asked { topics, purpose };
-        let Some(coordinator) = coordinator.ok().filter(is_near) else {
-            return self.on_enrolment_answered(now, asked, None);
+        let is_reachable = |it: &NodeId| self.site.is_reachable(*it);
+        let pending = PendingVerification { topics, purpose };
+        let Some(coordinator) = coordinator.ok().filter(is_reachable) else {
+            return self.on_verification_response(now, pending, None);
         };
         let transactions = Vec::from([transaction]);
         let request = AddPartitionsToTxnRequest { transactions, ..Default::default() };
-        let asked = super::Asked::Enrolment(asked);
-        self.ask_gateway(now, coordinator, (&request, VERSION), asked);
+        let pending = super::InternalRequest::Enrolment(pending);
+        self.send_internal_request(now, coordinator, (&request, VERSION), pending);
     }
 
-    pub(super) fn on_enrolment_answered(&mut self, now: Time, asked: Asked, frame: Option<&Frame>) {
-        let response = answer_of::<AddPartitionsToTxnRequest>(frame, VERSION);
+    pub(super) fn on_verification_response(
+        &mut self,
+        now: Time,
+        pending: PendingVerification,
+        frame: Option<&Frame>,
+    ) {
+        let response = decode_response_to::<AddPartitionsToTxnRequest>(frame, VERSION);
         let results = response.into_iter().flat_map(|it| it.results_by_transaction);
-        let codes = Codes(results.flat_map(|it| it.topic_results).collect());
-        let first = asked.topics.first().map(|topic| (&topic.name, &topic.partitions));
+        let codes = PartitionErrors(results.flat_map(|it| it.topic_results).collect());
+        let first = pending.topics.first().map(|topic| (&topic.name, &topic.partitions));
         let first = first.and_then(|(name, indexes)| Some((name, *indexes.first()?)));
         let code = first.map(|(name, index)| codes.of(name, index));
         let code = code.unwrap_or(ErrorCode::COORDINATOR_NOT_AVAILABLE);
-        match asked.purpose {
-            EnrolmentFor::Produce(held) => self.on_batches_enrolled(now, held, &codes),
-            EnrolmentFor::Suspect(place) => self.on_suspect_judged(now, place, !is_unknown(code)),
-            EnrolmentFor::Offsets(caller, request, last) => {
-                self.on_offsets_enrolled(now, (caller, request), last, code);
+        match pending.purpose {
+            VerificationFor::Produce(held) => self.on_batches_verified(now, held, &codes),
+            VerificationFor::Suspect(place) => {
+                self.on_suspect_checked(now, place, !is_unknown(code))
+            }
+            VerificationFor::Offsets(caller, request, last) => {
+                self.on_offsets_verified(now, (caller, request), last, code);
             }
         }
     }
 
     /// Handles AddPartitionsToTxn from a gateway, for one or several producers.
-    pub(super) fn on_enrolments(
+    pub(super) fn on_add_partitions(
         &mut self,
         now: Time,
         caller: Caller,
         transactions: Vec<AddPartitionsToTxnTransaction>,
     ) {
         let mut response = AddPartitionsToTxnResponse::default();
-        if !self.asking(caller).may_cluster(Operation::ClusterAction) {
+        if !self.permissions(caller).may_cluster(Operation::ClusterAction) {
             response.error_code = ErrorCode::CLUSTER_AUTHORIZATION_FAILED;
         }
         if response.error_code.is_error() || transactions.is_empty() {
-            return self.answer_coordinated(caller, AnyResponse::AddPartitionsToTxn(response));
+            return self
+                .send_coordinator_response(caller, AnyResponse::AddPartitionsToTxn(response));
         }
         let id = self.coordinators.next_ticket;
-        let gathered = Gathered { caller, left: transactions.len(), response };
-        self.coordinators.enrolments.insert(id, gathered);
+        let pending_add = PendingAddPartitions { caller, left: transactions.len(), response };
+        self.coordinators.add_partitions.insert(id, pending_add);
         for transaction in transactions {
             let verify_only = transaction.verify_only;
-            let enrolment = Enrolment::of_transaction(transaction, is_own(caller.conn));
-            let ticket = self.coordinators.ticket(Asker::Enrolments(id));
+            let enrolment = Enrolment::of_transaction(transaction, is_internal_conn(caller.conn));
+            let ticket = self.coordinators.ticket(Recipient::AddPartitions(id));
             let response = match self.transactions_of(&enrolment.transactional_id) {
                 Ok((_, transactions)) if verify_only => transactions.verify(enrolment),
                 Ok((_, transactions)) => {
@@ -138,27 +146,27 @@ impl Node {
                 }
                 Err(code) => enrolment.refused(code),
             };
-            self.answer_ticket(ticket, response);
+            self.deliver_response(ticket, response);
         }
     }
 
-    pub(super) fn gather_enrolment(&mut self, id: u64, response: AnyResponse) {
-        let Some(gathered) = self.coordinators.enrolments.get_mut(&id) else { return };
+    pub(super) fn collect_add_partitions(&mut self, id: u64, response: AnyResponse) {
+        let Some(pending_add) = self.coordinators.add_partitions.get_mut(&id) else { return };
         if let AnyResponse::AddPartitionsToTxn(one) = response {
-            gathered.response.results_by_transaction.extend(one.results_by_transaction);
+            pending_add.response.results_by_transaction.extend(one.results_by_transaction);
         }
-        gathered.left -= 1;
-        if gathered.left == 0
-            && let Some(gathered) = self.coordinators.enrolments.remove(&id)
+        pending_add.left -= 1;
+        if pending_add.left == 0
+            && let Some(pending_add) = self.coordinators.add_partitions.remove(&id)
         {
-            let response = AnyResponse::AddPartitionsToTxn(gathered.response);
-            self.answer_coordinated(gathered.caller, response);
+            let response = AnyResponse::AddPartitionsToTxn(pending_add.response);
+            self.send_coordinator_response(pending_add.caller, response);
         }
     }
 
     /// Starts verifying the first offset commit of a transaction. Returns any request that needs no
     /// verification.
-    pub(super) fn enrol_offsets(
+    pub(super) fn verify_offsets(
         &mut self,
         now: Time,
         number: PartitionNumber,
@@ -166,7 +174,7 @@ impl Node {
         request: AnyRequest,
     ) -> Option<AnyRequest> {
         let request = match request {
-            AnyRequest::TxnOffsetCommit(request) if self.asks_coordinators() => request,
+            AnyRequest::TxnOffsetCommit(request) if self.verifies_transactions() => request,
             other => return Some(other),
         };
         let producer = (request.producer_id, request.producer_epoch);
@@ -181,17 +189,17 @@ impl Node {
             transactional_id: request.transactional_id.clone(),
             producer_id: producer.0,
             producer_epoch: producer.1,
-            verify_only: caller.version < OFFSETS_ENROL_FROM,
+            verify_only: caller.version < OFFSETS_ADD_PARTITION_FROM,
             topics: Vec::from([AddPartitionsToTxnTopic {
                 name: CONSUMER_OFFSETS.into(),
                 partitions,
             }]),
         };
-        self.ask_enrolment(now, transaction, EnrolmentFor::Offsets(caller, request, last));
+        self.verify_transaction(now, transaction, VerificationFor::Offsets(caller, request, last));
         None
     }
 
-    fn on_offsets_enrolled(
+    fn on_offsets_verified(
         &mut self,
         now: Time,
         (caller, request): (Caller, TxnOffsetCommitRequest),
@@ -203,7 +211,7 @@ impl Node {
         let found = found.and_then(|(number, _)| {
             self.coordinators.serving(number)?;
             let view = self.log.partition(number).ok_or(ErrorCode::NOT_COORDINATOR)?;
-            let is_current = caller.version >= OFFSETS_ENROL_FROM
+            let is_current = caller.version >= OFFSETS_ADD_PARTITION_FROM
                 || view.producers.last_offset_of(producer_id) == last;
             match code {
                 ErrorCode::NONE if is_current => Ok(number),
@@ -222,11 +230,11 @@ impl Node {
         let request = AnyRequest::TxnOffsetCommit(request);
         match found {
             Ok(number) => {
-                self.ask_coordinator(now, number, caller, request);
+                self.call_group_coordinator(now, number, caller, request);
                 // Append the offsets immediately, so that no marker can precede them.
                 self.poll_coordinator(now, number);
             }
-            Err(code) => self.refuse_group_request(caller, request, code),
+            Err(code) => self.reject_group_request(caller, request, code),
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use super::{Fetch, Fetches, Key, Target};
 use crate::metadata::Image;
-use crate::node::identity::Asking;
+use crate::node::identity::Permissions;
 use crate::node::read_context::ReadContext;
 use alloc::vec::Vec;
 use weir_protocol::auth::Operation;
@@ -12,34 +12,34 @@ impl Fetches {
     /// Fails the waiting fetches whose clients are no longer authorized to read their topics.
     pub(in crate::node) fn reauthorize(&mut self, cx: &mut ReadContext<'_>) {
         let (clients, image) = (&cx.clients, cx.image);
-        let is_refused = |fetch: &Fetch| {
-            let asking = clients.asking(fetch.caller);
-            !asking.is_administrator()
-                && fetch.targets.iter().any(|target| !may_read(asking, image, target))
+        let is_revoked = |fetch: &Fetch| {
+            let permissions = clients.permissions(fetch.caller);
+            !permissions.is_administrator()
+                && fetch.targets.iter().any(|target| !may_read(permissions, image, target))
         };
-        let refused = self.waiting.iter().filter(|(_, fetch)| is_refused(fetch));
-        let refused: Vec<Key> = refused.map(|(key, _)| *key).collect();
+        let revoked = self.waiting.iter().filter(|(_, fetch)| is_revoked(fetch));
+        let revoked: Vec<Key> = revoked.map(|(key, _)| *key).collect();
         for fetch in &mut self.queue {
-            refuse(clients.asking(fetch.caller), image, fetch);
+            revoke(clients.permissions(fetch.caller), image, fetch);
         }
-        for key in refused {
+        for key in revoked {
             let Some(mut fetch) = self.unpark(key) else { continue };
-            refuse(cx.clients.asking(fetch.caller), cx.image, &mut fetch);
+            revoke(cx.clients.permissions(fetch.caller), cx.image, &mut fetch);
             self.read(cx, fetch);
         }
     }
 }
 
-fn may_read(asking: Asking<'_>, image: &Image, target: &Target) -> bool {
+fn may_read(permissions: Permissions<'_>, image: &Image, target: &Target) -> bool {
     let number = target.partition.ok();
     let topic = number.and_then(|number| image.partition_of(number)).map(|one| one.topic);
     let topic = topic.and_then(|id| image.topic_by_id(id));
-    topic.is_none_or(|topic| asking.may_topic(Operation::Read, &topic.name))
+    topic.is_none_or(|topic| permissions.may_topic(Operation::Read, &topic.name))
 }
 
-fn refuse(asking: Asking<'_>, image: &Image, fetch: &mut Fetch) {
+fn revoke(permissions: Permissions<'_>, image: &Image, fetch: &mut Fetch) {
     for target in &mut fetch.targets {
-        if !may_read(asking, image, target) {
+        if !may_read(permissions, image, target) {
             target.partition = Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED);
         }
     }

@@ -1,6 +1,6 @@
 //! Reads one partition for a fetch.
 
-use super::{Found, Target};
+use super::{PartitionResult, Target};
 use crate::node::replication::Replicas;
 use weir_log::{Answer, Batches, FetchError, FetchSpec, Log};
 use weir_protocol::batch::Header;
@@ -18,34 +18,39 @@ pub(super) fn read_one(
     mut from: Offset,
     bytes_max: usize,
     at_least_one: bool,
-) -> (Found, Answer<Batches>) {
+) -> (PartitionResult, Answer<Batches>) {
     let nothing = Answer::Now(Batches::new());
     let partition = match target.partition {
         Ok(partition) => partition,
-        Err(code) => return (Found::error(code), nothing),
+        Err(code) => return (PartitionResult::error(code), nothing),
     };
     let Some(view) = log.partition(partition) else {
-        return (Found::error(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION), nothing);
+        return (PartitionResult::error(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION), nothing);
     };
     let (log_start, log_end) = (view.log_start, view.log_end);
     if let Err(code) = replicas.check_reader(partition, true, -1) {
-        return (Found::error(code), nothing);
+        return (PartitionResult::error(code), nothing);
     }
-    if replicas.is_unsettled(partition) {
-        return (Found::error(ErrorCode::OFFSET_NOT_AVAILABLE), nothing);
+    if replicas.is_high_watermark_stale(partition) {
+        return (PartitionResult::error(ErrorCode::OFFSET_NOT_AVAILABLE), nothing);
     }
     let high_watermark = replicas.high_watermark(partition);
     let end = target.end(&view, high_watermark);
     let last_stable_offset = view.last_stable_offset(high_watermark).0;
     if from > log_end && replicas.leader(partition).is_err() {
         // The leader may already have this offset.
-        return (Found::error(ErrorCode::OFFSET_NOT_AVAILABLE), nothing);
+        return (PartitionResult::error(ErrorCode::OFFSET_NOT_AVAILABLE), nothing);
     }
     if from < log_start || from > log_end {
-        return (Found::error(ErrorCode::OFFSET_OUT_OF_RANGE), nothing);
+        return (PartitionResult::error(ErrorCode::OFFSET_OUT_OF_RANGE), nothing);
     }
     let (high_watermark, log_start) = (high_watermark.0, log_start.0);
-    let found = Found { high_watermark, last_stable_offset, log_start, ..Found::default() };
+    let found = PartitionResult {
+        high_watermark,
+        last_stable_offset,
+        log_start,
+        ..PartitionResult::default()
+    };
     if bytes_max == 0 && !at_least_one {
         return (found, nothing);
     }
@@ -53,26 +58,30 @@ pub(super) fn read_one(
         match log.fetch(FetchSpec { partition, from, end, bytes_max, at_least_one }) {
             Ok(answer) => return (found, answer),
             Err(FetchError::Damaged { until })
-                if until > from && !replicas.may_come_back(partition, until) =>
+                if until > from && !replicas.may_be_repaired(partition, until) =>
             {
                 log::warn!("partition {}: skipped damaged offsets {from} to {until}", partition.0);
                 from = until;
             }
-            Err(error) => return (Found::error(code_of(error)), nothing),
+            Err(error) => return (PartitionResult::error(code_of(error)), nothing),
         }
     }
     (found, nothing)
 }
 
 /// Adds the aborted transactions that overlap the records, for a `read_committed` consumer.
-pub(super) fn with_aborted(log: &Log, target: &Target, mut found: Found) -> Found {
+pub(super) fn with_aborted(
+    log: &Log,
+    target: &Target,
+    mut found: PartitionResult,
+) -> PartitionResult {
     let last = found.records.last().and_then(|batch| Header::parse(batch).ok());
     let Some(last) = last.filter(|_| target.read_committed) else { return found };
     let Some(view) = target.partition.ok().and_then(|number| log.partition(number)) else {
         // The partition was deleted during the read, and its list of aborted transactions with it.
-        return Found::error(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
+        return PartitionResult::error(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
     };
-    let offsets = Offset(target.wanted.from)..last.last_offset().plus(1);
+    let offsets = Offset(target.requested.from)..last.last_offset().plus(1);
     let aborted = view.producers.transactions().aborted(offsets);
     found.aborted.extend(aborted.map(|aborted| AbortedTransaction {
         producer_id: aborted.producer_id,

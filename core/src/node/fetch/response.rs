@@ -1,8 +1,8 @@
 //! Builds the response to a fetch.
 
 use super::read::with_aborted;
-use super::{Fetch, Fetches, Found};
-use crate::node::fetch_sessions::{Kind, Told, TopicKey, Wanted};
+use super::{Fetch, Fetches, PartitionResult};
+use crate::node::fetch_sessions::{RequestedPartition, SentOffsets, SessionKind, TopicKey};
 use crate::node::read_context::ReadContext;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -13,40 +13,45 @@ use weir_protocol::wire::fetch::{FetchResponse, FetchableTopicResponse, Partitio
 
 impl Fetches {
     /// Sends the response, and records it in the session.
-    pub(super) fn respond(&mut self, cx: &mut ReadContext<'_>, fetch: Fetch, found: Vec<Found>) {
+    pub(super) fn respond(
+        &mut self,
+        cx: &mut ReadContext<'_>,
+        fetch: Fetch,
+        found: Vec<PartitionResult>,
+    ) {
         let session_id = match fetch.kind {
-            Kind::Sessionless => 0,
-            Kind::Opened(id) | Kind::Incremental(id) => id,
+            SessionKind::Sessionless => 0,
+            SessionKind::Opened(id) | SessionKind::Incremental(id) => id,
         };
         let mut response = FetchResponse { session_id, ..FetchResponse::default() };
-        let mut told = Vec::new();
+        let mut sent = Vec::new();
         for (target, found) in fetch.targets.into_iter().zip(found) {
             let found = with_aborted(cx.log, &target, found);
-            let (wanted, read_committed) = (target.wanted, target.read_committed);
+            let (requested, read_committed) = (target.requested, target.read_committed);
             cx.clients.count_error(ApiKey::Fetch, found.error_code);
             if found.error_code == ErrorCode::KAFKA_STORAGE_ERROR {
-                cx.replicas.met_damage();
+                cx.replicas.note_damage();
             }
-            let news = found.error_code.is_error()
+            let has_changed = found.error_code.is_error()
                 || found.nearby.is_some()
                 || !found.records.is_empty()
-                || wanted.told != Some((found.high_watermark, found.log_start));
-            if matches!(fetch.kind, Kind::Incremental(_)) && !news {
+                || requested.sent != Some((found.high_watermark, found.log_start));
+            if matches!(fetch.kind, SessionKind::Incremental(_)) && !has_changed {
                 continue;
             }
             if session_id != 0 {
-                let told_now = Told {
+                let offsets = SentOffsets {
                     high_watermark: found.high_watermark,
                     log_start: found.log_start,
                     had_records: !found.records.is_empty(),
                 };
-                told.push((wanted.topic.clone(), wanted.partition, told_now));
+                sent.push((requested.topic.clone(), requested.partition, offsets));
             }
-            push_partition(&mut response, wanted, found, read_committed);
+            push_partition(&mut response, requested, found, read_committed);
         }
-        self.sessions.told(fetch.kind, told.into_iter());
+        self.sessions.sent(fetch.kind, sent.into_iter());
         let frame = fetch.caller.frame(&response);
-        cx.room.answered(frame.len());
+        cx.response_memory.note_response(frame.len());
         cx.clients.send(fetch.caller, frame);
     }
 }
@@ -54,12 +59,12 @@ impl Fetches {
 /// Adds a partition to the last topic of the response, or to a new topic entry.
 fn push_partition(
     response: &mut FetchResponse,
-    wanted: Wanted,
-    found: Found,
+    requested: RequestedPartition,
+    found: PartitionResult,
     read_committed: bool,
 ) {
-    let data = partition_data(wanted.partition, found, read_committed);
-    let (topic, topic_id) = match wanted.topic {
+    let data = partition_data(requested.partition, found, read_committed);
+    let (topic, topic_id) = match requested.topic {
         TopicKey::Name(name) => (name, TopicId::NONE),
         TopicKey::Id(id) => (String::new(), id),
     };
@@ -74,7 +79,11 @@ fn push_partition(
     }
 }
 
-fn partition_data(partition_index: i32, found: Found, read_committed: bool) -> PartitionData {
+fn partition_data(
+    partition_index: i32,
+    found: PartitionResult,
+    read_committed: bool,
+) -> PartitionData {
     PartitionData {
         partition_index,
         error_code: found.error_code,

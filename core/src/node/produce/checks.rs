@@ -11,7 +11,7 @@
 
 use super::super::Node;
 use super::super::connections::{Caller, Connections};
-use super::{Enrolled, First, Refused, refused_bytes};
+use super::{BatchRejection, FirstBatch, Verified, batch_rejection};
 use crate::metadata::{Image, Topic, is_internal};
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
@@ -26,13 +26,13 @@ use weir_protocol::types::Time;
 use weir_protocol::wire::produce::{BatchIndexAndErrorMessage, ProduceRequest};
 
 /// The rejected batches of a request, by topic and partition index within the request.
-pub(in crate::node) type Verdicts = BTreeMap<(usize, usize), Refused>;
+pub(in crate::node) type Rejections = BTreeMap<(usize, usize), BatchRejection>;
 
 /// The results of the checks that precede the append.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Judged {
-    pub refused: Verdicts,
-    pub enrolled: Enrolled,
+pub(in crate::node) struct CheckResults {
+    pub rejected: Rejections,
+    pub verified: Verified,
 }
 
 #[derive(Debug, Default)]
@@ -40,9 +40,9 @@ pub(in crate::node) struct Checks {
     next_id: u64,
     /// Held requests, in arrival order.
     held: VecDeque<Held>,
-    tickets: BTreeMap<Ticket, Asked>,
+    tickets: BTreeMap<Ticket, Decompression>,
     /// Whether a held request is waiting only for space in the log.
-    pub wants_room: bool,
+    pub waits_for_log_space: bool,
 }
 
 #[derive(Debug)]
@@ -54,15 +54,15 @@ struct Held {
     outstanding: usize,
     /// The batches that start a transaction in their partition, and need the coordinator's
     /// confirmation.
-    firsts: Vec<First>,
-    judged: Judged,
+    firsts: Vec<FirstBatch>,
+    results: CheckResults,
 }
 
 /// A batch that is being decompressed.
 #[derive(Debug)]
-struct Asked {
+struct Decompression {
     held: u64,
-    place: (usize, usize),
+    position: (usize, usize),
     topic: String,
     index: i32,
 }
@@ -73,33 +73,33 @@ impl Checks {
     }
 
     /// Returns a held request's API version, and its batches that start a transaction.
-    pub fn firsts_of(&self, id: u64) -> Option<(i16, &[First])> {
+    pub fn firsts_of(&self, id: u64) -> Option<(i16, &[FirstBatch])> {
         let held = self.held.iter().rev().find(|held| held.id == id)?;
         Some((held.caller.version, &held.firsts))
     }
 
     /// Records the coordinator's response for a held request. `judge` receives the request's API
     /// version and the batches concerned.
-    pub fn settle(
+    pub fn record_verification(
         &mut self,
         id: u64,
-        judge: impl FnOnce(i16, &[First], &mut Verdicts, &mut Enrolled),
+        check: impl FnOnce(i16, &[FirstBatch], &mut Rejections, &mut Verified),
     ) {
         let Some(held) = self.held.iter_mut().find(|held| held.id == id) else { return };
         held.outstanding -= 1;
-        let Judged { refused, enrolled } = &mut held.judged;
-        judge(held.caller.version, &held.firsts, refused, enrolled);
+        let CheckResults { rejected, verified } = &mut held.results;
+        check(held.caller.version, &held.firsts, rejected, verified);
     }
 
     /// Removes the first request that has passed its checks, is the oldest on its connection, and
     /// is not waiting for log space.
     fn take_ready(&mut self, log: &Log, connections: &Connections) -> Option<Held> {
         let mut blocked = BTreeSet::new();
-        self.wants_room = false;
+        self.waits_for_log_space = false;
         let ready = self.held.iter().position(|held| {
             let is_next = blocked.insert(held.caller.conn) && held.outstanding == 0;
-            let waits = is_next && waits_for_room(log, connections, held.caller, &held.request);
-            self.wants_room |= waits;
+            let waits = is_next && waits_for_space(log, connections, held.caller, &held.request);
+            self.waits_for_log_space |= waits;
             is_next && !waits
         })?;
         self.held.remove(ready)
@@ -116,28 +116,30 @@ impl Node {
         let packed = packed_batches(&self.image, caller.version, &request);
         let firsts = self.first_batches(caller, &request);
         let checks = &mut self.produces.checks;
-        let wants_room = waits_for_room(&self.log, &self.connections, caller, &request);
-        checks.wants_room |= wants_room;
-        let waits = wants_room || checks.held.iter().any(|held| held.caller.conn == caller.conn);
+        let waits_for_log_space = waits_for_space(&self.log, &self.connections, caller, &request);
+        checks.waits_for_log_space |= waits_for_log_space;
+        let waits =
+            waits_for_log_space || checks.held.iter().any(|held| held.caller.conn == caller.conn);
         if packed.is_empty() && firsts.is_empty() && !waits {
-            return self.append_produced(now, caller, request, Judged::default());
+            return self.append_produced(now, caller, request, CheckResults::default());
         }
         let id = checks.next_id;
         checks.next_id += 1;
-        let asks = !firsts.is_empty();
-        let outstanding = packed.len() + usize::from(asks);
-        for (place, topic, batch) in packed {
-            let index = request.topic_data[place.0].partition_data[place.1].index;
+        let needs_verification = !firsts.is_empty();
+        let outstanding = packed.len() + usize::from(needs_verification);
+        for (position, topic, batch) in packed {
+            let index = request.topic_data[position.0].partition_data[position.1].index;
             let bytes_max = topic.policy.max_message_bytes.saturating_mul(UNPACKED_RATIO_MAX);
             let ticket = self.log.unpack(batch, bytes_max);
-            let asked = Asked { held: id, place, topic: topic.name.clone(), index };
-            checks.tickets.insert(ticket, asked);
+            let decompression =
+                Decompression { held: id, position, topic: topic.name.clone(), index };
+            checks.tickets.insert(ticket, decompression);
         }
-        let transactional_id = request.transactional_id.clone().filter(|_| asks);
-        let judged = Judged::default();
-        checks.held.push_back(Held { id, caller, request, outstanding, firsts, judged });
+        let transactional_id = request.transactional_id.clone().filter(|_| needs_verification);
+        let results = CheckResults::default();
+        checks.held.push_back(Held { id, caller, request, outstanding, firsts, results });
         if let Some(transactional_id) = transactional_id {
-            self.ask_for_batches(now, id, transactional_id);
+            self.verify_batches(now, id, transactional_id);
         }
     }
 
@@ -148,15 +150,17 @@ impl Node {
         batch: Option<&Bytes>,
     ) {
         let checks = &mut self.produces.checks;
-        let Some(asked) = checks.tickets.remove(&ticket) else { return };
-        let Some(held) = checks.held.iter_mut().find(|held| held.id == asked.held) else { return };
+        let Some(decompression) = checks.tickets.remove(&ticket) else { return };
+        let Some(held) = checks.held.iter_mut().find(|held| held.id == decompression.held) else {
+            return;
+        };
         held.outstanding -= 1;
-        let judged = match batch {
-            Some(batch) => judge(&asked, batch),
+        let results = match batch {
+            Some(batch) => check(&decompression, batch),
             None => Err(ErrorCode::CORRUPT_MESSAGE.into()),
         };
-        if let Err(refused) = judged {
-            held.judged.refused.insert(asked.place, refused);
+        if let Err(rejected) = results {
+            held.results.rejected.insert(decompression.position, rejected);
         }
         self.append_checked(now);
     }
@@ -165,7 +169,7 @@ impl Node {
     pub(in crate::node) fn append_checked(&mut self, now: Time) -> bool {
         let mut any = false;
         while let Some(held) = self.produces.checks.take_ready(&self.log, &self.connections) {
-            self.append_produced(now, held.caller, held.request, held.judged);
+            self.append_produced(now, held.caller, held.request, held.results);
             any = true;
         }
         any
@@ -175,7 +179,7 @@ impl Node {
 /// Whether a request must wait for log space. A disconnected client's request does not wait,
 /// because its bytes no longer count against any limit. Nor do requests for MQTT devices: they are
 /// soon resent, and with QoS 2 none may be appended late.
-fn waits_for_room(
+fn waits_for_space(
     log: &Log,
     connections: &Connections,
     caller: Caller,
@@ -217,10 +221,10 @@ fn packed_batches<'a>(
     packed
 }
 
-fn judge(asked: &Asked, batch: &Bytes) -> Result<(), Refused> {
-    let header = Header::parse(batch).map_err(refused_bytes)?;
-    batch::check_produced(&header, batch).map_err(refused_bytes)?;
-    check_keys(&asked.topic, asked.index, &header, batch)
+fn check(decompression: &Decompression, batch: &Bytes) -> Result<(), BatchRejection> {
+    let header = Header::parse(batch).map_err(batch_rejection)?;
+    batch::check_produced(&header, batch).map_err(batch_rejection)?;
+    check_keys(&decompression.topic, decompression.index, &header, batch)
 }
 
 /// Rejects records without a key, as Kafka's `LogValidator` does: each one is listed, and the
@@ -230,7 +234,7 @@ pub(in crate::node) fn check_keys(
     index: i32,
     header: &Header,
     batch: &[u8],
-) -> Result<(), Refused> {
+) -> Result<(), BatchRejection> {
     let section = batch.get(HEADER_BYTES..).unwrap_or_default();
     let why = format!(
         "Compacted topic cannot accept message without key in topic partition {topic}-{index}."
@@ -238,7 +242,7 @@ pub(in crate::node) fn check_keys(
     let mut count = 0;
     let mut records = Vec::new();
     for (batch_index, record) in (0..).zip(batch::records(section, header.records_count)) {
-        if record.map_err(refused_bytes)?.key.is_some() {
+        if record.map_err(batch_rejection)?.key.is_some() {
             continue;
         }
         count += 1;
@@ -260,5 +264,5 @@ pub(in crate::node) fn check_keys(
          showing the first three errors at most: [{}]",
         shown.join(", ")
     );
-    Err(Refused { code: ErrorCode::INVALID_RECORD, message: Some(message), records })
+    Err(BatchRejection { code: ErrorCode::INVALID_RECORD, message: Some(message), records })
 }

@@ -10,11 +10,11 @@
 //!
 //! The request is held in the meantime, as it is during decompression.
 
-use super::{Refused, refuse};
+use super::{BatchRejection, reject};
 use crate::metadata::is_internal;
 use crate::node::Node;
 use crate::node::connections::Caller;
-use crate::node::coordinators::{Codes, EnrolmentFor, is_transient};
+use crate::node::coordinators::{PartitionErrors, VerificationFor, is_transient};
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
@@ -28,7 +28,7 @@ use weir_protocol::wire::produce::ProduceRequest;
 use weir_protocol::wire::txn::{AddPartitionsToTxnTopic, AddPartitionsToTxnTransaction};
 
 /// The first Produce version that adds partitions to the transaction.
-const ENROLS_FROM: i16 = 12;
+const ADDS_PARTITIONS_FROM: i16 = 12;
 
 /// The first Produce version that supports TRANSACTION_ABORTABLE.
 const ABORTABLE_FROM: i16 = 11;
@@ -36,16 +36,16 @@ const ABORTABLE_FROM: i16 = 11;
 /// The partitions of a request that are confirmed to be in the producer's transaction, by topic and
 /// partition index within the request. Each has the producer's last offset there when verification
 /// started.
-pub(in crate::node) type Enrolled = BTreeMap<(usize, usize), Option<Offset>>;
+pub(in crate::node) type Verified = BTreeMap<(usize, usize), Option<Offset>>;
 
 /// The lowest sequence number that a partition has rejected with a retriable error, for each
 /// producer that it has no state for. Later batches must wait until that one is resent.
-pub(in crate::node) type SentBack = BTreeMap<(PartitionNumber, i64), i32>;
+pub(in crate::node) type RetrySequences = BTreeMap<(PartitionNumber, i64), i32>;
 
 /// The first batch of a transaction in a partition.
 #[derive(Debug)]
-pub(in crate::node) struct First {
-    place: (usize, usize),
+pub(in crate::node) struct FirstBatch {
+    position: (usize, usize),
     topic: String,
     index: i32,
     number: PartitionNumber,
@@ -61,19 +61,19 @@ impl Node {
         &self,
         caller: Caller,
         request: &ProduceRequest,
-    ) -> Vec<First> {
-        let asking = self.asking(caller);
+    ) -> Vec<FirstBatch> {
+        let permissions = self.permissions(caller);
         let mut firsts = Vec::new();
         if request.transactional_id.is_none()
-            || !self.asks_coordinators()
-            || super::refused_whole(asking, request).is_some()
+            || !self.verifies_transactions()
+            || super::request_error(permissions, request).is_some()
         {
             return firsts;
         }
         for (topic_at, data) in request.topic_data.iter().enumerate() {
             let topic = match caller.version {
-                ..=12 => asking.topic(&self.image, &data.name, Operation::Write),
-                _ => asking.topic_by_id(&self.image, data.topic_id, Operation::Write),
+                ..=12 => permissions.topic(&self.image, &data.name, Operation::Write),
+                _ => permissions.topic_by_id(&self.image, data.topic_id, Operation::Write),
             };
             let Some(topic) = topic.ok().filter(|topic| !is_internal(&topic.name)) else {
                 continue;
@@ -92,8 +92,8 @@ impl Node {
                     && !view.producers.has_open(producer)
                     && view.producers.check(&header) == Ok(Sequence::Append)
                 {
-                    firsts.push(First {
-                        place: (topic_at, at),
+                    firsts.push(FirstBatch {
+                        position: (topic_at, at),
                         topic: topic.name.clone(),
                         index: partition.index,
                         number,
@@ -108,7 +108,7 @@ impl Node {
     }
 
     /// Sends AddPartitionsToTxn for the batches of a held request.
-    pub(in crate::node) fn ask_for_batches(
+    pub(in crate::node) fn verify_batches(
         &mut self,
         now: Time,
         held: u64,
@@ -130,16 +130,21 @@ impl Node {
             transactional_id,
             producer_id: first.producer.0,
             producer_epoch: first.producer.1,
-            verify_only: version < ENROLS_FROM,
+            verify_only: version < ADDS_PARTITIONS_FROM,
             topics,
         };
-        self.ask_enrolment(now, transaction, EnrolmentFor::Produce(held));
+        self.verify_transaction(now, transaction, VerificationFor::Produce(held));
     }
 
     /// Handles the coordinator's response for a held request.
-    pub(in crate::node) fn on_batches_enrolled(&mut self, now: Time, held: u64, codes: &Codes) {
-        let sent_back = &mut self.produces.sent_back;
-        self.produces.checks.settle(held, |version, firsts, verdicts, enrolled| {
+    pub(in crate::node) fn on_batches_verified(
+        &mut self,
+        now: Time,
+        held: u64,
+        codes: &PartitionErrors,
+    ) {
+        let retry_sequences = &mut self.produces.retry_sequences;
+        self.produces.checks.record_verification(held, |version, firsts, rejections, verified| {
             let producer = firsts.first().map(|first| first.producer);
             for first in firsts {
                 let code = match Some(first.producer) == producer {
@@ -147,13 +152,17 @@ impl Node {
                     // All batches of a request must have the same producer.
                     false => ErrorCode::INVALID_PRODUCER_ID_MAPPING,
                 };
-                match refusal(version, code) {
-                    None => drop(enrolled.insert(first.place, first.last)),
-                    Some(refused) => {
-                        if refused.code == ErrorCode::NOT_ENOUGH_REPLICAS {
-                            send_back(sent_back, (first.number, first.producer.0), first.sequence);
+                match rejection_for(version, code) {
+                    None => drop(verified.insert(first.position, first.last)),
+                    Some(rejected) => {
+                        if rejected.code == ErrorCode::NOT_ENOUGH_REPLICAS {
+                            note_retry(
+                                retry_sequences,
+                                (first.number, first.producer.0),
+                                first.sequence,
+                            );
                         }
-                        verdicts.insert(first.place, refused);
+                        rejections.insert(first.position, rejected);
                     }
                 }
             }
@@ -162,7 +171,7 @@ impl Node {
     }
 }
 
-fn send_back(all: &mut SentBack, key: (PartitionNumber, i64), sequence: i32) {
+fn note_retry(all: &mut RetrySequences, key: (PartitionNumber, i64), sequence: i32) {
     let lowest = all.entry(key).or_insert(sequence);
     *lowest = sequence.min(*lowest);
     if all.len() > PRODUCERS_PER_PARTITION_MAX {
@@ -171,7 +180,7 @@ fn send_back(all: &mut SentBack, key: (PartitionNumber, i64), sequence: i32) {
 }
 
 /// Translates a coordinator's error into one that the client's Produce version supports.
-fn refusal(version: i16, code: ErrorCode) -> Option<Refused> {
+fn rejection_for(version: i16, code: ErrorCode) -> Option<BatchRejection> {
     Some(match code {
         ErrorCode::NONE => return None,
         code if is_transient(code) => {
@@ -179,7 +188,7 @@ fn refusal(version: i16, code: ErrorCode) -> Option<Refused> {
                 "Unable to verify the partition has been added to the transaction. Underlying \
                  error: {code:?}"
             );
-            Refused { message: Some(message), ..ErrorCode::NOT_ENOUGH_REPLICAS.into() }
+            BatchRejection { message: Some(message), ..ErrorCode::NOT_ENOUGH_REPLICAS.into() }
         }
         ErrorCode::PRODUCER_FENCED => ErrorCode::INVALID_PRODUCER_EPOCH.into(),
         ErrorCode::TRANSACTION_ABORTABLE if version < ABORTABLE_FROM => {
@@ -191,13 +200,13 @@ fn refusal(version: i16, code: ErrorCode) -> Option<Refused> {
 
 /// Validates a transactional batch that is not a duplicate, right before it is appended. `enrolled`
 /// is the verification result for its partition.
-pub(super) fn check_enrolled(
+pub(super) fn check_verified(
     (version, number): (i16, PartitionNumber),
     producers: &Producers,
     header: &Header,
-    enrolled: Option<Option<Offset>>,
-    sent_back: &mut SentBack,
-) -> Result<(), Refused> {
+    verified: Option<Option<Offset>>,
+    retry_sequences: &mut RetrySequences,
+) -> Result<(), BatchRejection> {
     let (id, sequence) = (header.producer_id, header.base_sequence);
     if producers.has_open((id, header.producer_epoch)) {
         return Ok(());
@@ -206,20 +215,20 @@ pub(super) fn check_enrolled(
     // batches.
     if !producers.knows_sequences(id) {
         let is_first = match version {
-            ENROLS_FROM.. => sequence == 0,
-            _ => sent_back.get(&(number, id)).is_none_or(|lowest| sequence <= *lowest),
+            ADDS_PARTITIONS_FROM.. => sequence == 0,
+            _ => retry_sequences.get(&(number, id)).is_none_or(|lowest| sequence <= *lowest),
         };
         if !is_first {
             return Err(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER.into());
         }
     }
     // In transaction protocol version 2, a late marker has a higher epoch, which fences the batch.
-    let is_current = |last| version >= ENROLS_FROM || last == producers.last_offset_of(id);
-    if !enrolled.is_some_and(is_current) {
-        send_back(sent_back, (number, id), sequence);
+    let is_current = |last| version >= ADDS_PARTITIONS_FROM || last == producers.last_offset_of(id);
+    if !verified.is_some_and(is_current) {
+        note_retry(retry_sequences, (number, id), sequence);
         let message = "The transaction changed while it was being verified with its coordinator.";
-        return refuse(ErrorCode::NOT_ENOUGH_REPLICAS, message);
+        return reject(ErrorCode::NOT_ENOUGH_REPLICAS, message);
     }
-    sent_back.remove(&(number, id));
+    retry_sequences.remove(&(number, id));
     Ok(())
 }

@@ -1,8 +1,8 @@
 //! Produce responses that are waiting for a flush on this gateway or on other replicas.
 
 use super::checks::Checks;
-use crate::node::connections::{Answered, Caller};
-use crate::node::produce::SentBack;
+use crate::node::connections::{Caller, Completion};
+use crate::node::produce::RetrySequences;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use weir_protocol::error::ErrorCode;
@@ -16,7 +16,7 @@ pub(in crate::node) struct Produces {
     waiting: BTreeMap<u64, Waiting>,
     /// Requests whose batches are still being checked.
     pub checks: Checks,
-    pub sent_back: SentBack,
+    pub retry_sequences: RetrySequences,
     /// Empty topics that the change in flight replaces. They accept no records meanwhile.
     pub replaced: Vec<weir_protocol::types::TopicId>,
     /// The requests waiting on each partition, in ascending order of the end offset that they need.
@@ -45,14 +45,14 @@ struct Waiting {
 }
 
 impl Waiting {
-    fn answer(self) -> (Caller, Answered) {
-        let reply = |response| Answered::Reply(self.caller.frame(&response));
-        (self.caller, self.response.map_or(Answered::NoReply, reply))
+    fn complete(self) -> (Caller, Completion) {
+        let reply = |response| Completion::Reply(self.caller.frame(&response));
+        (self.caller, self.response.map_or(Completion::NoReply, reply))
     }
 
     /// Builds the response for when the appended records may be lost. Every batch that was not
     /// already rejected gets `code`, so that it is resent.
-    fn failed(mut self, code: ErrorCode) -> (Caller, Answered) {
+    fn failed(mut self, code: ErrorCode) -> (Caller, Completion) {
         let topics = self.response.iter_mut().flat_map(|response| &mut response.responses);
         let partitions = topics.flat_map(|topic| &mut topic.partition_responses);
         for partition in partitions.filter(|partition| !partition.error_code.is_error()) {
@@ -64,7 +64,7 @@ impl Waiting {
                 ..PartitionProduceResponse::default()
             };
         }
-        self.answer()
+        self.complete()
     }
 }
 
@@ -94,10 +94,10 @@ impl Produces {
         number: PartitionNumber,
         durable: Offset,
         high_watermark: Offset,
-    ) -> Vec<(Caller, Answered)> {
-        let mut answers = self.moved(Acks::Leader, number, durable);
-        answers.extend(self.moved(Acks::All, number, high_watermark));
-        answers
+    ) -> Vec<(Caller, Completion)> {
+        let mut completions = self.moved(Acks::Leader, number, durable);
+        completions.extend(self.moved(Acks::All, number, high_watermark));
+        completions
     }
 
     fn moved(
@@ -105,9 +105,9 @@ impl Produces {
         acks: Acks,
         number: PartitionNumber,
         end: Offset,
-    ) -> Vec<(Caller, Answered)> {
-        let mut answers = Vec::new();
-        let Some(queue) = self.by_partition.get_mut(&(number, acks)) else { return answers };
+    ) -> Vec<(Caller, Completion)> {
+        let mut completions = Vec::new();
+        let Some(queue) = self.by_partition.get_mut(&(number, acks)) else { return completions };
         while queue.front().is_some_and(|(wanted, _)| *wanted <= end) {
             let Some((_, id)) = queue.pop_front() else { break };
             let Some(waiting) = self.waiting.get_mut(&id) else { continue };
@@ -116,13 +116,13 @@ impl Produces {
                 && let Some(waiting) = self.waiting.remove(&id)
             {
                 forget_deadline(&mut self.deadlines, &waiting, id);
-                answers.push(waiting.answer());
+                completions.push(waiting.complete());
             }
         }
         if queue.is_empty() {
             self.by_partition.remove(&(number, acks));
         }
-        answers
+        completions
     }
 
     fn take(&mut self, id: u64) -> Option<Waiting> {
@@ -136,21 +136,25 @@ impl Produces {
     }
 
     /// Fails the requests whose timeout has expired, and returns their responses.
-    pub fn expired(&mut self, now: Time) -> Vec<(Caller, Answered)> {
-        let mut answers = Vec::new();
+    pub fn expired(&mut self, now: Time) -> Vec<(Caller, Completion)> {
+        let mut completions = Vec::new();
         while let Some((time, id)) = self.deadlines.first().copied()
             && time <= now
         {
             self.deadlines.remove(&(time, id));
             let waiting = self.waiting.remove(&id);
-            answers.extend(waiting.map(|one| one.failed(ErrorCode::REQUEST_TIMED_OUT)));
+            completions.extend(waiting.map(|one| one.failed(ErrorCode::REQUEST_TIMED_OUT)));
         }
-        answers
+        completions
     }
 
     /// Fails all requests waiting on a partition that was deleted or has another leader, and
     /// returns their responses.
-    pub fn failed(&mut self, number: PartitionNumber, code: ErrorCode) -> Vec<(Caller, Answered)> {
+    pub fn failed(
+        &mut self,
+        number: PartitionNumber,
+        code: ErrorCode,
+    ) -> Vec<(Caller, Completion)> {
         let queues =
             [Acks::Leader, Acks::All].map(|acks| self.by_partition.remove(&(number, acks)));
         let queued: Vec<(Offset, u64)> = queues.into_iter().flatten().flatten().collect();

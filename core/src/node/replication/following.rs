@@ -12,7 +12,7 @@ use weir_protocol::types::{LeaderEpoch, NodeId, PartitionNumber, Time};
 impl Node {
     /// Sends the next fetch if one is due and the leader is reachable.
     pub(in crate::node) fn fetch_next(&mut self, now: Time, number: PartitionNumber) {
-        self.mend(now, number);
+        self.advance_repair(now, number);
         self.trim_as_leader(now, number);
         let Some(mut state) = log_state(&self.log, number) else { return };
         if self.settings.unguarded.unmatched_ranges && self.first_lost(number).is_some() {
@@ -35,7 +35,7 @@ impl Node {
         let due = following.follower.deadline();
         self.replicas.schedule.set(number, Some(due));
         if let Some(fetch) = fetch {
-            self.tell_peer(leader, Message::Fetch(fetch.encode(number).into()));
+            self.send_to_peer(leader, Message::Fetch(fetch.encode(number).into()));
         }
     }
 
@@ -58,7 +58,7 @@ impl Node {
     }
 
     /// Handles the leader's response to a fetch.
-    pub(in crate::node) fn on_replica_answer(
+    pub(in crate::node) fn on_replica_response(
         &mut self,
         now: Time,
         from: NodeId,
@@ -108,7 +108,7 @@ impl Node {
                         }
                         // If the log is full, the remaining steps still run: the leader's log start
                         // offset and high watermark may free space.
-                        if !matches!(error, Unfit::Log(AppendError::Full)) {
+                        if !matches!(error, FetchedBatchError::Log(AppendError::Full)) {
                             break;
                         }
                     }
@@ -133,11 +133,13 @@ impl Node {
         now: Time,
         number: PartitionNumber,
         mut records: Bytes,
-    ) -> Result<(), Unfit> {
+    ) -> Result<(), FetchedBatchError> {
         while let Some(next) = batch::next_batch(&mut records) {
-            let (header, batch): (Header, Bytes) = next.map_err(|_| Unfit::Malformed)?;
+            let (header, batch): (Header, Bytes) =
+                next.map_err(|_| FetchedBatchError::Malformed)?;
             let base_offset = header.base_offset;
-            let mut ours = log_state(&self.log, number).ok_or(Unfit::NotBehindOurLog)?;
+            let mut ours =
+                log_state(&self.log, number).ok_or(FetchedBatchError::NotBehindOurLog)?;
             let end = header.last_offset().plus(1);
             if ours.start == ours.end && base_offset < ours.end && ours.end < end {
                 // Records were deleted up to the middle of this batch, which is where the leader's
@@ -156,7 +158,7 @@ impl Node {
                 ours.end = empty.last_offset().plus(1);
             }
             if base_offset < ours.end {
-                return Err(Unfit::NotBehindOurLog);
+                return Err(FetchedBatchError::NotBehindOurLog);
             }
             self.append_one(now, number, header, batch)?;
         }
@@ -169,26 +171,26 @@ impl Node {
         number: PartitionNumber,
         header: Header,
         batch: Bytes,
-    ) -> Result<(), Unfit> {
+    ) -> Result<(), FetchedBatchError> {
         let leader_epoch = LeaderEpoch(header.partition_leader_epoch);
         let base_offset = header.base_offset;
         let append = Append { partition: number, leader_epoch, base_offset, header, batch };
-        self.log.append(now, append).map_err(Unfit::Log)
+        self.log.append(now, append).map_err(FetchedBatchError::Log)
     }
 }
 
 /// The reason that fetched batches could not be appended.
 #[derive(Debug)]
-enum Unfit {
+enum FetchedBatchError {
     Malformed,
     NotBehindOurLog,
     Log(AppendError),
 }
 
-impl Unfit {
+impl FetchedBatchError {
     fn log(&self, PartitionNumber(number): PartitionNumber) {
         match self {
-            Unfit::Log(AppendError::TooLarge) => log::warn!(
+            FetchedBatchError::Log(AppendError::TooLarge) => log::warn!(
                 "partition {number}: the leader sent a batch that is larger than a slot of this \
                  log, so this replica stays out of sync until the batch expires. Recreate this \
                  gateway's log with the leader's flash.slot_bytes, or lower max.message.bytes"

@@ -1,7 +1,7 @@
 //! The leaders on this gateway: serve followers' fetches, and request changes of the in-sync set.
 
 use super::super::Node;
-use super::super::changes::{After, Ask};
+use super::super::changes::{Continuation, ControllerRequest};
 use super::log_state;
 use crate::metadata::controller::IsrChange;
 use crate::peer::Message;
@@ -16,7 +16,7 @@ use weir_protocol::types::{
 
 /// The timeout of an ISR change request. A disconnect or a change of controller is reported
 /// separately.
-const WISH_TIMEOUT: Nanos = Nanos(2_000_000_000);
+const ALTER_PARTITION_TIMEOUT: Nanos = Nanos(2_000_000_000);
 
 impl Node {
     /// Offers a newly appended batch to the partition's followers.
@@ -34,7 +34,7 @@ impl Node {
         }
         leading.leader.advance(now, state);
         let epoch = leading.leader.epoch();
-        self.replicas.fresh.push(number, base_offset, state.end, epoch, batch);
+        self.replicas.unflushed.push(number, base_offset, state.end, epoch, batch);
         self.serve_parked(now, number);
     }
 
@@ -54,7 +54,7 @@ impl Node {
         let is_ahead = registered.is_some_and(|it| fetch.broker_epoch > it.epoch.0 as i64);
         let Some(leading) = self.replicas.leading(number).filter(|_| !is_ahead) else {
             let content = Content::refused(ErrorCode::NOT_LEADER_OR_FOLLOWER);
-            return self.answer_follower(from, number, &fetch, content, Batches::new());
+            return self.respond_to_follower(from, number, &fetch, content, Batches::new());
         };
         if let Some(registered) = registered {
             leading.leader.note_store(from, registered.directory);
@@ -63,7 +63,7 @@ impl Node {
             Verdict::Ignore => {}
             Verdict::Say(content) => {
                 leading.parked.remove(&from);
-                self.answer_follower(from, number, &fetch, content, Batches::new());
+                self.respond_to_follower(from, number, &fetch, content, Batches::new());
             }
             Verdict::Serve { .. } => {
                 leading.parked.insert(from, fetch);
@@ -82,12 +82,13 @@ impl Node {
         let high_watermark = leading.leader.high_watermark();
         let due = leading.leader.deadline(now);
         for (node, fetch, has_new_start) in parked {
-            let fresh = || !self.replicas.fresh.from(number, fetch.fetch_offset, 1).is_empty();
-            let news = fetch.high_watermark < high_watermark
+            let unflushed =
+                || !self.replicas.unflushed.from(number, fetch.fetch_offset, 1).is_empty();
+            let has_changed = fetch.high_watermark < high_watermark
                 || fetch.fetch_offset < log.durable
                 || has_new_start
-                || fresh();
-            if news && let Some(leading) = self.replicas.leading(number) {
+                || unflushed();
+            if has_changed && let Some(leading) = self.replicas.leading(number) {
                 leading.parked.remove(&node);
                 self.serve_fetch((number, node, fetch), fetch.fetch_offset, log.durable);
             }
@@ -107,7 +108,7 @@ impl Node {
         let limits = &self.settings.replica_limits;
         let bytes_max = (limits.fetch_all / followed).clamp(limits.fetch_min, limits.fetch_max);
         if from >= durable {
-            let batches = self.replicas.fresh.from(number, from, bytes_max);
+            let batches = self.replicas.unflushed.from(number, from, bytes_max);
             return self.serve_batches(number, node, &fetch, batches);
         }
         loop {
@@ -125,19 +126,19 @@ impl Node {
                 // follower continues after it. Otherwise it waits until a replica that has it
                 // leads.
                 Err(FetchError::Damaged { until })
-                    if until > from && !self.replicas.may_come_back(number, until) =>
+                    if until > from && !self.replicas.may_be_repaired(number, until) =>
                 {
                     from = until;
                 }
-                Err(_) => return self.refuse_damaged((number, node, fetch)),
+                Err(_) => return self.reject_damaged((number, node, fetch)),
             }
         }
     }
 
-    fn refuse_damaged(&mut self, (number, node, fetch): (PartitionNumber, NodeId, Fetch)) {
-        self.replicas.met_damage();
+    fn reject_damaged(&mut self, (number, node, fetch): (PartitionNumber, NodeId, Fetch)) {
+        self.replicas.note_damage();
         let content = Content::refused(ErrorCode::KAFKA_STORAGE_ERROR);
-        self.answer_follower(node, number, &fetch, content, Batches::new());
+        self.respond_to_follower(node, number, &fetch, content, Batches::new());
     }
 
     /// Handles a completed disk read. Returns false if it was not for a follower.
@@ -149,11 +150,13 @@ impl Node {
         let Some((number, node, fetch)) = self.replicas.reads.remove(&ticket) else { return false };
         match result {
             Ok(batches) => self.serve_batches(number, node, &fetch, batches.clone()),
-            Err(FetchError::Damaged { until }) if !self.replicas.may_come_back(number, *until) => {
+            Err(FetchError::Damaged { until })
+                if !self.replicas.may_be_repaired(number, *until) =>
+            {
                 let durable = log_state(&self.log, number).map_or(*until, |log| log.durable);
                 self.serve_fetch((number, node, fetch), *until, durable);
             }
-            Err(_) => self.refuse_damaged((number, node, fetch)),
+            Err(_) => self.reject_damaged((number, node, fetch)),
         }
         true
     }
@@ -167,10 +170,10 @@ impl Node {
     ) {
         let bytes = batches.iter().map(|batch| batch.len() as u64).sum();
         let content = Content::Batches { from: fetch.fetch_offset, bytes };
-        self.answer_follower(node, number, fetch, content, batches);
+        self.respond_to_follower(node, number, fetch, content, batches);
     }
 
-    fn answer_follower(
+    fn respond_to_follower(
         &mut self,
         to: NodeId,
         number: PartitionNumber,
@@ -200,11 +203,11 @@ impl Node {
         };
         let head = postcard::to_allocvec(&(number, answer));
         let head = head.expect("an answer has no type that postcard lacks");
-        self.tell_peer(to, Message::Records(head.into(), batches));
+        self.send_to_peer(to, Message::Records(head.into(), batches));
     }
 
     /// Passes a leader the broker epochs of the gateways that the controller considers alive.
-    pub(in crate::node) fn tell_leader_who_lives(&mut self, now: Time, number: PartitionNumber) {
+    pub(in crate::node) fn update_live_brokers(&mut self, now: Time, number: PartitionNumber) {
         let (image, replicas) = (&self.image, &mut self.replicas);
         let Some(leading) = replicas.leading(number) else { return };
         let alive = image.brokers().filter(|broker| broker.is_active());
@@ -215,7 +218,7 @@ impl Node {
     pub(in crate::node) fn on_brokers_changed(&mut self, now: Time) {
         let led: Vec<PartitionNumber> = self.image.led_by(self.settings.node).collect();
         for number in led {
-            self.tell_leader_who_lives(now, number);
+            self.update_live_brokers(now, number);
             self.moved(now, number);
         }
     }
@@ -250,22 +253,26 @@ impl Node {
         }
         let Some(own) = self.image.broker(self.settings.node) else { return };
         if !alter_partitions.is_empty() {
-            let after = After::AlterPartitions(
+            let after = Continuation::AlterPartitions(
                 alter_partitions.iter().map(|alter_partition| alter_partition.number).collect(),
             );
-            let ask = Ask::AlterPartitions { node: own.node, epoch: own.epoch, alter_partitions };
-            self.replicas.altering_until = Some(now + WISH_TIMEOUT);
-            self.ask(now, ask, after);
+            let controller_request = ControllerRequest::AlterPartitions {
+                node: own.node,
+                epoch: own.epoch,
+                alter_partitions,
+            };
+            self.replicas.altering_until = Some(now + ALTER_PARTITION_TIMEOUT);
+            self.call_controller(now, controller_request, after);
         }
     }
 
     /// Allows the next ISR change request, after the last one was answered or has failed.
-    pub(in crate::node) fn on_alter_partitions_answered(&mut self) {
+    pub(in crate::node) fn on_alter_partitions_done(&mut self) {
         self.replicas.altering_until = None;
     }
 
     /// Notifies a leader that the controller has rejected its ISR change.
-    pub(in crate::node) fn on_alter_partition_refused(
+    pub(in crate::node) fn on_alter_partition_rejected(
         &mut self,
         now: Time,
         number: PartitionNumber,

@@ -35,7 +35,7 @@ use alloc::vec::Vec;
 pub(super) use repair_server::RepairServer;
 use schedule::Schedule;
 pub use status::{ReplicaRole, ReplicaStatus};
-use unflushed::Fresh;
+use unflushed::UnflushedBatches;
 use weir_log::{Log, Ticket};
 use weir_protocol::error::ErrorCode;
 use weir_protocol::types::{LeaderEpoch, Nanos, NodeId, Offset, PartitionNumber, Time};
@@ -50,7 +50,7 @@ pub(super) struct Replicas {
     by_number: BTreeMap<PartitionNumber, Replica>,
     schedule: Schedule,
     /// Batches that were appended to partitions with followers, and are not durable yet.
-    fresh: Fresh,
+    unflushed: UnflushedBatches,
     /// Disk reads in flight for followers.
     reads: BTreeMap<Ticket, (PartitionNumber, NodeId, Fetch)>,
     /// Followed partitions that pause fetching until fewer bytes are waiting for the flush.
@@ -61,16 +61,16 @@ pub(super) struct Replicas {
     /// has timed out at `altering_until`.
     altering_next: BTreeSet<PartitionNumber>,
     altering_until: Option<Time>,
-    look: Look,
+    damage_check: DamageCheck,
     /// The repairs in progress.
-    menders: BTreeMap<PartitionNumber, repair::Mending>,
+    active_repairs: BTreeMap<PartitionNumber, repair::Repair>,
     /// Damaged partitions that have requested removal from the ISR.
     leaving: BTreeSet<PartitionNumber>,
-    mending: Schedule,
+    repair_schedule: Schedule,
     range_sequence: u64,
     /// Whether all connected gateways support range requests. Compacted partitions are always
     /// copied in full instead.
-    knows_ranges: bool,
+    supports_ranges: bool,
     compacted: BTreeSet<PartitionNumber>,
     /// Counts since startup: damaged ranges that were restored from other gateways, and partitions
     /// that were copied again in full.
@@ -84,7 +84,7 @@ pub(super) struct Replicas {
 
 /// The schedule of the periodic check for damage.
 #[derive(Debug, Default)]
-struct Look {
+struct DamageCheck {
     last: Option<Time>,
     /// Whether a read has failed since the last check.
     is_due: bool,
@@ -120,9 +120,9 @@ struct Following {
 
 impl Replicas {
     pub fn new(settings: &Settings) -> Replicas {
-        let knows_ranges = settings.release.level >= RANGES_LEVEL;
+        let supports_ranges = settings.release.level >= RANGES_LEVEL;
         let Settings { node, unguarded, .. } = *settings;
-        Replicas { node, knows_ranges, unguarded, ..Replicas::default() }
+        Replicas { node, supports_ranges, unguarded, ..Replicas::default() }
     }
 
     /// Returns the leader state of a partition, if this gateway may serve clients as its leader.
@@ -173,11 +173,11 @@ impl Replicas {
     /// Whether the damaged records below `until` may exist on another gateway: one that is in sync,
     /// is catching up, or has yet to be sent a repair request. A follower that has not fetched in
     /// this epoch may have everything.
-    pub fn may_come_back(&self, number: PartitionNumber, until: Offset) -> bool {
-        let mending = self.menders.get(&number);
-        let waits = mending.is_none_or(|mending| !mending.gave_up);
-        let lost_it = |node| mending.is_some_and(|it| it.mender.is_known_without(node, until));
-        let may_have = |it: FollowerStatus| match (it.durable, self.mends_ranges(number)) {
+    pub fn may_be_repaired(&self, number: PartitionNumber, until: Offset) -> bool {
+        let repair = self.active_repairs.get(&number);
+        let waits = repair.is_none_or(|repair| !repair.gave_up);
+        let lost_it = |node| repair.is_some_and(|it| it.repairer.is_known_without(node, until));
+        let may_have = |it: FollowerStatus| match (it.durable, self.repairs_ranges(number)) {
             (durable, false) => it.lives && durable.is_none_or(|durable| durable >= until),
             (Some(_), true) if it.fetch_offset < until => false,
             (_, true) => waits && !lost_it(it.node),
@@ -188,29 +188,29 @@ impl Replicas {
     }
 
     /// Whether this partition can be repaired by requesting only its lost ranges.
-    fn mends_ranges(&self, number: PartitionNumber) -> bool {
-        let known = self.knows_ranges || self.unguarded.ranges_at_any_level;
+    fn repairs_ranges(&self, number: PartitionNumber) -> bool {
+        let known = self.supports_ranges || self.unguarded.ranges_at_any_level;
         known && !self.unguarded.whole_partitions && !self.compacted.contains(&number)
     }
 
     /// Whether this gateway leads the partition but does not know yet how far earlier leaders
     /// committed.
-    pub fn is_unsettled(&self, number: PartitionNumber) -> bool {
+    pub fn is_high_watermark_stale(&self, number: PartitionNumber) -> bool {
         self.leader(number).is_ok_and(|leader| !leader.is_settled())
     }
 
     pub fn deadline(&self) -> Option<Time> {
-        let look = self.look.is_due.then(|| self.look.next());
-        let due = [&self.schedule, &self.mending].into_iter().filter_map(Schedule::first);
+        let damage_check = self.damage_check.is_due.then(|| self.damage_check.next());
+        let due = [&self.schedule, &self.repair_schedule].into_iter().filter_map(Schedule::first);
         let waits = !self.altering_next.is_empty();
         let alter_partitions = waits.then(|| self.altering_until.unwrap_or(Time::ZERO));
-        due.map(|(time, _)| time).chain(look).chain(alter_partitions).min()
+        due.map(|(time, _)| time).chain(damage_check).chain(alter_partitions).min()
     }
 
     /// Brings the damage check forward, because a read has failed on records that another gateway
     /// has.
-    pub fn met_damage(&mut self) {
-        self.look.is_due = true;
+    pub fn note_damage(&mut self) {
+        self.damage_check.is_due = true;
     }
 
     fn leading(&mut self, number: PartitionNumber) -> Option<&mut Leading> {
@@ -238,11 +238,11 @@ impl Replicas {
     pub fn forget(&mut self, number: PartitionNumber) {
         self.by_number.remove(&number);
         self.schedule.set(number, None);
-        self.menders.remove(&number);
+        self.active_repairs.remove(&number);
         self.leaving.remove(&number);
-        self.mending.set(number, None);
+        self.repair_schedule.set(number, None);
         self.compacted.remove(&number);
-        self.fresh.forget(number);
+        self.unflushed.forget(number);
         self.altering.remove(&number);
         self.altering_next.remove(&number);
     }
@@ -293,19 +293,19 @@ impl Node {
         match state.leader {
             Some(leader) if leader == me => self.lead(now, number, &state, before),
             Some(leader) => self.follow(now, number, &state, leader, before),
-            None => self.take_role(number, Role::Waits, before),
+            None => self.set_role(number, Role::Waits, before),
         }
         self.moved(now, number);
         self.coordinate(now, number);
     }
 
-    fn take_role(&mut self, number: PartitionNumber, role: Role, high_watermark: Offset) {
+    fn set_role(&mut self, number: PartitionNumber, role: Role, high_watermark: Offset) {
         let led = self.replicas.led(number).is_some();
         let leads = matches!(role, Role::Leads(_));
         self.replicas.by_number.insert(number, Replica { role, high_watermark });
         self.replicas.schedule.set(number, None);
         if led && !leads {
-            self.replicas.fresh.forget(number);
+            self.replicas.unflushed.forget(number);
             self.replicas.altering.remove(&number);
         }
         if led {
@@ -336,7 +336,7 @@ impl Node {
             }
             if leading.leader.decided(now, state) != Decided::Over {
                 // A replica that a reassignment adds is new to the leader.
-                return self.tell_leader_who_lives(now, number);
+                return self.update_live_brokers(now, number);
             }
         }
         let (Some(log), Some(own)) =
@@ -347,8 +347,8 @@ impl Node {
         let me = IsrMember { node: own.node, broker_epoch: own.epoch.0 as i64 };
         let leader = Leader::new(now, me, state, log, high_watermark, settings);
         let leading = Leading { leader, parked: BTreeMap::new() };
-        self.take_role(number, Role::Leads(Box::new(leading)), high_watermark);
-        self.tell_leader_who_lives(now, number);
+        self.set_role(number, Role::Leads(Box::new(leading)), high_watermark);
+        self.update_live_brokers(now, number);
     }
 
     fn follow(
@@ -371,7 +371,7 @@ impl Node {
         let broker_epoch = own.epoch.0 as i64;
         let follower = Follower::new(epoch, broker_epoch, high_watermark, settings);
         let following = Following { leader, follower };
-        self.take_role(number, Role::Follows(Box::new(following)), high_watermark);
+        self.set_role(number, Role::Follows(Box::new(following)), high_watermark);
         self.fetch_next(now, number);
     }
 
@@ -408,10 +408,10 @@ impl Node {
         };
         leading.leader.advance(now, state);
         let high_watermark = leading.leader.high_watermark();
-        self.replicas.fresh.durable(number, state.durable);
+        self.replicas.unflushed.durable(number, state.durable);
         self.set_high_watermark(number, high_watermark);
         let answers = self.produces.advanced(number, state.durable, high_watermark);
-        self.answer_produces(answers);
+        self.respond_to_produces(answers);
         self.advance_deletions(number);
         self.advance_markers(number);
         self.serve_parked(now, number);
@@ -436,29 +436,29 @@ impl Node {
                 false => self.fetch_next(now, number),
             }
         }
-        for number in self.replicas.mending.take_due(now) {
-            self.mend(now, number);
+        for number in self.replicas.repair_schedule.take_due(now) {
+            self.advance_repair(now, number);
         }
         self.alter_partition(now);
     }
 
     pub(super) fn on_replica_peer_up(&mut self, now: Time, node: NodeId) {
-        self.replicas.knows_ranges = self.level_of_those_here() >= RANGES_LEVEL;
+        self.replicas.supports_ranges = self.connected_level() >= RANGES_LEVEL;
         for number in self.replicas.followed_from(node) {
             self.fetch_next(now, number);
         }
     }
 
     pub(super) fn on_replica_peer_down(&mut self, now: Time, node: NodeId) {
-        self.replicas.knows_ranges = self.level_of_those_here() >= RANGES_LEVEL;
+        self.replicas.supports_ranges = self.connected_level() >= RANGES_LEVEL;
         for number in self.replicas.followed_from(node) {
             if let Some(following) = self.replicas.following(number) {
                 following.follower.failed(now);
             }
             self.replicas.schedule.set(number, None);
         }
-        for mending in self.replicas.menders.values_mut() {
-            mending.mender.gone(now, node);
+        for repair in self.replicas.active_repairs.values_mut() {
+            repair.repairer.gone(now, node);
         }
         for replica in self.replicas.by_number.values_mut() {
             if let Role::Leads(leading) = &mut replica.role {

@@ -30,8 +30,8 @@
 //! A replica that is eligible to lead never discards its copy.
 
 use super::super::Node;
-use super::super::changes::{After, Ask};
-use super::{Look, Role};
+use super::super::changes::{Continuation, ControllerRequest};
+use super::{DamageCheck, Role};
 use crate::peer::Message;
 use crate::replica::{Mender, Next, RangeAnswer, RangeContent, check_range};
 use alloc::vec::Vec;
@@ -42,33 +42,33 @@ use weir_protocol::types::{LeaderEpoch, Nanos, NodeId, Offset, PartitionNumber, 
 
 /// The minimum interval between damage checks: normally, and after a failed read. The normal check
 /// needs no timer, because a gateway of a site wakes up for its heartbeats.
-const LOOK_EVERY: Nanos = Nanos(1_000_000_000);
-const LOOK_AGAIN: Nanos = Nanos(100_000_000);
+const CHECK_EVERY: Nanos = Nanos(1_000_000_000);
+const RECHECK_AFTER: Nanos = Nanos(100_000_000);
 
 /// The maximum number of partitions that leave their ISR at the same time.
-const LEFT_MAX: usize = 2;
+const LEAVING_MAX: usize = 2;
 
 /// The time to wait for an offline replica that may have a range that all others have lost.
-const AWAY_MAX: Nanos = Nanos(600_000_000_000);
+const OFFLINE_WAIT_MAX: Nanos = Nanos(600_000_000_000);
 
 /// The repair of one damaged partition.
 #[derive(Debug)]
-pub(super) struct Mending {
-    pub mender: Mender,
+pub(super) struct Repair {
+    pub repairer: Mender,
     since: Time,
     /// Whether the wait for offline or unresponsive replicas has expired.
     pub gave_up: bool,
 }
 
-impl Mending {
-    fn new(now: Time, epoch: LeaderEpoch) -> Mending {
-        Mending { mender: Mender::new(epoch), since: now, gave_up: false }
+impl Repair {
+    fn new(now: Time, epoch: LeaderEpoch) -> Repair {
+        Repair { repairer: Mender::new(epoch), since: now, gave_up: false }
     }
 }
 
-impl Look {
+impl DamageCheck {
     pub fn next(&self) -> Time {
-        let pause = if self.is_due { LOOK_AGAIN } else { LOOK_EVERY };
+        let pause = if self.is_due { RECHECK_AFTER } else { CHECK_EVERY };
         self.last.map_or(Time::ZERO, |last| last + pause)
     }
 }
@@ -76,10 +76,10 @@ impl Look {
 impl Node {
     /// Runs the periodic check for damaged partitions, if it is due.
     pub(in crate::node) fn repair(&mut self, now: Time) {
-        if now < self.replicas.look.next() {
+        if now < self.replicas.damage_check.next() {
             return;
         }
-        self.replicas.look = Look { last: Some(now), is_due: false };
+        self.replicas.damage_check = DamageCheck { last: Some(now), is_due: false };
         let me = self.settings.node;
         let Some(own) = self.image.broker(me).filter(|own| !own.fenced) else { return };
         let (node, epoch) = (me, own.epoch);
@@ -90,54 +90,58 @@ impl Node {
         };
         let leaves = damaged.iter().copied().filter(counts);
         let leaves = leaves.filter(|number| self.replicas.is_elsewhere(*number));
-        let leaves: Vec<PartitionNumber> = leaves.take(LEFT_MAX).collect();
+        let leaves: Vec<PartitionNumber> = leaves.take(LEAVING_MAX).collect();
         for number in leaves {
             self.replicas.leaving.insert(number);
             log::warn!(
                 "partition {}: the local copy is damaged; handing leadership to another replica",
                 number.0
             );
-            self.ask(now, Ask::Lost { node, epoch, number }, After::Nothing);
+            self.call_controller(
+                now,
+                ControllerRequest::Lost { node, epoch, number },
+                Continuation::Nothing,
+            );
         }
         for number in damaged {
-            self.mend(now, number);
+            self.advance_repair(now, number);
         }
     }
 
     /// Takes the next step in repairing a partition, unless it still shares the ISR with other
     /// replicas.
-    pub(in crate::node) fn mend(&mut self, now: Time, number: PartitionNumber) {
+    pub(in crate::node) fn advance_repair(&mut self, now: Time, number: PartitionNumber) {
         let Some(view) = self.log.partition(number) else { return };
         if !view.is_damaged {
-            self.replicas.menders.remove(&number);
+            self.replicas.active_repairs.remove(&number);
             self.replicas.leaving.remove(&number);
-            return self.replicas.mending.set(number, None);
+            return self.replicas.repair_schedule.set(number, None);
         }
         let (suspect, rewriting) = (view.suspect, view.rewriting);
         let lost = lost(&view);
-        if !self.may_mend(number) {
+        if !self.may_repair(number) {
             return;
         }
         let sources = self.sources(number);
-        let somebody = sources.iter().any(|(_, there)| *there);
-        if somebody && !self.replicas.mends_ranges(number) {
+        let any_reachable = sources.iter().any(|(_, there)| *there);
+        if any_reachable && !self.replicas.repairs_ranges(number) {
             return self.refill(now, number);
         }
         let Some(epoch) = self.replicas.matched_epoch(number) else { return };
         self.replicas.range_sequence += 1;
         let sequence = self.replicas.range_sequence;
-        let mending = self.replicas.menders.entry(number);
-        let mending = mending.or_insert_with(|| Mending::new(now, epoch));
-        if mending.mender.epoch() != epoch {
-            *mending = Mending::new(now, epoch);
+        let repair = self.replicas.active_repairs.entry(number);
+        let repair = repair.or_insert_with(|| Repair::new(now, epoch));
+        if repair.repairer.epoch() != epoch {
+            *repair = Repair::new(now, epoch);
         }
-        mending.gave_up = now >= mending.since + AWAY_MAX;
+        repair.gave_up = now >= repair.since + OFFLINE_WAIT_MAX;
         let sources: Vec<(NodeId, bool)> =
-            sources.into_iter().filter(|(_, there)| *there || !mending.gave_up).collect();
+            sources.into_iter().filter(|(_, there)| *there || !repair.gave_up).collect();
         if suspect.is_some() {
             // A failed read may succeed later, so declare the range lost only if another replica
             // can supply it.
-            if somebody {
+            if any_reachable {
                 self.log.probe(number);
             }
             return;
@@ -145,27 +149,27 @@ impl Node {
         if rewriting || lost.is_empty() || sources.is_empty() {
             return;
         }
-        let next = mending.mender.next(now, &lost, &sources, sequence);
+        let next = repair.repairer.next(now, &lost, &sources, sequence);
         let due = match next {
             Next::Wait(until) => Some(until),
             Next::Ask(node, fetch) => {
-                let due = mending.mender.deadline();
+                let due = repair.repairer.deadline();
                 let bytes = postcard::to_allocvec(&(number, fetch));
                 let bytes = bytes.expect("a request has no type that postcard lacks");
-                self.tell_peer(node, Message::RangeFetch(bytes.into()));
+                self.send_to_peer(node, Message::RangeFetch(bytes.into()));
                 due
             }
             Next::Nobody { from, until, unfit } => {
-                self.on_nobody_has(now, number, (from, until), unfit);
+                self.on_range_unavailable(now, number, (from, until), unfit);
                 None
             }
-            Next::Nowhere => Some(now + LOOK_EVERY),
+            Next::Nowhere => Some(now + CHECK_EVERY),
         };
-        self.replicas.mending.set(number, due);
+        self.replicas.repair_schedule.set(number, due);
     }
 
     /// Whether this replica is out of the ISR, or is its only member.
-    fn may_mend(&self, number: PartitionNumber) -> bool {
+    fn may_repair(&self, number: PartitionNumber) -> bool {
         let me = self.settings.node;
         let Some(state) = self.image.state(number) else { return false };
         match self.replicas.by_number.get(&number).map(|replica| &replica.role) {
@@ -189,7 +193,7 @@ impl Node {
     }
 
     /// Handles another replica's response to a repair request.
-    pub(in crate::node) fn on_range_answer(
+    pub(in crate::node) fn on_range_response(
         &mut self,
         now: Time,
         from: NodeId,
@@ -197,18 +201,19 @@ impl Node {
         records: Bytes,
     ) {
         let epoch = self.replicas.matched_epoch(number);
-        let Some(mending) = self.replicas.menders.get_mut(&number) else { return };
-        let same = answer.leader_epoch == mending.mender.epoch();
-        let Some(asked) = mending.mender.answered(from, answer.sequence).filter(|_| same) else {
+        let Some(repair) = self.replicas.active_repairs.get_mut(&number) else { return };
+        let same = answer.leader_epoch == repair.repairer.epoch();
+        let Some(requested) = repair.repairer.answered(from, answer.sequence).filter(|_| same)
+        else {
             return;
         };
         if epoch == Some(answer.leader_epoch) {
             match answer.content {
-                RangeContent::Batches { until } => match check_range(&asked, until, records) {
+                RangeContent::Batches { until } => match check_range(&requested, until, records) {
                     Ok(batches) => {
-                        if self.put_in_place(now, number, (asked.from, until), batches) {
+                        if self.replace_range(now, number, (requested.from, until), batches) {
                             let (number, last) = (number.0, until.plus(-1));
-                            let from = asked.from;
+                            let from = requested.from;
                             log::info!(
                                 "partition {number}: offsets {from} to {last} restored from \
                                  another replica"
@@ -221,22 +226,22 @@ impl Node {
                         log::error!(
                             "gateway {gateway} sent an invalid response to the repair request for \
                              offsets {} to {} of partition {number}: {unfit}",
-                            asked.from,
-                            asked.until.plus(-1)
+                            requested.from,
+                            requested.until.plus(-1)
                         );
-                        mending.mender.unfit(from, &asked);
+                        repair.repairer.unfit(from, &requested);
                     }
                 },
-                RangeContent::Lost { until } => mending.mender.lost_too(from, &asked, until),
-                RangeContent::Refused(_) => mending.mender.failed(now, from, &asked),
+                RangeContent::Lost { until } => repair.repairer.lost_too(from, &requested, until),
+                RangeContent::Refused(_) => repair.repairer.failed(now, from, &requested),
             }
         }
-        self.mend(now, number);
+        self.advance_repair(now, number);
     }
 
     /// Replaces a lost range with the given batches, leaving holes where there are none. Returns
     /// whether the log accepted the write.
-    fn put_in_place(
+    fn replace_range(
         &mut self,
         now: Time,
         number: PartitionNumber,
@@ -245,7 +250,7 @@ impl Node {
     ) -> bool {
         let Some(view) = self.log.partition(number) else { return false };
         let within = |(begin, end): &(Offset, Offset)| *begin <= from && until <= *end;
-        if !self.may_mend(number) || !lost(&view).iter().any(within) {
+        if !self.may_repair(number) || !lost(&view).iter().any(within) {
             return false;
         }
         let (end, epoch) = (view.log_end, view.last_epoch.unwrap_or(LeaderEpoch(0)));
@@ -259,10 +264,10 @@ impl Node {
         }
         fill(&mut replacements, next, until, end, epoch);
         let placed = self.log.replace(now, number, replacements);
-        if let Some(mending) = self.replicas.menders.get_mut(&number) {
+        if let Some(repair) = self.replicas.active_repairs.get_mut(&number) {
             match placed {
-                Ok(_) => mending.mender.got_on(),
-                Err(ReplaceError::Busy | ReplaceError::Full) => mending.mender.pause(now),
+                Ok(_) => repair.repairer.got_on(),
+                Err(ReplaceError::Busy | ReplaceError::Full) => repair.repairer.pause(now),
                 Err(ReplaceError::UnknownPartition | ReplaceError::Fenced) => {}
             }
         }
@@ -270,7 +275,7 @@ impl Node {
     }
 
     /// Handles a lost range that no replica could supply.
-    fn on_nobody_has(
+    fn on_range_unavailable(
         &mut self,
         now: Time,
         number: PartitionNumber,
@@ -289,7 +294,7 @@ impl Node {
             "partition {}: offsets {from} to {last} are lost: they are damaged on every replica",
             number.0
         );
-        self.put_in_place(now, number, (from, until), Vec::new());
+        self.replace_range(now, number, (from, until), Vec::new());
     }
 
     /// Discards the local copy and fetches the partition again. This is safe, because nothing

@@ -20,12 +20,12 @@ use weir_protocol::types::{LeaderEpoch, NodeId, Offset, PartitionNumber};
 #[derive(Debug, Default)]
 pub(in crate::node) struct RepairServer {
     /// The requests that are waiting for a disk read.
-    reads: BTreeMap<Ticket, Loan>,
+    reads: BTreeMap<Ticket, RepairRequest>,
 }
 
 /// A repair request, and the replica that sent it.
 #[derive(Clone, Copy, Debug)]
-struct Loan {
+struct RepairRequest {
     to: NodeId,
     number: PartitionNumber,
     fetch: RangeFetch,
@@ -57,14 +57,14 @@ impl RepairServer {
         number: PartitionNumber,
         fetch: RangeFetch,
     ) -> Option<Output> {
-        let loan = Loan { to, number, fetch };
-        match self.read_for(image, log, replicas, &loan) {
-            Ok(Answer::Now(batches)) => Some(loan.complete(replicas, Ok(batches))),
+        let request = RepairRequest { to, number, fetch };
+        match self.read_for(image, log, replicas, &request) {
+            Ok(Answer::Now(batches)) => Some(request.complete(replicas, Ok(batches))),
             Ok(Answer::Later(ticket)) => {
-                self.reads.insert(ticket, loan);
+                self.reads.insert(ticket, request);
                 None
             }
-            Err(content) => Some(loan.response(content, Batches::new())),
+            Err(content) => Some(request.response(content, Batches::new())),
         }
     }
 
@@ -89,9 +89,9 @@ impl RepairServer {
         image: &Image,
         log: &mut Log,
         replicas: &Replicas,
-        loan: &Loan,
+        request: &RepairRequest,
     ) -> Result<Answer<Batches>, RangeContent> {
-        let Loan { to, number, fetch } = *loan;
+        let RepairRequest { to, number, fetch } = *request;
         let refuse = |code: ErrorCode| Err(RangeContent::Refused(code.0));
         let is_replica = image.state(number).is_some_and(|state| state.is_replica(to));
         if !is_replica || replicas.matched_epoch(number) != Some(fetch.leader_epoch) {
@@ -133,18 +133,18 @@ impl RepairServer {
     }
 }
 
-impl Loan {
+impl RepairRequest {
     /// Returns the response for the result of the read.
     fn complete(&self, replicas: &mut Replicas, result: Result<Batches, FetchError>) -> Output {
-        let Loan { number, fetch, .. } = *self;
+        let RepairRequest { number, fetch, .. } = *self;
         if replicas.matched_epoch(number) != Some(fetch.leader_epoch) {
             let content = RangeContent::Refused(ErrorCode::NOT_LEADER_OR_FOLLOWER.0);
             return self.response(content, Batches::new());
         }
         let (content, batches) = match result {
-            Ok(batches) => divide(&fetch, batches, replicas.led(number).is_some()),
+            Ok(batches) => select_range(&fetch, batches, replicas.led(number).is_some()),
             Err(error) => {
-                replicas.met_damage();
+                replicas.note_damage();
                 (failed(&fetch, error), Batches::new())
             }
         };
@@ -162,7 +162,7 @@ impl Loan {
 
 /// Keeps the batches that belong to the requested range, and describes how much of the range they
 /// cover.
-fn divide(fetch: &RangeFetch, mut batches: Batches, leads: bool) -> (RangeContent, Batches) {
+fn select_range(fetch: &RangeFetch, mut batches: Batches, leads: bool) -> (RangeContent, Batches) {
     let (mut next, mut keep) = (fetch.from, 0);
     let mut behind = None;
     for batch in &batches {

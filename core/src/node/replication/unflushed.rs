@@ -15,12 +15,12 @@ use weir_protocol::types::{LeaderEpoch, Offset, PartitionNumber};
 const BYTES_MAX: usize = 2 << 20;
 
 #[derive(Debug, Default)]
-pub(super) struct Fresh {
+pub(super) struct UnflushedBatches {
     by_number: BTreeMap<PartitionNumber, VecDeque<(Offset, Bytes)>>,
     bytes: usize,
 }
 
-impl Fresh {
+impl UnflushedBatches {
     /// Buffers an appended batch that ends at `end`.
     pub fn push(
         &mut self,

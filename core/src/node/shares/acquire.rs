@@ -1,8 +1,8 @@
 //! Reads records from the log and assigns them to share group members in request order.
 
-use super::{Call, Read, Shares, Target, Wants};
+use super::{Call, Demand, Read, Shares, Target};
 use crate::metadata::group_configs::SHARE_ISOLATION;
-use crate::node::coordinators::SharePlace;
+use crate::node::coordinators::ShareKey;
 use crate::node::read_context::ReadContext;
 use crate::share::{Span, Want};
 use alloc::vec::Vec;
@@ -18,7 +18,7 @@ use weir_protocol::types::{Offset, PartitionNumber, Time};
 const EMPTY_READS_MAX: u32 = 16;
 
 /// The outcome of trying to acquire records from one partition.
-enum Found {
+enum Acquisition {
     Nothing,
     /// Records were acquired, and are stored in the target.
     Records,
@@ -34,22 +34,22 @@ impl Shares {
             return;
         }
         let Some(mut call) = self.unpark(id) else { return };
-        let Some(wants) = call.wants else { return self.park(id, call) };
-        let (mut bytes, mut records) = (wants.bytes, wants.want.records);
-        let mut is_urgent = wants.deadline <= now;
+        let Some(demand) = call.demand else { return self.park(id, call) };
+        let (mut bytes, mut records) = (demand.bytes, demand.want.records);
+        let mut is_urgent = demand.deadline <= now;
         for at in 0..call.targets.len() {
-            if !call.targets[at].is_wanted || bytes == 0 || records == 0 {
+            if !call.targets[at].is_requested || bytes == 0 || records == 0 {
                 continue;
             }
-            let want = Want { records, ..wants.want };
-            let left = Wants { bytes, want, ..wants };
+            let want = Want { records, ..demand.want };
+            let left = Demand { bytes, want, ..demand };
             match self.pull_target(cx, now, id, &mut call, at, left) {
-                Ok(Found::Nothing) => call.targets[at].error_code = ErrorCode::NONE,
-                Ok(Found::Reading) => {
+                Ok(Acquisition::Nothing) => call.targets[at].error_code = ErrorCode::NONE,
+                Ok(Acquisition::Reading) => {
                     call.reads += 1;
                     bytes = 0;
                 }
-                Ok(Found::Records) => {
+                Ok(Acquisition::Records) => {
                     let target = &call.targets[at];
                     let taken: usize = target.acquired.iter().map(|run| run.span.len()).sum();
                     records = records.saturating_sub(taken);
@@ -63,7 +63,7 @@ impl Shares {
             }
         }
         if call.reads == 0 && is_urgent {
-            call.wants = None;
+            call.demand = None;
         }
         self.park(id, call);
         self.respond_if_done(cx, id);
@@ -76,73 +76,75 @@ impl Shares {
         id: u64,
         call: &mut Call,
         at: usize,
-        wants: Wants,
-    ) -> Result<Found, ErrorCode> {
+        demand: Demand,
+    ) -> Result<Acquisition, ErrorCode> {
         authorize(cx, call, at)?;
         let target = &call.targets[at];
         let number = target.partition?;
         if cx.lazy.has(number) {
             cx.log.flush_by(now);
         }
-        let place = SharePlace { number, group: call.key.0.clone() };
+        let share = ShareKey { number, group: call.key.0.clone() };
         let epoch = match cx.replicas.leader(number) {
             Ok(leader) => leader.epoch(),
             Err(code) => {
-                self.unload(cx, &place, code);
+                self.unload(cx, &share, code);
                 return Err(code);
             }
         };
-        let led = self.led.get(&place);
+        let led = self.led.get(&share);
         if led.is_none_or(|led| led.leader_epoch != epoch) {
-            self.load(cx, now, &place, (target.topic_id, target.index), epoch);
-            return Ok(Found::Nothing);
+            self.load(cx, now, &share, (target.topic_id, target.index), epoch);
+            return Ok(Acquisition::Nothing);
         }
-        let is_ready = led.is_some_and(|led| !led.is_read && led.partition.is_some());
-        if !is_ready || cx.replicas.is_unsettled(number) {
-            return Ok(Found::Nothing);
+        let is_ready = led.is_some_and(|led| !led.is_reading && led.partition.is_some());
+        if !is_ready || cx.replicas.is_high_watermark_stale(number) {
+            return Ok(Acquisition::Nothing);
         }
         for _ in 0..EMPTY_READS_MAX {
-            let Some((from, end)) = self.next_range(cx, &place)? else { return Ok(Found::Nothing) };
+            let Some((from, end)) = self.next_range(cx, &share)? else {
+                return Ok(Acquisition::Nothing);
+            };
             // One batch is returned regardless of its size, so the largest possible batch must fit.
-            let Some(bytes_max) = cx.room.share(wants.bytes) else {
-                return Ok(Found::Nothing);
+            let Some(bytes_max) = cx.response_memory.share(demand.bytes) else {
+                return Ok(Acquisition::Nothing);
             };
             let spec = FetchSpec { partition: number, from, end, bytes_max, at_least_one: true };
             match cx.log.fetch(spec) {
                 Ok(Answer::Now(batches)) => {
-                    if self.acquire(cx, now, &place, (call, at), (from, batches), wants.want) {
-                        return Ok(Found::Records);
+                    if self.acquire(cx, now, &share, (call, at), (from, batches), demand.want) {
+                        return Ok(Acquisition::Records);
                     }
                 }
                 Ok(Answer::Later(ticket)) => {
-                    cx.room.begin_read(bytes_max);
-                    let read = Read { call: id, target: at, place: place.clone(), from, bytes_max };
+                    cx.response_memory.begin_read(bytes_max);
+                    let read = Read { call: id, target: at, share: share.clone(), from, bytes_max };
                     self.reads.insert(ticket, read);
-                    self.led.entry(place).and_modify(|led| led.is_read = true);
-                    return Ok(Found::Reading);
+                    self.led.entry(share).and_modify(|led| led.is_reading = true);
+                    return Ok(Acquisition::Reading);
                 }
-                Err(error) => self.skip_damage(cx, &place, from, error)?,
+                Err(error) => self.skip_damage(cx, &share, from, error)?,
             }
         }
         // Yield to other work, and check this partition again afterwards.
         self.moved.insert(number);
-        Ok(Found::Nothing)
+        Ok(Acquisition::Nothing)
     }
 
     /// Returns the range of offsets that a group may read next.
     fn next_range(
         &mut self,
         cx: &mut ReadContext<'_>,
-        place: &SharePlace,
+        share: &ShareKey,
     ) -> Result<Option<(Offset, Offset)>, ErrorCode> {
-        let view = cx.log.partition(place.number).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
-        let high_watermark = cx.replicas.high_watermark(place.number);
-        let end = match reads_committed(cx, &place.group) {
+        let view = cx.log.partition(share.number).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
+        let high_watermark = cx.replicas.high_watermark(share.number);
+        let end = match reads_committed(cx, &share.group) {
             true => view.last_stable_offset(high_watermark),
             false => high_watermark,
         };
         let log_start = view.log_start;
-        let next = self.step(cx.image, place, |partition, limits| {
+        let next = self.step(cx.image, share, |partition, limits| {
             partition.trim(log_start);
             partition.next(limits)
         });
@@ -154,26 +156,26 @@ impl Shares {
     fn skip_damage(
         &mut self,
         cx: &mut ReadContext<'_>,
-        place: &SharePlace,
+        share: &ShareKey,
         from: Offset,
         error: FetchError,
     ) -> Result<(), ErrorCode> {
         match error {
             FetchError::Damaged { until }
-                if until > from && !cx.replicas.may_come_back(place.number, until) =>
+                if until > from && !cx.replicas.may_be_repaired(share.number, until) =>
             {
-                let (number, group) = (place.number.0, &place.group);
+                let (number, group) = (share.number.0, &share.group);
                 log::warn!(
                     "partition {number}: offsets {from} to {until} are damaged: group {group} \
                      skips them"
                 );
                 let lost = Span { first: from, last: until.plus(-1) };
-                self.step(cx.image, place, |partition, _| partition.skip(lost));
+                self.step(cx.image, share, |partition, _| partition.skip(lost));
                 Ok(())
             }
             FetchError::UnknownPartition => Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
             _ => {
-                cx.replicas.met_damage();
+                cx.replicas.note_damage();
                 Err(ErrorCode::KAFKA_STORAGE_ERROR)
             }
         }
@@ -185,17 +187,17 @@ impl Shares {
         &mut self,
         cx: &mut ReadContext<'_>,
         now: Time,
-        place: &SharePlace,
+        share: &ShareKey,
         (call, at): (&mut Call, usize),
         (from, batches): (Offset, Batches),
         want: Want,
     ) -> bool {
         let headers: Vec<Header> = batches.iter().filter_map(|it| Header::parse(it).ok()).collect();
         let Some(last) = headers.last().map(Header::last_offset) else { return false };
-        let spans = deliverable(cx, place, &headers);
+        let spans = deliverable(cx, share, &headers);
         let read = Span { first: from, last };
         let holder = call.holder;
-        let acquired = self.step(cx.image, place, |partition, limits| {
+        let acquired = self.step(cx.image, share, |partition, limits| {
             partition.acquire(now, holder, (read, &spans), want, limits)
         });
         let acquired = acquired.unwrap_or_default();
@@ -219,35 +221,35 @@ impl Shares {
         result: &Result<Batches, FetchError>,
     ) {
         let Some(read) = self.reads.remove(&ticket) else { return };
-        let Read { call: id, target: at, place, from, bytes_max } = read;
-        cx.room.end_read(bytes_max);
-        if let Some(led) = self.led.get_mut(&place) {
-            led.is_read = false;
+        let Read { call: id, target: at, share, from, bytes_max } = read;
+        cx.response_memory.end_read(bytes_max);
+        if let Some(led) = self.led.get_mut(&share) {
+            led.is_reading = false;
         }
         if let Some(mut call) = self.unpark(id) {
             call.reads -= 1;
             let may = authorize(cx, &call, at).is_ok();
             match result {
-                Ok(batches) if may && cx.replicas.leader(place.number).is_ok() => {
-                    let want = call.wants.map(|wants| wants.want);
+                Ok(batches) if may && cx.replicas.leader(share.number).is_ok() => {
+                    let want = call.demand.map(|demand| demand.want);
                     let want = want.unwrap_or(Want { records: 0, whole_batches: false });
                     let found = (from, batches.clone());
-                    self.acquire(cx, now, &place, (&mut call, at), found, want);
+                    self.acquire(cx, now, &share, (&mut call, at), found, want);
                 }
                 Ok(_) => {}
                 Err(error) => {
-                    let passed = self.skip_damage(cx, &place, from, *error);
+                    let passed = self.skip_damage(cx, &share, from, *error);
                     call.targets[at].error_code = passed.err().unwrap_or_default();
                 }
             }
-            if call.reads == 0 && call.targets.iter().any(Target::is_answered) {
-                call.wants = None;
+            if call.reads == 0 && call.targets.iter().any(Target::has_result) {
+                call.demand = None;
             }
             self.park(id, call);
             self.pull(cx, now, id);
             self.respond_if_done(cx, id);
         }
-        self.moved.insert(place.number);
+        self.moved.insert(share.number);
     }
 
     /// Notes that a partition has new records or another leader.
@@ -266,12 +268,12 @@ impl Shares {
 
 /// Authorizes a call again, because permissions may have been revoked since it arrived.
 fn authorize(cx: &ReadContext<'_>, call: &Call, at: usize) -> Result<(), ErrorCode> {
-    let asking = cx.clients.asking(call.caller);
-    if !asking.may_group(Operation::Read, &call.key.0) {
+    let permissions = cx.clients.permissions(call.caller);
+    if !permissions.may_group(Operation::Read, &call.key.0) {
         return Err(ErrorCode::GROUP_AUTHORIZATION_FAILED);
     }
     let topic = call.targets[at].topic_id;
-    asking.topic_by_id(cx.image, topic, Operation::Read).map(|_| ())
+    permissions.topic_by_id(cx.image, topic, Operation::Read).map(|_| ())
 }
 
 fn reads_committed(cx: &ReadContext<'_>, group: &str) -> bool {
@@ -280,8 +282,8 @@ fn reads_committed(cx: &ReadContext<'_>, group: &str) -> bool {
 
 /// Returns the spans of the deliverable batches: no markers, and no aborted transactions if the
 /// group uses `read_committed`.
-fn deliverable(cx: &ReadContext<'_>, place: &SharePlace, headers: &[Header]) -> Vec<Span> {
-    let view = cx.log.partition(place.number).filter(|_| reads_committed(cx, &place.group));
+fn deliverable(cx: &ReadContext<'_>, share: &ShareKey, headers: &[Header]) -> Vec<Span> {
+    let view = cx.log.partition(share.number).filter(|_| reads_committed(cx, &share.group));
     let is_aborted = |header: &Header| {
         let transactions = view.as_ref().map(|view| view.producers.transactions());
         header.is_transactional()

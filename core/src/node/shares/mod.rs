@@ -23,13 +23,13 @@ mod response;
 mod sessions;
 
 use super::connections::Caller;
-use super::coordinators::{SharePlace, ShareRequest};
+use super::coordinators::{ShareKey, ShareRequest};
 use super::read_context::ReadContext;
 use crate::metadata::{Image, group_configs as configs};
 use crate::share::{Acquired, Holder, Limits, SharePartition, Want};
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
-use sessions::{Key, Sessions};
+use sessions::{MemberKey, Sessions};
 use weir_log::{Batches, Ticket};
 use weir_protocol::error::ErrorCode;
 use weir_protocol::limits::SHARE_RECORDS_MAX;
@@ -38,11 +38,11 @@ use weir_protocol::types::{ConnId, LeaderEpoch, Nanos, Offset, PartitionNumber, 
 #[derive(Debug, Default)]
 pub(super) struct Shares {
     sessions: Sessions,
-    led: BTreeMap<SharePlace, Led>,
+    led: BTreeMap<ShareKey, LedPartition>,
     /// Requests that have not been answered.
     calls: BTreeMap<u64, Call>,
     last_call: u64,
-    last_asked: u64,
+    last_request_id: u64,
     /// Requests for the node to send once the current handler has returned.
     outbox: VecDeque<ShareRequest>,
     /// The calls that are waiting for records, by partition.
@@ -58,7 +58,7 @@ pub(super) struct Shares {
 
 /// A share partition: one group's view of a partition that this gateway leads.
 #[derive(Debug)]
-struct Led {
+struct LedPartition {
     topic_id: TopicId,
     index: i32,
     /// The epoch in which this gateway leads the partition.
@@ -68,22 +68,22 @@ struct Led {
     partition: Option<SharePartition>,
     /// Whether a disk read is in flight. Other fetches wait for the records that it does not
     /// acquire.
-    is_read: bool,
-    keeping: Keeping,
+    is_reading: bool,
+    persistence: Persistence,
 }
 
 /// The progress of reading or writing a share partition's state at its coordinator.
 #[derive(Debug, Default)]
-struct Keeping {
+struct Persistence {
     /// The id of the request in flight.
-    asked: Option<u64>,
+    in_flight: Option<u64>,
     /// Whether the state has changed since that request was sent.
     is_changed: bool,
     /// The calls waiting for that request, and for the next one.
     calls: Vec<u64>,
     later: Vec<u64>,
     /// The times at which to retry, and to give up.
-    again: Option<Time>,
+    retry_at: Option<Time>,
     until: Option<Time>,
 }
 
@@ -92,13 +92,13 @@ struct Keeping {
 struct Call {
     caller: Caller,
     /// The group and the member.
-    key: Key,
+    key: MemberKey,
     holder: Holder,
     targets: Vec<Target>,
     /// The number of partitions whose new state is not durable yet.
-    unkept: usize,
+    pending_writes: usize,
     /// `None` if the call only acknowledges, or has finished fetching.
-    wants: Option<Wants>,
+    demand: Option<Demand>,
     /// The number of disk reads in flight.
     reads: usize,
     /// Whether the call opens the session, so that the response lists all partitions.
@@ -106,7 +106,7 @@ struct Call {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Wants {
+struct Demand {
     bytes: usize,
     want: Want,
     deadline: Time,
@@ -119,7 +119,7 @@ struct Target {
     index: i32,
     partition: Result<PartitionNumber, ErrorCode>,
     /// Whether the call fetches from this partition, rather than only acknowledging.
-    is_wanted: bool,
+    is_requested: bool,
     /// The result of the acknowledgements, if there were any.
     acknowledged: Option<ErrorCode>,
     error_code: ErrorCode,
@@ -132,7 +132,7 @@ struct Target {
 struct Read {
     call: u64,
     target: usize,
-    place: SharePlace,
+    share: ShareKey,
     from: Offset,
     bytes_max: usize,
 }
@@ -140,12 +140,12 @@ struct Read {
 impl Call {
     /// Whether the call is waiting for neither a state write nor a disk read.
     fn is_free(&self) -> bool {
-        self.reads == 0 && self.unkept == 0
+        self.reads == 0 && self.pending_writes == 0
     }
 }
 
 impl Target {
-    fn is_answered(&self) -> bool {
+    fn has_result(&self) -> bool {
         self.error_code.is_error() || !self.acquired.is_empty()
     }
 }
@@ -172,8 +172,8 @@ impl Shares {
     /// Expires all waiting fetches after permissions have changed, so that their members fetch
     /// again.
     pub fn end_waits(&mut self) {
-        for wants in self.calls.values_mut().filter_map(|call| call.wants.as_mut()) {
-            wants.deadline = Time::ZERO;
+        for demand in self.calls.values_mut().filter_map(|call| call.demand.as_mut()) {
+            demand.deadline = Time::ZERO;
             self.wake = Some(Time::ZERO);
         }
     }
@@ -187,20 +187,20 @@ impl Shares {
     fn step<T>(
         &mut self,
         image: &Image,
-        place: &SharePlace,
+        share: &ShareKey,
         step: impl FnOnce(&mut SharePartition, Limits) -> T,
     ) -> Option<T> {
-        let partition = self.led.get_mut(place)?.partition.as_mut()?;
+        let partition = self.led.get_mut(share)?.partition.as_mut()?;
         let before = partition.open();
-        let limits = limits(image, &place.group);
+        let limits = limits(image, &share.group);
         if self.open >= SHARE_RECORDS_MAX {
             weir_protocol::limit_reached!(
                 "share groups have reached their limit of {SHARE_RECORDS_MAX} records in flight: \
                  delivery pauses until some are acknowledged"
             );
         }
-        let room = before + SHARE_RECORDS_MAX.saturating_sub(self.open);
-        let limits = Limits { open_max: limits.open_max.min(room), ..limits };
+        let capacity = before + SHARE_RECORDS_MAX.saturating_sub(self.open);
+        let limits = Limits { open_max: limits.open_max.min(capacity), ..limits };
         let done = step(partition, limits);
         self.open = self.open - before + partition.open();
         if let Some(at) = partition.deadline() {
@@ -210,21 +210,21 @@ impl Shares {
     }
 
     /// Removes a share partition. Returns the calls that were waiting for its state to be written.
-    fn forget(&mut self, place: &SharePlace) -> Vec<u64> {
-        let Some(led) = self.led.remove(place) else { return Vec::new() };
+    fn forget(&mut self, share: &ShareKey) -> Vec<u64> {
+        let Some(led) = self.led.remove(share) else { return Vec::new() };
         self.open -= led.partition.as_ref().map_or(0, SharePartition::open);
-        let mut calls = led.keeping.calls;
-        calls.extend(led.keeping.later);
+        let mut calls = led.persistence.calls;
+        calls.extend(led.persistence.later);
         calls
     }
 
     fn park(&mut self, id: u64, call: Call) {
-        let wanted = call.targets.iter().filter(|target| target.is_wanted);
+        let wanted = call.targets.iter().filter(|target| target.is_requested);
         for number in wanted.filter_map(|target| target.partition.ok()) {
             self.waiting.entry(number).or_default().insert(id);
         }
-        if let Some(wants) = call.wants {
-            self.wake_at(wants.deadline);
+        if let Some(demand) = call.demand {
+            self.wake_at(demand.deadline);
         }
         self.calls.insert(id, call);
     }
@@ -248,23 +248,23 @@ impl Shares {
             return;
         }
         self.wake = None;
-        let places: Vec<SharePlace> = self.led.keys().cloned().collect();
-        for place in places {
+        let shares: Vec<ShareKey> = self.led.keys().cloned().collect();
+        for share in shares {
             let expire = |one: &mut SharePartition, limits| one.expire(now, limits);
-            if self.step(cx.image, &place, expire) == Some(true) {
-                self.persist(cx, now, &place, None);
-                self.moved.insert(place.number);
+            if self.step(cx.image, &share, expire) == Some(true) {
+                self.persist(cx, now, &share, None);
+                self.moved.insert(share.number);
             }
-            self.retry_if_due(cx, now, &place);
+            self.retry_if_due(cx, now, &share);
         }
         let due = |(id, call): (&u64, &Call)| {
-            let is_due = call.wants.is_some_and(|wants| wants.deadline <= now);
+            let is_due = call.demand.is_some_and(|demand| demand.deadline <= now);
             (is_due && call.is_free()).then_some(*id)
         };
         let due: Vec<u64> = self.calls.iter().filter_map(due).collect();
         due.into_iter().for_each(|id| self.pull(cx, now, id));
         let deadlines = self.calls.values().filter(|call| call.is_free());
-        let next = deadlines.filter_map(|call| Some(call.wants?.deadline)).min();
+        let next = deadlines.filter_map(|call| Some(call.demand?.deadline)).min();
         next.into_iter().for_each(|at| self.wake_at(at));
     }
 

@@ -2,11 +2,11 @@
 
 use super::acquire::BYTES_MAX;
 use super::response::reject;
-use super::sessions::{Asked, Key, LAST};
-use super::{Call, Shares, Target, Wants};
+use super::sessions::{LAST, MemberKey, SessionUpdate};
+use super::{Call, Demand, Shares, Target};
 use crate::metadata::group_configs::SHARE_RENEW;
 use crate::node::connections::Caller;
-use crate::node::coordinators::SharePlace;
+use crate::node::coordinators::ShareKey;
 use crate::node::read_context::ReadContext;
 use crate::node::site::SHARES_LEVEL;
 use crate::share::{Acknowledgement, Holder, Span, Want};
@@ -24,7 +24,7 @@ use weir_protocol::wire::share_fetch::{
 type Partition = (TopicId, i32);
 
 /// Acknowledgements by partition.
-type Said = BTreeMap<Partition, Vec<AcknowledgementBatch>>;
+type Acknowledgements = BTreeMap<Partition, Vec<AcknowledgementBatch>>;
 
 /// The `share_acquire_mode` that returns no more records than requested, even if a batch has more
 /// (KIP-1206).
@@ -32,13 +32,13 @@ const RECORD_LIMIT: i8 = 1;
 
 /// The common form of ShareFetch and ShareAcknowledge, after the session has been resolved.
 struct Request {
-    key: Key,
+    key: MemberKey,
     holder: Holder,
     epoch: i32,
     wanted: Vec<Partition>,
-    said: Said,
+    acks: Acknowledgements,
     may_renew: bool,
-    wants: Option<Wants>,
+    demand: Option<Demand>,
 }
 
 impl Shares {
@@ -52,32 +52,32 @@ impl Shares {
         quota_bytes: usize,
     ) {
         let key = member_key(cx, caller, request.group_id, request.member_id);
-        let (mut added, mut said) = (Vec::new(), Said::new());
+        let (mut added, mut acks) = (Vec::new(), Acknowledgements::new());
         for topic in request.topics {
             for partition in topic.partitions {
-                let place = (topic.topic_id, partition.partition_index);
-                added.push(place);
+                let topic_partition = (topic.topic_id, partition.partition_index);
+                added.push(topic_partition);
                 if !partition.acknowledgement_batches.is_empty() {
-                    said.insert(place, partition.acknowledgement_batches);
+                    acks.insert(topic_partition, partition.acknowledgement_batches);
                 }
             }
         }
         let forgotten = request.forgotten_topics_data.iter();
         let forgotten = forgotten
             .flat_map(|topic| topic.partitions.iter().map(|index| (topic.topic_id, *index)));
-        let asked = Asked {
+        let update = SessionUpdate {
             epoch: request.share_session_epoch,
             conn: caller.conn,
             added,
             forgotten: forgotten.collect(),
-            acknowledges: !said.is_empty(),
+            acknowledges: !acks.is_empty(),
         };
         let resolved = key.and_then(|key| {
-            let before = self.sessions.holder(&key).filter(|_| asked.epoch == 0);
+            let before = self.sessions.holder(&key).filter(|_| update.epoch == 0);
             if let Some(holder) = before {
                 self.end_session(cx, now, &key, holder);
             }
-            let (holder, wanted) = self.sessions.fetch(&key, asked)?;
+            let (holder, wanted) = self.sessions.fetch(&key, update)?;
             Ok((key, holder, wanted))
         });
         let (key, holder, wanted) = match resolved {
@@ -86,7 +86,7 @@ impl Shares {
         };
         let size = |size: i32| usize::try_from(size).unwrap_or(0);
         let bytes = size(request.max_bytes).min(quota_bytes);
-        let wants = Wants {
+        let demand = Demand {
             bytes: bytes.min(BYTES_MAX),
             want: Want {
                 records: size(request.max_records),
@@ -97,9 +97,9 @@ impl Shares {
         let epoch = request.share_session_epoch;
         let fetches =
             epoch != LAST && !request.is_renew_ack && bytes > 0 && request.max_records > 0;
-        let wants = Some(wants).filter(|_| fetches);
+        let demand = Some(demand).filter(|_| fetches);
         let may_renew = request.is_renew_ack;
-        let request = Request { key, holder, epoch, wanted, said, may_renew, wants };
+        let request = Request { key, holder, epoch, wanted, acks, may_renew, demand };
         self.start_call(cx, now, caller, request);
     }
 
@@ -120,15 +120,15 @@ impl Shares {
             Ok(resolved) => resolved,
             Err(code) => return reject(cx, caller, code),
         };
-        let mut said = Said::new();
+        let mut acks = Acknowledgements::new();
         for topic in request.topics {
             for partition in topic.partitions {
-                let place = (topic.topic_id, partition.partition_index);
-                said.insert(place, partition.acknowledgement_batches);
+                let topic_partition = (topic.topic_id, partition.partition_index);
+                acks.insert(topic_partition, partition.acknowledgement_batches);
             }
         }
         let (wanted, may_renew) = (Vec::new(), request.is_renew_ack);
-        let request = Request { key, holder, epoch, wanted, said, may_renew, wants: None };
+        let request = Request { key, holder, epoch, wanted, acks, may_renew, demand: None };
         self.start_call(cx, now, caller, request);
     }
 
@@ -139,29 +139,37 @@ impl Shares {
         caller: Caller,
         request: Request,
     ) {
-        let Request { key, holder, epoch, wanted, mut said, may_renew, wants } = request;
+        let Request { key, holder, epoch, wanted, mut acks, may_renew, demand } = request;
         let may_renew = may_renew && cx.image.group_config(&key.0, SHARE_RENEW) == "true";
-        let only_said = said.keys().filter(|partition| !wanted.contains(partition));
+        let only_acknowledged = acks.keys().filter(|partition| !wanted.contains(partition));
         let partitions = wanted.iter().map(|partition| (*partition, true));
-        let partitions = partitions.chain(only_said.map(|partition| (*partition, false)));
-        let targets = partitions.map(|(partition, is_wanted)| {
-            resolve_target(cx, caller, partition, is_wanted && wants.is_some())
+        let partitions = partitions.chain(only_acknowledged.map(|partition| (*partition, false)));
+        let targets = partitions.map(|(partition, is_requested)| {
+            resolve_target(cx, caller, partition, is_requested && demand.is_some())
         });
         let group = key.0.clone();
-        let (unkept, reads, is_first) = (0, 0, epoch == 0);
+        let (pending_writes, reads, is_first) = (0, 0, epoch == 0);
         let targets: Vec<Target> = targets.collect();
-        let call =
-            Call { caller, key: key.clone(), holder, targets, unkept, wants, reads, is_first };
-        let places = call.targets.iter().map(|it| ((it.topic_id, it.index), it.partition));
-        let places: Vec<_> = places.collect();
+        let call = Call {
+            caller,
+            key: key.clone(),
+            holder,
+            targets,
+            pending_writes,
+            demand,
+            reads,
+            is_first,
+        };
+        let shares = call.targets.iter().map(|it| ((it.topic_id, it.index), it.partition));
+        let shares: Vec<_> = shares.collect();
         self.last_call += 1;
         let id = self.last_call;
         self.park(id, call);
-        for (at, (partition, number)) in places.into_iter().enumerate() {
-            let Some(batches) = said.remove(&partition) else { continue };
+        for (at, (partition, number)) in shares.into_iter().enumerate() {
+            let Some(batches) = acks.remove(&partition) else { continue };
             let done = number.and_then(|number| {
-                let place = SharePlace { number, group: group.clone() };
-                self.acknowledge(cx, now, &place, (id, holder), &batches, may_renew)
+                let share = ShareKey { number, group: group.clone() };
+                self.acknowledge(cx, now, &share, (id, holder), &batches, may_renew)
             });
             if let Some(call) = self.calls.get_mut(&id) {
                 call.targets[at].acknowledged = Some(done.err().unwrap_or_default());
@@ -180,26 +188,26 @@ impl Shares {
         &mut self,
         cx: &mut ReadContext<'_>,
         now: Time,
-        place: &SharePlace,
+        share: &ShareKey,
         (id, holder): (u64, Holder),
         batches: &[AcknowledgementBatch],
         may_renew: bool,
     ) -> Result<(), ErrorCode> {
         let acknowledgements = acknowledgements(batches, may_renew)?;
-        let epoch = cx.replicas.leader(place.number)?.epoch();
-        if self.led.get(place).is_some_and(|led| led.leader_epoch != epoch) {
-            self.unload(cx, place, ErrorCode::NOT_LEADER_OR_FOLLOWER);
+        let epoch = cx.replicas.leader(share.number)?.epoch();
+        if self.led.get(share).is_some_and(|led| led.leader_epoch != epoch) {
+            self.unload(cx, share, ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
-        let said = self.step(cx.image, place, |partition, limits| {
+        let result = self.step(cx.image, share, |partition, limits| {
             partition.acknowledge(now, holder, &acknowledgements, limits)
         });
-        let is_changed = said.and_then(Result::ok).ok_or(ErrorCode::INVALID_RECORD_STATE)?;
+        let is_changed = result.and_then(Result::ok).ok_or(ErrorCode::INVALID_RECORD_STATE)?;
         if is_changed {
             if let Some(call) = self.calls.get_mut(&id) {
-                call.unkept += 1;
+                call.pending_writes += 1;
             }
-            self.persist(cx, now, place, Some(id));
-            self.moved.insert(place.number);
+            self.persist(cx, now, share, Some(id));
+            self.moved.insert(share.number);
         }
         Ok(())
     }
@@ -209,20 +217,20 @@ impl Shares {
         &mut self,
         cx: &mut ReadContext<'_>,
         now: Time,
-        key: &Key,
+        key: &MemberKey,
         holder: Holder,
     ) {
         self.sessions.end(key);
-        let of_group = self.led.keys().filter(|place| place.group == key.0);
-        let places: Vec<SharePlace> = of_group.cloned().collect();
-        for place in places {
+        let of_group = self.led.keys().filter(|share| share.group == key.0);
+        let shares: Vec<ShareKey> = of_group.cloned().collect();
+        for share in shares {
             let released =
-                self.step(cx.image, &place, |partition, limits| partition.release(holder, limits));
+                self.step(cx.image, &share, |partition, limits| partition.release(holder, limits));
             if released == Some(true) {
-                self.persist(cx, now, &place, None);
-                self.moved.insert(place.number);
+                self.persist(cx, now, &share, None);
+                self.moved.insert(share.number);
             }
-            self.unload_if_unused(cx, &place);
+            self.unload_if_unused(cx, &share);
         }
     }
 }
@@ -233,15 +241,15 @@ fn member_key(
     caller: Caller,
     group: Option<String>,
     member: Option<String>,
-) -> Result<Key, ErrorCode> {
-    let is_said = |id: &String| !id.is_empty();
-    let (Some(group), Some(member)) = (group.filter(is_said), member.filter(is_said)) else {
+) -> Result<MemberKey, ErrorCode> {
+    let is_set = |id: &String| !id.is_empty();
+    let (Some(group), Some(member)) = (group.filter(is_set), member.filter(is_set)) else {
         return Err(ErrorCode::INVALID_REQUEST);
     };
     if cx.image.level() < SHARES_LEVEL {
         return Err(ErrorCode::UNSUPPORTED_VERSION);
     }
-    match cx.clients.asking(caller).may_group(Operation::Read, &group) {
+    match cx.clients.permissions(caller).may_group(Operation::Read, &group) {
         true => Ok((group, member)),
         false => Err(ErrorCode::GROUP_AUTHORIZATION_FAILED),
     }
@@ -251,16 +259,16 @@ fn resolve_target(
     cx: &ReadContext<'_>,
     caller: Caller,
     (topic_id, index): Partition,
-    is_wanted: bool,
+    is_requested: bool,
 ) -> Target {
-    let topic = cx.clients.asking(caller).topic_by_id(cx.image, topic_id, Operation::Read);
+    let topic = cx.clients.permissions(caller).topic_by_id(cx.image, topic_id, Operation::Read);
     let partition =
         topic.and_then(|topic| topic.partition(index).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION));
     Target {
         topic_id,
         index,
         partition,
-        is_wanted,
+        is_requested,
         acknowledged: None,
         error_code: ErrorCode::NONE,
         records: Vec::new(),

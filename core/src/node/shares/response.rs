@@ -3,7 +3,7 @@
 use super::{Call, Shares, Target};
 use crate::metadata::group_configs::SHARE_LOCK_DURATION;
 use crate::node::connections::Caller;
-use crate::node::coordinators::SharePlace;
+use crate::node::coordinators::ShareKey;
 use crate::node::read_context::ReadContext;
 use crate::share::Acquired;
 use alloc::vec::Vec;
@@ -23,27 +23,27 @@ impl Shares {
         &mut self,
         cx: &mut ReadContext<'_>,
         id: u64,
-        place: &SharePlace,
+        share: &ShareKey,
         code: ErrorCode,
     ) {
         let Some(call) = self.calls.get_mut(&id) else { return };
-        call.unkept = call.unkept.saturating_sub(1);
-        let of_place = |target: &&mut Target| target.partition == Ok(place.number);
-        if let Some(target) = call.targets.iter_mut().find(of_place).filter(|_| code.is_error()) {
+        call.pending_writes = call.pending_writes.saturating_sub(1);
+        let of_share = |target: &&mut Target| target.partition == Ok(share.number);
+        if let Some(target) = call.targets.iter_mut().find(of_share).filter(|_| code.is_error()) {
             target.acknowledged = Some(code);
         }
-        if let Some(wants) = call.wants.filter(|_| call.unkept == 0) {
+        if let Some(demand) = call.demand.filter(|_| call.pending_writes == 0) {
             // The call may acquire records now.
-            let wanted = call.targets.iter().filter(|target| target.is_wanted);
+            let wanted = call.targets.iter().filter(|target| target.is_requested);
             self.moved.extend(wanted.filter_map(|target| target.partition.ok()));
-            self.wake_at(wants.deadline);
+            self.wake_at(demand.deadline);
         }
         self.respond_if_done(cx, id);
     }
 
     /// Responds to a call if it has nothing left to wait for.
     pub(super) fn respond_if_done(&mut self, cx: &mut ReadContext<'_>, id: u64) {
-        let is_done = |call: &Call| call.is_free() && call.wants.is_none();
+        let is_done = |call: &Call| call.is_free() && call.demand.is_none();
         if !self.calls.get(&id).is_some_and(is_done) {
             return;
         }
@@ -69,7 +69,7 @@ fn respond_to_fetch(cx: &mut ReadContext<'_>, call: Call) {
         ..ShareFetchResponse::default()
     };
     for target in call.targets {
-        if !call.is_first && !target.is_answered() && target.acknowledged.is_none() {
+        if !call.is_first && !target.has_result() && target.acknowledged.is_none() {
             continue;
         }
         let acknowledge_error_code = target.acknowledged.unwrap_or_default();
@@ -99,7 +99,7 @@ fn respond_to_fetch(cx: &mut ReadContext<'_>, call: Call) {
         }
     }
     let frame = caller.frame(&response);
-    cx.room.answered(frame.len());
+    cx.response_memory.note_response(frame.len());
     cx.clients.send(caller, frame);
 }
 

@@ -20,7 +20,7 @@ const FIRST: i32 = 0;
 pub(super) const LAST: i32 = -1;
 
 /// A group id and a member id.
-pub(super) type Key = (String, String);
+pub(super) type MemberKey = (String, String);
 
 type Partition = (TopicId, i32);
 
@@ -36,13 +36,13 @@ struct Session {
 
 #[derive(Debug, Default)]
 pub(super) struct Sessions {
-    by_key: BTreeMap<Key, Session>,
+    by_key: BTreeMap<MemberKey, Session>,
     last_holder: u64,
     partitions: usize,
 }
 
 /// The session fields of a ShareFetch request.
-pub(super) struct Asked {
+pub(super) struct SessionUpdate {
     pub epoch: i32,
     pub conn: ConnId,
     pub added: Vec<Partition>,
@@ -51,7 +51,7 @@ pub(super) struct Asked {
 }
 
 impl Sessions {
-    pub fn holder(&self, key: &Key) -> Option<Holder> {
+    pub fn holder(&self, key: &MemberKey) -> Option<Holder> {
         self.by_key.get(key).map(|session| session.holder)
     }
 
@@ -62,7 +62,7 @@ impl Sessions {
     }
 
     /// Returns the sessions of a connection.
-    pub fn of(&self, conn: ConnId) -> Vec<(Key, Holder)> {
+    pub fn of(&self, conn: ConnId) -> Vec<(MemberKey, Holder)> {
         let of = self.by_key.iter().filter(|(_, session)| session.conn == conn);
         of.map(|(key, session)| (key.clone(), session.holder)).collect()
     }
@@ -71,60 +71,64 @@ impl Sessions {
     /// session is reopened, the caller must end the old one.
     pub fn fetch(
         &mut self,
-        key: &Key,
-        asked: Asked,
+        key: &MemberKey,
+        update: SessionUpdate,
     ) -> Result<(Holder, Vec<Partition>), ErrorCode> {
-        if asked.epoch == FIRST {
-            return self.open(key, asked);
+        if update.epoch == FIRST {
+            return self.open(key, update);
         }
-        if self.partitions + asked.added.len() > SHARE_PARTITIONS_MAX {
+        if self.partitions + update.added.len() > SHARE_PARTITIONS_MAX {
             return Err(limit_reached());
         }
-        let session = self.check(key, asked.epoch)?;
-        session.conn = asked.conn;
-        if asked.epoch == LAST {
+        let session = self.check(key, update.epoch)?;
+        session.conn = update.conn;
+        if update.epoch == LAST {
             return Ok((session.holder, Vec::new()));
         }
         let before = session.partitions.len();
-        for partition in asked.added {
+        for partition in update.added {
             if !session.partitions.contains(&partition) {
                 session.partitions.push(partition);
             }
         }
         // This includes partitions that were listed only to acknowledge records.
-        session.partitions.retain(|it| !asked.forgotten.contains(it));
+        session.partitions.retain(|it| !update.forgotten.contains(it));
         let (holder, partitions) = (session.holder, session.partitions.clone());
         self.partitions = self.partitions - before + partitions.len();
         Ok((holder, partitions))
     }
 
-    fn open(&mut self, key: &Key, asked: Asked) -> Result<(Holder, Vec<Partition>), ErrorCode> {
-        if asked.acknowledges {
+    fn open(
+        &mut self,
+        key: &MemberKey,
+        update: SessionUpdate,
+    ) -> Result<(Holder, Vec<Partition>), ErrorCode> {
+        if update.acknowledges {
             return Err(ErrorCode::INVALID_REQUEST);
         }
         if self.by_key.len() >= SHARE_SESSIONS_MAX
-            || self.partitions + asked.added.len() > SHARE_PARTITIONS_MAX
+            || self.partitions + update.added.len() > SHARE_PARTITIONS_MAX
         {
             return Err(limit_reached());
         }
         self.last_holder += 1;
         let holder = Holder(self.last_holder);
-        self.partitions += asked.added.len();
-        let partitions = asked.added;
+        self.partitions += update.added.len();
+        let partitions = update.added;
         let session =
-            Session { holder, conn: asked.conn, epoch: FIRST + 1, partitions: partitions.clone() };
+            Session { holder, conn: update.conn, epoch: FIRST + 1, partitions: partitions.clone() };
         self.by_key.insert(key.clone(), session);
         Ok((holder, partitions))
     }
 
-    pub fn acknowledge(&mut self, key: &Key, epoch: i32) -> Result<Holder, ErrorCode> {
+    pub fn acknowledge(&mut self, key: &MemberKey, epoch: i32) -> Result<Holder, ErrorCode> {
         match epoch {
             FIRST => Err(ErrorCode::INVALID_SHARE_SESSION_EPOCH),
             _ => self.check(key, epoch).map(|session| session.holder),
         }
     }
 
-    fn check(&mut self, key: &Key, epoch: i32) -> Result<&mut Session, ErrorCode> {
+    fn check(&mut self, key: &MemberKey, epoch: i32) -> Result<&mut Session, ErrorCode> {
         let session = self.by_key.get_mut(key).ok_or(ErrorCode::SHARE_SESSION_NOT_FOUND)?;
         if epoch != LAST {
             if epoch != session.epoch {
@@ -136,7 +140,7 @@ impl Sessions {
     }
 
     /// Moves a partition that had records to the end of its session's order.
-    pub fn served(&mut self, key: &Key, partition: Partition) {
+    pub fn served(&mut self, key: &MemberKey, partition: Partition) {
         let Some(session) = self.by_key.get_mut(key) else { return };
         if let Some(at) = session.partitions.iter().position(|it| *it == partition) {
             let served = session.partitions.remove(at);
@@ -144,7 +148,7 @@ impl Sessions {
         }
     }
 
-    pub fn end(&mut self, key: &Key) {
+    pub fn end(&mut self, key: &MemberKey) {
         if let Some(session) = self.by_key.remove(key) {
             self.partitions -= session.partitions.len();
         }

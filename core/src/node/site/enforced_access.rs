@@ -91,7 +91,7 @@ impl AccessCopy {
 }
 
 #[derive(Debug, Default)]
-pub(super) enum KnownAccess {
+pub(super) enum EnforcedAccess {
     #[default]
     Unread,
     Missing,
@@ -104,19 +104,19 @@ impl Node {
         // A site that is known to be closed does not even show its status without a login.
         let is_closed = || self.image.access().acls.iter().any(Acl::makes_administrator);
         match self.site.access {
-            KnownAccess::Unread => AccessState::Loading,
-            KnownAccess::Missing if self.site.controller_id().is_some() || is_closed() => {
+            EnforcedAccess::Unread => AccessState::Loading,
+            EnforcedAccess::Missing if self.site.controller_id().is_some() || is_closed() => {
                 AccessState::Loading
             }
-            KnownAccess::Missing => AccessState::Missing,
-            KnownAccess::Stored(_) => AccessState::Stored,
-            KnownAccess::Current => AccessState::Current,
+            EnforcedAccess::Missing => AccessState::Missing,
+            EnforcedAccess::Stored(_) => AccessState::Stored,
+            EnforcedAccess::Current => AccessState::Current,
         }
     }
 
     /// Returns the copy to store for the next start, or `None` until the gateway has caught up.
     pub fn access_copy(&self) -> Option<AccessCopy> {
-        (matches!(self.site.access, KnownAccess::Current) && !self.site.lost_administrator).then(
+        (matches!(self.site.access, EnforcedAccess::Current) && !self.site.lost_administrator).then(
             || AccessCopy {
                 store: self.log.store(),
                 index: self.site.applied,
@@ -166,8 +166,8 @@ impl Node {
         }
         let is_complete = is_alone || copy.is_some() || was_registered && !is_damaged;
         self.site.access = match is_complete {
-            true => KnownAccess::Stored(access),
-            false => KnownAccess::Missing,
+            true => EnforcedAccess::Stored(access),
+            false => EnforcedAccess::Missing,
         };
     }
 
@@ -175,7 +175,7 @@ impl Node {
     /// fetch them from. Its registration is queued after these changes.
     pub(super) fn repair_access(&mut self, now: Time) {
         let is_sole = self.site.quorum().is_some_and(|it| it.members().voters.len() == 1);
-        let KnownAccess::Stored(stored) = &self.site.access else { return };
+        let EnforcedAccess::Stored(stored) = &self.site.access else { return };
         let lost = if is_sole { difference(self.image.access(), stored) } else { Vec::new() };
         if !lost.is_empty() {
             log::warn!(
@@ -192,24 +192,24 @@ impl Node {
     /// Applies changes of users and ACLs before the next request.
     pub(in crate::node) fn follow_access(&mut self) {
         let has_caught_up =
-            !matches!(self.site.access, KnownAccess::Current) && self.heartbeat().is_some();
+            !matches!(self.site.access, EnforcedAccess::Current) && self.heartbeat().is_some();
         if has_caught_up {
-            self.site.access = KnownAccess::Current;
+            self.site.access = EnforcedAccess::Current;
         }
         let access = match &self.site.access {
-            KnownAccess::Unread | KnownAccess::Missing => return,
-            KnownAccess::Stored(access) => access,
-            KnownAccess::Current => self.image.access(),
+            EnforcedAccess::Unread | EnforcedAccess::Missing => return,
+            EnforcedAccess::Stored(access) => access,
+            EnforcedAccess::Current => self.image.access(),
         };
         let is_same = Arc::ptr_eq(access, self.rights.access());
         if has_caught_up || !is_same || self.cluster() != self.rights.cluster() {
             self.set_rights(access.clone());
         }
-        if matches!(self.site.access, KnownAccess::Stored(_))
+        if matches!(self.site.access, EnforcedAccess::Stored(_))
             && !self.rights.has_administrator()
             && self.site.controller_id().is_some_and(|node| node != self.settings.node)
         {
-            self.site.access = KnownAccess::Missing;
+            self.site.access = EnforcedAccess::Missing;
         }
     }
 
@@ -234,7 +234,7 @@ impl Node {
         // threads, so they must have the new permissions before a client can act on that response.
         self.outputs.retain(|output| !matches!(output, Output::Rights(_)));
         self.outputs.push_front(Output::Rights(self.rights.clone()));
-        self.connections.judge(&self.rights, &mut self.outputs);
+        self.connections.reauthorize(&self.rights, &mut self.outputs);
         self.with_fetches(|fetches, cx| fetches.reauthorize(cx));
         self.shares.end_waits();
     }
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_is_read_whole_or_not_at_all() {
+    fn a_copy_is_read_completely_or_not_at_all() {
         let copy = AccessCopy { store: [7; 16], index: 9, access: access(&[("ann", "a")]).into() };
         let bytes = copy.encode();
         assert!(bytes.starts_with(&[&[1][..], &[7; 16], b"\x09\x01\x12\x03ann"].concat()));

@@ -5,9 +5,9 @@
 //! The checks and their messages are those of Apache Kafka 4.3.1 (`FeatureControlManager`).
 
 use super::super::Node;
-use super::super::changes::{After, Ask, Then};
+use super::super::changes::{Continuation, ControllerRequest, OnApplied};
 use super::super::connections::Caller;
-use super::{GROUPS_LEVEL, SECOND_PROTOCOL_LEVEL, SHARES_LEVEL, STREAMS_LEVEL};
+use super::{GROUPS_LEVEL, SHARES_LEVEL, STREAMS_LEVEL, TRANSACTIONS_V2_LEVEL};
 use crate::metadata::Refusal;
 use crate::peer;
 use alloc::format;
@@ -28,7 +28,7 @@ const LEVEL_FEATURE: &str = "weir.level";
 
 /// Kafka's features: name, version, and the cluster level that enables that version.
 const KAFKA_FEATURES: [(&str, i16, u16); 4] = [
-    ("transaction.version", 2, SECOND_PROTOCOL_LEVEL), // KIP-890
+    ("transaction.version", 2, TRANSACTIONS_V2_LEVEL), // KIP-890
     ("group.version", 1, GROUPS_LEVEL),                // KIP-848
     ("share.version", 1, SHARES_LEVEL),                // KIP-932
     ("streams.version", 1, STREAMS_LEVEL),             // KIP-1071
@@ -50,7 +50,7 @@ struct Feature {
 }
 
 impl Node {
-    pub(in crate::node) fn tell_features(&self, response: &mut ApiVersionsResponse) {
+    pub(in crate::node) fn add_features(&self, response: &mut ApiVersionsResponse) {
         for Feature { name, min, max, current, .. } in self.features() {
             let supported =
                 SupportedFeatureKey { name: name.into(), min_version: min, max_version: max };
@@ -76,22 +76,26 @@ impl Node {
         match self.level_needed(caller, &request) {
             // A controller below level 7 does not support the request to raise the level.
             Ok(Some(level))
-                if !request.validate_only && self.controller_knows(level.max(GROUPS_LEVEL)) =>
+                if !request.validate_only && self.controller_supports(level.max(GROUPS_LEVEL)) =>
             {
-                self.ask(now, Ask::Level(level), After::Then(Then::Features(caller, request)));
+                self.call_controller(
+                    now,
+                    ControllerRequest::Level(level),
+                    Continuation::OnApplied(OnApplied::Features(caller, request)),
+                );
             }
-            _ => self.answer_update_features(caller, &request),
+            _ => self.respond_to_update_features(caller, &request),
         }
     }
 
     /// Responds once the controller has raised the cluster level, or could not.
-    pub(in crate::node) fn answer_update_features(
+    pub(in crate::node) fn respond_to_update_features(
         &mut self,
         caller: Caller,
         request: &UpdateFeaturesRequest,
     ) {
         let outcome = match self.level_needed(caller, request) {
-            Ok(Some(level)) if !request.validate_only || self.level_of_those_here() < level => {
+            Ok(Some(level)) if !request.validate_only || self.connected_level() < level => {
                 Err(failed(&format!(
                     "The feature requires cluster level {level}: every gateway must be connected \
                      and run a release that supports it."
@@ -109,9 +113,9 @@ impl Node {
                 };
                 response.results = request.feature_updates.iter().map(result).collect();
             }
-            Err(refusal) => {
+            Err(rejection) => {
                 (response.error_code, response.error_message) =
-                    (refusal.code, Some(refusal.message));
+                    (rejection.code, Some(rejection.message));
             }
         }
         self.counts.error(caller.api, response.error_code);
@@ -125,7 +129,7 @@ impl Node {
         caller: Caller,
         request: &UpdateFeaturesRequest,
     ) -> Result<Option<u16>, Refusal> {
-        if !self.asking(caller).may_cluster(Operation::Alter) {
+        if !self.permissions(caller).may_cluster(Operation::Alter) {
             let code = ErrorCode::CLUSTER_AUTHORIZATION_FAILED;
             return Err(Refusal::new(code, "Cluster authorization failed."));
         }

@@ -8,8 +8,8 @@
 //! The controller receives the client's identity and authorizes the request against the ACLs. If
 //! its release does not support ACLs, only requests from administrators are forwarded.
 
-use super::super::connections::{Answered, Caller, OF_PEERS, is_of_peer};
-use super::super::identity::{Identity, Standing};
+use super::super::connections::{Caller, Completion, PEER_BIT, is_peer_conn};
+use super::super::identity::{AccessLevel, Identity};
 use super::super::{Node, Output};
 use super::{ACCESS_LEVEL, TOOLS_LEVEL, TRANSACTIONS_LEVEL};
 use crate::peer::Message;
@@ -32,45 +32,45 @@ const ENDED_MASK: u32 = 0x3fff_ffff;
 
 /// A client's identity, as its gateway sends it to the controller.
 #[derive(Debug, Serialize, Deserialize)]
-struct Who {
-    principal: Named,
+struct ForwardedIdentity {
+    principal: ForwardedPrincipal,
     host: String,
     /// Whether the client has all permissions, according to its gateway.
     is_administrator: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-enum Named {
+enum ForwardedPrincipal {
     Anonymous,
     User(String),
     Gateway,
 }
 
-impl Who {
-    fn new(identity: &Identity) -> Who {
-        Who {
+impl ForwardedIdentity {
+    fn new(identity: &Identity) -> ForwardedIdentity {
+        ForwardedIdentity {
             principal: match &identity.principal {
-                Principal::Anonymous => Named::Anonymous,
-                Principal::User(name) => Named::User(name.as_ref().into()),
-                Principal::Gateway => Named::Gateway,
+                Principal::Anonymous => ForwardedPrincipal::Anonymous,
+                Principal::User(name) => ForwardedPrincipal::User(name.as_ref().into()),
+                Principal::Gateway => ForwardedPrincipal::Gateway,
             },
             host: identity.host.clone(),
-            is_administrator: identity.standing == Standing::Administrator,
+            is_administrator: identity.access_level == AccessLevel::Administrator,
         }
     }
 
     fn identity(self) -> Identity {
         Identity {
             principal: match self.principal {
-                Named::Anonymous => Principal::Anonymous,
-                Named::User(name) => Principal::User(name.into()),
-                Named::Gateway => Principal::Gateway,
+                ForwardedPrincipal::Anonymous => Principal::Anonymous,
+                ForwardedPrincipal::User(name) => Principal::User(name.into()),
+                ForwardedPrincipal::Gateway => Principal::Gateway,
             },
             host: self.host,
             encrypted: true,
-            standing: match self.is_administrator {
-                true => Standing::Administrator,
-                false => Standing::Client,
+            access_level: match self.is_administrator {
+                true => AccessLevel::Administrator,
+                false => AccessLevel::Client,
             },
         }
     }
@@ -93,7 +93,7 @@ impl Forwarded {
     /// Returns the id of a peer's current virtual connection.
     fn conn_of(&self, peer: NodeId) -> ConnId {
         let ended = self.ended.get(&peer).copied().unwrap_or(0) & ENDED_MASK;
-        ConnId(OF_PEERS | u64::from(ended) << 32 | u64::from(peer.0.unsigned_abs()))
+        ConnId(PEER_BIT | u64::from(ended) << 32 | u64::from(peer.0.unsigned_abs()))
     }
 }
 
@@ -122,7 +122,7 @@ pub(in crate::node) fn is_for_controller(api: ApiKey) -> bool {
 
 impl Node {
     /// Whether the controller's release supports this API.
-    pub(in crate::node) fn is_known_to_controller(&self, api: ApiKey) -> bool {
+    pub(in crate::node) fn controller_supports_api(&self, api: ApiKey) -> bool {
         let controller = self.site.controller_id().and_then(|it| self.site.peers.get(&it));
         let level = match api {
             ApiKey::AlterClientQuotas => TOOLS_LEVEL,
@@ -136,10 +136,10 @@ impl Node {
 
     /// Whether the controller's release supports transactions.
     pub(in crate::node) fn controller_has_transactions(&self) -> bool {
-        self.controller_knows(TRANSACTIONS_LEVEL)
+        self.controller_supports(TRANSACTIONS_LEVEL)
     }
 
-    pub(in crate::node) fn controller_knows(&self, level: u16) -> bool {
+    pub(in crate::node) fn controller_supports(&self, level: u16) -> bool {
         let controller = self.site.controller_id().and_then(|it| self.site.peers.get(&it));
         controller.is_none_or(|it| it.version >= level)
     }
@@ -166,26 +166,26 @@ impl Node {
         }
         for (_, caller, frame) in core::mem::take(&mut self.site.forwarded.parked) {
             if controller == me {
-                self.answer_frame(now, caller, &frame);
+                self.dispatch_frame(now, caller, &frame);
                 continue;
             }
-            self.ask_peer(controller, caller, frame);
+            self.forward_to_peer(controller, caller, frame);
         }
     }
 
     /// Sends a request to a peer on a client's behalf. The response goes to the client's
     /// connection.
-    pub(in crate::node) fn ask_peer(&mut self, peer: NodeId, caller: Caller, frame: Bytes) {
+    pub(in crate::node) fn forward_to_peer(&mut self, peer: NodeId, caller: Caller, frame: Bytes) {
         let version = self.site.peers.get(&peer).map_or(0, |hello| hello.version);
         let identity = self.connections.identity(caller).cloned();
-        let identity = identity.unwrap_or_else(|| Identity::nobody(&self.rights));
+        let identity = identity.unwrap_or_else(|| Identity::unknown(&self.rights));
         let message = match version >= ACCESS_LEVEL {
             true => {
-                let who = postcard::to_allocvec(&Who::new(&identity));
+                let who = postcard::to_allocvec(&ForwardedIdentity::new(&identity));
                 let who = who.expect("a name has no type that postcard lacks");
                 Message::ClientRequest(who.into(), Vec::from([frame]))
             }
-            false if identity.standing == Standing::Administrator => Message::Request(frame),
+            false if identity.access_level == AccessLevel::Administrator => Message::Request(frame),
             false => {
                 log::warn!(
                     "{} from {:?} is refused: the controller (gateway {}) runs an older release \
@@ -198,7 +198,7 @@ impl Node {
             }
         };
         self.site.forwarded.sent.entry(peer).or_default().push_back(caller);
-        self.tell_peer(peer, message);
+        self.send_to_peer(peer, message);
     }
 
     pub(super) fn expire_parked(&mut self, now: Time) {
@@ -238,12 +238,12 @@ impl Node {
     ) {
         let conn = self.site.forwarded.conn_of(from);
         // The peer expects a response to every request, even a malformed one.
-        let who = postcard::from_bytes::<Who>(who)
-            .map_or_else(|_| Identity::nobody(&self.rights), |who| who.identity());
+        let who = postcard::from_bytes::<ForwardedIdentity>(who)
+            .map_or_else(|_| Identity::unknown(&self.rights), |who| who.identity());
         self.on_request(now, conn, frame, Some(who));
     }
 
-    pub(super) fn on_forwarded_answer(&mut self, from: NodeId, frame: Bytes) {
+    pub(super) fn on_forwarded_response(&mut self, from: NodeId, frame: Bytes) {
         let sent = self.site.forwarded.sent.get_mut(&from);
         let Some(caller) = sent.and_then(VecDeque::pop_front) else { return };
         // An empty response means that the peer would have closed the connection.
@@ -252,10 +252,10 @@ impl Node {
         }
         let size = (frame.len() as u32).to_be_bytes();
         let frame = Frame(Vec::from([Bytes::copy_from_slice(&size), frame]));
-        self.connections.answer(
+        self.connections.complete(
             caller.conn,
             caller.sequence,
-            Answered::Reply(frame),
+            Completion::Reply(frame),
             &mut self.outputs,
         );
     }
@@ -265,11 +265,11 @@ impl Node {
 pub(in crate::node) fn to_peer(output: Output) -> Output {
     let peer = |conn: ConnId| NodeId(conn.0 as u32 as i32);
     match output {
-        Output::Reply { conn, frame } if is_of_peer(conn) => {
+        Output::Reply { conn, frame } if is_peer_conn(conn) => {
             let bytes: Vec<u8> = frame.0.iter().flatten().copied().skip(4).collect();
             Output::Send { to: peer(conn), message: Message::Response(bytes.into()) }
         }
-        Output::Close { conn } | Output::NoReply { conn } if is_of_peer(conn) => {
+        Output::Close { conn } | Output::NoReply { conn } if is_peer_conn(conn) => {
             Output::Send { to: peer(conn), message: Message::Response(Bytes::new()) }
         }
         other => other,

@@ -10,17 +10,17 @@ use weir_protocol::types::Time;
 
 /// The time to wait for the other gateways. They register within one heartbeat of the first
 /// election.
-const OTHERS_MS: u64 = 5_000;
+const JOIN_WAIT_MS: u64 = 5_000;
 
 impl Node {
     /// Finishes startup if this gateway is registered, and either all voters are too or the wait
     /// has expired.
-    pub(super) fn enter(&mut self, now: Time) {
+    pub(super) fn try_join(&mut self, now: Time) {
         let own = self.image.broker(self.settings.node);
         if !own.is_some_and(|own| own.incarnation == self.site.incarnation && !own.fenced) {
             return;
         }
-        let by = *self.site.serve_by.get_or_insert(now.plus_ms(OTHERS_MS));
+        let by = *self.site.serve_by.get_or_insert(now.plus_ms(JOIN_WAIT_MS));
         if self.is_starting() && (now >= by || self.has_all_voters(now)) {
             self.on_joined(now);
         }

@@ -37,7 +37,7 @@ impl Node {
     pub(super) fn renew_lease(&mut self, now: Time, from: NodeId) {
         if self.site.controller_id() == Some(from) {
             self.site.lease.in_touch = now;
-            self.keep_lease(now);
+            self.check_lease(now);
         }
     }
 
@@ -52,7 +52,7 @@ impl Node {
     }
 
     /// Whether a request looks up leaders or coordinators while this gateway is cut off.
-    pub(in crate::node) fn lacks_way(&self, api: ApiKey) -> bool {
+    pub(in crate::node) fn is_lookup_while_cut_off(&self, api: ApiKey) -> bool {
         use ApiKey::{DescribeTopicPartitions, FindCoordinator, Metadata};
         self.replicas.cut_off && matches!(api, Metadata | FindCoordinator | DescribeTopicPartitions)
     }
@@ -65,7 +65,7 @@ impl Node {
 
     /// Updates whether this gateway is cut off. Must run before any input is handled, because the
     /// process may have been suspended.
-    pub(in crate::node) fn keep_lease(&mut self, now: Time) {
+    pub(in crate::node) fn check_lease(&mut self, now: Time) {
         if self.site.leads() || !self.start.is_joined() {
             self.site.lease.in_touch = now;
         }
@@ -86,6 +86,6 @@ impl Node {
             self.coordinate(now, number);
             self.wake_fetches(number);
         }
-        self.tell_successors(now);
+        self.release_metadata_requests(now);
     }
 }

@@ -21,17 +21,17 @@ impl Node {
         if self.phase != Phase::Serving || !others {
             return self.stop(now);
         }
-        if !self.site.asks.stopping {
+        if !self.site.requests.stopping {
             log::info!("stopping: handing leadership to the other gateways");
-            self.site.asks.stopping = true;
+            self.site.requests.stopping = true;
             self.site.leave_by = Some(now.plus_ms(LEAVE_MS));
-            self.site.asks.hurry();
+            self.site.requests.expedite_heartbeat();
         }
     }
 
     pub(super) fn leave(&mut self, now: Time) {
         let Some(leave_by) = self.site.leave_by else { return };
-        let may_stop = self.site.asks.may_stop;
+        let may_stop = self.site.requests.may_stop;
         if may_stop || leave_by <= now {
             if !may_stop {
                 log::warn!(

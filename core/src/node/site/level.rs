@@ -43,7 +43,7 @@ use alloc::vec::Vec;
 use weir_log::OpenError;
 use weir_protocol::types::{Nanos, NodeId, Time};
 
-const LOOK_EVERY_MS: u64 = 500;
+const CHECK_EVERY_MS: u64 = 500;
 
 /// The level at which replicas request and serve lost ranges.
 pub(in crate::node) const RANGES_LEVEL: u16 = 2;
@@ -58,7 +58,7 @@ pub(in crate::node) const ACCESS_LEVEL: u16 = 4;
 pub(in crate::node) const TRANSACTIONS_LEVEL: u16 = 5;
 
 /// The level that enables transaction protocol version 2.
-pub(in crate::node) const SECOND_PROTOCOL_LEVEL: u16 = 6;
+pub(in crate::node) const TRANSACTIONS_V2_LEVEL: u16 = 6;
 
 /// The level that enables consumer groups (KIP-848).
 pub(in crate::node) const GROUPS_LEVEL: u16 = 7;
@@ -99,7 +99,7 @@ impl Node {
         self.image.level().max(self.site.level.proposed.unwrap_or_default())
     }
 
-    pub(super) fn tend_level(&mut self, now: Time) {
+    pub(super) fn maintain_level(&mut self, now: Time) {
         let is_highest = self.image.level() >= self.settings.release.level;
         let waits = is_highest || now < self.site.level.next || !self.changes.is_idle();
         if !self.site.leads() || waits {
@@ -112,7 +112,7 @@ impl Node {
             (Some((known, since)), Some(level)) if known == level => since,
             _ => now,
         };
-        let next = now.plus_ms(LOOK_EVERY_MS);
+        let next = now.plus_ms(CHECK_EVERY_MS);
         let known = all.map(|level| (level, since));
         let due = all.filter(|_| since + self.settings.release.settle <= now);
         self.site.level = Level { next, known, proposed: due };
@@ -121,14 +121,14 @@ impl Node {
                 "every gateway supports cluster level {level}: raising the cluster to that level. \
                  Older releases can no longer join"
             );
-            self.name_peers();
+            self.publish_peers();
             self.change(now, Change::Record(Record::Level { level }));
         }
     }
 
     /// Raises the cluster to the level that a request needs, if all gateways are connected and
     /// support it. Otherwise the request is rejected when it is decided.
-    pub(in crate::node) fn want_level(&mut self, now: Time, level: u16) {
+    pub(in crate::node) fn require_level(&mut self, now: Time, level: u16) {
         if !self.site.leads() || self.level() >= level {
             return;
         }
@@ -139,7 +139,7 @@ impl Node {
              can no longer join"
         );
         self.site.level.proposed = Some(level);
-        self.name_peers();
+        self.publish_peers();
         self.change(now, Change::Record(Record::Level { level }));
     }
 
@@ -151,11 +151,11 @@ impl Node {
         let members = members.all().chain(&members.demoted).map(|member| member.node);
         let registered = self.image.brokers().map(|broker| broker.node);
         let is_here = |node: NodeId| node == me || self.site.is_connected(node);
-        members.chain(registered).all(is_here).then(|| self.level_of_those_here())
+        members.chain(registered).all(is_here).then(|| self.connected_level())
     }
 
     /// Returns the highest level that this gateway and all connected peers support.
-    pub(in crate::node) fn level_of_those_here(&self) -> u16 {
+    pub(in crate::node) fn connected_level(&self) -> u16 {
         let own = self.settings.release.level;
         self.site.peers.values().map(|hello| hello.version).fold(own, u16::min)
     }
@@ -164,13 +164,13 @@ impl Node {
     /// again.
     pub(super) fn forget_proposed_level(&mut self) {
         if core::mem::take(&mut self.site.level).proposed.is_some() {
-            self.name_peers();
+            self.publish_peers();
         }
     }
 
     /// Whether a peer supports the required level. One that does not was in its handshake when the
     /// level was raised, and the driver is told to disconnect it.
-    pub(super) fn is_understood_by(&mut self, node: NodeId, version: u16) -> bool {
+    pub(super) fn supports_level(&mut self, node: NodeId, version: u16) -> bool {
         let level = self.level();
         if version < level {
             log::warn!(
@@ -178,7 +178,7 @@ impl Node {
                  {level}: upgrade that gateway",
                 node.0
             );
-            self.name_peers();
+            self.publish_peers();
         }
         version >= level
     }
@@ -186,7 +186,11 @@ impl Node {
     /// Decodes the records of an entry, and stops the node if this release cannot read them.
     /// Skipping them would give it a different image than the other gateways, and make it drop data
     /// that it does not know about.
-    pub(super) fn understand(&mut self, position: Position, payload: &[u8]) -> Option<Vec<Record>> {
+    pub(super) fn decode_entry(
+        &mut self,
+        position: Position,
+        payload: &[u8],
+    ) -> Option<Vec<Record>> {
         let known = self.settings.release.level;
         let newer = |record: &Record| matches!(record, Record::Level { level } if *level > known);
         let records = super::records(position, payload);

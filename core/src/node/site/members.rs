@@ -21,7 +21,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use weir_protocol::types::{NodeId, Time};
 
-const LOOK_EVERY_MS: u64 = 500;
+const CHECK_EVERY_MS: u64 = 500;
 /// The time for which the old store must be silent. It spans several broker sessions, so that a
 /// misconfigured gateway is rejected rather than accepted.
 const SILENT_MS: u64 = 10_000;
@@ -30,28 +30,28 @@ const SILENT_MS: u64 = 10_000;
 type Peers = BTreeMap<NodeId, Hello>;
 
 #[derive(Debug, Default)]
-pub(super) struct Tended {
+pub(super) struct Membership {
     next: Time,
     /// The connected stores that differ from the recorded ones, and when each was first seen.
     replaced: BTreeMap<NodeId, (Directory, Time)>,
 }
 
 impl Node {
-    pub(super) fn tend_members(&mut self, now: Time) {
-        if !self.site.leads() || now < self.site.tended.next {
+    pub(super) fn maintain_members(&mut self, now: Time) {
+        if !self.site.leads() || now < self.site.membership.next {
             return;
         }
-        self.site.tended.next = now.plus_ms(LOOK_EVERY_MS);
+        self.site.membership.next = now.plus_ms(CHECK_EVERY_MS);
         let Some(quorum) = &self.site.quorum else { return };
         let status = quorum.status(now);
-        let seen = self.site.tended.seen_replaced(now, &self.site.peers, &status);
+        let seen = self.site.membership.seen_replaced(now, &self.site.peers, &status);
         if status.members.is_changing() {
             return;
         }
-        if let Some(record) = self.site.tended.new_intent(now, &self.image, &status, &seen) {
+        if let Some(record) = self.site.membership.new_intent(now, &self.image, &status, &seen) {
             return self.change(now, Change::Record(record));
         }
-        let step = self.site.tended.next_step(now, &self.image, &self.site.peers, &status);
+        let step = self.site.membership.next_step(now, &self.image, &self.site.peers, &status);
         if let (Some(step), Some(quorum)) = (step, &mut self.site.quorum) {
             match step.take(quorum, now) {
                 Ok(()) => log::info!("metadata quorum: {step:?}"),
@@ -63,7 +63,7 @@ impl Node {
     }
 }
 
-impl Tended {
+impl Membership {
     /// Returns the applicant stores that are connected, and records when each was first seen.
     fn seen_replaced(&mut self, now: Time, peers: &Peers, status: &Status) -> Vec<Member> {
         let applicants = status.applicants.iter().copied();
@@ -72,12 +72,12 @@ impl Tended {
             hello.is_some_and(|hello| hello.directory == it.directory.0)
         });
         let seen: Vec<Member> = connected.collect();
-        let tended = &mut self.replaced;
-        tended.retain(|node, (directory, _)| {
+        let membership = &mut self.replaced;
+        membership.retain(|node, (directory, _)| {
             seen.contains(&Member { node: *node, directory: *directory })
         });
         for member in &seen {
-            tended.entry(member.node).or_insert((member.directory, now));
+            membership.entry(member.node).or_insert((member.directory, now));
         }
         seen
     }
@@ -106,9 +106,9 @@ impl Tended {
         let mut lost = seen.iter().filter(|it| members.majority_counts(it.node) && !intended(it));
         let silent = |it: &&Member| {
             let since = self.replaced.get(&it.node).map_or(now, |(_, since)| *since);
-            let heard = status.replicas.iter().find(|old| old.node == it.node);
-            let heard = heard.and_then(|old| old.last_fetch).unwrap_or(since);
-            since.max(heard).plus_ms(SILENT_MS) <= now
+            let last_seen = status.replicas.iter().find(|old| old.node == it.node);
+            let last_seen = last_seen.and_then(|old| old.last_fetch).unwrap_or(since);
+            since.max(last_seen).plus_ms(SILENT_MS) <= now
         };
         let lost = lost.find(silent)?;
         log::warn!(
@@ -144,11 +144,11 @@ impl Tended {
             return Some(MemberStep::Promote(ready));
         }
         let is_gone = |it: &&Member| {
-            let heard = status.replicas.iter().find(|replica| replica.node == it.node);
-            let heard = heard.and_then(|replica| replica.last_fetch);
+            let last_seen = status.replicas.iter().find(|replica| replica.node == it.node);
+            let last_seen = last_seen.and_then(|replica| replica.last_fetch);
             image.broker(it.node).is_none()
                 && !peers.contains_key(&it.node)
-                && heard.is_none_or(|heard| heard.plus_ms(SILENT_MS) <= now)
+                && last_seen.is_none_or(|last_seen| last_seen.plus_ms(SILENT_MS) <= now)
         };
         members.observers.iter().find(is_gone).map(|gone| MemberStep::Forget(gone.node))
     }

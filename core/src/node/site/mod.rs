@@ -47,14 +47,14 @@ pub use enforced_access::{AccessCopy, AccessState};
 pub(super) use forward::{is_for_controller, to_peer};
 pub use level::Release;
 pub(super) use level::{
-    ACCESS_LEVEL, GROUPS_LEVEL, RANGES_LEVEL, SECOND_PROTOCOL_LEVEL, SHARES_LEVEL, STREAMS_LEVEL,
-    TOOLS_LEVEL, TRANSACTIONS_LEVEL,
+    ACCESS_LEVEL, GROUPS_LEVEL, RANGES_LEVEL, SHARES_LEVEL, STREAMS_LEVEL, TOOLS_LEVEL,
+    TRANSACTIONS_LEVEL, TRANSACTIONS_V2_LEVEL,
 };
-pub(super) use quorum_store::{Found, PARTITIONS};
+pub(super) use quorum_store::{PARTITIONS, Replayed};
 pub use renumber::renumber;
 pub use rollback::History;
 pub use status::SiteStatus;
-pub(super) use voter_changes::{Vote, Votes};
+pub(super) use voter_changes::{VoterChange, VoterChanges};
 
 /// The metadata log is replaced by a snapshot once it is this many times the snapshot's size, but
 /// never while it is below the floor. Replaying such a short log at startup is too cheap to justify
@@ -66,13 +66,13 @@ const SNAPSHOT_FLOOR_BYTES: u64 = 1 << 20;
 pub(super) struct Site {
     node: NodeId,
     /// The quorum's records, collected during replay.
-    pub found: Found,
-    access: enforced_access::KnownAccess,
+    pub found: Replayed,
+    access: enforced_access::EnforcedAccess,
     /// The copy from an earlier run, until the log has been replayed.
     access_copy: Option<AccessCopy>,
     /// Whether damage has left users or ACLs without an administrator, and there is no copy.
     lost_administrator: bool,
-    ledger: quorum_store::Ledger,
+    quorum_store: quorum_store::QuorumStore,
     quorum: Option<Quorum>,
     /// Present while this gateway leads the quorum.
     pub controller: Option<Controller>,
@@ -83,17 +83,17 @@ pub(super) struct Site {
     /// The connected peers.
     peers: BTreeMap<NodeId, Hello>,
     /// The time of the last message from each peer.
-    heard: BTreeMap<NodeId, Time>,
+    last_seen: BTreeMap<NodeId, Time>,
     lease: lease::Lease,
     /// The latest time at which this gateway stops, once it is shutting down.
     leave_by: Option<Time>,
-    asks: controller_requests::Asks,
+    requests: controller_requests::ControllerRequests,
     forwarded: forward::Forwarded,
     successors: successor::Successors,
-    tended: members::Tended,
+    membership: members::Membership,
     level: level::Level,
     /// The request waiting for a voter change, if any.
-    pub votes: Votes,
+    pub voter_changes: VoterChanges,
     /// The last known controller.
     controller_before: Option<NodeId>,
     /// The time at which startup stops waiting for the other gateways.
@@ -105,8 +105,14 @@ pub(super) struct Site {
 
 impl Site {
     pub fn new(node: NodeId, incarnation: [u8; 16]) -> Site {
-        let asks = controller_requests::Asks::new(incarnation);
-        Site { node, incarnation, asks, snapshot_above: SNAPSHOT_FLOOR_BYTES, ..Site::default() }
+        let requests = controller_requests::ControllerRequests::new(incarnation);
+        Site {
+            node,
+            incarnation,
+            requests,
+            snapshot_above: SNAPSHOT_FLOOR_BYTES,
+            ..Site::default()
+        }
     }
 
     /// Returns the next deadline. `decides`: no change is in progress, so the controller can run
@@ -115,7 +121,7 @@ impl Site {
         let quorum = self.quorum.as_ref().and_then(Quorum::deadline);
         let controller = self.controller.as_ref().filter(|_| decides);
         let controller = controller.map(|it| it.deadline(image));
-        let beat = self.beats(image).then(|| self.asks.deadline());
+        let beat = self.needs_heartbeats(image).then(|| self.requests.deadline());
         let serve = self.serve_by.filter(|_| starting);
         let waiting = [self.forwarded.deadline(), self.successors.deadline()];
         let others = [quorum, controller, beat, self.leave_by, serve];
@@ -128,9 +134,9 @@ impl Site {
 
     /// Whether this gateway must send heartbeats. The controller's own gateway needs none once it
     /// is registered.
-    fn beats(&self, image: &Image) -> bool {
+    fn needs_heartbeats(&self, image: &Image) -> bool {
         let joined = |own: &Broker| own.incarnation == self.incarnation && !own.fenced;
-        let needless = self.leads() && !self.asks.stopping;
+        let needless = self.leads() && !self.requests.stopping;
         self.quorum.is_some() && !(needless && image.broker(self.node).is_some_and(joined))
     }
 
@@ -201,7 +207,7 @@ impl Node {
             Ok(quorum) => self.site.quorum = Some(quorum),
             Err(error) => log::error!("this gateway cannot join the metadata quorum: {error}"),
         }
-        self.name_peers();
+        self.publish_peers();
         self.poll_quorum(now);
     }
 
@@ -212,9 +218,9 @@ impl Node {
             any = true;
             match output {
                 quorum::Output::Persist { token, what } => {
-                    self.site.ledger.wall_ms = self.clock.wall_ms(now);
+                    self.site.quorum_store.wall_ms = self.clock.wall_ms(now);
                     let log = &mut self.log;
-                    if let Err(error) = self.site.ledger.persist(now, log, token, &what) {
+                    if let Err(error) = self.site.quorum_store.persist(now, log, token, &what) {
                         log::error!("cannot write the metadata log: {error:?}");
                     }
                 }
@@ -229,7 +235,7 @@ impl Node {
                 }
                 quorum::Output::Restore(snapshot) => {
                     let position = Position { term: 1, ..snapshot.position };
-                    let Some(records) = self.understand(position, &snapshot.payload) else {
+                    let Some(records) = self.decode_entry(position, &snapshot.payload) else {
                         continue;
                     };
                     let empty = Image::new(self.image.own_defaults().clone());
@@ -261,13 +267,13 @@ impl Node {
             return;
         }
         self.site.controller_before = controller;
-        self.fail_asks(now, |asked| Some(asked) != controller);
-        self.site.asks.hurry();
+        self.fail_controller_requests(now, |requested| Some(requested) != controller);
+        self.site.requests.expedite_heartbeat();
         self.forward_parked(now);
     }
 
     pub(super) fn on_quorum_durable(&mut self, now: Time) {
-        if let Some(token) = self.site.ledger.durable(now, &mut self.log)
+        if let Some(token) = self.site.quorum_store.durable(now, &mut self.log)
             && let Some(quorum) = &mut self.site.quorum
         {
             quorum.durable(now, token);
@@ -276,7 +282,7 @@ impl Node {
     }
 
     fn on_committed(&mut self, now: Time, position: Position, payload: &Bytes) {
-        let Some(records) = self.understand(position, payload) else { return };
+        let Some(records) = self.decode_entry(position, payload) else { return };
         let mut deleted = Vec::new();
         for record in &records {
             if let Record::TopicDeleted { id } = record {
@@ -288,7 +294,7 @@ impl Node {
         self.follow_image(now, &records, &deleted);
         self.on_applied(now, position);
         self.after_applied(now, position.index);
-        self.tell_successors(now);
+        self.release_metadata_requests(now);
         self.take_snapshot();
     }
 
@@ -312,12 +318,12 @@ impl Node {
                 Record::TopicDefault { .. } => {
                     topics.extend(self.image.topics().map(|topic| topic.id));
                 }
-                Record::Level { .. } => self.name_peers(),
+                Record::Level { .. } => self.publish_peers(),
                 _ => {}
             }
         }
         for topic in &topics {
-            self.make_known(now, *topic);
+            self.configure_topic(now, *topic);
         }
         for (topic, index) in partitions.into_iter().filter(|(topic, _)| !topics.contains(topic)) {
             let topic = self.image.topic_by_id(topic);
@@ -334,26 +340,26 @@ impl Node {
         self.set_throttles();
     }
 
-    fn make_all_known(&mut self, now: Time) {
+    fn configure_all_topics(&mut self, now: Time) {
         let topics: Vec<TopicId> = self.image.topics().map(|topic| topic.id).collect();
         for topic in topics {
-            self.make_known(now, topic);
+            self.configure_topic(now, topic);
         }
     }
 
     fn follow_gateways(&mut self, now: Time) {
         self.on_own_state();
-        self.enter(now);
+        self.try_join(now);
         self.on_brokers_changed(now);
         self.repair(now);
-        self.name_peers();
+        self.publish_peers();
     }
 
     /// Updates the rest of the node after a snapshot has replaced the image.
     fn follow_snapshot(&mut self, now: Time, before: &Image) {
         let gone = |topic: &&metadata::Topic| self.image.topic_by_id(topic.id).is_none();
         let deleted: Vec<metadata::Topic> = before.topics().filter(gone).cloned().collect();
-        self.make_all_known(now);
+        self.configure_all_topics(now);
         self.follow_gateways(now);
         if !deleted.is_empty() {
             self.on_topics_deleted(now, &deleted);
@@ -362,7 +368,7 @@ impl Node {
     }
 
     /// Tells the driver which peers to connect to.
-    fn name_peers(&mut self) {
+    fn publish_peers(&mut self) {
         let me = self.settings.node;
         let others = self.image.brokers().filter(|broker| broker.node != me);
         let addresses = others.map(|broker| (broker.node, broker.peer.clone())).collect();
@@ -376,7 +382,7 @@ impl Node {
         let own = self.image.broker(self.settings.node);
         let Some(own) = own.filter(|own| own.incarnation == self.site.incarnation) else { return };
         if own.fenced {
-            self.site.asks.hurry();
+            self.site.requests.expedite_heartbeat();
         }
     }
 
@@ -387,7 +393,7 @@ impl Node {
             node: own.node,
             epoch: own.epoch,
             applied: self.site.applied,
-            stopping: self.site.asks.stopping,
+            stopping: self.site.requests.stopping,
         })
     }
 
@@ -396,8 +402,8 @@ impl Node {
         log::debug!("this gateway is now the controller (term {term})");
         let settings = metadata::controller::Settings::new(self.settings.node);
         let mut controller = Controller::new(now, settings, &self.image);
-        for (node, heard) in &self.site.heard {
-            controller.heard_before(now, *node, *heard);
+        for (node, last_seen) in &self.site.last_seen {
+            controller.heard_before(now, *node, *last_seen);
         }
         self.site.controller = Some(controller);
         // Requests may have queued up since the election. They go after the repairs: this gateway's
@@ -419,7 +425,7 @@ impl Node {
             self.changes.queue.extend(waiting);
         }
         self.next_change(now);
-        self.site.asks.hurry();
+        self.site.requests.expedite_heartbeat();
         self.forward_parked(now);
     }
 
@@ -427,8 +433,8 @@ impl Node {
         self.site.controller = None;
         self.forget_proposed_level();
         self.on_deposed(now);
-        let votes = self.site.votes.drain(self.site.quorum.as_ref());
-        for caller in self.changes.drain().into_iter().chain(votes) {
+        let voter_changes = self.site.voter_changes.drain(self.site.quorum.as_ref());
+        for caller in self.changes.drain().into_iter().chain(voter_changes) {
             self.close(caller);
         }
     }
@@ -454,7 +460,7 @@ impl Node {
     fn take_snapshot(&mut self) {
         let view = self.log.partition(PartitionNumber::METADATA);
         let log_bytes = view.map_or(0, |view| view.bytes);
-        if log_bytes <= self.site.snapshot_above || self.site.ledger.takes_snapshot() {
+        if log_bytes <= self.site.snapshot_above || self.site.quorum_store.is_writing_snapshot() {
             return;
         }
         let Some(quorum) = &mut self.site.quorum else { return };
@@ -476,20 +482,20 @@ impl Node {
         if due.is_some_and(|due| due <= now) && self.changes.is_idle() {
             self.change(now, Change::Tick);
         }
-        self.tend_members(now);
-        self.tend_level(now);
+        self.maintain_members(now);
+        self.maintain_level(now);
         self.expire_parked(now);
-        self.tell_successors(now);
+        self.release_metadata_requests(now);
         self.beat(now);
-        self.tell_tls_address(now);
+        self.publish_tls_address(now);
         self.leave(now);
         if self.is_starting() && self.site.serve_by.is_some_and(|by| by <= now) {
-            self.enter(now);
+            self.try_join(now);
         }
     }
 }
 
-pub(super) fn make_known(log: &mut Log, policy: weir_log::Policy) {
+pub(super) fn configure_partitions(log: &mut Log, policy: weir_log::Policy) {
     for partition in PARTITIONS {
         log.set_partition(partition, policy);
     }

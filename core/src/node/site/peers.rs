@@ -1,6 +1,6 @@
 //! Messages from and to the other gateways of the site.
 
-use super::super::changes::{Ask, Asker};
+use super::super::changes::{ControllerRequest, Requester};
 use super::super::{Node, Output};
 use super::Site;
 use crate::peer::Message;
@@ -23,29 +23,29 @@ impl Site {
 
 impl Node {
     pub(in crate::node) fn on_peer_up(&mut self, now: Time, node: NodeId, hello: Hello) {
-        if !self.is_understood_by(node, hello.version) {
+        if !self.supports_level(node, hello.version) {
             return;
         }
         self.site.peers.insert(node, hello);
-        self.site.successors.is_back(node);
+        self.site.successors.on_reconnected(node);
         self.on_replica_peer_up(now, node);
-        self.site.asks.hurry();
+        self.site.requests.expedite_heartbeat();
         self.forward_parked(now);
-        self.tell_successors(now);
+        self.release_metadata_requests(now);
     }
 
     pub(in crate::node) fn on_peer_down(&mut self, now: Time, node: NodeId) {
         self.site.peers.remove(&node);
-        self.site.successors.hung_up(now, node);
+        self.site.successors.on_disconnected(now, node);
         if let Some(controller) = &mut self.site.controller {
             controller.disconnected(now, node);
         }
         self.on_replica_peer_down(now, node);
-        self.fail_asks(now, |controller| controller == node);
+        self.fail_controller_requests(now, |controller| controller == node);
         self.fail_forwarded(node);
     }
 
-    pub(in crate::node) fn tell_peer(&mut self, to: NodeId, message: Message) {
+    pub(in crate::node) fn send_to_peer(&mut self, to: NodeId, message: Message) {
         self.outputs.push_back(Output::Send { to, message });
     }
 
@@ -53,11 +53,11 @@ impl Node {
         if !self.site.is_connected(from) {
             return;
         }
-        self.hear(now, from);
+        self.note_alive(now, from);
         match message {
             Message::Ping => {}
             Message::Quorum(bytes) => {
-                if let Some(message) = said(from, &bytes)
+                if let Some(message) = decode(from, &bytes)
                     && let Some(quorum) = &mut self.site.quorum
                 {
                     quorum.handle(now, from, message);
@@ -65,30 +65,31 @@ impl Node {
                 }
             }
             Message::Ask(bytes) => {
-                if let Some((id, ask)) = sound(from, Ask::decode(&bytes))
+                if let Some((id, controller_request)) =
+                    well_formed(from, ControllerRequest::decode(&bytes))
                     && self.site.leads()
                 {
-                    self.asked(now, Asker::Peer(from, id), ask);
+                    self.on_gateway_request(now, Requester::Peer(from, id), controller_request);
                 }
             }
             Message::Told(bytes) => {
-                if let Some((id, told)) = said(from, &bytes) {
-                    self.on_told(now, from, id, told);
+                if let Some((id, response)) = decode(from, &bytes) {
+                    self.on_controller_response(now, from, id, response);
                 }
             }
             Message::Fetch(bytes) => {
-                if let Some((number, fetch)) = sound(from, Fetch::decode(&bytes)) {
+                if let Some((number, fetch)) = well_formed(from, Fetch::decode(&bytes)) {
                     self.on_replica_fetch(now, from, number, fetch);
                 }
             }
             Message::Records(head, records) => {
-                if let Some(said) = said(from, &head) {
+                if let Some(response) = decode(from, &head) {
                     let records = records.into_iter().next().unwrap_or_default();
-                    self.on_replica_answer(now, from, said, records);
+                    self.on_replica_response(now, from, response, records);
                 }
             }
             Message::RangeFetch(bytes) => {
-                if let Some((number, fetch)) = said(from, &bytes) {
+                if let Some((number, fetch)) = decode(from, &bytes) {
                     let Node { image, log, replicas, repair_server, outputs, .. } = self;
                     outputs.extend(
                         repair_server.on_request(image, log, replicas, from, number, fetch),
@@ -96,9 +97,9 @@ impl Node {
                 }
             }
             Message::Range(head, records) => {
-                if let Some(said) = said(from, &head) {
+                if let Some(response) = decode(from, &head) {
                     let records = records.into_iter().next().unwrap_or_default();
-                    self.on_range_answer(now, from, said, records);
+                    self.on_range_response(now, from, response, records);
                 }
             }
             Message::Request(frame) => self.on_forwarded(now, from, &frame),
@@ -106,18 +107,18 @@ impl Node {
                 let frame = frame.into_iter().next().unwrap_or_default();
                 self.on_client_request(now, from, &who, &frame);
             }
-            Message::Response(frame) => self.on_forwarded_answer(from, frame),
+            Message::Response(frame) => self.on_forwarded_response(from, frame),
         }
     }
 
     /// Notes that a peer is alive, if its incarnation is the registered one.
-    fn hear(&mut self, now: Time, from: NodeId) {
+    fn note_alive(&mut self, now: Time, from: NodeId) {
         let known = self.image.broker(from).map(|broker| broker.incarnation);
-        let said = self.site.peers.get(&from).map(|hello| hello.incarnation);
-        if known.is_none() || known != said {
+        let current = self.site.peers.get(&from).map(|hello| hello.incarnation);
+        if known.is_none() || known != current {
             return;
         }
-        self.site.heard.insert(from, now);
+        self.site.last_seen.insert(from, now);
         self.renew_lease(now, from);
         if let Some(controller) = &mut self.site.controller {
             controller.heard(now, from);
@@ -125,10 +126,10 @@ impl Node {
     }
 }
 
-fn said<T: DeserializeOwned>(from: NodeId, bytes: &Bytes) -> Option<T> {
-    sound(from, postcard::from_bytes(bytes))
+fn decode<T: DeserializeOwned>(from: NodeId, bytes: &Bytes) -> Option<T> {
+    well_formed(from, postcard::from_bytes(bytes))
 }
 
-fn sound<T>(from: NodeId, decoded: postcard::Result<T>) -> Option<T> {
+fn well_formed<T>(from: NodeId, decoded: postcard::Result<T>) -> Option<T> {
     decoded.inspect_err(|_| log::warn!("ignoring a malformed message from gateway {}", from.0)).ok()
 }

@@ -24,7 +24,7 @@ use weir_protocol::bytes::Malformed;
 use weir_protocol::types::{LeaderEpoch, Offset, PartitionNumber, Time};
 
 /// The size of a snapshot chunk, far below the capacity of a commit group in the flash log.
-const PIECE_BYTES: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 
 /// The quorum's partitions, in the order in which they are replayed.
 pub(in crate::node) const PARTITIONS: [PartitionNumber; 3] =
@@ -32,9 +32,9 @@ pub(in crate::node) const PARTITIONS: [PartitionNumber; 3] =
 
 /// The quorum's state, as replayed at startup.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Found {
+pub(in crate::node) struct Replayed {
     election_state: Option<ElectionState>,
-    pieces: Option<(Piece, Vec<u8>)>,
+    chunks: Option<(Chunk, Vec<u8>)>,
     snapshot: Option<Snapshot>,
     first_index: u64,
     entries: Vec<Entry>,
@@ -46,58 +46,58 @@ pub(in crate::node) struct Found {
 
 /// The key of a snapshot chunk: its snapshot, and its position within it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-struct Piece {
+struct Chunk {
     position: Position,
     at: u64,
     bytes: u64,
 }
 
-impl Found {
+impl Replayed {
     /// Replays one batch. The three partitions must be replayed in the order of [`PARTITIONS`].
     pub fn take(&mut self, partition: PartitionNumber, batch: &[u8]) {
-        let taken = match partition {
-            PartitionNumber::ELECTION_STATE => self.take_election_state(batch),
-            PartitionNumber::SNAPSHOT => self.take_piece(batch),
-            _ => self.take_entries(batch),
+        let replayed = match partition {
+            PartitionNumber::ELECTION_STATE => self.replay_election_state(batch),
+            PartitionNumber::SNAPSHOT => self.replay_chunk(batch),
+            _ => self.replay_entries(batch),
         };
-        if taken.is_err() {
+        if replayed.is_err() {
             self.damaged = true;
             log::error!("skipped a metadata record that this release cannot read");
         }
     }
 
-    fn take_election_state(&mut self, batch: &[u8]) -> Result<(), Malformed> {
+    fn replay_election_state(&mut self, batch: &[u8]) -> Result<(), Malformed> {
         for (_, value) in records(batch)? {
             self.election_state = Some(postcard::from_bytes(value).map_err(|_| Malformed)?);
         }
         Ok(())
     }
 
-    fn take_piece(&mut self, batch: &[u8]) -> Result<(), Malformed> {
+    fn replay_chunk(&mut self, batch: &[u8]) -> Result<(), Malformed> {
         for (key, value) in records(batch)? {
-            let piece: Piece = postcard::from_bytes(key).map_err(|_| Malformed)?;
-            let (_, bytes) = match self.pieces.take() {
+            let chunk: Chunk = postcard::from_bytes(key).map_err(|_| Malformed)?;
+            let (_, bytes) = match self.chunks.take() {
                 Some((of, bytes))
-                    if of.position == piece.position && bytes.len() as u64 == piece.at =>
+                    if of.position == chunk.position && bytes.len() as u64 == chunk.at =>
                 {
                     (of, bytes)
                 }
                 // A chunk without its predecessors is the remainder of an older snapshot.
-                _ if piece.at != 0 => continue,
-                _ => (piece, Vec::new()),
+                _ if chunk.at != 0 => continue,
+                _ => (chunk, Vec::new()),
             };
             let mut bytes = bytes;
             bytes.extend_from_slice(value);
-            if bytes.len() as u64 == piece.bytes {
+            if bytes.len() as u64 == chunk.bytes {
                 self.snapshot = Some(postcard::from_bytes(&bytes).map_err(|_| Malformed)?);
             } else {
-                self.pieces = Some((piece, bytes));
+                self.chunks = Some((chunk, bytes));
             }
         }
         Ok(())
     }
 
-    fn take_entries(&mut self, batch: &[u8]) -> Result<(), Malformed> {
+    fn replay_entries(&mut self, batch: &[u8]) -> Result<(), Malformed> {
         let header = Header::parse(batch).map_err(|_| Malformed)?;
         let term = u64::try_from(header.partition_leader_epoch).map_err(|_| Malformed)?;
         let first = header.base_offset.0 as u64 + 1;
@@ -145,7 +145,7 @@ impl Found {
 
     /// Drops all entries from the first lost one onwards, to be fetched from other gateways. A
     /// store that merely skipped some would build different metadata than they do.
-    fn leave_to_others(&mut self, (log_start, log_end): (Offset, Offset)) {
+    fn truncate_at_loss(&mut self, (log_start, log_end): (Offset, Offset)) {
         let begins = log_start.0 as u64 + 1;
         let all_lost = self.entries.is_empty() && log_end > log_start;
         if all_lost || self.first_index > begins {
@@ -178,7 +178,7 @@ impl Found {
         found.fill(log_end.0 as u64 + 1);
         match alone {
             Some(_) => found.close_gaps(log_start),
-            None => found.leave_to_others(ends),
+            None => found.truncate_at_loss(ends),
         }
         let last_term = found.entries.last().map_or(0, |entry| entry.term);
         let first = found.first_index;
@@ -236,7 +236,7 @@ fn records(batch: &[u8]) -> Result<Vec<Pair<'_>>, Malformed> {
 
 /// Writes the quorum's state to the log, and tracks the writes that are not durable yet.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Ledger {
+pub(in crate::node) struct QuorumStore {
     waits: VecDeque<Wait>,
     /// The wall clock time, used as the timestamp of appended records.
     pub wall_ms: i64,
@@ -247,16 +247,16 @@ struct Wait {
     token: Token,
     partition: PartitionNumber,
     end: Offset,
-    then: Vec<Then>,
+    then: Vec<OnDurable>,
 }
 
 /// An action to take once a write is durable.
 #[derive(Clone, Copy, Debug)]
-enum Then {
+enum OnDurable {
     Trim(PartitionNumber, Offset),
 }
 
-impl Ledger {
+impl QuorumStore {
     pub fn persist(
         &mut self,
         now: Time,
@@ -275,7 +275,7 @@ impl Ledger {
                     &bytes(election_state),
                 )?;
                 // Once the new state is durable, the earlier ones are obsolete.
-                let trim = Then::Trim(PartitionNumber::ELECTION_STATE, end.plus(-1));
+                let trim = OnDurable::Trim(PartitionNumber::ELECTION_STATE, end.plus(-1));
                 (PartitionNumber::ELECTION_STATE, end, Vec::from([trim]))
             }
             Persist::Entries { from_index, entries } => {
@@ -297,13 +297,13 @@ impl Ledger {
             Persist::Snapshot { snapshot, restart } => {
                 let (first, end) = self.append_snapshot(now, log, snapshot)?;
                 let behind = Offset(snapshot.position.index as i64);
-                let mut then = Vec::from([Then::Trim(PartitionNumber::SNAPSHOT, first)]);
+                let mut then = Vec::from([OnDurable::Trim(PartitionNumber::SNAPSHOT, first)]);
                 match restart {
                     true => {
                         log.restart_at(now, PartitionNumber::METADATA, behind);
                         self.end_waits_at(PartitionNumber::METADATA, behind);
                     }
-                    false => then.push(Then::Trim(PartitionNumber::METADATA, behind)),
+                    false => then.push(OnDurable::Trim(PartitionNumber::METADATA, behind)),
                 }
                 (PartitionNumber::SNAPSHOT, end, then)
             }
@@ -322,7 +322,7 @@ impl Ledger {
     }
 
     /// Whether a snapshot is being written.
-    pub fn takes_snapshot(&self) -> bool {
+    pub fn is_writing_snapshot(&self) -> bool {
         self.waits.iter().any(|wait| wait.partition == PartitionNumber::SNAPSHOT)
     }
 
@@ -335,11 +335,11 @@ impl Ledger {
         let partition = PartitionNumber::SNAPSHOT;
         let view = log.partition(partition).ok_or(AppendError::UnknownPartition)?;
         let (first, mut end) = (view.log_end, view.log_end);
-        let whole = bytes(snapshot);
-        for (number, part) in whole.chunks(PIECE_BYTES).enumerate() {
-            let at = (number * PIECE_BYTES) as u64;
-            let piece = Piece { position: snapshot.position, at, bytes: whole.len() as u64 };
-            end = self.append(now, log, partition, 0, &bytes(&piece), part)?;
+        let encoded = bytes(snapshot);
+        for (number, part) in encoded.chunks(CHUNK_BYTES).enumerate() {
+            let at = (number * CHUNK_BYTES) as u64;
+            let chunk = Chunk { position: snapshot.position, at, bytes: encoded.len() as u64 };
+            end = self.append(now, log, partition, 0, &bytes(&chunk), part)?;
         }
         Ok((first, end))
     }
@@ -375,7 +375,7 @@ impl Ledger {
                 break;
             }
             let wait = self.waits.pop_front().expect("it was there a moment ago");
-            for Then::Trim(partition, start) in wait.then {
+            for OnDurable::Trim(partition, start) in wait.then {
                 log.trim(now, partition, start);
             }
             last = Some(wait.token);

@@ -3,8 +3,8 @@
 //! Afterwards, all metadata is in one snapshot under the new id. The caller writes the superblocks
 //! last, so a power cut leaves the log either unchanged or fully renumbered.
 
-use super::quorum_store::{Found, Ledger, PARTITIONS};
-use super::{Record, make_known, payload, records};
+use super::quorum_store::{PARTITIONS, QuorumStore, Replayed};
+use super::{Record, configure_partitions, payload, records};
 use crate::metadata::{Image, PartitionState};
 use crate::quorum::{
     Directory, ElectionState, Formation, Members, Persist, Position, Snapshot, Token,
@@ -26,8 +26,8 @@ pub fn renumber(
 ) -> Result<(), OpenError> {
     let mut now = Time::ZERO;
     let log = &mut open(medium_bytes, perform)?;
-    make_known(log, Policy::for_ever(RetentionClass::Meta));
-    let mut found = Found::default();
+    configure_partitions(log, Policy::for_ever(RetentionClass::Meta));
+    let mut found = Replayed::default();
     for partition in PARTITIONS {
         read(log, &mut now, partition, perform, &mut found)?;
     }
@@ -61,7 +61,7 @@ pub fn renumber(
     let term = found.election_state.map_or(1, |state| state.term).max(last.term).max(1);
     let members = Members { voters: formation.voters.clone(), ..Members::default() };
     let snapshot = Snapshot { position: last, members, payload: payload(&renamed) };
-    let mut ledger = Ledger::default();
+    let mut quorum_store = QuorumStore::default();
     for (token, what) in [
         Persist::ElectionState(ElectionState { term, vote: None, formation }),
         Persist::Snapshot { snapshot, restart: true },
@@ -69,10 +69,10 @@ pub fn renumber(
     .into_iter()
     .enumerate()
     {
-        let persisted = ledger.persist(now, log, Token(token as u64), &what);
+        let persisted = quorum_store.persist(now, log, Token(token as u64), &what);
         persisted.map_err(|_| OpenError::Device)?;
     }
-    run_until(log, &mut now, perform, |log, now| ledger.durable(now, log) == Some(Token(1)))?;
+    run_until(log, &mut now, perform, |log, now| quorum_store.durable(now, log) == Some(Token(1)))?;
     log.checkpoint(now);
     run_until(log, &mut now, perform, |log, _| log.is_idle())
 }
@@ -83,7 +83,7 @@ fn read(
     now: &mut Time,
     partition: PartitionNumber,
     perform: Perform<'_>,
-    found: &mut Found,
+    found: &mut Replayed,
 ) -> Result<(), OpenError> {
     let Some(view) = log.partition(partition) else { return Ok(()) };
     let (mut from, end) = (view.log_start, view.durable_end);

@@ -10,7 +10,7 @@
 //! 100 ms.
 
 use super::super::Node;
-use super::super::cluster::asked_topics;
+use super::super::cluster::requested_topics;
 use super::super::connections::Caller;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -27,25 +27,25 @@ const WAITING_MAX: usize = 256;
 #[derive(Debug, Default)]
 pub(super) struct Successors {
     /// The gateways that have disconnected, and until when to wait for their successors.
-    gone: BTreeMap<NodeId, Time>,
+    disconnected: BTreeMap<NodeId, Time>,
     waiting: Vec<(Caller, MetadataRequest)>,
 }
 
 impl Successors {
     pub fn deadline(&self) -> Option<Time> {
-        self.gone.values().min().copied().filter(|_| !self.waiting.is_empty())
+        self.disconnected.values().min().copied().filter(|_| !self.waiting.is_empty())
     }
 
-    pub fn hung_up(&mut self, now: Time, node: NodeId) {
-        self.gone.insert(node, now.plus_ms(WAIT_MS));
+    pub fn on_disconnected(&mut self, now: Time, node: NodeId) {
+        self.disconnected.insert(node, now.plus_ms(WAIT_MS));
     }
 
-    pub fn is_back(&mut self, node: NodeId) {
-        self.gone.remove(&node);
+    pub fn on_reconnected(&mut self, node: NodeId) {
+        self.disconnected.remove(&node);
     }
 
     fn forget_old(&mut self, now: Time) {
-        self.gone.retain(|_, until| now < *until);
+        self.disconnected.retain(|_, until| now < *until);
     }
 }
 
@@ -70,36 +70,36 @@ impl Node {
 
     /// Whether the response would name a leader that has just disconnected.
     fn lacks_successor(&self, caller: Caller, request: &MetadataRequest) -> bool {
-        let gone = &self.site.successors.gone;
-        if gone.is_empty() {
+        let disconnected = &self.site.successors.disconnected;
+        if disconnected.is_empty() {
             return false;
         }
-        let is_gone = |number: &PartitionNumber| {
-            self.image.leader(*number).is_some_and(|leader| gone.contains_key(&leader))
+        let is_leader_down = |number: &PartitionNumber| {
+            self.image.leader(*number).is_some_and(|leader| disconnected.contains_key(&leader))
         };
-        match asked_topics(caller, request) {
-            None => self.image.topics().any(|topic| topic.partitions.iter().any(is_gone)),
-            Some(topics) => topics.iter().any(|asked| {
-                let topic = match &asked.name {
+        match requested_topics(caller, request) {
+            None => self.image.topics().any(|topic| topic.partitions.iter().any(is_leader_down)),
+            Some(topics) => topics.iter().any(|requested| {
+                let topic = match &requested.name {
                     Some(name) => self.image.topic(name),
-                    None => self.image.topic_by_id(asked.topic_id),
+                    None => self.image.topic_by_id(requested.topic_id),
                 };
-                topic.is_some_and(|topic| topic.partitions.iter().any(is_gone))
+                topic.is_some_and(|topic| topic.partitions.iter().any(is_leader_down))
             }),
         }
     }
 
     /// Responds to the delayed requests that no longer need to wait. If this gateway is itself cut
     /// off, their connections are closed instead: see [`super::lease`].
-    pub(super) fn tell_successors(&mut self, now: Time) {
+    pub(super) fn release_metadata_requests(&mut self, now: Time) {
         self.site.successors.forget_old(now);
         for (caller, request) in core::mem::take(&mut self.site.successors.waiting) {
-            if self.lacks_way(ApiKey::Metadata) {
+            if self.is_lookup_while_cut_off(ApiKey::Metadata) {
                 self.close(caller);
             } else if self.lacks_successor(caller, &request) {
                 self.site.successors.waiting.push((caller, request));
             } else {
-                self.answer_metadata(caller, &request);
+                self.respond_to_metadata(caller, &request);
             }
         }
     }

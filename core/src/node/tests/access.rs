@@ -41,7 +41,7 @@ impl World {
     /// Adds ACLs as `weir acl` prints them; returns the codes.
     pub fn allow(&mut self, acls: &[&str]) -> Vec<ErrorCode> {
         let creations = acls.iter().map(|text| creation(&acl(text))).collect();
-        let response = self.ask(3, CreateAclsRequest { creations });
+        let response = self.call(3, CreateAclsRequest { creations });
         response.results.iter().map(|result| result.error_code).collect()
     }
 
@@ -49,14 +49,14 @@ impl World {
     pub fn add_users(&mut self, users: &[&str]) -> Vec<ErrorCode> {
         let upsertions = users.iter().map(|user| upsertion(user, Mechanism::Sha256)).collect();
         let request = AlterUserScramCredentialsRequest { upsertions, ..Default::default() };
-        self.ask(0, request).results.iter().map(|result| result.error_code).collect()
+        self.call(0, request).results.iter().map(|result| result.error_code).collect()
     }
 
     pub fn remove_user(&mut self, user: &str) -> ErrorCode {
         let mechanism = Mechanism::Sha256 as i8;
         let deletions = vec![ScramCredentialDeletion { name: user.into(), mechanism }];
         let request = AlterUserScramCredentialsRequest { deletions, ..Default::default() };
-        self.ask(0, request).results[0].error_code
+        self.call(0, request).results[0].error_code
     }
 
     /// Deletes the ACLs of Kafka's resources, or only those of one principal.
@@ -69,7 +69,7 @@ impl World {
             permission_type: 1,
             ..Default::default()
         };
-        self.ask(3, DeleteAclsRequest { filters: vec![filter] }).filter_results[0].error_code
+        self.call(3, DeleteAclsRequest { filters: vec![filter] }).filter_results[0].error_code
     }
 
     /// Whether the node's authorizer grants what an ACL would.
@@ -92,7 +92,7 @@ impl World {
             permission_type: 1,
             ..Default::default()
         };
-        let response = self.ask(3, request);
+        let response = self.call(3, request);
         assert_eq!(response.error_code, ErrorCode::NONE);
         let name = |it: &weir_protocol::wire::acls::DescribeAclsResource| {
             alloc::format!("{} {} {}", it.resource_type, it.pattern_type, it.resource_name)
@@ -102,7 +102,7 @@ impl World {
 }
 
 #[test]
-fn acls_are_found_as_kafkas_filters_say() {
+fn acl_filters_match_as_in_kafka() {
     let mut world = World::new();
     let acls = [
         "allow ann read topic plant",
@@ -131,7 +131,7 @@ fn acls_are_found_as_kafkas_filters_say() {
         assert_eq!(world.described(filter), found, "{filter}");
     }
     let unknown = DescribeAclsRequest { resource_type_filter: 99, ..Default::default() };
-    assert_eq!(world.ask(3, unknown).error_code, ErrorCode::INVALID_REQUEST);
+    assert_eq!(world.call(3, unknown).error_code, ErrorCode::INVALID_REQUEST);
     // An ACL that matches two filters is listed by both, and deleted once.
     let filter = |name: Option<&str>| DeleteAclsFilter {
         resource_type_filter: 2,
@@ -142,13 +142,13 @@ fn acls_are_found_as_kafkas_filters_say() {
         ..Default::default()
     };
     let request = DeleteAclsRequest { filters: vec![filter(Some("plant")), filter(None)] };
-    let results = world.ask(3, request).filter_results;
+    let results = world.call(3, request).filter_results;
     assert_eq!((results[0].matching_acls.len(), results[1].matching_acls.len()), (2, 4));
     assert_eq!(world.described("1 1 -"), ["3 3 plant"]);
 }
 
 #[test]
-fn what_can_be_no_acl_is_refused_with_kafkas_sentences() {
+fn invalid_acls_are_rejected_with_kafkas_messages() {
     let mut world = World::new();
     let good = creation(&acl("allow ann read topic plant"));
     let cluster = AclCreation { resource_type: 4, ..good.clone() };
@@ -166,7 +166,7 @@ fn what_can_be_no_acl_is_refused_with_kafkas_sentences() {
         ),
     ];
     let creations = bad.iter().map(|(creation, _)| creation.clone()).chain([good]).collect();
-    let results = world.ask(3, CreateAclsRequest { creations }).results;
+    let results = world.call(3, CreateAclsRequest { creations }).results;
     for ((_, why), result) in bad.iter().zip(&results) {
         assert_eq!(result.error_code, ErrorCode::INVALID_REQUEST);
         assert_eq!(result.error_message.as_deref(), Some(*why));
@@ -175,7 +175,7 @@ fn what_can_be_no_acl_is_refused_with_kafkas_sentences() {
 }
 
 #[test]
-fn somebody_always_looks_after_the_users() {
+fn a_site_with_users_keeps_an_administrator() {
     let mut world = World::new();
     let refused = [ErrorCode::INVALID_REQUEST];
     assert_eq!(world.allow(&[ADMINISTRATOR]), refused, "there is no such user");
@@ -189,7 +189,7 @@ fn somebody_always_looks_after_the_users() {
         permission_type: 1,
         ..Default::default()
     };
-    let results = world.ask(3, DeleteAclsRequest { filters: vec![all] }).filter_results;
+    let results = world.call(3, DeleteAclsRequest { filters: vec![all] }).filter_results;
     assert_eq!(results[0].error_code, ErrorCode::POLICY_VIOLATION);
     // Deleting the last user deletes that user's administrator ACL, and the site is open again.
     assert_eq!(world.remove_user("ann"), ErrorCode::NONE);
@@ -215,7 +215,7 @@ fn users_are_altered_and_described_as_kafka_does() {
         named("twice"),
     ];
     let request = AlterUserScramCredentialsRequest { upsertions, ..Default::default() };
-    let response = world.ask(0, request);
+    let response = world.call(0, request);
     let codes: Vec<(&str, ErrorCode)> =
         response.results.iter().map(|it| (it.user.as_str(), it.error_code)).collect();
     assert_eq!(
@@ -230,14 +230,14 @@ fn users_are_altered_and_described_as_kafka_does() {
             ("twice", ErrorCode::DUPLICATE_RESOURCE),
         ]
     );
-    let all = world.ask(0, DescribeUserScramCredentialsRequest::default()).results;
+    let all = world.call(0, DescribeUserScramCredentialsRequest::default()).results;
     let infos: Vec<(i8, i32)> =
         all[0].credential_infos.iter().map(|it| (it.mechanism, it.iterations)).collect();
     assert_eq!((all.len(), infos), (1, vec![(1, 4_096), (2, 4_096)]));
     let users = ["ann", "bob", "ann"].map(|name| UserName { name: name.into() }).into();
     let request = DescribeUserScramCredentialsRequest { users: Some(users) };
     let codes: Vec<ErrorCode> =
-        world.ask(0, request).results.iter().map(|result| result.error_code).collect();
+        world.call(0, request).results.iter().map(|result| result.error_code).collect();
     assert_eq!(codes, [ErrorCode::DUPLICATE_RESOURCE, ErrorCode::RESOURCE_NOT_FOUND]);
 }
 
@@ -255,12 +255,12 @@ fn only_administrators_change_users_and_acls() {
         world.log_in(conn, Mechanism::Sha256, user, "right");
         let creations = vec![creation(&acl("allow ann read topic plant"))];
         world.send(conn, 3, &CreateAclsRequest { creations });
-        let results = world.answer::<CreateAclsRequest>(conn, 3).results;
+        let results = world.response::<CreateAclsRequest>(conn, 3).results;
         assert_eq!(results[0].error_code, expected, "{user}");
         let upsertions = vec![upsertion("carl", Mechanism::Sha256)];
         let request = AlterUserScramCredentialsRequest { upsertions, ..Default::default() };
         world.send(conn, 0, &request);
-        let results = world.answer::<AlterUserScramCredentialsRequest>(conn, 0).results;
+        let results = world.response::<AlterUserScramCredentialsRequest>(conn, 0).results;
         assert_eq!(results[0].error_code, expected, "{user}");
     }
 }
@@ -301,7 +301,7 @@ fn a_resource_stays_closed_when_its_last_permission_is_deleted() {
 }
 
 #[test]
-fn a_lone_gateway_that_denies_by_default_needs_no_placeholder() {
+fn a_standalone_gateway_that_denies_by_default_needs_no_placeholder() {
     let mut world = with_users(Permission::Deny);
     world.allow(&["allow ann read topic payroll"]);
     world.delete_acls(Some("User:ann"));
@@ -310,7 +310,7 @@ fn a_lone_gateway_that_denies_by_default_needs_no_placeholder() {
 }
 
 #[test]
-fn the_last_administrator_stays_while_an_acl_closes_something() {
+fn the_last_administrator_stays_while_an_acl_restricts_a_resource() {
     let mut world = World::new();
     world.add_users(&["root"]);
     world.allow(&[ADMINISTRATOR, "allow certified read topic payroll"]);
@@ -338,12 +338,12 @@ fn listing_users_acls_and_quotas_needs_an_acl() {
             ..Default::default()
         };
         world.send(conn, 3, &request);
-        assert_eq!(world.answer::<DescribeAclsRequest>(conn, 3).error_code, expected);
+        assert_eq!(world.response::<DescribeAclsRequest>(conn, 3).error_code, expected);
         world.send(conn, 0, &DescribeUserScramCredentialsRequest::default());
-        let users = world.answer::<DescribeUserScramCredentialsRequest>(conn, 0);
+        let users = world.response::<DescribeUserScramCredentialsRequest>(conn, 0);
         assert_eq!(users.error_code, expected);
         world.send(conn, 1, &DescribeClientQuotasRequest::default());
-        assert_eq!(world.answer::<DescribeClientQuotasRequest>(conn, 1).error_code, expected);
+        assert_eq!(world.response::<DescribeClientQuotasRequest>(conn, 1).error_code, expected);
         world.allow(&[
             "allow ann describe cluster kafka-cluster",
             "allow ann describe_configs cluster kafka-cluster",

@@ -22,13 +22,13 @@ const STORE: TopicId = TopicId([7; 16]);
 fn quorum(world: &mut World, version: i16, topic: &str, index: i32) -> DescribedPartition {
     let partitions = vec![PartitionData { partition_index: index }];
     let topic = TopicData { topic_name: topic.into(), partitions };
-    let mut response = world.ask(version, DescribeQuorumRequest { topics: vec![topic] });
+    let mut response = world.call(version, DescribeQuorumRequest { topics: vec![topic] });
     assert_eq!(response.error_code, ErrorCode::NONE);
     response.topics.remove(0).partitions.remove(0)
 }
 
 #[test]
-fn a_gateway_by_itself_is_a_quorum_of_one() {
+fn a_standalone_gateway_is_a_quorum_of_one() {
     let mut world = World::new();
     for version in 0..=2 {
         let found = quorum(&mut world, version, "__cluster_metadata", 0);
@@ -50,7 +50,7 @@ fn voters_are_added_and_removed_one_store_at_a_time() {
     let mut world = World::new();
     let mut remove = |voter_id, voter_directory_id| {
         let request = RemoveRaftVoterRequest { cluster_id: None, voter_id, voter_directory_id };
-        world.ask(0, request).error_code
+        world.call(0, request).error_code
     };
     assert_eq!(remove(1, STORE), ErrorCode::INVALID_REQUEST, "it is the last one");
     assert_eq!(remove(1, TopicId([8; 16])), ErrorCode::VOTER_NOT_FOUND);
@@ -62,7 +62,7 @@ fn voters_are_added_and_removed_one_store_at_a_time() {
             voter_directory_id: STORE,
             ..AddRaftVoterRequest::default()
         };
-        world.ask(1, request).error_code
+        world.call(1, request).error_code
     };
     assert_eq!(add(None, 1), ErrorCode::DUPLICATE_VOTER);
     assert_eq!(add(None, 2), ErrorCode::VOTER_NOT_FOUND, "nobody has heard it");
@@ -70,7 +70,7 @@ fn voters_are_added_and_removed_one_store_at_a_time() {
 }
 
 #[test]
-fn an_election_says_of_each_partition_what_came_of_it() {
+fn an_election_reports_the_result_of_each_partition() {
     let mut world = World::new();
     world.create_topic("t", 2, &[]);
     let elect = |world: &mut World, version, election_type, asked: Option<(&str, &[i32])>| {
@@ -79,7 +79,7 @@ fn an_election_says_of_each_partition_what_came_of_it() {
         });
         let request =
             ElectLeadersRequest { election_type, topic_partitions: topics, timeout_ms: 1000 };
-        let response = world.ask(version, request);
+        let response = world.call(version, request);
         let results = response.replica_election_results.into_iter();
         let codes = results.flat_map(|topic| topic.partition_result).map(|it| it.error_code);
         (response.error_code, codes.collect::<Vec<_>>())
@@ -95,7 +95,7 @@ fn an_election_says_of_each_partition_what_came_of_it() {
 }
 
 #[test]
-fn a_reassignment_needs_gateways_that_are_there() {
+fn a_reassignment_needs_existing_gateways() {
     let mut world = World::new();
     world.create_topic("t", 1, &[]);
     let mut reassign = |topic: &str, replicas: Option<&[i32]>| {
@@ -106,7 +106,7 @@ fn a_reassignment_needs_gateways_that_are_there() {
             topics,
             ..AlterPartitionReassignmentsRequest::default()
         };
-        let mut response = world.ask(1, request);
+        let mut response = world.call(1, request);
         assert!(response.allow_replication_factor_change);
         response.responses.remove(0).partitions.remove(0).error_code
     };
@@ -116,11 +116,11 @@ fn a_reassignment_needs_gateways_that_are_there() {
     assert_eq!(reassign("t", None), ErrorCode::NO_REASSIGNMENT_IN_PROGRESS);
     assert_eq!(reassign("no", Some(&[1])), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
     let list = ListPartitionReassignmentsRequest::default();
-    assert!(world.ask(0, list).topics.is_empty());
+    assert!(world.call(0, list).topics.is_empty());
 }
 
 #[test]
-fn a_gateway_is_drained_by_a_config_of_its_broker() {
+fn a_gateway_is_drained_through_a_broker_config() {
     let mut world = World::new();
     let change = |world: &mut World, broker: &str, name: &str, value: Option<&str>| {
         let config = IncrementalAlterableConfig {
@@ -135,7 +135,7 @@ fn a_gateway_is_drained_by_a_config_of_its_broker() {
         };
         let request =
             IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false };
-        world.ask(1, request).responses.remove(0).error_code
+        world.call(1, request).responses.remove(0).error_code
     };
     let alter = |world: &mut World, broker: &str, name: &str, value: &str| {
         change(world, broker, name, Some(value))
@@ -147,7 +147,7 @@ fn a_gateway_is_drained_by_a_config_of_its_broker() {
             configuration_keys: Some(vec!["weir.draining".into()]),
         };
         let request = DescribeConfigsRequest { resources: vec![resource], ..Default::default() };
-        world.ask(4, request).results.remove(0).configs.remove(0).value.unwrap()
+        world.call(4, request).results.remove(0).configs.remove(0).value.unwrap()
     };
     assert_eq!(drained(&mut world), "false");
     assert_eq!(alter(&mut world, "1", "weir.draining", "true"), ErrorCode::NONE);
@@ -177,9 +177,9 @@ fn a_gateway_is_drained_by_a_config_of_its_broker() {
 }
 
 #[test]
-fn a_gateway_that_lives_or_votes_is_not_removed() {
+fn a_live_or_voting_gateway_is_not_removed() {
     let mut world = World::new();
-    let mut remove = |broker_id| world.ask(0, UnregisterBrokerRequest { broker_id }).error_code;
+    let mut remove = |broker_id| world.call(0, UnregisterBrokerRequest { broker_id }).error_code;
     assert_eq!(remove(1), ErrorCode::INVALID_REQUEST);
     assert_eq!(remove(2), ErrorCode::BROKER_ID_NOT_REGISTERED);
 }
@@ -194,10 +194,10 @@ fn a_feature_is_upgraded_with_the_cluster_level_and_never_downgraded() {
     };
     let mut world = World::new();
     let dry_run = UpdateFeaturesRequest { validate_only: true, ..update("group.version", 1, 1) };
-    assert_eq!(world.ask(1, dry_run).results[0].error_code, ErrorCode::NONE);
+    assert_eq!(world.call(1, dry_run).results[0].error_code, ErrorCode::NONE);
     assert_eq!(world.node.image.level(), 1);
     for _ in 0..2 {
-        assert_eq!(world.ask(2, update("group.version", 1, 1)).error_code, ErrorCode::NONE);
+        assert_eq!(world.call(2, update("group.version", 1, 1)).error_code, ErrorCode::NONE);
         assert_eq!(world.node.image.level(), crate::peer::VERSION);
     }
     for (request, why) in [
@@ -207,7 +207,7 @@ fn a_feature_is_upgraded_with_the_cluster_level_and_never_downgraded() {
         (update("group.version", 0, 1), "without setting the upgrade type"),
         (update("weir.level", 2, 3), "Can't downgrade the version of this feature."),
     ] {
-        let response = world.ask(1, request);
+        let response = world.call(1, request);
         assert_eq!(response.error_code, ErrorCode::INVALID_UPDATE_VERSION);
         assert!(response.error_message.unwrap().contains(why), "{why}");
     }
@@ -216,6 +216,6 @@ fn a_feature_is_upgraded_with_the_cluster_level_and_never_downgraded() {
     let anonymous = ConnId(8);
     world.open(anonymous, "10.0.0.9", false);
     world.send(anonymous, 2, &update("group.version", 1, 1));
-    let response = world.answer::<UpdateFeaturesRequest>(anonymous, 2);
+    let response = world.response::<UpdateFeaturesRequest>(anonymous, 2);
     assert_eq!(response.error_code, ErrorCode::CLUSTER_AUTHORIZATION_FAILED);
 }

@@ -17,7 +17,7 @@ fn burst(configs: &[(&str, &str)]) -> Vec<(ErrorCode, i64)> {
         (0..32).for_each(|_| world.input(Input::Request { conn: CLIENT, frame: frame.clone() }));
         world.release_flushes();
         for _ in 0..32 {
-            let response = world.answer::<ProduceRequest>(CLIENT, 12);
+            let response = world.response::<ProduceRequest>(CLIENT, 12);
             let partition = &response.responses[0].partition_responses[0];
             answers.push((partition.error_code, partition.base_offset));
         }
@@ -26,13 +26,13 @@ fn burst(configs: &[(&str, &str)]) -> Vec<(ErrorCode, i64)> {
 }
 
 #[test]
-fn a_fast_producer_waits_in_order_while_old_records_make_room() {
+fn a_fast_producer_waits_in_order_while_old_records_expire() {
     let expected: Vec<_> = (0..12 * 32).map(|offset| (ErrorCode::NONE, offset)).collect();
     assert_eq!(burst(&[]), expected);
 }
 
 #[test]
-fn a_fast_producer_is_refused_if_no_record_may_expire() {
+fn a_fast_producer_is_rejected_if_no_record_may_expire() {
     let answers = burst(&[("retention.ms", "-1")]);
     let taken = answers.iter().take_while(|(code, _)| *code == ErrorCode::NONE).count();
     assert!(taken > 200, "{taken}");

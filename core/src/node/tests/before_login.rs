@@ -51,10 +51,11 @@ fn no_request_before_login_is_served_or_costs_much() {
                 assert!(world.node.awaits_login(conn));
             }
             world.input(Input::Closed { conn });
-            let said = world.came.remove(&conn).into_iter().flatten().map(|came| match came {
-                Came::Reply(frame) => frame.len(),
-                _ => 0,
-            });
+            let said =
+                world.received.remove(&conn).into_iter().flatten().map(|received| match received {
+                    Received::Reply(frame) => frame.len(),
+                    _ => 0,
+                });
             assert!(said.sum::<usize>() <= BEFORE_LOGIN_BYTES_MAX);
         }
     }

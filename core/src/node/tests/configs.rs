@@ -18,7 +18,7 @@ fn describe(world: &mut World, kind: i8, name: &str, key: &str) -> (Option<Strin
         include_synonyms: true,
         include_documentation: true,
     };
-    let mut result = world.ask(4, request).results.remove(0);
+    let mut result = world.call(4, request).results.remove(0);
     match result.configs.pop() {
         Some(config) => {
             assert!(!config.synonyms.is_empty());
@@ -41,11 +41,11 @@ fn alter(world: &mut World, name: &str, operation: i8, value: Option<&str>) -> E
     };
     let request =
         IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false };
-    world.ask(1, request).responses[0].error_code
+    world.call(1, request).responses[0].error_code
 }
 
 #[test]
-fn a_config_says_where_its_value_comes_from() {
+fn a_config_reports_the_source_of_its_value() {
     let mut world = World::with(|settings| {
         settings.topic_defaults.insert("retention.ms".into(), "5000".into());
     });
@@ -65,7 +65,7 @@ fn a_config_says_where_its_value_comes_from() {
 }
 
 #[test]
-fn altered_configs_hold_at_once_and_after_a_restart() {
+fn altered_configs_apply_immediately_and_after_a_restart() {
     let mut world = World::new();
     world.create_topic("t", 1, &[]);
     let wrong = alter(&mut world, "max.message.bytes", 0, Some("many"));
@@ -82,7 +82,7 @@ fn altered_configs_hold_at_once_and_after_a_restart() {
 }
 
 #[test]
-fn max_message_bytes_holds_what_it_says_or_is_refused() {
+fn max_message_bytes_is_either_honoured_or_rejected() {
     const SLOT: u32 = 4 << 20;
     let start = Start::Format { store: [7; 16], slot_bytes: SLOT, slots: 32 };
     let mut world = World::start(Vec::new(), start, |_| {});
@@ -103,7 +103,7 @@ fn max_message_bytes_holds_what_it_says_or_is_refused() {
 }
 
 #[test]
-fn a_batch_that_no_slot_holds_is_refused_and_the_gateway_goes_on() {
+fn a_batch_larger_than_a_slot_is_rejected_and_the_gateway_continues() {
     let start = Start::Format { store: [7; 16], slot_bytes: 64 << 10, slots: 64 };
     let mut world = World::start(Vec::new(), start, |_| {});
     world.create_topic("t", 1, &[]);
@@ -113,14 +113,14 @@ fn a_batch_that_no_slot_holds_is_refused_and_the_gateway_goes_on() {
 }
 
 #[test]
-fn the_old_way_of_altering_replaces_all_configs() {
+fn legacy_alter_configs_replaces_all_configs() {
     let mut world = World::new();
     world.create_topic("t", 1, &[("retention.ms", "5"), ("retention.bytes", "6")]);
     let config = AlterableConfig { name: "retention.ms".into(), value: Some("7".into()) };
     let resource =
         AlterConfigsResource { resource_type: 2, resource_name: "t".into(), configs: vec![config] };
     let request = AlterConfigsRequest { resources: vec![resource], validate_only: false };
-    assert_eq!(world.ask(2, request).responses[0].error_code, ErrorCode::NONE);
+    assert_eq!(world.call(2, request).responses[0].error_code, ErrorCode::NONE);
     assert_eq!(describe(&mut world, 2, "t", "retention.ms").0.as_deref(), Some("7"));
     assert_eq!(describe(&mut world, 2, "t", "retention.bytes").1, 5);
 }
@@ -128,7 +128,7 @@ fn the_old_way_of_altering_replaces_all_configs() {
 /// CVE-2025-27817 and -27818 (Kafka): settings that clients may change could read files and run
 /// code. Here, all paths and addresses are in the gateway's own configuration file.
 #[test]
-fn nobody_sets_where_a_gateway_connects_by_kafkas_protocol() {
+fn clients_cannot_configure_where_a_gateway_connects() {
     let mut world = World::new();
     world.create_topic("t", 1, &[]);
     for name in ["sasl.oauthbearer.token.endpoint.url", "sasl.jaas.config", "mirror.bootstrap"] {
@@ -138,7 +138,7 @@ fn nobody_sets_where_a_gateway_connects_by_kafkas_protocol() {
 }
 
 #[test]
-fn a_topic_says_on_request_that_it_was_compacted() {
+fn a_topic_reports_on_request_that_it_was_compacted() {
     use crate::metadata::{Image, Record, WAS_COMPACTED};
     let value = |world: &mut World, configuration_keys: Option<Vec<String>>| {
         let resource = DescribeConfigsResource {
@@ -147,7 +147,7 @@ fn a_topic_says_on_request_that_it_was_compacted() {
             configuration_keys,
         };
         let request = DescribeConfigsRequest { resources: vec![resource], ..Default::default() };
-        let configs = world.ask(4, request).results.remove(0).configs;
+        let configs = world.call(4, request).results.remove(0).configs;
         configs.into_iter().find(|config| config.name == WAS_COMPACTED).and_then(|it| it.value)
     };
     let named = || Some(vec![WAS_COMPACTED.into()]);
@@ -159,7 +159,7 @@ fn a_topic_says_on_request_that_it_was_compacted() {
     let resource =
         AlterConfigsResource { resource_type: 2, resource_name: "t".into(), configs: Vec::new() };
     let request = AlterConfigsRequest { resources: vec![resource], validate_only: false };
-    assert_eq!(world.ask(2, request).responses[0].error_code, ErrorCode::NONE);
+    assert_eq!(world.call(2, request).responses[0].error_code, ErrorCode::NONE);
     let mut world = world.restarted();
     assert_eq!(value(&mut world, named()).as_deref(), Some("true"));
     assert_eq!(value(&mut world, None), None);

@@ -19,7 +19,7 @@ fn find(world: &mut World, key_type: i8) {
         coordinator_keys: vec!["pump".into()],
         ..FindCoordinatorRequest::default()
     };
-    let found = world.ask(4, request).coordinators.remove(0);
+    let found = world.call(4, request).coordinators.remove(0);
     assert_eq!((found.error_code, found.node_id), (ErrorCode::NONE, 1), "{found:?}");
 }
 
@@ -32,7 +32,7 @@ pub(super) fn begin(world: &mut World) -> Producer {
             producer_id: -1,
             producer_epoch: -1,
         };
-        let said = world.ask(4, request);
+        let said = world.call(4, request);
         match said.error_code {
             ErrorCode::NONE => {
                 let (id, epoch) = (said.producer_id, said.producer_epoch);
@@ -64,7 +64,7 @@ impl Producer {
             v3_and_below_topics: vec![topic],
             ..AddPartitionsToTxnRequest::default()
         };
-        let said = world.ask(3, request).results_by_topic_v3_and_below.remove(0);
+        let said = world.call(3, request).results_by_topic_v3_and_below.remove(0);
         said.results_by_partition[0].partition_error_code
     }
 
@@ -79,7 +79,7 @@ impl Producer {
         *sequence += 1;
         let mut request = produce_request("t", -1, stamped(&[value], Some(stamp)));
         request.transactional_id = Some("pump".into());
-        world.ask(11, request).responses[0].partition_responses[0].error_code
+        world.call(11, request).responses[0].partition_responses[0].error_code
     }
 
     pub(super) fn end(&self, world: &mut World, committed: bool) -> ErrorCode {
@@ -89,7 +89,7 @@ impl Producer {
             producer_epoch: self.epoch,
             committed,
         };
-        world.ask(4, request).error_code
+        world.call(4, request).error_code
     }
 
     /// Commits an offset of group `g` for topic `t` within the transaction.
@@ -100,7 +100,7 @@ impl Producer {
             producer_epoch: self.epoch,
             group_id: "g".into(),
         };
-        assert_eq!(world.ask(3, add).error_code, ErrorCode::NONE);
+        assert_eq!(world.call(3, add).error_code, ErrorCode::NONE);
         let partition = TxnOffsetCommitRequestPartition {
             committed_offset: offset,
             ..TxnOffsetCommitRequestPartition::default()
@@ -114,7 +114,7 @@ impl Producer {
             topics: vec![topic],
             ..TxnOffsetCommitRequest::default()
         };
-        world.ask(3, request).topics[0].partitions[0].error_code
+        world.call(3, request).topics[0].partitions[0].error_code
     }
 }
 
@@ -122,7 +122,7 @@ impl Producer {
 /// except for aborted transactions.
 pub(super) fn stable(world: &mut World) -> (i64, Vec<String>) {
     let request = FetchRequest { isolation_level: 1, ..fetch_request("t", 0) };
-    let data = world.ask(12, request).responses.remove(0).partitions.remove(0);
+    let data = world.call(12, request).responses.remove(0).partitions.remove(0);
     let mut aborted = data.aborted_transactions.clone().unwrap_or_default();
     let (mut dropped, mut values) = (BTreeSet::new(), Vec::new());
     for piece in data.records.pieces() {
@@ -156,7 +156,7 @@ pub(super) fn world() -> World {
 const NONE: ErrorCode = ErrorCode::NONE;
 
 #[test]
-fn readers_see_what_is_committed_and_never_what_is_aborted() {
+fn consumers_see_committed_records_and_never_aborted_ones() {
     let mut world = world();
     let mut producer = begin(&mut world);
     assert_eq!(producer.enrol(&mut world, &[7]), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
@@ -176,7 +176,7 @@ fn readers_see_what_is_committed_and_never_what_is_aborted() {
 }
 
 #[test]
-fn offsets_count_when_the_transaction_is_committed() {
+fn offsets_take_effect_when_the_transaction_is_committed() {
     let mut world = world();
     let producer = begin(&mut world);
     for (offset, commits, counts) in [(5, true, 5), (6, false, 5), (7, true, 7)] {
@@ -213,7 +213,7 @@ fn a_hanging_producer_blocks_readers_for_its_timeout_and_is_fenced() {
 }
 
 #[test]
-fn a_commit_that_was_answered_survives_a_cut_before_its_markers() {
+fn an_acknowledged_commit_survives_a_power_cut_before_its_markers() {
     let mut world = world();
     let mut producer = begin(&mut world);
     assert_eq!(producer.enrol(&mut world, &[0]), NONE);

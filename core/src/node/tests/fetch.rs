@@ -19,48 +19,48 @@ fn world_with(values: &[&str]) -> World {
 }
 
 #[test]
-fn a_fetch_waits_for_records_and_no_longer_than_it_said() {
+fn a_fetch_waits_for_records_up_to_its_max_wait() {
     let mut world = world_with(&["a"]);
     let wait = FetchRequest { max_wait_ms: 500, min_bytes: 1, ..fetch_request("t", 1) };
     world.send(ConnId(2), 12, &wait);
     world.pass_ms(400);
-    assert!(!world.has_come(ConnId(2)));
+    assert!(!world.has_output(ConnId(2)));
     world.produce("t", batch(&["b"]));
-    let response = world.answer::<FetchRequest>(ConnId(2), 12);
+    let response = world.response::<FetchRequest>(ConnId(2), 12);
     assert_eq!(values(&response.responses[0].partitions[0]), ["b"]);
     let asked = world.now;
     world.send(ConnId(2), 12, &FetchRequest { max_wait_ms: 500, ..wait.clone() });
-    world.answer::<FetchRequest>(ConnId(2), 12);
+    world.response::<FetchRequest>(ConnId(2), 12);
     let late = FetchRequest { max_wait_ms: 500, min_bytes: 1, ..fetch_request("t", 2) };
     world.send(ConnId(2), 12, &late);
-    let response = world.answer::<FetchRequest>(ConnId(2), 12);
+    let response = world.response::<FetchRequest>(ConnId(2), 12);
     assert!(values(&response.responses[0].partitions[0]).is_empty());
     assert!(world.now >= asked.plus_ms(500));
     assert_eq!(world.node.status().fetches_waiting, 0);
 }
 
 #[test]
-fn a_fetch_with_min_bytes_waits_for_as_many() {
+fn a_fetch_waits_for_its_min_bytes() {
     let mut world = world_with(&["a"]);
     let one = batch(&["a"]).len() as i32;
     let wait = FetchRequest { max_wait_ms: 60_000, min_bytes: one * 3, ..fetch_request("t", 0) };
     world.send(ConnId(2), 12, &wait);
     world.produce("t", batch(&["b"]));
-    assert!(!world.has_come(ConnId(2)));
+    assert!(!world.has_output(ConnId(2)));
     world.produce("t", batch(&["c"]));
-    assert!(world.has_come(ConnId(2)));
-    let response = world.answer::<FetchRequest>(ConnId(2), 12);
+    assert!(world.has_output(ConnId(2)));
+    let response = world.response::<FetchRequest>(ConnId(2), 12);
     assert_eq!(values(&response.responses[0].partitions[0]), ["a", "b", "c"]);
 }
 
 #[test]
-fn limits_hold_but_for_the_first_batch() {
+fn size_limits_apply_except_to_the_first_batch() {
     let mut world = world_with(&["a", "b", "c"]);
     let one = batch(&["a"]).len() as i32;
     let mut check = |partition_max_bytes, max_bytes, count| {
         let mut request = FetchRequest { max_bytes, ..fetch_request("t", 0) };
         request.topics[0].partitions[0].partition_max_bytes = partition_max_bytes;
-        let response = world.ask(12, request);
+        let response = world.call(12, request);
         assert_eq!(values(&response.responses[0].partitions[0]).len(), count);
     };
     check(1, 1 << 20, 1);
@@ -70,7 +70,7 @@ fn limits_hold_but_for_the_first_batch() {
 }
 
 #[test]
-fn offsets_topics_and_epochs_that_are_not_there_have_kafkas_codes() {
+fn unknown_offsets_topics_and_epochs_get_kafkas_codes() {
     let mut world = world_with(&["a"]);
     assert_eq!(world.fetch("t", 1).error_code, ErrorCode::NONE);
     assert_eq!(world.fetch("t", 2).error_code, ErrorCode::OFFSET_OUT_OF_RANGE);
@@ -79,25 +79,25 @@ fn offsets_topics_and_epochs_that_are_not_there_have_kafkas_codes() {
     let mut epoch = |current_leader_epoch| {
         let mut request = fetch_request("t", 0);
         request.topics[0].partitions[0].current_leader_epoch = current_leader_epoch;
-        world.ask(12, request).responses[0].partitions[0].error_code
+        world.call(12, request).responses[0].partitions[0].error_code
     };
     assert_eq!(epoch(0), ErrorCode::NONE);
     assert_eq!(epoch(1), ErrorCode::UNKNOWN_LEADER_EPOCH);
     assert_eq!(epoch(-2), ErrorCode::FENCED_LEADER_EPOCH);
     let mut by_id = fetch_request("", 0);
     by_id.topics[0].topic_id = TopicId([9; 16]);
-    let response = world.ask(13, by_id);
+    let response = world.call(13, by_id);
     assert_eq!(response.responses[0].partitions[0].error_code, ErrorCode::UNKNOWN_TOPIC_ID);
 }
 
 fn session(world: &mut World, id: i32, epoch: i32, topics: Vec<FetchTopic>) -> FetchResponse {
     let request =
         FetchRequest { session_id: id, session_epoch: epoch, topics, ..fetch_request("t", 0) };
-    world.ask(12, request)
+    world.call(12, request)
 }
 
 #[test]
-fn a_session_tells_only_what_is_new() {
+fn a_session_returns_only_changes() {
     let mut world = world_with(&["a"]);
     let named = fetch_request("t", 1).topics;
     let opened = session(&mut world, 0, 0, named.clone());
@@ -125,7 +125,7 @@ fn a_session_tells_only_what_is_new() {
         }],
         ..fetch_request("t", 0)
     };
-    assert!(world.ask(12, forget).responses.is_empty());
+    assert!(world.call(12, forget).responses.is_empty());
     assert_eq!(world.node.status().fetch_sessions, 0);
 }
 
@@ -143,21 +143,21 @@ fn an_incremental_fetch_waits_too() {
     };
     world.send(ConnId(2), 12, &wait);
     world.pass_ms(1000);
-    assert!(!world.has_come(ConnId(2)));
+    assert!(!world.has_output(ConnId(2)));
     world.produce("t", batch(&["a"]));
-    let news = world.answer::<FetchRequest>(ConnId(2), 12);
+    let news = world.response::<FetchRequest>(ConnId(2), 12);
     assert_eq!(values(&news.responses[0].partitions[0]), ["a"]);
 }
 
 #[test]
-fn list_offsets_finds_ends_and_times() {
+fn list_offsets_finds_ends_and_timestamps() {
     let mut world = world_with(&[]);
     world.produce("t", batch(&["a", "b", "c"]));
     let mut check = |version, timestamp, offset, code| {
         let partition = ListOffsetsPartition { timestamp, ..ListOffsetsPartition::default() };
         let topic = ListOffsetsTopic { name: "t".into(), partitions: vec![partition] };
         let request = ListOffsetsRequest { topics: vec![topic], ..ListOffsetsRequest::default() };
-        let response = world.ask(version, request);
+        let response = world.call(version, request);
         let said = &response.topics[0].partitions[0];
         assert_eq!((said.offset, said.error_code), (offset, code), "{version} {timestamp}");
     };
@@ -183,7 +183,7 @@ fn the_only_leader_epoch_ends_at_the_high_watermark() {
             OffsetForLeaderPartition { partition: 0, current_leader_epoch: -1, leader_epoch };
         let topic = OffsetForLeaderTopic { topic: "t".into(), partitions: vec![partition] };
         let request = OffsetForLeaderEpochRequest { topics: vec![topic], ..Default::default() };
-        let response = world.ask(4, request);
+        let response = world.call(4, request);
         assert_eq!(response.topics[0].partitions[0].end_offset, end);
     };
     check(0, 2);
@@ -191,30 +191,30 @@ fn the_only_leader_epoch_ends_at_the_high_watermark() {
 }
 
 #[test]
-fn whoever_fetches_an_unknown_topic_does_not_keep_the_gateway_busy() {
+fn fetching_an_unknown_topic_does_not_keep_the_gateway_busy() {
     let mut world = world_with(&[]);
     let asked = world.now;
     let wait = FetchRequest { max_wait_ms: 60_000, min_bytes: 1, ..fetch_request("no", 0) };
-    let response = world.ask(12, wait);
+    let response = world.call(12, wait);
     let code = response.responses[0].partitions[0].error_code;
     assert_eq!(code, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
     assert!(world.now >= asked.plus_ms(100) && world.now < asked.plus_ms(1000));
 }
 
 #[test]
-fn a_fetch_waits_while_other_clients_hold_all_room_for_replies() {
+fn a_fetch_waits_while_other_clients_hold_all_response_memory() {
     let mut world = world_with(&["a"]);
     world.input(Input::ReplyRoom { bytes: 0 });
     world.send(ConnId(2), 12, &fetch_request("t", 0));
-    assert!(!world.has_come(ConnId(2)));
+    assert!(!world.has_output(ConnId(2)));
     world.input(Input::ReplyRoom { bytes: 8 << 20 });
-    assert!(world.has_come(ConnId(2)));
-    let response = world.answer::<FetchRequest>(ConnId(2), 12);
+    assert!(world.has_output(ConnId(2)));
+    let response = world.response::<FetchRequest>(ConnId(2), 12);
     assert_eq!(values(&response.responses[0].partitions[0]), ["a"]);
 }
 
 #[test]
-fn a_disk_that_others_fill_refuses_records_and_serves_what_is_there() {
+fn a_full_disk_rejects_new_records_and_serves_stored_ones() {
     let mut world = world_with(&["a"]);
     world.input(Input::DiskFull(true));
     let refused = world.produce("t", batch(&["b"]));

@@ -18,12 +18,12 @@ use weir_protocol::wire::offsets::{
 fn find(world: &mut World) {
     let request = FindCoordinatorRequest { key: "g".into(), ..FindCoordinatorRequest::default() };
     for version in 0..=3 {
-        let said = world.ask(version, request.clone());
+        let said = world.call(version, request.clone());
         assert_eq!((said.error_code, said.port), (ErrorCode::NONE, 9092));
     }
     let request =
         FindCoordinatorRequest { coordinator_keys: vec!["g".into()], ..Default::default() };
-    let said = world.ask(4, request);
+    let said = world.call(4, request);
     assert_eq!(said.coordinators[0].error_code, ErrorCode::NONE);
 }
 
@@ -43,7 +43,7 @@ pub(super) fn commit(world: &mut World, group: &str, offset: i64) -> ErrorCode {
         topics: vec![topic],
         ..OffsetCommitRequest::default()
     };
-    world.ask(8, request).topics[0].partitions[0].error_code
+    world.call(8, request).topics[0].partitions[0].error_code
 }
 
 pub(super) fn committed(world: &mut World, group: &str) -> i64 {
@@ -53,7 +53,7 @@ pub(super) fn committed(world: &mut World, group: &str) -> i64 {
         topics: Some(vec![topic]),
         ..OffsetFetchRequest::default()
     };
-    world.ask(7, request).topics[0].partitions[0].committed_offset
+    world.call(7, request).topics[0].partitions[0].committed_offset
 }
 
 #[test]
@@ -71,7 +71,7 @@ fn the_first_find_coordinator_creates_the_offsets_topic() {
 }
 
 #[test]
-fn a_member_joins_syncs_and_is_alive() {
+fn a_member_joins_syncs_and_heartbeats() {
     let mut world = World::new();
     find(&mut world);
     world.input(Input::Opened {
@@ -89,9 +89,9 @@ fn a_member_joins_syncs_and_is_alive() {
         protocols: vec![JoinGroupRequestProtocol { name: "range".into(), metadata: Bytes::new() }],
         ..JoinGroupRequest::default()
     };
-    let first = world.ask(5, join.clone());
+    let first = world.call(5, join.clone());
     assert_eq!(first.error_code, ErrorCode::MEMBER_ID_REQUIRED);
-    let joined = world.ask(5, JoinGroupRequest { member_id: first.member_id, ..join });
+    let joined = world.call(5, JoinGroupRequest { member_id: first.member_id, ..join });
     assert_eq!((joined.error_code, joined.members.len()), (ErrorCode::NONE, 1));
     let assignment = SyncGroupRequestAssignment {
         member_id: joined.member_id.clone(),
@@ -104,25 +104,25 @@ fn a_member_joins_syncs_and_is_alive() {
         assignments: vec![assignment],
         ..SyncGroupRequest::default()
     };
-    assert_eq!(world.ask(3, sync).assignment, Bytes::from_static(b"all"));
+    assert_eq!(world.call(3, sync).assignment, Bytes::from_static(b"all"));
     let heartbeat = HeartbeatRequest {
         group_id: "g".into(),
         generation_id: joined.generation_id,
         member_id: joined.member_id,
         ..HeartbeatRequest::default()
     };
-    assert_eq!(world.ask(3, heartbeat.clone()).error_code, ErrorCode::NONE);
+    assert_eq!(world.call(3, heartbeat.clone()).error_code, ErrorCode::NONE);
     let group = world.node.status().groups.remove(0);
     assert_eq!((group.state.as_str(), group.protocol.as_str()), ("Stable", "range"));
     assert_eq!(group.members[0].client_id, "test");
     let mut world = world.restarted();
-    assert_eq!(world.ask(3, heartbeat.clone()).error_code, ErrorCode::NONE);
+    assert_eq!(world.call(3, heartbeat.clone()).error_code, ErrorCode::NONE);
     world.pass_ms(11_000);
-    assert_eq!(world.ask(3, heartbeat).error_code, ErrorCode::UNKNOWN_MEMBER_ID);
+    assert_eq!(world.call(3, heartbeat).error_code, ErrorCode::UNKNOWN_MEMBER_ID);
 }
 
 #[test]
-fn a_commit_is_answered_when_it_is_on_flash_and_shown_then() {
+fn a_commit_is_acknowledged_and_visible_once_it_is_durable() {
     let mut world = World::new();
     world.create_topic("t", 1, &[]);
     find(&mut world);
@@ -140,10 +140,10 @@ fn a_commit_is_answered_when_it_is_on_flash_and_shown_then() {
     };
     world.send(ConnId(2), 8, &request);
     world.pass_ms(100);
-    assert!(!world.has_come(ConnId(2)));
+    assert!(!world.has_output(ConnId(2)));
     assert_eq!(committed(&mut world, "g"), -1);
     world.release_flushes();
-    world.answer::<OffsetCommitRequest>(ConnId(2), 8);
+    world.response::<OffsetCommitRequest>(ConnId(2), 8);
     assert_eq!(committed(&mut world, "g"), 5);
 }
 
@@ -179,10 +179,10 @@ fn lead(world: &mut World, leader: i32) {
         world.node.image.apply(&record, 0);
         world.node.follow_partition(world.now, number);
     }
-    world.settle();
+    world.drain_outputs();
 }
 
-fn ask_commit(world: &mut World, conn: ConnId, offset: i64) {
+fn send_commit(world: &mut World, conn: ConnId, offset: i64) {
     let partition = OffsetCommitRequestPartition { committed_offset: offset, ..Default::default() };
     let topic = OffsetCommitRequestTopic {
         name: "t".into(),
@@ -195,26 +195,26 @@ fn ask_commit(world: &mut World, conn: ConnId, offset: i64) {
 }
 
 fn outcome(world: &mut World, conn: ConnId) -> ErrorCode {
-    let answer = world.answer::<OffsetCommitRequest>(conn, 8);
+    let answer = world.response::<OffsetCommitRequest>(conn, 8);
     answer.topics[0].partitions[0].error_code
 }
 
 #[test]
-fn a_gateway_that_is_not_the_coordinator_refuses_requests() {
+fn a_gateway_that_is_not_the_coordinator_rejects_requests() {
     let mut world = World::new();
     world.create_topic("t", 1, &[]);
     find(&mut world);
     assert_eq!(commit(&mut world, "g", 5), ErrorCode::NONE);
     world.holds_flushes = true;
-    ask_commit(&mut world, ConnId(2), 6);
+    send_commit(&mut world, ConnId(2), 6);
     world.pass_ms(100);
-    assert!(!world.has_come(ConnId(2)));
+    assert!(!world.has_output(ConnId(2)));
     lead(&mut world, 2);
     assert_eq!(outcome(&mut world, ConnId(2)), ErrorCode::NOT_COORDINATOR, "it waited");
     assert_eq!(commit(&mut world, "g", 7), ErrorCode::NOT_COORDINATOR);
     assert!(world.node.status().groups.is_empty());
     let request = FindCoordinatorRequest { key: "g".into(), ..FindCoordinatorRequest::default() };
-    let found = world.ask(3, request);
+    let found = world.call(3, request);
     assert_eq!(found.error_code, ErrorCode::COORDINATOR_NOT_AVAILABLE, "2 is not registered");
     lead(&mut world, 1);
     assert_eq!(commit(&mut world, "g", 7), ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
@@ -233,30 +233,30 @@ fn groups_of_several_coordinators_are_listed_and_deleted_together() {
     for (offset, id) in (0..).zip(&ids) {
         assert_eq!(commit(&mut world, id, offset), ErrorCode::NONE);
     }
-    let listed = world.ask(4, ListGroupsRequest::default());
+    let listed = world.call(4, ListGroupsRequest::default());
     assert_eq!((listed.error_code, listed.groups.len()), (ErrorCode::NONE, 20));
     let groups = ids.iter().map(|id| OffsetFetchRequestGroup {
         group_id: id.clone(),
         ..OffsetFetchRequestGroup::default()
     });
     let request = OffsetFetchRequest { groups: groups.collect(), ..Default::default() };
-    let fetched = world.ask(8, request).groups;
+    let fetched = world.call(8, request).groups;
     let offset = |group: &OffsetFetchResponseGroup| group.topics[0].partitions[0].committed_offset;
     assert_eq!(fetched.iter().map(offset).collect::<Vec<_>>(), Vec::from_iter(0..20));
     let request = DescribeGroupsRequest { groups: ids.clone(), ..Default::default() };
-    let described = world.ask(5, request).groups;
+    let described = world.call(5, request).groups;
     assert!(described.iter().zip(&ids).all(|(group, id)| group.group_id == *id));
     assert!(described.iter().all(|group| group.group_state == "Empty"));
     let mut groups_names = ids.clone();
     groups_names.push("nobody".into());
-    let results = world.ask(2, DeleteGroupsRequest { groups_names }).results;
+    let results = world.call(2, DeleteGroupsRequest { groups_names }).results;
     let failed = results.iter().filter(|result| result.error_code != ErrorCode::NONE);
     assert_eq!((results.len(), failed.count()), (21, 1));
-    assert!(world.ask(4, ListGroupsRequest::default()).groups.is_empty());
+    assert!(world.call(4, ListGroupsRequest::default()).groups.is_empty());
 }
 
 #[test]
-fn a_consumer_group_needs_gateways_that_know_it_and_is_configured() {
+fn a_consumer_group_needs_its_cluster_level_and_can_be_configured() {
     let request = ConsumerGroupHeartbeatRequest {
         group_id: "g".into(),
         member_id: "m".into(),
@@ -268,11 +268,11 @@ fn a_consumer_group_needs_gateways_that_know_it_and_is_configured() {
     let mut old = World::with(|settings| settings.release.level = 6);
     old.create_topic("t", 2, &[]);
     find(&mut old);
-    assert_eq!(old.ask(1, request.clone()).error_code, ErrorCode::UNSUPPORTED_VERSION);
+    assert_eq!(old.call(1, request.clone()).error_code, ErrorCode::UNSUPPORTED_VERSION);
     let mut world = World::new();
     world.create_topic("t", 2, &[]);
     find(&mut world);
-    let said = world.ask(1, request.clone());
+    let said = world.call(1, request.clone());
     assert_eq!((said.error_code, said.heartbeat_interval_ms), (ErrorCode::NONE, 5_000));
     assert_eq!(said.assignment.unwrap().topic_partitions[0].partitions, [0, 1]);
     let group = world.node.status().groups.remove(0);
@@ -287,13 +287,13 @@ fn a_consumer_group_needs_gateways_that_know_it_and_is_configured() {
         };
         let resources = vec![resource];
         let request = IncrementalAlterConfigsRequest { resources, ..Default::default() };
-        world.ask(1, request).responses[0].error_code
+        world.call(1, request).responses[0].error_code
     };
     assert_eq!(alter("consumer.heartbeat.interval.ms", "1000"), ErrorCode::NONE);
     assert_eq!(alter("consumer.session.timeout.ms", "1000"), ErrorCode::INVALID_CONFIG);
     assert_eq!(alter("retention.ms", "1000"), ErrorCode::INVALID_CONFIG);
     let mut world = world.restarted();
-    assert_eq!(world.ask(1, request).heartbeat_interval_ms, 1_000);
+    assert_eq!(world.call(1, request).heartbeat_interval_ms, 1_000);
 }
 
 #[test]

@@ -22,7 +22,7 @@ fn an_hour_writes_nothing(mut beat: impl FnMut(&mut World, usize, i32) -> i32) {
     let mut world = World::new();
     world.create_topic("t", MEMBERS as i32, &[]);
     let find = FindCoordinatorRequest { coordinator_keys: vec!["g".into()], ..Default::default() };
-    assert_eq!(world.ask(4, find).coordinators[0].error_code, ErrorCode::NONE);
+    assert_eq!(world.call(4, find).coordinators[0].error_code, ErrorCode::NONE);
     let mut epochs = [0; MEMBERS];
     let mut pass = |world: &mut World, seconds: u64| {
         for _ in 0..seconds * 1000 / INTERVAL_MS {
@@ -46,7 +46,7 @@ fn an_idle_consumer_group_writes_nothing() {
     let mut has = vec![Some(vec![]); MEMBERS];
     let mut reads = vec![vec![]; MEMBERS];
     an_hour_writes_nothing(|world, member, epoch| {
-        let said = world.ask(
+        let said = world.call(
             1,
             ConsumerGroupHeartbeatRequest {
                 group_id: "g".into(),
@@ -84,7 +84,7 @@ fn commit(world: &mut World, member: usize, epoch: i32, partitions: &[i32]) {
         topics: vec![topic],
         ..OffsetCommitRequest::default()
     };
-    let said = world.ask(9, request).topics.remove(0);
+    let said = world.call(9, request).topics.remove(0);
     assert!(said.partitions.iter().all(|it| it.error_code == ErrorCode::NONE), "{said:?}");
 }
 
@@ -109,7 +109,7 @@ fn an_idle_streams_group_writes_nothing() {
     an_hour_writes_nothing(|world, member, epoch| {
         let active_tasks = has[member].take();
         let others = active_tasks.as_ref().map(|_| vec![]);
-        let said = world.ask(
+        let said = world.call(
             0,
             StreamsGroupHeartbeatRequest {
                 group_id: "g".into(),

@@ -36,7 +36,7 @@ fn world() -> World {
 
 pub(super) fn publish(world: &mut World, value: &str) {
     world.send(CLIENT, 12, &produce_request("t", 0, batch(&[value])));
-    assert!(matches!(world.next(CLIENT), Came::NoReply));
+    assert!(matches!(world.next(CLIENT), Received::NoReply));
 }
 
 fn flushes(world: &World) -> u64 {
@@ -57,8 +57,8 @@ fn stream(world: &mut World, reader: Option<(ConnId, i32)>) -> (u64, u64) {
             published.push(world.now);
             publish(world, "21.5");
         }
-        while let Some((conn, min_bytes)) = reader.filter(|(conn, _)| world.has_come(*conn)) {
-            let response = world.answer::<FetchRequest>(conn, 12);
+        while let Some((conn, min_bytes)) = reader.filter(|(conn, _)| world.has_output(*conn)) {
+            let response = world.response::<FetchRequest>(conn, 12);
             for _ in values(&response.responses[0].partitions[0]) {
                 longest = longest.max(world.now.since(published[read]).0 / 1_000_000);
                 read += 1;
@@ -72,7 +72,7 @@ fn stream(world: &mut World, reader: Option<(ConnId, i32)>) -> (u64, u64) {
 }
 
 #[test]
-fn records_that_nobody_reads_are_flushed_once_per_interval() {
+fn unread_records_are_flushed_once_per_interval() {
     let mut world = world();
     assert_eq!(stream(&mut world, None).0, 5);
     world.pass_ms(2_000);
@@ -104,16 +104,17 @@ fn a_client_that_reads_to_the_end_finds_everything_without_waiting_for_the_inter
     world.produce("t", batch(&["a"]));
     publish(&mut world, "b");
     world.send(CONSUMER, 12, &waiting_fetch(0, 1));
-    let data = world.answer::<FetchRequest>(CONSUMER, 12).responses.remove(0).partitions.remove(0);
+    let data =
+        world.response::<FetchRequest>(CONSUMER, 12).responses.remove(0).partitions.remove(0);
     assert_eq!((values(&data).concat().as_str(), data.high_watermark), ("ab", 2));
 
     publish(&mut world, "c");
-    assert_eq!(world.ask(7, latest()).topics[0].partitions[0].offset, 3);
+    assert_eq!(world.call(7, latest()).topics[0].partitions[0].offset, 3);
 
     publish(&mut world, "d");
     let partitions = vec![DeleteRecordsPartition { partition_index: 0, offset: -1 }];
     let topics = vec![DeleteRecordsTopic { name: "t".into(), partitions }];
-    let deleted = world.ask(2, DeleteRecordsRequest { topics, timeout_ms: 1_000 });
+    let deleted = world.call(2, DeleteRecordsRequest { topics, timeout_ms: 1_000 });
     assert_eq!(deleted.topics[0].partitions[0].low_watermark, 4);
     assert!(world.now < start.plus_ms(10));
 }
@@ -127,7 +128,7 @@ fn a_fetch_finds_the_records_of_all_its_partitions() {
         world.send(CLIENT, 12, &produce_request(topic, 0, batch(&[topic])));
     }
     world.send(CONSUMER, 12, &request);
-    let response = world.answer::<FetchRequest>(CONSUMER, 12);
+    let response = world.response::<FetchRequest>(CONSUMER, 12);
     let found = response.responses.iter().flat_map(|topic| values(&topic.partitions[0]));
     assert_eq!(Vec::from_iter(found), ["t", "short"]);
 }
@@ -139,14 +140,14 @@ fn latest() -> ListOffsetsRequest {
 }
 
 #[test]
-fn readers_of_a_stalled_disk_get_what_is_durable_and_no_more() {
+fn readers_of_a_stalled_disk_get_only_durable_records() {
     let mut world = world();
     world.produce("t", batch(&["a"]));
     world.holds_flushes = true;
     publish(&mut world, "b");
     world.send(CONSUMER, 12, &waiting_fetch(0, 1));
-    assert_eq!(world.ask(7, latest()).topics[0].partitions[0].offset, 1);
-    let response = world.answer::<FetchRequest>(CONSUMER, 12);
+    assert_eq!(world.call(7, latest()).topics[0].partitions[0].offset, 1);
+    let response = world.response::<FetchRequest>(CONSUMER, 12);
     assert_eq!(values(&response.responses[0].partitions[0]), ["a"]);
 }
 
@@ -161,7 +162,7 @@ fn an_acknowledgement_in_any_lane_makes_all_earlier_records_durable() {
         world.until(|world| !world.held.is_empty());
         let op = world.held.pop_front().unwrap();
         world.input(Input::Done { op, result: IoResult::Done });
-        assert!(world.has_come(CLIENT));
+        assert!(world.has_output(CLIENT));
         world.next(CLIENT);
         assert_eq!(world.fetch("t", round * 3).high_watermark, round * 3);
         world.release_flushes();
@@ -175,9 +176,9 @@ fn a_producer_that_is_faster_than_the_disk_is_slowed_down() {
     (0..3).for_each(|_| publish(&mut world, &value));
     world.send(CLIENT, 12, &produce_request("t", 0, batch(&[&value])));
     world.pass_ms(1_000);
-    assert!(!world.has_come(CLIENT));
+    assert!(!world.has_output(CLIENT));
     world.release_flushes();
-    assert!(matches!(world.next(CLIENT), Came::NoReply));
+    assert!(matches!(world.next(CLIENT), Received::NoReply));
 }
 
 #[test]
@@ -192,7 +193,7 @@ fn stopping_flushes_immediately() {
 }
 
 #[test]
-fn only_the_mqtt_broker_is_answered_before_the_flush() {
+fn only_the_mqtt_broker_gets_a_response_before_the_flush() {
     let mut world = world();
     world.holds_flushes = true;
     let request = produce_request("t", 1, batch(&["a"]));
@@ -201,5 +202,5 @@ fn only_the_mqtt_broker_is_answered_before_the_flush() {
     for conn in [CLIENT, CONSUMER] {
         world.input(Input::Request { conn, frame: frame.clone() });
     }
-    assert_eq!((world.has_come(CLIENT), world.has_come(CONSUMER)), (true, false));
+    assert_eq!((world.has_output(CLIENT), world.has_output(CONSUMER)), (true, false));
 }

@@ -38,12 +38,12 @@ impl World {
 
     pub fn shake(&mut self, conn: ConnId, mechanism: &str) -> SaslHandshakeResponse {
         self.send(conn, 1, &SaslHandshakeRequest { mechanism: mechanism.into() });
-        self.answer::<SaslHandshakeRequest>(conn, 1)
+        self.response::<SaslHandshakeRequest>(conn, 1)
     }
 
     fn say(&mut self, conn: ConnId, token: &[u8]) -> SaslAuthenticateResponse {
         self.send(conn, 2, &SaslAuthenticateRequest { auth_bytes: token.to_vec().into() });
-        self.answer::<SaslAuthenticateRequest>(conn, 2)
+        self.response::<SaslAuthenticateRequest>(conn, 2)
     }
 
     /// Logs in with SCRAM, and returns the last response.
@@ -66,7 +66,7 @@ impl World {
     }
 
     pub fn is_closed(&mut self, conn: ConnId) -> bool {
-        matches!(self.came.get_mut(&conn).and_then(VecDeque::pop_front), Some(Came::Closed))
+        matches!(self.received.get_mut(&conn).and_then(VecDeque::pop_front), Some(Received::Closed))
     }
 }
 
@@ -80,12 +80,12 @@ fn a_user_logs_in_by_scram_and_is_served() {
         assert_eq!((answer.error_code, answer.session_lifetime_ms), (ErrorCode::NONE, 0));
         assert!(!world.node.awaits_login(CLIENT));
         world.send(CLIENT, 12, &MetadataRequest::default());
-        assert_eq!(world.answer::<MetadataRequest>(CLIENT, 12).brokers.len(), 1);
+        assert_eq!(world.response::<MetadataRequest>(CLIENT, 12).brokers.len(), 1);
     }
 }
 
 #[test]
-fn a_wrong_password_and_an_unknown_user_end_the_connection_with_the_same_sentence() {
+fn a_wrong_password_and_an_unknown_user_close_the_connection_with_the_same_message() {
     let mut world = World::with(closed);
     let mut said = BTreeSet::new();
     for (conn, user) in [(ConnId(7), "ann"), (ConnId(8), "nobody")] {
@@ -101,11 +101,11 @@ fn a_wrong_password_and_an_unknown_user_end_the_connection_with_the_same_sentenc
 }
 
 #[test]
-fn before_the_login_nothing_but_the_login_is_answered() {
+fn only_login_requests_are_served_before_login() {
     let mut world = World::with(closed);
     world.open(CLIENT, HOST, false);
     world.send(CLIENT, 4, &ApiVersionsRequest::default());
-    world.answer::<ApiVersionsRequest>(CLIENT, 4);
+    world.response::<ApiVersionsRequest>(CLIENT, 4);
     world.send(CLIENT, 12, &MetadataRequest::default());
     assert!(world.is_closed(CLIENT));
     // The same holds in the middle of a login, even if anonymous access is allowed.
@@ -124,7 +124,7 @@ fn before_the_login_nothing_but_the_login_is_answered() {
 }
 
 #[test]
-fn a_password_is_asked_for_only_where_nobody_can_read_it() {
+fn plain_is_offered_only_on_encrypted_or_local_connections() {
     for (host, encrypted, offered) in
         [(HOST, false, false), (HOST, true, true), ("127.0.0.1", false, true)]
     {
@@ -140,18 +140,18 @@ fn a_password_is_asked_for_only_where_nobody_can_read_it() {
         }
         let auth_bytes = b"\0ann\0secret".to_vec().into();
         world.send(CLIENT, 2, &SaslAuthenticateRequest { auth_bytes });
-        assert!(!world.has_come(CLIENT), "the password is being checked");
+        assert!(!world.has_output(CLIENT), "the password is being checked");
         let check = world.checks.pop_front().unwrap();
         assert_eq!(check, (CLIENT, "ann".into(), b"secret".to_vec()));
         world.input(Input::PasswordChecked { conn: CLIENT, is_right: true });
-        let answer = world.answer::<SaslAuthenticateRequest>(CLIENT, 2);
+        let answer = world.response::<SaslAuthenticateRequest>(CLIENT, 2);
         assert_eq!(answer.error_code, ErrorCode::NONE);
         assert!(!world.node.awaits_login(CLIENT));
     }
 }
 
 #[test]
-fn messages_of_plain_are_judged_as_kafka_does() {
+fn plain_messages_are_validated_as_in_kafka() {
     for (message, why) in [
         ("ann", "Invalid SASL/PLAIN response: expected 3 tokens, got 1"),
         ("\0\0x", "Authentication failed: username not specified"),
@@ -172,7 +172,7 @@ fn messages_of_plain_are_judged_as_kafka_does() {
 }
 
 #[test]
-fn each_failure_delays_the_next_answer_also_a_right_one() {
+fn each_failure_delays_the_next_login_even_a_correct_one() {
     let mut world = World::with(closed);
     let mut took = Vec::new();
     for (at, password) in ["right", "wrong", "wrong", "wrong", "right"].into_iter().enumerate() {
@@ -196,7 +196,7 @@ fn each_failure_delays_the_next_answer_also_a_right_one() {
 }
 
 #[test]
-fn a_login_is_renewed_by_the_same_user_with_the_same_mechanism_only() {
+fn reauthentication_requires_the_same_user_and_mechanism() {
     let mut world = World::with(closed);
     world.open(CLIENT, HOST, false);
     for _ in 0..2 {

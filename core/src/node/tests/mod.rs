@@ -48,7 +48,7 @@ const CLIENT: ConnId = ConnId(1);
 
 /// An output for one connection.
 #[derive(Debug)]
-enum Came {
+enum Received {
     Reply(Bytes),
     NoReply,
     Closed,
@@ -58,7 +58,7 @@ struct World {
     node: Node,
     now: Time,
     medium: Vec<u8>,
-    came: BTreeMap<ConnId, VecDeque<Came>>,
+    received: BTreeMap<ConnId, VecDeque<Received>>,
     /// Connections that are muted.
     muted: BTreeSet<ConnId>,
     /// While set, flushes do not complete.
@@ -130,7 +130,7 @@ impl World {
             node: Node::new(now, settings),
             now,
             medium,
-            came: BTreeMap::new(),
+            received: BTreeMap::new(),
             muted: BTreeSet::new(),
             holds_flushes: false,
             held: VecDeque::new(),
@@ -150,11 +150,11 @@ impl World {
 
     fn input(&mut self, input: Input) {
         self.node.handle(self.now, input);
-        self.settle();
+        self.drain_outputs();
     }
 
     /// Performs outputs until there are none.
-    fn settle(&mut self) {
+    fn drain_outputs(&mut self) {
         while let Some(output) = self.node.poll(self.now) {
             match output {
                 Output::Io(io) => self.perform(io),
@@ -164,11 +164,11 @@ impl World {
                     let whole: Vec<u8> = frame.0.iter().flatten().copied().collect();
                     let size = u32::from_be_bytes(whole[..4].try_into().unwrap());
                     assert_eq!(size as usize, whole.len() - 4);
-                    let reply = Came::Reply(Bytes::from(whole).slice(4..));
-                    self.came.entry(conn).or_default().push_back(reply);
+                    let reply = Received::Reply(Bytes::from(whole).slice(4..));
+                    self.received.entry(conn).or_default().push_back(reply);
                 }
                 Output::NoReply { conn } => {
-                    self.came.entry(conn).or_default().push_back(Came::NoReply);
+                    self.received.entry(conn).or_default().push_back(Received::NoReply);
                 }
                 Output::Rights(rights) => self.published_rights = rights,
                 Output::CheckPassword { conn, user, password } => {
@@ -177,7 +177,7 @@ impl World {
                 Output::Mute { conn, muted: true } => drop(self.muted.insert(conn)),
                 Output::Mute { conn, muted: false } => drop(self.muted.remove(&conn)),
                 Output::Close { conn } => {
-                    self.came.entry(conn).or_default().push_back(Came::Closed);
+                    self.received.entry(conn).or_default().push_back(Received::Closed);
                 }
                 Output::Send { .. } => panic!("a gateway by itself has no peers"),
                 Output::Peers { addresses, .. } => assert!(addresses.is_empty()),
@@ -247,7 +247,7 @@ impl World {
         self.holds_codecs = false;
         while let Some(io) = self.held_codecs.pop_front() {
             self.perform(io);
-            self.settle();
+            self.drain_outputs();
         }
     }
 
@@ -281,25 +281,25 @@ impl World {
         self.input(Input::Request { conn, frame: Bytes::from(whole).slice(4..) });
     }
 
-    fn next(&mut self, conn: ConnId) -> Came {
-        self.until(|world| world.came.get(&conn).is_some_and(|came| !came.is_empty()));
-        self.came.get_mut(&conn).unwrap().pop_front().unwrap()
+    fn next(&mut self, conn: ConnId) -> Received {
+        self.until(|world| world.received.get(&conn).is_some_and(|received| !received.is_empty()));
+        self.received.get_mut(&conn).unwrap().pop_front().unwrap()
     }
 
-    fn has_come(&self, conn: ConnId) -> bool {
-        self.came.get(&conn).is_some_and(|came| !came.is_empty())
+    fn has_output(&self, conn: ConnId) -> bool {
+        self.received.get(&conn).is_some_and(|received| !received.is_empty())
     }
 
-    fn answer<R: Request>(&mut self, conn: ConnId, version: i16) -> R::Response {
+    fn response<R: Request>(&mut self, conn: ConnId, version: i16) -> R::Response {
         match self.next(conn) {
-            Came::Reply(frame) => wire::decode_response::<R>(&frame, version).unwrap().1,
+            Received::Reply(frame) => wire::decode_response::<R>(&frame, version).unwrap().1,
             other => panic!("no reply but {other:?}"),
         }
     }
 
-    fn ask<R: Request>(&mut self, version: i16, request: R) -> R::Response {
+    fn call<R: Request>(&mut self, version: i16, request: R) -> R::Response {
         self.send(CLIENT, version, &request);
-        self.answer::<R>(CLIENT, version)
+        self.response::<R>(CLIENT, version)
     }
 
     fn create_topic(&mut self, name: &str, partitions: i32, configs: &[(&str, &str)]) -> TopicId {
@@ -315,20 +315,20 @@ impl World {
             ..CreatableTopic::default()
         };
         let request = CreateTopicsRequest { topics: vec![topic], ..CreateTopicsRequest::default() };
-        let response = self.ask(7, request);
+        let response = self.call(7, request);
         assert_eq!(response.topics[0].error_code, ErrorCode::NONE, "{response:?}");
         response.topics[0].topic_id
     }
 
     /// Produces to partition 0 with the newest version that uses topic names.
     fn produce(&mut self, topic: &str, batch: Vec<u8>) -> PartitionProduceResponse {
-        let mut response = self.ask(12, produce_request(topic, -1, batch));
+        let mut response = self.call(12, produce_request(topic, -1, batch));
         response.responses.remove(0).partition_responses.remove(0)
     }
 
     /// Fetches partition 0 from an offset, without a session.
     fn fetch(&mut self, topic: &str, from: i64) -> wire::fetch::PartitionData {
-        let mut response = self.ask(12, fetch_request(topic, from));
+        let mut response = self.call(12, fetch_request(topic, from));
         response.responses.remove(0).partitions.remove(0)
     }
 

@@ -58,7 +58,7 @@ fn guarded() -> World {
     ];
     assert_eq!(world.allow(&acls), [NONE; 4]);
     let find = FindCoordinatorRequest { key: "g".into(), ..Default::default() };
-    assert_eq!(world.ask(3, find).error_code, NONE);
+    assert_eq!(world.call(3, find).error_code, NONE);
     world.open(ANN, "10.0.0.9", false);
     assert_eq!(world.log_in(ANN, Mechanism::Sha256, "ann", "right").error_code, NONE);
     world
@@ -67,7 +67,7 @@ fn guarded() -> World {
 impl World {
     fn as_ann<R: Request>(&mut self, version: i16, request: R) -> R::Response {
         self.send(ANN, version, &request);
-        self.answer::<R>(ANN, version)
+        self.response::<R>(ANN, version)
     }
 }
 
@@ -77,14 +77,14 @@ fn check(
     world: &mut World,
     what: &str,
     codes: [ErrorCode; 4],
-    ask: impl Fn(&mut World, &str) -> ErrorCode,
+    call: impl Fn(&mut World, &str) -> ErrorCode,
 ) {
-    let said = ["plant", "secret", "open", "secret-2"].map(|topic| ask(world, topic));
+    let said = ["plant", "secret", "open", "secret-2"].map(|topic| call(world, topic));
     assert_eq!(said, codes, "{what}");
 }
 
 #[test]
-fn records_are_for_those_who_may_have_them() {
+fn reading_and_writing_records_requires_permission() {
     let world = &mut guarded();
     check(world, "Produce", [TOPIC, TOPIC, NONE, TOPIC], |world, topic| {
         let response = world.as_ann(12, produce_request(topic, -1, batch(&["b"])));
@@ -118,7 +118,7 @@ fn records_are_for_those_who_may_have_them() {
 }
 
 #[test]
-fn topics_are_seen_and_changed_by_those_who_may() {
+fn describing_and_changing_topics_requires_permission() {
     let world = &mut guarded();
     let seen = world.as_ann(12, MetadataRequest { topics: None, ..Default::default() }).topics;
     let names: Vec<&str> = seen.iter().filter_map(|topic| topic.name.as_deref()).collect();
@@ -172,7 +172,7 @@ fn topics_are_seen_and_changed_by_those_who_may() {
 }
 
 #[test]
-fn configs_are_for_those_who_may_describe_and_alter_them() {
+fn describing_and_altering_configs_requires_permission() {
     let world = &mut guarded();
     let kinds = [(2, "plant", TOPIC), (2, "open", TOPIC), (4, "1", CLUSTER), (4, "", CLUSTER)];
     for (resource_type, name, code) in kinds {
@@ -194,7 +194,7 @@ fn configs_are_for_those_who_may_describe_and_alter_them() {
 }
 
 #[test]
-fn groups_and_their_offsets_are_for_those_who_may_have_them() {
+fn using_groups_and_their_offsets_requires_permission() {
     let world = &mut guarded();
     for (group, code) in [("mine", NONE), ("secret", GROUP)] {
         let key = String::from(group);
@@ -250,7 +250,7 @@ fn the_cluster_is_seen_by_all_and_changed_by_administrators() {
 }
 
 #[test]
-fn what_is_withdrawn_ends_for_those_who_are_connected() {
+fn revoked_permissions_apply_to_connected_clients() {
     let mut world = guarded();
     let wait = |topic: &str| FetchRequest {
         max_wait_ms: 600_000,
@@ -258,10 +258,10 @@ fn what_is_withdrawn_ends_for_those_who_are_connected() {
         ..fetch_request(topic, 1)
     };
     world.send(ANN, 12, &wait("plant"));
-    assert!(!world.has_come(ANN), "there is nothing to read yet");
+    assert!(!world.has_output(ANN), "there is nothing to read yet");
     let begun = world.now;
     assert_eq!(world.allow(&["deny ann read topic plant"]), [NONE]);
-    let answer = world.answer::<FetchRequest>(ANN, 12);
+    let answer = world.response::<FetchRequest>(ANN, 12);
     assert_eq!(answer.responses[0].partitions[0].error_code, TOPIC);
     assert!(world.now.since(begun).0 < 1_000_000_000);
     world.send(ANN, 12, &wait("open"));
@@ -270,7 +270,7 @@ fn what_is_withdrawn_ends_for_those_who_are_connected() {
 }
 
 #[test]
-fn a_streams_group_needs_rights_on_its_topics() {
+fn a_streams_group_needs_permissions_on_its_topics() {
     let mut world = guarded();
     assert_eq!(world.allow(&["allow ann read group counter"]), [NONE]);
     let changelog = TopicInfo { name: "secret-changelog".into(), ..TopicInfo::default() };

@@ -20,7 +20,7 @@ fn every_version_of_produce_and_fetch_passes_records_through() {
     for version in 3..=13 {
         let mut request = produce_request("t", -1, batch(&["a", "b"]));
         request.topic_data[0].topic_id = id;
-        let response = world.ask(version, request);
+        let response = world.call(version, request);
         let said = &response.responses[0].partition_responses[0];
         assert_eq!(said.error_code, ErrorCode::NONE, "version {version}");
         assert_eq!(said.base_offset, i64::from(version - 3) * 2);
@@ -28,7 +28,7 @@ fn every_version_of_produce_and_fetch_passes_records_through() {
     for version in 4..=18 {
         let mut request = fetch_request("t", 3);
         request.topics[0].topic_id = id;
-        let response = world.ask(version, request);
+        let response = world.call(version, request);
         let data = &response.responses[0].partitions[0];
         assert_eq!((data.error_code, data.high_watermark), (ErrorCode::NONE, 22));
         // The entire batch is returned, although it starts before the requested offset.
@@ -37,49 +37,49 @@ fn every_version_of_produce_and_fetch_passes_records_through() {
 }
 
 #[test]
-fn a_produce_is_answered_when_its_records_are_on_flash_and_shown_then() {
+fn produced_records_are_acknowledged_and_visible_once_they_are_durable() {
     for acks in [-1, 1] {
         let mut world = World::new();
         world.create_topic("t", 1, &[]);
         world.holds_flushes = true;
         world.send(CLIENT, 12, &produce_request("t", acks, batch(&["a"])));
         world.pass_ms(10_000);
-        assert!(!world.has_come(CLIENT));
+        assert!(!world.has_output(CLIENT));
         world.send(ConnId(2), 12, &fetch_request("t", 0));
-        let fetched = world.answer::<FetchRequest>(ConnId(2), 12);
+        let fetched = world.response::<FetchRequest>(ConnId(2), 12);
         assert!(values(&fetched.responses[0].partitions[0]).is_empty());
         world.release_flushes();
-        world.answer::<ProduceRequest>(CLIENT, 12);
+        world.response::<ProduceRequest>(CLIENT, 12);
         assert_eq!(world.values("t", 0), ["a"]);
     }
 }
 
 #[test]
-fn acks_0_has_no_answer_but_an_end_when_it_fails() {
+fn acks_0_gets_no_response_and_closes_the_connection_on_failure() {
     let mut world = World::new();
     world.create_topic("t", 1, &[]);
     world.send(CLIENT, 12, &produce_request("t", 0, batch(&["a"])));
-    assert!(matches!(world.next(CLIENT), Came::NoReply));
+    assert!(matches!(world.next(CLIENT), Received::NoReply));
     world.pass_ms(3_000);
     assert_eq!(world.values("t", 0), ["a"]);
     world.send(CLIENT, 12, &produce_request("no", 0, batch(&["a"])));
-    assert!(matches!(world.next(CLIENT), Came::Closed));
+    assert!(matches!(world.next(CLIENT), Received::Closed));
 }
 
 #[test]
-fn a_repeated_batch_gets_the_first_answer_and_no_earlier() {
+fn a_duplicate_batch_gets_the_original_response_and_no_earlier() {
     let mut world = World::new();
     world.create_topic("t", 1, &[]);
-    let producer_id = world.ask(4, InitProducerIdRequest::default()).producer_id;
+    let producer_id = world.call(4, InitProducerIdRequest::default()).producer_id;
     let stamp = ProducerStamp { producer_id, ..ProducerStamp::default() };
     world.holds_flushes = true;
     world.send(CLIENT, 12, &produce_request("t", -1, stamped(&["a", "b"], Some(stamp))));
     world.send(ConnId(2), 12, &produce_request("t", -1, stamped(&["a", "b"], Some(stamp))));
     world.pass_ms(1000);
-    assert!(!world.has_come(CLIENT) && !world.has_come(ConnId(2)));
+    assert!(!world.has_output(CLIENT) && !world.has_output(ConnId(2)));
     world.release_flushes();
     for conn in [CLIENT, ConnId(2)] {
-        let response = world.answer::<ProduceRequest>(conn, 12);
+        let response = world.response::<ProduceRequest>(conn, 12);
         let said = &response.responses[0].partition_responses[0];
         assert_eq!((said.error_code, said.base_offset), (ErrorCode::NONE, 0));
     }
@@ -92,7 +92,7 @@ fn a_repeated_batch_gets_the_first_answer_and_no_earlier() {
 }
 
 #[test]
-fn what_kafka_refuses_is_refused_with_its_codes() {
+fn invalid_batches_are_rejected_with_kafkas_codes() {
     check(&[], batch(&["a"]), ErrorCode::NONE);
     let mut corrupt = batch(&["a"]);
     *corrupt.last_mut().unwrap() ^= 1;
@@ -116,7 +116,7 @@ fn packed(batch: Vec<u8>) -> Vec<u8> {
 }
 
 #[test]
-fn a_record_without_key_is_not_for_a_compacted_topic() {
+fn a_compacted_topic_rejects_records_without_a_key() {
     let mut builder = Builder::new();
     builder.push(1000, Some(b"k"), Some(b"a"), &[]);
     builder.push(1000, None, Some(b"b"), &[]);
@@ -137,7 +137,7 @@ fn a_record_without_key_is_not_for_a_compacted_topic() {
 }
 
 #[test]
-fn what_is_unpacked_first_keeps_its_place_before_later_batches_of_its_connection() {
+fn a_batch_being_decompressed_stays_ahead_of_later_batches_on_its_connection() {
     let mut world = World::new();
     world.create_topic("t", 1, &[("cleanup.policy", "compact")]);
     let stamp = |base_sequence| ProducerStamp {
@@ -151,19 +151,19 @@ fn what_is_unpacked_first_keeps_its_place_before_later_batches_of_its_connection
     world.send(CLIENT, 12, &produce_request("t", -1, first));
     world.send(CLIENT, 12, &produce_request("t", -1, stamped(&["b"], Some(stamp(1)))));
     world.send(ConnId(2), 12, &produce_request("t", -1, batch(&["c"])));
-    let other = world.answer::<ProduceRequest>(ConnId(2), 12);
+    let other = world.response::<ProduceRequest>(ConnId(2), 12);
     assert_eq!(other.responses[0].partition_responses[0].base_offset, 0);
-    assert!(!world.has_come(CLIENT));
+    assert!(!world.has_output(CLIENT));
     world.release_codecs();
     for base_offset in 1..3 {
-        let said = world.answer::<ProduceRequest>(CLIENT, 12);
+        let said = world.response::<ProduceRequest>(CLIENT, 12);
         let said = &said.responses[0].partition_responses[0];
         assert_eq!((said.error_code, said.base_offset), (ErrorCode::NONE, base_offset));
     }
 }
 
 #[test]
-fn only_a_trusted_clock_calls_a_timestamp_wrong() {
+fn only_a_trusted_clock_rejects_timestamps() {
     let mut builder = Builder::new();
     builder.push(1_000_000 + 7_200_000, None, Some(b"a"), &[]);
     let ahead = builder.build(None);
@@ -175,7 +175,7 @@ fn only_a_trusted_clock_calls_a_timestamp_wrong() {
 }
 
 #[test]
-fn a_clock_that_was_set_refuses_nobody_for_an_hour() {
+fn a_stepped_clock_rejects_no_timestamps_for_an_hour() {
     let mut builder = Builder::new();
     builder.push(1_000_000 + 40_000_000, None, Some(b"a"), &[]);
     let ahead = builder.build(None);
@@ -202,10 +202,10 @@ fn log_append_time_is_the_gateways_time() {
 }
 
 #[test]
-fn acks_that_kafka_does_not_have_are_refused_whole() {
+fn invalid_acks_fail_the_entire_request() {
     let mut world = World::new();
     world.create_topic("t", 1, &[]);
-    let said = world.ask(12, produce_request("t", 2, batch(&["a"])));
+    let said = world.call(12, produce_request("t", 2, batch(&["a"])));
     let code = said.responses[0].partition_responses[0].error_code;
     assert_eq!(code, ErrorCode::INVALID_REQUIRED_ACKS);
 }

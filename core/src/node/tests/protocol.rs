@@ -5,24 +5,24 @@ use weir_protocol::wire::api_versions::ApiVersionsRequest;
 use weir_protocol::wire::metadata::MetadataRequest;
 
 #[test]
-fn an_api_versions_request_from_the_future_is_answered_with_our_range() {
+fn an_api_versions_request_that_is_too_new_gets_the_supported_range() {
     let mut world = World::new();
     world.input(Input::Request { conn: CLIENT, frame: raw(18, 99, &[0, 1, 2]) });
-    let Came::Reply(frame) = world.next(CLIENT) else { panic!("no reply") };
+    let Received::Reply(frame) = world.next(CLIENT) else { panic!("no reply") };
     assert_eq!(i32_at(&frame, 0), 9);
     let mut reader = Reader::new(frame.slice(4..));
     assert_eq!(reader.i16().unwrap(), ErrorCode::UNSUPPORTED_VERSION.0);
 }
 
 #[test]
-fn api_versions_tells_every_api_and_refuses_a_nameless_client() {
+fn api_versions_lists_every_api_and_rejects_a_nameless_client() {
     let mut world = World::new();
     let named = ApiVersionsRequest {
         client_software_name: "kcat".into(),
         client_software_version: "1.7".into(),
     };
     for version in 0..=4 {
-        let response = world.ask(version, named.clone());
+        let response = world.call(version, named.clone());
         assert_eq!(response.error_code, ErrorCode::NONE);
         assert_eq!(response.api_keys.len(), wire::SUPPORTED.len());
         let said = response.supported_features.iter().find(|it| it.name == "weir.level");
@@ -30,25 +30,25 @@ fn api_versions_tells_every_api_and_refuses_a_nameless_client() {
         assert_eq!(said.map(|it| it.max_version), known);
         assert!(response.finalized_features.iter().all(|it| it.max_version_level == 1));
     }
-    let response = world.ask(3, ApiVersionsRequest::default());
+    let response = world.call(3, ApiVersionsRequest::default());
     assert_eq!(response.error_code, ErrorCode::INVALID_REQUEST);
     assert_eq!(world.node.status().connections[0].software, "kcat 1.7");
 }
 
 #[test]
-fn an_unknown_api_an_old_version_and_malformed_bytes_end_the_connection() {
+fn an_unknown_api_an_old_version_and_malformed_bytes_close_the_connection() {
     for frame in [raw(999, 0, &[]), raw(0, 2, &[]), raw(3, 4, &[0xff; 3]), Bytes::new()] {
         let mut world = World::new();
         world.input(Input::Request { conn: CLIENT, frame });
-        assert!(matches!(world.next(CLIENT), Came::Closed));
+        assert!(matches!(world.next(CLIENT), Received::Closed));
         // Requests pipelined after it get no response.
         world.send(CLIENT, 4, &MetadataRequest::default());
-        assert!(!world.has_come(CLIENT));
+        assert!(!world.has_output(CLIENT));
     }
 }
 
 #[test]
-fn answers_leave_in_the_order_of_the_requests() {
+fn responses_are_sent_in_request_order() {
     let mut world = World::new();
     world.create_topic("t", 1, &[]);
     world.holds_flushes = true;
@@ -56,18 +56,18 @@ fn answers_leave_in_the_order_of_the_requests() {
     world.send(CLIENT, 4, &MetadataRequest::default());
     world.send(CLIENT, 12, &produce_request("t", -1, batch(&["b"])));
     world.pass_ms(1000);
-    assert!(!world.has_come(CLIENT));
+    assert!(!world.has_output(CLIENT));
     // Another connection does not wait for this one.
     world.send(ConnId(2), 4, &MetadataRequest::default());
-    world.answer::<MetadataRequest>(ConnId(2), 4);
+    world.response::<MetadataRequest>(ConnId(2), 4);
     world.release_flushes();
-    world.answer::<ProduceRequest>(CLIENT, 12);
-    world.answer::<MetadataRequest>(CLIENT, 4);
-    world.answer::<ProduceRequest>(CLIENT, 12);
+    world.response::<ProduceRequest>(CLIENT, 12);
+    world.response::<MetadataRequest>(CLIENT, 4);
+    world.response::<ProduceRequest>(CLIENT, 12);
 }
 
 #[test]
-fn an_answer_for_a_connection_that_is_gone_goes_nowhere() {
+fn a_response_for_a_closed_connection_is_dropped() {
     let mut world = World::new();
     world.create_topic("t", 1, &[]);
     world.holds_flushes = true;
@@ -77,14 +77,14 @@ fn an_answer_for_a_connection_that_is_gone_goes_nowhere() {
     world.input(Input::Closed { conn: ConnId(2) });
     world.release_flushes();
     world.pass_ms(1000);
-    assert!(!world.has_come(ConnId(2)));
+    assert!(!world.has_output(ConnId(2)));
     let status = world.node.status();
     assert_eq!((status.produces_waiting, status.fetches_waiting), (0, 0));
     assert_eq!(world.values("t", 0), ["a"]);
 }
 
 #[test]
-fn a_stop_ends_when_everything_is_on_flash() {
+fn a_stop_completes_when_everything_is_durable() {
     let mut world = World::new();
     world.create_topic("t", 1, &[]);
     world.produce("t", batch(&["a"]));
@@ -95,7 +95,7 @@ fn a_stop_ends_when_everything_is_on_flash() {
 }
 
 #[test]
-fn a_stop_ends_also_when_the_log_is_not_open_yet() {
+fn a_stop_completes_even_if_the_log_is_not_open_yet() {
     let mut world = World::new();
     world.create_topic("t", 1, &[]);
     let mut settings = world.node.settings.clone();
@@ -106,20 +106,20 @@ fn a_stop_ends_also_when_the_log_is_not_open_yet() {
 }
 
 #[test]
-fn a_node_whose_flash_fails_refuses_writes_and_serves_reads() {
+fn a_node_whose_flash_fails_rejects_writes_and_serves_reads() {
     let mut world = World::new();
     world.create_topic("t", 1, &[]);
     world.produce("t", batch(&["a"]));
     world.fails_writes = true;
     world.send(CLIENT, 12, &produce_request("t", -1, batch(&["b"])));
-    assert!(matches!(world.next(CLIENT), Came::Closed));
+    assert!(matches!(world.next(CLIENT), Received::Closed));
     assert_eq!(world.node.status().phase, Phase::Fenced);
     world.send(ConnId(2), 12, &produce_request("t", -1, batch(&["b"])));
-    let said = world.answer::<ProduceRequest>(ConnId(2), 12);
+    let said = world.response::<ProduceRequest>(ConnId(2), 12);
     let code = said.responses[0].partition_responses[0].error_code;
     assert_eq!(code, ErrorCode::KAFKA_STORAGE_ERROR);
     world.send(ConnId(2), 12, &fetch_request("t", 0));
-    let fetched = world.answer::<FetchRequest>(ConnId(2), 12);
+    let fetched = world.response::<FetchRequest>(ConnId(2), 12);
     assert_eq!(values(&fetched.responses[0].partitions[0]), ["a"]);
     world.input(Input::Stop);
     world.until(|world| world.is_stopped);

@@ -20,7 +20,7 @@ fn alter(world: &mut World, entity: &[Part<'_>], key: &str, value: Option<f64>) 
     };
     let entry = AlteredQuotas { entity: entity.iter().map(part).collect(), ops: vec![operation] };
     let request = AlterClientQuotasRequest { entries: vec![entry], validate_only: false };
-    world.ask(1, request).entries[0].error_code
+    world.call(1, request).entries[0].error_code
 }
 
 fn described(world: &mut World, components: &[(&str, i8, Option<&str>)]) -> Vec<(usize, f64)> {
@@ -31,13 +31,13 @@ fn described(world: &mut World, components: &[(&str, i8, Option<&str>)]) -> Vec<
     };
     let components = components.iter().map(component).collect();
     let request = DescribeClientQuotasRequest { components, strict: false };
-    let entries = world.ask(1, request).entries.unwrap();
+    let entries = world.call(1, request).entries.unwrap();
     let value = |values: &[wire::quotas::QuotaValue]| values[0].value;
     entries.iter().map(|entry| (entry.entity.len(), value(&entry.values))).collect()
 }
 
 #[test]
-fn quotas_that_were_set_are_described_also_after_a_restart() {
+fn quotas_are_described_and_survive_a_restart() {
     let mut world = World::new();
     assert_eq!(described(&mut world, &[]), []);
     let (pump, anybody) = (("client-id", Some("pump")), ("user", None));
@@ -55,7 +55,7 @@ fn quotas_that_were_set_are_described_also_after_a_restart() {
 }
 
 #[test]
-fn what_a_gateway_does_not_keep_to_is_refused() {
+fn quotas_that_a_gateway_cannot_enforce_are_rejected() {
     let mut world = World::new();
     for (entity, key, value) in [
         (("client-id", Some("a")), "controller_mutation_rate", 1.0),
@@ -75,7 +75,7 @@ fn what_a_gateway_does_not_keep_to_is_refused() {
 }
 
 #[test]
-fn a_user_has_a_quota_whatever_his_client_calls_itself() {
+fn a_user_quota_applies_to_every_client_id() {
     let mut world = World::with(super::logins::closed);
     world.create_topic("t", 1, &[]);
     let ann = ("user", Some("ann"));
@@ -84,7 +84,7 @@ fn a_user_has_a_quota_whatever_his_client_calls_itself() {
     world.open(conn, "10.0.0.9", false);
     world.log_in(conn, weir_protocol::auth::scram::Mechanism::Sha256, "ann", "right");
     world.send(conn, 12, &produce_request("t", -1, batch(&["a"])));
-    assert!(world.answer::<ProduceRequest>(conn, 12).throttle_time_ms > 0);
+    assert!(world.response::<ProduceRequest>(conn, 12).throttle_time_ms > 0);
 }
 
 /// Opens a connection that has an address.
@@ -99,7 +99,7 @@ fn connect(world: &mut World, conn: ConnId) {
 }
 
 #[test]
-fn a_producer_beyond_its_quota_is_told_and_not_read_until_the_rate_holds() {
+fn a_producer_over_its_quota_is_throttled_and_muted_until_its_rate_drops() {
     let mut world = World::new();
     world.create_topic("t", 1, &[]);
     // The test clients use the client id "test".
@@ -107,11 +107,11 @@ fn a_producer_beyond_its_quota_is_told_and_not_read_until_the_rate_holds() {
     assert_eq!(alter(&mut world, &client, "producer_byte_rate", Some(1000.0)), ErrorCode::NONE);
     let request = produce_request("t", -1, batch(&["x".repeat(15_000).as_str()]));
     // The gateway's own connections have no address and no quota.
-    assert_eq!(world.ask(12, request.clone()).throttle_time_ms, 0);
+    assert_eq!(world.call(12, request.clone()).throttle_time_ms, 0);
     let conn = ConnId(2);
     connect(&mut world, conn);
     world.send(conn, 12, &request);
-    let told = world.answer::<ProduceRequest>(conn, 12);
+    let told = world.response::<ProduceRequest>(conn, 12);
     assert_eq!(told.responses[0].partition_responses[0].error_code, ErrorCode::NONE);
     assert!((5_000..6_000).contains(&told.throttle_time_ms), "{told:?}");
     assert!(world.muted.contains(&conn));
@@ -122,7 +122,7 @@ fn a_producer_beyond_its_quota_is_told_and_not_read_until_the_rate_holds() {
     // Another connection of that client shares the quota.
     connect(&mut world, ConnId(3));
     world.send(ConnId(3), 12, &produce_request("t", -1, batch(&["y"])));
-    assert!(world.answer::<ProduceRequest>(ConnId(3), 12).throttle_time_ms > 0);
+    assert!(world.response::<ProduceRequest>(ConnId(3), 12).throttle_time_ms > 0);
 }
 
 #[test]
@@ -139,7 +139,7 @@ fn a_consumer_gets_no_more_than_its_rate() {
     let mut throttled = 0;
     for _ in 0..6 {
         world.send(conn, 12, &fetch_request("t", 0));
-        let response = world.answer::<FetchRequest>(conn, 12);
+        let response = world.response::<FetchRequest>(conn, 12);
         let bytes = response.responses[0].partitions[0].records.len();
         assert!(bytes > 0 && bytes <= 5_000, "{bytes}");
         throttled += response.throttle_time_ms;
@@ -149,7 +149,7 @@ fn a_consumer_gets_no_more_than_its_rate() {
 }
 
 #[test]
-fn the_time_that_requests_take_and_new_connections_have_quotas_too() {
+fn request_time_and_new_connections_have_quotas_too() {
     let mut world = World::new();
     let client = [("client-id", Some("test"))];
     assert!(!world.node.meters_time());
@@ -159,11 +159,11 @@ fn the_time_that_requests_take_and_new_connections_have_quotas_too() {
     connect(&mut world, conn);
     let metadata = wire::metadata::MetadataRequest::default();
     world.send(conn, 4, &metadata);
-    let first = world.answer::<wire::metadata::MetadataRequest>(conn, 4);
+    let first = world.response::<wire::metadata::MetadataRequest>(conn, 4);
     assert_eq!(first.throttle_time_ms, 0);
     world.input(Input::Worked { conn, time: Nanos::from_ms(200) });
     world.send(conn, 4, &metadata);
-    let next = world.answer::<wire::metadata::MetadataRequest>(conn, 4);
+    let next = world.response::<wire::metadata::MetadataRequest>(conn, 4);
     assert_eq!(next.throttle_time_ms, 10_000);
     assert!(world.muted.contains(&conn));
     world.input(Input::Closed { conn });

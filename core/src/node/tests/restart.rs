@@ -16,7 +16,7 @@ use weir_protocol::wire::topics::{
 };
 
 #[test]
-fn topics_records_and_the_cluster_id_are_there_again() {
+fn topics_records_and_the_cluster_id_survive_a_restart() {
     let mut world = World::new();
     world.create_topic("t", 3, &[("retention.ms", "-1")]);
     world.produce("t", batch(&["a", "b"]));
@@ -31,15 +31,15 @@ fn topics_records_and_the_cluster_id_are_there_again() {
 }
 
 #[test]
-fn what_is_created_after_a_topic_was_deleted_outlives_each_start() {
+fn topics_created_after_a_deletion_survive_every_restart() {
     let mut world = World::new();
     world.create_topic("old", 3, &[]);
     world.produce("old", batch(&["gone"]));
     let delete = DeleteTopicsRequest { topic_names: vec!["old".into()], ..Default::default() };
-    assert_eq!(world.ask(5, delete).responses[0].error_code, ErrorCode::NONE);
+    assert_eq!(world.call(5, delete).responses[0].error_code, ErrorCode::NONE);
     world.create_topic("t", 1, &[]);
     world.produce("t", batch(&["a"]));
-    world.ask(3, FindCoordinatorRequest { key: "g".into(), ..Default::default() });
+    world.call(3, FindCoordinatorRequest { key: "g".into(), ..Default::default() });
     assert_eq!(groups::commit(&mut world, "g", 1), ErrorCode::NONE);
     for _ in 0..2 {
         world = world.restarted();
@@ -52,7 +52,7 @@ fn what_is_created_after_a_topic_was_deleted_outlives_each_start() {
 }
 
 #[test]
-fn records_are_deleted_for_good_when_the_answer_says_so() {
+fn a_confirmed_record_deletion_is_durable() {
     let mut world = World::new();
     world.create_topic("t", 1, &[]);
     world.produce("t", batch(&["a", "b", "c"]));
@@ -62,9 +62,9 @@ fn records_are_deleted_for_good_when_the_answer_says_so() {
     world.holds_flushes = true;
     world.send(CLIENT, 2, &request);
     world.pass_ms(1_000);
-    assert!(!world.has_come(CLIENT), "a cut would bring them back");
+    assert!(!world.has_output(CLIENT), "a cut would bring them back");
     world.release_flushes();
-    let said = world.answer::<DeleteRecordsRequest>(CLIENT, 2);
+    let said = world.response::<DeleteRecordsRequest>(CLIENT, 2);
     assert_eq!(said.topics[0].partitions[0].low_watermark, 2);
     let mut world = world.restarted();
     assert_eq!(world.fetch("t", 0).error_code, ErrorCode::OFFSET_OUT_OF_RANGE);
@@ -80,26 +80,26 @@ fn a_log_without_a_level_gets_one_that_tools_see() {
         client_software_name: "kafka-features".into(),
         client_software_version: "4.3".into(),
     };
-    let finalized = world.ask(4, named).finalized_features;
+    let finalized = world.call(4, named).finalized_features;
     let level = finalized.iter().find(|it| it.name == "weir.level");
     assert_eq!(level.map(|it| it.max_version_level), Some(peer::VERSION as i16));
 }
 
 #[test]
 #[should_panic(expected = "refused: NewerMetadata { known: 1 }")]
-fn an_older_release_than_the_level_is_refused_the_log() {
+fn a_release_below_the_cluster_level_cannot_open_the_log() {
     let mut world = World::with(|settings| settings.release.settle = Nanos(1));
     world.until(|world| world.node.site_status(world.now).level == peer::VERSION);
     World::start(world.medium, Start::Recover, |settings| settings.release.level = 1);
 }
 
 #[test]
-fn no_producer_id_is_given_out_twice() {
+fn no_producer_id_is_assigned_twice() {
     let mut world = World::new();
     let mut ids = Vec::new();
     for _ in 0..3 {
         for _ in 0..1001 {
-            let said = world.ask(4, InitProducerIdRequest::default());
+            let said = world.call(4, InitProducerIdRequest::default());
             assert_eq!(said.error_code, ErrorCode::NONE);
             ids.push(said.producer_id);
         }
@@ -112,7 +112,7 @@ fn no_producer_id_is_given_out_twice() {
 }
 
 #[test]
-fn a_repeated_batch_is_recognised_after_a_restart() {
+fn a_duplicate_batch_is_recognised_after_a_restart() {
     let mut world = World::new();
     world.create_topic("t", 1, &[]);
     let stamp = ProducerStamp { producer_id: 5, ..ProducerStamp::default() };
@@ -140,7 +140,7 @@ fn the_metadata_stays_short_though_it_changes_often() {
         };
         let request =
             IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false };
-        assert_eq!(world.ask(1, request).responses[0].error_code, ErrorCode::NONE);
+        assert_eq!(world.call(1, request).responses[0].error_code, ErrorCode::NONE);
     }
     let metadata = world.node.log.partition(PartitionNumber::METADATA).unwrap();
     assert!(metadata.log_start > Offset::ZERO && metadata.bytes < 2 << 20);
@@ -210,7 +210,7 @@ fn older_store() -> Vec<u8> {
 }
 
 #[test]
-fn a_store_of_a_release_without_quorum_keeps_what_it_has() {
+fn a_store_of_a_release_without_quorum_keeps_its_data() {
     let mut world = World::start(older_store(), Start::Recover, |_| {});
     for _ in 0..2 {
         let status = world.node.status();

@@ -41,7 +41,7 @@ fn set(world: &mut World, name: &str, value: &str) -> ErrorCode {
     };
     let request =
         IncrementalAlterConfigsRequest { resources: vec![resource], ..Default::default() };
-    world.ask(1, request).responses[0].error_code
+    world.call(1, request).responses[0].error_code
 }
 
 /// Creates a topic with records, and a group that starts at the earliest offset.
@@ -49,7 +49,7 @@ fn world(batches: &[&[&str]]) -> (World, TopicId) {
     let mut world = World::new();
     let topic = world.create_topic("t", 1, &[]);
     let find = FindCoordinatorRequest { coordinator_keys: vec!["g".into()], ..Default::default() };
-    assert_eq!(world.ask(4, find).coordinators[0].error_code, ErrorCode::NONE);
+    assert_eq!(world.call(4, find).coordinators[0].error_code, ErrorCode::NONE);
     assert_eq!(set(&mut world, "share.auto.offset.reset", "earliest"), ErrorCode::NONE);
     for values in batches {
         assert_eq!(world.produce("t", batch(values)).error_code, ErrorCode::NONE);
@@ -65,7 +65,7 @@ pub(super) fn heartbeat(world: &mut World, id: &str, epoch: i32) -> ShareGroupHe
         subscribed_topic_names: (epoch == 0).then(|| vec!["t".into()]),
         ..ShareGroupHeartbeatRequest::default()
     };
-    world.ask(1, request)
+    world.call(1, request)
 }
 
 impl Member {
@@ -78,8 +78,10 @@ impl Member {
     fn request(&mut self, said: &[(i64, i64, i8)]) -> ShareFetchRequest {
         let epoch = self.epoch;
         self.epoch += 1;
-        let partition =
-            share_fetch::FetchPartition { partition_index: 0, acknowledgement_batches: says(said) };
+        let partition = share_fetch::FetchPartition {
+            partition_index: 0,
+            acknowledgement_batches: acknowledgements(said),
+        };
         let topic = share_fetch::FetchTopic { topic_id: self.topic, partitions: vec![partition] };
         ShareFetchRequest {
             group_id: Some("g".into()),
@@ -101,7 +103,7 @@ impl Member {
     }
 
     fn got(&self, world: &mut World) -> Vec<Got> {
-        let response = world.answer::<ShareFetchRequest>(self.conn, 2);
+        let response = world.response::<ShareFetchRequest>(self.conn, 2);
         assert_eq!(response.error_code, ErrorCode::NONE);
         let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
         let mut got = Vec::new();
@@ -118,7 +120,7 @@ impl Member {
     fn acknowledge(&mut self, world: &mut World, said: &[(i64, i64, i8)]) -> ErrorCode {
         let partition = share_fetch::AcknowledgePartition {
             partition_index: 0,
-            acknowledgement_batches: says(said),
+            acknowledgement_batches: acknowledgements(said),
         };
         let partitions = vec![partition];
         let request = ShareAcknowledgeRequest {
@@ -130,7 +132,7 @@ impl Member {
         };
         self.epoch += 1;
         world.send(self.conn, 2, &request);
-        let response = world.answer::<ShareAcknowledgeRequest>(self.conn, 2);
+        let response = world.response::<ShareAcknowledgeRequest>(self.conn, 2);
         match response.error_code {
             ErrorCode::NONE => response.responses[0].partitions[0].error_code,
             code => code,
@@ -138,7 +140,7 @@ impl Member {
     }
 }
 
-fn says(said: &[(i64, i64, i8)]) -> Vec<AcknowledgementBatch> {
+fn acknowledgements(said: &[(i64, i64, i8)]) -> Vec<AcknowledgementBatch> {
     let batch = |(first_offset, last_offset, kind): &(i64, i64, i8)| AcknowledgementBatch {
         first_offset: *first_offset,
         last_offset: *last_offset,
@@ -150,7 +152,7 @@ fn says(said: &[(i64, i64, i8)]) -> Vec<AcknowledgementBatch> {
 /// Start offset and lag of partition 0, as tools see them.
 fn described(world: &mut World) -> (i64, i64) {
     let group = DescribeShareGroupOffsetsRequestGroup { group_id: "g".into(), topics: None };
-    let mut response = world.ask(1, DescribeShareGroupOffsetsRequest { groups: vec![group] });
+    let mut response = world.call(1, DescribeShareGroupOffsetsRequest { groups: vec![group] });
     let group = response.groups.remove(0);
     assert_eq!(group.error_code, ErrorCode::NONE, "{group:?}");
     let partition = group.topics.first().and_then(|topic| topic.partitions.first());
@@ -158,7 +160,7 @@ fn described(world: &mut World) -> (i64, i64) {
 }
 
 #[test]
-fn members_share_a_partition_and_what_they_accept_survives() {
+fn members_share_a_partition_and_their_acknowledgements_survive_a_restart() {
     let (mut world, topic) = world(&[&["a", "b"], &["c"]]);
     let mut ann = Member::new(&mut world, 11, "ann", topic);
     let mut bob = Member::new(&mut world, 12, "bob", topic);
@@ -186,7 +188,7 @@ fn a_member_waits_for_new_and_for_released_records() {
     assert_eq!(ann.fetch(&mut world, &[]), [(0, 0, 1)]);
     let request = bob.request(&[]);
     world.send(bob.conn, 2, &request);
-    assert!(!world.has_come(bob.conn));
+    assert!(!world.has_output(bob.conn));
     world.input(Input::Closed { conn: ann.conn });
     assert_eq!(bob.got(&mut world), [(0, 0, 2)], "its connection is gone, and so is Ann");
     let request = bob.request(&[(0, 0, ACCEPT)]);
@@ -213,7 +215,7 @@ fn a_member_does_not_wait_for_a_lazy_flush() {
 }
 
 #[test]
-fn an_acknowledgement_is_answered_when_it_is_on_flash() {
+fn an_acknowledgement_is_confirmed_once_it_is_durable() {
     let (mut world, topic) = world(&[&["a"]]);
     let mut ann = Member::new(&mut world, 11, "ann", topic);
     assert_eq!(ann.fetch(&mut world, &[]), [(0, 0, 1)]);
@@ -221,19 +223,19 @@ fn an_acknowledgement_is_answered_when_it_is_on_flash() {
     let request = ann.request(&[(0, 0, ACCEPT)]);
     world.send(ann.conn, 2, &request);
     world.pass_ms(600);
-    assert!(!world.has_come(ann.conn));
+    assert!(!world.has_output(ann.conn));
     world.release_flushes();
     assert_eq!(ann.got(&mut world), []);
 }
 
 #[test]
-fn waiting_members_are_answered_when_rights_change() {
+fn waiting_members_get_a_response_when_permissions_change() {
     let (mut world, topic) = world(&[]);
     let mut ann = Member::new(&mut world, 11, "ann", topic);
     let request = ShareFetchRequest { max_wait_ms: i32::MAX, ..ann.request(&[]) };
     world.send(ann.conn, 2, &request);
     world.pass_ms(60_000);
-    assert!(!world.has_come(ann.conn));
+    assert!(!world.has_output(ann.conn));
     world.input(Input::LocalAccess(Default::default()));
     assert_eq!(ann.got(&mut world), []);
 }
@@ -255,7 +257,7 @@ fn members_that_only_wait_write_nothing() {
 }
 
 #[test]
-fn a_group_that_begins_with_the_latest_record_misses_none_after_a_cut() {
+fn a_group_that_starts_at_the_latest_offset_misses_nothing_after_a_power_cut() {
     let (mut world, topic) = world(&[&["old"]]);
     assert_eq!(set(&mut world, "share.auto.offset.reset", "latest"), ErrorCode::NONE);
     let mut ann = Member::new(&mut world, 11, "ann", topic);
@@ -268,7 +270,7 @@ fn a_group_that_begins_with_the_latest_record_misses_none_after_a_cut() {
 }
 
 #[test]
-fn only_what_is_committed_counts_if_the_group_wants_that() {
+fn a_read_committed_group_gets_only_committed_records() {
     let mut world = super::coordinated::world();
     let topic = world.node.image.topic("t").unwrap().id;
     assert_eq!(set(&mut world, "share.auto.offset.reset", "earliest"), ErrorCode::NONE);
@@ -303,19 +305,19 @@ fn tools_list_reset_and_delete_a_share_group() {
             }],
         }],
     };
-    assert_eq!(world.ask(0, alter(1)).error_code, ErrorCode::NON_EMPTY_GROUP);
-    let listed = world.ask(5, ListGroupsRequest::default()).groups.remove(0);
+    assert_eq!(world.call(0, alter(1)).error_code, ErrorCode::NON_EMPTY_GROUP);
+    let listed = world.call(5, ListGroupsRequest::default()).groups.remove(0);
     assert_eq!((&*listed.group_type, &*listed.group_state), ("Share", "Stable"));
     let joins = JoinGroupRequest {
         group_id: "g".into(),
         session_timeout_ms: 10_000,
         ..JoinGroupRequest::default()
     };
-    assert_eq!(world.ask(5, joins).error_code, ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
+    assert_eq!(world.call(5, joins).error_code, ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
     assert_eq!(heartbeat(&mut world, "ann", -1).error_code, ErrorCode::NONE);
     world.input(Input::Closed { conn: ann.conn });
     assert_eq!(described(&mut world), (3, 0));
-    let altered = world.ask(0, alter(1));
+    let altered = world.call(0, alter(1));
     assert_eq!(altered.responses[0].partitions[0].error_code, ErrorCode::NONE);
     assert_eq!(described(&mut world), (1, 2));
     let mut bob = Member::new(&mut world, 12, "bob", topic);
@@ -324,13 +326,13 @@ fn tools_list_reset_and_delete_a_share_group() {
     world.input(Input::Closed { conn: bob.conn });
     let topics = vec![DeleteShareGroupOffsetsRequestTopic { topic_name: "t".into() }];
     let delete = DeleteShareGroupOffsetsRequest { group_id: "g".into(), topics };
-    assert_eq!(world.ask(0, delete.clone()).responses[0].error_code, ErrorCode::NONE);
-    let again = world.ask(0, delete).responses[0].error_code;
+    assert_eq!(world.call(0, delete.clone()).responses[0].error_code, ErrorCode::NONE);
+    let again = world.call(0, delete).responses[0].error_code;
     assert_eq!(again, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
-    assert_eq!(world.ask(0, alter(2)).error_code, ErrorCode::NONE);
+    assert_eq!(world.call(0, alter(2)).error_code, ErrorCode::NONE);
     let delete = DeleteGroupsRequest { groups_names: vec!["g".into()] };
-    assert_eq!(world.ask(2, delete).results[0].error_code, ErrorCode::NONE);
-    assert!(world.ask(5, ListGroupsRequest::default()).groups.is_empty());
+    assert_eq!(world.call(2, delete).results[0].error_code, ErrorCode::NONE);
+    assert!(world.call(5, ListGroupsRequest::default()).groups.is_empty());
 }
 
 #[test]
@@ -351,7 +353,7 @@ fn invalid_requests_about_share_groups_get_kafkas_codes() {
     assert_eq!(ann.acknowledge(&mut world, &[(0, 9, ACCEPT)]), ErrorCode::INVALID_RECORD_STATE);
     assert_eq!(ann.acknowledge(&mut world, &[(0, 1, ACCEPT)]), ErrorCode::NONE);
     let nameless = ShareFetchRequest::default();
-    assert_eq!(world.ask(1, nameless).error_code, ErrorCode::INVALID_REQUEST);
+    assert_eq!(world.call(1, nameless).error_code, ErrorCode::INVALID_REQUEST);
     assert_eq!(heartbeat(&mut world, "", 0).error_code, ErrorCode::INVALID_REQUEST);
     assert_eq!(heartbeat(&mut world, "ann", 9).error_code, ErrorCode::FENCED_MEMBER_EPOCH);
     assert_eq!(set(&mut world, "share.auto.offset.reset", "soon"), ErrorCode::INVALID_CONFIG);

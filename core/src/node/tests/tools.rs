@@ -14,10 +14,10 @@ use weir_protocol::wire::topics::{
 use weir_protocol::wire::txn::ListTransactionsRequest;
 
 #[test]
-fn what_a_gateway_does_not_have_is_answered_as_by_a_kafka_without_it() {
+fn unsupported_features_behave_as_if_disabled_in_kafka() {
     let mut world = World::new();
     let state_filters = vec!["Ongoing".into(), "Odd".into()];
-    let listed = world.ask(2, ListTransactionsRequest { state_filters, ..Default::default() });
+    let listed = world.call(2, ListTransactionsRequest { state_filters, ..Default::default() });
     assert_eq!((listed.error_code, &*listed.unknown_state_filters[0]), (ErrorCode::NONE, "Odd"));
 }
 
@@ -26,7 +26,7 @@ fn resources_with_configs_are_listed_by_kind() {
     let mut world = World::new();
     world.create_topic("t", 1, &[]);
     let mut listed = |version, resource_types: Vec<i8>| {
-        let response = world.ask(version, ListConfigResourcesRequest { resource_types });
+        let response = world.call(version, ListConfigResourcesRequest { resource_types });
         let resources = response.config_resources.into_iter();
         let named: Vec<(i8, String)> =
             resources.map(|it| (it.resource_type, it.resource_name)).collect();
@@ -40,14 +40,14 @@ fn resources_with_configs_are_listed_by_kind() {
 }
 
 #[test]
-fn a_replica_is_where_it_is_and_goes_nowhere_else() {
+fn a_replica_cannot_move_to_another_log_directory() {
     let mut world = World::new();
     world.create_topic("t", 1, &[]);
-    let here = world.ask(4, DescribeLogDirsRequest::default()).results.remove(0).log_dir;
+    let here = world.call(4, DescribeLogDirsRequest::default()).results.remove(0).log_dir;
     let mut moved = |path: &str, name: &str| {
         let topic = AlterReplicaLogDirTopic { name: name.into(), partitions: vec![0] };
         let dir = AlterReplicaLogDir { path: path.into(), topics: vec![topic] };
-        let response = world.ask(2, AlterReplicaLogDirsRequest { dirs: vec![dir] });
+        let response = world.call(2, AlterReplicaLogDirsRequest { dirs: vec![dir] });
         response.results[0].partitions[0].error_code
     };
     assert_eq!(moved(&here, "t"), ErrorCode::NONE);
@@ -69,7 +69,7 @@ fn records_are_deleted_unless_a_topic_is_only_compacted() {
         let partitions = vec![DeleteRecordsPartition { partition_index: 0, offset: -1 }];
         let topic = DeleteRecordsTopic { name: name.into(), partitions };
         let request = DeleteRecordsRequest { topics: vec![topic], timeout_ms: 1000 };
-        let response = world.ask(2, request);
+        let response = world.call(2, request);
         assert_eq!(response.topics[0].partitions[0].error_code, code, "{policy}");
     }
 }
@@ -88,7 +88,7 @@ fn alter(world: &mut World, name: &str, value: Option<&str>) -> (ErrorCode, Opti
     };
     let request =
         IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false };
-    let mut response = world.ask(1, request);
+    let mut response = world.call(1, request);
     let said = response.responses.remove(0);
     (said.error_code, said.error_message)
 }
@@ -105,13 +105,13 @@ fn retention(world: &mut World, kind: i8, name: &str, key: &str) -> Option<(Stri
         include_synonyms: true,
         include_documentation: true,
     };
-    let config = world.ask(4, request).results.remove(0).configs.pop()?;
+    let config = world.call(4, request).results.remove(0).configs.pop()?;
     assert_eq!(config.synonyms[0].source, config.config_source);
     Some((config.value?, config.config_source, config.documentation.is_some()))
 }
 
 #[test]
-fn defaults_of_topics_change_for_all_gateways_while_they_run() {
+fn topic_defaults_can_be_changed_for_all_gateways_at_runtime() {
     let mut world = World::new();
     world.create_topic("t", 1, &[]);
     assert_eq!(alter(&mut world, "log.retention.ms", Some("5000")).0, ErrorCode::NONE);
@@ -132,7 +132,7 @@ fn defaults_of_topics_change_for_all_gateways_while_they_run() {
 }
 
 #[test]
-fn what_weir_toml_says_of_topics_wins_over_what_is_altered() {
+fn topic_defaults_in_weir_toml_override_dynamic_ones() {
     let mut world = World::with(|settings| {
         settings.topic_defaults.insert("retention.ms".into(), "7000".into());
     });

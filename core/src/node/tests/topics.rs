@@ -22,35 +22,35 @@ fn metadata(names: &[&str]) -> MetadataRequest {
 }
 
 #[test]
-fn every_version_of_metadata_tells_all_topics_in_its_own_way() {
+fn every_metadata_version_can_list_all_topics() {
     let mut world = World::new();
     world.create_topic("a", 2, &[]);
     world.create_topic("b", 1, &[]);
     for version in 0..=13 {
         let all = MetadataRequest { topics: None, ..MetadataRequest::default() };
         let request = if version == 0 { metadata(&[]) } else { all };
-        let response = world.ask(version, request);
+        let response = world.call(version, request);
         assert_eq!(response.topics.len(), 2, "version {version}");
         assert_eq!(response.topics[0].partitions.len(), 2);
         assert_eq!(response.brokers[0].host, "gateway");
         let none = if version == 0 { 2 } else { 0 };
-        assert_eq!(world.ask(version, metadata(&[])).topics.len(), none);
+        assert_eq!(world.call(version, metadata(&[])).topics.len(), none);
     }
 }
 
 #[test]
-fn a_topic_that_is_asked_for_is_created_unless_somebody_says_no() {
+fn a_requested_topic_is_created_unless_client_or_gateway_opts_out() {
     let mut world = World::new();
-    let response = world.ask(4, metadata(&["new", "also.new", "bad name"]));
+    let response = world.call(4, metadata(&["new", "also.new", "bad name"]));
     let codes: Vec<ErrorCode> = response.topics.iter().map(|topic| topic.error_code).collect();
     assert_eq!(codes, [ErrorCode::NONE, ErrorCode::NONE, ErrorCode::INVALID_TOPIC_EXCEPTION]);
     let refusing = MetadataRequest { allow_auto_topic_creation: false, ..metadata(&["no"]) };
-    let code = world.ask(4, refusing).topics[0].error_code;
+    let code = world.call(4, refusing).topics[0].error_code;
     assert_eq!(code, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
-    let code = world.ask(4, metadata(&[CONSUMER_OFFSETS])).topics[0].error_code;
+    let code = world.call(4, metadata(&[CONSUMER_OFFSETS])).topics[0].error_code;
     assert_eq!(code, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
     let mut world = World::with(|settings| settings.auto_create_topics = false);
-    let code = world.ask(4, metadata(&["no"])).topics[0].error_code;
+    let code = world.call(4, metadata(&["no"])).topics[0].error_code;
     assert_eq!(code, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
 }
 
@@ -62,13 +62,13 @@ fn a_topic_is_found_by_its_id() {
         topics: Some(vec![MetadataRequestTopic { topic_id, name: None }]),
         ..MetadataRequest::default()
     };
-    assert_eq!(world.ask(12, by_id(id)).topics[0].name.as_deref(), Some("t"));
-    let unknown = world.ask(12, by_id(TopicId([1; 16])));
+    assert_eq!(world.call(12, by_id(id)).topics[0].name.as_deref(), Some("t"));
+    let unknown = world.call(12, by_id(TopicId([1; 16])));
     assert_eq!(unknown.topics[0].error_code, ErrorCode::UNKNOWN_TOPIC_ID);
 }
 
 #[test]
-fn create_topics_answers_each_topic_and_creates_nothing_to_validate() {
+fn create_topics_reports_each_topic_and_creates_nothing_if_validating() {
     let mut world = World::new();
     let topic = |name: &str, partitions, replicas| CreatableTopic {
         name: name.into(),
@@ -80,22 +80,22 @@ fn create_topics_answers_each_topic_and_creates_nothing_to_validate() {
     let request = CreateTopicsRequest { topics, ..CreateTopicsRequest::default() };
     let validate = CreateTopicsRequest { validate_only: true, ..request.clone() };
     for _ in 0..2 {
-        let response = world.ask(7, validate.clone());
+        let response = world.call(7, validate.clone());
         assert_eq!(response.topics[0].error_code, ErrorCode::NONE);
     }
-    let response = world.ask(7, request.clone());
+    let response = world.call(7, request.clone());
     let codes: Vec<ErrorCode> = response.topics.iter().map(|topic| topic.error_code).collect();
     let duplicate = ErrorCode::INVALID_REQUEST;
     let replicas = ErrorCode::INVALID_REPLICATION_FACTOR;
     assert_eq!(codes, [ErrorCode::NONE, replicas, duplicate, duplicate]);
     let configs = response.topics[0].configs.as_ref().unwrap();
     assert!(configs.iter().any(|config| config.name == "retention.ms"));
-    let again = world.ask(7, request);
+    let again = world.call(7, request);
     assert_eq!(again.topics[0].error_code, ErrorCode::TOPIC_ALREADY_EXISTS);
 }
 
 #[test]
-fn two_who_create_the_same_topic_are_told_apart() {
+fn only_one_of_two_concurrent_creations_of_a_topic_succeeds() {
     let mut world = World::new();
     world.holds_flushes = true;
     let topic = CreatableTopic {
@@ -108,16 +108,16 @@ fn two_who_create_the_same_topic_are_told_apart() {
     world.send(CLIENT, 5, &request);
     world.send(ConnId(2), 5, &request);
     world.pass_ms(1000);
-    assert!(!world.has_come(CLIENT) && !world.has_come(ConnId(2)));
+    assert!(!world.has_output(CLIENT) && !world.has_output(ConnId(2)));
     world.release_flushes();
-    let first = world.answer::<CreateTopicsRequest>(CLIENT, 5);
+    let first = world.response::<CreateTopicsRequest>(CLIENT, 5);
     assert_eq!(first.topics[0].error_code, ErrorCode::NONE);
-    let second = world.answer::<CreateTopicsRequest>(ConnId(2), 5);
+    let second = world.response::<CreateTopicsRequest>(ConnId(2), 5);
     assert_eq!(second.topics[0].error_code, ErrorCode::TOPIC_ALREADY_EXISTS);
 }
 
 #[test]
-fn a_deleted_topic_is_gone_with_its_records() {
+fn deleting_a_topic_deletes_its_records() {
     let mut world = World::new();
     let id = world.create_topic("t", 1, &[]);
     world.produce("t", batch(&["a"]));
@@ -125,15 +125,15 @@ fn a_deleted_topic_is_gone_with_its_records() {
     world.send(ConnId(2), 12, &waiting);
     let state = DeleteTopicState { name: None, topic_id: id };
     let request = DeleteTopicsRequest { topics: vec![state], ..Default::default() };
-    let response = world.ask(6, request.clone());
+    let response = world.call(6, request.clone());
     assert_eq!(response.responses[0].name.as_deref(), Some("t"));
-    let fetched = world.answer::<FetchRequest>(ConnId(2), 12);
+    let fetched = world.response::<FetchRequest>(ConnId(2), 12);
     let code = fetched.responses[0].partitions[0].error_code;
     assert_eq!(code, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
-    let again = world.ask(6, request);
+    let again = world.call(6, request);
     assert_eq!(again.responses[0].error_code, ErrorCode::UNKNOWN_TOPIC_ID);
     let by_name = DeleteTopicsRequest { topic_names: vec!["t".into()], ..Default::default() };
-    let again = world.ask(5, by_name);
+    let again = world.call(5, by_name);
     assert_eq!(again.responses[0].error_code, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
     world.create_topic("t", 1, &[]);
     assert!(world.values("t", 0).is_empty());
@@ -148,14 +148,14 @@ fn a_topic_grows_and_is_described_page_by_page() {
         topics: vec![CreatePartitionsTopic { name: name.into(), count, assignments: None }],
         ..CreatePartitionsRequest::default()
     };
-    assert_eq!(world.ask(3, grow("a", 5)).results[0].error_code, ErrorCode::NONE);
-    let less = world.ask(3, grow("a", 5)).results[0].error_code;
+    assert_eq!(world.call(3, grow("a", 5)).results[0].error_code, ErrorCode::NONE);
+    let less = world.call(3, grow("a", 5)).results[0].error_code;
     assert_eq!(less, ErrorCode::INVALID_PARTITIONS);
     let mut request =
         DescribeTopicPartitionsRequest { response_partition_limit: 3, ..Default::default() };
     let mut seen = Vec::new();
     loop {
-        let response = world.ask(0, request.clone());
+        let response = world.call(0, request.clone());
         for topic in &response.topics {
             let name = topic.name.clone().unwrap();
             seen.extend(topic.partitions.iter().map(|p| (name.clone(), p.partition_index)));
@@ -183,7 +183,7 @@ fn delete_records_moves_the_log_start() {
         let partition = DeleteRecordsPartition { partition_index: 0, offset };
         let topic = DeleteRecordsTopic { name: "t".into(), partitions: vec![partition] };
         let request = DeleteRecordsRequest { topics: vec![topic], timeout_ms: 0 };
-        let said = world.ask(2, request).topics.remove(0).partitions.remove(0);
+        let said = world.call(2, request).topics.remove(0).partitions.remove(0);
         (said.low_watermark, said.error_code)
     };
     assert_eq!(delete(2), (2, ErrorCode::NONE));
@@ -198,11 +198,11 @@ fn tools_see_the_cluster_and_the_sizes() {
     let mut world = World::new();
     world.create_topic("t", 1, &[]);
     world.produce("t", batch(&["a"]));
-    let cluster = world.ask(2, DescribeClusterRequest { endpoint_type: 1, ..Default::default() });
+    let cluster = world.call(2, DescribeClusterRequest { endpoint_type: 1, ..Default::default() });
     assert_eq!((cluster.cluster_id.len(), cluster.brokers.len()), (22, 1));
-    let wrong = world.ask(2, DescribeClusterRequest { endpoint_type: 2, ..Default::default() });
+    let wrong = world.call(2, DescribeClusterRequest { endpoint_type: 2, ..Default::default() });
     assert_eq!(wrong.error_code, ErrorCode::MISMATCHED_ENDPOINT_TYPE);
-    let dirs = world.ask(4, DescribeLogDirsRequest::default());
+    let dirs = world.call(4, DescribeLogDirsRequest::default());
     let sizes = &dirs.results[0].topics[0].partitions;
     assert!(sizes[0].partition_size > 0 && dirs.results[0].total_bytes > 0);
 }

@@ -32,7 +32,7 @@ fn send(
     };
     let request = produce_request("t", -1, stamped(&[value], Some(stamp)));
     let request = ProduceRequest { transactional_id: Some("id".into()), ..request };
-    world.ask(12, request).responses[0].partition_responses[0].error_code
+    world.call(12, request).responses[0].partition_responses[0].error_code
 }
 
 fn markers(producer_id: i64, producer_epoch: i16, how: bool, epoch: i32) -> WriteTxnMarkersRequest {
@@ -50,7 +50,7 @@ fn markers(producer_id: i64, producer_epoch: i16, how: bool, epoch: i32) -> Writ
 
 /// Ends a transaction as its coordinator would.
 fn end(world: &mut World, producer_id: i64, producer_epoch: i16, how: bool) -> ErrorCode {
-    let response = world.ask(1, markers(producer_id, producer_epoch, how, 0));
+    let response = world.call(1, markers(producer_id, producer_epoch, how, 0));
     response.markers[0].topics[0].partitions[0].error_code
 }
 
@@ -89,7 +89,7 @@ fn consumed(data: &PartitionData) -> Vec<String> {
 }
 
 fn read(world: &mut World, from: i64) -> (i64, Vec<String>) {
-    let response = world.ask(12, committed(from));
+    let response = world.call(12, committed(from));
     let data = &response.responses[0].partitions[0];
     assert_eq!(data.error_code, ErrorCode::NONE);
     (data.last_stable_offset, consumed(data))
@@ -154,23 +154,23 @@ fn a_marker_takes_effect_when_it_is_durable_and_wakes_readers() {
     let wait = FetchRequest { max_wait_ms: 60_000, min_bytes: 1, ..committed(0) };
     world.send(ConnId(2), 12, &wait);
     world.pass_ms(1_000);
-    assert!(!world.has_come(ConnId(2)));
+    assert!(!world.has_output(ConnId(2)));
     world.holds_flushes = true;
     world.send(ConnId(3), 1, &markers(1, 0, COMMIT, 0));
     world.pass_ms(1_000);
-    assert!(!world.has_come(ConnId(3)) && !world.has_come(ConnId(2)));
+    assert!(!world.has_output(ConnId(3)) && !world.has_output(ConnId(2)));
     world.holds_flushes = false;
     for op in core::mem::take(&mut world.held) {
         world.input(Input::Done { op, result: IoResult::Done });
     }
-    let response = world.answer::<WriteTxnMarkersRequest>(ConnId(3), 1);
+    let response = world.response::<WriteTxnMarkersRequest>(ConnId(3), 1);
     assert_eq!(response.markers[0].topics[0].partitions[0].error_code, ErrorCode::NONE);
-    let response = world.answer::<FetchRequest>(ConnId(2), 12);
+    let response = world.response::<FetchRequest>(ConnId(2), 12);
     assert_eq!(consumed(&response.responses[0].partitions[0]), ["kept"]);
 }
 
 #[test]
-fn list_offsets_ends_for_readers_of_committed_records_where_they_do() {
+fn list_offsets_returns_the_last_stable_offset_for_read_committed() {
     let mut world = world();
     world.produce("t", batch(&["before"]));
     send(&mut world, (1, 0, 0), "open");
@@ -179,7 +179,7 @@ fn list_offsets_ends_for_readers_of_committed_records_where_they_do() {
         let topic = ListOffsetsTopic { name: "t".into(), partitions: vec![partition] };
         let topics = vec![topic];
         let request = ListOffsetsRequest { isolation_level, topics, ..Default::default() };
-        world.ask(8, request).topics[0].partitions[0].offset
+        world.call(8, request).topics[0].partitions[0].offset
     };
     assert_eq!((end(0, -1), end(1, -1)), (2, 1));
     assert_eq!((end(0, 1_000), end(1, 1_000)), (0, 0));
@@ -192,12 +192,12 @@ fn tools_see_a_hanging_transaction_and_can_end_it() {
     send(&mut world, (7, 1, 0), "hangs");
     let described = |world: &mut World| -> ProducerState {
         let topic = TopicRequest { name: "t".into(), partition_indexes: vec![0] };
-        let response = world.ask(0, DescribeProducersRequest { topics: vec![topic] });
+        let response = world.call(0, DescribeProducersRequest { topics: vec![topic] });
         response.topics[0].partitions[0].active_producers[0].clone()
     };
     let producer = described(&mut world);
     assert_eq!((producer.current_txn_start_offset, producer.coordinator_epoch), (0, -1));
-    let response = world.ask(1, markers(7, 1, ABORT, 5));
+    let response = world.call(1, markers(7, 1, ABORT, 5));
     assert_eq!(response.markers[0].topics[0].partitions[0].error_code, ErrorCode::NONE);
     let producer = described(&mut world);
     assert_eq!((producer.current_txn_start_offset, producer.coordinator_epoch), (-1, 5));
@@ -224,7 +224,7 @@ fn batches_that_violate_a_transaction_get_kafkas_codes() {
     request.markers[0]
         .topics
         .push(WritableTxnMarkerTopic { name: "no".into(), partition_indexes: vec![0] });
-    let response = world.ask(1, request);
+    let response = world.call(1, request);
     let codes = response.markers[0].topics.iter().map(|topic| topic.partitions[0].error_code);
     let unknown = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
     assert_eq!(codes.collect::<Vec<_>>(), [unknown, unknown]);

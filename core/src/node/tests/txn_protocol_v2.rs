@@ -20,7 +20,7 @@ fn send(world: &mut World, version: i16, producer: (i64, i16), sequence: i32) ->
     let value = alloc::format!("{} {sequence}", producer.1);
     let mut request = produce_request("t", -1, stamped(&[&value], Some(stamp)));
     request.transactional_id = Some("pump".into());
-    world.ask(version, request).responses[0].partition_responses[0].error_code
+    world.call(version, request).responses[0].partition_responses[0].error_code
 }
 
 fn end(
@@ -30,7 +30,7 @@ fn end(
 ) -> (i64, i16) {
     let transactional_id = "pump".into();
     let request = EndTxnRequest { transactional_id, producer_id, producer_epoch, committed };
-    let said = world.ask(5, request);
+    let said = world.call(5, request);
     assert_eq!(said.error_code, NONE);
     (said.producer_id, said.producer_epoch)
 }
@@ -46,11 +46,11 @@ fn commit_offset(world: &mut World, version: i16, producer: (i64, i16), offset: 
         topics: vec![TxnOffsetCommitRequestTopic { name: "t".into(), partitions: vec![partition] }],
         ..TxnOffsetCommitRequest::default()
     };
-    world.ask(version, request).topics[0].partitions[0].error_code
+    world.call(version, request).topics[0].partitions[0].error_code
 }
 
 #[test]
-fn producing_begins_a_transaction_and_its_end_gives_the_next_epoch() {
+fn producing_starts_a_transaction_and_ending_it_bumps_the_epoch() {
     let mut world = world();
     let first = begin(&mut world).stamp();
     assert_eq!((send(&mut world, 12, first, 0), send(&mut world, 12, first, 1)), (NONE, NONE));
@@ -75,7 +75,7 @@ fn producing_begins_a_transaction_and_its_end_gives_the_next_epoch() {
 
 /// Flushes determine how fast a card wears out.
 #[test]
-fn a_transaction_takes_two_flushes_and_one_more_in_the_first_protocol() {
+fn a_transaction_takes_two_flushes_and_one_more_in_protocol_v1() {
     let mut world = world();
     let mut first = begin(&mut world);
     let flushes = |world: &World| world.node.log.stats().flushes;
@@ -98,7 +98,7 @@ fn a_transaction_takes_two_flushes_and_one_more_in_the_first_protocol() {
 /// Otherwise nothing would ever end the transaction, and `read_committed` consumers would be
 /// blocked forever.
 #[test]
-fn requests_that_come_after_the_end_of_their_transaction_are_refused() {
+fn requests_that_arrive_after_their_transaction_has_ended_are_rejected() {
     let mut world = world();
     let mut producer = begin(&mut world);
     assert_eq!((producer.enrol(&mut world, &[0]), producer.write(&mut world, "a")), (NONE, NONE));
@@ -116,7 +116,7 @@ fn requests_that_come_after_the_end_of_their_transaction_are_refused() {
 }
 
 #[test]
-fn unknown_producers_are_refused_and_new_ones_begin_with_sequence_zero() {
+fn unknown_producers_are_rejected_and_new_ones_start_at_sequence_zero() {
     let mut world = world();
     let producer = begin(&mut world).stamp();
     let stranger = (producer.0 + 1, 0);
@@ -129,13 +129,13 @@ fn unknown_producers_are_refused_and_new_ones_begin_with_sequence_zero() {
 }
 
 #[test]
-fn clients_are_told_of_the_second_protocol_when_all_gateways_know_it() {
+fn protocol_v2_is_advertised_once_all_gateways_support_it() {
     let features = |world: &mut World| {
         let named = ApiVersionsRequest {
             client_software_name: "apache-kafka-java".into(),
             client_software_version: "4.3.1".into(),
         };
-        let all = world.ask(4, named).finalized_features;
+        let all = world.call(4, named).finalized_features;
         all.into_iter().find(|it| it.name == "transaction.version").map(|it| it.max_version_level)
     };
     let mut before = World::new();
@@ -171,19 +171,19 @@ fn append(world: &mut World, batch: Bytes) {
     let header = weir_protocol::batch::Header::parse(&batch).unwrap();
     let append = weir_log::Append { partition: number, leader_epoch, base_offset, header, batch };
     world.node.log.append(world.now, append).unwrap();
-    world.settle();
+    world.drain_outputs();
 }
 
 #[test]
-fn a_producer_adds_offsets_before_any_consumer_has_looked_for_a_group() {
+fn a_producer_adds_offsets_before_any_consumer_has_looked_up_a_group() {
     let mut world = World::new();
     let coordinator_keys = vec!["pump".into()];
-    world.ask(4, FindCoordinatorRequest { key_type: 1, coordinator_keys, ..Default::default() });
+    world.call(4, FindCoordinatorRequest { key_type: 1, coordinator_keys, ..Default::default() });
     let (producer_id, producer_epoch) = begin(&mut world).stamp();
     let (transactional_id, group_id) = ("pump".into(), "g".into());
     let add = AddOffsetsToTxnRequest { transactional_id, producer_id, producer_epoch, group_id };
-    let first = world.ask(3, add.clone()).error_code;
+    let first = world.call(3, add.clone()).error_code;
     assert!(first == NONE || first.is_retriable(), "{first:?}");
     world.pass_ms(100);
-    assert_eq!(world.ask(3, add).error_code, NONE);
+    assert_eq!(world.call(3, add).error_code, NONE);
 }
