@@ -19,6 +19,8 @@ use super::super::changes::{
     Change, Continuation, ControllerRequest, ControllerResponse, OnApplied, Requester,
 };
 use super::TRANSACTIONS_LEVEL;
+use super::rollback::Rollback;
+use crate::metadata::controller::{Heartbeat, Registration};
 use crate::peer::Message;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -253,5 +255,32 @@ impl Node {
             None => ControllerRequest::Register(self.registration()),
         };
         self.call_controller(now, controller_request, Continuation::Nothing);
+    }
+
+    /// Returns this gateway's heartbeat, or `None` if it is not registered yet.
+    pub(in crate::node) fn heartbeat(&self) -> Option<Heartbeat> {
+        let own = self.image.broker(self.settings.node)?;
+        (own.incarnation == self.site.incarnation).then_some(Heartbeat {
+            node: own.node,
+            epoch: own.epoch,
+            applied: self.site.applied,
+            stopping: self.site.requests.stopping,
+        })
+    }
+
+    fn registration(&self) -> Registration {
+        let settings = &self.settings;
+        let kafka = (settings.advertised_host.clone(), settings.advertised_port);
+        Registration {
+            node: settings.node,
+            cluster_id: self.image.cluster_id(),
+            directory: self.log.store(),
+            incarnation: self.site.incarnation,
+            rack: settings.rack.clone(),
+            peer: settings.peer_address.clone(),
+            kafka,
+            holds_partitions: settings.holds_partitions,
+            intact: !self.start.metadata_damaged && self.site.rollback == Rollback::None,
+        }
     }
 }

@@ -31,7 +31,7 @@ mod voter_changes;
 
 use super::changes::Change;
 use super::{Node, Output};
-use crate::metadata::controller::{Controller, Heartbeat, Registration};
+use crate::metadata::controller::Controller;
 use crate::metadata::{self, Broker, Image, Record};
 use crate::peer::Message;
 use crate::peer::handshake::Hello;
@@ -386,17 +386,6 @@ impl Node {
         }
     }
 
-    /// Returns this gateway's heartbeat, or `None` if it is not registered yet.
-    pub(in crate::node) fn heartbeat(&self) -> Option<Heartbeat> {
-        let own = self.image.broker(self.settings.node)?;
-        (own.incarnation == self.site.incarnation).then_some(Heartbeat {
-            node: own.node,
-            epoch: own.epoch,
-            applied: self.site.applied,
-            stopping: self.site.requests.stopping,
-        })
-    }
-
     /// Makes this gateway the controller.
     fn on_leads(&mut self, now: Time, term: u64) {
         log::debug!("this gateway is now the controller (term {term})");
@@ -436,22 +425,6 @@ impl Node {
         let voter_changes = self.site.voter_changes.drain(self.site.quorum.as_ref());
         for caller in self.changes.drain().into_iter().chain(voter_changes) {
             self.close(caller);
-        }
-    }
-
-    fn registration(&self) -> Registration {
-        let settings = &self.settings;
-        let kafka = (settings.advertised_host.clone(), settings.advertised_port);
-        Registration {
-            node: settings.node,
-            cluster_id: self.image.cluster_id(),
-            directory: self.log.store(),
-            incarnation: self.site.incarnation,
-            rack: settings.rack.clone(),
-            peer: settings.peer_address.clone(),
-            kafka,
-            holds_partitions: settings.holds_partitions,
-            intact: !self.start.metadata_damaged && self.site.rollback == rollback::Rollback::None,
         }
     }
 
