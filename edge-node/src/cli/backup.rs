@@ -138,7 +138,7 @@ fn matches(
     Ok(Some(true))
 }
 
-/// Reads the next piece of a slot; `None` when the gateway has reused the slot.
+/// Reads the next chunk of a slot. Returns `None` if the gateway has reused the slot.
 fn piece(args: &BackupArgs, one: &Use, at: u32) -> Result<Option<Vec<u8>>, Failure> {
     let bytes = PIECE_BYTES.min(one.bytes - at);
     let Use { slot, seg_seq, .. } = one;

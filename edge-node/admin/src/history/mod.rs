@@ -63,7 +63,7 @@ pub enum Span {
     Since(i64),
 }
 
-/// A record's place in a history, which is ordered by time.
+/// A record's position in a history, which is ordered by time.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Position {
     pub timestamp: i64,
@@ -186,7 +186,7 @@ impl History {
         (self.unreadable_batches, self.started, self.cost) = (0, Instant::now(), None);
     }
 
-    /// Whether the findings include deleted records, and it is time to do something about it.
+    /// Whether the findings include deleted records, and reading them again is due.
     fn is_outdated(&self) -> bool {
         let Some(cost) = self.cost else { return false };
         let is_deleted = |Row { position, .. }: &Row| {

@@ -48,7 +48,7 @@ pub struct Readings {
     limits: Limits,
     since: Option<i64>,
     table: Table,
-    /// The progress in each of the table's sources. `None` marks the place of a deleted topic.
+    /// The progress in each of the table's sources. `None` marks the slot of a deleted topic.
     topics: Vec<Option<Followed>>,
     /// The partition whose turn it is to be read backwards, counted across topics.
     turn: usize,
@@ -294,7 +294,7 @@ impl Readings {
         Ok(true)
     }
 
-    /// A broker that is away makes its partitions unavailable, and is no error.
+    /// Fetches once. An unreachable broker makes its partitions unavailable, which is not an error.
     async fn fetch(&mut self, positions: &[FetchFrom]) -> Result<Vec<Fetched>> {
         match self.client.fetch(positions, FETCH).await {
             Err(error) if error.is_retriable() => log::debug!("{error}"),

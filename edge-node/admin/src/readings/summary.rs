@@ -64,7 +64,7 @@ impl Summary {
         }
     }
 
-    /// The summary in about `chars` characters. Fields are left out whole.
+    /// The summary in about `chars` characters. A field is either complete or omitted.
     pub fn line(&self, chars: usize) -> String {
         let fields = match self {
             Summary::Note(text) | Summary::Text(text) => return printable(text, chars),

@@ -8,7 +8,7 @@ use crate::storage::{length, read_up_to};
 use weir_admin::text::moment::Moment;
 use weir_log::inspect::bytes_of;
 
-/// The largest piece of a backup. Each piece is held in memory until it has been sent.
+/// The largest chunk of a backup. Each chunk is held in memory until it has been sent.
 pub const PIECE_BYTES: u32 = 1 << 20;
 
 /// Lists the slots that are in use.

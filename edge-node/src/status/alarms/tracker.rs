@@ -148,7 +148,7 @@ impl Tracker {
     }
 
     /// Drops the oldest alarm that has ended if the list is full. If all are active, only a
-    /// critical alarm gets a place, that of a warning.
+    /// critical alarm is added, and it replaces a warning.
     fn make_room(&mut self, is_critical: bool, now_ms: i64) -> bool {
         if self.earlier.len() + self.current.len() < ALARMS_MAX {
             return true;

@@ -10,7 +10,7 @@ use weir_client::escaped;
 
 const LABEL_CHARACTERS_MAX: usize = 32;
 
-/// The time span of a chart.
+/// The limits on a chart's lines and points.
 #[derive(Clone, Copy)]
 pub struct Detail {
     pub lines_max: usize,
