@@ -1,6 +1,7 @@
 //! Networking that all listeners and clients share: the runtime, TLS, logins and the HTTP client.
 
 pub mod auth;
+mod backoff;
 mod filter;
 pub mod http;
 pub mod listen;
@@ -8,4 +9,5 @@ pub mod runtime;
 pub mod text;
 pub mod tls;
 
+pub use backoff::Backoff;
 pub use filter::filter_is_valid;
