@@ -78,7 +78,7 @@ impl Checks {
         Some((held.caller.version, &held.firsts))
     }
 
-    /// Records the coordinator's response for a held request. `judge` receives the request's API
+    /// Records the coordinator's response for a held request. `check` receives the request's API
     /// version and the batches concerned.
     pub fn record_verification(
         &mut self,

@@ -198,7 +198,7 @@ fn rejection_for(version: i16, code: ErrorCode) -> Option<BatchRejection> {
     })
 }
 
-/// Validates a transactional batch that is not a duplicate, right before it is appended. `enrolled`
+/// Validates a transactional batch that is not a duplicate, right before it is appended. `verified`
 /// is the verification result for its partition.
 pub(super) fn check_verified(
     (version, number): (i16, PartitionNumber),

@@ -20,7 +20,7 @@
 //! replica has lost it. Offline replicas may still have it, so the repair waits for them for a
 //! limited time.
 //!
-//! The local copy is discarded, and the whole partition is copied from the leader, if:
+//! The local copy is discarded, and the entire partition is copied from the leader, if:
 //!
 //! - the partition is compacted: the leader may have removed a tombstone that a local record still
 //!   needs;

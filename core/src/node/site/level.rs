@@ -14,7 +14,7 @@
 //! | 7 | consumer groups (KIP-848): their records in `__consumer_offsets`, and group configs |
 //! | 8 | share groups (KIP-932): their records in `__consumer_offsets` |
 //! | 9 | streams groups (KIP-1071): their records in `__consumer_offsets` |
-//! | 10 | mirror positions in their second format; snapshots say which topics were compacted |
+//! | 10 | mirror positions in their second format; snapshots record compacted topics |
 //!
 //! | data | level used |
 //! |---|---|
