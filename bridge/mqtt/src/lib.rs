@@ -18,7 +18,7 @@
 //! devices     inspection and management of clients, for other threads
 //! history     the recent events of each client
 //! clock       the time, as passed to the hub
-//! guard       safeguards that the simulation disables to test its checkers
+//! safeguard   safeguards that the simulation disables to test its checkers
 //! ```
 
 mod clock;
@@ -26,15 +26,15 @@ mod connection;
 mod delivery;
 pub mod devices;
 mod encoding;
-mod guard;
 mod history;
 mod hub;
 mod ingest;
+mod lazy_box;
 mod net;
 mod notices;
 mod packet;
-mod rare;
 mod rules;
+mod safeguard;
 mod session;
 mod slab;
 mod status;

@@ -9,10 +9,10 @@
 use super::login::Peer;
 use super::{Connection, Connections};
 use crate::devices::PUBLISHER;
-use crate::guard::Guard;
 use crate::packet::sparkplug::{birth_of, births_filter, is_certificate};
 use crate::packet::{Incoming, Properties, is_sys};
 use crate::rules::{self, Rules};
+use crate::safeguard::Guard;
 use crate::slab::Key;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;

@@ -2,7 +2,7 @@
 
 use super::oversize::Oversize;
 use super::{Applicant, Connection};
-use crate::rare::Empty;
+use crate::lazy_box::Empty;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::task::Waker;

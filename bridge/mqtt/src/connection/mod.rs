@@ -35,7 +35,7 @@ use self::login::Peer;
 use self::socket::Socket;
 use super::packet::{Connack, Version};
 use crate::ingest::PartitionHandle;
-use crate::rare::Rare;
+use crate::lazy_box::Rare;
 use crate::slab::Key;
 use std::rc::Rc;
 use std::time::{Duration, Instant};

@@ -123,7 +123,7 @@ impl Delivery {
                 false if backlog.is_none() && !Guard::Cursor.holds() => {}
                 false => subscriber.queue.defer(offset, message.size()),
             }
-            super::upkeep::drop_excess(subscriber, bytes_max, outlet);
+            super::maintenance::drop_excess(subscriber, bytes_max, outlet);
         });
         if is_next {
             self.flush(key, outputs);

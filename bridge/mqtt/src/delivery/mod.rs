@@ -10,7 +10,7 @@
 //! distribute   a new message to its queues     queue, jobs, log, entry, broadcast
 //! sending      from a queue to the socket      outlet, window, message, properties
 //! reads        which record is fetched next    pass, records, retained, replay, sync
-//! upkeep       limits, losses and trimming     capacity, gaps, commands, figures
+//! maintenance  limits, losses and trimming     capacity, gaps, commands, statistics
 //! record       a subscriber on flash           legacy
 //! groups       shared subscriptions            sharing, stripes, withheld
 //! inspect      what an operator is shown
@@ -21,7 +21,6 @@ mod capacity;
 mod commands;
 mod distribute;
 pub(crate) mod entry;
-mod figures;
 pub(crate) mod filters;
 mod gaps;
 pub(crate) mod groups;
@@ -29,6 +28,7 @@ mod inspect;
 mod jobs;
 mod legacy;
 mod log;
+mod maintenance;
 mod message;
 mod outlet;
 mod pass;
@@ -41,16 +41,16 @@ pub(crate) mod replay;
 mod retained;
 mod sending;
 mod sharing;
+mod statistics;
 pub(crate) mod stripes;
 mod subscriber;
 mod subscribing;
 mod subscriptions;
 mod sync;
-mod upkeep;
 mod window;
 mod withheld;
 
-pub(crate) use super::guard::Guard;
+pub(crate) use super::safeguard::Guard;
 pub(crate) use capacity::Granted;
 pub(crate) use inspect::{BacklogRead, PREVIEW_BYTES, each_retained};
 pub(crate) use jobs::ReplayPlan;
@@ -75,13 +75,13 @@ use commands::Commands;
 use filters::{Filters, Subscription};
 use groups::Groups;
 use log::Log;
+use maintenance::Upkeep;
 use outlet::Outlet;
 use reads::Reads;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use subscriber::Subscriber;
 use sync::Syncs;
-use upkeep::Upkeep;
 
 /// The topic of the delivery log.
 pub(crate) const LOG: &str = weir_protocol::types::MQTT_DELIVERY;

@@ -251,7 +251,7 @@ impl Delivery {
         // A sixteenth more than necessary is dropped, or each new message would cause a read.
         let max = self.limits.bytes - if reader.dropped > 0 { self.limits.bytes / 16 } else { 0 };
         // The messages in memory are older, so they go first.
-        super::upkeep::drop_excess(subscriber, self.limits.bytes, &mut self.outlet);
+        super::maintenance::drop_excess(subscriber, self.limits.bytes, &mut self.outlet);
         let is_excess = subscriber.queue.tally().bytes > max;
         let held = subscriber.queue.memory_bytes();
         if !is_excess && !self.outlet.capacity.admits_read(subscriber, held, size) {
@@ -278,7 +278,7 @@ impl Delivery {
                 if stopped_at.is_none() {
                     subscriber.stalled_bytes = 0;
                 }
-                outlet.missed(&subscriber.client_id, dropped, super::upkeep::OVER_BYTES);
+                outlet.missed(&subscriber.client_id, dropped, super::maintenance::OVER_BYTES);
                 match role {
                     Role::Resend => {
                         let is_gone = |sent: &Sent| {
@@ -288,7 +288,7 @@ impl Delivery {
                         // Below `trimmed_to` the session's record merely lagged behind the acks.
                         let lost = subscriber.window.unacknowledged().filter(|it| is_gone(it));
                         let lost = lost.filter(|it| it.origin.log_offset() >= Some(trimmed_to));
-                        let why = super::upkeep::DELETED;
+                        let why = super::maintenance::DELETED;
                         outlet.missed(&subscriber.client_id, lost.count() as u64, why);
                         outlet.give_up(subscriber, is_gone, outputs);
                     }

@@ -6,7 +6,7 @@
 use super::filters::{Options, is_match, memory_bytes};
 use super::groups::is_shared;
 use super::replay;
-use crate::rare::Rare;
+use crate::lazy_box::Rare;
 
 pub(super) const PAGE_SIZE: u8 = 100;
 

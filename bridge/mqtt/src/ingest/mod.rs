@@ -8,30 +8,30 @@
 //! There is one request queue for each gateway that leads partitions; the first is the local one. A
 //! partition's batches go to one broker at a time, and switch only when none is in flight.
 
-mod behind;
 mod brokers;
+mod deferred;
+mod error_action;
+mod memory;
+mod offsets;
 mod opening;
 mod pace;
 mod partition;
-mod places;
 mod rebuild;
-mod remedy;
 mod request;
-mod room;
 mod sealed;
 mod size_limit;
 pub(crate) mod topics;
 
 use crate::slab::Key;
-use behind::Behind;
 pub(crate) use brokers::LOCAL;
 use brokers::{BrokerQueue, Sent};
 use bytes::Bytes;
+use deferred::Behind;
+pub(crate) use memory::QUEUED_BYTES_MAX;
+use memory::Room;
 use opening::Topic;
 pub(crate) use opening::{Found, FoundPartition, Kind, Wanted};
 use partition::Partition;
-pub(crate) use room::QUEUED_BYTES_MAX;
-use room::Room;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::time::{Duration, Instant};

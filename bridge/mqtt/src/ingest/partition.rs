@@ -17,8 +17,8 @@
 //! When storage is full, queued records are retried until there is space. MQTT has no retriable
 //! error: a device discards a publish that is answered with a failure (MQTT-4.4.0-2).
 
+use super::error_action::Remedy;
 use super::rebuild::{rebuilt, restamped, untimed, without_value};
-use super::remedy::Remedy;
 use super::sealed::{Sealed, builder_for};
 use super::{Outcome, Ticket};
 use std::collections::VecDeque;

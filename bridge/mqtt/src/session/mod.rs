@@ -59,7 +59,7 @@ pub(crate) use wills::{DueWill, Wills};
 use super::connection::access::Owner;
 use super::packet::{Version, Will};
 use crate::ingest::PartitionHandle;
-use crate::rare::Rare;
+use crate::lazy_box::Rare;
 use crate::slab::Key;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};

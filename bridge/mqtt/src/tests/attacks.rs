@@ -2,7 +2,7 @@
 //! has the list.
 
 use super::downlinks::FIND_SECONDS;
-use super::rights::{SITE, enters, gets, world};
+use super::permissions::{SITE, enters, gets, world};
 use super::subscribing::{SUBACK, messages, puback, subscribe, told};
 use super::users::{Site, login};
 use super::wire::{packet, packets, publish, pubrel, text};

@@ -3,8 +3,8 @@
 use super::backlog::{arrivals, catch_up, offline, padded, publish_all, slow, take_all};
 use super::cluster::Delays;
 use super::connected;
-use super::guards::holds_only_with;
 use super::listener::Listener;
+use super::safeguards::holds_only_with;
 use super::site::{connected_at, numbers, publish_at, site};
 use super::subscribing::{SUBACK, subscribe};
 use super::wire::{connect, packets, publish};

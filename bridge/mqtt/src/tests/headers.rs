@@ -1,6 +1,6 @@
 //! Neither a user property nor a Kafka client's header passes for the gateway's own.
 
-use super::rights::{SITE, enters, world};
+use super::permissions::{SITE, enters, world};
 use super::subscribing::{messages, subscribe, subscribed, told};
 use super::wire::{connect, packet, packets, publish, text};
 use super::world::World;

@@ -1,7 +1,7 @@
 //! Tests how ACLs for Kafka topics and hosts apply to MQTT clients.
 
 use super::downlinks::FIND_SECONDS;
-use super::rights::{enters, gets};
+use super::permissions::{enters, gets};
 use super::subscribing::{messages, subscribe};
 use super::users::Site;
 use super::wire::{packet, packets, publish, text};

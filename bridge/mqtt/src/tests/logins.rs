@@ -1,6 +1,6 @@
 //! Tests which clients are accepted, and as which user.
 
-use super::rights::world;
+use super::permissions::world;
 use super::users::{Site, login};
 use super::wire::{connect, packet, packets, publish, text};
 use super::world::{Device, World, header};

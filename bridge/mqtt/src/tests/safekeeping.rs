@@ -2,7 +2,7 @@
 
 use super::backlog::{catch_up, offline, padded, publish_all, slow};
 use super::downlinks::FIND_SECONDS;
-use super::guards::holds_only_with;
+use super::safeguards::holds_only_with;
 use super::site::numbers;
 use super::subscribing::subscribe;
 use super::wire::{connect, publish, pubrel};

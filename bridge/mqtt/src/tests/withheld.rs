@@ -1,6 +1,6 @@
 //! A member of a shared subscription cannot make the group lose messages that it may not read.
 
-use super::rights::{SITE, enters, gets, world};
+use super::permissions::{SITE, enters, gets, world};
 use super::subscribing::subscribe;
 use super::users::Site;
 use super::wire::{packets, publish};

@@ -1,7 +1,7 @@
 //! One simulated machine: a node, its flash device and their faults.
 
+use super::flash::Medium;
 use super::link::Delays;
-use super::medium::Medium;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 use weir_core::node::{History, Input, Node, Output, Release, Settings};

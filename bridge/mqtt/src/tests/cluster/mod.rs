@@ -1,20 +1,20 @@
 //! Real nodes in the test's thread, with their media, their peer connections and their clients.
 //!
 //! ```text
-//! machine  a node and its faults      medium  flash in memory      link  Kafka connections
+//! machine  a node and its faults      flash   a mock device        link  Kafka connections
 //! trace    the log of a run
 //! ```
 //!
 //! Time is simulated and advances only from deadline to deadline, so a run can be repeated.
 
+mod flash;
 mod link;
 mod machine;
-mod medium;
 mod trace;
 
+pub(super) use flash::Medium;
 pub(super) use link::Delays;
 pub(super) use machine::Machine;
-pub(super) use medium::Medium;
 
 use async_channel::{Receiver, Sender};
 use bytes::Bytes;

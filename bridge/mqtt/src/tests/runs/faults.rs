@@ -39,7 +39,7 @@ fn must_find(fault: Fault, checker: Checker) {
     panic!("{fault:?}: {checker:?} noticed nothing in {SEEDS_MAX} seeds: it is blind");
 }
 
-/// Safeguards that few runs need have scenarios in [`crate::tests::guards`].
+/// Safeguards that few runs need have scenarios in [`crate::tests::safeguards`].
 #[test]
 fn guards_of_the_gateway_are_missed() {
     for (guard, checker) in [

@@ -2,7 +2,7 @@
 //! step. MQTT's guarantees must hold in every run, and each run is determined by its seed.
 //!
 //! ```text
-//! life     the clients' actions          client   a client's protocol state
+//! run      the clients' actions          client   a client's protocol state
 //! gateway  events at the gateways        history  the publishes and their times
 //! ending   the final checks              store    the contents of the Kafka topics
 //! checks   the named guarantees          order    the order of arrivals
@@ -18,8 +18,8 @@ mod ending;
 mod faults;
 mod gateway;
 mod history;
-mod life;
 mod order;
+mod run;
 mod store;
 mod users;
 mod wills;
@@ -27,7 +27,7 @@ mod wills;
 use super::seeds::seeds;
 use checks::{Checker, Violation};
 use faults::Fault;
-use life::{Tally, live};
+use run::{Tally, live};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// Runs one seed. A panic counts as a violation too.

@@ -2,7 +2,7 @@
 
 use super::checks::Violation;
 use super::faults::Fault;
-use super::life::Life;
+use super::run::Life;
 use crate::delivery::LOG;
 use crate::rules::settings;
 use crate::tests::cluster::Delays;

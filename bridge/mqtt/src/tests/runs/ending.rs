@@ -3,7 +3,7 @@
 use super::checks::{Checker, Violation, require};
 use super::client::Session;
 use super::history::Message;
-use super::life::{Life, TOPICS};
+use super::run::{Life, TOPICS};
 use weir_net::runtime;
 
 impl Life {
