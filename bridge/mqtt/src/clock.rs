@@ -12,7 +12,7 @@ pub(crate) struct Clock {
 
 impl Clock {
     /// Advances both clocks to the monotonic time `now`.
-    pub fn go_on(&mut self, now: Instant) {
+    pub fn advance_to(&mut self, now: Instant) {
         let passed = now.saturating_duration_since(self.now);
         self.now += passed;
         self.wall_ms += passed.as_millis() as i64;

@@ -7,7 +7,7 @@
 
 use super::clock::Clock;
 use super::devices;
-use super::packet::{Refusal, reason};
+use super::packet::{MqttError, reason};
 use std::collections::{HashMap, VecDeque};
 use std::net::IpAddr;
 use std::rc::Rc;
@@ -25,15 +25,15 @@ const NAME_BYTES_MAX: usize = 128;
 
 #[derive(Debug, Default)]
 pub(crate) struct History {
-    trails: HashMap<Rc<str>, Trail>,
+    clients: HashMap<Rc<str>, ClientHistory>,
     events_count: usize,
-    /// Counts the changes, to tell which trail is the oldest.
+    /// Counts the changes, to tell which history is the oldest.
     sequence: i64,
 }
 
 /// The history of one client.
 #[derive(Debug, Default)]
-pub(crate) struct Trail {
+pub(crate) struct ClientHistory {
     /// The oldest first.
     events: VecDeque<Event>,
     user: Option<Box<str>>,
@@ -64,7 +64,7 @@ pub(crate) enum Cause {
     /// The gateway did not accept the connection.
     Refused(&'static str),
     /// The gateway ended a connection that it had accepted.
-    Ended(Refusal),
+    Ended(MqttError),
     /// The gateway rejected a publish, a subscription or a will.
     Denied(&'static str),
     SessionDeleted,
@@ -72,12 +72,12 @@ pub(crate) enum Cause {
 }
 
 impl History {
-    pub fn get(&self, client_id: &str) -> Option<&Trail> {
-        self.trails.get(client_id)
+    pub fn get(&self, client_id: &str) -> Option<&ClientHistory> {
+        self.clients.get(client_id)
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (&str, &Trail)> {
-        self.trails.iter().map(|(client_id, trail)| (&**client_id, trail))
+    pub fn iter(&self) -> impl Iterator<Item = (&str, &ClientHistory)> {
+        self.clients.iter().map(|(client_id, history)| (&**client_id, history))
     }
 
     /// Records an event. `user` is the name that the client gave, if the event shows that.
@@ -87,45 +87,46 @@ impl History {
         event: Event,
         has_session: &dyn Fn(&str) -> bool,
     ) {
-        if self.trails.len() >= CLIENTS_MAX || self.events_count >= EVENTS_MAX {
-            self.make_room(has_session);
+        if self.clients.len() >= CLIENTS_MAX || self.events_count >= EVENTS_MAX {
+            self.evict(has_session);
         }
         self.sequence += 1;
-        let trail = self.trails.entry(client_id.clone()).or_default();
+        let history = self.clients.entry(client_id.clone()).or_default();
         let user = user.map(cut);
         if !matches!(event.cause, Cause::SessionDeleted | Cause::SessionExpired)
-            && trail.user.as_deref() != user
+            && history.user.as_deref() != user
         {
-            trail.user = user.map(Box::from);
+            history.user = user.map(Box::from);
         }
-        trail.sequence = self.sequence;
-        self.events_count -= trail.events.len();
-        trail.add(event);
-        self.events_count += trail.events.len();
+        history.sequence = self.sequence;
+        self.events_count -= history.events.len();
+        history.add(event);
+        self.events_count += history.events.len();
     }
 
     /// Evicts the oldest quarter of the clients with a session, or of those without one, whichever
     /// use more space.
-    fn make_room(&mut self, has_session: &dyn Fn(&str) -> bool) {
+    fn evict(&mut self, has_session: &dyn Fn(&str) -> bool) {
         let (mut sequences, mut events) = ([Vec::new(), Vec::new()], [0, 0]);
-        for (client_id, trail) in &self.trails {
+        for (client_id, history) in &self.clients {
             let class = usize::from(has_session(client_id));
-            sequences[class].push(trail.sequence);
-            events[class] += trail.events.len();
+            sequences[class].push(history.sequence);
+            events[class] += history.events.len();
         }
-        let of_sessions = match self.trails.len() >= CLIENTS_MAX {
+        let of_sessions = match self.clients.len() >= CLIENTS_MAX {
             true => sequences[1].len() > sequences[0].len(),
             false => events[1] > events[0],
         };
         let sequences = &mut sequences[usize::from(of_sessions)];
         sequences.sort_unstable();
         let Some(&last) = sequences.get(sequences.len() / 4) else { return };
-        self.trails.retain(|id, trail| trail.sequence > last || has_session(id) != of_sessions);
-        self.events_count = self.trails.values().map(|trail| trail.events.len()).sum();
+        self.clients
+            .retain(|id, history| history.sequence > last || has_session(id) != of_sessions);
+        self.events_count = self.clients.values().map(|history| history.events.len()).sum();
     }
 }
 
-impl Trail {
+impl ClientHistory {
     pub fn user(&self) -> Option<&str> {
         self.user.as_deref()
     }
@@ -229,7 +230,7 @@ impl Cause {
             Cause::Moved => ("taken_over", "Taken over by another gateway of the site", ""),
             Cause::Administrator => ("disconnected", "Disconnected by an administrator", ""),
             Cause::Refused(why) => ("refused", "Refused: ", why),
-            Cause::Ended(Refusal { reason: code, why }) => match code {
+            Cause::Ended(MqttError { reason: code, why }) => match code {
                 reason::KEEP_ALIVE_TIMEOUT => {
                     ("timeout", "Keep-alive timeout: the device was silent for too long", "")
                 }

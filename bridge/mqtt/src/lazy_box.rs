@@ -6,7 +6,7 @@ use std::ops::{Deref, DerefMut};
 /// A value that occupies only a pointer until it is first modified. Used for per-device state, of
 /// which there are many instances.
 #[derive(Debug)]
-pub(crate) struct Rare<T>(Option<Box<T>>);
+pub(crate) struct LazyBox<T>(Option<Box<T>>);
 
 pub(crate) trait Empty: Default + 'static {
     const EMPTY: &'static Self;
@@ -24,7 +24,7 @@ impl<K: Ord + 'static, V: 'static> Empty for BTreeMap<K, V> {
     const EMPTY: &'static BTreeMap<K, V> = &BTreeMap::new();
 }
 
-impl<T> Rare<T> {
+impl<T> LazyBox<T> {
     /// Returns the value for modification if it is allocated. Never allocates.
     pub fn existing(&mut self) -> Option<&mut T> {
         self.0.as_deref_mut()
@@ -35,13 +35,13 @@ impl<T> Rare<T> {
     }
 }
 
-impl<T> Default for Rare<T> {
-    fn default() -> Rare<T> {
-        Rare(None)
+impl<T> Default for LazyBox<T> {
+    fn default() -> LazyBox<T> {
+        LazyBox(None)
     }
 }
 
-impl<T: Empty> Deref for Rare<T> {
+impl<T: Empty> Deref for LazyBox<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
@@ -49,14 +49,14 @@ impl<T: Empty> Deref for Rare<T> {
     }
 }
 
-impl<T: Empty> DerefMut for Rare<T> {
+impl<T: Empty> DerefMut for LazyBox<T> {
     fn deref_mut(&mut self) -> &mut T {
         self.0.get_or_insert_default()
     }
 }
 
-impl<T> From<T> for Rare<T> {
-    fn from(value: T) -> Rare<T> {
-        Rare(Some(Box::new(value)))
+impl<T> From<T> for LazyBox<T> {
+    fn from(value: T) -> LazyBox<T> {
+        LazyBox(Some(Box::new(value)))
     }
 }

@@ -55,7 +55,7 @@ use async_channel::{Receiver, Sender};
 use encoding::Encoder;
 use futures_lite::future;
 use hub::{Hub, Parts};
-use net::clients::Look;
+use net::clients::Query;
 use net::context::Context;
 use net::reactor::{Reactor, Transport};
 use net::{Net, source};
@@ -82,10 +82,10 @@ use weir_schema::Registry;
 
 /// Time that a shutdown waits for accepted messages to become durable and for clients to be
 /// notified.
-const STOP_PATIENCE: Duration = Duration::from_secs(1);
+const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Time that a status query waits for the MQTT thread.
-const LOOK_PATIENCE: Duration = Duration::from_millis(500);
+const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Length of the kernel's accept queue. When it is full, a device resends its SYN a second later.
 /// Linux caps it at `net.core.somaxconn`.
@@ -97,7 +97,7 @@ pub struct Mqtt {
     counters: Arc<Counters>,
     bound: Vec<Bound>,
     serve: Sender<()>,
-    looks: Sender<Look>,
+    queries: Sender<Query>,
     stop: Sender<()>,
     thread: JoinHandle<()>,
 }
@@ -127,13 +127,13 @@ struct Setup {
     registry: Option<Registry>,
     sources: Vec<Source>,
     listeners: Vec<(Transport, TcpListener)>,
-    guard: Guard,
+    origin_check: Guard,
     local: Arc<dyn LocalNode>,
     authority: Arc<Authority>,
     acceptor: Option<Arc<Acceptor>>,
     counters: Arc<Counters>,
     serving: Receiver<()>,
-    looked: Receiver<Look>,
+    query_receiver: Receiver<Query>,
     stopped: Receiver<()>,
     reactor: Reactor,
 }
@@ -141,12 +141,12 @@ struct Setup {
 impl Mqtt {
     /// Binds the listeners, validates rules and sources, and starts the thread. Clients cannot
     /// connect before [`Mqtt::serve`], so a device that knows several gateways picks one that is
-    /// ready.\n`guard` checks WebSocket upgrade requests, `authority` has the users and their
-    /// permissions, and `acceptor` serves the TLS listeners. Rules with a subject need the
+    /// ready.\n`origin_check` checks WebSocket upgrade requests, `authority` has the users and
+    /// their permissions, and `acceptor` serves the TLS listeners. Rules with a subject need the
     /// `registry`.
     pub fn start(
         settings: &settings::Mqtt,
-        guard: Guard,
+        origin_check: Guard,
         local: Arc<dyn LocalNode>,
         authority: Arc<Authority>,
         acceptor: Option<Arc<Acceptor>>,
@@ -173,7 +173,7 @@ impl Mqtt {
         let listeners = listeners.collect::<io::Result<_>>();
         let (serve, serving) = async_channel::bounded(1);
         let (stop, stopped) = async_channel::bounded(1);
-        let (looks, looked) = async_channel::bounded(16);
+        let (queries, query_receiver) = async_channel::bounded(16);
         let setup = Setup {
             settings: settings.clone(),
             rules,
@@ -181,13 +181,13 @@ impl Mqtt {
             sources,
             listeners: listeners
                 .map_err(|error| StartError(format!("cannot listen for MQTT: {error}")))?,
-            guard,
+            origin_check,
             local,
             authority,
             acceptor,
             counters: counters.clone(),
             serving,
-            looked,
+            query_receiver,
             stopped,
             reactor: Reactor::new()
                 .map_err(|error| StartError(format!("cannot wait for MQTT sockets: {error}")))?,
@@ -198,7 +198,7 @@ impl Mqtt {
             .stack_size(weir_schema::STACK_BYTES)
             .spawn(move || run(setup, starting))
             .map_err(|error| StartError(format!("cannot start a thread for MQTT: {error}")))?;
-        Ok(Mqtt { counters, bound, serve, looks, stop, thread })
+        Ok(Mqtt { counters, bound, serve, queries, stop, thread })
     }
 
     /// Starts listening. Call it once the local node is ready.
@@ -212,7 +212,7 @@ impl Mqtt {
     }
 
     /// Returns the address of the TCP listener, if there is one.
-    pub fn listens(&self) -> Option<SocketAddr> {
+    pub fn note_subscription(&self) -> Option<SocketAddr> {
         self.address(Transport::Tcp)
     }
 
@@ -241,34 +241,37 @@ impl Mqtt {
 
     /// Refreshes the statistics that are computed only on demand, for the next [`Mqtt::status`].
     pub fn look(&self) -> impl Future<Output = ()> + use<> {
-        let answer = self.ask(Look::Status);
+        let response = self.query(Query::Status);
         async {
-            answer.await;
+            response.await;
         }
     }
 
     /// Lists up to 2,000 connected clients, sorted by identifier.
     pub fn clients(&self) -> impl Future<Output = Vec<ClientStatus>> + use<> {
-        let answer = self.ask(Look::Clients);
-        async { answer.await.unwrap_or_default() }
+        let response = self.query(Query::Clients);
+        async { response.await.unwrap_or_default() }
     }
 
     /// The clients and retained messages, as a user may see and change them.
     pub fn devices(&self, user: weir_net::auth::User) -> Devices {
-        Devices::new(self.looks.clone(), user)
+        Devices::new(self.queries.clone(), user)
     }
 
-    fn ask<T>(&self, question: fn(Sender<T>) -> Look) -> impl Future<Output = Option<T>> + use<T> {
-        let looks = self.looks.clone();
+    fn query<T>(
+        &self,
+        make_query: fn(Sender<T>) -> Query,
+    ) -> impl Future<Output = Option<T>> + use<T> {
+        let queries = self.queries.clone();
         async move {
-            let (sender, answer) = async_channel::bounded(1);
-            looks.try_send(question(sender)).ok()?;
-            let answer = async { answer.recv().await.ok() };
-            let patience = async {
-                runtime::sleep(LOOK_PATIENCE).await;
+            let (sender, response) = async_channel::bounded(1);
+            queries.try_send(make_query(sender)).ok()?;
+            let response = async { response.recv().await.ok() };
+            let timeout = async {
+                runtime::sleep(QUERY_TIMEOUT).await;
                 None
             };
-            future::or(answer, patience).await
+            future::or(response, timeout).await
         }
     }
 
@@ -377,9 +380,19 @@ fn run(setup: Setup, downlinks: Option<DownlinksStarting>) {
     let begun =
         setup.reactor.block_on(future::or(begin(&setup, Rc::downgrade(&executor)), stop), |_| {});
     let Some((context, upgraded)) = begun else { return };
-    let Setup { sources, listeners, guard, local, reactor, serving, looked, acceptor, .. } = setup;
-    let net = Net::new(context.clone(), reactor, acceptor, guard);
-    net.start(local, looked);
+    let Setup {
+        sources,
+        listeners,
+        origin_check,
+        local,
+        reactor,
+        serving,
+        query_receiver,
+        acceptor,
+        ..
+    } = setup;
+    let net = Net::new(context.clone(), reactor, acceptor, origin_check);
+    net.start(local, query_receiver);
     if let Some(downlinks) = downlinks {
         let own = context.clone();
         context.spawn(async move {
@@ -470,10 +483,10 @@ async fn wind_down(context: &Context) {
             .until(|hub| hub.connections().len() == 0 && hub.delivery().groups().is_empty())
             .await;
     };
-    let patience = async {
-        runtime::sleep(STOP_PATIENCE).await;
+    let timeout = async {
+        runtime::sleep(STOP_TIMEOUT).await;
     };
-    future::or(finish, patience).await;
+    future::or(finish, timeout).await;
 }
 
 #[cfg(test)]

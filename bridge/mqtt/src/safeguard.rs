@@ -2,17 +2,17 @@
 //! the gateway they are always enabled.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Guard {
+pub(crate) enum Safeguard {
     /// Unacknowledged messages are remembered when the connection ends.
     Window,
     /// A backlog starts with the message that did not fit.
     Cursor,
     /// A new message waits behind those in the queue.
-    Behind,
+    QueueOrder,
     /// A subscription gets no message from before it was made.
     Since,
     /// A retained message that does not fit is sent later.
-    Room,
+    RetainedRetry,
     /// Each retained message replaces the previous one of its topic.
     Newest,
     /// A client gets only what it may read.
@@ -20,7 +20,7 @@ pub(crate) enum Guard {
     /// A client publishes only where it may write.
     Publish,
     /// Cached decisions are dropped when permissions change.
-    NewRights,
+    NewPermissions,
     /// A session belongs to its user.
     Owner,
     /// A retained message is stored before subscribers on other gateways get it.
@@ -28,7 +28,7 @@ pub(crate) enum Guard {
     /// A new subscription waits for the retained messages that are stored by then.
     CopiesRead,
     /// A session's record lists the retained messages that are still to be sent.
-    Owed,
+    RetainedPending,
     /// The offset of downlinks waits for the acknowledgements of connected clients.
     Unfinished,
     /// PUBREL is sent only when the session's record says that the client has the message.
@@ -45,14 +45,14 @@ pub(crate) enum Guard {
 
 #[cfg(test)]
 thread_local! {
-    static REMOVED: std::cell::Cell<Option<Guard>> = const { std::cell::Cell::new(None) };
+    static REMOVED: std::cell::Cell<Option<Safeguard>> = const { std::cell::Cell::new(None) };
 }
 
-impl Guard {
+impl Safeguard {
     /// Disables one safeguard in all gateways of this thread. `None` enables it again.
     #[cfg(test)]
-    pub fn remove(guard: Option<Guard>) {
-        REMOVED.set(guard);
+    pub fn remove(safeguard: Option<Safeguard>) {
+        REMOVED.set(safeguard);
     }
 
     #[cfg(test)]

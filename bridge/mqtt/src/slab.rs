@@ -24,39 +24,39 @@ impl Key {
 /// almost nothing.
 #[derive(Debug)]
 pub(crate) struct Slab<T> {
-    places: Vec<(NonZeroU32, Option<Box<T>>)>,
+    slots: Vec<(NonZeroU32, Option<Box<T>>)>,
     free: Vec<u32>,
 }
 
 impl<T> Default for Slab<T> {
     fn default() -> Slab<T> {
-        Slab { places: Vec::new(), free: Vec::new() }
+        Slab { slots: Vec::new(), free: Vec::new() }
     }
 }
 
 impl<T> Slab<T> {
     pub fn insert(&mut self, value: T) -> Key {
         if let Some(index) = self.free.pop() {
-            let place = &mut self.places[index as usize];
-            place.1 = Some(Box::new(value));
-            return Key { index, generation: place.0 };
+            let slot = &mut self.slots[index as usize];
+            slot.1 = Some(Box::new(value));
+            return Key { index, generation: slot.0 };
         }
-        self.places.push((NonZeroU32::MIN, Some(Box::new(value))));
-        Key { index: (self.places.len() - 1) as u32, generation: NonZeroU32::MIN }
+        self.slots.push((NonZeroU32::MIN, Some(Box::new(value))));
+        Key { index: (self.slots.len() - 1) as u32, generation: NonZeroU32::MIN }
     }
 
     pub fn get(&self, key: Key) -> Option<&T> {
-        let (generation, value) = self.places.get(key.index as usize)?;
+        let (generation, value) = self.slots.get(key.index as usize)?;
         value.as_deref().filter(|_| *generation == key.generation)
     }
 
     pub fn get_mut(&mut self, key: Key) -> Option<&mut T> {
-        let (generation, value) = self.places.get_mut(key.index as usize)?;
+        let (generation, value) = self.slots.get_mut(key.index as usize)?;
         value.as_deref_mut().filter(|_| *generation == key.generation)
     }
 
     pub fn remove(&mut self, key: Key) -> Option<T> {
-        let (generation, value) = self.places.get_mut(key.index as usize)?;
+        let (generation, value) = self.slots.get_mut(key.index as usize)?;
         if *generation != key.generation {
             return None;
         }
@@ -67,17 +67,17 @@ impl<T> Slab<T> {
     }
 
     pub fn len(&self) -> usize {
-        self.places.len() - self.free.len()
+        self.slots.len() - self.free.len()
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (Key, &T)> {
-        self.places.iter().enumerate().filter_map(|(index, (generation, value))| {
+        self.slots.iter().enumerate().filter_map(|(index, (generation, value))| {
             Some((Key { index: index as u32, generation: *generation }, value.as_deref()?))
         })
     }
 
     pub fn iter_mut(&mut self) -> impl Iterator<Item = (Key, &mut T)> {
-        self.places.iter_mut().enumerate().filter_map(|(index, (generation, value))| {
+        self.slots.iter_mut().enumerate().filter_map(|(index, (generation, value))| {
             let key = Key { index: index as u32, generation: *generation };
             value.as_deref_mut().map(|value| (key, value))
         })

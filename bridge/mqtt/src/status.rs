@@ -154,9 +154,9 @@ pub(crate) enum Diverted {
 /// A counter that changes with every message. Only the MQTT thread adds to it, so it can do without
 /// an atomic addition, which would wait for the message's bytes to reach the cache.
 #[derive(Debug, Default)]
-pub(crate) struct Tally(AtomicU64);
+pub(crate) struct LocalCounter(AtomicU64);
 
-impl Tally {
+impl LocalCounter {
     pub fn add(&self, count: u64) {
         self.0.store(self.get() + count, Relaxed);
     }
@@ -173,8 +173,8 @@ pub(crate) struct Counters {
     pub connected: AtomicU64,
     pub refused: AtomicU64,
     pub sessions: AtomicU64,
-    pub publishes: [Tally; 3],
-    pub acks: Tally,
+    pub publishes: [LocalCounter; 3],
+    pub acks: LocalCounter,
     pub publishes_refused: AtomicU64,
     pub publishes_denied: AtomicU64,
     pub duplicates: AtomicU64,
@@ -215,7 +215,7 @@ impl Counters {
             connected: self.connected.load(Relaxed),
             refused: self.refused.load(Relaxed),
             sessions: self.sessions.load(Relaxed),
-            publishes: self.publishes.each_ref().map(Tally::get),
+            publishes: self.publishes.each_ref().map(LocalCounter::get),
             acks: self.acks.get(),
             publishes_refused: self.publishes_refused.load(Relaxed),
             publishes_denied: self.publishes_denied.load(Relaxed),

@@ -24,9 +24,9 @@ pub(crate) struct TopicMap {
     /// Indexed by [`Internal`].
     internal: [TopicNumber; 4],
     /// Topics that rules with captures have created. Topics that existed at startup stay in use
-    /// beyond `made_max`, so that a name keeps its topic across a restart.
-    made: HashSet<String>,
-    made_max: usize,
+    /// beyond `generated_max`, so that a name keeps its topic across a restart.
+    generated: HashSet<String>,
+    generated_max: usize,
     is_limit_logged: bool,
     are_fixed_opened: bool,
     /// Reused from message to message, so that mapping allocates nothing.
@@ -46,7 +46,7 @@ pub(crate) enum Internal {
 /// The partition and form in which a message is stored.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Target {
-    pub place: PartitionHandle,
+    pub partition: PartitionHandle,
     /// Set if it goes to the default topic instead of its rule's topic.
     pub diverted: Option<Diverted>,
     /// An empty retained message clears the one before (MQTT-3.3.1-10). In a compacted topic that
@@ -90,8 +90,8 @@ impl TopicMap {
             dead_letters,
             default,
             internal,
-            made: HashSet::new(),
-            made_max: settings.topics_max,
+            generated: HashSet::new(),
+            generated_max: settings.topics_max,
             is_limit_logged: false,
             are_fixed_opened: false,
             mapped: Mapped::default(),
@@ -103,8 +103,11 @@ impl TopicMap {
         self.internal
     }
 
-    pub fn place(&self, topic: Internal, ingest: &Ingest) -> PartitionHandle {
-        ingest.places(self.internal[topic as usize]).next().expect("it was opened at the start")
+    pub fn internal_partition(&self, topic: Internal, ingest: &Ingest) -> PartitionHandle {
+        ingest
+            .partitions_of(self.internal[topic as usize])
+            .next()
+            .expect("it was opened at the start")
     }
 
     /// Returns the rules' topics that have fixed names, and the dead-letter topics.
@@ -115,14 +118,15 @@ impl TopicMap {
     /// Notes a topic that exists at the start.
     pub fn exists(&mut self, name: &str) {
         let is_fixed = (0..self.rules.len()).any(|rule| self.is_named_by(rule, name));
-        if !is_fixed && self.is_made(name, "#") {
-            self.made.insert(name.into());
+        if !is_fixed && self.is_generated(name, "#") {
+            self.generated.insert(name.into());
         }
     }
 
     /// Whether a rule with captures may have created a topic for messages that match a filter.
-    pub fn is_made(&self, topic: &str, filter: &str) -> bool {
-        let is_it = |rule| self.rules.makes(rule, topic) && self.rules.may_match(rule, filter);
+    pub fn is_generated(&self, topic: &str, filter: &str) -> bool {
+        let is_it =
+            |rule| self.rules.may_generate(rule, topic) && self.rules.may_match(rule, filter);
         (0..self.rules.len()).any(is_it)
     }
 
@@ -133,7 +137,7 @@ impl TopicMap {
             let may_match = rule + 1 == self.rules.len() || self.rules.may_match(rule, filter);
             self.is_named_by(rule, topic) && may_match
         };
-        (0..self.rules.len()).any(is_it) || self.is_made(topic, filter)
+        (0..self.rules.len()).any(is_it) || self.is_generated(topic, filter)
     }
 
     /// Finds the rule of a message.
@@ -156,17 +160,18 @@ impl TopicMap {
         now: Instant,
     ) -> Result<Target, Blocked> {
         let wanted = self.mapped_topic(ingest);
-        let topic = ingest.taken_by(wanted.unwrap_or(self.default), now).ok_or(Blocked::Topic)?;
+        let topic =
+            ingest.effective_topic(wanted.unwrap_or(self.default), now).ok_or(Blocked::Topic)?;
         let mut tombstone = false;
         if message.publish.clears_retained() {
             tombstone = ingest.is_compacted(topic, now).ok_or(Blocked::Topic)?;
         }
-        let place = self.place_with_room(message, topic, ingest)?;
+        let partition = self.partition_with_capacity(message, topic, ingest)?;
         let diverted = match wanted {
             None => Some(Diverted::TopicsMax),
             Some(wanted) => (topic != wanted).then_some(Diverted::Unusable),
         };
-        Ok(Target { place, diverted, tombstone, form: Form::Plain })
+        Ok(Target { partition, diverted, tombstone, form: Form::Plain })
     }
 
     /// Chooses the partition of the message that was mapped last, as a dead letter.
@@ -177,22 +182,23 @@ impl TopicMap {
         now: Instant,
     ) -> Result<Target, Blocked> {
         let wanted = self.dead_letters[self.mapped.rule].unwrap_or(self.default);
-        let topic = ingest.taken_by(wanted, now).ok_or(Blocked::Topic)?;
-        let place = self.place_with_room(message, topic, ingest)?;
+        let topic = ingest.effective_topic(wanted, now).ok_or(Blocked::Topic)?;
+        let partition = self.partition_with_capacity(message, topic, ingest)?;
         let diverted = (topic != wanted).then_some(Diverted::Unusable);
-        Ok(Target { place, diverted, tombstone: false, form: Form::DeadLetter })
+        Ok(Target { partition, diverted, tombstone: false, form: Form::DeadLetter })
     }
 
-    fn place_with_room(
+    fn partition_with_capacity(
         &self,
         message: &Incoming,
         topic: TopicNumber,
         ingest: &Ingest,
     ) -> Result<PartitionHandle, Blocked> {
-        let place = ingest.place(topic, self.record_key(message));
-        let retained = message.publish.retain.then(|| self.place(Internal::Retained, ingest));
-        let full = retained.into_iter().chain([place]).find(|it| !ingest.has_room(*it));
-        full.map_or(Ok(place), |full| Err(Blocked::Room(full)))
+        let partition = ingest.partition_for(topic, self.record_key(message));
+        let retained =
+            message.publish.retain.then(|| self.internal_partition(Internal::Retained, ingest));
+        let full = retained.into_iter().chain([partition]).find(|it| !ingest.has_capacity(*it));
+        full.map_or(Ok(partition), |full| Err(Blocked::Queue(full)))
     }
 
     /// The subject of the message that was mapped last.
@@ -236,20 +242,20 @@ impl TopicMap {
         if let Some(topic) = self.fixed[rule] {
             return Some(topic);
         }
-        if !ingest.knows(name) && !self.made.contains(name) {
-            if self.made.len() >= self.made_max {
+        if !ingest.knows(name) && !self.generated.contains(name) {
+            if self.generated.len() >= self.generated_max {
                 if !std::mem::replace(&mut self.is_limit_logged, true) {
                     log::warn!(
                         "mqtt: rules have created {} topics, which is the limit: messages for \
                          \"{name}\" and other new topics go to {}. Raise mqtt.topics_max to give \
                          them their own topics",
-                        self.made_max,
+                        self.generated_max,
                         ingest.name_of(self.default)
                     );
                 }
                 return None;
             }
-            self.made.insert(name.into());
+            self.generated.insert(name.into());
         }
         Some(ingest.topic(name, self.rules.partitions(rule), Kind::Plain))
     }

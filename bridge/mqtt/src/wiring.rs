@@ -26,7 +26,7 @@ impl Wiring {
 
     /// Whether a rule whose topic has placeholders may write to this topic.
     pub fn may_write(&self, rule: usize, topic: &str) -> bool {
-        self.0.makes(rule, topic)
+        self.0.may_generate(rule, topic)
     }
 
     /// Returns the rules for a source's incoming messages, and for its outgoing ones.

@@ -12,7 +12,7 @@ use crate::devices::PUBLISHER;
 use crate::packet::sparkplug::{birth_of, births_filter, is_certificate};
 use crate::packet::{Incoming, Properties, is_sys};
 use crate::rules::{self, Rules};
-use crate::safeguard::Guard;
+use crate::safeguard::Safeguard;
 use crate::slab::Key;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
@@ -23,7 +23,7 @@ use weir_net::auth::User;
 use weir_protocol::auth::{ANY_HOST, Client, Decision, MqttAction, Operation, Principal, Rights};
 
 /// Maximum number of cached decisions. Each needs about 100 bytes, including its topic.
-const REMEMBERED_MAX: usize = 50_000;
+const CACHED_MAX: usize = 50_000;
 
 /// The user that a session belongs to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,10 +38,10 @@ pub(crate) struct Access {
     rights: Arc<Rights>,
     version: u64,
     /// The version that [`Access::has_changed`] last reported.
-    told: u64,
+    reported_version: u64,
     is_open: bool,
-    remembered: HashMap<Box<str>, HashMap<(Key, MqttAction), bool>>,
-    remembered_count: usize,
+    cache: HashMap<Box<str>, HashMap<(Key, MqttAction), bool>>,
+    cached_count: usize,
     /// Finds the Kafka topic of a message that is not read from that topic.
     rules: Option<Rules>,
 }
@@ -88,9 +88,9 @@ impl Access {
             authority,
             rights,
             version,
-            told: version,
-            remembered: HashMap::new(),
-            remembered_count: 0,
+            reported_version: version,
+            cache: HashMap::new(),
+            cached_count: 0,
             rules: None,
         }
     }
@@ -122,21 +122,21 @@ impl Access {
             // If they change again in between, the next call sees a newer version.
             (self.version, self.rights) = (version, self.authority.rights());
             self.is_open = self.rights.is_mqtt_open();
-            if Guard::NewRights.holds() {
-                self.forget();
+            if Safeguard::NewPermissions.holds() {
+                self.clear_cache();
             }
         }
     }
 
-    fn forget(&mut self) {
-        self.remembered.clear();
-        self.remembered_count = 0;
+    fn clear_cache(&mut self) {
+        self.cache.clear();
+        self.cached_count = 0;
     }
 
     /// Whether the permissions have changed since the last call.
     pub fn has_changed(&mut self) -> bool {
         self.refresh();
-        std::mem::replace(&mut self.told, self.version) != self.version
+        std::mem::replace(&mut self.reported_version, self.version) != self.version
     }
 
     /// Whether every client may publish and receive every message.
@@ -156,18 +156,18 @@ impl Access {
         if self.is_open {
             return true;
         }
-        let known = self.remembered.get(topic).and_then(|all| all.get(&(key, action)));
-        if let Some(known) = known {
-            return *known;
+        let cached = self.cache.get(topic).and_then(|all| all.get(&(key, action)));
+        if let Some(cached) = cached {
+            return *cached;
         }
         let peer = &connection.peer;
         let client = Client { principal: &peer.principal, host: &peer.host() };
         let may = self.rights.allows_mqtt(&client, &connection.client_id, action, topic);
-        if self.remembered_count >= REMEMBERED_MAX {
-            self.forget();
+        if self.cached_count >= CACHED_MAX {
+            self.clear_cache();
         }
-        self.remembered_count += 1;
-        self.remembered.entry(topic.into()).or_default().insert((key, action), may);
+        self.cached_count += 1;
+        self.cache.entry(topic.into()).or_default().insert((key, action), may);
         may
     }
 

@@ -2,7 +2,7 @@
 //! used by their incomplete packets.
 
 use super::input_memory::InputMemory;
-use super::{Blocked, Connection, Receipts, Server};
+use super::{Blocked, Connection, Receipts, ServedBy};
 use crate::slab::{Key, Slab};
 use std::collections::{HashMap, VecDeque};
 use std::rc::Rc;
@@ -26,7 +26,7 @@ pub(crate) struct Connections {
     blocked: Vec<Key>,
     input: InputMemory,
     /// The time of the log's last response.
-    answered: Option<Instant>,
+    responded_at: Option<Instant>,
     /// Time of the last write to any socket.
     written_at: Option<Instant>,
     /// Number of takeovers of each client identifier, and the start of its window.
@@ -77,14 +77,14 @@ impl Connections {
     /// Schedules a connection to be served.
     pub fn wake(&mut self, key: Key) {
         let Some(connection) = self.all.get_mut(key) else { return };
-        let waker = match &mut connection.server {
-            Server::All(true) => return,
-            Server::All(is_ready) => {
+        let waker = match &mut connection.served_by {
+            ServedBy::All(true) => return,
+            ServedBy::All(is_ready) => {
                 *is_ready = true;
                 self.ready.push_back(key);
                 &mut self.waker
             }
-            Server::Own => &mut connection.extras.lingering,
+            ServedBy::Own => &mut connection.extras.lingering,
         };
         waker.take().into_iter().for_each(Waker::wake);
     }
@@ -101,7 +101,9 @@ impl Connections {
     pub fn next_ready(&mut self) -> Option<Key> {
         loop {
             let key = self.ready.pop_front()?;
-            if let Some(Connection { server: Server::All(is_ready), .. }) = self.all.get_mut(key) {
+            if let Some(Connection { served_by: ServedBy::All(is_ready), .. }) =
+                self.all.get_mut(key)
+            {
                 *is_ready = false;
                 return Some(key);
             }
@@ -131,8 +133,8 @@ impl Connections {
         self.dirty.pop_front()
     }
 
-    pub fn set_answered(&mut self, now: Instant) {
-        self.answered = Some(now);
+    pub fn note_response(&mut self, now: Instant) {
+        self.responded_at = Some(now);
     }
 
     pub fn note_written(&mut self, now: Instant) {
@@ -144,13 +146,13 @@ impl Connections {
     }
 
     /// Notes that a record of a publish is durable. Returns how many publishes that acknowledges.
-    pub fn answer(&mut self, key: Key, number: u32) -> u64 {
-        let (answered, count) =
-            (self.answered, self.get_mut(key).map_or(0, |it| it.acknowledge(number)));
+    pub fn acknowledge(&mut self, key: Key, number: u32) -> u64 {
+        let (responded_at, count) =
+            (self.responded_at, self.get_mut(key).map_or(0, |it| it.acknowledge(number)));
         if count > 0
             && let Some(connection) = self.mark_dirty(key)
         {
-            connection.acks.note_sent(answered);
+            connection.acks.note_sent(responded_at);
         }
         count
     }
@@ -208,12 +210,12 @@ impl Connections {
 
     /// Reserves memory for an entire large packet, so that a client that has started one can always
     /// finish it.
-    pub fn reserve_input(&mut self, key: Key, whole: usize, max: usize) -> bool {
+    pub fn reserve_input(&mut self, key: Key, total: usize, max: usize) -> bool {
         let Some(connection) = self.all.get_mut(key) else { return true };
-        if whole <= SMALL_BYTES || whole == connection.extras.reserved_bytes {
+        if total <= SMALL_BYTES || total == connection.extras.reserved_bytes {
             return true;
         }
-        if !self.input.reserve(key, connection.extras.reserved_bytes, whole, max) {
+        if !self.input.reserve(key, connection.extras.reserved_bytes, total, max) {
             weir_protocol::limit_reached!(
                 "mqtt: incomplete packets have reached their limit of {} MiB of memory: further \
                  large packets must wait until these are complete and stored",
@@ -221,7 +223,7 @@ impl Connections {
             );
             return false;
         }
-        connection.extras.reserved_bytes = whole;
+        connection.extras.reserved_bytes = total;
         true
     }
 

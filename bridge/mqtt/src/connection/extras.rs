@@ -1,7 +1,7 @@
 //! Connection state that is rarely or only briefly needed.
 
 use super::oversize::Oversize;
-use super::{Applicant, Connection};
+use super::{ClaimedIdentity, Connection};
 use crate::lazy_box::Empty;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -35,7 +35,7 @@ pub(super) struct Extras {
     /// The task that waits for the client to hang up.
     pub lingering: Option<Waker>,
     /// Set from its CONNECT until that is accepted.
-    pub applicant: Option<Box<Applicant>>,
+    pub claimed_identity: Option<Box<ClaimedIdentity>>,
 }
 
 impl Connection {
@@ -110,7 +110,7 @@ impl Extras {
                 oversize: None,
                 input,
                 lingering: None,
-                applicant: None,
+                claimed_identity: None,
             } if incoming_aliases.is_empty() && outgoing_aliases.is_empty() && input.is_empty()
         )
     }
@@ -130,7 +130,7 @@ impl Empty for Extras {
         oversize: None,
         input: Vec::new(),
         lingering: None,
-        applicant: None,
+        claimed_identity: None,
     };
 }
 

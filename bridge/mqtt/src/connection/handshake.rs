@@ -20,7 +20,7 @@ pub(super) struct Handshake {
 
 /// The names in a client's CONNECT. They are unverified, and only used to report a rejection.
 #[derive(Debug)]
-pub(crate) struct Applicant {
+pub(crate) struct ClaimedIdentity {
     pub client_id: Rc<str>,
     pub user: Option<Box<str>>,
 }
@@ -32,10 +32,14 @@ impl Handshake {
 }
 
 impl Connection {
-    /// Notes a CONNECT. `applicant` is called only the first time that it is handled.
-    pub fn start_handshake(&mut self, connect: &Connect, applicant: impl FnOnce() -> Applicant) {
+    /// Notes a CONNECT. `identity` is called only the first time that it is handled.
+    pub fn start_handshake(
+        &mut self,
+        connect: &Connect,
+        identity: impl FnOnce() -> ClaimedIdentity,
+    ) {
         (self.version, self.is_bridge) = (Some(connect.version), connect.is_bridge);
-        self.extras.applicant.get_or_insert_with(|| Box::new(applicant()));
+        self.extras.claimed_identity.get_or_insert_with(|| Box::new(identity()));
     }
 
     /// Sets the version in which to respond, unless it is already known.
@@ -57,7 +61,7 @@ impl Connection {
     /// Accepts the CONNECT. The CONNACK is held until [`Connection::open`].
     pub fn accept(&mut self, client_id: Rc<str>, session: Key, limits: Limits, connack: Connack) {
         (self.client_id, self.session, self.limits) = (client_id, Some(session), limits);
-        self.extras.applicant = None;
+        self.extras.claimed_identity = None;
         self.phase = Phase::Connecting(Box::new(connack));
     }
 
@@ -66,7 +70,7 @@ impl Connection {
         let Phase::Connecting(connack) = &mut self.phase else { return None };
         let mut connack = std::mem::take(&mut **connack);
         let scram = self.peer.scram.as_mut();
-        connack.auth = scram.map(|it| (it.mechanism.name(), std::mem::take(&mut it.answer)));
+        connack.auth = scram.map(|it| (it.mechanism.name(), std::mem::take(&mut it.server_final)));
         self.phase = Phase::Open;
         Some(connack)
     }
@@ -129,14 +133,14 @@ impl Connection {
 
     /// Notes the user name of a failed login. With SCRAM, it is not in the CONNECT.
     pub fn note_failed_user(&mut self, user: &str) {
-        if let Some(applicant) = &mut self.extras.applicant {
-            applicant.user = Some(cut(user).into());
+        if let Some(identity) = &mut self.extras.claimed_identity {
+            identity.user = Some(cut(user).into());
         }
     }
 
     /// Takes the names in a CONNECT that has not been accepted.
-    pub fn take_applicant(&mut self) -> Option<Box<Applicant>> {
-        self.extras.existing()?.applicant.take()
+    pub fn take_claimed_identity(&mut self) -> Option<Box<ClaimedIdentity>> {
+        self.extras.existing()?.claimed_identity.take()
     }
 
     fn handshake(&self) -> Option<&Handshake> {

@@ -30,25 +30,25 @@ impl InputMemory {
         self.used
     }
 
-    /// Changes a connection's reservation from `held` to `whole` bytes. Returns `false` if it must
+    /// Changes a connection's reservation from `held` to `total` bytes. Returns `false` if it must
     /// wait. A packet may exceed `max` if it is the only one.
-    pub fn reserve(&mut self, key: Key, held: usize, whole: usize, max: usize) -> bool {
+    pub fn reserve(&mut self, key: Key, held: usize, total: usize, max: usize) -> bool {
         let others = self.used - held;
-        let fits = others == 0 || others + whole <= max;
+        let fits = others == 0 || others + total <= max;
         match self.claim.as_mut().filter(|claim| claim.owner != key) {
             None if fits => self.claim = None,
-            Some(claim) if fits && claim.bytes + whole <= max => {
-                claim.bytes += whole;
-                *claim.overtakers.entry(key).or_default() += whole;
+            Some(claim) if fits && claim.bytes + total <= max => {
+                claim.bytes += total;
+                *claim.overtakers.entry(key).or_default() += total;
             }
             _ => {
-                let claim = || Claim { owner: key, bytes: whole, overtakers: HashMap::new() };
+                let claim = || Claim { owner: key, bytes: total, overtakers: HashMap::new() };
                 self.claim.get_or_insert_with(claim);
                 self.is_wanted = true;
                 return false;
             }
         }
-        self.used = others + whole;
+        self.used = others + total;
         true
     }
 

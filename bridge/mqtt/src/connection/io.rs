@@ -4,7 +4,7 @@
 use super::extras::Extras;
 use super::login::Login;
 use super::oversize::Oversize;
-use super::{Blocked, Connection, Server};
+use super::{Blocked, Connection, ServedBy};
 use std::io;
 use std::task::{Context, Poll};
 
@@ -45,10 +45,10 @@ impl Connection {
     /// Reads from the socket, and logs in a client that has presented a certificate.
     pub fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
         let result = self.socket.read(bytes);
-        if self.peer.login == Login::Unknown
+        if self.peer.login == Login::NotStarted
             && let Some(user) = self.socket.certified_user()
         {
-            self.peer.has_shown(user);
+            self.peer.log_in_by_certificate(user);
         }
         result
     }
@@ -135,7 +135,7 @@ impl Connection {
     pub fn start_lingering(&mut self) -> bool {
         let lingers = self.has_ended() && self.socket.shut_down();
         if lingers {
-            self.server = Server::Own;
+            self.served_by = ServedBy::Own;
         }
         lingers
     }

@@ -23,20 +23,20 @@ pub(crate) struct Peer {
     pub is_encrypted: bool,
     /// Held while a required login is outstanding. It counts towards the limit for the client's
     /// address.
-    pub place: Option<Box<Permit>>,
+    pub permit: Option<Box<Permit>>,
     /// Set if the client authenticates with AUTH packets.
     pub scram: Option<Box<Scram>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Login {
-    Unknown,
-    Asked,
+    NotStarted,
+    Checking,
     /// The password was checked, and the response is delayed.
-    Right,
-    Wrong,
-    Refused,
-    Known,
+    Succeeded,
+    Failed,
+    Rejected,
+    Complete,
 }
 
 /// The state of a SCRAM exchange in AUTH packets.
@@ -46,7 +46,7 @@ pub(crate) struct Scram {
     /// Set between the client's two messages.
     pub exchange: Option<Exchange>,
     /// The server's final message, which proves that the gateway also knows the password.
-    pub answer: Vec<u8>,
+    pub server_final: Vec<u8>,
     /// The client's CONNECT, held until the login succeeds.
     pub connect: Option<Box<Connect>>,
 }
@@ -55,11 +55,11 @@ impl Peer {
     pub fn new() -> Peer {
         Peer {
             principal: Principal::Anonymous,
-            login: Login::Unknown,
+            login: Login::NotStarted,
             has_certificate: false,
             address: None,
             is_encrypted: false,
-            place: None,
+            permit: None,
             scram: None,
         }
     }
@@ -71,7 +71,7 @@ impl Peer {
 
     /// Whether a required login is outstanding.
     pub fn awaits_login(&self) -> bool {
-        self.place.is_some()
+        self.permit.is_some()
     }
 
     /// Returns the packet size limit before login. The packet and the password both stay in memory
@@ -84,28 +84,28 @@ impl Peer {
     }
 
     /// Notes a successful login as `user`.
-    pub fn has_proved(&mut self, user: Arc<str>) {
-        (self.principal, self.login, self.place) = (Principal::User(user), Login::Known, None);
+    pub fn log_in(&mut self, user: Arc<str>) {
+        (self.principal, self.login, self.permit) = (Principal::User(user), Login::Complete, None);
         self.has_certificate = false;
     }
 
     /// Notes that the TLS library has verified a client certificate for `user`. It overrides the
     /// user name in CONNECT.
-    pub fn has_shown(&mut self, user: Arc<str>) {
-        self.has_proved(user);
+    pub fn log_in_by_certificate(&mut self, user: Arc<str>) {
+        self.log_in(user);
         self.has_certificate = true;
     }
 
     /// Whether its password is being checked, or the response is delayed.
     pub fn is_waiting(&self) -> bool {
-        matches!(self.login, Login::Asked | Login::Right | Login::Wrong)
+        matches!(self.login, Login::Checking | Login::Succeeded | Login::Failed)
     }
 
     /// Whether the client may stay connected under these permissions.
-    pub fn is_let_in(&self, rights: &Rights) -> bool {
+    pub fn is_allowed_in(&self, rights: &Rights) -> bool {
         match &self.principal {
             Principal::User(name) if !self.has_certificate => rights.has_user(name),
-            // As in [`Hub::wants_logins`](crate::hub::Hub::wants_logins).
+            // As in [`Hub::requires_login`](crate::hub::Hub::requires_login).
             principal => rights.lets_in(&Client { principal, host: "" }),
         }
     }

@@ -23,7 +23,7 @@ mod receipts;
 mod socket;
 
 pub(crate) use all::Connections;
-pub(crate) use handshake::Applicant;
+pub(crate) use handshake::ClaimedIdentity;
 pub(crate) use io::Event;
 pub(crate) use limits::Limits;
 pub(crate) use receipts::Receipts;
@@ -35,7 +35,7 @@ use self::login::Peer;
 use self::socket::Socket;
 use super::packet::{Connack, Version};
 use crate::ingest::PartitionHandle;
-use crate::lazy_box::Rare;
+use crate::lazy_box::LazyBox;
 use crate::slab::Key;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -68,7 +68,7 @@ pub(crate) struct Connection {
     socket: Socket,
     limits: Limits,
     acks: PendingAcks,
-    extras: Rare<Extras>,
+    extras: LazyBox<Extras>,
     /// Time at which the connection was accepted.
     since: Instant,
     /// Time at which the client last sent data.
@@ -82,7 +82,7 @@ pub(crate) struct Connection {
     is_dirty: bool,
     /// The part of its output that counts towards the limit for all subscribers.
     counted_bytes: u32,
-    server: Server,
+    served_by: ServedBy,
 }
 
 #[derive(Debug)]
@@ -97,7 +97,7 @@ enum Phase {
 
 /// The task to wake when a connection has work to do.
 #[derive(Debug)]
-enum Server {
+enum ServedBy {
     /// The task that serves all connections. The flag is set while the connection is in its ready
     /// queue.
     All(bool),
@@ -110,7 +110,7 @@ enum Server {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Blocked {
     /// This partition's queue is full.
-    Room(PartitionHandle),
+    Queue(PartitionHandle),
     /// The topic is not open yet.
     Topic,
     /// The registry has not loaded the subject of its rule yet.
@@ -122,9 +122,9 @@ pub(crate) enum Blocked {
     /// Its password is being checked, or was wrong.
     Login,
     /// Another device uses the same client identifier, and they keep disconnecting each other.
-    Rival,
+    DuplicateId,
     /// The client's session is moving here from another gateway.
-    Elsewhere,
+    RemoteSession,
     /// A subscription waits for a sync.
     Subscription,
     /// A shared subscription waits for its group's offset.
@@ -155,7 +155,7 @@ impl Connection {
             socket: Socket::new(),
             limits: Limits::INITIAL,
             acks: PendingAcks::default(),
-            extras: Rare::default(),
+            extras: LazyBox::default(),
             since: now,
             last_seen: now,
             is_announced: false,
@@ -163,7 +163,7 @@ impl Connection {
             was_blocked: false,
             is_dirty: false,
             counted_bytes: 0,
-            server: Server::All(false),
+            served_by: ServedBy::All(false),
         }
     }
 
@@ -288,7 +288,7 @@ impl Connection {
             Phase::New(_) if self.peer.is_waiting() => None,
             Phase::New(_) if self.peer.awaits_login() => Some(self.since + PATIENCE),
             // Its session is being fetched, which may need to outlast a leader election.
-            Phase::New(_) if self.blocked == Some(Blocked::Elsewhere) => {
+            Phase::New(_) if self.blocked == Some(Blocked::RemoteSession) => {
                 Some(self.last_seen + STALL_MAX)
             }
             Phase::New(_) | Phase::Ended => Some(self.last_seen + PATIENCE),

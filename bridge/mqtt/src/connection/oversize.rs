@@ -6,7 +6,7 @@
 //! knows the Maximum Packet Size, so it is rejected. No maximum is announced to the brokers of
 //! sources, because they would drop larger messages silently.
 
-use crate::packet::{Fields, Publish, Refusal, Version, lengths};
+use crate::packet::{Fields, MqttError, Publish, Version, lengths};
 
 #[derive(Debug)]
 pub(crate) struct Oversize {
@@ -21,7 +21,7 @@ pub(crate) struct Oversize {
 impl Oversize {
     /// Parses the start of a PUBLISH, and also returns the number of bytes consumed. Returns `None`
     /// if more are needed.
-    pub fn begin(version: Version, bytes: &[u8]) -> Result<Option<(Oversize, usize)>, Refusal> {
+    pub fn begin(version: Version, bytes: &[u8]) -> Result<Option<(Oversize, usize)>, MqttError> {
         let Some((at, len)) = lengths(bytes)? else { return Ok(None) };
         let mut fields = Fields(&bytes[at..]);
         let qos = bytes[0] >> 1 & 3;
@@ -34,7 +34,7 @@ impl Oversize {
                 let properties_bytes = fields.varint()?;
                 fields.take(properties_bytes as usize)?;
             }
-            Ok::<(), Refusal>(())
+            Ok::<(), MqttError>(())
         };
         if skip_head().is_err() {
             return Ok(None);
@@ -42,7 +42,7 @@ impl Oversize {
         let head = &bytes[at..bytes.len() - fields.0.len()];
         let payload_bytes = len
             .checked_sub(head.len())
-            .ok_or(Refusal::malformed("a packet ends in the middle of a field"))?;
+            .ok_or(MqttError::malformed("a packet ends in the middle of a field"))?;
         let oversize = Oversize {
             first: bytes[0],
             head: head.into(),
@@ -60,12 +60,12 @@ impl Oversize {
         skipped
     }
 
-    pub fn is_over(&self) -> bool {
+    pub fn is_complete(&self) -> bool {
         self.missing_bytes == 0
     }
 
     /// Returns the packet with an empty payload.
-    pub fn publish(&self, version: Version) -> Result<Publish<'_>, Refusal> {
+    pub fn publish(&self, version: Version) -> Result<Publish<'_>, MqttError> {
         let publish = Publish::parse(version, self.first, &self.head)?;
         Ok(Publish { left_out: Some(self.payload_bytes), ..publish })
     }

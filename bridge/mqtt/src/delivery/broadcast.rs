@@ -4,7 +4,7 @@
 //! packet has nothing of its own, such as a subscription identifier or a topic alias.
 
 use super::Outputs;
-use super::message::{Copy, Message};
+use super::message::{Message, PacketFields};
 use super::outlet::Outlet;
 use super::queue::Terms;
 use super::subscriber::Subscriber;
@@ -37,11 +37,11 @@ impl Broadcast {
         outputs: &mut Outputs,
     ) -> bool {
         let Some(online) = &subscriber.online else { return false };
-        let (link, room) = (&online.link, outlet.capacity.output_bytes_max());
+        let (link, bytes_max) = (&online.link, outlet.capacity.output_bytes_max());
         if link.bridge.is_some()
-            || message.size() >= room
+            || message.size() >= bytes_max
             || !online.staged.is_empty()
-            || outlet.gaps.untold(&subscriber.client_id) > 0
+            || outlet.gaps.unreported(&subscriber.client_id) > 0
             || !self.is_public && !message.is_allowed(outputs, link.connection)
         {
             return false;
@@ -50,7 +50,7 @@ impl Broadcast {
             self.encode(&message.aged(outputs.clock.wall_ms), link.version, terms.retain);
         }
         let Some(connection) = outputs.connections.writer(link.connection) else { return false };
-        if connection.socket().output_len() >= room
+        if connection.socket().output_len() >= bytes_max
             || connection.limits().outgoing_aliases_max() > 0
             || self.packet.len() > link.packet_bytes_max as usize
         {
@@ -64,8 +64,14 @@ impl Broadcast {
     }
 
     fn encode(&mut self, message: &Message, version: Version, retain: bool) {
-        let copy =
-            Copy { version, qos: 0, dup: false, retain, packet_identifier: 0, subscriptions: &[] };
+        let copy = PacketFields {
+            version,
+            qos: 0,
+            dup: false,
+            retain,
+            packet_identifier: 0,
+            subscriptions: &[],
+        };
         self.packet.clear();
         message.write(&copy, &mut self.packet);
         self.encoded_for = Some((version, retain));

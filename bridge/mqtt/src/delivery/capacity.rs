@@ -75,7 +75,7 @@ impl Capacity {
     }
 
     /// The memory that one more offline session may use.
-    pub fn offline_room(&self) -> usize {
+    pub fn offline_capacity(&self) -> usize {
         self.queues_bytes_max().saturating_sub(self.queued_bytes[0]).min(OFFLINE_BYTES_MAX)
     }
 
@@ -89,7 +89,7 @@ impl Capacity {
         self.fits(subscriber, held, size, REFILL_BYTES)
     }
 
-    /// Whether a subscriber has enough room for a read to be worth it.
+    /// Whether a subscriber has enough free memory for a read to be worth it.
     pub fn wants_refill(&self, subscriber: &Subscriber) -> bool {
         let held = subscriber.queue.memory_bytes();
         let is_low = subscriber.online.is_none() || held <= self.share(REFILL_BYTES) / 2;
@@ -113,7 +113,7 @@ impl Capacity {
     fn fits(&self, subscriber: &Subscriber, held: usize, size: usize, max: usize) -> bool {
         let size = size + ITEM_BYTES;
         if subscriber.online.is_none() {
-            return size <= self.offline_room()
+            return size <= self.offline_capacity()
                 && subscriber.memory().1 + size <= OFFLINE_BYTES_MAX;
         }
         // An empty queue accepts a message of any size, or its subscriber could never continue.
@@ -148,7 +148,7 @@ impl Capacity {
     }
 
     /// Whether one more large message may wait for a socket. One alone may exceed the limit.
-    pub fn has_room_for_large(&self, size: usize) -> bool {
+    pub fn has_capacity_for_large(&self, size: usize) -> bool {
         self.large_bytes == 0 || self.large_bytes + size <= self.memory.mqtt_large_output_bytes()
     }
 

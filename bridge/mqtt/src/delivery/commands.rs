@@ -15,7 +15,7 @@ use super::entry::Source;
 use super::jobs::{History, Job, Scope, Task};
 use super::message::{Audience, Message};
 use super::subscriber::Subscriber;
-use super::{Delivery, Guard, Outputs};
+use super::{Delivery, Outputs, Safeguard};
 use crate::slab::Key;
 
 #[derive(Debug, Default)]
@@ -49,7 +49,7 @@ impl Delivery {
     /// The offset below which no connected or returning client lacks a command. Returns `None` if
     /// there has been no command since the stored offset.
     pub fn commands_finished_to(&self) -> Option<i64> {
-        let all = self.subscribers.iter().filter(|_| Guard::Unfinished.holds());
+        let all = self.subscribers.iter().filter(|_| Safeguard::Unfinished.holds());
         let unfinished = all.filter_map(|(_, subscriber)| first_unfinished(subscriber));
         let end = self.commands.end.min(self.log.durable());
         let first = self.commands.uncommitted?;
@@ -62,7 +62,7 @@ impl Delivery {
 
     /// Makes the clients of a lost gateway start at its offset: clients that subscribe from now on,
     /// and clients whose connection `is_new`.
-    pub fn clients_return(
+    pub fn expect_returning_clients(
         &mut self,
         from: i64,
         is_new: impl Fn(Key) -> bool,

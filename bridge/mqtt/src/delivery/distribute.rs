@@ -11,10 +11,10 @@
 use super::entry::{Arrival, Entry, Origin};
 use super::filters::Subscription;
 use super::message::{Audience, Message};
-use super::outlet::Room;
+use super::outlet::Readiness;
 use super::queue::{Item, Terms};
-use super::sending::room_for;
-use super::{Delivery, Guard, Outputs};
+use super::sending::readiness_for;
+use super::{Delivery, Outputs, Safeguard};
 use crate::slab::Key;
 
 /// The size of a backlog from which on its subscriber loses QoS 0 messages.
@@ -71,7 +71,7 @@ impl Delivery {
     ) -> bool {
         let Some(subscriber) = self.subscribers.get_mut(key) else { return false };
         let offset = arrival.origin.offset;
-        let is_next = subscriber.queue.is_empty() && subscriber.window.first_again().is_none();
+        let is_next = subscriber.queue.is_empty() && subscriber.window.first_to_resend().is_none();
         if is_next
             && let [Subscription { options, .. }] = matching
             && options.from <= offset
@@ -93,15 +93,15 @@ impl Delivery {
         let is_kept = subscriber.is_persistent && terms.qos > 0;
         let message = arrival.message;
         let next = (&terms, &arrival.origin, message.size());
-        if (is_next || !Guard::Behind.holds())
-            && room_for(subscriber, next, &self.outlet, &self.log, outputs) == Room::Free
+        if (is_next || !Safeguard::QueueOrder.holds())
+            && readiness_for(subscriber, next, &self.outlet, &self.log, outputs) == Readiness::Ready
         {
             let before = subscriber.memory();
             self.outlet.send(subscriber, arrival, terms, outputs);
             self.outlet.capacity.changed(before, subscriber.memory());
             return is_kept;
         }
-        let backlog = subscriber.queue.backlog().map(|backlog| backlog.tally.bytes);
+        let backlog = subscriber.queue.backlog().map(|backlog| backlog.totals.bytes);
         if terms.qos == 0 && backlog.is_some_and(|bytes| bytes >= QOS_0_BACKLOG_BYTES_MAX) {
             weir_protocol::limit_reached!(
                 "mqtt: QoS 0 messages for client {:?} are being dropped: more than {} MiB are \
@@ -120,7 +120,7 @@ impl Delivery {
             }
             match is_held {
                 true => subscriber.queue.push_back(Item { entry: arrival.entry(), terms }),
-                false if backlog.is_none() && !Guard::Cursor.holds() => {}
+                false if backlog.is_none() && !Safeguard::Cursor.holds() => {}
                 false => subscriber.queue.defer(offset, message.size()),
             }
             super::maintenance::drop_excess(subscriber, bytes_max, outlet);

@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_topic_finds_the_filters_that_mqtt_says() {
+    fn a_topic_matches_filters_as_mqtt_specifies() {
         let mut keys: Slab<&str> = Slab::default();
         let mut filters = Filters::default();
         let all = [
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_filter_once_more_takes_the_place_of_the_first() {
+    fn subscribing_to_the_same_filter_replaces_the_subscription() {
         let mut keys: Slab<()> = Slab::default();
         let (one, two) = (keys.insert(()), keys.insert(()));
         let mut filters = Filters::default();

@@ -4,7 +4,7 @@
 //! disconnects without acknowledging that. Older versions have no such field; `$SYS`, the status
 //! and the log report losses for all clients.
 
-use super::message::{Copy, Message};
+use super::message::{Message, PacketFields};
 use super::properties::put_pair;
 use crate::packet::{Version, is_sys};
 use crate::status::Missed;
@@ -29,9 +29,9 @@ struct Gap {
     /// Messages lost since the gateway started.
     records: u64,
     /// Losses that the client has not been notified of.
-    untold: u64,
+    unreported: u64,
     /// The unacknowledged messages that report losses: packet identifier and count.
-    telling: Vec<(u16, u64)>,
+    reporting: Vec<(u16, u64)>,
 }
 
 impl Gaps {
@@ -39,14 +39,14 @@ impl Gaps {
         if self.0.len() < SESSIONS_MAX || self.0.contains_key(client_id) {
             let gap = self.0.entry(client_id.clone()).or_default();
             gap.records += records;
-            gap.untold += records;
+            gap.unreported += records;
         }
     }
 
     /// Returns the losses that a session's record must keep until its client is notified.
     #[inline]
-    pub fn untold(&self, client_id: &str) -> u64 {
-        self.0.get(client_id).map_or(0, |gap| gap.untold)
+    pub fn unreported(&self, client_id: &str) -> u64 {
+        self.0.get(client_id).map_or(0, |gap| gap.unreported)
     }
 
     /// Forgets a session that has ended or moved to another gateway.
@@ -59,11 +59,11 @@ impl Gaps {
         &mut self,
         client_id: &str,
         message: &Message,
-        copy: &Copy,
+        copy: &PacketFields,
         packet_bytes_max: u32,
     ) -> Option<Vec<u8>> {
-        let gap = self.0.get_mut(client_id).filter(|gap| gap.untold > 0)?;
-        let news = gap.untold - gap.telling.iter().map(|(_, told)| told).sum::<u64>();
+        let gap = self.0.get_mut(client_id).filter(|gap| gap.unreported > 0)?;
+        let news = gap.unreported - gap.reporting.iter().map(|(_, told)| told).sum::<u64>();
         if copy.version != Version::V5 || news == 0 || is_sys(message.topic) {
             return None;
         }
@@ -74,8 +74,8 @@ impl Gaps {
             return None;
         }
         match copy.qos {
-            0 => gap.untold -= news,
-            _ => gap.telling.push((copy.packet_identifier, news)),
+            0 => gap.unreported -= news,
+            _ => gap.reporting.push((copy.packet_identifier, news)),
         }
         Some(properties)
     }
@@ -83,16 +83,16 @@ impl Gaps {
     /// Notes that a client has acknowledged a message, and any loss that it reported.
     pub fn acknowledged(&mut self, client_id: &str, packet_identifier: u16) {
         if let Some(gap) = self.0.get_mut(client_id)
-            && let Some(at) = gap.telling.iter().position(|(it, _)| *it == packet_identifier)
+            && let Some(at) = gap.reporting.iter().position(|(it, _)| *it == packet_identifier)
         {
-            gap.untold -= gap.telling.swap_remove(at).1;
+            gap.unreported -= gap.reporting.swap_remove(at).1;
         }
     }
 
     /// Forgets the unacknowledged loss reports, so that they are sent again.
     pub fn disconnected(&mut self, client_id: &str) {
         if let Some(gap) = self.0.get_mut(client_id) {
-            gap.telling.clear();
+            gap.reporting.clear();
         }
     }
 
@@ -102,7 +102,7 @@ impl Gaps {
     }
 
     /// Returns the sessions that have lost most messages, in descending order.
-    pub fn most(&self) -> Vec<Missed> {
+    pub fn top(&self) -> Vec<Missed> {
         let mut all: Vec<(&str, u64)> = self.iter().collect();
         all.sort_unstable_by_key(|(_, records)| std::cmp::Reverse(*records));
         let missed = |(client_id, records): &(&str, u64)| Missed {
@@ -117,25 +117,31 @@ impl Gaps {
 mod tests {
     use super::*;
 
-    fn tell(gaps: &mut Gaps, packet_identifier: u16) -> Option<u8> {
+    fn report(gaps: &mut Gaps, packet_identifier: u16) -> Option<u8> {
         let (version, subscriptions) = (Version::V5, &[][..]);
-        let copy =
-            Copy { version, qos: 1, dup: false, retain: false, packet_identifier, subscriptions };
+        let copy = PacketFields {
+            version,
+            qos: 1,
+            dup: false,
+            retain: false,
+            packet_identifier,
+            subscriptions,
+        };
         let properties = gaps.properties("c", &Message::default(), &copy, u32::MAX)?;
         properties.last().map(|digit| digit - b'0')
     }
 
     #[test]
-    fn a_loss_is_told_with_the_next_message_even_while_an_earlier_one_is_unacknowledged() {
+    fn a_loss_is_reported_with_the_next_message_even_while_an_earlier_one_is_unacknowledged() {
         let (mut gaps, client_id) = (Gaps::default(), Rc::from("c"));
         gaps.add(&client_id, 3);
-        assert_eq!([tell(&mut gaps, 1), tell(&mut gaps, 2)], [Some(3), None]);
+        assert_eq!([report(&mut gaps, 1), report(&mut gaps, 2)], [Some(3), None]);
         gaps.add(&client_id, 4);
-        assert_eq!(tell(&mut gaps, 3), Some(4));
+        assert_eq!(report(&mut gaps, 3), Some(4));
         gaps.acknowledged("c", 1);
         gaps.disconnected("c");
-        assert_eq!(tell(&mut gaps, 3), Some(4));
+        assert_eq!(report(&mut gaps, 3), Some(4));
         gaps.acknowledged("c", 3);
-        assert_eq!(gaps.untold("c"), 0);
+        assert_eq!(gaps.unreported("c"), 0);
     }
 }

@@ -75,7 +75,7 @@ pub(super) struct Group {
     /// The member whose turn it is comes first.
     pub members: VecDeque<(Key, Options)>,
     /// Whether its offset is committed, so that clients may join.
-    is_placed: bool,
+    has_offset: bool,
     /// Whether its coordinator has reached a limit.
     is_rejected: bool,
     has_had_members: bool,
@@ -95,7 +95,7 @@ impl Group {
         self.progress.iter_mut().for_each(|progress| _ = progress.left.remove(&offset));
     }
 
-    fn has_room(&self, bytes_max: usize) -> bool {
+    fn has_capacity(&self, bytes_max: usize) -> bool {
         let is_full = self.held_bytes >= bytes_max || self.withheld.is_full();
         !self.members.is_empty() && !self.is_paused && !is_full
     }
@@ -117,9 +117,9 @@ impl Group {
 
 impl Groups {
     /// Whether there may be a group with this name.
-    pub fn has_place_for(&self, name: &str) -> bool {
+    pub fn admits_group(&self, name: &str) -> bool {
         if let Some(group) = self.by_name.get(name) {
-            return group.is_placed || !group.is_rejected;
+            return group.has_offset || !group.is_rejected;
         }
         if self.by_name.len() >= GROUPS_MAX {
             weir_protocol::limit_reached!(
@@ -139,9 +139,9 @@ impl Groups {
     /// there are too many groups.
     pub fn begin(&mut self, name: &str) -> Option<bool> {
         if let Some(group) = self.by_name.get(name) {
-            return Some(group.is_placed);
+            return Some(group.has_offset);
         }
-        let filter = shared_filter(name).filter(|_| self.has_place_for(name))?;
+        let filter = shared_filter(name).filter(|_| self.admits_group(name))?;
         let group = Group { filter: filter.into(), ..Group::default() };
         self.filters.insert(filter);
         self.by_name.insert(name.into(), group);
@@ -154,8 +154,8 @@ impl Groups {
         self.new.pop()
     }
 
-    pub fn placed(&mut self, name: &str) {
-        self.by_name.get_mut(name).into_iter().for_each(|group| group.is_placed = true);
+    pub fn mark_committed(&mut self, name: &str) {
+        self.by_name.get_mut(name).into_iter().for_each(|group| group.has_offset = true);
     }
 
     /// Stops serving a group on this gateway.
@@ -239,7 +239,7 @@ impl Groups {
     }
 
     /// Whether a group has had members here, and has none left.
-    pub fn is_over(&self, name: &str) -> bool {
+    pub fn has_ended(&self, name: &str) -> bool {
         self.by_name.get(name).is_none_or(|group| group.has_had_members && group.members.is_empty())
     }
 
@@ -272,8 +272,11 @@ impl Groups {
     }
 
     /// Whether a group has completed messages since its last commit.
-    pub fn has_news(&self, name: &str) -> bool {
-        self.by_name.get(name).and_then(|it| it.progress.as_ref()).is_some_and(Progress::has_news)
+    pub fn has_uncommitted_progress(&self, name: &str) -> bool {
+        self.by_name
+            .get(name)
+            .and_then(|it| it.progress.as_ref())
+            .is_some_and(Progress::has_uncommitted_progress)
     }
 
     /// Returns the offset to commit for a group, given the stored one, and marks it as committed.
@@ -294,14 +297,14 @@ impl Groups {
         self.by_name.values_mut().filter_map(|group| group.progress.as_mut())
     }
 
-    /// The lowest offset that a group with room has not read.
+    /// The lowest offset that a group with capacity has not read.
     pub(super) fn first_unread(&self) -> Option<i64> {
-        let groups = self.by_name.values().filter(|group| group.has_room(HELD_BYTES_MAX / 2));
+        let groups = self.by_name.values().filter(|group| group.has_capacity(HELD_BYTES_MAX / 2));
         groups.filter_map(|group| Some(group.progress.as_ref()?.first())).min()
     }
 
     /// Starts a pass at an offset. Returns whether any group takes part.
-    pub(super) fn begin_reading(&mut self, from: i64) -> bool {
+    pub(super) fn start_reading(&mut self, from: i64) -> bool {
         self.progresses().for_each(|it| it.reads_from = (it.next >= from).then_some(from));
         self.progresses().any(|progress| progress.reads_from.is_some())
     }
@@ -310,9 +313,9 @@ impl Groups {
     pub(super) fn offer(&mut self, arrival: &mut Arrival) -> bool {
         let (message, offset) = (arrival.message, arrival.origin.offset);
         for (name, group) in &mut self.by_name {
-            let has_room = group.has_room(HELD_BYTES_MAX);
+            let has_capacity = group.has_capacity(HELD_BYTES_MAX);
             let Some(progress) = &mut group.progress else { continue };
-            progress.reads_from.take_if(|_| !has_room);
+            progress.reads_from.take_if(|_| !has_capacity);
             if progress.reads_from.is_none() || !progress.reads(offset) {
                 continue;
             }
@@ -342,7 +345,7 @@ impl Groups {
         let lost = self.by_name.iter_mut().filter_map(|(name, group)| {
             let progress = group.progress.as_mut()?;
             let lost = start.saturating_sub(progress.first().max(trimmed_to));
-            progress.begins(start);
+            progress.starts_at(start);
             (lost > 0).then(|| (name.clone(), lost as u64))
         });
         lost.collect()

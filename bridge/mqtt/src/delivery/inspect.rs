@@ -64,7 +64,7 @@ impl Delivery {
     pub fn waiting_for(&self, key: Key) -> (u64, bool) {
         let Some(subscriber) = self.subscribers.get(key) else { return (0, false) };
         let is_estimate = subscriber.queue.backlog().is_some_and(|it| !it.uncounted.is_empty());
-        (subscriber.queue.tally().count, is_estimate)
+        (subscriber.queue.totals().count, is_estimate)
     }
 
     /// Fills in what is in memory. Returns the read that finds the other waiting messages.
@@ -138,8 +138,8 @@ impl Delivery {
 impl BacklogRead {
     /// Whether reading on can add a message to the list, or make the count exact.
     pub fn is_useful(&self, details: &Details) -> bool {
-        let has_room = details.waiting_messages.len() < MESSAGES_MAX;
-        !self.offsets.is_empty() && (has_room || details.device.waiting_is_estimate)
+        let has_capacity = details.waiting_messages.len() < MESSAGES_MAX;
+        !self.offsets.is_empty() && (has_capacity || details.device.waiting_is_estimate)
     }
 }
 

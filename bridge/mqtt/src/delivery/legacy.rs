@@ -29,16 +29,16 @@ pub(crate) struct LegacyRecord {
     since: Vec<(String, String, i32, i64)>,
     /// Filters whose retained messages are still to be sent; format 5 appends them.
     #[serde(skip)]
-    owed: Vec<(String, i64)>,
+    pending_retained: Vec<(String, i64)>,
 }
 
 impl LegacyRecord {
-    pub fn with_owed(self, owed: Vec<(String, i64)>) -> LegacyRecord {
-        LegacyRecord { owed, ..self }
+    pub fn with_pending_retained(self, pending_retained: Vec<(String, i64)>) -> LegacyRecord {
+        LegacyRecord { pending_retained, ..self }
     }
 
-    pub fn owed(&self) -> &[(String, i64)] {
-        &self.owed
+    pub fn pending_retained(&self) -> &[(String, i64)] {
+        &self.pending_retained
     }
 
     pub fn filters(&self) -> impl Iterator<Item = &str> {
@@ -50,19 +50,19 @@ impl LegacyRecord {
         self.cursors.iter().map(|(topic, ..)| topic.as_str())
     }
 
-    /// Converts the record. `is_made` tells whether a rule with captures may have created a topic
-    /// for a filter: such a topic is newer than the session if the record does not know it.
+    /// Converts the record. `is_generated` tells whether a rule with captures may have created a
+    /// topic for a filter: such a topic is newer than the session if the record does not know it.
     pub fn upgrade(
         &self,
         ends: &Ends,
         log_end: i64,
-        is_made: impl Fn(&str, &str) -> bool,
+        is_generated: impl Fn(&str, &str) -> bool,
     ) -> SubscriberRecord {
         let filters = || self.subscriptions.iter().map(|(path, ..)| replay::filter(path));
         let known: BTreeSet<&str> = self.cursors.iter().map(|(topic, ..)| &**topic).collect();
         let ranges = ends.iter().filter_map(|((topic, index), end)| {
             let cursor = self.cursors.iter().find(|it| it.0 == *topic && it.1 == *index);
-            let is_new = || known.contains(&**topic) || filters().any(|it| is_made(topic, it));
+            let is_new = || known.contains(&**topic) || filters().any(|it| is_generated(topic, it));
             let from = cursor.map(|(.., next)| *next).or_else(|| is_new().then_some(0))?;
             (from < *end).then(|| (Source::named(topic, *index), from..*end))
         });
@@ -92,9 +92,9 @@ impl LegacyRecord {
             next: log_end,
             sent: sent.collect(),
             parked: Vec::new(),
-            owed: self.owed.clone(),
+            pending_retained: self.pending_retained.clone(),
             history: (!history.ranges.is_empty()).then_some(history),
-            untold: 0,
+            unreported: 0,
         }
     }
 }

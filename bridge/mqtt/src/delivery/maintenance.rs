@@ -9,9 +9,9 @@
 use super::entry::{Origin, Source};
 use super::jobs::{Scope, Task};
 use super::outlet::Outlet;
-use super::queue::{ITEM_BYTES, Slot, Tally};
+use super::queue::{ITEM_BYTES, Slot, Totals};
 use super::subscriber::{OFFLINE_BYTES_MAX, Subscriber};
-use super::{Delivery, Guard, Outputs};
+use super::{Delivery, Outputs, Safeguard};
 use crate::slab::Key;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -30,7 +30,7 @@ const HANDED_OVER_FOR: Duration = Duration::from_secs(60);
 const PARKING_RATIO: u64 = 4;
 
 #[derive(Debug, Default)]
-pub(super) struct Upkeep {
+pub(super) struct Maintenance {
     parking_delay_bytes_max: u64,
     /// The durable end of the log when parking was last considered.
     previous_end: i64,
@@ -43,15 +43,18 @@ pub(super) struct Upkeep {
     handed_over: VecDeque<(Instant, i64)>,
 }
 
-impl Upkeep {
-    pub fn new(flash_bytes: u64) -> Upkeep {
-        Upkeep { parking_delay_bytes_max: kept_tail_bytes(flash_bytes) / 2, ..Upkeep::default() }
+impl Maintenance {
+    pub fn new(flash_bytes: u64) -> Maintenance {
+        Maintenance {
+            parking_delay_bytes_max: kept_tail_bytes(flash_bytes) / 2,
+            ..Maintenance::default()
+        }
     }
 }
 
 /// Drops the oldest messages in memory while a queue exceeds its limit. Reads drop the backlog's.
 pub(super) fn drop_excess(subscriber: &mut Subscriber, bytes_max: u64, outlet: &mut Outlet) {
-    let mut excess = subscriber.queue.tally().bytes.saturating_sub(bytes_max);
+    let mut excess = subscriber.queue.totals().bytes.saturating_sub(bytes_max);
     if excess == 0 || subscriber.queue.fetched_by_job().is_some() {
         return;
     }
@@ -77,7 +80,7 @@ impl Delivery {
     }
 
     /// Expires old messages, and parks the ones that have pinned the log since the previous round.
-    pub fn run_upkeep(&mut self, outputs: &mut Outputs) {
+    pub fn run_maintenance(&mut self, outputs: &mut Outputs) {
         let (now, age_max) = (outputs.clock.now, self.limits.age);
         let busy = self.subscribers.iter().filter(|(_, subscriber)| !subscriber.is_drained());
         for key in busy.map(|(key, _)| key).collect::<Vec<_>>() {
@@ -101,7 +104,7 @@ impl Delivery {
     /// Parks the small queues that have held the log since the previous call, or all of them.
     pub fn park(&mut self, parks_all: bool) {
         let durable = self.log.durable();
-        let previous_end = std::mem::replace(&mut self.upkeep.previous_end, durable);
+        let previous_end = std::mem::replace(&mut self.maintenance.previous_end, durable);
         let below = if parks_all { durable } else { previous_end };
         let (mut parking, mut bytes, mut oldest) = (Vec::new(), 0, i64::MAX);
         for (key, subscriber) in self.subscribers.iter() {
@@ -114,10 +117,10 @@ impl Delivery {
             }
         }
         let appended = self.log.appended_bytes();
-        let delay_bytes = (bytes * PARKING_RATIO).min(self.upkeep.parking_delay_bytes_max);
-        let has_grown = appended - self.upkeep.parked_at_bytes >= delay_bytes;
-        if !parking.is_empty() && (has_grown || oldest < self.upkeep.opened_at) {
-            self.upkeep.parked_at_bytes = appended;
+        let delay_bytes = (bytes * PARKING_RATIO).min(self.maintenance.parking_delay_bytes_max);
+        let has_grown = appended - self.maintenance.parked_at_bytes >= delay_bytes;
+        if !parking.is_empty() && (has_grown || oldest < self.maintenance.opened_at) {
+            self.maintenance.parked_at_bytes = appended;
             for key in parking {
                 self.change(key, |subscriber, outlet| {
                     subscriber.parked_below = durable;
@@ -130,10 +133,10 @@ impl Delivery {
     /// The lowest offset that this gateway's subscribers need. It holds once the session records
     /// that are pending now are durable.
     pub fn pin(&mut self, now: Instant) -> i64 {
-        self.upkeep.handed_over.retain(|(until, _)| *until > now);
+        self.maintenance.handed_over.retain(|(until, _)| *until > now);
         let own = self.subscribers.iter().filter_map(|(_, subscriber)| subscriber.pin());
-        let moved = self.upkeep.handed_over.iter().map(|(_, offset)| *offset);
-        let all = own.chain(moved).chain(self.commands.pin()).filter(|_| Guard::Pin.holds());
+        let moved = self.maintenance.handed_over.iter().map(|(_, offset)| *offset);
+        let all = own.chain(moved).chain(self.commands.pin()).filter(|_| Safeguard::Pin.holds());
         all.fold(self.log.durable(), i64::min)
     }
 
@@ -144,7 +147,7 @@ impl Delivery {
 
     /// Holds the log for a subscriber that moves away, until its next gateway does.
     pub fn hand_over(&mut self, key: Key, now: Instant) {
-        self.upkeep.handed_over.push_back((now + HANDED_OVER_FOR, self.pin_of(key)));
+        self.maintenance.handed_over.push_back((now + HANDED_OVER_FOR, self.pin_of(key)));
     }
 
     /// Notes that offsets below this were deleted because no subscriber needed them.
@@ -156,10 +159,10 @@ impl Delivery {
     pub fn log_starts_at(&mut self, start: i64, outputs: &mut Outputs) {
         let lost = self.groups.log_starts_at(start, self.log.trimmed_to());
         lost.iter().for_each(|(name, count)| self.outlet.missed(name, *count, DELETED));
-        let is_overtaken = |subscriber: &Subscriber| {
+        let is_truncated = |subscriber: &Subscriber| {
             subscriber.queue.backlog().is_some_and(|backlog| backlog.offsets.start < start)
         };
-        let overtaken = self.subscribers.iter().filter(|(_, subscriber)| is_overtaken(subscriber));
+        let overtaken = self.subscribers.iter().filter(|(_, subscriber)| is_truncated(subscriber));
         let trimmed_to = self.log.trimmed_to();
         for key in overtaken.map(|(key, _)| key).collect::<Vec<_>>() {
             self.change(key, |subscriber, outlet| {
@@ -188,7 +191,7 @@ impl Delivery {
         self.log.reset(durable, end);
         self.groups.log_ends_at(durable);
         self.commands = Default::default();
-        (self.upkeep.previous_end, self.upkeep.opened_at) = (durable, durable);
+        (self.maintenance.previous_end, self.maintenance.opened_at) = (durable, durable);
         for key in self.subscribers.iter().map(|(key, _)| key).collect::<Vec<_>>() {
             self.clamp(key);
         }
@@ -269,9 +272,9 @@ fn lose_below(subscriber: &mut Subscriber, trimmed_to: i64, start: i64) -> u64 {
     let counted = length(offsets.start, offsets.end) - length(uncounted.start, uncounted.end);
     let part =
         |all: u64| (u128::from(all) * u128::from(gone)).div_ceil(counted.max(1).into()) as u64;
-    let Tally { count, bytes } = backlog.tally;
-    backlog.tally =
-        Tally { count: count - part(count).min(count), bytes: bytes - part(bytes).min(bytes) };
+    let Totals { count, bytes } = backlog.totals;
+    backlog.totals =
+        Totals { count: count - part(count).min(count), bytes: bytes - part(bytes).min(bytes) };
     subscriber.queue.advance(start);
     part(count).min(count) + unknown
 }

@@ -51,7 +51,7 @@ pub(crate) enum Audience<'a> {
 
 /// The per-subscriber fields of a message's packet.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Copy<'a> {
+pub(crate) struct PacketFields<'a> {
     pub version: Version,
     pub qos: u8,
     pub dup: bool,
@@ -194,12 +194,12 @@ impl<'a> Message<'a> {
     }
 
     /// Returns the size of the packet.
-    pub fn packet_bytes(&self, copy: &Copy) -> usize {
+    pub fn packet_bytes(&self, copy: &PacketFields) -> usize {
         let len = self.body_bytes(copy, self.numbers(copy, None, &mut [0; NUMBERS_BYTES]).len());
         1 + length_bytes(len) + len
     }
 
-    fn body_bytes(&self, copy: &Copy, numbers: usize) -> usize {
+    fn body_bytes(&self, copy: &PacketFields, numbers: usize) -> usize {
         let properties = numbers + self.properties.len();
         let properties = match copy.version {
             Version::V5 => length_bytes(properties) + properties,
@@ -210,13 +210,13 @@ impl<'a> Message<'a> {
     }
 
     /// Appends the packet.
-    pub fn write(&self, copy: &Copy, out: &mut Vec<u8>) {
+    pub fn write(&self, copy: &PacketFields, out: &mut Vec<u8>) {
         self.write_head_as(copy, None, out);
         out.extend_from_slice(self.payload);
     }
 
     /// Appends the packet up to its payload. `alias` includes whether the client already knows it.
-    pub fn write_head(&self, copy: &Copy, alias: Option<(u16, bool)>, out: &mut Vec<u8>) {
+    pub fn write_head(&self, copy: &PacketFields, alias: Option<(u16, bool)>, out: &mut Vec<u8>) {
         match alias {
             Some((alias, true)) => {
                 Message { topic: "", ..*self }.write_head_as(copy, Some(alias), out)
@@ -225,7 +225,7 @@ impl<'a> Message<'a> {
         }
     }
 
-    fn write_head_as(&self, copy: &Copy, alias: Option<u16>, out: &mut Vec<u8>) {
+    fn write_head_as(&self, copy: &PacketFields, alias: Option<u16>, out: &mut Vec<u8>) {
         let mut numbers = [0; NUMBERS_BYTES];
         let numbers = self.numbers(copy, alias, &mut numbers);
         out.push(0x30 | u8::from(copy.dup) << 3 | copy.qos << 1 | u8::from(copy.retain));
@@ -244,7 +244,7 @@ impl<'a> Message<'a> {
     /// Encodes the properties that differ between subscribers.
     fn numbers<'b>(
         &self,
-        copy: &Copy,
+        copy: &PacketFields,
         alias: Option<u16>,
         buffer: &'b mut [u8; NUMBERS_BYTES],
     ) -> &'b [u8] {

@@ -50,7 +50,7 @@ mod sync;
 mod window;
 mod withheld;
 
-pub(crate) use super::safeguard::Guard;
+pub(crate) use super::safeguard::Safeguard;
 pub(crate) use capacity::Granted;
 pub(crate) use inspect::{BacklogRead, PREVIEW_BYTES, each_retained};
 pub(crate) use jobs::ReplayPlan;
@@ -75,7 +75,7 @@ use commands::Commands;
 use filters::{Filters, Subscription};
 use groups::Groups;
 use log::Log;
-use maintenance::Upkeep;
+use maintenance::Maintenance;
 use outlet::Outlet;
 use reads::Reads;
 use std::collections::BTreeSet;
@@ -103,7 +103,7 @@ pub(crate) struct Delivery {
     syncs: Syncs,
     converter: Converter,
     commands: Commands,
-    upkeep: Upkeep,
+    maintenance: Maintenance,
     limits: QueueLimits,
     /// Reused from message to message, so that matching allocates nothing.
     found: Vec<Subscription>,
@@ -140,7 +140,7 @@ impl Delivery {
             syncs: Syncs::default(),
             converter: Converter::new(downlinks),
             commands: Commands::default(),
-            upkeep: Upkeep::new(settings.flash_bytes),
+            maintenance: Maintenance::new(settings.flash_bytes),
             limits: QueueLimits { bytes: settings.session_queue_bytes, age },
             found: Vec::new(),
             broadcast: Broadcast::default(),

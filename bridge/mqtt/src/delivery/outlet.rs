@@ -8,11 +8,11 @@
 use super::capacity::Capacity;
 use super::entry::Arrival;
 use super::gaps::Gaps;
-use super::message::{Audience, Copy, Message};
+use super::message::{Audience, Message, PacketFields};
 use super::queue::Terms;
 use super::subscriber::Subscriber;
 use super::window::{Sent, State};
-use super::{Guard, Outputs};
+use super::{Outputs, Safeguard};
 use crate::packet::pubrel;
 use crate::slab::Key;
 use std::rc::Rc;
@@ -43,8 +43,8 @@ pub(crate) struct Counts {
 
 /// Whether a packet may be sent now, or what it waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Room {
-    Free,
+pub(super) enum Readiness {
+    Ready,
     /// It waits for an acknowledgement, the socket or the session's record, each of which triggers
     /// a flush.
     Client,
@@ -53,19 +53,30 @@ pub(super) enum Room {
 }
 
 impl Outlet {
-    pub fn room(&self, subscriber: &Subscriber, qos: u8, size: usize, outputs: &Outputs) -> Room {
-        let Some(online) = &subscriber.online else { return Room::Client };
+    pub fn readiness(
+        &self,
+        subscriber: &Subscriber,
+        qos: u8,
+        size: usize,
+        outputs: &Outputs,
+    ) -> Readiness {
+        let Some(online) = &subscriber.online else { return Readiness::Client };
         let staged: usize = online.staged.iter().map(|(_, packets)| packets.len()).sum();
         let waiting = outputs.connections.unwritten(online.link.connection).saturating_add(staged);
         let max = self.capacity.output_bytes_max();
         let is_large = size >= max;
-        if waiting >= max || is_large && waiting > 0 || qos > 0 && !subscriber.has_window_room() {
-            return Room::Client;
+        if waiting >= max || is_large && waiting > 0 || qos > 0 && !subscriber.has_window_capacity()
+        {
+            return Readiness::Client;
         }
-        if is_large && !self.capacity.has_room_for_large(size) { Room::Gateway } else { Room::Free }
+        if is_large && !self.capacity.has_capacity_for_large(size) {
+            Readiness::Gateway
+        } else {
+            Readiness::Ready
+        }
     }
 
-    /// Sends a message for the first time. The caller has checked that there is room.
+    /// Sends a message for the first time. The caller has checked that it fits.
     pub fn send(
         &mut self,
         subscriber: &mut Subscriber,
@@ -91,11 +102,11 @@ impl Outlet {
         subscriber.window.push(Sent { packet_identifier, state, terms, origin, copy, is_command });
     }
 
-    /// Sends [the next unacknowledged message](super::window::Window::first_again) again, whatever
-    /// has become of its subscription (MQTT-3.10.4-3). It must have its copy.
+    /// Sends [the next unacknowledged message](super::window::Window::first_to_resend) again,
+    /// whatever has become of its subscription (MQTT-3.10.4-3). It must have its copy.
     pub fn resend(&mut self, subscriber: &mut Subscriber, outputs: &mut Outputs) {
         let Some(Sent { packet_identifier, terms, copy: Some(entry), .. }) =
-            subscriber.window.first_again().cloned()
+            subscriber.window.first_to_resend().cloned()
         else {
             return;
         };
@@ -119,12 +130,12 @@ impl Outlet {
     pub fn give_up(
         &mut self,
         subscriber: &mut Subscriber,
-        is_gone: impl Fn(&Sent) -> bool,
+        is_deleted: impl Fn(&Sent) -> bool,
         outputs: &mut Outputs,
     ) {
         let mut packets = Vec::new();
         subscriber.window.retain(|sent| {
-            if sent.state != State::Again || !is_gone(sent) {
+            if sent.state != State::ToResend || !is_deleted(sent) {
                 return true;
             }
             if sent.terms.qos == 2 {
@@ -150,7 +161,7 @@ impl Outlet {
         let Some(link) = subscriber.online.as_ref().map(|online| &online.link) else {
             return false;
         };
-        if !message.is_allowed(outputs, link.connection) && Guard::Receive.holds() {
+        if !message.is_allowed(outputs, link.connection) && Safeguard::Receive.holds() {
             self.counts.withheld += 1;
             return false;
         }
@@ -158,7 +169,7 @@ impl Outlet {
         let bridge = link.bridge.as_deref();
         let retain = retain && bridge.is_none_or(|bridge| bridge.retains());
         let (version, subscriptions) = (link.version, &identifiers[..]);
-        let copy = Copy { version, qos, dup, retain, packet_identifier, subscriptions };
+        let copy = PacketFields { version, qos, dup, retain, packet_identifier, subscriptions };
         let remote = bridge.and_then(|bridge| bridge.remote_topic(message.topic));
         if let (Some(bridge), None) = (bridge, &remote) {
             bridge.dropped(message.topic, "its remapped topic would be empty or too long");

@@ -7,7 +7,7 @@ use super::message::{Audience, Message};
 use super::queue::{ITEM_BYTES, Item, Slot, Terms};
 use super::subscriber::Subscriber;
 use super::window::{Sent, State};
-use super::{Delivery, Guard, Outputs, replay};
+use super::{Delivery, Outputs, Safeguard, replay};
 use crate::slab::Key;
 use std::ops::Range;
 
@@ -56,14 +56,14 @@ impl Pass {
 
 impl Delivery {
     /// Starts a pass over a range. Records in it that are not offered count as deleted.
-    pub(super) fn begin_pass(&mut self, source: Source, offsets: Range<i64>) -> Pass {
+    pub(super) fn start_pass(&mut self, source: Source, offsets: Range<i64>) -> Pass {
         let (mut readers, mut subscriptions_count) = (Vec::new(), 0);
         for key in self.reads.wanting(&source, &offsets) {
             let Some(subscriber) = self.subscribers.get(key) else { continue };
             subscriptions_count += subscriber.subscriptions.len();
             let restored = self.outlet.capacity.copy_to_restore(subscriber);
             let role = match (subscriber.blocking_read(), subscriber.queue.backlog()) {
-                (Some(_), _) if subscriber.window.first_again().is_some() => Role::Resend,
+                (Some(_), _) if subscriber.window.first_to_resend().is_some() => Role::Resend,
                 (Some(_), _) => Role::Job(Vec::new(), 0),
                 (None, _) if restored.is_some_and(|it| offsets.contains(&it.offset)) => {
                     Role::Resend
@@ -79,7 +79,7 @@ impl Delivery {
             readers.push(Reader { key, role, stopped_at: None, is_active: true, dropped: 0 });
         }
         let is_durable = source == Source::Log && offsets.end <= self.log.durable();
-        let has_groups = is_durable && self.groups.begin_reading(offsets.start);
+        let has_groups = is_durable && self.groups.start_reading(offsets.start);
         let active_count = readers.len();
         Pass { source, offsets, readers, active_count, subscriptions_count, has_groups }
     }
@@ -159,11 +159,11 @@ impl Delivery {
         let Some(subscriber) = self.subscribers.get_mut(reader.key) else { return false };
         let origin = arrival.origin.clone();
         let lacks =
-            |it: &Sent| it.state == State::Again && it.copy.is_none() && it.origin == origin;
+            |it: &Sent| it.state == State::ToResend && it.copy.is_none() && it.origin == origin;
         if !subscriber.window.iter().any(lacks) {
             return true;
         }
-        let is_first = subscriber.window.first_again().is_some_and(lacks);
+        let is_first = subscriber.window.first_to_resend().is_some_and(lacks);
         let held = if is_first { 0 } else { subscriber.window.memory_bytes() };
         if !self.outlet.capacity.admits_read(subscriber, held, arrival.message.size()) {
             return reader.stop(subscriber, arrival);
@@ -215,7 +215,7 @@ impl Delivery {
         };
         let Some(terms) = terms else { return true };
         if !self.outlet.capacity.admits_read(subscriber, *bytes, message.size()) {
-            return !Guard::Room.holds() || reader.stop(subscriber, arrival);
+            return !Safeguard::RetainedRetry.holds() || reader.stop(subscriber, arrival);
         }
         *bytes += message.size() + ITEM_BYTES;
         items.push(Item { entry: arrival.entry(), terms });
@@ -243,7 +243,7 @@ impl Delivery {
         let terms = terms.filter(|terms| terms.qos > 0 || subscriber.was_online_at(offset));
         let Some(terms) = terms.filter(|_| is_waiting) else { return true };
         if let Some(backlog) = subscriber.queue.backlog_mut().filter(|_| is_uncounted) {
-            backlog.tally.add(size);
+            backlog.totals.add(size);
         }
         if !refills {
             return true;
@@ -252,13 +252,13 @@ impl Delivery {
         let max = self.limits.bytes - if reader.dropped > 0 { self.limits.bytes / 16 } else { 0 };
         // The messages in memory are older, so they go first.
         super::maintenance::drop_excess(subscriber, self.limits.bytes, &mut self.outlet);
-        let is_excess = subscriber.queue.tally().bytes > max;
+        let is_excess = subscriber.queue.totals().bytes > max;
         let held = subscriber.queue.memory_bytes();
         if !is_excess && !self.outlet.capacity.admits_read(subscriber, held, size) {
             return reader.stop(subscriber, arrival) || counts;
         }
         subscriber.queue.advance(offset);
-        subscriber.queue.backlog_mut().into_iter().for_each(|it| it.tally.subtract(size));
+        subscriber.queue.backlog_mut().into_iter().for_each(|it| it.totals.subtract(size));
         match is_excess {
             true => reader.dropped += 1,
             false => subscriber.queue.push_back(Item { entry: arrival.entry(), terms }),
@@ -281,16 +281,16 @@ impl Delivery {
                 outlet.missed(&subscriber.client_id, dropped, super::maintenance::OVER_BYTES);
                 match role {
                     Role::Resend => {
-                        let is_gone = |sent: &Sent| {
+                        let is_deleted = |sent: &Sent| {
                             let (at, is_here) = (sent.origin.offset, sent.origin.source == source);
                             sent.copy.is_none() && is_here && (offsets.start..next).contains(&at)
                         };
                         // Below `trimmed_to` the session's record merely lagged behind the acks.
-                        let lost = subscriber.window.unacknowledged().filter(|it| is_gone(it));
+                        let lost = subscriber.window.unacknowledged().filter(|it| is_deleted(it));
                         let lost = lost.filter(|it| it.origin.log_offset() >= Some(trimmed_to));
                         let why = super::maintenance::DELETED;
                         outlet.missed(&subscriber.client_id, lost.count() as u64, why);
-                        outlet.give_up(subscriber, is_gone, outputs);
+                        outlet.give_up(subscriber, is_deleted, outputs);
                     }
                     Role::Job(items, _) => {
                         subscriber.queue.job_mut().into_iter().for_each(|job| job.advance(next));
@@ -361,12 +361,12 @@ fn history_terms(
             terms_of(subscriber, matching, message, |options| options.from < 0)
         }
         Scope::Upgrade { since } => {
-            let begins_later = |path: &str| {
+            let starts_later = |path: &str| {
                 let mut of_path = since.iter().filter(|(later, _)| later == path);
                 of_path.any(|(_, from)| from.source == origin.source && from.offset > origin.offset)
             };
             let all = subscriber.subscriptions.matching(message.topic);
-            let older = all.filter(|one| one.options.from < 0 && !begins_later(&one.path));
+            let older = all.filter(|one| one.options.from < 0 && !starts_later(&one.path));
             Terms::new(older.map(|one| one.options), message, &subscriber.client_id)
         }
     };

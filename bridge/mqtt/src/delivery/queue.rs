@@ -44,13 +44,13 @@ pub(super) enum Slot {
 pub(super) struct Queue {
     slots: VecDeque<Slot>,
     /// The messages in `slots`.
-    held: Tally,
+    held: Totals,
     backlog: Option<Box<Backlog>>,
 }
 
 /// A number of messages, and the sum of their sizes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Tally {
+pub(super) struct Totals {
     pub count: u64,
     pub bytes: u64,
 }
@@ -60,7 +60,7 @@ pub(super) struct Tally {
 pub(super) struct Backlog {
     pub offsets: Range<i64>,
     /// The subscriber's own messages, except for those in `uncounted`.
-    pub tally: Tally,
+    pub totals: Totals,
     /// Offsets that have not been read since the session was restored.
     pub uncounted: Range<i64>,
     /// Jobs, each with the offset before which it runs.
@@ -108,7 +108,7 @@ impl Item {
     }
 }
 
-impl Tally {
+impl Totals {
     pub fn add(&mut self, size: usize) {
         self.count += 1;
         self.bytes += size as u64;
@@ -131,12 +131,12 @@ impl Queue {
     }
 
     /// Counts all waiting messages. Each offset that has not been read yet counts as one message.
-    pub fn tally(&self) -> Tally {
+    pub fn totals(&self) -> Totals {
         let Some(backlog) = self.backlog() else { return self.held };
         let uncounted = (backlog.uncounted.end - backlog.uncounted.start).max(0) as u64;
-        Tally {
-            count: self.held.count + backlog.tally.count + uncounted,
-            bytes: self.held.bytes + backlog.tally.bytes,
+        Totals {
+            count: self.held.count + backlog.totals.count + uncounted,
+            bytes: self.held.bytes + backlog.totals.bytes,
         }
     }
 
@@ -220,7 +220,7 @@ impl Queue {
     pub fn defer(&mut self, offset: i64, size: usize) {
         let backlog = self.backlog_from(offset);
         backlog.offsets.end = offset + 1;
-        backlog.tally.add(size);
+        backlog.totals.add(size);
     }
 
     /// Gives a restored session the part of the log that may hold messages for it.
@@ -291,7 +291,7 @@ impl Queue {
             self.held.subtract(size);
             let backlog = self.backlog_from(offset);
             backlog.offsets = offset..backlog.offsets.end.max(offset + 1);
-            backlog.tally.add(size);
+            backlog.totals.add(size);
         }
         self.slots.shrink_to_fit();
     }
@@ -299,7 +299,12 @@ impl Queue {
     fn backlog_from(&mut self, offset: i64) -> &mut Backlog {
         self.backlog.get_or_insert_with(|| {
             let (offsets, uncounted) = (offset..offset, offset..offset);
-            Box::new(Backlog { offsets, tally: Tally::default(), uncounted, jobs: VecDeque::new() })
+            Box::new(Backlog {
+                offsets,
+                totals: Totals::default(),
+                uncounted,
+                jobs: VecDeque::new(),
+            })
         })
     }
 }

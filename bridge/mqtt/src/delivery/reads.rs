@@ -126,7 +126,8 @@ impl Delivery {
             return Some((origin, false));
         }
         let backlog = subscriber.queue.backlog()?;
-        if capacity.wants_refill(subscriber) || subscriber.queue.tally().bytes > self.limits.bytes {
+        if capacity.wants_refill(subscriber) || subscriber.queue.totals().bytes > self.limits.bytes
+        {
             return Some((Origin::in_log(backlog.offsets.start), is_online));
         }
         if is_online && subscriber.queue.front().is_none() {
@@ -158,7 +159,7 @@ impl Delivery {
             let Some(from) = from else { return };
             let entries: Vec<_> =
                 self.log.recent_from(from).into_iter().flatten().cloned().collect();
-            let mut pass = self.begin_pass(Source::Log, from..self.log.end());
+            let mut pass = self.start_pass(Source::Log, from..self.log.end());
             for entry in &entries {
                 if !pass.is_active() {
                     break;

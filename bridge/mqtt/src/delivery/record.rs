@@ -6,7 +6,7 @@ use super::jobs::{History, Job, RetainedTask, Scope, Task};
 use super::queue::{Item, Slot, Terms};
 use super::subscriber::Subscriber;
 use super::window::{Sent, State};
-use super::{Delivery, Guard};
+use super::{Delivery, Safeguard};
 use crate::clock::Clock;
 use crate::slab::Key;
 use serde::{Deserialize, Serialize};
@@ -25,11 +25,11 @@ pub(crate) struct SubscriberRecord {
     /// Messages below `next` that were not sent, as offset, terms and entry.
     pub(super) parked: Vec<(i64, Terms, Vec<u8>)>,
     /// Filters whose retained messages are still to be sent, each from an offset on.
-    pub(super) owed: Vec<(String, i64)>,
+    pub(super) pending_retained: Vec<(String, i64)>,
     /// The remaining messages that were queued before an upgrade.
     pub(super) history: Option<History>,
     /// Lost messages that its client has not been notified of.
-    pub(super) untold: u64,
+    pub(super) unreported: u64,
     /// The further pages that are to be written with it, or that were found.
     #[serde(skip)]
     pub(super) pages: BTreeMap<u16, Page>,
@@ -80,7 +80,7 @@ impl Delivery {
     /// Builds a subscriber's record, with the pages that have changed.
     pub fn record(&self, key: Key) -> Option<SubscriberRecord> {
         let subscriber = self.subscribers.get(key)?;
-        let durable = if Guard::Durable.holds() { self.log.durable() } else { self.log.end() };
+        let durable = if Safeguard::Durable.holds() { self.log.durable() } else { self.log.end() };
         let dirty = subscriber.subscriptions.dirty_pages().chain([0]);
         let mut pages: BTreeMap<u16, Page> = dirty.map(|page| (page, Page::default())).collect();
         for one in subscriber.subscriptions.iter() {
@@ -96,7 +96,7 @@ impl Delivery {
             pages,
             next: subscriber.queue.backlog().map_or(durable, |it| it.offsets.start.min(durable)),
             sent: sent_records(subscriber, durable),
-            untold: self.outlet.gaps.untold(&subscriber.client_id),
+            unreported: self.outlet.gaps.unreported(&subscriber.client_id),
             ..SubscriberRecord::default()
         };
         for item in subscriber.queue.items() {
@@ -111,8 +111,8 @@ impl Delivery {
         let mut unsent = subscriber.queue.fetched_by_job();
         for job in subscriber.queue.jobs() {
             match (&job.task, unsent.take()) {
-                (Task::Retained(task), unsent) if Guard::Owed.holds() => {
-                    record.owed.push((task.path.to_string(), task.resumes_at(unsent)));
+                (Task::Retained(task), unsent) if Safeguard::RetainedPending.holds() => {
+                    record.pending_retained.push((task.path.to_string(), task.resumes_at(unsent)));
                 }
                 (Task::History(it), unsent) if matches!(it.scope, Scope::Upgrade { .. }) => {
                     record.history = Some(it.resumed_at(unsent));
@@ -142,8 +142,8 @@ impl Delivery {
         record: &SubscriberRecord,
         clock: Clock,
     ) -> Key {
-        if record.untold > 0 {
-            self.outlet.gaps.add(&client_id, record.untold);
+        if record.unreported > 0 {
+            self.outlet.gaps.add(&client_id, record.unreported);
         }
         let key = self.insert(session, client_id, true);
         for (number, page) in [(0, &record.subscriptions)].into_iter().chain(record.pages()) {
@@ -161,7 +161,7 @@ impl Delivery {
         };
         let sent = record.sent.iter().map(|sent| Sent {
             packet_identifier: sent.packet_identifier,
-            state: if sent.is_released { State::Released } else { State::Again },
+            state: if sent.is_released { State::Released } else { State::ToResend },
             terms: sent.terms.clone(),
             origin: sent.origin.clone(),
             copy: sent.copy.as_ref().and_then(|bytes| entry(&sent.origin, bytes)),
@@ -209,7 +209,7 @@ fn restore_jobs(subscriber: &mut Subscriber, record: &SubscriberRecord) {
     if let Some(history) = &record.history {
         subscriber.queue.push_front(Slot::Job(Job::new(Task::History(history.clone()))));
     }
-    for (path, from) in &record.owed {
+    for (path, from) in &record.pending_retained {
         let Some(options) = subscriber.subscriptions.get(path) else { continue };
         let (path, unlisted, listed) = (path.as_str().into(), *from..i64::MAX, Vec::new());
         let task = RetainedTask { path, options, number: 0, sync: 0, unlisted, listed };

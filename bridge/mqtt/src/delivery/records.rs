@@ -27,7 +27,7 @@ pub(crate) struct Converter {
 
 /// A record of a downlink's topic has no valid MQTT topic.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Nameless;
+pub(crate) struct InvalidTopic;
 
 impl Converter {
     pub fn new(downlinks: Downlinks) -> Converter {
@@ -49,7 +49,7 @@ impl Converter {
         topic: &'a str,
         batch: &Header,
         record: &Record<'a>,
-    ) -> Result<Option<Message<'a>>, Nameless> {
+    ) -> Result<Option<Message<'a>>, InvalidTopic> {
         let time = record_timestamp(batch, record.timestamp_delta);
         let message = if Converter::is_publish(batch, record) {
             Message::stored(record, time, &mut self.properties)
@@ -57,7 +57,7 @@ impl Converter {
             let headers: Vec<_> = record.headers.iter().collect();
             let written = Written { key: record.key, value: record.value, headers: &headers };
             if !downlink.mqtt_topic(topic, &written, &mut self.mqtt_topic) {
-                return Err(Nameless);
+                return Err(InvalidTopic);
             }
             let flags = (downlink.qos, downlink.retain);
             Message::written(&written, time, &self.mqtt_topic, flags, &mut self.properties)
@@ -154,7 +154,7 @@ impl Delivery {
         if *source == Source::Log {
             end = end.min(self.log.durable());
         }
-        let mut pass = self.begin_pass(source.clone(), from.offset..end);
+        let mut pass = self.start_pass(source.clone(), from.offset..end);
         let mut converter = std::mem::take(&mut self.converter);
         each_record(fetched, from.offset, |batch, record, offset| {
             if !pass.is_active() || !pass.offsets().contains(&offset) {
@@ -187,7 +187,7 @@ impl Delivery {
             Source::Topic(_) => self.count_deleted_history(from, start),
         }
         let end = if from.source == Source::Log { start.min(self.log.durable()) } else { start };
-        let pass = self.begin_pass(from.source.clone(), from.offset..end);
+        let pass = self.start_pass(from.source.clone(), from.offset..end);
         self.end_pass(pass, outputs);
     }
 

@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_moment_is_said_as_people_say_it() {
+    fn a_replay_starts_at_an_age_or_a_timestamp() {
         let now = 1_000_000_000_000;
         for (path, wanted) in [
             ("a/#", Some(("a/#", None))),

@@ -1,7 +1,7 @@
 //! The index of retained messages: for each MQTT topic, the offset of its newest message in a
 //! compacted topic. Payloads stay on flash.
 
-use super::Guard;
+use super::Safeguard;
 use super::filters::is_match;
 use super::jobs::RetainedTask;
 use super::records::each_record;
@@ -83,7 +83,7 @@ impl Retained {
             // A Kafka client's record retains nothing. It still replaces its key's message, as
             // compaction is going to.
             let exists = !batch.is_external() && record.value.is_some_and(|it| !it.is_empty());
-            if let Some(topic) = topic.filter(|_| Guard::Newest.holds() || offset % 2 == 0) {
+            if let Some(topic) = topic.filter(|_| Safeguard::Newest.holds() || offset % 2 == 0) {
                 self.learn(topic, exists.then_some(offset));
             }
             ControlFlow::Continue(())

@@ -3,7 +3,7 @@
 use super::entry::{Arrival, Origin};
 use super::jobs::Task;
 use super::log::Log;
-use super::outlet::{Outlet, Room};
+use super::outlet::{Outlet, Readiness};
 use super::queue::{Slot, Terms};
 use super::subscriber::Subscriber;
 use super::{Delivery, Outputs};
@@ -12,16 +12,18 @@ use crate::packet::{Acknowledged, Acknowledgement};
 use crate::slab::Key;
 
 /// Whether a subscriber can be sent a message with these terms, origin and size now.
-pub(super) fn room_for(
+pub(super) fn readiness_for(
     subscriber: &Subscriber,
     (terms, origin, size): (&Terms, &Origin, usize),
     outlet: &Outlet,
     log: &Log,
     outputs: &Outputs,
-) -> Room {
+) -> Readiness {
     let is_unflushed = || origin.log_offset().is_some_and(|offset| offset >= log.durable());
-    match outlet.room(subscriber, terms.qos, size, outputs) {
-        Room::Free if terms.qos == 2 && subscriber.is_persistent && is_unflushed() => Room::Gateway,
+    match outlet.readiness(subscriber, terms.qos, size, outputs) {
+        Readiness::Ready if terms.qos == 2 && subscriber.is_persistent && is_unflushed() => {
+            Readiness::Gateway
+        }
         room => room,
     }
 }
@@ -30,17 +32,17 @@ impl Delivery {
     /// Sends a subscriber as many messages as its limits allow.
     pub fn flush(&mut self, key: Key, outputs: &mut Outputs) {
         let Some(subscriber) = self.subscribers.get(key) else { return };
-        if subscriber.queue.is_empty() && subscriber.window.first_again().is_none() {
+        if subscriber.queue.is_empty() && subscriber.window.first_to_resend().is_none() {
             return;
         }
         let before = subscriber.memory();
         let room = loop {
             match self.send_next(key, outputs) {
-                Room::Free => {}
+                Readiness::Ready => {}
                 room => break room,
             }
         };
-        if room == Room::Gateway {
+        if room == Readiness::Gateway {
             self.waiting.insert(key);
         }
         let after = self.subscribers.get(key).map_or(before, Subscriber::memory);
@@ -48,16 +50,16 @@ impl Delivery {
         self.schedule_read(key);
     }
 
-    /// Returns [`Room::Free`] if it made progress.
-    fn send_next(&mut self, key: Key, outputs: &mut Outputs) -> Room {
+    /// Returns [`Readiness::Ready`] if it made progress.
+    fn send_next(&mut self, key: Key, outputs: &mut Outputs) -> Readiness {
         let subscriber = self.subscribers.get_mut(key);
         let Some(subscriber) = subscriber.filter(|one| one.online.is_some()) else {
-            return Room::Client;
+            return Readiness::Client;
         };
-        if let Some(again) = subscriber.window.first_again() {
-            let Some(entry) = &again.copy else { return Room::Client };
-            let room = self.outlet.room(subscriber, again.terms.qos, entry.size(), outputs);
-            if room == Room::Free {
+        if let Some(again) = subscriber.window.first_to_resend() {
+            let Some(entry) = &again.copy else { return Readiness::Client };
+            let room = self.outlet.readiness(subscriber, again.terms.qos, entry.size(), outputs);
+            if room == Readiness::Ready {
                 self.outlet.resend(subscriber, outputs);
             }
             return room;
@@ -71,12 +73,12 @@ impl Delivery {
                 {
                     (online.last_job, online.superseded) = Default::default();
                 }
-                return Room::Client;
+                return Readiness::Client;
             }
         };
         let next = (&item.terms, item.entry.origin(), item.entry.size());
-        let room = room_for(subscriber, next, &self.outlet, &self.log, outputs);
-        if room == Room::Free
+        let room = readiness_for(subscriber, next, &self.outlet, &self.log, outputs);
+        if room == Readiness::Ready
             && let Some(Slot::Message(item)) = subscriber.queue.pop_front()
         {
             let mut arrival = Arrival::of(&item.entry);
@@ -88,12 +90,12 @@ impl Delivery {
     }
 
     /// Prepares the next read of the job whose turn it is, or removes it when it is done.
-    fn run_job(&mut self, key: Key) -> Room {
-        let Some(subscriber) = self.subscribers.get_mut(key) else { return Room::Client };
-        let Some(job) = subscriber.queue.job_mut() else { return Room::Client };
+    fn run_job(&mut self, key: Key) -> Readiness {
+        let Some(subscriber) = self.subscribers.get_mut(key) else { return Readiness::Client };
+        let Some(job) = subscriber.queue.job_mut() else { return Readiness::Client };
         let has_more = match &mut job.task {
             Task::Retained(task) if subscriber.subscriptions.get(&task.path).is_none() => false,
-            Task::Retained(task) if !self.syncs.is_done(task.sync) => return Room::Gateway,
+            Task::Retained(task) if !self.syncs.is_done(task.sync) => return Readiness::Gateway,
             Task::Retained(task) => self.retained.list_next(task, self.reads.wanting_count()),
             Task::History(history) => {
                 while history.ranges.front().is_some_and(|(_, range)| range.is_empty()) {
@@ -109,10 +111,10 @@ impl Delivery {
             }
         };
         if has_more {
-            return Room::Client;
+            return Readiness::Client;
         }
         subscriber.queue.pop_front();
-        Room::Free
+        Readiness::Ready
     }
 
     /// Resumes the subscribers that waited for memory, a flush or a sync.
@@ -123,7 +125,7 @@ impl Delivery {
     }
 
     /// Does the work that needs no I/O. Call it before the outputs are written.
-    pub fn settle(&mut self, outputs: &mut Outputs) {
+    pub fn run_pending(&mut self, outputs: &mut Outputs) {
         if self.outlet.capacity.take_released() {
             self.resume(outputs);
         }
@@ -177,19 +179,19 @@ impl Delivery {
 
     /// Handles a PUBACK, PUBREC or PUBCOMP. Returns whether its packet identifier is known.
     pub fn acknowledged(&mut self, key: Key, ack: Acknowledgement, outputs: &mut Outputs) -> bool {
-        let Acknowledgement { what, packet_identifier, refused, .. } = ack;
+        let Acknowledgement { what, packet_identifier, rejected, .. } = ack;
         let Some(subscriber) = self.subscribers.get_mut(key) else { return false };
         let before = subscriber.memory();
         let is_known = match what {
             Acknowledged::Once => subscriber.window.acknowledged(packet_identifier, 1),
-            Acknowledged::Received if refused => {
+            Acknowledged::Received if rejected => {
                 subscriber.window.acknowledged(packet_identifier, 2)
             }
             Acknowledged::Received => subscriber.window.received(packet_identifier),
             Acknowledged::Completed => subscriber.window.completed(packet_identifier),
         };
         self.outlet.counts.delivered +=
-            u64::from(is_known && !refused && subscriber.bridge().is_some());
+            u64::from(is_known && !rejected && subscriber.bridge().is_some());
         self.outlet.gaps.acknowledged(&subscriber.client_id, packet_identifier);
         self.outlet.capacity.changed(before, subscriber.memory());
         self.groups.acknowledged(key, packet_identifier);

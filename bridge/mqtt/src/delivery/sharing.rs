@@ -2,8 +2,8 @@
 
 use super::entry::Entry;
 use super::groups::Group;
-use super::message::Copy;
-use super::outlet::Room;
+use super::message::PacketFields;
+use super::outlet::Readiness;
 use super::queue::{ITEM_BYTES, Terms};
 use super::{Delivery, Outputs};
 use crate::slab::Key;
@@ -35,7 +35,7 @@ impl Delivery {
             }
             while let Some(entry) = group.waiting.front().cloned() {
                 let offset = entry.origin().offset;
-                match self.give_to_one(group, &entry, outputs) {
+                match self.send_to_next_member(group, &entry, outputs) {
                     Turn::Waits => {
                         group.held_up.get_or_insert(now);
                         break;
@@ -67,7 +67,12 @@ impl Delivery {
     }
 
     /// Sends a message to the next member that has capacity.
-    fn give_to_one(&mut self, group: &mut Group, entry: &Entry, outputs: &mut Outputs) -> Turn {
+    fn send_to_next_member(
+        &mut self,
+        group: &mut Group,
+        entry: &Entry,
+        outputs: &mut Outputs,
+    ) -> Turn {
         if entry.message().has_expired(outputs.clock.wall_ms) {
             return Turn::Done;
         }
@@ -85,7 +90,7 @@ impl Delivery {
                 continue;
             }
             let (version, qos, subscriptions) = (link.version, terms.qos, &terms.identifiers[..]);
-            let copy = Copy {
+            let copy = PacketFields {
                 version,
                 qos,
                 dup: false,
@@ -97,7 +102,7 @@ impl Delivery {
                 continue;
             }
             turn = Turn::Waits;
-            if self.outlet.room(subscriber, qos, entry.size(), outputs) != Room::Free {
+            if self.outlet.readiness(subscriber, qos, entry.size(), outputs) != Readiness::Ready {
                 continue;
             }
             let identifier = if qos > 0 { subscriber.window.next_identifier() } else { 0 };

@@ -3,7 +3,7 @@
 use super::filters::{Options, is_match};
 use super::groups::is_shared;
 use super::message::Message;
-use super::outlet::{Counts, Room};
+use super::outlet::{Counts, Readiness};
 use super::queue::Terms;
 use super::{Delivery, Outputs};
 use crate::packet::is_sys;
@@ -11,7 +11,7 @@ use crate::slab::Key;
 use crate::status::{Behind, Missed};
 
 /// Number of subscribers that the status lists.
-const BEHIND_MAX: usize = 10;
+const LAGGING_MAX: usize = 10;
 
 impl Delivery {
     pub fn counts(&self) -> Counts {
@@ -34,15 +34,15 @@ impl Delivery {
 
     /// The length of the longest queue. Queues share their messages, so no fewer are stored.
     pub fn waiting_count(&self) -> u64 {
-        self.subscribers.iter().map(|(_, one)| one.queue.tally().count).max().unwrap_or(0)
+        self.subscribers.iter().map(|(_, one)| one.queue.totals().count).max().unwrap_or(0)
     }
 
     /// The subscribers with the longest queues, the longest first.
-    pub fn behind(&self) -> Vec<Behind> {
-        let all = self.subscribers.iter().map(|(_, one)| (one.queue.tally().count, one));
+    pub fn lagging(&self) -> Vec<Behind> {
+        let all = self.subscribers.iter().map(|(_, one)| (one.queue.totals().count, one));
         let mut all: Vec<_> = all.filter(|(lag, _)| *lag > 0).collect();
         all.sort_by_key(|(lag, _)| std::cmp::Reverse(*lag));
-        let named = all.into_iter().take(BEHIND_MAX).map(|(lag, one)| Behind {
+        let named = all.into_iter().take(LAGGING_MAX).map(|(lag, one)| Behind {
             client_id: one.client_id.replace('\0', ""),
             connected: one.online.is_some(),
             lag,
@@ -51,8 +51,8 @@ impl Delivery {
     }
 
     /// The sessions that have lost most messages, the worst first.
-    pub fn most_missed(&self) -> Vec<Missed> {
-        self.outlet.gaps.most()
+    pub fn top_losses(&self) -> Vec<Missed> {
+        self.outlet.gaps.top()
     }
 
     /// Client identifiers, and how many messages each has lost.
@@ -68,8 +68,8 @@ impl Delivery {
 
     /// Sends a `$SYS` value to all connected subscribers that have capacity, bypassing their
     /// queues.
-    pub fn tell(&mut self, topic: &str, value: &str, outputs: &mut Outputs) {
-        let (message, mut found) = (figure(topic, value, outputs), Vec::new());
+    pub fn publish_sys(&mut self, topic: &str, value: &str, outputs: &mut Outputs) {
+        let (message, mut found) = (sys_message(topic, value, outputs), Vec::new());
         self.filters.matches(topic, &mut found);
         found.sort_unstable_by_key(|subscription| subscription.subscriber);
         for all in found.chunk_by(|a, b| a.subscriber == b.subscriber) {
@@ -77,7 +77,7 @@ impl Delivery {
             let terms =
                 Terms::new(all.iter().map(|one| one.options), &message, &subscriber.client_id);
             if let Some(terms) = terms
-                && self.outlet.room(subscriber, 0, message.size(), outputs) == Room::Free
+                && self.outlet.readiness(subscriber, 0, message.size(), outputs) == Readiness::Ready
             {
                 self.outlet.write(subscriber, &message, (&terms, 0, false), outputs);
             }
@@ -85,7 +85,7 @@ impl Delivery {
     }
 
     /// Sends a `$SYS` value to a new subscription, if it matches.
-    pub fn tell_one(
+    pub fn send_sys(
         &mut self,
         (key, filter): (Key, &str),
         topic: &str,
@@ -95,7 +95,7 @@ impl Delivery {
         let Some(subscriber) = self.subscribers.get_mut(key) else { return };
         let options = subscriber.subscriptions.get(filter).filter(|_| is_match(filter, topic));
         let options = options.map(|options| Options { as_published: true, ..options });
-        let message = figure(topic, value, outputs);
+        let message = sys_message(topic, value, outputs);
         if let Some(terms) = Terms::new(options, &message, &subscriber.client_id) {
             self.outlet.write(subscriber, &message, (&terms, 0, false), outputs);
         }
@@ -103,7 +103,7 @@ impl Delivery {
 }
 
 /// Mosquitto retains these messages too.
-fn figure<'a>(topic: &'a str, value: &'a str, outputs: &Outputs) -> Message<'a> {
+fn sys_message<'a>(topic: &'a str, value: &'a str, outputs: &Outputs) -> Message<'a> {
     let (payload, time) = (value.as_bytes(), outputs.clock.wall_ms);
     Message { topic, retain: true, payload, time, ..Message::default() }
 }

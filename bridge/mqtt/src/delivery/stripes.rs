@@ -185,7 +185,7 @@ pub(super) struct Progress {
     /// Start offset of the current read, if the group takes part in it.
     pub reads_from: Option<i64>,
     /// Each stripe's position when reading started. Some may be ahead of others.
-    begun: [i64; STRIPES],
+    started_at: [i64; STRIPES],
     /// The last commit.
     committed: Done,
 }
@@ -194,9 +194,9 @@ impl Progress {
     pub fn new(stripes: Stripes, done: Done) -> Progress {
         let next = stripes.iter().map(|stripe| done.below[stripe]).min().unwrap_or(i64::MAX);
         let left: BTreeSet<i64> = done.left_in(stripes).collect();
-        let (again, begun, committed) = (left.clone(), done.below, done);
+        let (again, started_at, committed) = (left.clone(), done.below, done);
         let (withheld, reads_from) = (Vec::new(), None);
-        Progress { stripes, next, left, again, withheld, reads_from, begun, committed }
+        Progress { stripes, next, left, again, withheld, reads_from, started_at, committed }
     }
 
     /// Applies a new assignment. Stripes that the gateway keeps retain their state, unless another
@@ -208,7 +208,7 @@ impl Progress {
         let kept = Stripes(kept.fold(0, |kept, stripe| kept | 1 << stripe));
         let committed = done.clone();
         let is_kept = |offset: &i64| kept.has(stripe_of(*offset));
-        kept.iter().for_each(|stripe| done.below[stripe] = self.begun[stripe].max(self.next));
+        kept.iter().for_each(|stripe| done.below[stripe] = self.started_at[stripe].max(self.next));
         done.left.retain(|offset| !is_kept(offset));
         let mut new = Progress { committed, ..Progress::new(stripes, done) };
         new.left.extend(self.left.iter().filter(|offset| is_kept(offset)));
@@ -223,38 +223,38 @@ impl Progress {
 
     /// Whether a record being read must be delivered here and has not been yet.
     pub fn reads(&mut self, offset: i64) -> bool {
-        let comes_again = self.again.remove(&offset);
+        let is_redelivery = self.again.remove(&offset);
         if offset < self.next {
-            return comes_again;
+            return is_redelivery;
         }
         self.next = offset + 1;
         let stripe = stripe_of(offset);
-        comes_again || self.stripes.has(stripe) && offset >= self.begun[stripe]
+        is_redelivery || self.stripes.has(stripe) && offset >= self.started_at[stripe]
     }
 
     /// Notes that everything below `next` was read. Offsets that were to be read again and did not
     /// appear have been deleted.
     pub fn read_to(&mut self, next: i64) {
         let Some(from) = self.reads_from else { return };
-        let gone: Vec<i64> = self.again.range(from..next.max(from)).copied().collect();
-        gone.iter().for_each(|offset| self.gone(offset));
+        let deleted: Vec<i64> = self.again.range(from..next.max(from)).copied().collect();
+        deleted.iter().for_each(|offset| self.deleted(offset));
         self.next = self.next.max(next);
     }
 
     /// Notes that retention has deleted the records below `offset`.
-    pub fn begins(&mut self, offset: i64) {
-        let gone: Vec<i64> = self.again.range(..offset).copied().collect();
-        gone.iter().for_each(|offset| self.gone(offset));
+    pub fn starts_at(&mut self, offset: i64) {
+        let deleted: Vec<i64> = self.again.range(..offset).copied().collect();
+        deleted.iter().for_each(|offset| self.deleted(offset));
         self.next = self.next.max(offset);
     }
 
-    fn gone(&mut self, offset: &i64) {
+    fn deleted(&mut self, offset: &i64) {
         self.again.remove(offset);
         self.left.remove(offset);
     }
 
     fn done(&self) -> Done {
-        let below = self.begun.map(|begun| begun.max(self.next));
+        let below = self.started_at.map(|started_at| started_at.max(self.next));
         let left = self.left.iter().take(LEFT_MAX).copied().collect();
         let mut done = Done { below, left };
         for offset in self.left.iter().skip(LEFT_MAX).rev() {
@@ -282,7 +282,7 @@ impl Progress {
     }
 
     /// Whether there is something to commit.
-    pub fn has_news(&self) -> bool {
+    pub fn has_uncommitted_progress(&self) -> bool {
         !self.done().is_same(&self.committed, self.stripes)
     }
 }
@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_committed_says_how_far_each_stripe_is() {
+    fn a_commit_holds_the_position_of_each_stripe() {
         let mut done = Done::below(100);
         done.below[10..30].fill(117);
         assert_eq!(done.metadata(), "10+0 20+17 30+0");

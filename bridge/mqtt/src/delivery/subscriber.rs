@@ -1,6 +1,6 @@
 //! The state of one subscriber, connected or offline.
 
-use super::Guard;
+use super::Safeguard;
 use super::entry::{Origin, Source};
 use super::jobs::{Job, Task};
 use super::queue::{Queue, Slot, Terms};
@@ -102,7 +102,7 @@ impl Subscriber {
         (self.online.is_some(), self.queue.memory_bytes() + self.window.memory_bytes())
     }
 
-    pub fn has_window_room(&self) -> bool {
+    pub fn has_window_capacity(&self) -> bool {
         let max = self.online.as_ref().map_or(0, |it| it.link.receive_maximum.min(WINDOW_MAX));
         self.window.in_flight() < usize::from(self.bridge().map_or(max, |it| it.window().min(max)))
     }
@@ -140,7 +140,7 @@ impl Subscriber {
     /// Returns the record that must be read before anything more can be sent.
     pub fn blocking_read(&self) -> Option<Origin> {
         self.online.as_ref()?;
-        if let Some(again) = self.window.first_again() {
+        if let Some(again) = self.window.first_to_resend() {
             return again.copy.is_none().then(|| again.origin.clone());
         }
         match self.queue.front()? {
@@ -189,7 +189,7 @@ impl Subscriber {
     pub fn disconnect(&mut self, bytes_max: usize) {
         (self.online, self.stalled_bytes) = (None, 0);
         self.window.disconnected();
-        if !Guard::Window.holds() {
+        if !Safeguard::Window.holds() {
             self.window = Window::default();
         }
         let jobs = self.queue.take_jobs();

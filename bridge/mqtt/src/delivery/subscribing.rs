@@ -6,7 +6,7 @@ use super::groups::{is_shared, shared_filter};
 use super::jobs::{Job, ReplayPlan, RetainedTask, Task};
 use super::subscriber::{Link, Subscriber};
 use super::window::State;
-use super::{Delivery, Guard, Outputs, replay};
+use super::{Delivery, Outputs, Safeguard, replay};
 use crate::packet::{is_sys, pubrel};
 use crate::slab::Key;
 use std::rc::Rc;
@@ -46,7 +46,9 @@ impl Delivery {
             }
             if !packets.is_empty() {
                 // The connection may have ended before the record that has the PUBREC was durable.
-                outlet.emit(subscriber, Guard::Release.holds(), outputs, |out| out.extend(packets));
+                outlet.emit(subscriber, Safeguard::Release.holds(), outputs, |out| {
+                    out.extend(packets)
+                });
             }
         });
         self.syncs = syncs;
@@ -68,7 +70,7 @@ impl Delivery {
         }
         self.change(key, |subscriber, outlet| {
             outlet.gaps.disconnected(&subscriber.client_id);
-            subscriber.disconnect(outlet.capacity.offline_room());
+            subscriber.disconnect(outlet.capacity.offline_capacity());
         });
     }
 
@@ -86,7 +88,7 @@ impl Delivery {
     pub fn subscribe(&mut self, key: Key, path: &str, options: Options) -> bool {
         let Some(subscriber) = self.subscribers.get(key) else { return false };
         let known = subscriber.subscriptions.get(path);
-        let from = if Guard::Since.holds() { self.log.end() } else { 0 };
+        let from = if Safeguard::Since.holds() { self.log.end() } else { 0 };
         let options = Options { from: known.map_or(from, |known| known.from), ..options };
         self.add_subscription(key, path, options, None);
         if is_shared(path) {
@@ -139,7 +141,7 @@ impl Delivery {
     /// everything that was retained until now.
     pub fn send_retained(&mut self, key: Key, path: &str, is_synced: bool) {
         let options = self.subscribers.get(key).and_then(|one| one.subscriptions.get(path));
-        let is_synced = is_synced || !Guard::CopiesRead.holds();
+        let is_synced = is_synced || !Safeguard::CopiesRead.holds();
         let Some(options) = options.filter(|_| !is_synced || self.retained.has_match(path)) else {
             return;
         };

@@ -6,7 +6,7 @@
 use super::filters::{Options, is_match, memory_bytes};
 use super::groups::is_shared;
 use super::replay;
-use crate::lazy_box::Rare;
+use crate::lazy_box::LazyBox;
 
 pub(super) const PAGE_SIZE: u8 = 100;
 
@@ -14,7 +14,7 @@ pub(super) const PAGE_SIZE: u8 = 100;
 pub(super) struct Subscriptions {
     sorted: Vec<Subscribed>,
     /// Pages from number 1 on. Most clients have none.
-    pages: Rare<Vec<Page>>,
+    pages: LazyBox<Vec<Page>>,
     /// Subscriptions in page 0.
     first_page_count: u8,
     memory_bytes: u32,
@@ -67,7 +67,7 @@ impl Subscriptions {
                 }
             }
             Err(at) => {
-                let page = page.unwrap_or_else(|| self.page_with_room());
+                let page = page.unwrap_or_else(|| self.page_with_space());
                 self.change_page(page, 1);
                 self.memory_bytes += memory_bytes(path) as u32;
                 // Most clients have one or two, and a vector starts with room for four.
@@ -102,7 +102,7 @@ impl Subscriptions {
         self.sorted.binary_search_by(|one| (*one.path).cmp(path))
     }
 
-    fn page_with_room(&self) -> u16 {
+    fn page_with_space(&self) -> u16 {
         if self.first_page_count < PAGE_SIZE {
             return 0;
         }

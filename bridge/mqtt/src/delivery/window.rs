@@ -29,7 +29,7 @@ pub(super) struct Sent {
 pub(super) enum State {
     Sent,
     /// The connection on which it was sent has ended.
-    Again,
+    ToResend,
     /// The client has it, and its PUBCOMP is pending.
     Released,
 }
@@ -41,7 +41,7 @@ pub(super) struct Window {
     /// Packet identifiers of messages of shared subscriptions, which any member may get again.
     shared: Vec<u16>,
     copies_bytes: u32,
-    again_count: u16,
+    resend_count: u16,
     last: u16,
 }
 
@@ -69,7 +69,7 @@ impl Window {
 
     /// The number of messages that count against the client's Receive Maximum.
     pub fn in_flight(&self) -> usize {
-        self.shared.len() + self.sent.len() - usize::from(self.again_count)
+        self.shared.len() + self.sent.len() - usize::from(self.resend_count)
     }
 
     /// The number of unacknowledged messages, including the ones to be resent.
@@ -94,7 +94,7 @@ impl Window {
     pub fn push(&mut self, sent: Sent) {
         self.last = sent.packet_identifier;
         self.copies_bytes += sent.copy_bytes();
-        self.again_count += u16::from(sent.state == State::Again);
+        self.resend_count += u16::from(sent.state == State::ToResend);
         self.sent.push_back(sent);
     }
 
@@ -103,13 +103,13 @@ impl Window {
     }
 
     /// The next message to be sent again.
-    pub fn first_again(&self) -> Option<&Sent> {
-        (self.again_count > 0).then(|| self.iter().find(|sent| sent.state == State::Again))?
+    pub fn first_to_resend(&self) -> Option<&Sent> {
+        (self.resend_count > 0).then(|| self.iter().find(|sent| sent.state == State::ToResend))?
     }
 
-    /// Marks [`Window::first_again`] as sent, and drops its copy unless `keeps` wants it.
+    /// Marks [`Window::first_to_resend`] as sent, and drops its copy unless `keeps` wants it.
     pub fn resend(&mut self, keeps: impl Fn(&Entry) -> bool) {
-        let Some(sent) = self.sent.iter_mut().find(|sent| sent.state == State::Again) else {
+        let Some(sent) = self.sent.iter_mut().find(|sent| sent.state == State::ToResend) else {
             return;
         };
         sent.state = State::Sent;
@@ -132,7 +132,7 @@ impl Window {
             |sent: &&mut Sent| sent.packet_identifier == packet_identifier && sent.terms.qos == 2;
         let Some(sent) = self.sent.iter_mut().find(is_it) else { return false };
         self.copies_bytes -= sent.copy_bytes();
-        self.again_count -= u16::from(sent.state == State::Again);
+        self.resend_count -= u16::from(sent.state == State::ToResend);
         (sent.state, sent.copy) = (State::Released, None);
         true
     }
@@ -146,7 +146,7 @@ impl Window {
     pub fn retry(&mut self, packet_identifier: u16) {
         self.retain(|sent| {
             if sent.packet_identifier == packet_identifier && sent.state == State::Sent {
-                sent.state = State::Again;
+                sent.state = State::ToResend;
             }
             true
         });
@@ -156,7 +156,7 @@ impl Window {
         self.shared = Vec::new();
         self.retain(|sent| {
             if sent.state == State::Sent {
-                sent.state = State::Again;
+                sent.state = State::ToResend;
             }
             true
         });
@@ -178,6 +178,6 @@ impl Window {
 
     fn recount(&mut self) {
         self.copies_bytes = self.iter().map(Sent::copy_bytes).sum();
-        self.again_count = self.iter().filter(|sent| sent.state == State::Again).count() as u16;
+        self.resend_count = self.iter().filter(|sent| sent.state == State::ToResend).count() as u16;
     }
 }

@@ -1,11 +1,11 @@
 //! The I/O that the hub requests, other than sockets and Produce requests, and its results.
 
 use super::Hub;
-use super::login::Ask;
+use super::login::PasswordCheck;
 use crate::clock::Clock;
 use crate::delivery::entry::Source;
 use crate::delivery::{Read, ReplayPlan};
-use crate::ingest::{Found, TopicNumber, Wanted};
+use crate::ingest::{TopicMetadata, TopicNumber, TopicSpec};
 use crate::session::ToRead;
 use crate::slab::Key;
 use std::ops::Range;
@@ -18,18 +18,18 @@ use weir_protocol::types::NodeId;
 #[derive(Debug)]
 pub(crate) enum Action {
     /// Create a topic if it is missing, and find its partitions.
-    Open(Wanted),
+    Open(TopicSpec),
     /// Find the leaders of these topics.
-    Seek(Vec<(TopicNumber, String)>),
-    CheckPassword(Ask),
+    FindLeaders(Vec<(TopicNumber, String)>),
+    CheckPassword(PasswordCheck),
     /// Fetch records for subscribers that are catching up.
     Read(Read),
     /// Find the offsets of a subscriber's replay.
     PlanReplay(Key, ReplayPlan),
     /// Find where the delivery log and the retained messages end.
-    AskEnds,
+    FindEnds,
     /// Find where the delivery log starts.
-    AskLogStart,
+    FindLogStart,
     /// Delete the part of the delivery log that no gateway and no group needs.
     TrimLog,
     /// Store the positions of the feeds without waiting for their next turn.
@@ -49,17 +49,17 @@ pub(crate) enum Action {
 pub(crate) enum ReadResult {
     Fetched(Fetched),
     /// The partition has no records from the requested offset up to this one.
-    GoneUntil(i64),
+    DeletedUntil(i64),
 }
 
 impl Hub {
-    /// Returns the next action. Call it until it returns `None` after each [`Hub::settle`].
+    /// Returns the next action. Call it until it returns `None` after each [`Hub::run_pending`].
     pub fn poll_action(&mut self) -> Option<Action> {
-        if let Some(wanted) = self.ingest.next_wanted() {
-            return Some(Action::Open(wanted));
+        if let Some(spec) = self.ingest.next_to_open() {
+            return Some(Action::Open(spec));
         }
-        if self.ingest.has_sought() {
-            return Some(Action::Seek(self.ingest.take_sought()));
+        if self.ingest.has_leader_lookups() {
+            return Some(Action::FindLeaders(self.ingest.take_leader_lookups()));
         }
         (self.next_login().map(Action::CheckPassword))
             .or_else(|| self.delivery.next_read().map(Action::Read))
@@ -73,21 +73,27 @@ impl Hub {
     }
 
     /// Handles the result of an [`Action::Open`]. Returns `false` if it must be retried.
-    pub fn opened(&mut self, wanted: &Wanted, result: Result<Found, Error>, now: Instant) -> bool {
-        self.clock.go_on(now);
-        let topic = wanted.topic;
+    pub fn opened(
+        &mut self,
+        spec: &TopicSpec,
+        result: Result<TopicMetadata, Error>,
+        now: Instant,
+    ) -> bool {
+        self.clock.advance_to(now);
+        let topic = spec.topic;
         let is_done = match result {
             Ok(found) => {
-                let before: Vec<_> = self.ingest.places(topic).collect();
-                let is_recreated =
-                    before.first().is_some_and(|place| self.ingest.topic_id(*place) != found.id);
+                let before: Vec<_> = self.ingest.partitions_of(topic).collect();
+                let is_recreated = before
+                    .first()
+                    .is_some_and(|partition| self.ingest.topic_id(*partition) != found.id);
                 self.ingest.opened(topic, &found, now);
                 if is_recreated {
                     self.renew_positions(&before, topic);
                 }
                 true
             }
-            Err(error) if error.is_retriable() && self.ingest.goes_on(topic, now) => true,
+            Err(error) if error.is_retriable() && self.ingest.remains_usable(topic, now) => true,
             Err(error) => self.ingest.unusable(topic, &error, now),
         };
         self.wills.retry_now();
@@ -95,9 +101,9 @@ impl Hub {
         is_done
     }
 
-    /// Handles the result of an [`Action::Seek`].
+    /// Handles the result of an [`Action::FindLeaders`].
     pub fn leaders_found(&mut self, topic: TopicNumber, leaders: &[(i32, NodeId)], now: Instant) {
-        self.ingest.found(topic, leaders, now);
+        self.ingest.leaders_found(topic, leaders, now);
     }
 
     /// Handles the result of an [`Action::Read`]. Returns whether it had records or a gap.
@@ -106,7 +112,7 @@ impl Hub {
         let (delivery, mut outputs) = self.outputs();
         match result {
             ReadResult::Fetched(fetched) => delivery.fetched(&read.from, fetched, &mut outputs),
-            ReadResult::GoneUntil(start) => {
+            ReadResult::DeletedUntil(start) => {
                 delivery.skip(&read.from, *start, &mut outputs);
                 true
             }

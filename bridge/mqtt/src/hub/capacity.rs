@@ -2,7 +2,7 @@
 //! connections.
 
 use super::Hub;
-use crate::packet::{Connect, Publish, Refusal, Version, reason, response};
+use crate::packet::{Connect, MqttError, Publish, Version, reason, response};
 use crate::slab::Key;
 use std::sync::atomic::Ordering::Relaxed;
 use weir_protocol::limit_reached;
@@ -51,13 +51,13 @@ impl Hub {
     pub(super) fn reject_over_quota(&mut self, key: Key, publish: &Publish) {
         self.stats.counters().publishes_refused.fetch_add(1, Relaxed);
         let Some(connection) = self.connections.get_mut(key) else { return };
-        let answer = if publish.qos == 1 { response::PUBACK } else { response::PUBREC };
+        let kind = if publish.qos == 1 { response::PUBACK } else { response::PUBREC };
         let number = connection.acks_mut().push_unstored(
-            answer,
+            kind,
             publish.packet_identifier,
             reason::QUOTA_EXCEEDED,
         );
-        self.answer(key, number);
+        self.acknowledge(key, number);
     }
 
     pub(super) fn log_connections_limit(&self) {
@@ -72,7 +72,7 @@ impl Hub {
     ///
     /// Only MQTT 5 can tell the client. An older one would be disconnected whenever it is idle, so
     /// it gets "identifier rejected", as with Mosquitto's `max_keepalive` (`handle_connect.c`).
-    pub(super) fn server_keep_alive(&self, connect: &Connect) -> Result<Option<u16>, Refusal> {
+    pub(super) fn server_keep_alive(&self, connect: &Connect) -> Result<Option<u16>, MqttError> {
         let max = self.settings.keep_alive_max;
         if max == 0 || (1..=max).contains(&connect.keep_alive) {
             return Ok(None);
@@ -88,13 +88,13 @@ impl Hub {
             connect.keep_alive
         );
         let why = "its keep-alive is 0 or exceeds mqtt.keep_alive_max";
-        Err(Refusal::new(reason::CLIENT_IDENTIFIER_NOT_VALID, why))
+        Err(MqttError::new(reason::CLIENT_IDENTIFIER_NOT_VALID, why))
     }
 
     /// Whether another persistent session may be created. At the limit, this evicts an offline
     /// session with no queued messages: the oldest without subscriptions, or else the oldest with
     /// some.
-    pub(super) fn has_place_for_session(&mut self) -> bool {
+    pub(super) fn reserve_session(&mut self) -> bool {
         if self.sessions.persistent_count() < self.settings.sessions_max {
             return true;
         }
@@ -105,7 +105,7 @@ impl Hub {
             self.settings.sessions_max
         );
         let unused = self.sessions.iter().filter(|(_, session)| {
-            session.lasts()
+            session.is_persistent()
                 && session.connection.is_none()
                 && session.holds_nothing()
                 && session.subscriber.is_none_or(|it| self.delivery.is_drained(it))
@@ -117,7 +117,11 @@ impl Hub {
     }
 
     /// Checks that there is memory for a client's will, which replaces its previous one.
-    pub(super) fn check_will(&mut self, client_id: &str, connect: &Connect) -> Result<(), Refusal> {
+    pub(super) fn check_will(
+        &mut self,
+        client_id: &str,
+        connect: &Connect,
+    ) -> Result<(), MqttError> {
         let bytes = connect.will.as_ref().map_or(0, |will| will.packet.len());
         if bytes <= SMALL_WILL_BYTES {
             return Ok(());
@@ -134,6 +138,6 @@ impl Hub {
              memory. Use wills of at most {SMALL_WILL_BYTES} bytes, which always fit",
             max >> 20
         );
-        Err(Refusal::new(reason::QUOTA_EXCEEDED, "there is not enough memory for its will"))
+        Err(MqttError::new(reason::QUOTA_EXCEEDED, "there is not enough memory for its will"))
     }
 }

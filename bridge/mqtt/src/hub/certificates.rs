@@ -14,7 +14,7 @@ use super::downlinks::{Copies, with_publish};
 use super::store::{Storing, retained_record};
 use crate::clock::Clock;
 use crate::delivery::{Message, entry};
-use crate::ingest::{PartitionHandle, Record, Ticket};
+use crate::ingest::{AckToken, PartitionHandle, Record};
 use crate::packet::sparkplug::certificate_of;
 use crate::packet::{Incoming, Publish};
 use crate::session::Missing;
@@ -41,12 +41,12 @@ impl Hub {
         let Some(topic) = certificate_of(birth.topic) else { return Certified::default() };
         let mut copy = None;
         if storing.missing.is_none() && self.may_certify(&topic, birth) {
-            let place = self.place(Internal::Retained);
-            let stored_in = self.ingest.name(storing.target.place).0.to_string();
+            let partition = self.internal_partition(Internal::Retained);
+            let stored_in = self.ingest.name(storing.target.partition).0.to_string();
             certificate_record(birth, (&topic, Some(&stored_in)), clock.wall_ms, &mut |record| {
-                self.ingest.push(place, record, storing.ticket, clock.now);
+                self.ingest.push(partition, record, storing.token, clock.now);
             });
-            copy = Some(place);
+            copy = Some(partition);
         }
         let is_due = storing.missing != Some(Missing::Record) && birth.publish.left_out.is_none();
         let storing = Storing { identity: None, ..storing };
@@ -64,7 +64,8 @@ impl Hub {
         clock: Clock,
     ) {
         let Some(topic) = certificate_of(birth.topic) else { return };
-        let (place, is_site) = (self.place(Internal::Retained), self.notices.is_site());
+        let (partition, is_site) =
+            (self.internal_partition(Internal::Retained), self.notices.is_site());
         // The expiry counts from the record's own time.
         let time = birth.time.clamp(0, clock.wall_ms.max(0));
         let mut copy = None;
@@ -72,13 +73,13 @@ impl Hub {
             if !self.may_certify(&topic, incoming) {
                 return;
             }
-            copy = Some(place);
+            copy = Some(partition);
             certificate_record(incoming, (&topic, birth.stored_in), time, &mut |it| {
                 if is_site {
                     let batch = &mut copies.retained_certificates;
                     batch.push(it.timestamp, Some(it.key), it.value, it.headers);
                 } else {
-                    self.ingest.push(place, it, Ticket::Nobody, clock.now);
+                    self.ingest.push(partition, it, AckToken::Untracked, clock.now);
                 }
             });
         });
@@ -93,7 +94,7 @@ impl Hub {
         }
         let (delivery, mut outputs) = self.outputs();
         if let Some(entry) = delivery.publish(certificate, &mut outputs) {
-            self.push_entry((entry.bytes(), &[]), copy, Ticket::Nobody, clock);
+            self.push_entry((entry.bytes(), &[]), copy, AckToken::Untracked, clock);
         }
     }
 

@@ -2,9 +2,9 @@
 
 use super::{Hub, Step};
 use crate::connection::access::Owner;
-use crate::connection::{Applicant, Blocked, Limits};
+use crate::connection::{Blocked, ClaimedIdentity, Limits};
 use crate::history::{Cause, cut};
-use crate::packet::{Connack, Connect, Refusal, Version, Will, connack, disconnect, reason};
+use crate::packet::{Connack, Connect, MqttError, Version, Will, connack, disconnect, reason};
 use crate::session::{Release, Session, SessionWill, WillState};
 use crate::slab::Key;
 use crate::topics::Internal;
@@ -21,40 +21,42 @@ impl Hub {
         key: Key,
         mut connect: Connect,
         now: Instant,
-    ) -> Result<Step, Refusal> {
-        let Some(connection) = self.connections.get_mut(key) else { return Ok(Step::Taken) };
-        connection.start_handshake(&connect, || applicant(&connect));
+    ) -> Result<Step, MqttError> {
+        let Some(connection) = self.connections.get_mut(key) else { return Ok(Step::Handled) };
+        connection.start_handshake(&connect, || identity(&connect));
         if connection.is_surplus() {
             self.log_connections_limit();
-            return Err(Refusal::new(reason::QUOTA_EXCEEDED, "there are too many connections"));
+            return Err(MqttError::new(reason::QUOTA_EXCEEDED, "there are too many connections"));
         }
         if let Some(auth) = connect.auth.take() {
-            return self.begins_scram(key, connect, &auth);
+            return self.start_scram(key, connect, &auth);
         }
-        if !self.logs_in(key, &connect, now)? {
-            return Ok(self.comes_again(key, Blocked::Login, None));
+        if !self.authenticate(key, &connect, now)? {
+            return Ok(self.retry_later(key, Blocked::Login, None));
         }
         let (client_id, assigned) = self.client_id(&connect)?;
         let keep_alive = self.server_keep_alive(&connect)?;
         if !assigned && !self.knows_sessions(key) {
-            return Ok(self.comes_again(key, Blocked::Elsewhere, Some(client_id)));
+            return Ok(self.retry_later(key, Blocked::RemoteSession, Some(client_id)));
         }
-        if self.is_of_another(key, &client_id) {
+        if self.belongs_to_another_user(key, &client_id) {
             let why = "its client identifier belongs to another user";
-            return Err(Refusal::new(reason::CLIENT_IDENTIFIER_NOT_VALID, why));
+            return Err(MqttError::new(reason::CLIENT_IDENTIFIER_NOT_VALID, why));
         }
         self.check_will(&client_id, &connect)?;
-        if let Some(why) = self.older_ends(key, &client_id, &connect, now) {
-            return Ok(self.comes_again(key, why, Some(client_id)));
+        if let Some(why) = self.end_older_connection(key, &client_id, &connect, now) {
+            return Ok(self.retry_later(key, why, Some(client_id)));
         }
         let expiry_max = self.settings.session_expiry_max;
         let expiry = connect.session_expiry.unwrap_or(expiry_max).min(expiry_max);
         let known = self.sessions.find(&client_id);
         let session_key = match known {
             Some(session) => session,
-            None => self.check_room(expiry, now).map(|()| self.new_session(&client_id))?,
+            None => {
+                self.check_session_limits(expiry, now).map(|()| self.new_session(&client_id))?
+            }
         };
-        let answer = Connack {
+        let connack = Connack {
             auth: None,
             session_present: known.is_some(),
             receive_maximum: self.settings.receive_maximum,
@@ -66,31 +68,31 @@ impl Hub {
         };
         let limits = Limits::negotiate(&connect, keep_alive);
         let durable = self.attach(session_key, key, expiry, connect.will, now);
-        let Some(connection) = self.connections.get_mut(key) else { return Ok(Step::Taken) };
-        connection.accept(client_id, session_key, limits, answer);
+        let Some(connection) = self.connections.get_mut(key) else { return Ok(Step::Handled) };
+        connection.accept(client_id, session_key, limits, connack);
         if durable {
             self.connected(key);
         } else {
             self.connections.block(key, Blocked::Session);
         }
-        Ok(Step::Taken)
+        Ok(Step::Handled)
     }
 
     /// Rejects a new persistent session that exceeds a limit.
-    fn check_room(&mut self, expiry: u32, now: Instant) -> Result<(), Refusal> {
-        if expiry > 0 && !self.has_place_for_session() {
-            return Err(Refusal::new(reason::QUOTA_EXCEEDED, "there are too many sessions"));
+    fn check_session_limits(&mut self, expiry: u32, now: Instant) -> Result<(), MqttError> {
+        if expiry > 0 && !self.reserve_session() {
+            return Err(MqttError::new(reason::QUOTA_EXCEEDED, "there are too many sessions"));
         }
         // Its record would wait for disk space, and the device would get no response.
         if expiry > 0 && self.ingest.is_full(now) {
             let why = "there is no disk space for a persistent session";
-            return Err(Refusal::new(reason::QUOTA_EXCEEDED, why));
+            return Err(MqttError::new(reason::QUOTA_EXCEEDED, why));
         }
         Ok(())
     }
 
     /// Blocks a CONNECT. That packet, or the AUTH that completed its login, is handled again later.
-    fn comes_again(&mut self, key: Key, why: Blocked, client_id: Option<Rc<str>>) -> Step {
+    fn retry_later(&mut self, key: Key, why: Blocked, client_id: Option<Rc<str>>) -> Step {
         if let Some(connection) = self.connections.get_mut(key) {
             connection.retry_handshake(client_id);
         }
@@ -99,7 +101,7 @@ impl Hub {
 
     /// Whether a CONNECT must be delayed because two clients keep taking over the same session. The
     /// delay slows their reconnects down, and a warning names both.
-    fn is_rival(&mut self, key: Key, client_id: &Rc<str>, now: Instant) -> bool {
+    fn is_contended(&mut self, key: Key, client_id: &Rc<str>, now: Instant) -> bool {
         const OFTEN: u32 = 5;
         const PAUSE: Duration = Duration::from_secs(2);
         let session = self.sessions.of_client(client_id);
@@ -135,21 +137,21 @@ impl Hub {
     /// Ends the client's older connection, and also its session if it requests a clean start.
     /// Returns the reason if the CONNECT must wait. The new session's record replaces the one that
     /// holds the previous will, so that will must be in the log first.
-    fn older_ends(
+    fn end_older_connection(
         &mut self,
         key: Key,
         client_id: &Rc<str>,
         connect: &Connect,
         now: Instant,
     ) -> Option<Blocked> {
-        if self.is_rival(key, client_id, now) {
-            return Some(Blocked::Rival);
+        if self.is_contended(key, client_id, now) {
+            return Some(Blocked::DuplicateId);
         }
         if let Some(session) = self.sessions.find(client_id) {
             self.expire_if_due(session, now);
         }
         if !self.is_session_here(client_id) {
-            return Some(Blocked::Elsewhere);
+            return Some(Blocked::RemoteSession);
         }
         let known = self.sessions.find(client_id);
         if let Some(old) = known.and_then(|session| self.sessions.get(session)?.connection) {
@@ -158,33 +160,40 @@ impl Hub {
         // Taking over may have ended the session.
         let known = self.sessions.find(client_id);
         if let Some(session) = known.filter(|_| connect.clean_start) {
-            let lasts = self.sessions.get(session).is_some_and(Session::lasts);
+            let is_persistent = self.sessions.get(session).is_some_and(Session::is_persistent);
             self.forget(session);
-            if lasts {
-                self.begins_anew(key, client_id);
+            if is_persistent {
+                self.note_clean_start(key, client_id);
             }
         }
-        if self.sessions.is_ending(client_id, self.ingest.done(self.place(Internal::Sessions))) {
-            self.begins_anew(key, client_id);
+        if self
+            .sessions
+            .is_ending(client_id, self.ingest.done(self.internal_partition(Internal::Sessions)))
+        {
+            self.note_clean_start(key, client_id);
         }
         let waits = self.wills.is_unfinished(client_id) && !self.ingest.is_full(now);
         waits.then_some(Blocked::Will)
     }
 
     /// Notes that a client's persistent session has ended. Its CONNACK waits until that is durable.
-    fn begins_anew(&mut self, key: Key, client_id: &Rc<str>) {
+    fn note_clean_start(&mut self, key: Key, client_id: &Rc<str>) {
         if let Some(connection) = self.connections.get_mut(key) {
             connection.note_ended_session();
         }
-        let place = self.place(Internal::Sessions);
-        self.sessions.note_ended(client_id, self.ingest.pushed(place), self.ingest.done(place));
+        let partition = self.internal_partition(Internal::Sessions);
+        self.sessions.note_ended(
+            client_id,
+            self.ingest.pushed(partition),
+            self.ingest.done(partition),
+        );
     }
 
     /// Returns the client's identifier, and whether the broker generated it.
-    fn client_id(&mut self, connect: &Connect) -> Result<(Rc<str>, bool), Refusal> {
+    fn client_id(&mut self, connect: &Connect) -> Result<(Rc<str>, bool), MqttError> {
         if connect.client_id.len() > CLIENT_ID_BYTES_MAX {
             let why = "its client identifier is longer than 256 bytes";
-            return Err(Refusal::new(reason::CLIENT_IDENTIFIER_NOT_VALID, why));
+            return Err(MqttError::new(reason::CLIENT_IDENTIFIER_NOT_VALID, why));
         }
         if !connect.client_id.is_empty() {
             return Ok((connect.client_id.as_str().into(), false));
@@ -196,7 +205,7 @@ impl Hub {
         };
         if !nameless {
             let why = "a persistent session requires a client identifier";
-            return Err(Refusal::new(reason::CLIENT_IDENTIFIER_NOT_VALID, why));
+            return Err(MqttError::new(reason::CLIENT_IDENTIFIER_NOT_VALID, why));
         }
         Ok((format!("weir-{:016x}", self.sessions.next_id()).into(), true))
     }
@@ -219,7 +228,8 @@ impl Hub {
     ) -> bool {
         let is_full = self.ingest.is_full(now);
         let Some(connection) = self.connections.get(key) else { return true };
-        let (begins_anew, owner) = (connection.has_ended_session(), Owner::of(connection.peer()));
+        let (note_clean_start, owner) =
+            (connection.has_ended_session(), Owner::of(connection.peer()));
         let Some(session) = self.sessions.get_mut(session_key) else { return true };
         let will =
             will.map(|will| Box::new(SessionWill { will, state: WillState::Held, missing: None }));
@@ -230,7 +240,7 @@ impl Hub {
         session.expiry = expiry;
         // While the log is full, a will alone is not worth waiting for. A client that was told that
         // its session has ended must not find it again after a power cut.
-        if first && (expiry > 0 || (has_will || begins_anew) && !is_full) {
+        if first && (expiry > 0 || (has_will || note_clean_start) && !is_full) {
             self.sessions.store(session_key);
         }
         let Some(session) = self.sessions.get_mut(session_key) else { return true };
@@ -249,13 +259,13 @@ impl Hub {
     /// Sends the CONNACK, once the session is as durable as it needs to be.
     pub(crate) fn connected(&mut self, key: Key) {
         let Some(connection) = self.connections.get_mut(key) else { return };
-        let Some(answer) = connection.open() else { return };
+        let Some(response) = connection.open() else { return };
         let version = connection.version();
         log::debug!("mqtt: client \"{}\" is connected", connection.client_id());
         self.stats.traffic().clients += 1;
         let connections = self.stats.counters().connections.load(Relaxed);
         self.stats.traffic().clients_max = self.stats.traffic().clients_max.max(connections);
-        connack(version.unwrap_or(Version::V4), Ok(answer), self.output(key));
+        connack(version.unwrap_or(Version::V4), Ok(response), self.output(key));
         self.announce_later(key);
         self.resume(key);
     }
@@ -298,26 +308,26 @@ impl Hub {
         with_will: bool,
         expiry: Option<u32>,
         now: Instant,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), MqttError> {
         expiry.map_or(Ok(()), |expiry| self.change_expiry(key, expiry))?;
         let session = self.connections.get(key).and_then(|it| self.sessions.get(it.session()?));
         let is_stored = session.is_some_and(|session| session.stored);
         if !with_will {
-            self.take_back_will(key);
+            self.withdraw_will(key);
         }
         self.end_because(key, Cause::Left, now);
         if is_stored && !self.ingest.is_full(now) {
             self.flush_records(self.clock);
-            let place = self.place(Internal::Sessions);
-            if self.ingest.done(place) < self.ingest.pushed(place) {
-                self.connections.block(key, Blocked::Closing(self.ingest.pushed(place) as u32));
+            let partition = self.internal_partition(Internal::Sessions);
+            if self.ingest.done(partition) < self.ingest.pushed(partition) {
+                self.connections.block(key, Blocked::Closing(self.ingest.pushed(partition) as u32));
             }
         }
         Ok(())
     }
 
     /// Applies the session expiry interval of a DISCONNECT. MQTT 5 forbids changing it from 0.
-    fn change_expiry(&mut self, key: Key, expiry: u32) -> Result<(), Refusal> {
+    fn change_expiry(&mut self, key: Key, expiry: u32) -> Result<(), MqttError> {
         let expiry = expiry.min(self.settings.session_expiry_max);
         let session_key = self.connections.get(key).and_then(|connection| connection.session());
         let session = session_key.and_then(|key| self.sessions.get_mut(key));
@@ -325,7 +335,7 @@ impl Hub {
             return Ok(());
         };
         if session.expiry == 0 {
-            return Err(Refusal::protocol(
+            return Err(MqttError::protocol(
                 "DISCONNECT sets a session expiry interval, but it was 0 in CONNECT",
             ));
         }
@@ -346,13 +356,13 @@ impl Hub {
     /// Ends a connection at the MQTT level. Its pending output is still written before the socket
     /// is closed.
     pub(super) fn end_because(&mut self, key: Key, cause: Cause, now: Instant) {
-        self.clock.go_on(now);
+        self.clock.advance_to(now);
         self.record_end(key, cause);
         let Some(connection) = self.connections.get_mut(key) else { return };
         if connection.has_ended() {
             return;
         }
-        let was_let_in = !connection.is_connecting();
+        let was_accepted = !connection.is_connecting();
         connection.end();
         if connection.source().is_none() {
             self.stats.counters().connections.fetch_sub(1, Relaxed);
@@ -365,9 +375,10 @@ impl Hub {
         if !session.releases.is_empty() {
             session.releases.retain(|(_, release)| matches!(release, Release::Pubcomp(_)));
         }
-        let (expiry, subscriber, lasts) = (session.expiry, session.subscriber, session.lasts());
+        let (expiry, subscriber, is_persistent) =
+            (session.expiry, session.subscriber, session.is_persistent());
         let mut due = now + Duration::from_secs(expiry.into());
-        if !was_let_in && session.will.take().is_some() {
+        if !was_accepted && session.will.take().is_some() {
             // The client never received a CONNACK, so its will was never accepted.
             self.sessions.mark_dirty(Some(session_key));
         } else if let Some(SessionWill { will, state, .. }) = session.will.as_deref_mut() {
@@ -379,17 +390,17 @@ impl Hub {
         if expiry == 0 {
             return self.forget(session_key);
         }
-        if subscriber.is_some() && lasts {
+        if subscriber.is_some() && is_persistent {
             self.sessions.mark_dirty(Some(session_key));
         }
         self.send_will(session_key, now);
-        self.come_to_rest(Some(session_key));
+        self.clear_idle_positions(Some(session_key));
     }
 
     /// Ends and removes a connection whose socket is being closed.
     pub fn closed(&mut self, key: Key, now: Instant) {
         self.end(key, now);
-        self.release_room(key);
+        self.release_input(key);
         let Some(mut connection) = self.connections.remove(key) else { return };
         connection.socket_mut().discard_output();
         self.delivery.count_output(&mut connection);
@@ -400,7 +411,7 @@ impl Hub {
 
     /// Clears the positions of an offline session once none of its records is in flight, so that a
     /// restart need not search for them.
-    pub(super) fn come_to_rest(&mut self, session_key: Option<Key>) {
+    pub(super) fn clear_idle_positions(&mut self, session_key: Option<Key>) {
         let session = session_key.and_then(|key| self.sessions.get_mut(key));
         if let Some(session) = session
             && session.connection.is_none()
@@ -412,7 +423,7 @@ impl Hub {
         }
         let moving =
             session_key.filter(|key| self.sessions.get(*key).is_some_and(|s| s.moves_to.is_some()));
-        moving.into_iter().for_each(|key| self.give_away(key, self.clock));
+        moving.into_iter().for_each(|key| self.hand_over_session(key, self.clock));
     }
 
     /// Ends a session. Its record stays until its client's will is in the log.
@@ -462,8 +473,11 @@ impl Hub {
     }
 }
 
-fn applicant(Connect { client_id, user, .. }: &Connect) -> Applicant {
+fn identity(Connect { client_id, user, .. }: &Connect) -> ClaimedIdentity {
     let is_valid = client_id.len() <= CLIENT_ID_BYTES_MAX;
     let client_id = if is_valid { client_id.as_str() } else { cut(client_id) };
-    Applicant { client_id: client_id.into(), user: user.as_deref().map(|user| cut(user).into()) }
+    ClaimedIdentity {
+        client_id: client_id.into(),
+        user: user.as_deref().map(|user| cut(user).into()),
+    }
 }

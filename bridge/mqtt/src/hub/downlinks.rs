@@ -5,7 +5,7 @@ use super::Hub;
 use super::store::retained_record;
 use crate::clock::Clock;
 use crate::delivery::{Audience, Message, entry};
-use crate::ingest::Ticket;
+use crate::ingest::AckToken;
 use crate::packet::{Incoming, Properties, Publish, property};
 use crate::topics::Internal;
 use weir_client::headers;
@@ -38,14 +38,16 @@ pub(crate) struct Copies {
 
 impl Hub {
     /// Whether one more message of `size` may be forwarded now.
-    pub fn has_room_to_forward(&self, copies: &Copies, size: usize) -> bool {
+    pub fn can_forward(&self, copies: &Copies, size: usize) -> bool {
         if self.notices.is_site() {
             let Copies { retained, log, retained_certificates, logged_certificates } = copies;
             let all = [retained, log, retained_certificates, logged_certificates];
             return all.iter().all(|it| it.len() + size <= BATCH_BYTES)
                 || all.iter().all(|it| it.is_empty());
         }
-        [Internal::Retained, Internal::Log].iter().all(|it| self.ingest.has_room(self.place(*it)))
+        [Internal::Retained, Internal::Log]
+            .iter()
+            .all(|it| self.ingest.has_capacity(self.internal_partition(*it)))
     }
 
     /// Returns whether the message gets an entry, which tells a later run that it was forwarded.
@@ -66,7 +68,9 @@ impl Hub {
                 self.notices.is_site(),
             ) {
                 (false, _) => {}
-                (true, false) => copy = Some(self.retain(incoming, from, Ticket::Nobody, written)),
+                (true, false) => {
+                    copy = Some(self.retain(incoming, from, AckToken::Untracked, written))
+                }
                 (true, true) => retained_record(incoming, from, written.wall_ms, |it| {
                     copies.retained.push(it.timestamp, Some(it.key), it.value, it.headers);
                 }),
@@ -88,28 +92,32 @@ impl Hub {
         }
         let (delivery, mut outputs) = self.outputs();
         let Some(entry) = delivery.publish(message, &mut outputs) else { return false };
-        self.push_entry((entry.bytes(), &headers), copy, Ticket::Nobody, clock);
+        self.push_entry((entry.bytes(), &headers), copy, AckToken::Untracked, clock);
         true
     }
 
     /// A mark for [`Hub::is_flushed`]: everything that has been logged and retained so far.
     pub fn flush_mark(&self) -> (i64, u64) {
-        (self.delivery.log_end(), self.ingest.pushed(self.place(Internal::Retained)))
+        (self.delivery.log_end(), self.ingest.pushed(self.internal_partition(Internal::Retained)))
     }
 
     pub fn is_flushed(&self, (log_end, retained): (i64, u64)) -> bool {
         self.delivery.log_durable() >= log_end.min(self.delivery.log_end())
-            && self.ingest.done(self.place(Internal::Retained)) >= retained
+            && self.ingest.done(self.internal_partition(Internal::Retained)) >= retained
     }
 
     /// Redelivers the commands from an offset onward to the clients of a lost gateway, which may
     /// include any client that has connected here since `since`.
-    pub fn clients_return(&mut self, from: i64, since: Option<std::time::Instant>) {
+    pub fn expect_returning_clients(&mut self, from: i64, since: Option<std::time::Instant>) {
         let new =
             self.connections.iter().filter(|(_, it)| since.is_none_or(|since| it.since() >= since));
         let new: Vec<_> = new.map(|(key, _)| key).collect();
         let (delivery, mut outputs) = self.outputs();
-        delivery.clients_return(from, |key| new.binary_search(&key).is_ok(), &mut outputs);
+        delivery.expect_returning_clients(
+            from,
+            |key| new.binary_search(&key).is_ok(),
+            &mut outputs,
+        );
     }
 }
 

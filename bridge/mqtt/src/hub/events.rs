@@ -16,7 +16,7 @@ impl Hub {
         if connection.has_ended() || connection.source().is_some() {
             return;
         }
-        let applicant = connection.take_applicant();
+        let identity = connection.take_claimed_identity();
         let (peer, since, now) = (connection.peer(), connection.since(), self.clock.now);
         let user = match &peer.principal {
             Principal::User(user) => Some(user.clone()),
@@ -31,16 +31,16 @@ impl Hub {
         }
         let why = match cause {
             // A client may disconnect before the delayed response to a wrong password.
-            _ if matches!(peer.login, Login::Wrong | Login::Refused) => WRONG.why,
-            Cause::Ended(refusal) => refusal.why,
+            _ if matches!(peer.login, Login::Failed | Login::Rejected) => WRONG.why,
+            Cause::Ended(rejection) => rejection.why,
             // Health checks connect and leave without sending anything.
-            _ if applicant.is_none() && connection.session().is_none() => return,
+            _ if identity.is_none() && connection.session().is_none() => return,
             Cause::Lost | Cause::Left => "it hung up before the gateway had accepted it",
             _ => return self.record((&client_id, user), event(now, cause)),
         };
         let mut user = user;
-        if let Some(applicant) = &applicant {
-            (client_id, user) = (applicant.client_id.clone(), user.or(applicant.user.as_deref()));
+        if let Some(identity) = &identity {
+            (client_id, user) = (identity.client_id.clone(), user.or(identity.user.as_deref()));
         }
         self.record((&client_id, user), event(now, Cause::Refused(why)));
     }

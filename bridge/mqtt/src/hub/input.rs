@@ -9,7 +9,7 @@ use super::{Hub, Step};
 use crate::clock::Clock;
 use crate::connection::oversize::Oversize;
 use crate::connection::{Blocked, OUTPUT_BYTES_MAX};
-use crate::packet::{Framed, Publish, Refusal, Version, frame, reason};
+use crate::packet::{Framed, MqttError, Publish, Version, frame, reason};
 use crate::slab::Key;
 use crate::topics::Internal;
 
@@ -32,10 +32,10 @@ impl Hub {
                 _ => return bytes.len(),
             }
             match self.next_packet(key, &bytes[used..], clock) {
-                Ok(Some((Step::Taken, len))) => used += len,
+                Ok(Some((Step::Handled, len))) => used += len,
                 Ok(Some((Step::Wait(why), _))) => self.connections.block(key, why),
                 Ok(None) => return used,
-                Err(refusal) => self.refuse(key, refusal, clock.now),
+                Err(rejection) => self.reject(key, rejection, clock.now),
             }
         }
     }
@@ -47,7 +47,7 @@ impl Hub {
         key: Key,
         bytes: &[u8],
         clock: Clock,
-    ) -> Result<Option<(Step, usize)>, Refusal> {
+    ) -> Result<Option<(Step, usize)>, MqttError> {
         let Some(connection) = self.connections.get(key) else { return Ok(None) };
         if let (Some(version), true) = (connection.version(), connection.has_oversize()) {
             return self.oversize(key, version, bytes, clock);
@@ -59,74 +59,74 @@ impl Hub {
         let (version, source) = (connection.version(), connection.source());
         if version.is_none() && first >> 4 != 1 {
             // Reject non-MQTT clients without waiting for a full packet.
-            return Err(Refusal::protocol("the first packet is not a CONNECT"));
+            return Err(MqttError::protocol("the first packet is not a CONNECT"));
         }
         let is_new = connection.is_new() && source.is_none();
         if is_new && version.is_some() && !matches!(first >> 4, 14 | 15) {
-            return Err(Refusal::protocol("an unexpected packet during authentication"));
+            return Err(MqttError::protocol("an unexpected packet during authentication"));
         }
         let before_login_max = connection.peer().bytes_max().map_or(u32::MAX, |max| max as u32);
         let bytes_max = self.settings.packet_bytes_max.min(before_login_max);
         match frame(bytes, bytes_max) {
-            Ok(Framed::Incomplete(whole)) => match self.connections.reserve_input(
+            Ok(Framed::Incomplete(total)) => match self.connections.reserve_input(
                 key,
-                whole,
+                total,
                 self.settings.memory.mqtt_input_bytes(),
             ) {
                 true => Ok(None),
                 false => Ok(Some((Step::Wait(Blocked::Memory), 0))),
             },
-            Ok(Framed::Whole { first, body, packet }) => {
+            Ok(Framed::Complete { first, body, packet }) => {
                 let step = match (version, source) {
                     (Some(version), _) if first >> 4 == 3 => {
                         self.publish(key, version, &Publish::parse(version, first, body)?, clock)
                     }
-                    (Some(version), Some(_)) if matches!(first >> 4, 4 | 5 | 7) => {
-                        self.republished(key, version, first, body, clock.now).map(|()| Step::Taken)
-                    }
+                    (Some(version), Some(_)) if matches!(first >> 4, 4 | 5 | 7) => self
+                        .republished(key, version, first, body, clock.now)
+                        .map(|()| Step::Handled),
                     (Some(version), Some(source)) => {
                         self.source_packet(key, source, version, first, body, clock.now)
                     }
                     _ => self.packet(key, version, first, body, packet, clock.now),
                 }?;
-                if step == Step::Taken {
+                if step == Step::Handled {
                     self.stats.traffic().packets_received += 1;
-                    self.release_room(key);
+                    self.release_input(key);
                 } else {
                     self.connections.hold_input(key, bytes.len());
                 }
                 Ok(Some((step, packet.len())))
             }
-            Err(refusal) => match version {
+            Err(rejection) => match version {
                 Some(version)
                     if (version != Version::V5 || source.is_some())
                         && first >> 4 == 3
-                        && refusal.reason == reason::PACKET_TOO_LARGE =>
+                        && rejection.reason == reason::PACKET_TOO_LARGE =>
                 {
-                    self.begin_oversize(key, version, bytes, refusal)
+                    self.start_oversize(key, version, bytes, rejection)
                 }
-                _ => Err(refusal),
+                _ => Err(rejection),
             },
         }
     }
 
-    /// Handles the header of an oversized PUBLISH. Returns `refusal` if the header alone exceeds
+    /// Handles the header of an oversized PUBLISH. Returns `rejection` if the header alone exceeds
     /// the limit.
-    fn begin_oversize(
+    fn start_oversize(
         &mut self,
         key: Key,
         version: Version,
         bytes: &[u8],
-        refusal: Refusal,
-    ) -> Result<Option<(Step, usize)>, Refusal> {
+        rejection: MqttError,
+    ) -> Result<Option<(Step, usize)>, MqttError> {
         let Some((oversize, len)) = Oversize::begin(version, bytes)? else {
             let endless = bytes.len() > self.settings.packet_bytes_max as usize;
-            return if endless { Err(refusal) } else { Ok(None) };
+            return if endless { Err(rejection) } else { Ok(None) };
         };
         if let Some(connection) = self.connections.get_mut(key) {
             connection.hold_oversize(Box::new(oversize));
         }
-        Ok(Some((Step::Taken, len)))
+        Ok(Some((Step::Handled, len)))
     }
 
     /// Continues with an oversized PUBLISH.
@@ -136,31 +136,31 @@ impl Hub {
         version: Version,
         bytes: &[u8],
         clock: Clock,
-    ) -> Result<Option<(Step, usize)>, Refusal> {
+    ) -> Result<Option<(Step, usize)>, MqttError> {
         let taken = self.connections.get_mut(key).and_then(|c| c.take_oversize());
         let Some(mut oversize) = taken else { return Ok(None) };
-        let (mut step, mut skipped) = (Step::Taken, 0);
-        let is_over = oversize.is_over();
-        if is_over {
+        let (mut step, mut skipped) = (Step::Handled, 0);
+        let is_complete = oversize.is_complete();
+        if is_complete {
             step = self.publish(key, version, &oversize.publish(version)?, clock)?;
-            self.stats.traffic().packets_received += u64::from(step == Step::Taken);
+            self.stats.traffic().packets_received += u64::from(step == Step::Handled);
         } else {
             skipped = oversize.skip(bytes);
         }
-        if (!is_over || step != Step::Taken)
+        if (!is_complete || step != Step::Handled)
             && let Some(connection) = self.connections.get_mut(key)
         {
             connection.hold_oversize(oversize);
         }
-        Ok((is_over || skipped > 0).then_some((step, skipped)))
+        Ok((is_complete || skipped > 0).then_some((step, skipped)))
     }
 
-    /// Returns the size limit of a connection's next read, given `kept` buffered bytes. It is small
-    /// if the input may need to wait for memory.
-    pub fn read_bytes_max(&self, key: Key, kept: usize) -> usize {
+    /// Returns the size limit of a connection's next read, given `buffered` buffered bytes. It is
+    /// small if the input may need to wait for memory.
+    pub fn read_bytes_max(&self, key: Key, buffered: usize) -> usize {
         const FEW: usize = 4 << 10;
         if let Some(max) = self.connections.get(key).and_then(|one| one.peer().bytes_max()) {
-            return max.saturating_sub(kept).max(1);
+            return max.saturating_sub(buffered).max(1);
         }
         let begun = self.connections.get(key).is_some_and(|c| c.reserved_bytes() > 0);
         let max = self.settings.memory.mqtt_input_bytes();
@@ -168,7 +168,7 @@ impl Hub {
     }
 
     /// Releases the input memory of a packet that has been handled or abandoned.
-    pub(super) fn release_room(&mut self, key: Key) {
+    pub(super) fn release_input(&mut self, key: Key) {
         if self.connections.release_input(key) {
             self.unblock();
         }
@@ -178,13 +178,13 @@ impl Hub {
     pub fn unblock(&mut self) {
         let window = usize::from(self.settings.receive_maximum) / 2;
         let has_memory = self.connections.offer_input(self.settings.memory.mqtt_input_bytes());
-        let stored = self.ingest.done(self.place(Internal::Sessions)) as u32;
+        let stored = self.ingest.done(self.internal_partition(Internal::Sessions)) as u32;
         self.connections.resume(|connection| match connection.blocked() {
             Some(Blocked::Closing(records)) => stored.wrapping_sub(records) as i32 >= 0,
-            Some(Blocked::Room(place)) => self.ingest.has_room_again(place),
+            Some(Blocked::Queue(partition)) => self.ingest.has_capacity_again(partition),
             Some(Blocked::Window) => connection.acks().len() <= window,
             Some(Blocked::Session) => connection.is_open(),
-            Some(Blocked::Rival) => !connection.is_connect_delayed(),
+            Some(Blocked::DuplicateId) => !connection.is_connect_delayed(),
             Some(Blocked::Subscription) => self.delivery.is_synced(connection.awaited_sync()),
             Some(Blocked::Memory) => has_memory,
             Some(Blocked::Will) => match connection.is_new() {

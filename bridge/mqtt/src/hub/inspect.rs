@@ -128,9 +128,9 @@ impl Hub {
         let with_session = with_session.filter_map(|id| Some((id, self.state_of(id)?)));
         let has_session = |state: State| !matches!(state, State::Refused | State::Disconnected);
         let recent =
-            self.stats.history().iter().filter_map(|(id, trail)| match self.state_of(id)? {
+            self.stats.history().iter().filter_map(|(id, history)| match self.state_of(id)? {
                 State::Connected => None,
-                _ if trail.is_refused() => Some((id, State::Refused)),
+                _ if history.is_refused() => Some((id, State::Refused)),
                 state => (state == State::Disconnected).then_some((id, state)),
             });
         with_session.filter(move |(_, state)| has_session(*state)).chain(recent)
@@ -162,8 +162,8 @@ impl Hub {
             (Some(it), _) => (it.owner.as_ref().map(|owner| &*owner.user), it.address),
             (None, State::Elsewhere) => (self.remote.owner(client_id).map(|it| &*it.user), None),
             (None, _) => {
-                let trail = self.stats.history().get(client_id);
-                (trail.and_then(|it| it.user()), trail.and_then(|it| it.address()))
+                let history = self.stats.history().get(client_id);
+                (history.and_then(|it| it.user()), history.and_then(|it| it.address()))
             }
         };
         (user.filter(|user| viewer.may_see_user(user)), address.map(|it| it.to_canonical()))
@@ -199,8 +199,8 @@ impl Hub {
         viewer: &Viewer,
         clock: Clock,
     ) -> Vec<devices::Event> {
-        let trail = self.stats.history().get(client_id);
-        let mut events: Vec<&Event> = trail.iter().flat_map(|trail| trail.events()).collect();
+        let history = self.stats.history().get(client_id);
+        let mut events: Vec<&Event> = history.iter().flat_map(|history| history.events()).collect();
         let open = connection.filter(|it| it.is_open());
         let start =
             open.map(|it| Event::new(it.since(), Cause::Connected, it.peer().address, None));
@@ -223,7 +223,9 @@ impl Hub {
 }
 
 fn describe_will(will: &Will, client_id: &str, viewer: &Viewer) -> Option<devices::Message> {
-    let Ok(Framed::Whole { first, body, .. }) = frame(&will.packet, u32::MAX) else { return None };
+    let Ok(Framed::Complete { first, body, .. }) = frame(&will.packet, u32::MAX) else {
+        return None;
+    };
     let (publish, mut properties) = (Publish::parse(will.version, first, body).ok()?, Vec::new());
     let message = Message::published((publish.topic, client_id), &publish, 0, &mut properties);
     let shown = devices::Message { timestamp: None, ..message.preview(PREVIEW_BYTES) };

@@ -3,12 +3,12 @@
 //!
 //! | login | event | next |
 //! |---|---|---|
-//! | unknown | a certificate, or no authentication is required | known |
-//! | unknown | CONNECT with a user name and password; the client waits | asked |
-//! | asked | the password is correct | right, or known if there were no recent failures |
-//! | asked | the password is wrong | wrong |
-//! | right | the delay after earlier failures has passed | known |
-//! | wrong | the same | refused |
+//! | not started | a certificate, or no authentication is required | complete |
+//! | not started | CONNECT with a user name and password; the client waits | checking |
+//! | checking | the password is correct | succeeded, or complete without recent failures |
+//! | checking | the password is wrong | failed |
+//! | succeeded | the delay after earlier failures has passed | complete |
+//! | failed | the same | rejected |
 //!
 //! A password check takes milliseconds, so checks run on background threads, a few at a time. An
 //! unknown user takes as long to reject as a wrong password. Waiting clients are looked up by key,
@@ -20,8 +20,8 @@ use crate::clock::earlier;
 use crate::connection::Blocked;
 use crate::connection::access::Access;
 use crate::connection::login::{Login, PROOF_BYTES_MAX};
-use crate::delivery::Guard;
-use crate::packet::{Connect, Password, Refusal, reason};
+use crate::delivery::Safeguard;
+use crate::packet::{Connect, MqttError, Password, reason};
 use crate::slab::Key;
 use std::collections::VecDeque;
 use std::net::IpAddr;
@@ -34,12 +34,12 @@ use weir_protocol::auth::{Client, Principal};
 /// Maximum number of concurrent password checks. Each occupies a CPU core.
 const CHECKS_MAX: usize = 2;
 
-pub(crate) const WRONG: Refusal =
-    Refusal::new(reason::BAD_USER_NAME_OR_PASSWORD, "its user name or password is wrong");
+pub(crate) const WRONG: MqttError =
+    MqttError::new(reason::BAD_USER_NAME_OR_PASSWORD, "its user name or password is wrong");
 
 /// A pending password check.
 #[derive(Debug)]
-pub(crate) struct Ask {
+pub(crate) struct PasswordCheck {
     pub connection: Key,
     pub user: Arc<str>,
     pub password: Password,
@@ -49,7 +49,7 @@ pub(crate) struct Ask {
 #[derive(Debug)]
 pub(super) struct Auth {
     access: Access,
-    asked: VecDeque<Ask>,
+    queue: VecDeque<PasswordCheck>,
     checks_count: usize,
     /// Whether the warning about unencrypted passwords has been logged.
     is_plain_logged: bool,
@@ -57,7 +57,7 @@ pub(super) struct Auth {
 
 impl Auth {
     pub fn new(access: Access) -> Auth {
-        Auth { access, asked: VecDeque::new(), checks_count: 0, is_plain_logged: false }
+        Auth { access, queue: VecDeque::new(), checks_count: 0, is_plain_logged: false }
     }
 
     pub fn access(&mut self) -> &mut Access {
@@ -68,11 +68,11 @@ impl Auth {
         self.access.authority()
     }
 
-    fn next(&mut self) -> Option<Ask> {
+    fn next(&mut self) -> Option<PasswordCheck> {
         if self.checks_count >= CHECKS_MAX {
             return None;
         }
-        let next = self.asked.pop_front()?;
+        let next = self.queue.pop_front()?;
         self.checks_count += 1;
         Some(next)
     }
@@ -85,7 +85,7 @@ impl Hub {
 
     /// Whether all clients must log in. This includes local ones, since remote clients may connect
     /// through a local proxy.
-    pub fn wants_logins(&self) -> bool {
+    pub fn requires_login(&self) -> bool {
         let rights = self.auth.authority().rights();
         !rights.lets_in(&Client { principal: &Principal::Anonymous, host: "" })
     }
@@ -95,69 +95,69 @@ impl Hub {
         let Some(connection) = self.connections.get_mut(key) else { return };
         let peer = connection.peer_mut();
         (peer.address, peer.is_encrypted) = (Some(address), admitted.tls.is_encrypted());
-        peer.place = admitted.place.map(Box::new);
+        peer.permit = admitted.place.map(Box::new);
         connection.socket_mut().start_tls(admitted.tls);
     }
 
     /// Authenticates a CONNECT. Returns `false` if the result is not known yet, in which case the
     /// packet is handled again later.
-    pub(crate) fn logs_in(
+    pub(crate) fn authenticate(
         &mut self,
         key: Key,
         connect: &Connect,
         now: Instant,
-    ) -> Result<bool, Refusal> {
+    ) -> Result<bool, MqttError> {
         let Some(connection) = self.connections.get_mut(key) else { return Ok(true) };
         match connection.peer().login {
-            Login::Known => return Ok(true),
-            Login::Asked | Login::Right | Login::Wrong => return Ok(false),
-            Login::Refused => return Err(WRONG),
-            Login::Unknown => {}
+            Login::Complete => return Ok(true),
+            Login::Checking | Login::Succeeded | Login::Failed => return Ok(false),
+            Login::Rejected => return Err(WRONG),
+            Login::NotStarted => {}
         }
         let rights = self.auth.access().rights();
-        let is_let_in = connection.peer().is_let_in(&rights);
+        let is_allowed_in = connection.peer().is_allowed_in(&rights);
         let user = connect.user.as_deref().filter(|user| !user.is_empty());
         match (user, &connect.password) {
             (Some(user), password) if rights.has_user(user) => match password {
                 Some(password) if (1..=PROOF_BYTES_MAX).contains(&password.0.len()) => {
-                    connection.peer_mut().login = Login::Asked;
+                    connection.peer_mut().login = Login::Checking;
                     let (user, password) = (user.into(), password.clone());
-                    self.auth.asked.push_back(Ask { connection: key, user, password });
-                    self.is_readable(key);
+                    self.auth.queue.push_back(PasswordCheck { connection: key, user, password });
+                    self.warn_if_unencrypted(key);
                 }
-                _ => _ = self.judged(key, user, false, now),
+                _ => _ = self.finish_login(key, user, false, now),
             },
             // If anonymous clients are allowed, an unknown user name counts as anonymous.
-            _ if is_let_in => {
-                connection.peer_mut().login = Login::Known;
+            _ if is_allowed_in => {
+                connection.peer_mut().login = Login::Complete;
                 return Ok(true);
             }
-            (Some(user), _) => _ = self.judged(key, user, false, now),
+            (Some(user), _) => _ = self.finish_login(key, user, false, now),
             (None, _) => {
-                return Err(Refusal::new(reason::NOT_AUTHORIZED, "authentication is required"));
+                return Err(MqttError::new(reason::NOT_AUTHORIZED, "authentication is required"));
             }
         }
         Ok(false)
     }
 
     /// Whether the session of a client identifier belongs to a user other than the connecting one.
-    pub(crate) fn is_of_another(&mut self, key: Key, client_id: &str) -> bool {
+    pub(crate) fn belongs_to_another_user(&mut self, key: Key, client_id: &str) -> bool {
         let rights = self.auth.access().rights();
         let session = self.sessions.of_client(client_id);
         let owner = session.map_or_else(|| self.remote.owner(client_id), |s| s.owner.as_ref());
         let Some(connection) = self.connections.get(key) else { return false };
         owner.is_some_and(|owner| {
             let user = Principal::User((*owner.user).into());
-            connection.peer().principal != user && owner.exists(&rights) && Guard::Owner.holds()
+            connection.peer().principal != user && owner.exists(&rights) && Safeguard::Owner.holds()
         })
     }
 
     /// Returns the next password to check. The result goes to [`Hub::checked`]. Checks for clients
     /// that have disconnected are skipped, since all devices retry repeatedly after a power cut.
-    pub fn next_login(&mut self) -> Option<Ask> {
-        while let Some(ask) = self.auth.next() {
-            if self.connections.get(ask.connection).is_some_and(|one| !one.has_ended()) {
-                return Some(ask);
+    pub fn next_login(&mut self) -> Option<PasswordCheck> {
+        while let Some(check) = self.auth.next() {
+            if self.connections.get(check.connection).is_some_and(|one| !one.has_ended()) {
+                return Some(check);
             }
             self.auth.checks_count -= 1;
         }
@@ -165,30 +165,36 @@ impl Hub {
     }
 
     /// Handles the result of a password check.
-    pub fn checked(&mut self, ask: &Ask, is_right: bool, now: Instant) {
+    pub fn checked(&mut self, check: &PasswordCheck, is_right: bool, now: Instant) {
         self.auth.checks_count -= 1;
-        let connection = self.connections.get_mut(ask.connection);
-        if connection.is_some_and(|one| one.peer().login == Login::Asked)
-            && self.judged(ask.connection, &ask.user, is_right, now)
+        let connection = self.connections.get_mut(check.connection);
+        if connection.is_some_and(|one| one.peer().login == Login::Checking)
+            && self.finish_login(check.connection, &check.user, is_right, now)
         {
-            self.connections.resume_from(ask.connection, Blocked::Login);
+            self.connections.resume_from(check.connection, Blocked::Login);
         }
     }
 
     /// Records the result of a login attempt. Returns `true` if the client is logged in
     /// immediately, and `false` if the response is delayed.
-    pub(crate) fn judged(&mut self, key: Key, user: &str, is_right: bool, now: Instant) -> bool {
+    pub(crate) fn finish_login(
+        &mut self,
+        key: Key,
+        user: &str,
+        is_right: bool,
+        now: Instant,
+    ) -> bool {
         let pending = self.auth.authority().pending();
         let Some(connection) = self.connections.get_mut(key) else { return false };
         let pause = pending.judged(connection.peer().address, user, is_right, now);
         if is_right {
-            connection.peer_mut().has_proved(user.into());
+            connection.peer_mut().log_in(user.into());
             if pause.is_zero() {
                 return true;
             }
-            connection.peer_mut().login = Login::Right;
+            connection.peer_mut().login = Login::Succeeded;
         } else {
-            connection.peer_mut().login = Login::Wrong;
+            connection.peer_mut().login = Login::Failed;
             connection.note_failed_user(user);
             let from = connection.peer().host();
             log::info!(
@@ -201,7 +207,7 @@ impl Hub {
     }
 
     /// Warns once that a password was sent without TLS.
-    fn is_readable(&mut self, key: Key) {
+    fn warn_if_unencrypted(&mut self, key: Key) {
         let Some(connection) = self.connections.get(key) else { return };
         let outside = connection.peer().address.filter(|one| !one.to_canonical().is_loopback());
         if let Some(address) = outside.filter(|_| !connection.peer().is_encrypted)
@@ -216,27 +222,27 @@ impl Hub {
 
     /// Disconnects the clients that changed permissions no longer allow. Returns whether the
     /// permissions have changed.
-    pub fn look_at_rights(&mut self, now: Instant) -> bool {
+    pub fn enforce_permissions(&mut self, now: Instant) -> bool {
         if !self.auth.access().has_changed() {
             return false;
         }
         let rights = self.auth.access().rights();
         let others = self.connections.iter_mut().filter(|(_, connection)| {
             let peer = connection.peer();
-            let is_known = matches!(peer.login, Login::Known | Login::Right);
-            is_known && !connection.has_ended() && !peer.is_let_in(&rights)
+            let is_known = matches!(peer.login, Login::Complete | Login::Succeeded);
+            is_known && !connection.has_ended() && !peer.is_allowed_in(&rights)
         });
-        let gone: Vec<Key> = others.map(|(key, _)| key).collect();
-        for key in gone {
+        let revoked: Vec<Key> = others.map(|(key, _)| key).collect();
+        for key in revoked {
             let why = "its user no longer exists, or authentication is now required";
-            self.refuse(key, Refusal::new(reason::NOT_AUTHORIZED, why), now);
+            self.reject(key, MqttError::new(reason::NOT_AUTHORIZED, why), now);
         }
         true
     }
 
     /// Resumes the logins whose delay has expired. Returns the time at which the next one does.
-    pub(crate) fn look_at_logins(&mut self, now: Instant) -> Option<Instant> {
-        let (mut next, mut over) = (None, Vec::new());
+    pub(crate) fn expire_login_delays(&mut self, now: Instant) -> Option<Instant> {
+        let (mut next, mut expired) = (None, Vec::new());
         for (key, connection) in self.connections.iter_mut() {
             let until = connection.login_delayed_until();
             if until.is_none_or(|until| until > now) {
@@ -245,13 +251,13 @@ impl Hub {
             }
             connection.end_login_delay();
             connection.peer_mut().login = match connection.peer().login {
-                Login::Right => Login::Known,
-                Login::Wrong => Login::Refused,
+                Login::Succeeded => Login::Complete,
+                Login::Failed => Login::Rejected,
                 _ => continue,
             };
-            over.push(key);
+            expired.push(key);
         }
-        over.into_iter().for_each(|key| self.connections.resume_from(key, Blocked::Login));
+        expired.into_iter().for_each(|key| self.connections.resume_from(key, Blocked::Login));
         next
     }
 }

@@ -7,7 +7,7 @@ use crate::connection::access::Viewer;
 use crate::devices::{Error, NewMessage, PUBLISHER, State, Stored};
 use crate::encoding::Form;
 use crate::history::Cause;
-use crate::ingest::{Record, Ticket};
+use crate::ingest::{AckToken, Record};
 use crate::packet::sparkplug::birth_of;
 use crate::packet::{Incoming, Properties, Publish, disconnect, is_reserved, reason};
 use crate::slab::Key;
@@ -52,7 +52,7 @@ impl Hub {
         let key = self.local_session_of(client_id)?.ok_or(Error::NoSession)?;
         let session = self.sessions.get(key).ok_or(Error::NoSession)?;
         let (name, connection) = (session.client_id.clone(), session.connection);
-        let is_persistent = session.lasts();
+        let is_persistent = session.is_persistent();
         log::info!("mqtt: {viewer} deletes the session of client {client_id:?}");
         connection.into_iter().for_each(|key| self.end_for_administrator(key));
         self.record_of((&name, None), Cause::SessionDeleted, None, None);
@@ -61,8 +61,12 @@ impl Hub {
             self.forget(key);
         }
         if is_persistent {
-            let place = self.place(Internal::Sessions);
-            self.sessions.note_ended(&name, self.ingest.pushed(place), self.ingest.done(place));
+            let partition = self.internal_partition(Internal::Sessions);
+            self.sessions.note_ended(
+                &name,
+                self.ingest.pushed(partition),
+                self.ingest.done(partition),
+            );
             self.trim_soon();
         }
         Ok(key)
@@ -74,15 +78,15 @@ impl Hub {
 
     /// Expedites the session records written so far, and returns their number.
     pub fn sessions_mark(&mut self) -> u64 {
-        let place = self.place(Internal::Sessions);
-        if self.ingest.done(place) < self.ingest.pushed(place) {
-            self.ingest.hurry(place);
+        let partition = self.internal_partition(Internal::Sessions);
+        if self.ingest.done(partition) < self.ingest.pushed(partition) {
+            self.ingest.expedite(partition);
         }
-        self.ingest.pushed(place)
+        self.ingest.pushed(partition)
     }
 
     pub fn are_sessions_durable(&self, mark: u64) -> bool {
-        self.ingest.done(self.place(Internal::Sessions)) >= mark
+        self.ingest.done(self.internal_partition(Internal::Sessions)) >= mark
     }
 
     /// Publishes a message as a device would. Returns its receipt and its destination, or `None` if
@@ -116,7 +120,8 @@ impl Hub {
             return Err(Error::Denied);
         }
         let bytes = self.batch_bytes(message, target.form);
-        let Some(bytes_max) = self.ingest.batch_bytes_max(target.place, bytes, clock.now) else {
+        let Some(bytes_max) = self.ingest.batch_bytes_max(target.partition, bytes, clock.now)
+        else {
             return Ok(None);
         };
         let stored = self.destination(target);
@@ -136,9 +141,9 @@ impl Hub {
             false => log::info!("mqtt: {viewer} publishes {} bytes to {topic:?}", payload.len()),
         }
         let receipt = self.connections.receipts().open();
-        let ticket = Ticket::Receipt(receipt);
+        let token = AckToken::Receipt(receipt);
         let storing =
-            Storing { target, publisher: PUBLISHER, identity: None, missing: None, ticket };
+            Storing { target, publisher: PUBLISHER, identity: None, missing: None, token };
         let records = self.push(message, storing, clock);
         self.connections.receipts().expect(receipt, records);
         Ok(Some((receipt, stored)))
@@ -158,8 +163,8 @@ impl Hub {
         log::info!("mqtt: {viewer} clears the retained message of {topic:?}");
         let (receipt, key) = (self.connections.receipts().open(), topic.as_bytes());
         let record = Record { timestamp: clock.wall_ms, key, value: None, headers: &[] };
-        let place = self.place(Internal::Retained);
-        self.ingest.push(place, &record, Ticket::Receipt(receipt), clock.now);
+        let partition = self.internal_partition(Internal::Retained);
+        self.ingest.push(partition, &record, AckToken::Receipt(receipt), clock.now);
         self.connections.receipts().expect(receipt, 1);
         Ok(receipt)
     }
@@ -209,7 +214,7 @@ impl Hub {
     }
 
     fn destination(&self, target: Target) -> Stored {
-        let (topic, partition) = self.ingest.name(target.place);
+        let (topic, partition) = self.ingest.name(target.partition);
         let is_dead_letter = target.form == Form::DeadLetter;
         let dead_letter = is_dead_letter.then(|| self.topics.encoder().reason().to_string());
         Stored { kafka_topic: topic.into(), partition, dead_letter }

@@ -1,9 +1,9 @@
 //! The MQTT broker without its I/O: bytes in, packets out, records to the log.
 //!
 //! One thread owns the hub. It passes bytes from sockets to [`Hub::bytes`], and results to the
-//! method that their [`Action`] names. Then it calls [`Hub::settle`], writes to the connections
-//! that have output, and performs the new actions. So acknowledgements that are ready together
-//! share a write.
+//! method that their [`Action`] names. Then it calls [`Hub::run_pending`], writes to the
+//! connections that have output, and performs the new actions. So acknowledgements that are ready
+//! together share a write.
 //!
 //! The hub only connects its components, each of which owns its state and never sees the hub.
 //!
@@ -67,13 +67,13 @@ use super::encoding::Encoder;
 use super::history::Cause;
 use super::notices::Notices;
 use super::packet::{
-    self, Packet, Refusal, Version, decode, disconnect, pingresp, reason, response,
+    self, MqttError, Packet, Version, decode, disconnect, pingresp, reason, response,
 };
 use super::session::sources::Sources;
 use super::session::{Release, RemoteSessions, Session, SessionRecord, SessionStore, Wills};
 use super::status::Counters;
 use super::topics::{Internal, TopicMap};
-use crate::ingest::{Ingest, PartitionHandle, Record, Ticket};
+use crate::ingest::{AckToken, Ingest, PartitionHandle, Record};
 use crate::rules::Rules;
 use crate::rules::settings;
 use crate::slab::Key;
@@ -120,7 +120,7 @@ pub(crate) struct Parts {
 /// The result of handling a valid packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
-    Taken,
+    Handled,
     Wait(Blocked),
 }
 
@@ -164,7 +164,7 @@ impl Hub {
     }
 
     /// Completes the work that recent events have made possible.
-    pub fn settle(&mut self, clock: Clock) {
+    pub fn run_pending(&mut self, clock: Clock) {
         self.clock = clock;
         if !self.wills.is_empty() {
             self.publish_wills(clock);
@@ -176,10 +176,10 @@ impl Hub {
         let claims_due = self.advance_claims();
         self.tick_by(claims_due);
         let (delivery, mut outputs) = self.outputs();
-        delivery.settle(&mut outputs);
-        self.keep_safe();
+        delivery.run_pending(&mut outputs);
+        self.run_safekeeping();
         self.collect_unwritten();
-        self.tick_by(self.upkeep_deadline());
+        self.tick_by(self.maintenance_deadline());
         let (counters, counts) = (self.stats.counters(), self.delivery.counts());
         for (counter, value) in [
             (&counters.sessions, self.sessions.persistent_count() as u64),
@@ -205,8 +205,8 @@ impl Hub {
         self.tick_before = earlier(self.tick_before, when);
     }
 
-    fn place(&self, topic: Internal) -> PartitionHandle {
-        self.topics.place(topic, &self.ingest)
+    fn internal_partition(&self, topic: Internal) -> PartitionHandle {
+        self.topics.internal_partition(topic, &self.ingest)
     }
 
     fn outputs(&mut self) -> (&mut Delivery, Outputs<'_>) {
@@ -223,17 +223,18 @@ impl Hub {
         body: &[u8],
         packet: &[u8],
         now: Instant,
-    ) -> Result<Step, Refusal> {
-        let packet = decode(version, first, body, packet).map_err(|(answer_in, refusal)| {
-            if let Some(connection) = self.connections.get_mut(key) {
-                connection.assume_version(answer_in);
-            }
-            refusal
-        })?;
+    ) -> Result<Step, MqttError> {
+        let packet =
+            decode(version, first, body, packet).map_err(|(response_version, rejection)| {
+                if let Some(connection) = self.connections.get_mut(key) {
+                    connection.assume_version(response_version);
+                }
+                rejection
+            })?;
         let version = version.unwrap_or(Version::V4);
         match packet {
             Packet::Connect(connect) => return self.connect(key, *connect, now),
-            Packet::Auth(auth) => return self.authenticates(key, &auth, now),
+            Packet::Auth(auth) => return self.handle_auth(key, &auth, now),
             Packet::PubRel { packet_identifier } => self.release(key, version, packet_identifier),
             Packet::Acknowledgement(what) => self.acknowledged(key, version, what, now),
             Packet::PingReq => pingresp(self.output(key)),
@@ -247,7 +248,7 @@ impl Hub {
                 self.disconnected(key, with_will, session_expiry, now)?;
             }
         }
-        Ok(Step::Taken)
+        Ok(Step::Handled)
     }
 
     /// Returns a connection's output buffer, and counts one packet as sent.
@@ -259,25 +260,25 @@ impl Hub {
 
     /// Ends a connection because of an error, and sends the reason code if the protocol version
     /// allows it.
-    pub fn refuse(&mut self, key: Key, refusal: Refusal, now: Instant) {
+    pub fn reject(&mut self, key: Key, rejection: MqttError, now: Instant) {
         let Some(connection) = self.connections.get(key) else { return };
         if let Some(source) = connection.source() {
-            self.sources.fail(source, refusal.why.into());
+            self.sources.fail(source, rejection.why.into());
             return self.end(key, now);
         }
         let (version, client) = (connection.version(), connection.client_id().clone());
         let new = connection.is_new();
         let host = connection.peer().host();
-        log::info!("mqtt: client \"{client}\" from {host} is refused: {}", refusal.why);
+        log::info!("mqtt: client \"{client}\" from {host} is refused: {}", rejection.why);
         self.stats.counters().refused.fetch_add(1, Relaxed);
         match version {
-            Some(version) if new && refusal.reason != 0 => {
-                packet::connack(version, Err(refusal.reason), self.output(key));
+            Some(version) if new && rejection.reason != 0 => {
+                packet::connack(version, Err(rejection.reason), self.output(key));
             }
-            Some(version) if !new => disconnect(version, refusal.reason, self.output(key)),
+            Some(version) if !new => disconnect(version, rejection.reason, self.output(key)),
             _ => {}
         }
-        self.end_because(key, Cause::Ended(refusal), now);
+        self.end_because(key, Cause::Ended(rejection), now);
     }
 
     /// Handles a PUBREL by forgetting its packet identifier, durably if the session is persistent.
@@ -285,7 +286,7 @@ impl Hub {
         let session_key = self.connections.get(key).and_then(|connection| connection.session());
         let Some(session) = session_key.and_then(|key| self.sessions.get_mut(key)) else { return };
         let known = session.open.remove(&packet_identifier).is_some();
-        if known && session.lasts() {
+        if known && session.is_persistent() {
             let version = session.next_version();
             session.releases.push_back((version, Release::Pubcomp(packet_identifier)));
             self.sessions.mark_dirty(session_key);
@@ -322,8 +323,9 @@ impl Hub {
 
     /// Whether all of this gateway's notices are durable.
     pub fn are_notices_stored(&self) -> bool {
-        let place = self.place(Internal::Notices);
-        !self.notices.has_unwritten() && self.ingest.done(place) == self.ingest.pushed(place)
+        let partition = self.internal_partition(Internal::Notices);
+        !self.notices.has_unwritten()
+            && self.ingest.done(partition) == self.ingest.pushed(partition)
     }
 
     /// Produces the records of the sessions and notices that have changed. Call it before a request
@@ -337,8 +339,8 @@ impl Hub {
             let (version, subscriber) = (session.written, session.subscriber);
             let (client_id, epoch) = (session.client_id.clone(), session.epoch);
             let record = self.sessions.get(key).map(|session| self.session_record(session));
-            let ticket = Ticket::Session { session: key, version };
-            self.push_record(&client_id, record.as_ref(), epoch, &[], ticket, clock);
+            let token = AckToken::Session { session: key, version };
+            self.push_record(&client_id, record.as_ref(), epoch, &[], token, clock);
             let Some(subscriber) = subscriber else { continue };
             self.delivery.record_written(subscriber, version);
             if self.delivery.is_ahead_of_log(subscriber) {
@@ -346,42 +348,46 @@ impl Hub {
             }
         }
         for (key, value) in self.notices.take_unwritten() {
-            let (place, retained) = (self.place(Internal::Notices), self.place(Internal::Retained));
+            let (partition, retained) = (
+                self.internal_partition(Internal::Notices),
+                self.internal_partition(Internal::Retained),
+            );
             let (key, value) = (key.as_bytes(), value.as_deref());
             let record = Record { timestamp: clock.wall_ms, key, value, headers: &[] };
-            self.ingest.hurry(place);
+            self.ingest.expedite(partition);
             // A retained message without an entry must be stored before a new filter is
             // acknowledged, or that subscription would get neither.
             match self.notices.is_site()
                 && self.ingest.done(retained) < self.ingest.pushed(retained)
             {
-                true => self.ingest.push_behind(
+                true => self.ingest.push_after(
                     retained,
                     false,
-                    place,
+                    partition,
                     &record,
-                    Ticket::Nobody,
+                    AckToken::Untracked,
                     clock.now,
                 ),
-                false => self.ingest.push(place, &record, Ticket::Nobody, clock.now),
+                false => self.ingest.push(partition, &record, AckToken::Untracked, clock.now),
             }
         }
     }
 
     /// Builds the record of a session's current state.
     fn session_record(&self, session: &Session) -> SessionRecord {
-        let log = self.place(Internal::Log);
-        let end = |place: PartitionHandle| {
-            let (topic, index) = self.ingest.name(place);
-            let read = if place == log { self.delivery.log_durable() } else { 0 };
+        let log = self.internal_partition(Internal::Log);
+        let end = |partition: PartitionHandle| {
+            let (topic, index) = self.ingest.name(partition);
+            let read = if partition == log { self.delivery.log_durable() } else { 0 };
             // On a site, an entry can be read before the response to its own request arrives.
-            let is_answered = self.ingest.done(place) == self.ingest.pushed(place);
-            (topic, index, self.ingest.end(place).max(if is_answered { read } else { 0 }))
+            let is_answered = self.ingest.done(partition) == self.ingest.pushed(partition);
+            (topic, index, self.ingest.end(partition).max(if is_answered { read } else { 0 }))
         };
-        let subscriber = session.subscriber.filter(|_| session.lasts());
+        let subscriber = session.subscriber.filter(|_| session.is_persistent());
         let subscriber = subscriber.and_then(|one| self.delivery.record(one)).map(Box::new);
-        let places = session.positions.iter().map(|it| it.place).filter(|place| *place != log);
-        let ids = places.map(|it| (self.ingest.name(it).0.into(), self.ingest.topic_id(it).0));
+        let partitions =
+            session.positions.iter().map(|it| it.partition).filter(|partition| *partition != log);
+        let ids = partitions.map(|it| (self.ingest.name(it).0.into(), self.ingest.topic_id(it).0));
         let topic_ids = Vec::from_iter(BTreeMap::from_iter(ids));
         SessionRecord { subscriber, topic_ids, ..session.record(end) }
     }

@@ -3,8 +3,8 @@
 use super::Hub;
 use crate::clock::Clock;
 use crate::delivery::LOG;
-use crate::ingest::{LeftOut, NotAnAnswer, Outcome, Ticket};
-use crate::packet::{Refusal, pubrel, reason, response};
+use crate::ingest::{AckToken, LeftOut, Outcome, UnexpectedResponse};
+use crate::packet::{MqttError, pubrel, reason, response};
 use crate::session::Release;
 use crate::slab::Key;
 use std::sync::atomic::Ordering::Relaxed;
@@ -14,18 +14,23 @@ use weir_protocol::wire::Frame;
 
 impl Hub {
     /// Handles a broker's Produce response.
-    pub fn reply(&mut self, broker: usize, frame: Frame, clock: Clock) -> Result<(), NotAnAnswer> {
+    pub fn reply(
+        &mut self,
+        broker: usize,
+        frame: Frame,
+        clock: Clock,
+    ) -> Result<(), UnexpectedResponse> {
         self.clock = clock;
         let mut done = Vec::new();
-        let answer = self.ingest.reply(broker, frame, clock.now, &mut done)?;
-        self.connections.set_answered(clock.now);
-        self.log_answered();
-        for (since, records) in answer.durable {
+        let result = self.ingest.reply(broker, frame, clock.now, &mut done)?;
+        self.connections.note_response(clock.now);
+        self.note_log_progress();
+        for (since, records) in result.durable {
             self.stats
                 .counters()
                 .durable(clock.now.saturating_duration_since(since), records as u64);
         }
-        for LeftOut { mqtt_topic, bytes, topic } in answer.left_out {
+        for LeftOut { mqtt_topic, bytes, topic } in result.left_out {
             if topic == LOG {
                 weir_protocol::limit_reached!(
                     "mqtt: a message of {bytes} bytes is too large for the delivery log, so only \
@@ -36,35 +41,35 @@ impl Hub {
             let limit = format!("max.message.bytes of topic {topic}");
             self.stats.left_out(&mqtt_topic, bytes, &limit, clock.now);
         }
-        for (ticket, outcome) in done {
-            self.outcome(ticket, outcome, clock.now);
+        for (token, outcome) in done {
+            self.outcome(token, outcome, clock.now);
         }
         self.publish_wills(clock);
         self.unblock();
         Ok(())
     }
 
-    fn outcome(&mut self, ticket: Ticket, outcome: Outcome, now: Instant) {
-        let refused = match outcome {
+    fn outcome(&mut self, token: AckToken, outcome: Outcome, now: Instant) {
+        let rejected = match outcome {
             Outcome::Durable => None,
-            Outcome::Refused(error) => {
+            Outcome::Rejected(error) => {
                 self.stats.counters().publishes_refused.fetch_add(1, Relaxed);
                 Some(reason_of(error))
             }
         };
-        match ticket {
-            Ticket::Nobody | Ticket::Lazy => {}
-            Ticket::Publish { connection, number, .. } => {
-                self.answer_or_end(connection, number, refused, now);
+        match token {
+            AckToken::Untracked | AckToken::Lazy => {}
+            AckToken::Publish { connection, number, .. } => {
+                self.acknowledge_or_end(connection, number, rejected, now);
             }
-            Ticket::Exactly { session, packet_identifier, .. } => {
-                self.exactly_done(session, packet_identifier, refused, now);
+            AckToken::ExactlyOnce { session, packet_identifier, .. } => {
+                self.complete_exchange(session, packet_identifier, rejected, now);
             }
-            Ticket::Session { session, version } => match refused {
+            AckToken::Session { session, version } => match rejected {
                 None => self.session_durable(session, version),
-                Some(_) => self.session_refused(session, now),
+                Some(_) => self.session_rejected(session, now),
             },
-            Ticket::Will { session } => match refused {
+            AckToken::Will { session } => match rejected {
                 None => self.will_durable(session),
                 Some(reason) => {
                     log::warn!("mqtt: the log has refused a will: reason {reason:#04x}");
@@ -72,11 +77,11 @@ impl Hub {
                     session.into_iter().for_each(|one| self.wills.finished(&one.client_id));
                 }
             },
-            Ticket::Receipt(receipt) => {
-                let error = if let Outcome::Refused(error) = outcome { Some(error) } else { None };
+            AckToken::Receipt(receipt) => {
+                let error = if let Outcome::Rejected(error) = outcome { Some(error) } else { None };
                 self.connections.receipts().on_outcome(receipt, error);
             }
-            Ticket::Source { connection } => match refused {
+            AckToken::Source { connection } => match rejected {
                 None => self.source_durable(connection),
                 Some(_) => self.end(connection, now),
             },
@@ -85,50 +90,50 @@ impl Hub {
 
     /// Acknowledges a publish. If its record was rejected, ends the connection instead, so that the
     /// client resends it.
-    fn answer_or_end(&mut self, key: Key, number: u32, refused: Option<u8>, now: Instant) {
-        match refused {
-            None => self.answer(key, number),
+    fn acknowledge_or_end(&mut self, key: Key, number: u32, rejected: Option<u8>, now: Instant) {
+        match rejected {
+            None => self.acknowledge(key, number),
             Some(reason) => {
-                self.refuse(key, Refusal::new(reason, "the log rejected its record"), now);
+                self.reject(key, MqttError::new(reason, "the log rejected its record"), now);
             }
         }
     }
 
     /// Notes that a record of a publish is durable, and sends the acknowledgements that are due.
-    pub(super) fn answer(&mut self, key: Key, number: u32) {
-        let answers = self.connections.answer(key, number);
-        if answers == 0 {
+    pub(super) fn acknowledge(&mut self, key: Key, number: u32) {
+        let count = self.connections.acknowledge(key, number);
+        if count == 0 {
             return;
         }
         if let Some(source) = self.connections.get(key).and_then(|it| it.source()) {
-            self.stats.counters().source(source, |status| status.acks += answers);
+            self.stats.counters().source(source, |status| status.acks += count);
         }
-        self.stats.counters().acks.add(answers);
-        self.stats.traffic().packets_sent += answers;
+        self.stats.counters().acks.add(count);
+        self.stats.traffic().packets_sent += count;
     }
 
-    pub(super) fn exactly_done(
+    pub(super) fn complete_exchange(
         &mut self,
         session_key: Key,
         packet_identifier: u16,
-        refused: Option<u8>,
+        rejected: Option<u8>,
         now: Instant,
     ) {
         let Some(session) = self.sessions.get_mut(session_key) else { return };
         let Some(exchange) = session.open.get_mut(&packet_identifier) else { return };
         exchange.pending = exchange.pending.saturating_sub(1);
-        if exchange.pending > 0 && refused.is_none() {
+        if exchange.pending > 0 && rejected.is_none() {
             return;
         }
         exchange.missing = None;
         let waiting = exchange.waiting.take();
-        if refused.is_some() {
+        if rejected.is_some() {
             session.open.remove(&packet_identifier);
         }
         if let Some((connection, number)) = waiting {
-            self.answer_or_end(connection, number, refused, now);
+            self.acknowledge_or_end(connection, number, rejected, now);
         }
-        self.come_to_rest(Some(session_key));
+        self.clear_idle_positions(Some(session_key));
     }
 
     fn session_durable(&mut self, session_key: Key, version: u32) {
@@ -172,11 +177,11 @@ impl Hub {
 
     /// Disconnects a client whose session record was rejected, since its session cannot be
     /// persisted.
-    fn session_refused(&mut self, session_key: Key, now: Instant) {
+    fn session_rejected(&mut self, session_key: Key, now: Instant) {
         let connection = self.sessions.get(session_key).and_then(|session| session.connection);
         if let Some(key) = connection {
             let reason = reason::IMPLEMENTATION_SPECIFIC_ERROR;
-            self.refuse(key, Refusal::new(reason, "the log rejected its session"), now);
+            self.reject(key, MqttError::new(reason, "the log rejected its session"), now);
         }
     }
 }

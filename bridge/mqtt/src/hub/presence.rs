@@ -7,7 +7,7 @@
 use super::Hub;
 use crate::clock::{Clock, earlier};
 use crate::connection::access::Owner;
-use crate::ingest::Ticket;
+use crate::ingest::AckToken;
 use crate::slab::Key;
 use std::time::{Duration, Instant};
 use weir_client::headers;
@@ -52,14 +52,14 @@ impl Hub {
         }
         for (client_id, user) in due {
             let here = [(headers::CLIENT_HERE, Some(user.as_bytes()))];
-            self.push_record(&client_id, None, 0, &here, Ticket::Nobody, clock);
+            self.push_record(&client_id, None, 0, &here, AckToken::Untracked, clock);
         }
         next
     }
 
     /// Ends the connection of a client that another gateway has announced, unless it is too young
     /// to be the older one or belongs to another user. A stored session moves by a claim instead.
-    pub(super) fn client_is_at(&mut self, client_id: &str, (node, user): (NodeId, &str)) {
+    pub(super) fn client_announced(&mut self, client_id: &str, (node, user): (NodeId, &str)) {
         let (rights, now) = (self.auth.access().rights(), self.clock.now);
         let Some(session) = self.sessions.of_client(client_id).filter(|it| !it.stored) else {
             return;

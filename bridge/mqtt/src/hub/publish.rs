@@ -4,9 +4,9 @@ use super::store::Storing;
 use super::{Hub, Step};
 use crate::clock::Clock;
 use crate::connection::Blocked;
-use crate::delivery::Guard;
-use crate::ingest::{PartitionHandle, Ticket, TopicNumber};
-use crate::packet::{Incoming, Publish, Refusal, Version, is_reserved, reason, response};
+use crate::delivery::Safeguard;
+use crate::ingest::{AckToken, PartitionHandle, TopicNumber};
+use crate::packet::{Incoming, MqttError, Publish, Version, is_reserved, reason, response};
 use crate::session::{Exchange, Position, Session, exchange};
 use crate::slab::Key;
 use crate::topics::{Internal, Target};
@@ -17,7 +17,7 @@ use weir_protocol::auth::{MqttAction, Principal};
 
 /// A client that publishes within this time of an acknowledgement is assumed to have waited for it,
 /// so its record is sent without delay.
-pub(super) const AT_ONCE: Duration = Duration::from_millis(1);
+pub(super) const REACTION_TIME: Duration = Duration::from_millis(1);
 
 impl Hub {
     /// Handles a PUBLISH.
@@ -27,7 +27,7 @@ impl Hub {
         version: Version,
         publish: &Publish,
         clock: Clock,
-    ) -> Result<Step, Refusal> {
+    ) -> Result<Step, MqttError> {
         let named = self.alias(key, publish)?;
         let topic = named.as_deref().unwrap_or(publish.topic);
         let source = self.connections.get(key).and_then(|connection| connection.source());
@@ -36,19 +36,19 @@ impl Hub {
         if let Some(wait) = self.window(key, version, publish)? {
             return Ok(wait);
         }
-        if publish.qos == 2 && self.repeated(key, publish) {
-            return Ok(Step::Taken);
+        if publish.qos == 2 && self.is_duplicate(key, publish) {
+            return Ok(Step::Handled);
         }
         if is_reserved(topic) && source.is_none() {
             let may =
-                self.may_publish(key, topic, publish) && self.tells_sys(topic, publish.payload);
+                self.may_publish(key, topic, publish) && self.publish_sys(topic, publish.payload);
             if !may {
                 self.record_denial(key, "Publish to a reserved topic denied", topic);
             }
-            self.answer_at_once(key, version, publish, may);
-            return Ok(Step::Taken);
+            self.acknowledge_unstored(key, version, publish, may);
+            return Ok(Step::Handled);
         }
-        if Guard::Publish.holds() && !self.may_publish(key, topic, publish) {
+        if Safeguard::Publish.holds() && !self.may_publish(key, topic, publish) {
             return Ok(self.deny(key, version, topic, publish));
         }
         let unretained = Publish { retain: false, ..*publish };
@@ -57,7 +57,7 @@ impl Hub {
         } else if version == Version::V5 && publish.qos > 0 && source.is_none() {
             self.record_denial(key, "Publish rejected: too many retained topics", topic);
             self.reject_over_quota(key, publish);
-            return Ok(Step::Taken);
+            return Ok(Step::Handled);
         } else {
             &unretained
         };
@@ -72,8 +72,8 @@ impl Hub {
         topic: &str,
         publish: &Publish,
         clock: Clock,
-    ) -> Result<Step, Refusal> {
-        let Some(connection) = self.connections.get(key) else { return Ok(Step::Taken) };
+    ) -> Result<Step, MqttError> {
+        let Some(connection) = self.connections.get(key) else { return Ok(Step::Handled) };
         let source = connection.source();
         if !self.wills.is_empty() {
             let client_id = connection.client_id().clone();
@@ -82,9 +82,9 @@ impl Hub {
                 return Ok(Step::Wait(Blocked::Will));
             }
         }
-        let Some(connection) = self.connections.get(key) else { return Ok(Step::Taken) };
+        let Some(connection) = self.connections.get(key) else { return Ok(Step::Handled) };
         if source.is_some() && publish.qos == 2 {
-            return Err(Refusal::protocol("a QoS 2 message for a subscription with QoS 1"));
+            return Err(MqttError::protocol("a QoS 2 message for a subscription with QoS 1"));
         }
         let client_id = connection.client_id().clone();
         let user = match &connection.peer().principal {
@@ -97,56 +97,58 @@ impl Hub {
             Ok(target) if !self.may_divert(key, target) => {
                 return Ok(self.deny(key, version, topic, publish));
             }
-            Ok(Target { place, .. })
-                if is_lazy && self.ingest.is_saturated(place)
+            Ok(Target { partition, .. })
+                if is_lazy && self.ingest.is_saturated(partition)
                     || self.ingest.is_busy_for(publish.payload.len()) =>
             {
-                return Ok(Step::Wait(Blocked::Room(place)));
+                return Ok(Step::Wait(Blocked::Queue(partition)));
             }
             Ok(target) => target,
             Err(why) => return Ok(Step::Wait(why)),
         };
         let of_source = source.map(|_| super::republish::session_name(&client_id));
         let publisher = of_source.as_deref().unwrap_or(&client_id);
-        let ticket = if is_lazy { Ticket::Lazy } else { Ticket::Nobody };
-        let storing = Storing { target, publisher, identity: None, missing: None, ticket };
+        let token = if is_lazy { AckToken::Lazy } else { AckToken::Untracked };
+        let storing = Storing { target, publisher, identity: None, missing: None, token };
         match publish.qos {
             0 => _ = self.push(&message, storing, clock),
             1 => self.at_least_once(key, &message, storing, clock),
-            _ => return Ok(self.exactly(key, &message, storing, clock)),
+            _ => return Ok(self.exactly_once(key, &message, storing, clock)),
         }
         if let Some(source) = source {
             self.stats.counters().source(source, |status| status.messages += 1);
         }
-        Ok(Step::Taken)
+        Ok(Step::Handled)
     }
 
     fn at_least_once(&mut self, key: Key, message: &Incoming, storing: Storing, clock: Clock) {
         let Some(connection) = self.connections.get_mut(key) else { return };
         let number =
             connection.acks_mut().push(response::PUBACK, message.publish.packet_identifier);
-        if connection.acks().sent_within(AT_ONCE, clock.now) {
-            self.ingest.hurry(storing.target.place);
-            self.ingest.hurry(self.place(Internal::Log));
+        if connection.acks().sent_within(REACTION_TIME, clock.now) {
+            self.ingest.expedite(storing.target.partition);
+            self.ingest.expedite(self.internal_partition(Internal::Log));
         }
-        let ticket = Ticket::Publish { connection: key, number };
-        let records = self.push(message, Storing { ticket, ..storing }, clock);
+        let token = AckToken::Publish { connection: key, number };
+        let records = self.push(message, Storing { token, ..storing }, clock);
         if let Some(connection) = self.connections.get_mut(key) {
             connection.acks_mut().set_records(number, records);
         }
     }
 
     /// Resolves or defines a topic alias. Returns `None` if the packet names its topic.
-    fn alias(&mut self, key: Key, publish: &Publish) -> Result<Option<Rc<str>>, Refusal> {
+    fn alias(&mut self, key: Key, publish: &Publish) -> Result<Option<Rc<str>>, MqttError> {
         let Some(alias) = publish.alias else { return Ok(None) };
         if alias > self.settings.topic_alias_maximum {
             let why = "a topic alias exceeds the Topic Alias Maximum";
-            return Err(Refusal::new(reason::TOPIC_ALIAS_INVALID, why));
+            return Err(MqttError::new(reason::TOPIC_ALIAS_INVALID, why));
         }
         let Some(connection) = self.connections.get_mut(key) else { return Ok(None) };
         if publish.topic.is_empty() {
             let known = connection.incoming_alias(alias);
-            return known.map(Some).ok_or(Refusal::protocol("a topic alias has not been defined"));
+            return known
+                .map(Some)
+                .ok_or(MqttError::protocol("a topic alias has not been defined"));
         }
         connection.define_incoming_alias(alias, publish.topic);
         Ok(None)
@@ -160,37 +162,37 @@ impl Hub {
     /// Whether the client may publish to the topic that its message is diverted to, if it is
     /// diverted.
     fn may_divert(&mut self, key: Key, target: Target) -> bool {
-        let topic = target.is_redirected().then(|| self.ingest.name(target.place).0);
+        let topic = target.is_redirected().then(|| self.ingest.name(target.partition).0);
         let access = self.auth.access();
         let both = self.connections.get(key).zip(topic);
         both.is_none_or(|(one, topic)| access.allows_stored(one, MqttAction::Publish, topic))
     }
 
     pub(super) fn diverted_to(&self, target: Target) -> Option<&str> {
-        target.is_redirected().then(|| self.ingest.name(target.place).0)
+        target.is_redirected().then(|| self.ingest.name(target.partition).0)
     }
 
     fn deny(&mut self, key: Key, version: Version, topic: &str, publish: &Publish) -> Step {
         self.record_denial(key, "Publish denied by the ACLs", topic);
         self.stats.counters().publishes_denied.fetch_add(1, Relaxed);
-        self.answer_at_once(key, version, publish, false);
-        Step::Taken
+        self.acknowledge_unstored(key, version, publish, false);
+        Step::Handled
     }
 
     /// Acknowledges a publish that is not stored.
-    fn answer_at_once(&mut self, key: Key, version: Version, publish: &Publish, may: bool) {
+    fn acknowledge_unstored(&mut self, key: Key, version: Version, publish: &Publish, may: bool) {
         self.stats.counters().publishes_refused.fetch_add(u64::from(!may), Relaxed);
-        let answer = match publish.qos {
+        let kind = match publish.qos {
             0 => return,
             1 => response::PUBACK,
             _ => response::PUBREC,
         };
         let Some(connection) = self.connections.get_mut(key) else { return };
         // MQTT 3.1.1 has no negative acknowledgement.
-        let says_no = !may && version == Version::V5;
-        let reason = if says_no { reason::NOT_AUTHORIZED } else { reason::SUCCESS };
-        let number = connection.acks_mut().push_unstored(answer, publish.packet_identifier, reason);
-        self.answer(key, number);
+        let is_denied = !may && version == Version::V5;
+        let reason = if is_denied { reason::NOT_AUTHORIZED } else { reason::SUCCESS };
+        let number = connection.acks_mut().push_unstored(kind, publish.packet_identifier, reason);
+        self.acknowledge(key, number);
     }
 
     /// Enforces the limit on publishes in flight. Exceeding it is an error in MQTT 5. In 3.1.1 the
@@ -200,7 +202,7 @@ impl Hub {
         key: Key,
         version: Version,
         publish: &Publish,
-    ) -> Result<Option<Step>, Refusal> {
+    ) -> Result<Option<Step>, MqttError> {
         let window = usize::from(self.settings.receive_maximum);
         let Some(connection) = self.connections.get(key) else { return Ok(None) };
         let open = match connection.session().and_then(|session| self.sessions.get(session)) {
@@ -222,13 +224,13 @@ impl Hub {
         }
         if version == Version::V5 || !full {
             let why = "more publishes are in flight than Receive Maximum allows";
-            return Err(Refusal::new(reason::RECEIVE_MAXIMUM_EXCEEDED, why));
+            return Err(MqttError::new(reason::RECEIVE_MAXIMUM_EXCEEDED, why));
         }
         Ok(Some(Step::Wait(Blocked::Window)))
     }
 
     /// Whether a QoS 2 publish is a duplicate. If so, its PUBREC is sent again.
-    fn repeated(&mut self, key: Key, publish: &Publish) -> bool {
+    fn is_duplicate(&mut self, key: Key, publish: &Publish) -> bool {
         let Some(connection) = self.connections.get_mut(key) else { return false };
         let (session_key, identifier) = (connection.session(), publish.packet_identifier);
         let is_from_backup = self.sessions.is_from_backup();
@@ -250,7 +252,7 @@ impl Hub {
         self.stats.counters().duplicates.fetch_add(1, Relaxed);
         let number = connection.acks_mut().push(response::PUBREC, identifier);
         if exchange.pending == 0 {
-            self.answer(key, number);
+            self.acknowledge(key, number);
         } else {
             exchange.waiting = Some((key, number));
         }
@@ -259,24 +261,31 @@ impl Hub {
 
     /// Stores a QoS 2 publish, or the part of it that was lost in a power cut. The session tracks
     /// the exchange, and the records carry its identity.
-    fn exactly(&mut self, key: Key, message: &Incoming, storing: Storing, clock: Clock) -> Step {
+    fn exactly_once(
+        &mut self,
+        key: Key,
+        message: &Incoming,
+        storing: Storing,
+        clock: Clock,
+    ) -> Step {
         let Some(session_key) = self.connections.get(key).and_then(|it| it.session()) else {
-            return Step::Taken;
+            return Step::Handled;
         };
-        let lasts = self.sessions.get(session_key).is_some_and(|session| session.lasts());
-        if lasts && !self.has_positions(session_key, storing.target.place) {
+        let is_persistent =
+            self.sessions.get(session_key).is_some_and(|session| session.is_persistent());
+        if is_persistent && !self.has_positions(session_key, storing.target.partition) {
             return Step::Wait(Blocked::Session);
         }
         let both = self.sessions.get_mut(session_key).zip(self.connections.get_mut(key));
-        let Some((session, connection)) = both else { return Step::Taken };
+        let Some((session, connection)) = both else { return Step::Handled };
         let packet_identifier = message.publish.packet_identifier;
         let missing = session.open.get(&packet_identifier).and_then(|exchange| exchange.missing);
-        let identity = lasts.then(|| exchange(session.id, session.next, packet_identifier));
+        let identity = is_persistent.then(|| exchange(session.id, session.next, packet_identifier));
         let waiting = Some((key, connection.acks_mut().push(response::PUBREC, packet_identifier)));
         let exchange = Exchange { waiting, ..Exchange::new(session.next, missing) };
         session.next += 1;
-        let ticket = Ticket::Exactly { session: session_key, packet_identifier };
-        let storing = Storing { identity: identity.as_deref(), missing, ticket, ..storing };
+        let token = AckToken::ExactlyOnce { session: session_key, packet_identifier };
+        let storing = Storing { identity: identity.as_deref(), missing, token, ..storing };
         let records = self.push(message, storing, clock);
         if let Some(session) = self.sessions.get_mut(session_key) {
             session
@@ -284,31 +293,32 @@ impl Hub {
                 .insert(packet_identifier, Exchange { pending: records.max(1), ..exchange });
         }
         if records == 0 {
-            self.exactly_done(session_key, packet_identifier, None, clock.now);
+            self.complete_exchange(session_key, packet_identifier, None, clock.now);
         }
-        Step::Taken
+        Step::Handled
     }
 
     /// Whether a restart would search a partition and the delivery log for a session's publishes.
     /// If not, this schedules the session record that makes it do so.
-    pub(super) fn has_positions(&mut self, session_key: Key, place: PartitionHandle) -> bool {
-        let places = [place, self.place(Internal::Log)];
-        if self.add_positions(session_key, &places) {
+    pub(super) fn has_positions(&mut self, session_key: Key, partition: PartitionHandle) -> bool {
+        let partitions = [partition, self.internal_partition(Internal::Log)];
+        if self.add_positions(session_key, &partitions) {
             return false;
         }
         self.sessions.get(session_key).is_none_or(|session| {
-            let mut positions = session.positions.iter().filter(|it| places.contains(&it.place));
+            let mut positions =
+                session.positions.iter().filter(|it| partitions.contains(&it.partition));
             positions.all(|position| session.is_durable(position.version))
         })
     }
 
     /// Gives a session the positions that it lacks. Returns whether it lacked any.
-    fn add_positions(&mut self, session_key: Key, places: &[PartitionHandle]) -> bool {
+    fn add_positions(&mut self, session_key: Key, partitions: &[PartitionHandle]) -> bool {
         let Some(session) = self.sessions.get_mut(session_key) else { return false };
         let (version, known) = (session.next_version(), session.positions.len());
-        for &place in places {
-            if session.positions.iter().all(|position| position.place != place) {
-                session.positions.push(Position { place, version });
+        for &partition in partitions {
+            if session.positions.iter().all(|position| position.partition != partition) {
+                session.positions.push(Position { partition, version });
             }
         }
         let is_new = session.positions.len() > known;
@@ -319,11 +329,16 @@ impl Hub {
     /// Gives the sessions that had positions in the `former` partitions of a recreated topic
     /// positions in all of its new ones, since their waiting publishes may have moved to any.
     pub(super) fn renew_positions(&mut self, former: &[PartitionHandle], topic: TopicNumber) {
-        let is_stale = |it: &Session| it.positions.iter().any(|one| former.contains(&one.place));
+        let is_stale =
+            |it: &Session| it.positions.iter().any(|one| former.contains(&one.partition));
         let stale = self.sessions.iter().filter(|(_, session)| is_stale(session));
-        let places: Vec<_> = self.ingest.places(topic).chain([self.place(Internal::Log)]).collect();
+        let partitions: Vec<_> = self
+            .ingest
+            .partitions_of(topic)
+            .chain([self.internal_partition(Internal::Log)])
+            .collect();
         for key in stale.map(|(key, _)| key).collect::<Vec<_>>() {
-            self.add_positions(key, &places);
+            self.add_positions(key, &partitions);
             self.sessions.mark_dirty(Some(key));
         }
     }

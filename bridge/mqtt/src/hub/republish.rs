@@ -7,7 +7,7 @@
 use super::Hub;
 use crate::delivery::Link;
 use crate::delivery::filters::Options;
-use crate::packet::{Acknowledged, Refusal, Version, acknowledgement, reason};
+use crate::packet::{Acknowledged, MqttError, Version, acknowledgement, reason};
 use crate::session::Session;
 use crate::slab::Key;
 use std::rc::Rc;
@@ -63,7 +63,7 @@ impl Hub {
     /// Gives a source a session with exactly the configured subscriptions. Call it when
     /// [`Hub::claim_source_session`] has returned true.
     pub fn subscribe_source(&mut self, number: usize, now: Instant) {
-        self.clock.go_on(now);
+        self.clock.advance_to(now);
         let (source, name) = (self.sources.get(number).clone(), self.source_session_name(number));
         let key = self.sessions.find(&name).unwrap_or_else(|| {
             let session = Session::new(name.clone(), self.sessions.next_id());
@@ -137,7 +137,7 @@ impl Hub {
         first: u8,
         body: &[u8],
         now: Instant,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), MqttError> {
         let ack = acknowledgement(first, body)?;
         let Some(connection) = self.connections.get(key) else { return Ok(()) };
         let broker = connection.source().and_then(|number| self.sources.link(number));

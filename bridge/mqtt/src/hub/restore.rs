@@ -3,10 +3,10 @@
 
 use super::Hub;
 use crate::delivery::{Ends, LOG, plain_filter};
-use crate::ingest::Wanted;
+use crate::ingest::TopicSpec;
 use crate::packet::is_sys;
 use crate::session::{
-    Found, Missing, PageRecord, Role, Seen, Session, SessionRecord, parse_exchange,
+    Missing, PageRecord, Role, Seen, Session, SessionRecord, UnreleasedPublish, parse_exchange,
 };
 use crate::slab::Key;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,7 +29,7 @@ pub(crate) struct Restored {
     held: BTreeMap<u64, u32>,
     /// The newest pages of subscriptions, by client and number.
     pages: BTreeMap<(String, u16), PageRecord>,
-    open: BTreeMap<String, Vec<Found>>,
+    open: BTreeMap<String, Vec<UnreleasedPublish>>,
     records_count: usize,
     /// Some of the records were written before the site was restored from a backup.
     pub is_from_backup: bool,
@@ -45,7 +45,7 @@ impl Restored {
     }
 
     /// Ends [`Restored::one`]: returns the session, and its publishes that wait for a PUBREL.
-    pub fn into_one(mut self) -> Option<(SessionRecord, Vec<Found>)> {
+    pub fn into_one(mut self) -> Option<(SessionRecord, Vec<UnreleasedPublish>)> {
         self.join_pages();
         let (client_id, (record, _)) = self.sessions.pop_first()?;
         Some((record, self.open.remove(&client_id).unwrap_or_default()))
@@ -146,7 +146,7 @@ impl Restored {
             _ => {
                 open.retain(|found| found.packet_identifier != identifier);
                 let missing = (has_entries && !is_completion).then_some(other);
-                open.push(Found { packet_identifier: identifier, sequence, missing });
+                open.push(UnreleasedPublish { packet_identifier: identifier, sequence, missing });
             }
         }
     }
@@ -154,15 +154,15 @@ impl Restored {
 
 impl Hub {
     /// The topics that must be open before anything else happens.
-    pub fn internal_topics(&mut self) -> Vec<Wanted> {
+    pub fn internal_topics(&mut self) -> Vec<TopicSpec> {
         let all = self.topics.internal().into_iter().chain(self.sources_topic());
-        all.map(|topic| self.ingest.wanted(topic)).collect()
+        all.map(|topic| self.ingest.spec(topic)).collect()
     }
 
     /// Returns the topics of the rules whose topic name is fixed.
-    pub fn rule_topics(&self) -> Vec<Wanted> {
+    pub fn rule_topics(&self) -> Vec<TopicSpec> {
         let fixed: BTreeSet<_> = self.topics.fixed().collect();
-        fixed.into_iter().map(|topic| self.ingest.wanted(topic)).collect()
+        fixed.into_iter().map(|topic| self.ingest.spec(topic)).collect()
     }
 
     /// Initializes the hub with the existing topics and a delivery log that ends at `log_end`. The
@@ -176,8 +176,8 @@ impl Hub {
     pub fn upgrade(&self, restored: &mut Restored, ends: &Ends, log_end: i64) {
         for (record, _) in restored.sessions.values_mut() {
             let Some(legacy) = record.legacy.take() else { continue };
-            let is_made = |topic: &str, filter: &str| self.topics.is_made(topic, filter);
-            record.subscriber = Some(Box::new(legacy.upgrade(ends, log_end, is_made)));
+            let is_generated = |topic: &str, filter: &str| self.topics.is_generated(topic, filter);
+            record.subscriber = Some(Box::new(legacy.upgrade(ends, log_end, is_generated)));
             record.is_upgraded = true;
         }
     }
@@ -185,7 +185,7 @@ impl Hub {
     /// Installs the restored sessions. Sessions that were connected get new records without
     /// positions, so that a later start need not search the same records.
     pub fn restored(&mut self, mut restored: Restored, now: Instant) {
-        self.clock.go_on(now);
+        self.clock.advance_to(now);
         restored.join_pages();
         let Restored { sessions, held, open, records_count, is_from_backup, .. } = restored;
         self.sessions.set_from_backup(is_from_backup);
@@ -229,7 +229,7 @@ impl Hub {
         &mut self,
         client_id: Rc<str>,
         record: &SessionRecord,
-        found: &[Found],
+        found: &[UnreleasedPublish],
         now: Instant,
         epoch: u32,
     ) -> Option<Key> {

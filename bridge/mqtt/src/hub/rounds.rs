@@ -4,7 +4,7 @@
 //! | sync step | waits until |
 //! |---|---|
 //! | announcing | this gateway's writes are durable, and all gateways log its announced filters |
-//! | asking, on a site or for a lazy flush | it knows where the log and retained messages end |
+//! | querying, on a site or for a lazy flush | it knows where the log and retained messages end |
 //! | reading | this gateway has read both up to those offsets |
 //!
 //! | maintenance step | waits until |
@@ -23,10 +23,10 @@ use std::time::{Duration, Instant};
 
 /// Maintenance runs after this many bytes were logged, so its flushes add little to those of the
 /// messages.
-const UPKEEP_BYTES: u64 = 1 << 20;
+const MAINTENANCE_BYTES: u64 = 1 << 20;
 
 /// It also runs at this interval to apply the age limit, but then it only rarely writes.
-const UPKEEP_EVERY: Duration = Duration::from_secs(60);
+const MAINTENANCE_EVERY: Duration = Duration::from_secs(60);
 
 /// Interval at which a quiet log is trimmed and unused filters are withdrawn.
 const TRIM_EVERY: Duration = Duration::from_secs(600);
@@ -43,9 +43,9 @@ pub(super) struct Rounds {
     /// On a standalone gateway, the offset of the first entry that this run has logged.
     log_base: i64,
     /// Times of the last maintenance run and the last tick, and the bytes logged by then.
-    upkeep_at: Instant,
+    maintained_at: Instant,
     ticked_at: Instant,
-    upkeep_bytes: u64,
+    maintained_bytes: u64,
     /// An offset to keep the log from, once this many session records are durable.
     pending_pin: Option<(i64, u64)>,
     /// The log must keep this offset for downlinks whose position is not stored yet.
@@ -54,7 +54,7 @@ pub(super) struct Rounds {
     /// The offset of the last trim. `None` requests another.
     trimmed_for: Option<i64>,
     is_trimming: bool,
-    asks_log_start: bool,
+    needs_log_start: bool,
     /// Whether the next tick should find out how far the log can be trimmed.
     is_trim_wanted: bool,
     safekeeping: Safekeeping,
@@ -65,8 +65,8 @@ enum Sync {
     Idle,
     /// With the number of records that were pushed to the retained messages and to the log.
     Announcing([u64; 2]),
-    Asking {
-        is_asked: bool,
+    Querying {
+        is_requested: bool,
     },
     Reading {
         log_end: i64,
@@ -80,15 +80,15 @@ impl Rounds {
         Rounds {
             sync: Sync::Idle,
             log_base: 0,
-            upkeep_at: now,
+            maintained_at: now,
             ticked_at: now,
-            upkeep_bytes: 0,
+            maintained_bytes: 0,
             pending_pin: None,
             feeds_pin: None,
             periodic_at: now,
             trimmed_for: Some(0),
             is_trimming: false,
-            asks_log_start: false,
+            needs_log_start: false,
             is_trim_wanted: false,
             safekeeping: Safekeeping::default(),
         }
@@ -108,12 +108,12 @@ impl Hub {
     }
 
     /// Tells the delivery how far the log of a standalone gateway is durable.
-    pub(super) fn log_answered(&mut self) {
+    pub(super) fn note_log_progress(&mut self) {
         if self.notices.is_site() {
             return;
         }
-        let place = self.place(Internal::Log);
-        let (durable, done) = (self.ingest.end(place), self.ingest.done(place) as i64);
+        let partition = self.internal_partition(Internal::Log);
+        let (durable, done) = (self.ingest.end(partition), self.ingest.done(partition) as i64);
         let expected = self.rounds.log_base + done;
         if durable != expected {
             log::warn!(
@@ -135,9 +135,9 @@ impl Hub {
     /// Whether the index lacks retained messages that wait for a lazy flush. Requesting the end
     /// offset of their partition starts that flush.
     fn is_retained_unflushed(&self) -> bool {
-        let place = self.place(Internal::Retained);
-        let known_durable = self.ingest.end(place).max(self.delivery.retained().end());
-        known_durable < self.ingest.accepted_end(place)
+        let partition = self.internal_partition(Internal::Retained);
+        let known_durable = self.ingest.end(partition).max(self.delivery.retained().end());
+        known_durable < self.ingest.accepted_end(partition)
     }
 
     /// Requests a sync, and returns its number.
@@ -154,12 +154,12 @@ impl Hub {
         let now = self.clock.now;
         loop {
             self.rounds.sync = match self.rounds.sync {
-                Sync::Idle if self.delivery.syncs().begin() => {
-                    Sync::Announcing(self.synced_places().map(|place| self.ingest.pushed(place)))
-                }
+                Sync::Idle if self.delivery.syncs().begin() => Sync::Announcing(
+                    self.synced_partitions().map(|partition| self.ingest.pushed(partition)),
+                ),
                 Sync::Announcing([retained, log]) => {
-                    let places = self.synced_places();
-                    let done = places.map(|place| self.ingest.done(place));
+                    let partitions = self.synced_partitions();
+                    let done = partitions.map(|partition| self.ingest.done(partition));
                     if done[0] < retained || done[1] < log {
                         return;
                     }
@@ -167,8 +167,8 @@ impl Hub {
                         return self.tick_by(until);
                     }
                     match self.notices.is_site() || self.is_retained_unflushed() {
-                        true => Sync::Asking { is_asked: false },
-                        false => reading(0, self.ingest.end(places[0]), now),
+                        true => Sync::Querying { is_requested: false },
+                        false => reading(0, self.ingest.end(partitions[0]), now),
                     }
                 }
                 Sync::Reading { log_end, retained_end, until } => {
@@ -177,18 +177,18 @@ impl Hub {
                         self.finish_sync();
                         Sync::Idle
                     } else if now >= until {
-                        Sync::Asking { is_asked: false }
+                        Sync::Querying { is_requested: false }
                     } else {
                         return;
                     }
                 }
-                Sync::Idle | Sync::Asking { .. } => return,
+                Sync::Idle | Sync::Querying { .. } => return,
             };
         }
     }
 
-    fn synced_places(&self) -> [crate::ingest::PartitionHandle; 2] {
-        [self.place(Internal::Retained), self.place(Internal::Log)]
+    fn synced_partitions(&self) -> [crate::ingest::PartitionHandle; 2] {
+        [self.internal_partition(Internal::Retained), self.internal_partition(Internal::Log)]
     }
 
     fn finish_sync(&mut self) {
@@ -198,20 +198,20 @@ impl Hub {
         self.unblock();
     }
 
-    /// Handles the result of an [`Action::AskEnds`]: the end offsets of the log and the retained
+    /// Handles the result of an [`Action::FindEnds`]: the end offsets of the log and the retained
     /// messages.
     pub fn ends_found(&mut self, ends: Option<(i64, i64)>, now: Instant) {
-        let again = Sync::Asking { is_asked: false };
+        let again = Sync::Querying { is_requested: false };
         self.rounds.sync = ends.map_or(again, |(log, retained)| reading(log, retained, now));
     }
 
     pub(super) fn poll_rounds(&mut self) -> Option<Action> {
-        if let Sync::Asking { is_asked: is_asked @ false } = &mut self.rounds.sync {
-            *is_asked = true;
-            return Some(Action::AskEnds);
+        if let Sync::Querying { is_requested: is_requested @ false } = &mut self.rounds.sync {
+            *is_requested = true;
+            return Some(Action::FindEnds);
         }
-        if std::mem::take(&mut self.rounds.asks_log_start) {
-            return Some(Action::AskLogStart);
+        if std::mem::take(&mut self.rounds.needs_log_start) {
+            return Some(Action::FindLogStart);
         }
         let keep_from = Some(self.notices.keep_from());
         let is_due = !self.rounds.is_trimming && self.rounds.trimmed_for != keep_from;
@@ -226,7 +226,7 @@ impl Hub {
         self.rounds.is_trimming = false;
     }
 
-    /// Handles the result of an [`Action::AskLogStart`].
+    /// Handles the result of an [`Action::FindLogStart`].
     pub fn log_starts_at(&mut self, start: i64, clock: Clock) {
         self.clock = clock;
         let (delivery, mut outputs) = self.outputs();
@@ -252,11 +252,11 @@ impl Hub {
         self.delivery.pin(now).min(self.rounds.feeds_pin.unwrap_or(i64::MAX))
     }
 
-    /// Returns the time at which [`Hub::run_upkeep`] is next due. An idle gateway without
+    /// Returns the time at which [`Hub::run_maintenance`] is next due. An idle gateway without
     /// subscribers needs none.
-    pub(super) fn upkeep_deadline(&self) -> Option<Instant> {
-        let Rounds { upkeep_at, upkeep_bytes, pending_pin, ticked_at, .. } = self.rounds;
-        let has_grown = self.delivery.appended_bytes() - upkeep_bytes >= UPKEEP_BYTES;
+    pub(super) fn maintenance_deadline(&self) -> Option<Instant> {
+        let Rounds { maintained_at, maintained_bytes, pending_pin, ticked_at, .. } = self.rounds;
+        let has_grown = self.delivery.appended_bytes() - maintained_bytes >= MAINTENANCE_BYTES;
         if pending_pin.is_some() || has_grown || self.rounds.is_trim_wanted {
             return Some(ticked_at + TICK);
         }
@@ -264,31 +264,32 @@ impl Hub {
             || self.notices.is_site()
             || !self.notices.groups().is_empty()
             || self.notices.own_keep_from() < self.delivery.log_durable();
-        is_in_use.then(|| (upkeep_at + self.upkeep_period()).max(ticked_at + TICK))
+        is_in_use.then(|| (maintained_at + self.maintenance_period()).max(ticked_at + TICK))
     }
 
-    fn upkeep_period(&self) -> Duration {
-        (Duration::from_secs(self.settings.session_queue_seconds.into()) / 8).min(UPKEEP_EVERY)
+    fn maintenance_period(&self) -> Duration {
+        (Duration::from_secs(self.settings.session_queue_seconds.into()) / 8).min(MAINTENANCE_EVERY)
     }
 
-    pub(super) fn run_upkeep(&mut self, clock: Clock) {
-        let (now, sessions) = (clock.now, self.place(Internal::Sessions));
+    pub(super) fn run_maintenance(&mut self, clock: Clock) {
+        let (now, sessions) = (clock.now, self.internal_partition(Internal::Sessions));
         self.rounds.ticked_at = now;
         let done = self.ingest.done(sessions);
         if let Some((pin, _)) = self.rounds.pending_pin.take_if(|(_, after)| *after <= done) {
             let pin = pin.min(self.pin(now));
             self.notices.set_keep_from(pin);
         }
-        let has_grown = self.delivery.appended_bytes() - self.rounds.upkeep_bytes >= UPKEEP_BYTES;
+        let has_grown =
+            self.delivery.appended_bytes() - self.rounds.maintained_bytes >= MAINTENANCE_BYTES;
         let is_wanted =
             self.rounds.pending_pin.is_none() && std::mem::take(&mut self.rounds.is_trim_wanted);
-        if !has_grown && !is_wanted && now < self.rounds.upkeep_at + self.upkeep_period() {
+        if !has_grown && !is_wanted && now < self.rounds.maintained_at + self.maintenance_period() {
             return;
         }
-        self.rounds.upkeep_at = now;
-        self.rounds.asks_log_start = self.delivery.has_queued();
+        self.rounds.maintained_at = now;
+        self.rounds.needs_log_start = self.delivery.has_queued();
         let (delivery, mut outputs) = self.outputs();
-        delivery.run_upkeep(&mut outputs);
+        delivery.run_maintenance(&mut outputs);
         let is_periodic = now >= self.rounds.periodic_at + TRIM_EVERY;
         if is_periodic {
             (self.rounds.periodic_at, self.rounds.trimmed_for) = (now, None);
@@ -297,7 +298,7 @@ impl Hub {
             }
         }
         if has_grown || is_periodic || is_wanted {
-            self.rounds.upkeep_bytes = self.delivery.appended_bytes();
+            self.rounds.maintained_bytes = self.delivery.appended_bytes();
             let pin = self.pin(now);
             if self.rounds.pending_pin.is_none() && pin != self.notices.own_keep_from() {
                 self.record_open_publishes();

@@ -11,7 +11,7 @@
 //! than three steps before state that is durable in it is saved.
 
 use super::{Action, Hub};
-use crate::delivery::Guard;
+use crate::delivery::Safeguard;
 use weir_protocol::limits::kept_tail_bytes;
 
 /// A round visits every session, so the steps grow with their number.
@@ -36,13 +36,13 @@ impl Safekeeping {
 
 impl Hub {
     /// Runs a round if the log has grown by a step.
-    pub(super) fn keep_safe(&mut self) {
+    pub(super) fn run_safekeeping(&mut self) {
         let appended = self.delivery.appended_bytes();
         let grown = appended - self.rounds.safekeeping().round_bytes;
         let step = self.sessions.persistent_count() as u64 * STEP_BYTES_PER_SESSION;
         let step_max = kept_tail_bytes(self.settings.flash_bytes) / STEPS_KEPT_MIN;
         let step = step.max(STEP_BYTES_MIN).min(step_max);
-        if grown < step || !Guard::Safekeeping.holds() {
+        if grown < step || !Safeguard::Safekeeping.holds() {
             return;
         }
         let saves_all = grown >= 2 * step;

@@ -71,11 +71,12 @@ impl Hub {
         };
         let form = Form::Encoded { keeps_original: subject.keeps_original };
         let bytes = self.batch_bytes(message, form);
-        let limit = self.ingest.batch_bytes_max(target.place, bytes, now).ok_or(Blocked::Topic)?;
+        let limit =
+            self.ingest.batch_bytes_max(target.partition, bytes, now).ok_or(Blocked::Topic)?;
         if bytes <= limit {
             return Ok(Some(Target { form, ..target }));
         }
-        let (topic, _) = self.ingest.name(target.place);
+        let (topic, _) = self.ingest.name(target.partition);
         self.topics.reject(format!(
             "the encoded record of about {bytes} bytes is too large for {topic}, whose \
              max.message.bytes is {limit}"
@@ -109,7 +110,7 @@ impl Hub {
         weir_protocol::limit_reached!(
             "mqtt: a message for {:?} is stored in the dead-letter topic {}: {:?}",
             message.topic,
-            self.ingest.name(target.place).0,
+            self.ingest.name(target.partition).0,
             self.topics.encoder().reason()
         );
     }

@@ -4,7 +4,7 @@
 //! | client | gateway |
 //! |---|---|
 //! | CONNECT with the method, and the first message as data | AUTH 0x18 with the second |
-//! | AUTH 0x18 with the third | CONNACK with the last, or a refusal |
+//! | AUTH 0x18 with the third | CONNACK with the last, or a rejection |
 //! | AUTH 0x19 at any time later, to log in again | the same, but AUTH 0x00 is the end |
 //!
 //! The method names follow RFC 7677: `SCRAM-SHA-256` and `SCRAM-SHA-512`. The user name and
@@ -15,101 +15,103 @@ use super::login::WRONG;
 use super::{Hub, Step};
 use crate::connection::Blocked;
 use crate::connection::login::{Login, Scram};
-use crate::packet::{Auth, Connect, Refusal, auth, reason};
+use crate::packet::{Auth, Connect, MqttError, auth, reason};
 use crate::slab::Key;
 use std::time::Instant;
 use weir_protocol::auth::Principal;
 use weir_protocol::auth::scram::{Failed, Mechanism};
 
-const MALFORMED: Refusal =
-    Refusal::new(reason::NOT_AUTHORIZED, "its authentication data is not a valid SCRAM message");
+const MALFORMED: MqttError =
+    MqttError::new(reason::NOT_AUTHORIZED, "its authentication data is not a valid SCRAM message");
 
 impl Hub {
     /// Handles a CONNECT with an authentication method.
-    pub(crate) fn begins_scram(
+    pub(crate) fn start_scram(
         &mut self,
         key: Key,
         mut connect: Connect,
-        asked: &Auth,
-    ) -> Result<Step, Refusal> {
-        let mechanism = asked.method.as_deref().and_then(Mechanism::named);
+        packet: &Auth,
+    ) -> Result<Step, MqttError> {
+        let mechanism = packet.method.as_deref().and_then(Mechanism::named);
         let why = "its authentication method is not SCRAM-SHA-256 or SCRAM-SHA-512";
-        let mechanism = mechanism.ok_or(Refusal::new(reason::BAD_AUTHENTICATION_METHOD, why))?;
+        let mechanism = mechanism.ok_or(MqttError::new(reason::BAD_AUTHENTICATION_METHOD, why))?;
         (connect.user, connect.password) = (None, None);
-        let (answer, connect) = (Vec::new(), Some(Box::new(connect)));
-        let scram = Scram { mechanism, exchange: None, answer, connect };
+        let (server_final, connect) = (Vec::new(), Some(Box::new(connect)));
+        let scram = Scram { mechanism, exchange: None, server_final, connect };
         if let Some(connection) = self.connections.get_mut(key) {
             connection.peer_mut().scram = Some(Box::new(scram));
         }
-        self.asks_for_proof(key, &asked.data)
+        self.send_challenge(key, &packet.data)
     }
 
-    fn asks_for_proof(&mut self, key: Key, message: &[u8]) -> Result<Step, Refusal> {
+    fn send_challenge(&mut self, key: Key, message: &[u8]) -> Result<Step, MqttError> {
         let authority = self.auth.authority();
         let scram = self.connections.get_mut(key).and_then(|one| one.peer_mut().scram.as_mut());
-        let Some(scram) = scram else { return Ok(Step::Taken) };
+        let Some(scram) = scram else { return Ok(Step::Handled) };
         let begun = authority.begin_scram(scram.mechanism, message).map_err(|_| MALFORMED)?;
-        let (mechanism, answer) = (scram.mechanism, begun.1);
+        let (mechanism, response) = (scram.mechanism, begun.1);
         scram.exchange = Some(begun.0);
-        auth(reason::CONTINUE_AUTHENTICATION, mechanism.name(), &answer, self.output(key));
-        Ok(Step::Taken)
+        auth(reason::CONTINUE_AUTHENTICATION, mechanism.name(), &response, self.output(key));
+        Ok(Step::Handled)
     }
 
     /// Handles an AUTH packet.
-    pub(crate) fn authenticates(
+    pub(crate) fn handle_auth(
         &mut self,
         key: Key,
-        said: &Auth,
+        packet: &Auth,
         now: Instant,
-    ) -> Result<Step, Refusal> {
-        let Some(connection) = self.connections.get_mut(key) else { return Ok(Step::Taken) };
+    ) -> Result<Step, MqttError> {
+        let Some(connection) = self.connections.get_mut(key) else { return Ok(Step::Handled) };
         let is_new = connection.is_new();
         let peer = connection.peer_mut();
         let Some(scram) = &mut peer.scram else {
-            return Err(Refusal::protocol("an AUTH packet has no authentication method"));
+            return Err(MqttError::protocol("an AUTH packet has no authentication method"));
         };
-        if said.method.as_deref() != Some(scram.mechanism.name()) {
-            return Err(Refusal::protocol(
+        if packet.method.as_deref() != Some(scram.mechanism.name()) {
+            return Err(MqttError::protocol(
                 "an AUTH packet uses a different method than the CONNECT",
             ));
         }
-        let exchange = match (said.reason, scram.exchange.take()) {
+        let exchange = match (packet.reason, scram.exchange.take()) {
             (reason::CONTINUE_AUTHENTICATION, Some(exchange)) => exchange,
-            (reason::RE_AUTHENTICATE, _) if !is_new => return self.asks_for_proof(key, &said.data),
+            (reason::RE_AUTHENTICATE, _) if !is_new => {
+                return self.send_challenge(key, &packet.data);
+            }
             // The packet was blocked earlier, and is being handled again.
-            (_, None) if peer.login == Login::Refused => return Err(WRONG),
-            (_, None) if is_new => return self.connects(key, now),
-            _ => return Err(Refusal::protocol("an unexpected AUTH packet")),
+            (_, None) if peer.login == Login::Rejected => return Err(WRONG),
+            (_, None) if is_new => return self.resume_connect(key, now),
+            _ => return Err(MqttError::protocol("an unexpected AUTH packet")),
         };
         let (user, mechanism) = (exchange.user().to_string(), scram.mechanism);
-        match exchange.finish(&said.data) {
-            Ok((_, answer)) if is_new => {
-                scram.answer = answer;
-                match self.judged(key, &user, true, now) {
-                    true => self.connects(key, now),
+        match exchange.finish(&packet.data) {
+            Ok((_, response)) if is_new => {
+                scram.server_final = response;
+                match self.finish_login(key, &user, true, now) {
+                    true => self.resume_connect(key, now),
                     false => Ok(Step::Wait(Blocked::Login)),
                 }
             }
-            Ok((user, answer)) if peer.principal == Principal::User((*user).into()) => {
-                auth(reason::SUCCESS, mechanism.name(), &answer, self.output(key));
-                Ok(Step::Taken)
+            Ok((user, response)) if peer.principal == Principal::User((*user).into()) => {
+                auth(reason::SUCCESS, mechanism.name(), &response, self.output(key));
+                Ok(Step::Handled)
             }
             Err(Failed::Wrong) if is_new => {
-                self.judged(key, &user, false, now);
+                self.finish_login(key, &user, false, now);
                 Ok(Step::Wait(Blocked::Login))
             }
             Err(Failed::Malformed) => Err(MALFORMED),
-            _ => Err(Refusal::new(reason::NOT_AUTHORIZED, "re-authentication failed")),
+            _ => Err(MqttError::new(reason::NOT_AUTHORIZED, "re-authentication failed")),
         }
     }
 
     /// Continues with the CONNECT of a client that has authenticated.
-    fn connects(&mut self, key: Key, now: Instant) -> Result<Step, Refusal> {
+    fn resume_connect(&mut self, key: Key, now: Instant) -> Result<Step, MqttError> {
         let scram = |hub: &mut Hub| {
             let connection = hub.connections.get_mut(key)?;
             connection.peer_mut().scram.as_mut()?.connect.take()
         };
-        let Some(connect) = scram(self) else { return Ok(Step::Taken) };
+        let Some(connect) = scram(self) else { return Ok(Step::Handled) };
         let step = self.connect(key, (*connect).clone(), now)?;
         if let (Step::Wait(_), Some(connection)) = (step, self.connections.get_mut(key))
             && let Some(scram) = &mut connection.peer_mut().scram

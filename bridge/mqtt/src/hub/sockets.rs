@@ -1,7 +1,7 @@
 //! The hub's side of sockets: accepting, writing, and the lists that the status shows.
 
 use super::Hub;
-use super::publish::AT_ONCE;
+use super::publish::REACTION_TIME;
 use crate::connection::{Blocked, Connection, Connections, OUTPUT_BYTES_MAX};
 use crate::slab::Key;
 use crate::status::ClientStatus;
@@ -37,7 +37,8 @@ impl Hub {
     /// batches. That is not the case while a subscriber is connected, nor right after a response,
     /// to which a client may be reacting.
     pub fn read_pause(&self, now: Instant) -> Duration {
-        let has_responded = self.connections.written_at().is_some_and(|at| now < at + AT_ONCE);
+        let has_responded =
+            self.connections.written_at().is_some_and(|at| now < at + REACTION_TIME);
         match has_responded || self.delivery.has_connected_subscribers() {
             true => Duration::ZERO,
             false => self.ingest.read_pause(now),
@@ -62,7 +63,7 @@ impl Hub {
     }
 
     /// Continues after a connection's socket was offered its output.
-    pub fn output_taken(&mut self, key: Key, has_room: bool) {
+    pub fn output_taken(&mut self, key: Key, has_capacity: bool) {
         let Some(connection) = self.connections.get_mut(key) else { return };
         self.delivery.count_output(connection);
         let (session, has_ended) = (connection.session(), connection.has_ended());
@@ -71,7 +72,7 @@ impl Hub {
         }
         if has_ended {
             self.connections.wake(key);
-        } else if has_room && let Some(subscriber) = self.subscriber_of(session) {
+        } else if has_capacity && let Some(subscriber) = self.subscriber_of(session) {
             let (delivery, mut outputs) = self.outputs();
             delivery.flush(subscriber, &mut outputs);
         }
@@ -80,10 +81,10 @@ impl Hub {
     /// Updates the parts of the status that are too costly to maintain continuously.
     pub fn update_status(&self) {
         if let Ok(mut behind) = self.stats.counters().behind.lock() {
-            *behind = self.delivery.behind();
+            *behind = self.delivery.lagging();
         }
         if let Ok(mut missed) = self.stats.counters().missed.lock() {
-            *missed = self.delivery.most_missed();
+            *missed = self.delivery.top_losses();
         }
     }
 

@@ -3,9 +3,9 @@
 use super::{Hub, Step};
 use crate::clock::earlier;
 use crate::connection::{Blocked, Connection};
-use crate::ingest::{Kind, Record, Ticket, TopicNumber};
-use crate::packet::client::{self, Answer};
-use crate::packet::{Refusal, Version};
+use crate::ingest::{AckToken, Kind, Record, TopicNumber};
+use crate::packet::client::{self, BrokerPacket};
+use crate::packet::{MqttError, Version};
 use crate::session::sources::{Hello, Outcome, Source, Sources, TOPIC};
 use crate::slab::Key;
 use async_channel::Receiver;
@@ -39,7 +39,7 @@ impl Hub {
         hello: Hello,
         now: Instant,
     ) -> (Key, Receiver<()>) {
-        self.clock.go_on(now);
+        self.clock.advance_to(now);
         let name = self.sources.get(number).settings.name.as_str();
         let mut connection = Connection::for_source(number, name.into(), now);
         connection.allow_silence(CONNACK_TIMEOUT);
@@ -61,30 +61,30 @@ impl Hub {
         first: u8,
         body: &[u8],
         now: Instant,
-    ) -> Result<Step, Refusal> {
-        match self.sources.on_packet(number, Answer::parse(version, first, body)?, now) {
+    ) -> Result<Step, MqttError> {
+        match self.sources.on_packet(number, BrokerPacket::parse(version, first, body)?, now) {
             Outcome::Nothing => {}
             Outcome::Accepted { has_requests } => {
                 if has_requests {
-                    self.store_source(number, Ticket::Source { connection: key });
+                    self.store_source(number, AckToken::Source { connection: key });
                 }
                 self.start_republishing(number, version, now);
                 self.tick_by(Some(now));
             }
-            Outcome::Store => self.store_source(number, Ticket::Nobody),
+            Outcome::Store => self.store_source(number, AckToken::Untracked),
             Outcome::Leave => self.source_leaves(key, now),
             Outcome::Close => self.end(key, now),
         }
-        Ok(Step::Taken)
+        Ok(Step::Handled)
     }
 
-    fn store_source(&mut self, number: usize, ticket: Ticket) {
+    fn store_source(&mut self, number: usize, token: AckToken) {
         let Some(topic) = self.sources_topic() else { return };
         let (value, clock) = (self.sources.record(number).encode(), self.clock);
         let key = self.sources.get(number).settings.name.as_bytes();
         let record = Record { timestamp: clock.wall_ms, key, value: Some(&value), headers: &[] };
-        let place = self.ingest.place(topic, key);
-        self.ingest.push(place, &record, ticket, clock.now);
+        let partition = self.ingest.partition_for(topic, key);
+        self.ingest.push(partition, &record, token, clock.now);
     }
 
     /// Sends the requests that waited for a source's record.

@@ -6,9 +6,9 @@
 use super::Hub;
 use crate::clock::Clock;
 use crate::connection::Blocked;
-use crate::delivery::{Guard, Message, Outputs, entry};
+use crate::delivery::{Message, Outputs, Safeguard, entry};
 use crate::encoding::{Form, Header};
-use crate::ingest::{LEFT_OUT, PartitionHandle, Record, Ticket};
+use crate::ingest::{AckToken, LEFT_OUT, PartitionHandle, Record};
 use crate::packet::sparkplug::{certificate_of, is_certificate};
 use crate::packet::{Incoming, Value, is_gateways, property};
 use crate::session::Missing;
@@ -29,7 +29,7 @@ pub(super) struct Storing<'a> {
     /// The part to write if the rest has survived a power cut.
     pub missing: Option<Missing>,
     /// Completed once for each record.
-    pub ticket: Ticket,
+    pub token: AckToken,
 }
 
 impl Hub {
@@ -40,36 +40,37 @@ impl Hub {
             None => self.topics.route(message, &mut self.ingest, now)?,
             Some(_) => self.route_by_schema(message, now)?,
         };
-        let (log, retained) = (self.place(Internal::Log), self.place(Internal::Retained));
+        let (log, retained) =
+            (self.internal_partition(Internal::Log), self.internal_partition(Internal::Retained));
         let certificate = certificate_of(message.topic);
-        if certificate.is_some() && !self.ingest.has_room(retained) {
-            return Err(Blocked::Room(retained));
+        if certificate.is_some() && !self.ingest.has_capacity(retained) {
+            return Err(Blocked::Queue(retained));
         }
         let mut topics = certificate.as_deref().into_iter().chain([message.topic]);
         let mut is_unneeded =
             || self.notices.is_site() && !topics.any(|it| self.notices.is_needed(it, now));
-        if self.ingest.has_room(log) || is_unneeded() {
+        if self.ingest.has_capacity(log) || is_unneeded() {
             Ok(target)
         } else {
-            Err(Blocked::Room(log))
+            Err(Blocked::Queue(log))
         }
     }
 
     /// Appends the records of a publish to the open batches, and returns their number.
     pub(super) fn push(&mut self, message: &Incoming, storing: Storing, clock: Clock) -> u8 {
-        let (publish, Storing { target, identity, missing, ticket, .. }) =
+        let (publish, Storing { target, identity, missing, token, .. }) =
             (message.publish, storing);
         self.count_publish(message, target, clock.now);
         let certified = self.certify(message, storing, clock);
         let is_retained = publish.retain && missing.is_none() && !is_certificate(message.topic);
         let copy = is_retained.then(|| {
             let is_dead_letter = target.form == Form::DeadLetter;
-            let topic = is_dead_letter.then(|| self.ingest.name(target.place).0.to_string());
+            let topic = is_dead_letter.then(|| self.ingest.name(target.partition).0.to_string());
             let stored_in = topic.as_deref().map(|topic| (headers::STORED_IN, topic));
-            self.retain(message, stored_in, ticket, clock)
+            self.retain(message, stored_in, token, clock)
         });
         let mut records = certified.records + u8::from(copy.is_some());
-        let copy = copy.filter(|_| Guard::CopyFirst.holds());
+        let copy = copy.filter(|_| Safeguard::CopyFirst.holds());
         // Another broker's status messages are stored but not delivered.
         if missing != Some(Missing::Record)
             && (self.notices.is_site() || self.delivery.has_audience())
@@ -88,21 +89,21 @@ impl Hub {
         if target.form != Form::Plain {
             self.count_checked(message, target);
         }
-        let (key, is_alone) = (self.topics.record_key(message), !self.notices.is_site());
+        let (key, is_standalone) = (self.topics.record_key(message), !self.notices.is_site());
         let identity = identity.map(|identity| (headers::EXCHANGE, identity));
         let write = |value: &[u8], headers: &[Header]| {
             let value = (!target.tombstone).then_some(value);
             let record = Record { timestamp: clock.wall_ms, key, value, headers };
             match copy {
-                Some(copy) => self.ingest.push_behind(
+                Some(copy) => self.ingest.push_after(
                     copy,
-                    is_alone,
-                    target.place,
+                    is_standalone,
+                    target.partition,
                     &record,
-                    ticket,
+                    token,
                     clock.now,
                 ),
-                None => self.ingest.push(target.place, &record, ticket, clock.now),
+                None => self.ingest.push(target.partition, &record, token, clock.now),
             }
         };
         with_headers(message, identity, |headers| {
@@ -137,7 +138,7 @@ impl Hub {
         let names = (incoming.topic, storing.publisher);
         let message = Message::published(names, incoming.publish, clock.wall_ms, &mut properties);
         let message =
-            Message { stored_in: Some(self.ingest.name(storing.target.place).0), ..message };
+            Message { stored_in: Some(self.ingest.name(storing.target.partition).0), ..message };
         let message = certificate.map_or(message, |topic| message.certificate(topic));
         let (encoded, entry);
         let value = if self.notices.is_site() {
@@ -155,7 +156,7 @@ impl Hub {
             [(headers::EXCHANGE, Some(identity.as_bytes())), (headers::CLIENT_ID, Some(client_id))]
         });
         let headers = identified.as_ref().map_or(&[][..], |headers| headers);
-        self.push_entry((value, headers), copy, storing.ticket, clock);
+        self.push_entry((value, headers), copy, storing.token, clock);
         true
     }
 
@@ -165,16 +166,19 @@ impl Hub {
         &mut self,
         (value, headers): (&[u8], &[Header]),
         copy: Option<PartitionHandle>,
-        ticket: Ticket,
+        token: AckToken,
         clock: Clock,
     ) {
-        let (log, is_alone) = (self.place(Internal::Log), !self.notices.is_site());
+        let (log, is_standalone) =
+            (self.internal_partition(Internal::Log), !self.notices.is_site());
         // Subscribers are waiting to read the entry, and sessions store its offset.
-        let ticket = if ticket == Ticket::Lazy { Ticket::Nobody } else { ticket };
+        let token = if token == AckToken::Lazy { AckToken::Untracked } else { token };
         let record = Record { timestamp: clock.wall_ms, key: b"", value: Some(value), headers };
         match copy {
-            Some(copy) => self.ingest.push_behind(copy, is_alone, log, &record, ticket, clock.now),
-            None => self.ingest.push(log, &record, ticket, clock.now),
+            Some(copy) => {
+                self.ingest.push_after(copy, is_standalone, log, &record, token, clock.now)
+            }
+            None => self.ingest.push(log, &record, token, clock.now),
         }
     }
 
@@ -183,14 +187,14 @@ impl Hub {
         &mut self,
         message: &Incoming,
         copied: Option<(&str, &str)>,
-        ticket: Ticket,
+        token: AckToken,
         clock: Clock,
     ) -> PartitionHandle {
-        let place = self.place(Internal::Retained);
+        let partition = self.internal_partition(Internal::Retained);
         retained_record(message, copied, clock.wall_ms, |record| {
-            self.ingest.push(place, record, ticket, self.clock.now);
+            self.ingest.push(partition, record, token, self.clock.now);
         });
-        place
+        partition
     }
 }
 

@@ -4,7 +4,7 @@ use super::{Hub, Step};
 use crate::connection::Blocked;
 use crate::delivery::filters::{LEVELS_MAX, Options};
 use crate::delivery::groups::{is_shared, shared_filter};
-use crate::delivery::{Granted, Guard, Link, ReplayPlan, plain_filter, replay};
+use crate::delivery::{Granted, Link, ReplayPlan, Safeguard, plain_filter, replay};
 use crate::packet::{
     Acknowledged, Acknowledgement, Filter, RetainHandling, Version, is_sys, pubrel, reason, suback,
     unsuback,
@@ -26,8 +26,8 @@ impl Hub {
         packet_identifier: u16,
         filters: &[Filter],
     ) -> Step {
-        let Some(connection) = self.connections.get(key) else { return Step::Taken };
-        let Some(session_key) = connection.session() else { return Step::Taken };
+        let Some(connection) = self.connections.get(key) else { return Step::Handled };
+        let Some(session_key) = connection.session() else { return Step::Handled };
         // A bridge's messages would loop between two brokers. Before MQTT 5 it cannot request No
         // Local, so Mosquitto assumes it.
         let is_bridge = connection.is_bridge();
@@ -38,7 +38,7 @@ impl Hub {
         if let Some(why) = self.prepare(key, session_key, &granted) {
             return Step::Wait(why);
         }
-        let Some(subscriber) = self.subscriber(key, session_key) else { return Step::Taken };
+        let Some(subscriber) = self.subscriber(key, session_key) else { return Step::Handled };
         self.record_rejected(key, filters, &reasons);
         let mut sys = Vec::new();
         for (filter, qos) in granted {
@@ -47,7 +47,7 @@ impl Hub {
                 (filter.no_local || is_bridge, filter.as_published || is_bridge);
             let options = Options { qos, no_local, as_published, identifier, ..Options::default() };
             let is_new = self.delivery.subscribe(subscriber, path, options);
-            self.listens(path);
+            self.note_subscription(path);
             let wants_retained = match filter.retained {
                 _ if is_shared(path) => false,
                 RetainHandling::Always => true,
@@ -71,8 +71,8 @@ impl Hub {
         let mut packet = Vec::new();
         suback(version, packet_identifier, &reasons, &mut packet);
         self.respond(subscriber, &packet);
-        sys.into_iter().for_each(|filter| self.tell_figures(subscriber, filter));
-        Step::Taken
+        sys.into_iter().for_each(|filter| self.send_statistics(subscriber, filter));
+        Step::Handled
     }
 
     fn record_rejected(&mut self, key: Key, filters: &[Filter], reasons: &[u8]) {
@@ -97,13 +97,14 @@ impl Hub {
         granted: &[(&Filter, u8)],
     ) -> Option<Blocked> {
         let subscriber = self.subscriber_of(Some(session_key));
-        let (mut is_new, mut is_unplaced) = (false, false);
+        let (mut is_new, mut lacks_offset) = (false, false);
         for path in granted.iter().map(|(filter, _)| &filter.path).filter(|path| !is_sys(path)) {
             self.notices.cover(plain_filter(path));
             is_new |= subscriber.is_none_or(|one| !self.delivery.is_subscribed(one, path));
-            is_unplaced |= is_shared(path) && self.delivery.groups_mut().begin(path) == Some(false);
+            lacks_offset |=
+                is_shared(path) && self.delivery.groups_mut().begin(path) == Some(false);
         }
-        if is_unplaced {
+        if lacks_offset {
             return Some(Blocked::Group);
         }
         let connection = self.connections.get_mut(key)?;
@@ -158,22 +159,22 @@ impl Hub {
         let may =
             |path: &str| connection.is_some_and(|it| access.allows_filter(it, plain_filter(path)));
         let mut granted = Granted::default();
-        let refused =
+        let rejected =
             |reason| if version == Version::V5 { reason } else { reason::UNSPECIFIED_ERROR };
         let grant = |filter: &Filter| match filter {
             _ if replay::split(&filter.path, 0).is_none()
                 || filter.path.split('/').count() > LEVELS_MAX =>
             {
-                refused(reason::TOPIC_FILTER_INVALID)
+                rejected(reason::TOPIC_FILTER_INVALID)
             }
-            _ if !may(&filter.path) => refused(reason::NOT_AUTHORIZED),
+            _ if !may(&filter.path) => rejected(reason::NOT_AUTHORIZED),
             _ if !self.delivery.grant_filter(subscriber, &filter.path, &mut granted) => {
-                refused(reason::QUOTA_EXCEEDED)
+                rejected(reason::QUOTA_EXCEEDED)
             }
             Filter { path, qos, .. } if is_shared(path) => match shared_filter(path) {
-                None => refused(reason::TOPIC_FILTER_INVALID),
-                Some(_) if !self.delivery.groups().has_place_for(path) => {
-                    refused(reason::QUOTA_EXCEEDED)
+                None => rejected(reason::TOPIC_FILTER_INVALID),
+                Some(_) if !self.delivery.groups().admits_group(path) => {
+                    rejected(reason::QUOTA_EXCEEDED)
                 }
                 Some(_) => (*qos).min(1),
             },
@@ -190,8 +191,8 @@ impl Hub {
     fn subscriber(&mut self, key: Key, session_key: Key) -> Option<Key> {
         let session = self.sessions.get_mut(session_key)?;
         if session.subscriber.is_none() {
-            let (client_id, lasts) = (session.client_id.clone(), session.lasts());
-            session.subscriber = Some(self.delivery.insert(session_key, client_id, lasts));
+            let (client_id, is_persistent) = (session.client_id.clone(), session.is_persistent());
+            session.subscriber = Some(self.delivery.insert(session_key, client_id, is_persistent));
             self.resume(key);
         }
         self.subscriber_of(Some(session_key))
@@ -207,9 +208,9 @@ impl Hub {
             (connection.limits().receive_maximum(), connection.limits().packet_bytes_max());
         let link =
             Link { connection: key, version, receive_maximum, packet_bytes_max, bridge: None };
-        self.delivery.set_persistent(subscriber, session.lasts());
+        self.delivery.set_persistent(subscriber, session.is_persistent());
         let sys = self.delivery.paths_of(subscriber).find(|path| is_sys(path)).map(String::from);
-        sys.into_iter().for_each(|path| self.listens(&path));
+        sys.into_iter().for_each(|path| self.note_subscription(&path));
         let (delivery, mut outputs) = self.outputs();
         delivery.connected(subscriber, link, &mut outputs);
     }
@@ -222,7 +223,7 @@ impl Hub {
         acknowledgement: Acknowledgement,
         now: Instant,
     ) {
-        let Acknowledgement { what, packet_identifier, refused, .. } = acknowledgement;
+        let Acknowledgement { what, packet_identifier, rejected, .. } = acknowledgement;
         let Some(session_key) = self.connections.get(key).and_then(|it| it.session()) else {
             return;
         };
@@ -230,9 +231,9 @@ impl Hub {
         let (delivery, mut outputs) = self.outputs();
         let known =
             subscriber.is_some_and(|it| delivery.acknowledged(it, acknowledgement, &mut outputs));
-        let session = self.sessions.get_mut(session_key).filter(|session| session.lasts());
-        if what == Acknowledged::Received && !refused {
-            match session.filter(|_| known && Guard::Release.holds()) {
+        let session = self.sessions.get_mut(session_key).filter(|session| session.is_persistent());
+        if what == Acknowledged::Received && !rejected {
+            match session.filter(|_| known && Safeguard::Release.holds()) {
                 Some(session) => {
                     let version = session.next_version();
                     session.releases.push_back((version, Release::Pubrel(packet_identifier)));
@@ -256,7 +257,7 @@ impl Hub {
     /// Schedules the record of a persistent session to be written within [`RECORD_AGE_MAX`].
     pub(super) fn record_soon(&mut self, session_key: Key, now: Instant) {
         let Some(session) = self.sessions.get_mut(session_key) else { return };
-        if session.lasts() && session.record_before.is_none() {
+        if session.is_persistent() && session.record_before.is_none() {
             session.record_before = Some(now + RECORD_AGE_MAX);
             self.tick_by(Some(now + RECORD_AGE_MAX));
         }

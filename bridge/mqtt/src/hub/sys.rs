@@ -75,7 +75,7 @@ impl Sys {
 }
 
 impl Loads {
-    fn go_on(&mut self, now: Instant, sums: [u64; LOADS.len()]) {
+    fn advance_to(&mut self, now: Instant, sums: [u64; LOADS.len()]) {
         let passed = now.saturating_duration_since(self.at).as_secs_f64() / 60.0;
         if passed == 0.0 {
             return;
@@ -92,7 +92,7 @@ impl Loads {
 
 impl Hub {
     /// Starts the periodic publication if a connected client's filter lies under `$SYS`.
-    pub(crate) fn listens(&mut self, filter: &str) {
+    pub(crate) fn note_subscription(&mut self, filter: &str) {
         if is_sys(filter) && self.stats.sys().due.is_none() {
             self.stats.sys().due = Some(self.clock.now + EVERY);
             self.tick_by(Some(self.clock.now + EVERY));
@@ -100,23 +100,23 @@ impl Hub {
     }
 
     /// Sends a client the statistics that match a new subscription.
-    pub(crate) fn tell_figures(&mut self, subscriber: Key, filter: &str) {
-        let figures = self.figures(self.clock.now);
+    pub(crate) fn send_statistics(&mut self, subscriber: Key, filter: &str) {
+        let statistics = self.statistics(self.clock.now);
         let (delivery, mut outputs) = self.outputs();
-        for (topic, value) in &figures {
-            delivery.tell_one((subscriber, filter), topic, value, &mut outputs);
+        for (topic, value) in &statistics {
+            delivery.send_sys((subscriber, filter), topic, value, &mut outputs);
         }
     }
 
     /// Publishes the statistics to all subscribers if they are due. Returns when they are due next.
-    pub(crate) fn tell_all_figures(&mut self, now: Instant) -> Option<Instant> {
+    pub(crate) fn publish_statistics(&mut self, now: Instant) -> Option<Instant> {
         if self.stats.sys().due? <= now {
             let listened = self.delivery.is_sys_wanted();
             self.stats.sys().due = listened.then(|| now + EVERY);
-            let figures = if listened { self.figures(now) } else { Vec::new() };
+            let statistics = if listened { self.statistics(now) } else { Vec::new() };
             let (delivery, mut outputs) = self.outputs();
-            for (topic, value) in &figures {
-                delivery.tell(topic, value, &mut outputs);
+            for (topic, value) in &statistics {
+                delivery.publish_sys(topic, value, &mut outputs);
             }
         }
         self.stats.sys().due
@@ -124,7 +124,7 @@ impl Hub {
 
     /// Handles a client's publish under `$SYS/`. Returns whether it is allowed, in which case it is
     /// forwarded to subscribers.
-    pub(crate) fn tells_sys(&mut self, topic: &str, payload: &[u8]) -> bool {
+    pub(crate) fn publish_sys(&mut self, topic: &str, payload: &[u8]) -> bool {
         if !is_of_bridge(topic) {
             return false;
         }
@@ -137,15 +137,15 @@ impl Hub {
         {
             sys.bridges.insert(topic.into(), state.into());
             let (delivery, mut outputs) = self.outputs();
-            delivery.tell(topic, state, &mut outputs);
+            delivery.publish_sys(topic, state, &mut outputs);
         }
         true
     }
 
     /// Returns the topic and value of each statistic.
-    fn figures(&mut self, now: Instant) -> Vec<(String, String)> {
+    fn statistics(&mut self, now: Instant) -> Vec<(String, String)> {
         let sums = self.sums();
-        self.stats.sys().loads.go_on(now, sums);
+        self.stats.sys().loads.advance_to(now, sums);
         let [received, sent, published, delivered, dropped, bytes_received, bytes_sent, ..] = sums;
         let total = self.sessions.current().len();
         let current = self.sessions.current().filter_map(|key| self.sessions.get(key));
@@ -178,27 +178,27 @@ impl Hub {
             ("store/messages/count", stored),
         ];
         let uptime = now.saturating_duration_since(self.stats.sys().started).as_secs();
-        let mut figures = vec![
+        let mut statistics = vec![
             (
                 "$SYS/broker/version".into(),
                 concat!("weir version ", env!("CARGO_PKG_VERSION")).into(),
             ),
             ("$SYS/broker/uptime".into(), format!("{uptime} seconds")),
         ];
-        let figure = |(name, count)| (format!("$SYS/broker/{name}"), u64::to_string(&count));
-        figures.extend(counts.map(figure));
-        figures.extend(self.stats.sys().bridges.clone());
+        let statistic = |(name, count)| (format!("$SYS/broker/{name}"), u64::to_string(&count));
+        statistics.extend(counts.map(statistic));
+        statistics.extend(self.stats.sys().bridges.clone());
         let missed = self.delivery.missed().map(|(client_id, records)| {
             (format!("$SYS/broker/session/{client_id}/overtaken"), records.to_string())
         });
-        figures.extend(missed.filter(|(topic, _)| !topic.contains(['+', '#', '\0'])));
+        statistics.extend(missed.filter(|(topic, _)| !topic.contains(['+', '#', '\0'])));
         for (name, averages) in LOADS.iter().zip(&self.stats.sys().loads.averages) {
             for (average, minutes) in averages.iter().zip(MINUTES) {
                 let topic = format!("$SYS/broker/load/{name}/{minutes}min");
-                figures.push((topic, format!("{average:.2}")));
+                statistics.push((topic, format!("{average:.2}")));
             }
         }
-        figures
+        statistics
     }
 
     /// In the order of [`LOADS`].
@@ -223,15 +223,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_load_is_the_same_however_often_it_was_looked_at() {
+    fn a_load_average_does_not_depend_on_how_often_it_is_updated() {
         let start = Instant::now();
         let mut often = Sys::new(start).loads;
         let mut once = Sys::new(start).loads;
         let sums = |seconds: u64| [seconds * 2; LOADS.len()];
         for seconds in 1..=300 {
-            often.go_on(start + Duration::from_secs(seconds), sums(seconds));
+            often.advance_to(start + Duration::from_secs(seconds), sums(seconds));
         }
-        once.go_on(start + Duration::from_secs(300), sums(300));
+        once.advance_to(start + Duration::from_secs(300), sums(300));
         let [one, five, fifteen] = once.averages[0];
         assert!((one - 119.2).abs() < 0.1, "{one}");
         assert!((five - 75.9).abs() < 0.1, "{five}");
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_stands_below_sys_is_the_gateways_own() {
+    fn only_topics_under_sys_belong_to_the_gateway() {
         let all = ["$SYS", "$SYS/", "$SYS/#", "$SYS/broker/uptime", "$SYSTEM", "$share/g/a", "a"];
         assert_eq!(all.map(is_sys), [true, true, true, true, false, false, false]);
     }

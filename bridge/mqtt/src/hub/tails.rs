@@ -43,8 +43,8 @@ impl Hub {
         }
     }
 
-    /// Handles the response to a fetch from [`Hub::tail_offset`] that was sent at `asked`.
-    pub fn tail_read(&mut self, tail: Tail, fetched: &Fetched, asked: Instant, clock: Clock) {
+    /// Handles the response to a fetch from [`Hub::tail_offset`] that was sent at `sent_at`.
+    pub fn tail_read(&mut self, tail: Tail, fetched: &Fetched, sent_at: Instant, clock: Clock) {
         self.clock = clock;
         match tail {
             Tail::Log => {
@@ -58,7 +58,7 @@ impl Hub {
                 }
             }
             Tail::Notices => {
-                if self.notices.read(fetched, asked, clock.now) {
+                if self.notices.read(fetched, sent_at, clock.now) {
                     let names = self.notices.groups().iter().cloned().collect();
                     self.delivery.groups_mut().set_stored(names);
                 }
@@ -107,8 +107,8 @@ impl Hub {
     }
 
     pub(super) fn is_retained_read_back(&self) -> bool {
-        let place = self.place(crate::topics::Internal::Retained);
-        self.ingest.done(place) == self.ingest.pushed(place)
-            && self.delivery.retained().end() >= self.ingest.accepted_end(place)
+        let partition = self.internal_partition(crate::topics::Internal::Retained);
+        self.ingest.done(partition) == self.ingest.pushed(partition)
+            && self.delivery.retained().end() >= self.ingest.accepted_end(partition)
     }
 }

@@ -28,8 +28,10 @@
 
 use super::Hub;
 use crate::clock::Clock;
-use crate::ingest::{Record, Ticket};
-use crate::session::{Entry, Found, RemoteSessions, Role, Seen, Session, SessionRecord, WillState};
+use crate::ingest::{AckToken, Record};
+use crate::session::{
+    Entry, RemoteSessions, Role, Seen, Session, SessionRecord, UnreleasedPublish, WillState,
+};
 use crate::slab::Key;
 use crate::topics::Internal;
 use std::collections::BTreeSet;
@@ -86,24 +88,24 @@ impl Hub {
     pub fn write_claim(&mut self, client_id: &str, record: &SessionRecord, clock: Clock) {
         self.clock = clock;
         let Some(epoch) = self.remote.unwritten_epoch(client_id) else { return };
-        let (place, claimed) = (self.place(Internal::Sessions), Some(&b"1"[..]));
+        let (partition, claimed) = (self.internal_partition(Internal::Sessions), Some(&b"1"[..]));
         let headers = [(headers::SESSION_CLAIMED, claimed)];
-        self.ingest.hurry(place);
-        self.push_record(client_id, Some(record), epoch, &headers, Ticket::Nobody, clock);
-        self.remote.claim_written(client_id, self.ingest.pushed(place));
+        self.ingest.expedite(partition);
+        self.push_record(client_id, Some(record), epoch, &headers, AckToken::Untracked, clock);
+        self.remote.claim_written(client_id, self.ingest.pushed(partition));
     }
 
     pub(super) fn advance_claims(&mut self) -> Option<Instant> {
-        let done = self.ingest.done(self.place(Internal::Sessions));
+        let done = self.ingest.done(self.internal_partition(Internal::Sessions));
         self.remote.advance(done, self.clock.now)
     }
 
     /// Serves a session that was loaded from `source`. `found` are its unreleased QoS 2 publishes.
-    pub fn take_up(
+    pub fn install_session(
         &mut self,
         (client_id, source): (&Rc<str>, &Entry),
         record: &SessionRecord,
-        found: &[Found],
+        found: &[UnreleasedPublish],
         clock: Clock,
     ) {
         self.clock = clock;
@@ -113,7 +115,7 @@ impl Hub {
         log::info!("mqtt: the session of \"{client_id}\" has moved here from gateway {from}");
         // The other gateways must see that it was held here, even if it ends right away.
         if record.expiry == 0 {
-            self.push_record(client_id, Some(record), epoch, &[], Ticket::Nobody, clock);
+            self.push_record(client_id, Some(record), epoch, &[], AckToken::Untracked, clock);
         }
         if let Some(key) = self.restore_session(client_id.clone(), record, found, clock.now, epoch)
         {
@@ -127,13 +129,14 @@ impl Hub {
             let waiting = self.connections.iter_mut().find(|(_, it)| it.client_id() == client_id);
             self.wills.set_address(client_id, waiting.and_then(|(_, it)| it.peer().address));
         }
-        self.remote.keep_stale_until(self.ingest.pushed(self.place(Internal::Sessions)));
+        self.remote
+            .keep_stale_until(self.ingest.pushed(self.internal_partition(Internal::Sessions)));
         self.unblock();
     }
 
     /// Updates the list of online gateways. The first of them adopts the sessions of gateways that
     /// stay offline.
-    pub fn gateways_are(&mut self, online: &BTreeSet<NodeId>, clock: Clock) {
+    pub fn set_online_gateways(&mut self, online: &BTreeSet<NodeId>, clock: Clock) {
         self.clock = clock;
         self.notices.set_present(online, clock.now);
         let lost = self.remote.set_online(online);
@@ -148,12 +151,12 @@ impl Hub {
         if lost.is_empty() || !is_first || !self.notices.is_current(clock.now) {
             return;
         }
-        let done = self.ingest.done(self.place(Internal::Sessions));
+        let done = self.ingest.done(self.internal_partition(Internal::Sessions));
         let leftovers = self.remote.take_leftovers(&lost, done);
-        for (place, client_id) in leftovers.stale {
+        for (partition, client_id) in leftovers.stale {
             let key = client_id.as_bytes();
             let record = Record { timestamp: clock.wall_ms, key, value: None, headers: &[] };
-            self.ingest.push(place, &record, Ticket::Nobody, clock.now);
+            self.ingest.push(partition, &record, AckToken::Untracked, clock.now);
         }
         for client_id in leftovers.orphans {
             if self.sessions.find(&client_id).is_none() {
@@ -169,7 +172,7 @@ impl Hub {
     /// the topic has been read to its end, because a later record may revoke it.
     pub(super) fn session_seen(&mut self, seen: Seen) {
         if let Some(user) = seen.connected_as {
-            self.client_is_at(seen.client_id, (seen.node, user));
+            self.client_announced(seen.client_id, (seen.node, user));
         }
         // A record that another gateway holds the session is final, even if the session has since
         // ended there.
@@ -229,7 +232,7 @@ impl Hub {
             self.end_taken_over(connection, self.clock.now);
         }
         match is_handed_over {
-            true => self.give_away(key, self.clock),
+            true => self.hand_over_session(key, self.clock),
             // The client has started a new session there.
             false => self.forget(key),
         }
@@ -258,7 +261,7 @@ impl Hub {
     }
 
     /// Hands a claimed session over, once none of its records is in flight.
-    pub(crate) fn give_away(&mut self, key: Key, clock: Clock) {
+    pub(crate) fn hand_over_session(&mut self, key: Key, clock: Clock) {
         let Some(session) = self.sessions.get(key) else { return };
         let Some(node) = session.moves_to else { return };
         let is_due = session.will.as_ref().is_some_and(|it| matches!(it.state, WillState::Sent(_)));
@@ -295,14 +298,14 @@ impl Hub {
     fn push_given(&mut self, client_id: &str, record: &SessionRecord, (epoch, to): (u32, NodeId)) {
         let to = to.0.to_string();
         let given = [(headers::SESSION_GIVEN, Some(to.as_bytes()))];
-        self.ingest.hurry(self.place(Internal::Sessions));
-        self.push_record(client_id, Some(record), epoch, &given, Ticket::Nobody, self.clock);
+        self.ingest.expedite(self.internal_partition(Internal::Sessions));
+        self.push_record(client_id, Some(record), epoch, &given, AckToken::Untracked, self.clock);
     }
 
     /// Deletes this gateway's record for a client, unless it belongs to a session that is here.
     pub(super) fn delete_record(&mut self, client_id: &str) {
         if self.sessions.of_client(client_id).is_none_or(|session| !session.stored) {
-            self.push_record(client_id, None, 0, &[], Ticket::Nobody, self.clock);
+            self.push_record(client_id, None, 0, &[], AckToken::Untracked, self.clock);
         }
     }
 
@@ -313,15 +316,15 @@ impl Hub {
         session: Option<&SessionRecord>,
         epoch: u32,
         more: &[(&str, Option<&[u8]>)],
-        ticket: Ticket,
+        token: AckToken,
         clock: Clock,
     ) {
         let key = client_id.as_bytes();
-        let place = self.place(Internal::Sessions);
+        let partition = self.internal_partition(Internal::Sessions);
         let pages = session.map(|session| session.encode_pages(client_id)).unwrap_or_default();
         for (key, value) in &pages {
             let page = Record { timestamp: clock.wall_ms, key, value: Some(value), headers: &[] };
-            self.ingest.push(place, &page, Ticket::Nobody, clock.now);
+            self.ingest.push(partition, &page, AckToken::Untracked, clock.now);
         }
         let value = session.map(SessionRecord::encode);
         let epoch = epoch.to_string();
@@ -329,7 +332,7 @@ impl Hub {
         headers.extend_from_slice(more);
         let headers = if epoch == "0" { more } else { &headers };
         let record = Record { timestamp: clock.wall_ms, key, value: value.as_deref(), headers };
-        self.ingest.push(place, &record, ticket, clock.now);
+        self.ingest.push(partition, &record, token, clock.now);
         self.sessions.count_written(1 + pages.len());
     }
 }

@@ -3,7 +3,7 @@
 use super::Hub;
 use crate::clock::{Clock, earlier};
 use crate::history::Cause;
-use crate::packet::{Refusal, reason};
+use crate::packet::{MqttError, reason};
 use crate::session::{Session, WillState};
 use crate::slab::Key;
 use crate::topics::Internal;
@@ -33,12 +33,12 @@ impl Hub {
             }
         }
         self.connections.forget_old_takeovers(now);
-        next = earlier(next, self.look_at_logins(now));
+        next = earlier(next, self.expire_login_delays(now));
         self.unblock();
         for key in silent {
             self.silent(key, now);
         }
-        let (mut over, mut due, mut late) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut expired, mut due, mut late) = (Vec::new(), Vec::new(), Vec::new());
         for (key, session) in self.sessions.iter() {
             match session.record_before {
                 Some(before) if before <= now => late.push(key),
@@ -48,7 +48,7 @@ impl Hub {
                 (Some(WillState::Due(when)), _) if when <= now => due.push(key),
                 (Some(WillState::Due(when)), _) => next = earlier(next, Some(when)),
                 (Some(WillState::Held | WillState::Sent(_)), _) => {}
-                (None, Some(end)) if end <= now => over.push(key),
+                (None, Some(end)) if end <= now => expired.push(key),
                 (None, end) => next = earlier(next, end),
             }
         }
@@ -61,17 +61,19 @@ impl Hub {
         for key in late {
             self.sessions.mark_dirty(Some(key));
         }
-        for key in over {
+        for key in expired {
             self.expire_if_due(key, now);
         }
         self.wills.retry_now();
         self.publish_wills(clock);
-        for key in self.sessions.begin_trim(self.ingest.end(self.place(Internal::Sessions))) {
+        for key in
+            self.sessions.start_trim(self.ingest.end(self.internal_partition(Internal::Sessions)))
+        {
             self.rewrite_session(key);
         }
-        self.run_upkeep(clock);
-        next = earlier(next, self.upkeep_deadline());
-        earlier(earlier(next, self.wills.deadline()), self.tell_all_figures(now))
+        self.run_maintenance(clock);
+        next = earlier(next, self.maintenance_deadline());
+        earlier(earlier(next, self.wills.deadline()), self.publish_statistics(now))
     }
 
     /// Ends a session that has expired. A tick may be a second late, so CONNECT checks this too.
@@ -93,6 +95,6 @@ impl Hub {
             return;
         }
         let reason = if connection.is_open() { reason::KEEP_ALIVE_TIMEOUT } else { 0 };
-        self.refuse(key, Refusal::new(reason, "it timed out"), now);
+        self.reject(key, MqttError::new(reason, "it timed out"), now);
     }
 }

@@ -4,7 +4,7 @@ use super::Hub;
 use super::store::Storing;
 use crate::clock::Clock;
 use crate::history::Cause;
-use crate::ingest::Ticket;
+use crate::ingest::AckToken;
 use crate::packet::{Framed, Incoming, Publish, frame, is_reserved};
 use crate::session::{DueWill, SessionWill, WILL, WillState};
 use crate::slab::Key;
@@ -28,12 +28,12 @@ impl Hub {
     }
 
     /// Withdraws the will of a client that disconnects normally.
-    pub(crate) fn take_back_will(&mut self, key: Key) {
+    pub(crate) fn withdraw_will(&mut self, key: Key) {
         let session_key = self.connections.get(key).and_then(|connection| connection.session());
         let session = session_key.and_then(|key| self.sessions.get_mut(key));
         if let Some(session) = session
             && session.will.take().is_some()
-            && session.lasts()
+            && session.is_persistent()
         {
             self.sessions.mark_dirty(session_key);
         }
@@ -85,13 +85,13 @@ impl Hub {
             self.sessions.mark_dirty(Some(session_key));
             self.tick_by(expires);
         }
-        self.come_to_rest(Some(session_key));
+        self.clear_idle_positions(Some(session_key));
     }
 
     /// Tries to publish a will. Returns `false` if it must be retried.
     fn publish_will(&mut self, will: &mut DueWill, clock: Clock) -> bool {
         let ready_at = will.ready_at.take().unwrap_or(clock.now);
-        let Ok(Framed::Whole { first, body, .. }) = frame(&will.packet, u32::MAX) else {
+        let Ok(Framed::Complete { first, body, .. }) = frame(&will.packet, u32::MAX) else {
             return true;
         };
         let Ok(publish) = Publish::parse(will.version, first, body) else { return true };
@@ -104,7 +104,7 @@ impl Hub {
             return self.deny_will(will, publish.topic);
         }
         if is_reserved(publish.topic) {
-            self.tells_sys(publish.topic, publish.payload);
+            self.publish_sys(publish.topic, publish.payload);
             self.will_durable(will.session);
             return true;
         }
@@ -124,17 +124,17 @@ impl Hub {
         let missing = session.and_then(|session| session.will.as_ref()?.missing);
         // A restart would publish any will that is in a durable session record.
         let is_durable = is_stored && session.is_some_and(|it| it.is_durable(it.admits));
-        if is_durable && !self.has_positions(will.session, target.place) {
+        if is_durable && !self.has_positions(will.session, target.partition) {
             return false;
         }
-        if is_stored && !self.has_kept_sessions(ready_at, clock.now) {
+        if is_stored && !self.knows_claims_at(ready_at, clock.now) {
             will.ready_at = Some(ready_at);
             return false;
         }
         let session = self.sessions.get_mut(will.session).filter(|_| is_durable);
         let identity = session.map(|session| session.publishes_will(missing));
-        let (identity, ticket) = (identity.as_deref(), Ticket::Will { session: will.session });
-        let storing = Storing { target, publisher: client_id, identity, missing, ticket };
+        let (identity, token) = (identity.as_deref(), AckToken::Will { session: will.session });
+        let storing = Storing { target, publisher: client_id, identity, missing, token };
         let records = self.push(&message, storing, clock);
         let held = self.sessions.get_mut(will.session).and_then(|session| session.will.as_mut());
         if let Some(WillState::Sent(pending)) = held.map(|will| &mut will.state) {
@@ -148,11 +148,11 @@ impl Hub {
 
     /// Whether this gateway would know if another one had claimed a session by `time`, and with it
     /// the will. That happens when this gateway is frozen or cut off.
-    fn has_kept_sessions(&mut self, time: Instant, now: Instant) -> bool {
+    fn knows_claims_at(&mut self, time: Instant, now: Instant) -> bool {
         let checks = self.remote.checks();
         !self.notices.is_site()
             || checks.covers(time)
-            || checks.is_hopeless(now) && self.notices.is_current(now)
+            || checks.is_topic_unreadable(now) && self.notices.is_current(now)
     }
 
     fn deny_will(&mut self, will: &DueWill, topic: &str) -> bool {

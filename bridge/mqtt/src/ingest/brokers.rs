@@ -24,7 +24,7 @@ const SLOW: Duration = Duration::from_secs(1);
 
 /// Time after which a response is considered lost. It is much longer than a leader waits for its
 /// followers.
-const ANSWER_MAX: Duration = Duration::from_secs(40);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(40);
 
 #[derive(Debug)]
 pub(super) struct BrokerQueue {
@@ -34,7 +34,7 @@ pub(super) struct BrokerQueue {
     /// Requests in flight, oldest first.
     pub requests: VecDeque<Sent>,
     /// Whether a partition with batches in flight here has moved to another leader.
-    pub deserted: bool,
+    pub has_lost_leadership: bool,
     pub pace: Pace,
 }
 
@@ -51,7 +51,7 @@ pub(super) struct Sent {
 impl BrokerQueue {
     pub fn new(node: NodeId) -> BrokerQueue {
         let (listed, requests) = (Vec::new(), VecDeque::new());
-        BrokerQueue { node, listed, requests, deserted: false, pace: Pace::default() }
+        BrokerQueue { node, listed, requests, has_lost_leadership: false, pace: Pace::default() }
     }
 
     /// Whether the limit of requests in flight is reached. The leader would not read another
@@ -102,56 +102,56 @@ impl Ingest {
     /// Handles a closed connection to a broker. All batches in flight on it will be resent.
     pub fn disconnected(&mut self, broker: usize, now: Instant) {
         self.brokers[broker].requests.clear();
-        self.brokers[broker].deserted = false;
+        self.brokers[broker].has_lost_leadership = false;
         for number in 0..self.partitions.len() {
             let partition = &mut self.partitions[number];
             if partition.broker == broker && !partition.is_empty() {
                 partition.disconnected(now);
                 let topic = TopicNumber(partition.topic);
                 self.list(number);
-                self.seek(topic);
+                self.look_up_leaders(topic);
             }
         }
     }
 
     /// Returns whether the connection to a broker should be closed. Also schedules leader lookups
     /// if the broker is slow.
-    pub fn look_at(&mut self, broker: usize, now: Instant) -> bool {
-        let BrokerQueue { requests, listed, deserted, .. } = &self.brokers[broker];
+    pub fn should_disconnect(&mut self, broker: usize, now: Instant) -> bool {
+        let BrokerQueue { requests, listed, has_lost_leadership, .. } = &self.brokers[broker];
         let oldest = requests.front().map(|sent| now.saturating_duration_since(sent.at));
-        let give_up = *deserted || oldest.is_some_and(|age| age > ANSWER_MAX);
+        let give_up = *has_lost_leadership || oldest.is_some_and(|age| age > RESPONSE_TIMEOUT);
         let slow = oldest.is_some_and(|age| age > SLOW);
         let waiting = requests.iter().filter(|_| slow).flat_map(|sent| &sent.partitions);
         let topics = waiting.chain(listed).map(|number| self.partitions[*number].topic);
         for topic in topics.collect::<Vec<_>>() {
-            self.seek(TopicNumber(topic));
+            self.look_up_leaders(TopicNumber(topic));
         }
         give_up
     }
 
-    pub(super) fn seek(&mut self, topic: TopicNumber) {
-        if !std::mem::replace(&mut self.topics[topic.0].seeking, true) {
-            self.sought.push(topic);
+    pub(super) fn look_up_leaders(&mut self, topic: TopicNumber) {
+        if !std::mem::replace(&mut self.topics[topic.0].is_looking_up, true) {
+            self.leader_lookups.push(topic);
         }
     }
 
-    pub fn has_sought(&self) -> bool {
-        !self.sought.is_empty()
+    pub fn has_leader_lookups(&self) -> bool {
+        !self.leader_lookups.is_empty()
     }
 
-    /// Returns the topics that need a leader lookup. The caller must call [`Ingest::found`] for
-    /// each, even if the lookup fails.
-    pub fn take_sought(&mut self) -> Vec<(TopicNumber, String)> {
-        let sought = std::mem::take(&mut self.sought);
-        let name = |topic: &TopicNumber| self.topics[topic.0].wanted.name.clone();
-        sought.iter().map(|topic| (*topic, name(topic))).collect()
+    /// Returns the topics that need a leader lookup. The caller must call [`Ingest::leaders_found`]
+    /// for each, even if the lookup fails.
+    pub fn take_leader_lookups(&mut self) -> Vec<(TopicNumber, String)> {
+        let leader_lookups = std::mem::take(&mut self.leader_lookups);
+        let name = |topic: &TopicNumber| self.topics[topic.0].spec.name.clone();
+        leader_lookups.iter().map(|topic| (*topic, name(topic))).collect()
     }
 
     /// Applies the result of a leader lookup, given as pairs of partition index and leader.
-    pub fn found(&mut self, topic: TopicNumber, leaders: &[(i32, NodeId)], now: Instant) {
-        self.topics[topic.0].seeking = false;
+    pub fn leaders_found(&mut self, topic: TopicNumber, leaders: &[(i32, NodeId)], now: Instant) {
+        self.topics[topic.0].is_looking_up = false;
         if leaders.len() > self.topics[topic.0].partitions.len() {
-            self.want(topic);
+            self.schedule_open(topic);
         }
         for (index, leader) in leaders {
             let number = self.topics[topic.0].partitions.get(*index as usize).copied();
@@ -170,7 +170,7 @@ impl Ingest {
             return;
         }
         if partition.is_in_flight() {
-            self.brokers[partition.broker].deserted = true;
+            self.brokers[partition.broker].has_lost_leadership = true;
             return;
         }
         if std::mem::take(&mut partition.listed) {
@@ -178,7 +178,7 @@ impl Ingest {
         }
         let known = self.brokers.iter().position(|broker| broker.node == leader);
         partition.broker = known.unwrap_or(self.brokers.len());
-        partition.hurry(now);
+        partition.expedite(now);
         if known.is_none() {
             self.brokers.push(BrokerQueue::new(leader));
         }

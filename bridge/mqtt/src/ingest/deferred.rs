@@ -11,14 +11,14 @@
 //! A record with the same key as a waiting record is queued behind it.
 
 use super::partition::Partition;
-use super::{Ingest, PartitionHandle, REQUEST_BYTES, Record, Ticket, TopicNumber};
+use super::{AckToken, Ingest, PartitionHandle, REQUEST_BYTES, Record, TopicNumber};
 use std::collections::{HashMap, VecDeque};
 use std::time::Instant;
 use weir_client::murmur2;
 use weir_protocol::batch::{self, Builder, HEADER_BYTES, Header};
 
 #[derive(Debug, Default)]
-pub(super) struct Behind {
+pub(super) struct Deferred {
     waiting: VecDeque<Waiting>,
     /// Number of deferred records for each partition and key hash.
     keys: HashMap<(usize, u32), usize>,
@@ -33,78 +33,78 @@ struct Waiting {
     first: (PartitionHandle, u64),
     /// The record, encoded as a batch of one.
     batch: Vec<u8>,
-    ticket: Ticket,
+    token: AckToken,
 }
 
-impl Behind {
+impl Deferred {
     pub fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }
 }
 
 impl Ingest {
-    /// Appends a record that must be stored after the last record pushed to `first`. `is_alone`
-    /// means that no other gateway is involved in either partition.
-    pub fn push_behind(
+    /// Appends a record that must be stored after the last record pushed to `first`.
+    /// `is_standalone` means that no other gateway is involved in either partition.
+    pub fn push_after(
         &mut self,
         first: PartitionHandle,
-        is_alone: bool,
-        place: PartitionHandle,
+        is_standalone: bool,
+        handle: PartitionHandle,
         record: &Record,
-        ticket: Ticket,
+        token: AckToken,
         now: Instant,
     ) {
-        let go_together = is_alone
+        let share_request = is_standalone
             && self.partitions[first.index()].sends_all()
             && self.queued_bytes() < REQUEST_BYTES;
-        match go_together {
-            true => self.push(place, record, ticket, now),
-            false => self.hold((first, self.pushed(first)), place, record, ticket),
+        match share_request {
+            true => self.push(handle, record, token, now),
+            false => self.defer((first, self.pushed(first)), handle, record, token),
         }
     }
 
     /// Returns the records that a new record with this key must wait for, if any.
-    pub(super) fn is_behind(
+    pub(super) fn predecessor(
         &self,
-        place: PartitionHandle,
+        handle: PartitionHandle,
         key: &[u8],
     ) -> Option<(PartitionHandle, u64)> {
-        let last = self.behind.waiting.back()?;
-        let key = (place.index(), murmur2(key));
-        self.behind.keys.contains_key(&key).then_some(last.first)
+        let last = self.deferred.waiting.back()?;
+        let key = (handle.index(), murmur2(key));
+        self.deferred.keys.contains_key(&key).then_some(last.first)
     }
 
-    pub(super) fn hold(
+    pub(super) fn defer(
         &mut self,
         first: (PartitionHandle, u64),
-        place: PartitionHandle,
+        handle: PartitionHandle,
         record: &Record,
-        ticket: Ticket,
+        token: AckToken,
     ) {
         let mut builder = Builder::new();
         builder.push(record.timestamp, Some(record.key), record.value, record.headers);
-        let (number, key, batch) = (place.index(), murmur2(record.key), builder.build(None));
-        *self.behind.keys.entry((number, key)).or_default() += 1;
-        self.holds(number, |held| held + batch.len());
-        self.behind.waiting.push_back(Waiting { number, key, first, batch, ticket });
+        let (number, key, batch) = (handle.index(), murmur2(record.key), builder.build(None));
+        *self.deferred.keys.entry((number, key)).or_default() += 1;
+        self.update_deferred_bytes(number, |held| held + batch.len());
+        self.deferred.waiting.push_back(Waiting { number, key, first, batch, token });
     }
 
     /// Appends the deferred records whose predecessors have completed.
     pub(super) fn release(&mut self, now: Instant) {
-        while let Some(Waiting { first: (place, count), .. }) = self.behind.waiting.front()
-            && self.done(*place) >= *count
-            && let Some(one) = self.behind.waiting.pop_front()
+        while let Some(Waiting { first: (handle, count), .. }) = self.deferred.waiting.front()
+            && self.done(*handle) >= *count
+            && let Some(one) = self.deferred.waiting.pop_front()
         {
-            let Waiting { number, key, batch, ticket, .. } = one;
-            if let Some(count) = self.behind.keys.get_mut(&(number, key)) {
+            let Waiting { number, key, batch, token, .. } = one;
+            if let Some(count) = self.deferred.keys.get_mut(&(number, key)) {
                 *count -= 1;
                 if *count == 0 {
-                    self.behind.keys.remove(&(number, key));
+                    self.deferred.keys.remove(&(number, key));
                 }
             }
-            self.holds(number, |held| held - batch.len());
+            self.update_deferred_bytes(number, |held| held - batch.len());
             let topic = TopicNumber(self.partitions[number].topic);
-            self.push_batch(&batch, [ticket], topic, now);
+            self.push_batch(&batch, [token], topic, now);
         }
     }
 
@@ -112,27 +112,27 @@ impl Ingest {
     pub(super) fn push_batch(
         &mut self,
         bytes: &[u8],
-        tickets: impl IntoIterator<Item = Ticket>,
+        tokens: impl IntoIterator<Item = AckToken>,
         to: TopicNumber,
         now: Instant,
     ) {
         let header = Header::parse(bytes).expect("a batch that was built here has a header");
         let records = batch::records(&bytes[HEADER_BYTES..], header.records_count);
-        for (record, ticket) in records.zip(tickets) {
+        for (record, token) in records.zip(tokens) {
             let record = record.expect("a batch that was built here has its records");
             let key = record.key.unwrap_or_default();
             let headers: Vec<_> = record.headers.iter().collect();
             let timestamp = header.base_timestamp + record.timestamp_delta;
             let record = Record { timestamp, key, value: record.value, headers: &headers };
-            self.append(self.place(to, key), &record, ticket, now);
+            self.append(self.partition_for(to, key), &record, token, now);
         }
     }
 
     /// Updates the number of deferred bytes that count against a partition.
-    fn holds(&mut self, number: usize, change: impl FnOnce(usize) -> usize) {
+    fn update_deferred_bytes(&mut self, number: usize, change: impl FnOnce(usize) -> usize) {
         let partition: &mut Partition = &mut self.partitions[number];
         let before = partition.queued_bytes();
-        partition.held_bytes = change(partition.held_bytes);
-        self.room.changed(before, partition.queued_bytes());
+        partition.deferred_bytes = change(partition.deferred_bytes);
+        self.memory.changed(before, partition.queued_bytes());
     }
 }

@@ -37,7 +37,7 @@ const LAZY_BYTES: usize = 512 << 10;
 const LARGE_BYTES: usize = QUEUED_BYTES_MAX / 4;
 
 #[derive(Debug, Default)]
-pub(super) struct Room {
+pub(super) struct QueueMemory {
     queued_bytes: usize,
     /// Size of each partition's share.
     share_bytes: usize,
@@ -45,11 +45,11 @@ pub(super) struct Room {
     beyond_bytes: usize,
 }
 
-impl Room {
+impl QueueMemory {
     /// Recomputes the shares, given the bytes that each partition has queued.
     pub fn divide(&mut self, queued: impl ExactSizeIterator<Item = usize>) {
         let share_bytes = (SHARES_BYTES / queued.len().max(1)).max(1);
-        *self = Room { share_bytes, ..Room::default() };
+        *self = QueueMemory { share_bytes, ..QueueMemory::default() };
         queued.for_each(|bytes| self.changed(0, bytes));
     }
 
@@ -68,18 +68,18 @@ impl Room {
 impl Ingest {
     /// Whether more records may be pushed to a partition. If not, the caller must stop reading from
     /// the publisher.
-    pub fn has_room(&self, place: PartitionHandle) -> bool {
-        let bytes = self.partitions[place.index()].queued_bytes();
-        let room = &self.room;
-        let free = bytes < room.share_bytes || room.beyond_bytes < COMMON_BYTES;
-        free && !room.is_exceeded()
+    pub fn has_capacity(&self, handle: PartitionHandle) -> bool {
+        let bytes = self.partitions[handle.index()].queued_bytes();
+        let memory = &self.memory;
+        let free = bytes < memory.share_bytes || memory.beyond_bytes < COMMON_BYTES;
+        free && !memory.is_exceeded()
     }
 
     /// Whether a partition has enough queued to keep the disk busy. Publishers that do not wait for
     /// acknowledgements should then wait for its next response, or they would fill all the memory.
-    pub fn is_saturated(&self, place: PartitionHandle) -> bool {
-        let partition = &self.partitions[place.index()];
-        self.room.queued_bytes >= LAZY_BYTES
+    pub fn is_saturated(&self, handle: PartitionHandle) -> bool {
+        let partition = &self.partitions[handle.index()];
+        self.memory.queued_bytes >= LAZY_BYTES
             && partition.queued_bytes() >= LAZY_PARTITION_BYTES
             && partition.is_moving()
     }
@@ -94,15 +94,15 @@ impl Ingest {
 
     /// Whether publishers that are blocked on a partition should retry. This requires a fair amount
     /// of free memory, so that they do not all wake up for every response.
-    pub fn has_room_again(&self, place: PartitionHandle) -> bool {
-        let bytes = self.partitions[place.index()].queued_bytes();
-        let room = &self.room;
-        let free = bytes <= room.share_bytes / 2 || room.beyond_bytes <= COMMON_BYTES / 2;
-        free && !room.is_exceeded()
+    pub fn has_capacity_again(&self, handle: PartitionHandle) -> bool {
+        let bytes = self.partitions[handle.index()].queued_bytes();
+        let memory = &self.memory;
+        let free = bytes <= memory.share_bytes / 2 || memory.beyond_bytes <= COMMON_BYTES / 2;
+        free && !memory.is_exceeded()
     }
 
     pub fn queued_bytes(&self) -> usize {
-        self.room.queued_bytes
+        self.memory.queued_bytes
     }
 }
 
@@ -111,7 +111,9 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use super::*;
-    use crate::ingest::{Found, FoundPartition, LOCAL, PRODUCE_VERSION, Record, Ticket};
+    use crate::ingest::{
+        AckToken, LOCAL, PRODUCE_VERSION, PartitionMetadata, Record, TopicMetadata,
+    };
     use bytes::Bytes;
     use std::time::{Duration, Instant};
     use weir_protocol::error::ErrorCode;
@@ -122,68 +124,69 @@ mod tests {
     };
     use weir_protocol::wire::{ApiKey, Frame, Message, decode_request_header, encode_response};
 
-    type HasRoom = fn(&Ingest, PartitionHandle) -> bool;
+    type HasCapacity = fn(&Ingest, PartitionHandle) -> bool;
 
     /// Partitions, some temporarily without a leader, and clients that fill each to its limit.
     struct World {
         ingest: Ingest,
-        places: Vec<PartitionHandle>,
+        handles: Vec<PartitionHandle>,
         /// Whether each partition is without a leader.
-        away: Vec<bool>,
+        offline: Vec<bool>,
         pushed: Vec<usize>,
         durable: usize,
         now: Instant,
         rng: Rng,
         record_bytes_max: u64,
-        has_room: HasRoom,
+        has_capacity: HasCapacity,
     }
 
     impl World {
-        fn new(seed: u64, has_room: HasRoom) -> World {
+        fn new(seed: u64, has_capacity: HasCapacity) -> World {
             let mut rng = Rng::new(seed);
             let partitions = 1 + rng.below(12) as usize;
             let record_bytes_max = [100, 10_000, 1_000_000][rng.below(3) as usize];
             let (mut ingest, now) = (Ingest::new(NodeId(1), 7, 0), Instant::now());
             let topic = ingest.topic("t", partitions as u32, crate::ingest::Kind::Plain);
-            let found = FoundPartition { end: 0, leader: NodeId(1) };
-            let found = Found { partitions: vec![found; partitions], ..Found::default() };
+            let found = PartitionMetadata { end: 0, leader: NodeId(1) };
+            let found =
+                TopicMetadata { partitions: vec![found; partitions], ..TopicMetadata::default() };
             ingest.opened(topic, &found, now);
             World {
                 ingest,
-                places: (0..partitions).map(PartitionHandle::new).collect(),
-                away: (0..partitions).map(|_| rng.percent(40)).collect(),
+                handles: (0..partitions).map(PartitionHandle::new).collect(),
+                offline: (0..partitions).map(|_| rng.percent(40)).collect(),
                 pushed: vec![0; partitions],
                 durable: 0,
                 now,
                 rng,
                 record_bytes_max,
-                has_room,
+                has_capacity,
             }
         }
 
         /// Pushes a random number of records to each partition, within its limit. Stalled
         /// partitions get the most.
         fn push(&mut self) {
-            for at in 0..self.places.len() {
-                let most = if self.away[at] { 10_000 } else { 10 };
+            for at in 0..self.handles.len() {
+                let most = if self.offline[at] { 10_000 } else { 10 };
                 for _ in 0..self.rng.below(most) {
-                    if !(self.has_room)(&self.ingest, self.places[at]) {
+                    if !(self.has_capacity)(&self.ingest, self.handles[at]) {
                         break;
                     }
                     let value = vec![0; self.rng.below(self.record_bytes_max) as usize];
                     let record =
                         Record { timestamp: 1, key: b"k", value: Some(&value), headers: &[] };
-                    self.ingest.push(self.places[at], &record, Ticket::Nobody, self.now);
+                    self.ingest.push(self.handles[at], &record, AckToken::Untracked, self.now);
                     self.pushed[at] += 1;
                 }
             }
         }
 
         /// Sends all possible requests and responds to them.
-        fn answer(&mut self) {
+        fn respond(&mut self) {
             self.now += Duration::from_secs(3);
-            for topic in self.ingest.take_sought() {
-                self.ingest.found(topic.0, &[], self.now);
+            for topic in self.ingest.take_leader_lookups() {
+                self.ingest.leaders_found(topic.0, &[], self.now);
             }
             self.ingest.resume(self.now);
             while let Some(request) = self.ingest.request(LOCAL, self.now) {
@@ -199,9 +202,9 @@ mod tests {
             let mut response = ProduceResponse::default();
             for topic in request.topic_data {
                 let answer = |index: i32| {
-                    let away = self.away[index as usize];
+                    let offline = self.offline[index as usize];
                     let error_code =
-                        if away { ErrorCode::NOT_LEADER_OR_FOLLOWER } else { ErrorCode::NONE };
+                        if offline { ErrorCode::NOT_LEADER_OR_FOLLOWER } else { ErrorCode::NONE };
                     PartitionProduceResponse { index, error_code, ..Default::default() }
                 };
                 let partition_responses =
@@ -217,15 +220,18 @@ mod tests {
 
         /// Checks that stalled partitions never starve the others, and that memory is bounded.
         fn check(&self) -> Result<(), String> {
-            let moving = self.places.iter().zip(&self.away).filter(|(_, away)| !**away);
-            for (place, _) in moving {
-                if !(self.has_room)(&self.ingest, *place) {
-                    return Err(format!("{place:?} moves and has no room: {:?}", self.ingest.room));
+            let moving = self.handles.iter().zip(&self.offline).filter(|(_, offline)| !**offline);
+            for (handle, _) in moving {
+                if !(self.has_capacity)(&self.ingest, *handle) {
+                    return Err(format!(
+                        "{handle:?} moves and has no room: {:?}",
+                        self.ingest.memory
+                    ));
                 }
             }
             let queued = self.ingest.partitions.iter().map(|p| p.queued_bytes()).sum::<usize>();
             assert_eq!(self.ingest.queued_bytes(), queued);
-            let last_ones = self.places.len() * (self.record_bytes_max as usize + 200);
+            let last_ones = self.handles.len() * (self.record_bytes_max as usize + 200);
             match queued <= QUEUED_BYTES_MAX + last_ones {
                 true => Ok(()),
                 false => Err(format!("{queued} bytes wait")),
@@ -233,30 +239,30 @@ mod tests {
         }
     }
 
-    fn run(seed: u64, has_room: HasRoom) -> Result<(), String> {
-        let mut world = World::new(seed, has_room);
+    fn run(seed: u64, has_capacity: HasCapacity) -> Result<(), String> {
+        let mut world = World::new(seed, has_capacity);
         for _ in 0..6 {
             world.push();
-            world.answer();
+            world.respond();
             world.check()?;
         }
-        world.away.fill(false);
-        world.answer();
+        world.offline.fill(false);
+        world.respond();
         let pushed: usize = world.pushed.iter().sum();
         assert_eq!((world.durable, world.ingest.queued_bytes()), (pushed, 0), "all is there");
-        let all = world.places.iter().all(|place| world.ingest.has_room_again(*place));
+        let all = world.handles.iter().all(|handle| world.ingest.has_capacity_again(*handle));
         if all { Ok(()) } else { Err("who waited is not told that there is room".into()) }
     }
 
     #[test]
-    fn a_partition_that_does_not_move_leaves_the_others_their_room() {
+    fn a_stalled_partition_does_not_starve_the_others() {
         for seed in 0..200 {
-            run(seed, Ingest::has_room).unwrap_or_else(|what| panic!("seed {seed}: {what}"));
+            run(seed, Ingest::has_capacity).unwrap_or_else(|what| panic!("seed {seed}: {what}"));
         }
     }
 
     #[test]
-    fn a_queue_without_shares_is_found_and_so_is_one_without_a_bound() {
+    fn the_checks_catch_a_queue_without_shares_or_without_a_bound() {
         let common = |ingest: &Ingest, _| ingest.queued_bytes() < QUEUED_BYTES_MAX;
         assert!((0..200).any(|seed| run(seed, common).is_err_and(|what| what.contains("no room"))));
         let endless = |_: &Ingest, _| true;
@@ -265,26 +271,26 @@ mod tests {
 
     #[test]
     fn large_records_take_turns_but_do_not_wait_for_a_stalled_partition() {
-        let mut world = World::new(1, Ingest::has_room);
+        let mut world = World::new(1, Ingest::has_capacity);
         let value = vec![0; LARGE_BYTES];
         let record = Record { timestamp: 1, key: b"k", value: Some(&value), headers: &[] };
         for _ in 0..2 {
             assert!(!world.ingest.is_busy_for(LARGE_BYTES));
-            world.ingest.push(world.places[0], &record, Ticket::Nobody, world.now);
+            world.ingest.push(world.handles[0], &record, AckToken::Untracked, world.now);
         }
         assert!(world.ingest.is_busy_for(LARGE_BYTES) && !world.ingest.is_busy_for(100));
-        world.away.fill(true);
-        world.answer();
+        world.offline.fill(true);
+        world.respond();
         assert!(!world.ingest.is_busy_for(LARGE_BYTES));
     }
 
     #[test]
-    fn the_only_partition_has_all_the_room() {
-        let mut room = Room::default();
-        room.divide([0].into_iter());
-        room.changed(0, QUEUED_BYTES_MAX - 1);
-        assert!(room.beyond_bytes < COMMON_BYTES);
-        room.changed(QUEUED_BYTES_MAX - 1, QUEUED_BYTES_MAX);
-        assert_eq!((room.beyond_bytes, room.queued_bytes), (COMMON_BYTES, QUEUED_BYTES_MAX));
+    fn the_only_partition_may_use_all_the_memory() {
+        let mut memory = QueueMemory::default();
+        memory.divide([0].into_iter());
+        memory.changed(0, QUEUED_BYTES_MAX - 1);
+        assert!(memory.beyond_bytes < COMMON_BYTES);
+        memory.changed(QUEUED_BYTES_MAX - 1, QUEUED_BYTES_MAX);
+        assert_eq!((memory.beyond_bytes, memory.queued_bytes), (COMMON_BYTES, QUEUED_BYTES_MAX));
     }
 }

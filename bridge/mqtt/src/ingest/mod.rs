@@ -1,7 +1,7 @@
 //! Batches records into Produce requests, and reports when each record is durable.
 //!
 //! MQTT connections, sources and sessions push records directly into the open batch of their
-//! partition, along with a [`Ticket`] that identifies the sender. Nothing is copied or queued
+//! partition, along with an [`AckToken`] that identifies the sender. Nothing is copied or queued
 //! before that, and there is no linger timer: batches are sent when the callers have nothing more
 //! to push, so records that arrive together are sent together. [`Ingest`] itself performs no I/O.
 //!
@@ -26,11 +26,11 @@ use crate::slab::Key;
 pub(crate) use brokers::LOCAL;
 use brokers::{BrokerQueue, Sent};
 use bytes::Bytes;
-use deferred::Behind;
+use deferred::Deferred;
 pub(crate) use memory::QUEUED_BYTES_MAX;
-use memory::Room;
+use memory::QueueMemory;
 use opening::Topic;
-pub(crate) use opening::{Found, FoundPartition, Kind, Wanted};
+pub(crate) use opening::{Kind, PartitionMetadata, TopicMetadata, TopicSpec};
 use partition::Partition;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
@@ -56,8 +56,8 @@ pub(crate) const LEFT_OUT: &str = "mqtt.left_out_bytes";
 
 /// Identifies the sender to notify when a record becomes durable or is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ticket {
-    Nobody,
+pub(crate) enum AckToken {
+    Untracked,
     /// A QoS 0 publish on a standalone gateway. Nothing depends on its being durable, so it counts
     /// as done once the node has accepted it, and the node may flush it lazily.
     Lazy,
@@ -67,7 +67,7 @@ pub(crate) enum Ticket {
         number: u32,
     },
     /// A QoS 2 publish, which belongs to its session.
-    Exactly {
+    ExactlyOnce {
         session: Key,
         packet_identifier: u16,
     },
@@ -92,7 +92,7 @@ pub(crate) enum Ticket {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Durable,
-    Refused(ErrorCode),
+    Rejected(ErrorCode),
 }
 
 /// A record to append to a batch.
@@ -132,24 +132,24 @@ pub(crate) struct Ingest {
     brokers: Vec<BrokerQueue>,
     /// Partitions that are backing off.
     paused: Vec<usize>,
-    wanted: Vec<TopicNumber>,
+    to_open: Vec<TopicNumber>,
     /// Fallback topic for the records of unusable topics.
     default: Option<TopicNumber>,
     /// Topics that need a leader lookup.
-    sought: Vec<TopicNumber>,
+    leader_lookups: Vec<TopicNumber>,
     correlation_id: i32,
     producer: ProducerStamp,
-    room: Room,
+    memory: QueueMemory,
     /// Partitions whose last records were sent lazily, and may not be durable yet.
     unflushed: Vec<usize>,
     /// Records that are deferred until others are durable.
-    behind: Behind,
+    deferred: Deferred,
     full_until: Option<Instant>,
 }
 
 /// The results of a Produce response, apart from the outcomes of its records.
 #[derive(Debug, Default)]
-pub(crate) struct Answer {
+pub(crate) struct ProduceResult {
     /// Creation time and record count of each batch that became durable.
     pub durable: Vec<(Instant, usize)>,
     pub left_out: Vec<LeftOut>,
@@ -178,41 +178,47 @@ impl Ingest {
     }
 
     /// Maps a key to a partition of an open topic.
-    pub fn place(&self, topic: TopicNumber, key: &[u8]) -> PartitionHandle {
+    pub fn partition_for(&self, topic: TopicNumber, key: &[u8]) -> PartitionHandle {
         let partitions = &self.topics[topic.0].partitions;
         let index = partition_of_key(key, partitions.len() as u32);
         PartitionHandle::new(partitions[index as usize])
     }
 
     /// Appends a record to the open batch of its partition.
-    pub fn push(&mut self, place: PartitionHandle, record: &Record, ticket: Ticket, now: Instant) {
-        match self.is_behind(place, record.key) {
-            Some(first) => self.hold(first, place, record, ticket),
-            None => self.append(place, record, ticket, now),
+    pub fn push(
+        &mut self,
+        handle: PartitionHandle,
+        record: &Record,
+        token: AckToken,
+        now: Instant,
+    ) {
+        match self.predecessor(handle, record.key) {
+            Some(first) => self.defer(first, handle, record, token),
+            None => self.append(handle, record, token, now),
         }
     }
 
-    fn append(&mut self, place: PartitionHandle, record: &Record, ticket: Ticket, now: Instant) {
-        let partition = &mut self.partitions[place.index()];
+    fn append(&mut self, handle: PartitionHandle, record: &Record, token: AckToken, now: Instant) {
+        let partition = &mut self.partitions[handle.index()];
         let before = partition.queued_bytes();
-        partition.push(record, ticket, now);
-        self.room.changed(before, partition.queued_bytes());
+        partition.push(record, token, now);
+        self.memory.changed(before, partition.queued_bytes());
         let is_waited_for = matches!(
-            ticket,
-            Ticket::Session { .. }
-                | Ticket::Will { .. }
-                | Ticket::Source { .. }
-                | Ticket::Receipt(_)
+            token,
+            AckToken::Session { .. }
+                | AckToken::Will { .. }
+                | AckToken::Source { .. }
+                | AckToken::Receipt(_)
         );
         self.brokers[partition.broker].pace.pushed(is_waited_for);
-        brokers::list(partition, place.index(), &mut self.brokers);
+        brokers::list(partition, handle.index(), &mut self.brokers);
     }
 
     /// Sends the partition's next request without delay, because a client is blocked on the next
     /// record.
-    pub fn hurry(&mut self, place: PartitionHandle) {
-        let broker = self.partitions[place.index()].broker;
-        self.brokers[broker].pace.hurry();
+    pub fn expedite(&mut self, handle: PartitionHandle) {
+        let broker = self.partitions[handle.index()].broker;
+        self.brokers[broker].pace.expedite();
     }
 
     /// Returns the time until which a broker's next request should wait for more records, or `None`
@@ -224,8 +230,8 @@ impl Ingest {
 
     /// Whether no record is queued or in flight.
     pub fn is_idle(&self) -> bool {
-        let answered = self.brokers.iter().all(|broker| broker.requests.is_empty());
-        answered && self.behind.is_empty() && self.partitions.iter().all(Partition::is_empty)
+        let is_drained = self.brokers.iter().all(|broker| broker.requests.is_empty());
+        is_drained && self.deferred.is_empty() && self.partitions.iter().all(Partition::is_empty)
     }
 
     /// Builds a broker's next Produce request, without the size prefix. It holds one batch from
@@ -234,20 +240,20 @@ impl Ingest {
         if self.brokers[broker].is_full() {
             return None;
         }
-        let (mut taken, mut bytes) = (Vec::new(), 0);
+        let (mut included, mut bytes) = (Vec::new(), 0);
         let mut listed = std::mem::take(&mut self.brokers[broker].listed);
         listed.retain(|number| {
             let partition = &mut self.partitions[*number];
             partition.listed = partition.is_ready();
             if partition.listed && bytes < REQUEST_BYTES {
                 bytes += partition.send().len();
-                taken.push(*number);
+                included.push(*number);
                 partition.listed = partition.is_ready();
             }
             partition.listed
         });
         self.brokers[broker].listed = listed;
-        if taken.is_empty() {
+        if included.is_empty() {
             return None;
         }
         let BrokerQueue { pace, listed, .. } = &mut self.brokers[broker];
@@ -255,13 +261,13 @@ impl Ingest {
         if listed.iter().any(|number| self.partitions[*number].has_full_batch()) {
             pace.batch_filled();
         }
-        taken.sort_unstable_by_key(|number| self.partitions[*number].topic);
-        let is_lazy = taken.iter().all(|number| self.partitions[*number].is_sent_lazy());
-        let request = self.encode(&taken, bytes, is_lazy);
+        included.sort_unstable_by_key(|number| self.partitions[*number].topic);
+        let is_lazy = included.iter().all(|number| self.partitions[*number].is_sent_lazy());
+        let request = self.encode(&included, bytes, is_lazy);
         let correlation_id = self.correlation_id;
         self.brokers[broker].requests.push_back(Sent {
             correlation_id,
-            partitions: taken,
+            partitions: included,
             at: now,
             is_lazy,
         });
@@ -275,43 +281,43 @@ impl Ingest {
         broker: usize,
         frame: Frame,
         now: Instant,
-        done: &mut Vec<(Ticket, Outcome)>,
-    ) -> Result<Answer, NotAnAnswer> {
+        done: &mut Vec<(AckToken, Outcome)>,
+    ) -> Result<ProduceResult, UnexpectedResponse> {
         let frame = without_size(frame);
         let (correlation_id, response) =
             decode_response::<produce::ProduceRequest>(&frame, PRODUCE_VERSION)
-                .map_err(|_| NotAnAnswer)?;
-        let sent = self.brokers[broker].requests.pop_front().ok_or(NotAnAnswer)?;
+                .map_err(|_| UnexpectedResponse)?;
+        let sent = self.brokers[broker].requests.pop_front().ok_or(UnexpectedResponse)?;
         if sent.correlation_id != correlation_id {
-            return Err(NotAnAnswer);
+            return Err(UnexpectedResponse);
         }
-        self.brokers[broker].pace.answered(now.saturating_duration_since(sent.at));
-        let mut answer = Answer::default();
-        let mut unanswered = sent.partitions;
+        self.brokers[broker].pace.on_response(now.saturating_duration_since(sent.at));
+        let mut result = ProduceResult::default();
+        let mut missing = sent.partitions;
         for topic in response.responses {
             let Some(known) = self.by_name.get(&topic.name).copied() else { continue };
             for part in topic.partition_responses {
-                let found = unanswered.iter().position(|number| {
+                let found = missing.iter().position(|number| {
                     let partition = &self.partitions[*number];
                     partition.topic == known.0 && partition.index == part.index
                 });
                 let Some(found) = found else { continue };
-                let number = unanswered.swap_remove(found);
-                self.answered(number, part.error_code, part.base_offset, now, done, &mut answer);
+                let number = missing.swap_remove(found);
+                self.on_response(number, part.error_code, part.base_offset, now, done, &mut result);
                 if !part.error_code.is_error() {
                     self.accepted(number, sent.is_lazy);
                 }
             }
         }
-        for number in unanswered {
+        for number in missing {
             let error = ErrorCode::UNKNOWN_SERVER_ERROR;
-            self.answered(number, error, -1, now, done, &mut answer);
+            self.on_response(number, error, -1, now, done, &mut result);
         }
         if sent.is_lazy {
-            answer.durable.clear();
+            result.durable.clear();
         }
         self.release(now);
-        Ok(answer)
+        Ok(result)
     }
 
     /// Tracks which records are known to be durable. Lazily flushed records become durable with any
@@ -326,46 +332,46 @@ impl Ingest {
         }
     }
 
-    fn answered(
+    fn on_response(
         &mut self,
         number: usize,
         error: ErrorCode,
         base_offset: i64,
         now: Instant,
-        done: &mut Vec<(Ticket, Outcome)>,
-        answer: &mut Answer,
+        done: &mut Vec<(AckToken, Outcome)>,
+        result: &mut ProduceResult,
     ) {
         let partition = &mut self.partitions[number];
         let before = partition.queued_bytes();
-        let answered = partition.answered(error, base_offset, now, done);
-        self.room.changed(before, partition.queued_bytes());
+        let follow_up = partition.on_response(error, base_offset, now, done);
+        self.memory.changed(before, partition.queued_bytes());
         let topic = TopicNumber(partition.topic);
-        answer.durable.extend(answered.durable);
-        if answered.storage_full {
+        result.durable.extend(follow_up.durable);
+        if follow_up.storage_full {
             self.full_until = Some(now + FULL_FOR);
         } else if !error.is_error() {
             self.full_until = None;
         }
-        if let Some((mqtt_topic, bytes)) = answered.left_out {
+        if let Some((mqtt_topic, bytes)) = follow_up.left_out {
             let topic = self.name_of(topic).to_string();
-            answer.left_out.push(LeftOut { mqtt_topic, bytes, topic });
+            result.left_out.push(LeftOut { mqtt_topic, bytes, topic });
         }
-        if answered.refused && !self.unusable(topic, &error, now) {
+        if follow_up.rejected && !self.unusable(topic, &error, now) {
             let partition = &mut self.partitions[number];
             let before = partition.queued_bytes();
-            partition.refuse(error, now, done);
-            self.room.changed(before, partition.queued_bytes());
+            partition.reject(error, now, done);
+            self.memory.changed(before, partition.queued_bytes());
         }
         self.list(number);
-        if let Some(bytes) = answered.larger {
-            let wanted = &mut self.topics[topic.0].wanted;
-            wanted.batch_bytes = wanted.batch_bytes.max(Some(bytes));
+        if let Some(bytes) = follow_up.larger {
+            let spec = &mut self.topics[topic.0].spec;
+            spec.batch_bytes = spec.batch_bytes.max(Some(bytes));
         }
-        if answered.reopen || answered.larger.is_some() {
-            self.want(topic);
+        if follow_up.reopen || follow_up.larger.is_some() {
+            self.schedule_open(topic);
         }
-        if answered.seek {
-            self.seek(topic);
+        if follow_up.find_leader {
+            self.look_up_leaders(topic);
         }
     }
 
@@ -398,7 +404,7 @@ impl Ingest {
 
 /// The node sent a frame that is not the response to the oldest request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct NotAnAnswer;
+pub(crate) struct UnexpectedResponse;
 
 #[cfg(test)]
 mod tests;

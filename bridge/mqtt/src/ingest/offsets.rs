@@ -5,40 +5,43 @@ use weir_protocol::types::TopicId;
 
 impl Ingest {
     /// Returns the partitions of a topic, or none if it is not open yet.
-    pub fn places(&self, topic: TopicNumber) -> impl Iterator<Item = PartitionHandle> + use<'_> {
+    pub fn partitions_of(
+        &self,
+        topic: TopicNumber,
+    ) -> impl Iterator<Item = PartitionHandle> + use<'_> {
         self.topics[topic.0].partitions.iter().copied().map(PartitionHandle::new)
     }
 
     /// Topic and index of a partition.
-    pub fn name(&self, place: PartitionHandle) -> (&str, i32) {
-        let partition = &self.partitions[place.index()];
-        (&self.topics[partition.topic].wanted.name, partition.index)
+    pub fn name(&self, handle: PartitionHandle) -> (&str, i32) {
+        let partition = &self.partitions[handle.index()];
+        (&self.topics[partition.topic].spec.name, partition.index)
     }
 
     /// The id that a partition's topic had when it was last opened.
-    pub fn topic_id(&self, place: PartitionHandle) -> TopicId {
-        self.topics[self.partitions[place.index()].topic].id
+    pub fn topic_id(&self, handle: PartitionHandle) -> TopicId {
+        self.topics[self.partitions[handle.index()].topic].id
     }
 
     /// Returns the lowest offset that an unacknowledged record can have.
-    pub fn end(&self, place: PartitionHandle) -> i64 {
-        self.partitions[place.index()].end
+    pub fn end(&self, handle: PartitionHandle) -> i64 {
+        self.partitions[handle.index()].end
     }
 
     /// Returns the end offset of the records that the node has accepted. Records from
     /// [`Ingest::end`] onward may be waiting for a lazy flush.
-    pub fn accepted_end(&self, place: PartitionHandle) -> i64 {
-        self.partitions[place.index()].accepted_end
+    pub fn accepted_end(&self, handle: PartitionHandle) -> i64 {
+        self.partitions[handle.index()].accepted_end
     }
 
     /// Returns the number of records pushed to a partition since startup. They complete in order,
     /// and [`Ingest::done`] counts the completed ones.
-    pub fn pushed(&self, place: PartitionHandle) -> u64 {
-        self.partitions[place.index()].pushed
+    pub fn pushed(&self, handle: PartitionHandle) -> u64 {
+        self.partitions[handle.index()].pushed
     }
 
-    pub fn done(&self, place: PartitionHandle) -> u64 {
-        let partition = &self.partitions[place.index()];
+    pub fn done(&self, handle: PartitionHandle) -> u64 {
+        let partition = &self.partitions[handle.index()];
         partition.pushed.saturating_sub(partition.records_waiting() as u64)
     }
 }

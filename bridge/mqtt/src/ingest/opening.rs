@@ -32,7 +32,7 @@ const CONFIGS_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// A topic to open, which means creating it if it is missing and reading its partitions.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Wanted {
+pub(crate) struct TopicSpec {
     pub topic: TopicNumber,
     pub name: String,
     /// Partition count to use if the topic must be created.
@@ -40,7 +40,7 @@ pub(crate) struct Wanted {
     pub kind: Kind,
     /// The largest batch that the topic must accept, if that exceeds Kafka's default.
     pub batch_bytes: Option<usize>,
-    /// Whether [`Found::batch_bytes_max`] is needed.
+    /// Whether [`TopicMetadata::batch_bytes_max`] is needed.
     pub needs_size_limit: bool,
 }
 
@@ -57,10 +57,10 @@ pub(crate) enum Kind {
 
 /// A topic's metadata, as reported by the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Found {
+pub(crate) struct TopicMetadata {
     pub id: TopicId,
     /// Indexed by partition.
-    pub partitions: Vec<FoundPartition>,
+    pub partitions: Vec<PartitionMetadata>,
     /// Its `cleanup.policy` contains "compact".
     pub compacted: bool,
     /// The largest batch that it accepts or can be made to accept, if that was requested.
@@ -68,14 +68,14 @@ pub(crate) struct Found {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct FoundPartition {
+pub(crate) struct PartitionMetadata {
     pub end: i64,
     pub leader: NodeId,
 }
 
 #[derive(Debug)]
 pub(super) struct Topic {
-    pub wanted: Wanted,
+    pub spec: TopicSpec,
     /// The topic's id when it was last opened.
     pub id: TopicId,
     /// Indexes into `Ingest::partitions`, in partition order. Empty until the topic is open.
@@ -86,12 +86,12 @@ pub(super) struct Topic {
     /// Time until which its records go to the default topic.
     unusable_until: Option<Instant>,
     /// Whether the warning that the topic is unusable has been logged.
-    said: bool,
+    is_logged: bool,
     /// Times of the last opening and of the next refresh of the partition count.
     opened_at: Option<Instant>,
     recount_at: Option<Instant>,
     /// Whether a leader lookup is pending.
-    pub seeking: bool,
+    pub is_looking_up: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,12 +107,12 @@ impl Ingest {
     /// request one.
     pub fn topic(&mut self, name: &str, partitions: u32, kind: Kind) -> TopicNumber {
         if let Some(number) = self.by_name.get(name) {
-            let wanted = &mut self.topics[number.0].wanted;
-            wanted.partitions = wanted.partitions.max(partitions);
+            let spec = &mut self.topics[number.0].spec;
+            spec.partitions = spec.partitions.max(partitions);
             return *number;
         }
         let topic = TopicNumber(self.topics.len());
-        let wanted = Wanted {
+        let spec = TopicSpec {
             topic,
             name: name.into(),
             partitions,
@@ -121,17 +121,17 @@ impl Ingest {
             needs_size_limit: false,
         };
         self.topics.push(Topic {
-            wanted,
+            spec,
             id: TopicId::NONE,
             partitions: Vec::new(),
             compacted: kind == Kind::Compacted,
             size_limit: SizeLimit::default(),
             state: State::Closed,
             unusable_until: None,
-            said: false,
+            is_logged: false,
             opened_at: None,
             recount_at: None,
-            seeking: false,
+            is_looking_up: false,
         });
         self.by_name.insert(name.into(), topic);
         topic
@@ -143,7 +143,7 @@ impl Ingest {
     }
 
     pub fn name_of(&self, topic: TopicNumber) -> &str {
-        &self.topics[topic.0].wanted.name
+        &self.topics[topic.0].spec.name
     }
 
     pub fn knows(&self, name: &str) -> bool {
@@ -154,17 +154,17 @@ impl Ingest {
     pub fn is_open(&mut self, topic: TopicNumber) -> bool {
         let known = !self.topics[topic.0].partitions.is_empty();
         if !known {
-            self.want(topic);
+            self.schedule_open(topic);
         }
         known
     }
 
     /// Returns the topic that currently receives the records of `topic`: itself or the default
     /// topic. `None` means that it must be opened first, which is scheduled.
-    pub fn taken_by(&mut self, topic: TopicNumber, now: Instant) -> Option<TopicNumber> {
+    pub fn effective_topic(&mut self, topic: TopicNumber, now: Instant) -> Option<TopicNumber> {
         if let Some(until) = self.topics[topic.0].unusable_until {
             if until <= now {
-                self.want(topic);
+                self.schedule_open(topic);
             }
             return self.default_for(topic);
         }
@@ -174,7 +174,7 @@ impl Ingest {
         let recount_at = self.topics[topic.0].recount_at.get_or_insert_with(|| now + COUNT_EVERY);
         if now > *recount_at {
             *recount_at = now + COUNT_EVERY;
-            self.seek(topic);
+            self.look_up_leaders(topic);
         }
         Some(topic)
     }
@@ -195,7 +195,7 @@ impl Ingest {
         if fresh {
             return Some(known.compacted);
         }
-        self.want(topic);
+        self.schedule_open(topic);
         None
     }
 
@@ -203,46 +203,46 @@ impl Ingest {
     /// limit must be read first, and schedules the topic to be reopened.
     pub fn batch_bytes_max(
         &mut self,
-        place: PartitionHandle,
+        handle: PartitionHandle,
         bytes: usize,
         now: Instant,
     ) -> Option<usize> {
-        let number = TopicNumber(self.partitions[place.index()].topic);
+        let number = TopicNumber(self.partitions[handle.index()].topic);
         let topic = &mut self.topics[number.0];
         let limit = topic.size_limit.for_batch(bytes, now);
         if limit.is_none() {
-            topic.wanted.needs_size_limit = true;
-            self.want(number);
+            topic.spec.needs_size_limit = true;
+            self.schedule_open(number);
         }
         limit
     }
 
-    pub(super) fn want(&mut self, topic: TopicNumber) {
+    pub(super) fn schedule_open(&mut self, topic: TopicNumber) {
         let state = &mut self.topics[topic.0].state;
         if *state != State::Opening {
             *state = State::Opening;
-            self.wanted.push(topic);
+            self.to_open.push(topic);
         }
     }
 
     /// Returns the settings with which a topic is opened.
-    pub fn wanted(&self, topic: TopicNumber) -> Wanted {
-        self.topics[topic.0].wanted.clone()
+    pub fn spec(&self, topic: TopicNumber) -> TopicSpec {
+        self.topics[topic.0].spec.clone()
     }
 
     /// Returns the next topic to open. The caller reports the result with [`Ingest::opened`] or
     /// [`Ingest::unusable`].
-    pub fn next_wanted(&mut self) -> Option<Wanted> {
-        self.wanted.pop().map(|topic| self.topics[topic.0].wanted.clone())
+    pub fn next_to_open(&mut self) -> Option<TopicSpec> {
+        self.to_open.pop().map(|topic| self.topics[topic.0].spec.clone())
     }
 
     /// Applies the metadata of a topic that has been opened.
-    pub fn opened(&mut self, topic: TopicNumber, found: &Found, now: Instant) {
+    pub fn opened(&mut self, topic: TopicNumber, found: &TopicMetadata, now: Instant) {
         let known = std::mem::take(&mut self.topics[topic.0].partitions);
         let before = std::mem::replace(&mut self.topics[topic.0].id, found.id);
         let another = before != found.id;
         let mut numbers = Vec::with_capacity(found.partitions.len());
-        for (index, FoundPartition { end, leader }) in found.partitions.iter().enumerate() {
+        for (index, PartitionMetadata { end, leader }) in found.partitions.iter().enumerate() {
             numbers.push(known.get(index).copied().unwrap_or(self.partitions.len()));
             if let Some(number) = known.get(index) {
                 self.partitions[*number].reopened(another.then_some(*end), now);
@@ -252,19 +252,21 @@ impl Ingest {
             }
             self.led_by(numbers[index], *leader, now);
         }
-        for (index, gone) in known.iter().enumerate().skip(found.partitions.len()) {
+        for (index, removed) in known.iter().enumerate().skip(found.partitions.len()) {
             let successor = numbers[index % numbers.len()];
-            if let Ok([successor, gone]) = self.partitions.get_disjoint_mut([successor, *gone]) {
-                successor.adopt(gone);
+            if let Ok([successor, removed]) =
+                self.partitions.get_disjoint_mut([successor, *removed])
+            {
+                successor.adopt(removed);
             }
         }
         for number in &numbers {
             self.list(*number);
         }
-        self.room.divide(self.partitions.iter().map(Partition::queued_bytes));
+        self.memory.divide(self.partitions.iter().map(Partition::queued_bytes));
         let topic = &mut self.topics[topic.0];
         (topic.partitions, topic.compacted) = (numbers, found.compacted);
-        (topic.state, topic.unusable_until, topic.said) = (State::Open, None, false);
+        (topic.state, topic.unusable_until, topic.is_logged) = (State::Open, None, false);
         (topic.opened_at, topic.recount_at) = (Some(now), Some(now + COUNT_EVERY));
         if found.batch_bytes_max.is_some() {
             topic.size_limit.read(found.batch_bytes_max, now);
@@ -273,17 +275,17 @@ impl Ingest {
 
     /// Handles a failure to refresh a topic's metadata. Returns whether the topic remains usable
     /// with its cached metadata.
-    pub fn goes_on(&mut self, topic: TopicNumber, now: Instant) -> bool {
+    pub fn remains_usable(&mut self, topic: TopicNumber, now: Instant) -> bool {
         let known = &mut self.topics[topic.0];
         let waits = |number: &usize| self.partitions[*number].waits_for_topic();
-        let goes_on = !known.partitions.is_empty()
+        let remains_usable = !known.partitions.is_empty()
             && known.unusable_until.is_none()
             && !known.partitions.iter().any(waits);
-        if goes_on {
+        if remains_usable {
             (known.state, known.opened_at) = (State::Open, Some(now));
             known.size_limit.read(None, now);
         }
-        goes_on
+        remains_usable
     }
 
     /// Handles a topic that cannot be opened or permanently rejects records. Its queued records,
@@ -291,7 +293,7 @@ impl Ingest {
     /// default topic, in which case the caller must retry.
     pub fn unusable(&mut self, topic: TopicNumber, why: &dyn Display, now: Instant) -> bool {
         let Some(default) = self.default_for(topic) else { return false };
-        if !std::mem::replace(&mut self.topics[topic.0].said, true) {
+        if !std::mem::replace(&mut self.topics[topic.0].is_logged, true) {
             let (name, default) = (self.name_of(topic), self.name_of(default));
             log::warn!(
                 "mqtt: topic {name} cannot be used: {why}; its messages go to {default}, and the \
@@ -311,9 +313,9 @@ impl Ingest {
     fn transfer(&mut self, number: usize, to: TopicNumber, now: Instant) {
         let before = self.partitions[number].queued_bytes();
         let waiting = self.partitions[number].take_waiting();
-        self.room.changed(before, self.partitions[number].queued_bytes());
-        for (bytes, tickets) in waiting {
-            self.push_batch(&bytes, tickets, to, now);
+        self.memory.changed(before, self.partitions[number].queued_bytes());
+        for (bytes, tokens) in waiting {
+            self.push_batch(&bytes, tokens, to, now);
         }
     }
 }

@@ -6,7 +6,7 @@
 //! | in flight | newest records | the request is sent |
 //! |---|---|---|
 //! | none | a client is waiting for one, or there are many | immediately |
-//! | none | from devices that publish occasionally | [`GATHER`] after the previous one |
+//! | none | from devices that publish occasionally | [`LINGER`] after the previous one |
 //! | one or two | a client is waiting for one, or there are many | immediately |
 //! | more | | a quarter of the response time after the previous one |
 //! | any number | have filled a batch, so that none could join them | immediately |
@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 /// Time that a request waits for more records. Together with one flush, it bounds the latency of a
 /// publish. At 2,000 publishes a second, 5 ms would need almost 50 % more CPU, and each flush
 /// avoided saves 4 KiB of flash writes.
-const GATHER: Duration = Duration::from_millis(15);
+const LINGER: Duration = Duration::from_millis(15);
 
 /// The longest that sockets go unread, which is also how late a record's timestamp can be.
 const READ_PAUSE: Duration = Duration::from_millis(5);
@@ -39,7 +39,7 @@ const FEW_IN_FLIGHT: usize = 2;
 pub(super) struct Pace {
     sent: Option<Instant>,
     /// Recent response time, as a decaying maximum.
-    answer: Duration,
+    response_time: Duration,
     /// Records since the last request.
     records: usize,
     is_waited_for: bool,
@@ -52,7 +52,7 @@ impl Pace {
         self.is_waited_for |= is_waited_for;
     }
 
-    pub fn hurry(&mut self) {
+    pub fn expedite(&mut self) {
         self.is_waited_for = true;
     }
 
@@ -62,12 +62,12 @@ impl Pace {
 
     /// Notes that a request was sent. `has_more` means that some batches did not fit into it.
     pub fn sent(&mut self, now: Instant, has_more: bool) {
-        *self = Pace { sent: Some(now), answer: self.answer, ..Pace::default() };
+        *self = Pace { sent: Some(now), response_time: self.response_time, ..Pace::default() };
         self.is_waited_for = has_more;
     }
 
-    pub fn answered(&mut self, after: Duration) {
-        self.answer = after.max(self.answer * 7 / 8);
+    pub fn on_response(&mut self, after: Duration) {
+        self.response_time = after.max(self.response_time * 7 / 8);
     }
 
     /// Returns how long to leave the sockets unread while no request is in flight. A pause costs a
@@ -85,14 +85,14 @@ impl Pace {
     /// Returns the earliest time for the next request, given the number in flight. `None` means
     /// immediately.
     pub fn next(&self, in_flight: usize) -> Option<Instant> {
-        let hurries = self.is_waited_for || self.records >= MANY;
+        let is_urgent = self.is_waited_for || self.records >= MANY;
         let gap = match in_flight {
             _ if self.has_full_batch => return None,
-            0 if hurries => return None,
-            0 => GATHER,
-            1..=FEW_IN_FLIGHT if hurries => return None,
-            _ if hurries => self.answer / 4,
-            _ => GATHER.max(self.answer / 4),
+            0 if is_urgent => return None,
+            0 => LINGER,
+            1..=FEW_IN_FLIGHT if is_urgent => return None,
+            _ if is_urgent => self.response_time / 4,
+            _ => LINGER.max(self.response_time / 4),
         };
         Some(self.sent? + gap)
     }
@@ -109,26 +109,27 @@ mod tests {
     fn play(every: Duration, period: Duration, is_waited_for: bool) -> (usize, Duration) {
         let (begin, end) = (Instant::now(), Duration::from_secs(2));
         let (mut pace, mut now, mut requests) = (Pace::default(), Duration::ZERO, 0);
-        let (mut published, mut gathered, mut in_flight) = (Duration::ZERO, Vec::new(), Vec::new());
+        let (mut published, mut lingering, mut in_flight) =
+            (Duration::ZERO, Vec::new(), Vec::new());
         let mut longest = Duration::ZERO;
         while now < end {
             if now >= published {
                 published += every;
-                gathered.push(now);
+                lingering.push(now);
                 pace.pushed(is_waited_for);
             }
-            if !gathered.is_empty()
+            if !lingering.is_empty()
                 && in_flight.len() < 5
                 && pace.next(in_flight.len()).is_none_or(|at| at <= begin + now)
             {
                 requests += 1;
                 pace.sent(begin + now, false);
                 let flushes = now.as_micros() / period.as_micros() + 1;
-                in_flight.push((now, period * flushes as u32 + MS, std::mem::take(&mut gathered)));
+                in_flight.push((now, period * flushes as u32 + MS, std::mem::take(&mut lingering)));
             }
             in_flight.retain(|(sent, answered, records)| {
                 if *answered <= now {
-                    pace.answered(now - *sent);
+                    pace.on_response(now - *sent);
                     let first = records.first().map_or(Duration::ZERO, |first| now - *first);
                     if *sent > 4 * period {
                         longest = longest.max(first);
@@ -142,14 +143,14 @@ mod tests {
     }
 
     #[test]
-    fn a_lone_publish_leaves_at_once() {
+    fn a_lone_publish_is_sent_immediately() {
         let (now, mut pace) = (Instant::now(), Pace::default());
         pace.pushed(false);
         assert_eq!(pace.next(0), None);
         pace.sent(now, false);
-        pace.answered(MS);
+        pace.on_response(MS);
         pace.pushed(false);
-        assert_eq!(pace.next(0), Some(now + GATHER));
+        assert_eq!(pace.next(0), Some(now + LINGER));
     }
 
     #[test]

@@ -17,10 +17,10 @@
 //! When storage is full, queued records are retried until there is space. MQTT has no retriable
 //! error: a device discards a publish that is answered with a failure (MQTT-4.4.0-2).
 
-use super::error_action::Remedy;
+use super::error_action::ErrorAction;
 use super::rebuild::{rebuilt, restamped, untimed, without_value};
 use super::sealed::{Sealed, builder_for};
-use super::{Outcome, Ticket};
+use super::{AckToken, Outcome};
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 use weir_net::runtime;
@@ -42,7 +42,7 @@ const TIMESTAMPS_TRIED_MAX: u32 = 6;
 
 /// Maximum backoff before a leader lookup. It is short, because the lookup is local and clients are
 /// waiting.
-const SEEK_PAUSE_MAX: Duration = Duration::from_millis(200);
+const LOOKUP_PAUSE_MAX: Duration = Duration::from_millis(200);
 
 #[derive(Debug)]
 pub(super) struct Partition {
@@ -59,7 +59,7 @@ pub(super) struct Partition {
     /// Number of records pushed since startup.
     pub pushed: u64,
     open: Builder,
-    tickets: Vec<Ticket>,
+    tokens: Vec<AckToken>,
     since: Option<Instant>,
     /// Sealed batches in order: first the ones in flight, then the unsent ones.
     queue: VecDeque<Batch>,
@@ -68,30 +68,30 @@ pub(super) struct Partition {
     /// Whether a batch of the current epoch is in the log. Until then only one batch may be in
     /// flight: a partition accepts any sequence from an unknown producer, so a second batch could
     /// overtake the first.
-    known: bool,
-    trouble: Option<Trouble>,
+    is_established: bool,
+    retry: Option<RetryState>,
     pause: Duration,
     /// Number of times the oldest batch was rejected for its timestamps.
     timestamps_tried: u32,
     /// The largest batch size for which a higher topic limit has been requested.
-    asked_bytes: usize,
+    requested_bytes: usize,
     /// The size of the largest recent batch, as a guess for the next.
     batch_bytes: usize,
     /// Total size of the batches in `queue`.
     sealed_bytes: usize,
     /// Total size of this partition's records that are deferred until others are durable.
-    pub held_bytes: usize,
+    pub deferred_bytes: usize,
 }
 
 #[derive(Debug)]
 struct Batch {
     bytes: Sealed,
-    tickets: Vec<Ticket>,
+    tokens: Vec<AckToken>,
     since: Instant,
 }
 
 #[derive(Debug)]
-struct Trouble {
+struct RetryState {
     error: ErrorCode,
     /// Number of batches at the front of the queue that have failed.
     failed: usize,
@@ -99,21 +99,21 @@ struct Trouble {
     until: Option<Instant>,
 }
 
-/// Follow-up work for the caller of [`Partition::answered`].
+/// Follow-up work for the caller of [`Partition::on_response`].
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Answered {
+pub(super) struct FollowUp {
     /// Creation time and record count of the batch that became durable.
     pub durable: Option<(Instant, usize)>,
     /// The topic must be reopened.
     pub reopen: bool,
     /// The partition's leader must be looked up.
-    pub seek: bool,
+    pub find_leader: bool,
     pub storage_full: bool,
     /// The topic must be reopened, with its limit raised to fit a batch of this size.
     pub larger: Option<usize>,
     /// The topic rejects these records. The caller must move them to another topic or call
-    /// [`Partition::refuse`].
-    pub refused: bool,
+    /// [`Partition::reject`].
+    pub rejected: bool,
     /// MQTT topic and original size of a record whose value was dropped.
     pub left_out: Option<(String, usize)>,
 }
@@ -129,24 +129,24 @@ impl Partition {
             accepted_end: end,
             pushed: 0,
             open: Builder::new(),
-            tickets: Vec::new(),
+            tokens: Vec::new(),
             since: None,
             queue: VecDeque::new(),
             in_flight: 0,
             producer,
-            known: false,
-            trouble: None,
+            is_established: false,
+            retry: None,
             pause: PAUSE,
             timestamps_tried: 0,
-            asked_bytes: 0,
+            requested_bytes: 0,
             batch_bytes: 0,
             sealed_bytes: 0,
-            held_bytes: 0,
+            deferred_bytes: 0,
         }
     }
 
     /// Appends a record to the open batch.
-    pub fn push(&mut self, record: &super::Record, ticket: Ticket, now: Instant) {
+    pub fn push(&mut self, record: &super::Record, token: AckToken, now: Instant) {
         if self.open.len() >= BATCH_BYTES {
             self.close();
         }
@@ -155,20 +155,20 @@ impl Partition {
             self.open = builder_for(record, self.batch_bytes);
         }
         self.open.push(record.timestamp, Some(record.key), record.value, record.headers);
-        self.tickets.push(ticket);
+        self.tokens.push(token);
         self.pushed += 1;
     }
 
     /// Returns the number of records that are queued or in flight.
     pub fn records_waiting(&self) -> usize {
-        let sealed: usize = self.queue.iter().map(|batch| batch.tickets.len()).sum();
-        sealed + self.tickets.len()
+        let sealed: usize = self.queue.iter().map(|batch| batch.tokens.len()).sum();
+        sealed + self.tokens.len()
     }
 
     /// Returns the number of bytes that are queued or in flight.
     pub fn queued_bytes(&self) -> usize {
         let open = if self.open.is_empty() { 0 } else { self.open.len() };
-        self.sealed_bytes + open + self.held_bytes
+        self.sealed_bytes + open + self.deferred_bytes
     }
 
     pub fn batch_sizes(&self) -> impl Iterator<Item = usize> {
@@ -181,13 +181,13 @@ impl Partition {
 
     /// Whether its batches are being accepted.
     pub fn is_moving(&self) -> bool {
-        self.trouble.is_none()
+        self.retry.is_none()
     }
 
     /// Whether a batch can be sent now.
     pub fn is_ready(&self) -> bool {
-        self.trouble.is_none()
-            && self.in_flight < if self.known { IN_FLIGHT_MAX } else { 1 }
+        self.retry.is_none()
+            && self.in_flight < if self.is_established { IN_FLIGHT_MAX } else { 1 }
             && (self.queue.len() > self.in_flight || !self.open.is_empty())
     }
 
@@ -215,7 +215,7 @@ impl Partition {
         self.sealed_bytes += bytes.len();
         self.queue.push_back(Batch {
             bytes,
-            tickets: std::mem::take(&mut self.tickets),
+            tokens: std::mem::take(&mut self.tokens),
             since: self.since.take().unwrap_or_else(runtime::now),
         });
     }
@@ -253,7 +253,7 @@ impl Partition {
 
     /// Whether the batch that was sent last may be flushed lazily.
     pub fn is_sent_lazy(&self) -> bool {
-        self.queue[self.in_flight - 1].tickets.iter().all(|ticket| *ticket == Ticket::Lazy)
+        self.queue[self.in_flight - 1].tokens.iter().all(|token| *token == AckToken::Lazy)
     }
 
     /// Notes that all accepted records are durable.
@@ -262,16 +262,16 @@ impl Partition {
     }
 
     /// Handles the response for the oldest batch in flight.
-    pub fn answered(
+    pub fn on_response(
         &mut self,
         error: ErrorCode,
         base_offset: i64,
         now: Instant,
-        done: &mut Vec<(Ticket, Outcome)>,
-    ) -> Answered {
-        let mut answered = Answered::default();
+        done: &mut Vec<(AckToken, Outcome)>,
+    ) -> FollowUp {
+        let mut follow_up = FollowUp::default();
         if self.in_flight == 0 {
-            return answered;
+            return follow_up;
         }
         self.in_flight -= 1;
         if error == ErrorCode::NONE || error == ErrorCode::DUPLICATE_SEQUENCE_NUMBER {
@@ -280,23 +280,23 @@ impl Partition {
             let at = self.failed();
             let batch = self.queue.remove(at).expect("a batch in flight is in the queue");
             if base_offset >= 0 {
-                self.accepted_end = base_offset + batch.tickets.len() as i64;
+                self.accepted_end = base_offset + batch.tokens.len() as i64;
             }
-            answered.durable = Some((batch.since, batch.tickets.len()));
-            done.extend(batch.tickets.into_iter().map(|ticket| (ticket, Outcome::Durable)));
+            follow_up.durable = Some((batch.since, batch.tokens.len()));
+            done.extend(batch.tokens.into_iter().map(|token| (token, Outcome::Durable)));
             (self.pause, self.timestamps_tried) = (PAUSE, 0);
-            self.known = true;
+            self.is_established = true;
         } else {
-            let first = Trouble { error, failed: 0, until: None };
-            answered.storage_full =
-                self.trouble.is_none() && error == ErrorCode::KAFKA_STORAGE_ERROR;
-            self.trouble.get_or_insert(first).failed += 1;
+            let first = RetryState { error, failed: 0, until: None };
+            follow_up.storage_full =
+                self.retry.is_none() && error == ErrorCode::KAFKA_STORAGE_ERROR;
+            self.retry.get_or_insert(first).failed += 1;
         }
-        if self.in_flight == 0 && self.trouble.is_some() {
-            self.settle(now, &mut answered);
+        if self.in_flight == 0 && self.retry.is_some() {
+            self.handle_error(now, &mut follow_up);
         }
         self.count_sealed();
-        answered
+        follow_up
     }
 
     /// Handles a closed connection, on which the batches in flight will get no response.
@@ -304,120 +304,121 @@ impl Partition {
         self.in_flight = 0;
         if !self.queue.is_empty() {
             let (error, until) = (ErrorCode::NETWORK_EXCEPTION, Some(now + self.pause));
-            self.trouble = Some(Trouble { error, failed: 0, until });
+            self.retry = Some(RetryState { error, failed: 0, until });
         }
     }
 
     /// Handles the error of the oldest batch, once no batch is in flight.
-    fn settle(&mut self, now: Instant, answered: &mut Answered) {
-        let Some(trouble) = &self.trouble else { return };
-        let error = trouble.error;
-        match Remedy::of(error) {
-            Remedy::Retry => {}
-            Remedy::Seek => answered.seek = true,
-            Remedy::Reopen => answered.reopen = true,
-            Remedy::Renew => self.renew(),
-            Remedy::Untime if self.timestamps_tried < TIMESTAMPS_TRIED_MAX => {
+    fn handle_error(&mut self, now: Instant, follow_up: &mut FollowUp) {
+        let Some(retry) = &self.retry else { return };
+        let error = retry.error;
+        match ErrorAction::of(error) {
+            ErrorAction::Retry => {}
+            ErrorAction::FindLeader => follow_up.find_leader = true,
+            ErrorAction::Reopen => follow_up.reopen = true,
+            ErrorAction::NewEpoch => self.bump_epoch(),
+            ErrorAction::RetryTimestamps if self.timestamps_tried < TIMESTAMPS_TRIED_MAX => {
                 self.timestamps_tried += 1;
             }
-            Remedy::Untime => {
+            ErrorAction::RetryTimestamps => {
                 self.queue[0].bytes = untimed(&self.queue[0].bytes);
-                self.renew();
+                self.bump_epoch();
             }
-            Remedy::Shrink => self.shrink(answered),
-            Remedy::Refuse => answered.refused = true,
+            ErrorAction::Shrink => self.shrink(follow_up),
+            ErrorAction::Reject => follow_up.rejected = true,
         }
-        let pause = if answered.seek { self.pause.min(SEEK_PAUSE_MAX) } else { self.pause };
-        let waits = answered.reopen || answered.refused || answered.larger.is_some();
+        let pause =
+            if follow_up.find_leader { self.pause.min(LOOKUP_PAUSE_MAX) } else { self.pause };
+        let waits = follow_up.reopen || follow_up.rejected || follow_up.larger.is_some();
         let until = (!waits).then_some(now + pause);
-        self.trouble = Some(Trouble { error, failed: 0, until });
+        self.retry = Some(RetryState { error, failed: 0, until });
         self.pause = (self.pause * 2).min(PAUSE_MAX);
     }
 
     /// Handles an oldest batch that exceeds the topic's size limit.
-    fn shrink(&mut self, answered: &mut Answered) {
+    fn shrink(&mut self, follow_up: &mut FollowUp) {
         let batch = &mut self.queue[0];
         let bytes = batch.bytes.len();
-        if batch.tickets.len() > 1 {
+        if batch.tokens.len() > 1 {
             self.split();
-        } else if matches!(batch.tickets[0], Ticket::Session { .. } | Ticket::Source { .. }) {
-            answered.refused = true;
+        } else if matches!(batch.tokens[0], AckToken::Session { .. } | AckToken::Source { .. }) {
+            follow_up.rejected = true;
             return;
-        } else if self.asked_bytes < bytes {
-            self.asked_bytes = bytes;
-            answered.larger = Some(bytes);
+        } else if self.requested_bytes < bytes {
+            self.requested_bytes = bytes;
+            follow_up.larger = Some(bytes);
             return;
         } else {
             match without_value(&batch.bytes) {
                 Some((less, left_out)) => {
                     batch.bytes = less;
-                    answered.left_out = Some(left_out);
+                    follow_up.left_out = Some(left_out);
                 }
-                None => answered.refused = true,
+                None => follow_up.rejected = true,
             }
         }
-        self.renew();
+        self.bump_epoch();
     }
 
     /// Drops the oldest batch and reports the error to the senders of its records, which resend
     /// them.
-    pub fn refuse(&mut self, error: ErrorCode, now: Instant, done: &mut Vec<(Ticket, Outcome)>) {
+    pub fn reject(&mut self, error: ErrorCode, now: Instant, done: &mut Vec<(AckToken, Outcome)>) {
         let Some(batch) = self.queue.pop_front() else { return };
-        log::warn!("mqtt: {} records refused: {error}", batch.tickets.len());
-        done.extend(batch.tickets.into_iter().map(|ticket| (ticket, Outcome::Refused(error))));
-        self.renew();
+        log::warn!("mqtt: {} records refused: {error}", batch.tokens.len());
+        done.extend(batch.tokens.into_iter().map(|token| (token, Outcome::Rejected(error))));
+        self.bump_epoch();
         self.count_sealed();
         match self.queue.is_empty() {
-            true => self.trouble = None,
-            false => self.hurry(now),
+            true => self.retry = None,
+            false => self.expedite(now),
         }
     }
 
     /// Removes and returns all queued batches. Returns none while any is in flight, since it may
     /// still be appended.
-    pub fn take_waiting(&mut self) -> Vec<(Sealed, Vec<Ticket>)> {
+    pub fn take_waiting(&mut self) -> Vec<(Sealed, Vec<AckToken>)> {
         if self.in_flight > 0 {
             return Vec::new();
         }
         if !self.open.is_empty() {
             self.close();
         }
-        self.trouble = None;
+        self.retry = None;
         self.sealed_bytes = 0;
         let queue = std::mem::take(&mut self.queue);
-        let waiting = queue.into_iter().map(|batch| (batch.bytes, batch.tickets)).collect();
-        self.renew();
+        let waiting = queue.into_iter().map(|batch| (batch.bytes, batch.tokens)).collect();
+        self.bump_epoch();
         waiting
     }
 
     /// Whether batches are waiting for the topic to be reopened.
     pub fn waits_for_topic(&self) -> bool {
-        self.trouble.as_ref().is_some_and(|trouble| trouble.until.is_none()) && self.in_flight == 0
+        self.retry.as_ref().is_some_and(|retry| retry.until.is_none()) && self.in_flight == 0
     }
 
     fn split(&mut self) {
         let mut batch = self.queue.pop_front().expect("the failed batch is in the queue");
-        let half = batch.tickets.len() / 2;
-        let tail = batch.tickets.split_off(half);
+        let half = batch.tokens.len() / 2;
+        let tail = batch.tokens.split_off(half);
         let (first, second) =
             (rebuilt(&batch.bytes, |at| at < half), rebuilt(&batch.bytes, |at| at >= half));
         let since = batch.since;
-        self.queue.push_front(Batch { bytes: second, tickets: tail, since });
+        self.queue.push_front(Batch { bytes: second, tokens: tail, since });
         self.queue.push_front(Batch { bytes: first, ..batch });
     }
 
     /// Restamps all queued batches with a new epoch, starting at sequence 0 (KIP-360). Each
     /// partition has its own epoch, since the node compares epochs per partition. Once all 32,767
     /// epochs are used up, batches are sent without a producer id.
-    fn renew(&mut self) {
+    fn bump_epoch(&mut self) {
         match self.producer.producer_epoch.checked_add(1) {
             Some(epoch) => self.producer.producer_epoch = epoch,
             None => self.producer.producer_id = -1,
         }
         self.producer.base_sequence = 0;
-        self.known = false;
+        self.is_established = false;
         for at in 0..self.queue.len() {
-            let stamp = self.next_stamp(self.queue[at].tickets.len() as i32);
+            let stamp = self.next_stamp(self.queue[at].tokens.len() as i32);
             self.queue[at].bytes = restamped(&self.queue[at].bytes, stamp);
         }
     }
@@ -431,22 +432,22 @@ impl Partition {
         }
         if self.in_flight == 0 {
             if end.is_some() {
-                self.renew();
+                self.bump_epoch();
             }
-            self.hurry(now);
+            self.expedite(now);
         }
     }
 
     /// Ends the backoff immediately.
-    pub fn hurry(&mut self, now: Instant) {
-        if let Some(trouble) = &mut self.trouble {
-            trouble.until = Some(now);
+    pub fn expedite(&mut self, now: Instant) {
+        if let Some(retry) = &mut self.retry {
+            retry.until = Some(now);
             self.pause = PAUSE;
         }
     }
 
     fn failed(&self) -> usize {
-        self.trouble.as_ref().map_or(0, |trouble| trouble.failed)
+        self.retry.as_ref().map_or(0, |retry| retry.failed)
     }
 
     /// Takes over the queued batches of a partition that no longer exists.
@@ -457,26 +458,26 @@ impl Partition {
             }
         }
         for mut batch in std::mem::take(&mut other.queue) {
-            let stamp = self.next_stamp(batch.tickets.len() as i32);
+            let stamp = self.next_stamp(batch.tokens.len() as i32);
             batch.bytes = restamped(&batch.bytes, stamp);
             self.queue.push_back(batch);
         }
-        (other.trouble, other.in_flight) = (None, 0);
+        (other.retry, other.in_flight) = (None, 0);
         self.count_sealed();
         other.count_sealed();
     }
 
     /// Returns the time at which the backoff ends.
     pub fn deadline(&self) -> Option<Instant> {
-        self.trouble.as_ref().and_then(|trouble| trouble.until)
+        self.retry.as_ref().and_then(|retry| retry.until)
     }
 
     /// Ends the backoff if it has expired. Returns whether it did.
     pub fn resume(&mut self, now: Instant) -> bool {
-        let over = self.deadline().is_some_and(|until| until <= now);
-        if over {
-            self.trouble = None;
+        let has_expired = self.deadline().is_some_and(|until| until <= now);
+        if has_expired {
+            self.retry = None;
         }
-        over
+        has_expired
     }
 }

@@ -38,8 +38,8 @@ pub(super) fn without_value(bytes: &[u8]) -> Option<(Sealed, (String, usize))> {
     let topic = headers.iter().find(|(name, _)| *name == TOPIC).and_then(|(_, topic)| *topic);
     let topic = String::from_utf8_lossy(topic.unwrap_or_default()).into_owned();
     let left_out = record.value.unwrap_or_default().len();
-    let said = left_out.to_string();
-    headers.push((LEFT_OUT, Some(said.as_bytes())));
+    let size = left_out.to_string();
+    headers.push((LEFT_OUT, Some(size.as_bytes())));
     let mut builder = Builder::new();
     builder.push(header.base_timestamp, record.key, Some(&[]), &headers);
     Some((builder.build(None).into(), (topic, left_out)))

@@ -1,7 +1,8 @@
 //! Encodes the Produce requests of the ingest.
 //!
-//! This bypasses `weir_protocol::wire`, so that each batch is copied at most once, into the request.
-//! It stays there until the response arrives. The layout is that of Produce 11, a flexible version.
+//! This bypasses `weir_protocol::wire`, so that each batch is copied at most once, into the
+//! request. It stays there until the response arrives. The layout is that of Produce 11, a flexible
+//! version.
 
 use super::sealed::{HEADROOM, Sealed};
 use super::{Ingest, PRODUCE_VERSION};
@@ -12,7 +13,7 @@ use weir_protocol::wire::ApiKey;
 /// Time that a leader waits for its followers before it responds. Responses arrive in order, so one
 /// stalled partition delays all others of that leader, while a resent batch is appended only once.
 /// The leader stops waiting for a dead follower after a second or two.
-const ANSWERED_WITHIN_MS: i32 = 5_000;
+const REPLICATION_TIMEOUT_MS: i32 = 5_000;
 
 const ACKS_ALL: i16 = -1;
 
@@ -22,20 +23,25 @@ const ACKS_LAZY: i16 = 1;
 impl Ingest {
     /// Encodes a request with the batch last marked as sent in each of these partitions, which must
     /// be sorted by topic.
-    pub(super) fn encode(&mut self, taken: &[usize], batches_bytes: usize, is_lazy: bool) -> Bytes {
+    pub(super) fn encode(
+        &mut self,
+        included: &[usize],
+        batches_bytes: usize,
+        is_lazy: bool,
+    ) -> Bytes {
         self.correlation_id = self.correlation_id.wrapping_add(1);
-        let mut first = self.partitions[taken[0]].sent_mut().take_buffer();
+        let mut first = self.partitions[included[0]].sent_mut().take_buffer();
         // The request ends with three empty lists of tagged fields.
-        let capacity = batches_bytes + HEADROOM * taken.len() + 3;
+        let capacity = batches_bytes + HEADROOM * included.len() + 3;
         let mut out = Vec::with_capacity(if first.is_some() { HEADROOM } else { capacity });
         put_head(&mut out, self.correlation_id, is_lazy);
         let same_topic =
             |a: &usize, b: &usize| self.partitions[*a].topic == self.partitions[*b].topic;
-        let topics: Vec<&[usize]> = taken.chunk_by(same_topic).collect();
+        let topics: Vec<&[usize]> = included.chunk_by(same_topic).collect();
         put_length(&mut out, topics.len());
-        let (mut start, mut places) = (0, Vec::with_capacity(taken.len()));
+        let (mut start, mut ranges) = (0, Vec::with_capacity(included.len()));
         for numbers in topics {
-            let name = &self.topics[self.partitions[numbers[0]].topic].wanted.name;
+            let name = &self.topics[self.partitions[numbers[0]].topic].spec.name;
             put_length(&mut out, name.len());
             out.extend_from_slice(name.as_bytes());
             put_length(&mut out, numbers.len());
@@ -53,15 +59,15 @@ impl Ingest {
                 } else {
                     out.extend_from_slice(partition.sent());
                 }
-                places.push(out.len() - len..out.len());
+                ranges.push(out.len() - len..out.len());
                 out.push(0);
             }
             out.push(0);
         }
         out.push(0);
         let buffer = Bytes::from(out);
-        for (number, place) in taken.iter().zip(places) {
-            *self.partitions[*number].sent_mut() = Sealed::Plain(buffer.slice(place));
+        for (number, range) in included.iter().zip(ranges) {
+            *self.partitions[*number].sent_mut() = Sealed::Plain(buffer.slice(range));
         }
         buffer.slice(start..)
     }
@@ -76,7 +82,7 @@ fn put_head(out: &mut Vec<u8>, correlation_id: i32, is_lazy: bool) {
     // No tagged fields, and no transactional id.
     out.extend_from_slice(&[0, 0]);
     out.extend_from_slice(&(if is_lazy { ACKS_LAZY } else { ACKS_ALL }).to_be_bytes());
-    out.extend_from_slice(&ANSWERED_WITHIN_MS.to_be_bytes());
+    out.extend_from_slice(&REPLICATION_TIMEOUT_MS.to_be_bytes());
 }
 
 /// The length of a compact string or array.
@@ -88,7 +94,7 @@ fn put_length(out: &mut Vec<u8>, len: usize) {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::ingest::{Found, FoundPartition, Kind, LOCAL, Record, Ticket};
+    use crate::ingest::{AckToken, Kind, LOCAL, PartitionMetadata, Record, TopicMetadata};
     use std::time::{Duration, Instant};
     use weir_protocol::batch::{self, HEADER_BYTES};
     use weir_protocol::types::NodeId;
@@ -100,10 +106,10 @@ mod tests {
         let mut ingest = Ingest::new(NodeId(1), 7, 0);
         for (number, value) in values.iter().enumerate() {
             let topic = ingest.topic(&number.to_string().repeat(249), 1, Kind::Plain);
-            let partitions = vec![FoundPartition { end: 0, leader: NodeId(1) }];
-            ingest.opened(topic, &Found { partitions, ..Found::default() }, now);
+            let partitions = vec![PartitionMetadata { end: 0, leader: NodeId(1) }];
+            ingest.opened(topic, &TopicMetadata { partitions, ..TopicMetadata::default() }, now);
             let record = Record { timestamp: 1, key: b"k", value: Some(value), headers: &[] };
-            ingest.push(ingest.place(topic, b"k"), &record, Ticket::Nobody, now);
+            ingest.push(ingest.partition_for(topic, b"k"), &record, AckToken::Untracked, now);
         }
         ingest
     }

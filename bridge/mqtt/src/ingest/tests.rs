@@ -13,9 +13,13 @@ use weir_protocol::wire::{ApiKey, Message, encode_response};
 const HERE: NodeId = NodeId(1);
 
 /// Metadata of an empty topic with this id and these partition leaders.
-fn found(id: u8, leaders: &[NodeId]) -> Found {
-    let partitions = leaders.iter().map(|leader| FoundPartition { end: 0, leader: *leader });
-    Found { id: TopicId([id; 16]), partitions: partitions.collect(), ..Found::default() }
+fn found(id: u8, leaders: &[NodeId]) -> TopicMetadata {
+    let partitions = leaders.iter().map(|leader| PartitionMetadata { end: 0, leader: *leader });
+    TopicMetadata {
+        id: TopicId([id; 16]),
+        partitions: partitions.collect(),
+        ..TopicMetadata::default()
+    }
 }
 
 /// A mock node with one partition, which checks sequences like a real one.
@@ -33,9 +37,9 @@ struct World {
     node: Node,
     /// The partition's leader. Other brokers return NOT_LEADER_OR_FOLLOWER.
     leader: NodeId,
-    place: PartitionHandle,
+    handle: PartitionHandle,
     now: Instant,
-    done: Vec<(Ticket, Outcome)>,
+    done: Vec<(AckToken, Outcome)>,
     key: Key,
 }
 
@@ -44,12 +48,12 @@ impl World {
         let mut ingest = Ingest::new(HERE, 7, 0);
         let topic = ingest.topic("t", 1, crate::ingest::Kind::Plain);
         assert!(!ingest.is_open(topic));
-        assert_eq!(ingest.next_wanted().unwrap().name, "t");
+        assert_eq!(ingest.next_to_open().unwrap().name, "t");
         let now = Instant::now();
         ingest.opened(topic, &found(1, &[HERE]), now);
-        let place = ingest.place(topic, b"k");
+        let handle = ingest.partition_for(topic, b"k");
         let key = Slab::default().insert(());
-        World { ingest, node: Node::default(), leader: HERE, place, now, done: Vec::new(), key }
+        World { ingest, node: Node::default(), leader: HERE, handle, now, done: Vec::new(), key }
     }
 
     /// Record 0 is in the log, so that more than one batch may be in flight.
@@ -68,8 +72,8 @@ impl World {
             value: Some(value.as_bytes()),
             headers: &[("h", Some(b"v"))],
         };
-        let ticket = Ticket::Publish { connection: self.key, number };
-        self.ingest.push(self.place, &record, ticket, self.now);
+        let token = AckToken::Publish { connection: self.key, number };
+        self.ingest.push(self.handle, &record, token, self.now);
     }
 
     /// Sends one request, if there is one.
@@ -88,7 +92,7 @@ impl World {
     }
 
     /// Responds to the oldest request, with `error` if given or else with the result of the append.
-    fn answer(&mut self, error: Option<ErrorCode>) {
+    fn respond(&mut self, error: Option<ErrorCode>) {
         let (broker, correlation_id, request) = self.node.requests.pop_front().unwrap();
         let leads = self.ingest.brokers().nth(broker) == Some(self.leader);
         let error = error.or((!leads).then_some(ErrorCode::NOT_LEADER_OR_FOLLOWER));
@@ -119,9 +123,9 @@ impl World {
     }
 
     /// Completes the pending leader lookups.
-    fn seek(&mut self) {
-        for (topic, _) in self.ingest.take_sought() {
-            self.ingest.found(topic, &[(0, self.leader)], self.now);
+    fn look_up_leaders(&mut self) {
+        for (topic, _) in self.ingest.take_leader_lookups() {
+            self.ingest.leaders_found(topic, &[(0, self.leader)], self.now);
         }
     }
 
@@ -129,11 +133,11 @@ impl World {
     fn finish(&mut self) {
         for _ in 0..100 {
             self.now += Duration::from_secs(3);
-            self.seek();
+            self.look_up_leaders();
             self.ingest.resume(self.now);
             while self.send() {}
             while !self.node.requests.is_empty() {
-                self.answer(None);
+                self.respond(None);
             }
             if self.ingest.is_idle() {
                 return;
@@ -147,8 +151,8 @@ impl World {
         assert_eq!(self.node.log, log);
         let told = |wanted: fn(&Outcome) -> bool| -> Vec<u32> {
             let told = self.done.iter().filter(|(_, outcome)| wanted(outcome));
-            told.map(|(ticket, _)| match ticket {
-                Ticket::Publish { number, .. } => *number,
+            told.map(|(token, _)| match token {
+                AckToken::Publish { number, .. } => *number,
                 other => panic!("{other:?}"),
             })
             .collect()
@@ -185,24 +189,24 @@ impl Node {
 }
 
 #[test]
-fn what_is_pushed_together_goes_in_one_batch_and_is_told_in_order() {
+fn records_pushed_together_share_a_batch_and_complete_in_order() {
     let mut world = World::new();
     (0..100).for_each(|number| world.push(number));
     assert!(world.send());
     assert!(!world.send());
-    world.answer(None);
+    world.respond(None);
     world.check(&(0..100).collect::<Vec<_>>(), &[]);
-    assert_eq!(world.ingest.end(world.place), 100);
+    assert_eq!(world.ingest.end(world.handle), 100);
 }
 
 #[test]
-fn five_batches_are_in_flight_and_the_sixth_gathers() {
+fn five_batches_are_in_flight_while_the_sixth_fills() {
     let mut world = World::known();
     for number in 1..10 {
         world.push(number);
         assert_eq!(world.send(), number <= 5);
     }
-    world.answer(None);
+    world.respond(None);
     assert!(world.send());
     assert!(!world.send(), "the four that gathered went together");
     world.finish();
@@ -216,7 +220,7 @@ fn a_producer_that_the_partition_does_not_know_has_one_batch_in_flight() {
     assert!(world.send());
     world.push(1);
     assert!(!world.send());
-    world.answer(Some(ErrorCode::NOT_LEADER_OR_FOLLOWER));
+    world.respond(Some(ErrorCode::NOT_LEADER_OR_FOLLOWER));
     world.finish();
     world.check(&[0, 1], &[]);
 }
@@ -237,7 +241,7 @@ fn order_and_count_are_kept_when_a_batch_in_the_middle_fails() {
                 assert!(world.send());
             }
             for number in 0..4 {
-                world.answer((number == fails).then_some(error));
+                world.respond((number == fails).then_some(error));
             }
             (5..7).for_each(|number| world.push(number));
             assert!(!world.send(), "nothing overtakes what failed");
@@ -248,7 +252,7 @@ fn order_and_count_are_kept_when_a_batch_in_the_middle_fails() {
 }
 
 #[test]
-fn a_batch_that_was_appended_though_the_answer_is_lost_is_not_appended_again() {
+fn a_batch_whose_response_is_lost_is_not_appended_twice() {
     let mut world = World::known();
     for number in 1..4 {
         world.push(number);
@@ -265,29 +269,29 @@ fn a_batch_that_was_appended_though_the_answer_is_lost_is_not_appended_again() {
 }
 
 #[test]
-fn a_full_storage_refuses_nothing_and_gets_everything_once_there_is_room() {
+fn records_wait_while_storage_is_full_and_none_is_rejected() {
     let mut world = World::known();
     (1..6).for_each(|number| world.push(number));
     world.send();
     (6..8).for_each(|number| world.push(number));
     world.send();
-    world.answer(Some(ErrorCode::KAFKA_STORAGE_ERROR));
+    world.respond(Some(ErrorCode::KAFKA_STORAGE_ERROR));
     assert!(world.ingest.is_full(world.now));
-    world.answer(Some(ErrorCode::KAFKA_STORAGE_ERROR));
+    world.respond(Some(ErrorCode::KAFKA_STORAGE_ERROR));
     world.finish();
     assert!(!world.ingest.is_full(world.now));
     world.check(&(0..8).collect::<Vec<_>>(), &[]);
 }
 
 #[test]
-fn a_batch_that_is_too_large_is_split_and_the_topic_asked_to_take_the_record_that_is() {
+fn an_oversized_batch_is_split_and_an_oversized_record_raises_the_topic_limit() {
     let mut world = World::known();
     (1..6).for_each(|number| world.push(number));
     world.send();
     world.push(6);
     world.send();
-    world.answer(Some(ErrorCode::MESSAGE_TOO_LARGE));
-    world.answer(None);
+    world.respond(Some(ErrorCode::MESSAGE_TOO_LARGE));
+    world.respond(None);
     // The first split leaves two of the five records, and the second leaves one. Later batches
     // wait.
     for _ in 0..2 {
@@ -295,9 +299,9 @@ fn a_batch_that_is_too_large_is_split_and_the_topic_asked_to_take_the_record_tha
         world.ingest.resume(world.now);
         assert!(world.send());
         assert!(!world.send());
-        world.answer(Some(ErrorCode::MESSAGE_TOO_LARGE));
+        world.respond(Some(ErrorCode::MESSAGE_TOO_LARGE));
     }
-    let wanted = world.ingest.next_wanted().unwrap();
+    let wanted = world.ingest.next_to_open().unwrap();
     assert!(wanted.batch_bytes.is_some());
     world.ingest.opened(wanted.topic, &found(1, &[HERE]), world.now);
     world.finish();
@@ -305,47 +309,47 @@ fn a_batch_that_is_too_large_is_split_and_the_topic_asked_to_take_the_record_tha
 }
 
 #[test]
-fn a_batch_that_nobody_takes_is_refused_and_the_next_goes_on() {
+fn a_rejected_batch_does_not_block_the_next() {
     let mut world = World::known();
     (1..3).for_each(|number| world.push(number));
     world.send();
     world.push(3);
     world.send();
-    world.answer(Some(ErrorCode::TOPIC_AUTHORIZATION_FAILED));
-    world.answer(None);
+    world.respond(Some(ErrorCode::TOPIC_AUTHORIZATION_FAILED));
+    world.respond(None);
     world.finish();
     world.check(&[0, 3], &[1, 2]);
 }
 
 #[test]
-fn a_topic_that_was_deleted_is_opened_again_and_gets_what_waited() {
+fn a_deleted_topic_is_reopened_and_gets_the_queued_records() {
     let mut world = World::known();
     for number in 1..3 {
         world.push(number);
         world.send();
     }
-    world.answer(Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION));
-    world.answer(Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION));
-    let wanted = world.ingest.next_wanted().unwrap();
-    assert_eq!(world.ingest.next_wanted(), None);
+    world.respond(Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION));
+    world.respond(Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION));
+    let wanted = world.ingest.next_to_open().unwrap();
+    assert_eq!(world.ingest.next_to_open(), None);
     world.ingest.opened(wanted.topic, &found(2, &[HERE]), world.now);
     world.finish();
     world.check(&[0, 1, 2], &[]);
 }
 
 #[test]
-fn a_deleted_topic_is_created_with_the_partitions_of_its_rule_whoever_opened_it_first() {
+fn a_deleted_topic_is_recreated_with_the_partition_count_of_its_rule() {
     let mut world = World::known();
     let topic = world.ingest.topic("t", 4, crate::ingest::Kind::Plain);
     assert_eq!(world.ingest.topic("t", 1, crate::ingest::Kind::Plain), topic);
     world.push(1);
     world.send();
-    world.answer(Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION));
-    assert_eq!(world.ingest.next_wanted().unwrap().partitions, 4);
+    world.respond(Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION));
+    assert_eq!(world.ingest.next_to_open().unwrap().partitions, 4);
 }
 
 #[test]
-fn partitions_that_a_new_topic_lacks_give_their_records_to_those_it_has() {
+fn records_of_removed_partitions_move_to_the_remaining_ones() {
     let mut ingest = Ingest::new(HERE, 7, 0);
     let now = Instant::now();
     let topic = ingest.topic("t", 4, crate::ingest::Kind::Plain);
@@ -353,8 +357,8 @@ fn partitions_that_a_new_topic_lacks_give_their_records_to_those_it_has() {
     for number in 0..40u32 {
         let key = number.to_be_bytes();
         let record = Record { timestamp: 0, key: &key, value: None, headers: &[] };
-        let place = ingest.place(topic, &key);
-        ingest.push(place, &record, Ticket::Nobody, now);
+        let handle = ingest.partition_for(topic, &key);
+        ingest.push(handle, &record, AckToken::Untracked, now);
     }
     ingest.opened(topic, &found(2, &[HERE; 2]), now);
     let request = ingest.request(LOCAL, now).unwrap();
@@ -364,20 +368,20 @@ fn partitions_that_a_new_topic_lacks_give_their_records_to_those_it_has() {
 }
 
 #[test]
-fn another_leader_gets_what_the_first_one_refuses_once_and_in_order() {
+fn a_new_leader_gets_the_rejected_batches_once_and_in_order() {
     let mut world = World::known();
     for number in 1..5 {
         world.push(number);
         assert!(world.send());
     }
-    world.answer(None);
+    world.respond(None);
     world.leader = NodeId(2);
     for _ in 0..3 {
-        world.answer(None);
+        world.respond(None);
     }
     world.push(5);
     assert!(!world.send(), "nobody knows yet who leads");
-    world.seek();
+    world.look_up_leaders();
     world.ingest.resume(world.now);
     assert!(world.send(), "what is known is used at once");
     assert_eq!(world.node.requests[0].0, 1, "along the broker of the second gateway");
@@ -398,12 +402,12 @@ fn batches_that_reached_a_leader_which_then_died_are_not_appended_again() {
     }
     world.leader = NodeId(2);
     world.ingest.disconnected(LOCAL, world.now);
-    world.seek();
+    world.look_up_leaders();
     world.ingest.resume(world.now);
     assert!(world.send());
     // The next leader is full. Batches that it may already have must be neither rejected nor
     // modified.
-    world.answer(Some(ErrorCode::KAFKA_STORAGE_ERROR));
+    world.respond(Some(ErrorCode::KAFKA_STORAGE_ERROR));
     world.push(5);
     world.finish();
     world.check(&[0, 1, 2, 3, 4, 5], &[]);
@@ -416,31 +420,31 @@ fn a_leader_that_falls_silent_is_given_up_once_another_one_leads() {
     world.send();
     world.node.requests.clear();
     world.now += Duration::from_millis(500);
-    assert!(!world.ingest.look_at(LOCAL, world.now));
-    assert!(!world.ingest.has_sought(), "it is not slow yet");
+    assert!(!world.ingest.should_disconnect(LOCAL, world.now));
+    assert!(!world.ingest.has_leader_lookups(), "it is not slow yet");
     world.now += Duration::from_secs(1);
-    assert!(!world.ingest.look_at(LOCAL, world.now));
-    world.seek();
-    assert!(!world.ingest.look_at(LOCAL, world.now), "it leads and may need its time");
+    assert!(!world.ingest.should_disconnect(LOCAL, world.now));
+    world.look_up_leaders();
+    assert!(!world.ingest.should_disconnect(LOCAL, world.now), "it leads and may need its time");
     world.leader = NodeId(2);
-    world.seek();
-    assert!(world.ingest.look_at(LOCAL, world.now));
+    world.look_up_leaders();
+    assert!(world.ingest.should_disconnect(LOCAL, world.now));
     world.ingest.disconnected(LOCAL, world.now);
     world.finish();
     world.check(&[0, 1], &[]);
 }
 
 #[test]
-fn a_partition_without_leader_waits_and_goes_on_where_it_was() {
+fn a_partition_without_a_leader_waits_and_then_resumes() {
     let mut world = World::known();
     world.leader = NodeId(-1);
     (1..4).for_each(|number| world.push(number));
     for _ in 0..20 {
         world.now += Duration::from_millis(200);
-        world.seek();
+        world.look_up_leaders();
         world.ingest.resume(world.now);
         if world.send() {
-            world.answer(None);
+            world.respond(None);
         }
     }
     assert!(world.ingest.queued_bytes() > 0);
@@ -461,8 +465,8 @@ fn a_topic_that_is_found_again_as_it_was_keeps_its_sequences() {
     world.ingest.resume(world.now);
     world.send();
     // A gateway that has just started does not know its topics yet.
-    world.answer(Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION));
-    let wanted = world.ingest.next_wanted().unwrap();
+    world.respond(Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION));
+    let wanted = world.ingest.next_to_open().unwrap();
     world.ingest.opened(wanted.topic, &found(1, &[HERE]), world.now);
     world.finish();
     world.check(&[0, 1], &[]);
@@ -473,13 +477,13 @@ fn full_batches_do_not_wait_for_more_records() {
     let (mut world, value) = (World::known(), vec![b'x'; 300_000]);
     let headers = &[("h", Some(&b"v"[..]))];
     let record = Record { timestamp: 1, key: b"k", value: Some(&value), headers };
-    (0..6).for_each(|_| world.ingest.push(world.place, &record, Ticket::Nobody, world.now));
+    (0..6).for_each(|_| world.ingest.push(world.handle, &record, AckToken::Untracked, world.now));
     world.push(1);
     for _ in 0..5 {
         assert!(world.ingest.sends_at(LOCAL).is_none() && world.send());
     }
-    world.answer(None);
+    world.respond(None);
     assert!(world.ingest.sends_at(LOCAL).is_none() && world.send());
-    world.answer(None);
+    world.respond(None);
     assert!(world.ingest.sends_at(LOCAL).is_some(), "the last batch has room for more");
 }

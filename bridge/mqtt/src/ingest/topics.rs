@@ -1,6 +1,6 @@
 //! Creates missing topics, and finds the leaders and end offsets of their partitions.
 
-use super::{Found, FoundPartition, Kind, TopicNumber, Wanted};
+use super::{Kind, PartitionMetadata, TopicMetadata, TopicNumber, TopicSpec};
 use std::time::Duration;
 use weir_client::{Broker, Client, Error, LATEST, NewTopic, Partition};
 use weir_net::runtime;
@@ -17,7 +17,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// Time for which retriable errors are retried when opening a topic. It allows for a controller
 /// election.
-const PATIENCE: Duration = Duration::from_secs(10);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Kafka's `ConfigResource.Type.TOPIC`.
 const RESOURCE_TOPIC: i8 = 2;
@@ -27,11 +27,11 @@ const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
 
 /// Creates a topic if it is missing, and returns its metadata. Fails if the cluster rejects the
 /// topic or is unavailable for ten seconds.
-pub(crate) async fn open(client: &Client, wanted: &Wanted) -> Result<Found, Error> {
+pub(crate) async fn open(client: &Client, spec: &TopicSpec) -> Result<TopicMetadata, Error> {
     let (start, mut pause) = (runtime::now(), PAUSE);
     loop {
-        match open_once(client, wanted).await {
-            Err(error) if error.is_retriable() && runtime::elapsed(start) < PATIENCE => {
+        match open_once(client, spec).await {
+            Err(error) if error.is_retriable() && runtime::elapsed(start) < OPEN_TIMEOUT => {
                 log::debug!("mqtt: {error}; retrying");
             }
             result => return result,
@@ -42,53 +42,53 @@ pub(crate) async fn open(client: &Client, wanted: &Wanted) -> Result<Found, Erro
 }
 
 /// Like [`open`], but retries forever. For topics that the broker cannot run without.
-pub(crate) async fn open_by_all_means(client: &Client, wanted: &Wanted) -> Found {
+pub(crate) async fn open_required(client: &Client, spec: &TopicSpec) -> TopicMetadata {
     loop {
-        match open(client, wanted).await {
+        match open(client, spec).await {
             Ok(found) => return found,
-            Err(error) => log::warn!("mqtt: topic {}: {error}; retrying", wanted.name),
+            Err(error) => log::warn!("mqtt: topic {}: {error}; retrying", spec.name),
         }
         runtime::sleep(PAUSE_MAX).await;
     }
 }
 
-async fn open_once(client: &Client, wanted: &Wanted) -> Result<Found, Error> {
-    let topic = match client.topic(&wanted.name).await {
+async fn open_once(client: &Client, spec: &TopicSpec) -> Result<TopicMetadata, Error> {
+    let topic = match client.topic(&spec.name).await {
         Err(error) if error.code() == Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => {
-            create(client, wanted).await?;
-            client.topic(&wanted.name).await?
+            create(client, spec).await?;
+            client.topic(&spec.name).await?
         }
         topic => topic?,
     };
-    if let Some(bytes) = wanted.batch_bytes {
-        match take_batches_of(client, &wanted.name, bytes).await {
+    if let Some(bytes) = spec.batch_bytes {
+        match raise_size_limit(client, &spec.name, bytes).await {
             Err(error) if error.is_retriable() => return Err(error),
             Err(error) => log::warn!("mqtt: {error}"),
             Ok(()) => {}
         }
     }
-    if let Kind::Expiring { retention_ms } = wanted.kind
-        && client.topic_config(&wanted.name, RETENTION_MS).await? != Some(retention_ms.to_string())
+    if let Kind::Expiring { retention_ms } = spec.kind
+        && client.topic_config(&spec.name, RETENTION_MS).await? != Some(retention_ms.to_string())
     {
-        client.set_config(&wanted.name, RETENTION_MS, retention_ms.to_string()).await?;
+        client.set_config(&spec.name, RETENTION_MS, retention_ms.to_string()).await?;
     }
-    let policy = client.topic_config(&wanted.name, "cleanup.policy").await?;
+    let policy = client.topic_config(&spec.name, "cleanup.policy").await?;
     let mut batch_bytes_max = None;
-    if wanted.needs_size_limit {
-        let chosen = chosen_batch_bytes_max(client, &wanted.name).await?;
+    if spec.needs_size_limit {
+        let chosen = chosen_batch_bytes_max(client, &spec.name).await?;
         batch_bytes_max = Some(chosen.unwrap_or(MESSAGE_BYTES_MAX as usize));
     }
     // A partition without a leader gets end offset 0. The offset marks where the search for QoS 2
     // publishes starts after a crash.
     let led = topic.partitions.iter().filter(|partition| partition.leader >= 0);
-    let ends: Vec<_> = led.map(|p| (wanted.name.clone(), p.index, LATEST)).collect();
+    let ends: Vec<_> = led.map(|p| (spec.name.clone(), p.index, LATEST)).collect();
     let ends = client.list_offsets(&ends).await?;
     let end = |index: i32| {
         let found = ends.iter().find(|end| end.partition == index);
         found.map_or(0, |end| end.offset.max(0))
     };
-    let found = |p: &Partition| FoundPartition { end: end(p.index), leader: NodeId(p.leader) };
-    Ok(Found {
+    let found = |p: &Partition| PartitionMetadata { end: end(p.index), leader: NodeId(p.leader) };
+    Ok(TopicMetadata {
         id: topic.id,
         partitions: topic.partitions.iter().map(found).collect(),
         compacted: policy.is_some_and(|policy| policy.contains("compact")),
@@ -119,7 +119,7 @@ async fn chosen_batch_bytes_max(client: &Client, name: &str) -> Result<Option<us
 
 /// Raises a topic's limit to fit a batch of this size, unless its `max.message.bytes` was set
 /// explicitly.
-async fn take_batches_of(client: &Client, name: &str, bytes: usize) -> Result<(), Error> {
+async fn raise_size_limit(client: &Client, name: &str, bytes: usize) -> Result<(), Error> {
     let chosen = chosen_batch_bytes_max(client, name).await?;
     if chosen.is_some() || bytes > MESSAGE_BYTES_MAX as usize {
         return Ok(());
@@ -135,9 +135,9 @@ async fn take_batches_of(client: &Client, name: &str, bytes: usize) -> Result<()
 /// Looks up the partition leaders of topics. A topic's list is empty if the lookup failed.
 pub(crate) async fn leaders(
     client: &Client,
-    sought: Vec<(TopicNumber, String)>,
+    leader_lookups: Vec<(TopicNumber, String)>,
 ) -> Vec<(TopicNumber, Vec<(i32, NodeId)>)> {
-    let names: Vec<&str> = sought.iter().map(|(_, name)| name.as_str()).collect();
+    let names: Vec<&str> = leader_lookups.iter().map(|(_, name)| name.as_str()).collect();
     let topics = match client.cluster(Some(&names)).await {
         Ok(cluster) => cluster.topics,
         Err(error) => {
@@ -150,7 +150,7 @@ pub(crate) async fn leaders(
         let partitions = topic.into_iter().flat_map(|topic| &topic.partitions);
         partitions.map(|p| (p.index, NodeId(p.leader))).collect()
     };
-    sought.iter().map(|(topic, name)| (*topic, leaders(name))).collect()
+    leader_lookups.iter().map(|(topic, name)| (*topic, leaders(name))).collect()
 }
 
 /// The configs of [`Kind::Expiring`]. All are explicit, so that no default of the cluster applies.
@@ -159,18 +159,18 @@ fn expiring(retention_ms: i64) -> [(&'static str, String); 3] {
     [policy, bytes, (RETENTION_MS, retention_ms.to_string())]
 }
 
-async fn create(client: &Client, wanted: &Wanted) -> Result<(), Error> {
+async fn create(client: &Client, spec: &TopicSpec) -> Result<(), Error> {
     // Adding "delete" to "compact", with unlimited retention, allows deleting records by offset.
     let compacted =
         [("cleanup.policy", "compact,delete"), ("retention.ms", "-1"), ("retention.bytes", "-1")];
-    let configs: Vec<(&str, String)> = match wanted.kind {
+    let configs: Vec<(&str, String)> = match spec.kind {
         Kind::Plain => Vec::new(),
         Kind::Compacted => compacted.map(|(name, value)| (name, value.into())).into(),
         Kind::Expiring { retention_ms } => expiring(retention_ms).into(),
     };
     let topic = NewTopic {
-        name: wanted.name.clone(),
-        partitions: wanted.partitions as i32,
+        name: spec.name.clone(),
+        partitions: spec.partitions as i32,
         replication_factor: -1,
         configs: configs.into_iter().map(|(name, value)| (name.into(), value)).collect(),
     };
@@ -178,7 +178,7 @@ async fn create(client: &Client, wanted: &Wanted) -> Result<(), Error> {
         Err(error) if error.code() == Some(ErrorCode::TOPIC_ALREADY_EXISTS) => {}
         created => {
             created?;
-            log::info!("mqtt: created topic {} ({} partitions)", wanted.name, wanted.partitions);
+            log::info!("mqtt: created topic {} ({} partitions)", spec.name, spec.partitions);
         }
     }
     Ok(())

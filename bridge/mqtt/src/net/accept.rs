@@ -40,7 +40,7 @@ impl Net {
     ) -> io::Result<()> {
         let mut hub = self.hub.borrow_mut();
         let authority = hub.authority();
-        let admitted = listener.admit((&socket, from), hub.wants_logins(), authority);
+        let admitted = listener.admit((&socket, from), hub.requires_login(), authority);
         let Some(admitted) = admitted else { return Ok(()) };
         let Some(key) = hub.accepted(runtime::now()) else {
             listener.refuse(from, "the number of connections is far above mqtt.connections_max");

@@ -5,7 +5,7 @@ use super::{clock, shared, takeover};
 use crate::delivery::entry::Source;
 use crate::delivery::{LOG, RETAINED, Read, ReplayPlan, replay};
 use crate::hub::{Action, ReadResult};
-use crate::ingest::{Wanted, topics};
+use crate::ingest::{TopicSpec, topics};
 use crate::session;
 use std::ops::Range;
 use std::rc::Rc;
@@ -18,21 +18,21 @@ use weir_protocol::error::ErrorCode;
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// Time that a replay waits for partitions without a leader. Newer messages wait with it.
-const REPLAY_PATIENCE: Duration = Duration::from_secs(30);
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) async fn perform(context: Rc<Context>, action: Action) {
     let client = context.client();
     match action {
-        Action::Open(wanted) => open(&context, &wanted).await,
-        Action::Seek(sought) => {
-            for (topic, leaders) in topics::leaders(client, sought).await {
+        Action::Open(spec) => open(&context, &spec).await,
+        Action::FindLeaders(leader_lookups) => {
+            for (topic, leaders) in topics::leaders(client, leader_lookups).await {
                 context.hub().leaders_found(topic, &leaders, runtime::now());
             }
         }
-        Action::CheckPassword(ask) => {
+        Action::CheckPassword(check) => {
             let authority = context.peek().authority().clone();
-            let is_right = authority.check(&ask.user, &ask.password.0).await;
-            context.hub().checked(&ask, is_right, runtime::now());
+            let is_right = authority.check(&check.user, &check.password.0).await;
+            context.hub().checked(&check, is_right, runtime::now());
         }
         Action::Read(read) => {
             let result = logged(fetch(client, &read).await);
@@ -45,7 +45,7 @@ pub(crate) async fn perform(context: Rc<Context>, action: Action) {
             let ranges = plan_replay(&context, &plan).await;
             context.hub().replay_planned((subscriber, &plan), ranges, clock());
         }
-        Action::AskEnds => {
+        Action::FindEnds => {
             let ends =
                 futures_lite::future::try_zip(client.log_end(LOG, 0), client.log_end(RETAINED, 0));
             let ends = logged(ends.await);
@@ -54,7 +54,7 @@ pub(crate) async fn perform(context: Rc<Context>, action: Action) {
             }
             context.hub().ends_found(ends, runtime::now());
         }
-        Action::AskLogStart => {
+        Action::FindLogStart => {
             if let Some(start) = logged(client.log_start(LOG, 0).await) {
                 context.hub().log_starts_at(start, clock());
             }
@@ -79,10 +79,10 @@ fn logged<T>(result: Result<T, Error>) -> Option<T> {
     result.inspect_err(|error| log::debug!("mqtt: {error}")).ok()
 }
 
-async fn open(context: &Context, wanted: &Wanted) {
+async fn open(context: &Context, spec: &TopicSpec) {
     loop {
-        let result = topics::open(context.client(), wanted).await;
-        if context.hub().opened(wanted, result, runtime::now()) {
+        let result = topics::open(context.client(), spec).await;
+        if context.hub().opened(spec, result, runtime::now()) {
             return;
         }
         runtime::sleep(Duration::from_secs(1)).await;
@@ -98,17 +98,17 @@ async fn fetch(client: &Client, read: &Read) -> Result<ReadResult, Error> {
             // A leader that is not ready yet also returns this error.
             let cluster = client.cluster(Some(&[topic])).await?;
             let exists = cluster.topics.iter().any(|it| it.partitions.len() > partition as usize);
-            return if exists { Err(error) } else { Ok(ReadResult::GoneUntil(i64::MAX)) };
+            return if exists { Err(error) } else { Ok(ReadResult::DeletedUntil(i64::MAX)) };
         }
         fetched => fetched?,
     };
     if fetched.records.is_empty() {
         let start = client.log_start(topic, partition).await?;
         if offset < start {
-            return Ok(ReadResult::GoneUntil(start));
+            return Ok(ReadResult::DeletedUntil(start));
         }
         if !is_log && offset >= client.log_end(topic, partition).await? {
-            return Ok(ReadResult::GoneUntil(i64::MAX));
+            return Ok(ReadResult::DeletedUntil(i64::MAX));
         }
     }
     Ok(ReadResult::Fetched(fetched))
@@ -117,7 +117,7 @@ async fn fetch(client: &Client, read: &Read) -> Result<ReadResult, Error> {
 /// Returns the offset range since a replay's start time in each partition that may hold its
 /// messages.
 async fn plan_replay(context: &Context, plan: &ReplayPlan) -> Vec<(Source, Range<i64>)> {
-    let (client, patience) = (context.client(), runtime::now() + REPLAY_PATIENCE);
+    let (client, deadline) = (context.client(), runtime::now() + REPLAY_TIMEOUT);
     let mut ranges = Vec::new();
     let filter = replay::filter(&plan.path);
     let mut topics = all_topics(client).await;
@@ -129,7 +129,7 @@ async fn plan_replay(context: &Context, plan: &ReplayPlan) -> Vec<(Source, Range
                 Ok::<_, Error>(start..offset_at(client, partition, LATEST).await?)
             };
             let mut found = find().await;
-            while found.as_ref().is_err_and(Error::is_retriable) && runtime::now() < patience {
+            while found.as_ref().is_err_and(Error::is_retriable) && runtime::now() < deadline {
                 runtime::sleep(PAUSE).await;
                 found = find().await;
             }

@@ -1,7 +1,7 @@
 //! Serves other threads' requests for the status, and for inspecting and managing clients.
 
 use super::context::Context;
-use super::manage::{self, Answer, Request};
+use super::manage::{self, Request, Response};
 use crate::devices::Error;
 use crate::status::ClientStatus;
 use async_channel::{Receiver, Sender};
@@ -9,24 +9,26 @@ use std::rc::Rc;
 use weir_net::auth::User;
 use weir_net::runtime;
 
-pub(crate) enum Look {
+pub(crate) enum Query {
     /// The channel closes when the status is up to date.
     Status(Sender<()>),
     Clients(Sender<Vec<ClientStatus>>),
-    Manage(Box<(User, Request)>, Sender<Result<Answer, Error>>),
+    Manage(Box<(User, Request)>, Sender<Result<Response, Error>>),
 }
 
-pub(crate) async fn answer(context: Rc<Context>, looked: Receiver<Look>) {
-    while let Ok(look) = looked.recv().await {
-        match look {
-            Look::Status(_done) => context.peek().update_status(),
-            Look::Clients(answer) => _ = answer.try_send(context.peek().clients(runtime::now())),
+pub(crate) async fn serve_queries(context: Rc<Context>, query_receiver: Receiver<Query>) {
+    while let Ok(query) = query_receiver.recv().await {
+        match query {
+            Query::Status(_done) => context.peek().update_status(),
+            Query::Clients(response) => {
+                _ = response.try_send(context.peek().clients(runtime::now()))
+            }
             // Its sender has reported a timeout while the broker was starting.
-            Look::Manage(_, answer) if answer.is_closed() => {}
-            Look::Manage(request, answer) => {
+            Query::Manage(_, response) if response.is_closed() => {}
+            Query::Manage(request, response) => {
                 let (own, (user, request)) = (context.clone(), *request);
                 context.spawn(async move {
-                    _ = answer.try_send(manage::perform(&own, user, request).await);
+                    _ = response.try_send(manage::perform(&own, user, request).await);
                 });
             }
         }

@@ -149,13 +149,13 @@ pub(super) async fn all_topics(client: &Client) -> Vec<Topic> {
 pub(super) async fn end_of(
     context: &Context,
     partition: (&str, i32),
-    patience: Instant,
+    deadline: Instant,
 ) -> Option<i64> {
     loop {
         let found: Result<i64, Error> = offset_at(context.client(), partition, LATEST).await;
         match found {
             Ok(end) => return Some(end.max(0)),
-            Err(error) if runtime::now() > patience || !error.is_retriable() => {
+            Err(error) if runtime::now() > deadline || !error.is_retriable() => {
                 log::warn!("mqtt: {error}: subscribers may miss messages or receive them twice");
                 return None;
             }

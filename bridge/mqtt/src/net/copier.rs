@@ -11,7 +11,7 @@ use crate::delivery::groups::shared_filter;
 use crate::delivery::{Audience, Converter, LOG, Message, RETAINED, copied, each_record};
 use crate::encoding::Payload;
 use crate::hub::{Copies, Forward};
-use crate::ingest::{Wanted, topics};
+use crate::ingest::{TopicSpec, topics};
 use crate::notices::Cursor;
 use bytes::Bytes;
 use std::ops::ControlFlow;
@@ -153,7 +153,7 @@ impl Copier {
                 return ControlFlow::Continue(());
             }
             let payload = Payload::of(record.value, record.headers.iter()).bytes(record.value);
-            if !hub.has_room_to_forward(copies, payload.map_or(0, <[u8]>::len)) {
+            if !hub.can_forward(copies, payload.map_or(0, <[u8]>::len)) {
                 is_full = true;
                 return ControlFlow::Break(());
             }
@@ -222,8 +222,8 @@ impl Producer {
         let mut result = client.produce(topic, 0, batch.clone(), Acks::All).await;
         if result.as_ref().is_err_and(is_too_large) {
             let internal = context.peek().internal_topics();
-            for wanted in internal.into_iter().filter(|wanted| wanted.name == topic) {
-                topics::open(client, &Wanted { batch_bytes: Some(batch.len()), ..wanted }).await?;
+            for spec in internal.into_iter().filter(|spec| spec.name == topic) {
+                topics::open(client, &TopicSpec { batch_bytes: Some(batch.len()), ..spec }).await?;
             }
             result = client.produce(topic, 0, batch.clone(), Acks::All).await;
         }

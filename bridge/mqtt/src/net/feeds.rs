@@ -59,7 +59,7 @@ struct Pending {
     client: Client,
     response: BoxedLocal<Result<Vec<Fetched>, Error>>,
     /// For each partition in the request, the key of its feed and its index.
-    asked: Vec<(String, i32)>,
+    requested: Vec<(String, i32)>,
 }
 
 struct Feeds {
@@ -113,8 +113,8 @@ impl Feeds {
         if runtime::now() >= self.store_at {
             self.store(context).await;
         }
-        self.ask(context);
-        let answered = future::poll_fn(|cx| {
+        self.send_fetches(context);
+        let completed = future::poll_fn(|cx| {
             let mut all = self.pending.iter_mut();
             let ready = all.find_map(|(at, it)| match it.response.poll(cx) {
                 Poll::Ready(response) => Some((*at, response)),
@@ -131,15 +131,17 @@ impl Feeds {
             self.store_at = runtime::now();
             None
         };
-        let event = time_to_store.or(answered).or(time_to_list).await;
+        let event = time_to_store.or(completed).or(time_to_list).await;
         let Some((at, response)) = event else { return Ok(()) };
-        let Some(Pending { client, asked, .. }) = self.pending.remove(&at) else { return Ok(()) };
+        let Some(Pending { client, requested, .. }) = self.pending.remove(&at) else {
+            return Ok(());
+        };
         let mut has_failed = response.is_err();
         for fetched in response.unwrap_or_default() {
             let purpose = if at.1 { Purpose::Import } else { Purpose::Downlink };
-            let asked_for = (key(purpose, &fetched.topic), fetched.partition);
+            let partition_key = (key(purpose, &fetched.topic), fetched.partition);
             if let Some(feed) =
-                self.by_key.get_mut(&asked_for.0).filter(|_| asked.contains(&asked_for))
+                self.by_key.get_mut(&partition_key.0).filter(|_| requested.contains(&partition_key))
             {
                 has_failed |= !feed.take(context, &fetched).await?;
                 if !fetched.records.is_empty() {
@@ -159,7 +161,7 @@ impl Feeds {
     }
 
     /// Sends a fetch to each leader that has none in flight.
-    fn ask(&mut self, context: &Context) {
+    fn send_fetches(&mut self, context: &Context) {
         let mut clients = BTreeMap::from_iter(self.idle.take());
         let mut wanted: BTreeMap<(i32, bool), (Vec<FetchFrom>, Vec<_>)> = BTreeMap::new();
         let mut ids = BTreeMap::new();
@@ -169,14 +171,14 @@ impl Feeds {
                 if partition.leader >= 0 && !self.pending.contains_key(&at) {
                     let (topic, partition) = (feed.topic.name.clone(), partition.index);
                     ids.insert(topic.clone(), feed.topic.id);
-                    let (from, asked) = wanted.entry(at).or_default();
+                    let (from, requested) = wanted.entry(at).or_default();
                     from.push(FetchFrom { topic, partition, offset: cursor.next });
-                    asked.push((key.clone(), partition));
+                    requested.push((key.clone(), partition));
                 }
             }
         }
         let ids: Rc<BTreeMap<String, TopicId>> = Rc::new(ids);
-        for (at, (mut from, asked)) in wanted {
+        for (at, (mut from, requested)) in wanted {
             // Rotate the partitions, so that the same ones do not always fill the response.
             let first = context.peek().random() as usize % from.len();
             from.rotate_left(first);
@@ -186,7 +188,7 @@ impl Feeds {
             let limits =
                 FetchLimits { max_wait: LIST_EVERY, min_bytes: 1, max_bytes, partition_max_bytes };
             let response = async move { own.fetch_by_id(&ids, &from, limits).await }.boxed_local();
-            self.pending.insert(at, Pending { client, response, asked });
+            self.pending.insert(at, Pending { client, response, requested });
         }
     }
 
@@ -251,9 +253,9 @@ impl Feeds {
         }
         let nodes: Vec<_> = hub.remote().nodes().collect();
         let is_any_legacy = nodes.into_iter().any(|node| hub.notices().is_legacy(node));
-        let patience = if is_any_legacy { IMPORT_AFTER_ABSENCE } else { IMPORT_AFTER_UPGRADE };
+        let timeout = if is_any_legacy { IMPORT_AFTER_ABSENCE } else { IMPORT_AFTER_UPGRADE };
         drop(hub);
-        if runtime::elapsed(self.legacy_seen_at) > patience {
+        if runtime::elapsed(self.legacy_seen_at) > timeout {
             context.hub().notices().stop_importing();
         }
     }

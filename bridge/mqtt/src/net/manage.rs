@@ -48,7 +48,7 @@ pub(crate) enum Request {
     ClearRetained(String),
 }
 
-pub(crate) enum Answer {
+pub(crate) enum Response {
     Done,
     Groups(Vec<Group>),
     Details(Box<Details>),
@@ -66,28 +66,28 @@ pub(super) async fn perform(
     context: &Context,
     user: User,
     request: Request,
-) -> Result<Answer, Error> {
+) -> Result<Response, Error> {
     let viewer = context.peek().viewer(user);
     let task = Task { context, viewer, deadline: runtime::now() + TIMEOUT };
     Ok(match request {
         Request::List(search) => {
-            Answer::Groups(context.peek().list_devices(&search, &task.viewer, clock()))
+            Response::Groups(context.peek().list_devices(&search, &task.viewer, clock()))
         }
-        Request::Show(client_id) => Answer::Details(Box::new(task.show(&client_id).await?)),
+        Request::Show(client_id) => Response::Details(Box::new(task.show(&client_id).await?)),
         Request::Disconnect(client_id) => {
             task.locate_sessions().await?;
             context.hub().disconnect_device(&client_id, &task.viewer, clock())?;
-            Answer::Done
+            Response::Done
         }
         Request::DeleteSession(client_id) => {
             task.delete_session(&client_id).await?;
-            Answer::Done
+            Response::Done
         }
-        Request::Publish(message) => Answer::Stored(task.publish(&message).await?),
-        Request::Retained(search) => Answer::Retained(task.retained(&search).await?),
+        Request::Publish(message) => Response::Stored(task.publish(&message).await?),
+        Request::Retained(search) => Response::Retained(task.retained(&search).await?),
         Request::ClearRetained(topic) => {
             task.clear_retained(topic).await?;
-            Answer::Done
+            Response::Done
         }
     })
 }

@@ -31,7 +31,7 @@ const TIMEOUTS: GroupTimeouts =
 const HEARTBEAT: Duration = Duration::from_secs(1);
 
 /// Minimum interval between rebalances for a changed number of clients.
-const WEIGHED_EVERY: Duration = Duration::from_secs(5);
+const REBALANCE_INTERVAL_MIN: Duration = Duration::from_secs(5);
 
 pub(crate) struct Member {
     client: Client,
@@ -52,7 +52,7 @@ impl Joined {
     /// Whether the number of clients has changed enough to need a rebalance.
     fn is_outgrown(&self, clients: usize) -> bool {
         self.stripes != Stripes::ALL
-            && runtime::elapsed(self.at) > WEIGHED_EVERY
+            && runtime::elapsed(self.at) > REBALANCE_INTERVAL_MIN
             && clients.abs_diff(self.clients) * 4 > self.clients
     }
 }
@@ -118,16 +118,16 @@ impl Member {
         let join = async |membership: &Membership| {
             client.join(membership, TIMEOUTS, PROTOCOL, subscription.clone()).await
         };
-        let mut answer = join(&self.membership).await?;
-        if answer.error_code == ErrorCode::MEMBER_ID_REQUIRED {
-            self.membership.member_id = answer.member_id;
-            answer = join(&self.membership).await?;
-            Error::check(answer.error_code, || format!("joining {}", self.membership.group))?;
+        let mut response = join(&self.membership).await?;
+        if response.error_code == ErrorCode::MEMBER_ID_REQUIRED {
+            self.membership.member_id = response.member_id;
+            response = join(&self.membership).await?;
+            Error::check(response.error_code, || format!("joining {}", self.membership.group))?;
         }
-        let is_leader = answer.leader == answer.member_id && !answer.skip_assignment;
-        self.membership.member_id = answer.member_id;
-        self.membership.generation_id = answer.generation_id;
-        let divided = if is_leader { divide(&answer.members) } else { Vec::new() };
+        let is_leader = response.leader == response.member_id && !response.skip_assignment;
+        self.membership.member_id = response.member_id;
+        self.membership.generation_id = response.generation_id;
+        let divided = if is_leader { divide(&response.members) } else { Vec::new() };
         let assignment = client.sync(&self.membership, TIMEOUTS, PROTOCOL, divided).await?;
         Ok(decode::<ConsumerProtocolAssignment>(assignment).ok().and_then(|it| it.user_data))
     }
@@ -142,7 +142,7 @@ impl Member {
     }
 
     /// Whether this gateway is the only one that delivers the group's messages.
-    pub fn is_alone(&self) -> bool {
+    pub fn is_only_member(&self) -> bool {
         self.joined.as_ref().is_some_and(|joined| joined.stripes == Stripes::ALL)
     }
 

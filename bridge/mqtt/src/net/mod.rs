@@ -45,7 +45,7 @@ mod takeover;
 mod unfinished;
 mod websocket;
 
-use self::clients::Look;
+use self::clients::Query;
 use self::context::Context;
 use self::reactor::{Reactor, Ready, TRANSPORTS};
 use self::signal::Signal;
@@ -70,7 +70,7 @@ const TICK_GAP: Duration = Duration::from_millis(100);
 
 /// Interval at which permissions are checked for changes, so that a revocation takes effect within
 /// a second.
-const RIGHTS_EVERY: Duration = Duration::from_millis(500);
+const PERMISSIONS_EVERY: Duration = Duration::from_millis(500);
 
 /// Maximum size of one read from a socket.
 const READ_BYTES: usize = 64 << 10;
@@ -82,7 +82,7 @@ pub(crate) struct Net {
     acceptor: Option<Arc<Acceptor>>,
     read_buffer: RefCell<Vec<u8>>,
     /// Validates WebSocket upgrade requests.
-    guard: Guard,
+    origin_check: Guard,
     /// One signal per broker of the ingest, set when there may be a request to send.
     brokers: RefCell<Vec<Rc<Signal>>>,
     /// One signal per transport, set when there may be a connection to accept.
@@ -97,7 +97,7 @@ impl Net {
         context: Rc<Context>,
         reactor: Reactor,
         acceptor: Option<Arc<Acceptor>>,
-        guard: Guard,
+        origin_check: Guard,
     ) -> Rc<Net> {
         Rc::new(Net {
             hub: context.shared_hub(),
@@ -105,7 +105,7 @@ impl Net {
             reactor,
             acceptor,
             read_buffer: RefCell::new(vec![0; READ_BYTES]),
-            guard,
+            origin_check,
             brokers: RefCell::default(),
             accept: Default::default(),
             tick: Signal::default(),
@@ -114,14 +114,14 @@ impl Net {
     }
 
     /// Starts the tasks that serve the connections and produce their records.
-    pub fn start(self: &Rc<Net>, local: Arc<dyn LocalNode>, looked: Receiver<Look>) {
+    pub fn start(self: &Rc<Net>, local: Arc<dyn LocalNode>, query_receiver: Receiver<Query>) {
         self.connect_brokers();
         self.context.spawn(self.clone().follow_changes());
         self.context.spawn(self.clone().local_broker(LOCAL, local));
         self.context.spawn(self.clone().serve());
-        self.context.spawn(self.clone().look_after());
-        self.context.spawn(self.clone().watch_rights());
-        self.context.spawn(clients::answer(self.context.clone(), looked));
+        self.context.spawn(self.clone().run_ticks());
+        self.context.spawn(self.clone().watch_permissions());
+        self.context.spawn(clients::serve_queries(self.context.clone(), query_receiver));
     }
 
     /// Runs the thread until `task` is done.
@@ -133,18 +133,18 @@ impl Net {
     pub async fn follow_changes(self: Rc<Net>) {
         loop {
             self.connect_brokers();
-            self.settle();
+            self.flush();
             self.context.changed().await;
         }
     }
 
     /// Lets the hub finish its pending work, writes its output, and spawns its actions.
-    fn settle(&self) {
+    fn flush(&self) {
         let (mut hub, clock) = (self.hub.borrow_mut(), clock());
         let mut has_written = true;
         // Writing the output frees buffer space, so the hub may be able to deliver more.
         while std::mem::take(&mut has_written) {
-            hub.settle(clock);
+            hub.run_pending(clock);
             while let Some(key) = hub.connections().next_dirty() {
                 hub.write(key, clock.now);
                 has_written = true;
@@ -154,17 +154,17 @@ impl Net {
             self.context.spawn(actions::perform(self.context.clone(), action));
         }
         if let Some(when) = hub.take_deadline() {
-            self.look_before(when);
+            self.tick_before(when);
         }
         // The local queue always has a task, so that task writes the session records and ends the
         // backoffs of all partitions.
-        let has_chores = hub.has_unwritten() || hub.ingest().deadline().is_some();
+        let has_work = hub.has_unwritten() || hub.ingest().deadline().is_some();
         for (number, broker) in self.brokers.borrow().iter().enumerate() {
-            if has_chores && number == LOCAL || self.sends_now(hub.ingest(), number) {
+            if has_work && number == LOCAL || self.sends_now(hub.ingest(), number) {
                 broker.notify();
             }
         }
-        let pause = if has_chores { Duration::ZERO } else { hub.read_pause(clock.now) };
+        let pause = if has_work { Duration::ZERO } else { hub.read_pause(clock.now) };
         self.reactor.pause_when_idle(pause);
     }
 
@@ -194,12 +194,12 @@ impl Net {
             connection.socket_mut().attach(socket);
         }
         drop(hub);
-        self.look_before(now + Duration::from_secs(10));
+        self.tick_before(now + Duration::from_secs(10));
         Ok(())
     }
 
     /// Schedules a tick no later than `when`.
-    fn look_before(&self, when: Instant) {
+    fn tick_before(&self, when: Instant) {
         if self.tick_at.get().is_none_or(|at| at > when) {
             self.tick_at.set(Some(when));
             self.tick.notify();
@@ -208,12 +208,12 @@ impl Net {
 
     /// Ticks whenever something may be due. A tick visits all connections and sessions, so the
     /// deadlines that it finds share one tick a second.
-    pub async fn look_after(self: Rc<Net>) {
+    pub async fn run_ticks(self: Rc<Net>) {
         loop {
             let clock = clock();
             let next = self.hub.borrow_mut().tick(clock);
             self.tick_at.set(next.map(|next| next.max(clock.now + Duration::from_secs(1))));
-            self.settle();
+            self.flush();
             let due = || self.tick_at.get().map(|at| at.max(clock.now + TICK_GAP));
             while due().is_none_or(|at| at > runtime::now()) {
                 self.tick.wait_until(due()).await;
@@ -221,12 +221,12 @@ impl Net {
         }
     }
 
-    pub async fn watch_rights(self: Rc<Net>) {
+    pub async fn watch_permissions(self: Rc<Net>) {
         loop {
-            runtime::sleep(RIGHTS_EVERY).await;
-            let has_changed = self.hub.borrow_mut().look_at_rights(runtime::now());
+            runtime::sleep(PERMISSIONS_EVERY).await;
+            let has_changed = self.hub.borrow_mut().enforce_permissions(runtime::now());
             if has_changed {
-                self.settle();
+                self.flush();
             }
         }
     }

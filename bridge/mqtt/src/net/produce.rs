@@ -18,14 +18,14 @@ use weir_protocol::types::NodeId;
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Interval at which the connection to another gateway is checked.
-const LOOK: Duration = Duration::from_millis(500);
+const CHECK_EVERY: Duration = Duration::from_millis(500);
 
 impl Net {
     /// Produces to the node in this process, reconnecting whenever the connection closes.
     pub async fn local_broker(self: Rc<Net>, broker: usize, local: Arc<dyn LocalNode>) {
         loop {
             let connection = local.connect();
-            self.carry(broker, &connection).await;
+            self.exchange(broker, &connection).await;
             self.disconnected(broker);
             runtime::sleep(PAUSE).await;
         }
@@ -54,27 +54,30 @@ impl Net {
             }
             let serve = async {
                 match self.context.client().frames(node).await {
-                    Ok(connection) => self.carry(broker, &connection).await,
+                    Ok(connection) => self.exchange(broker, &connection).await,
                     Err(error) => log::debug!("mqtt: {error}"),
                 }
             };
-            future::or(serve, self.look_at(broker)).await;
+            future::or(serve, self.should_disconnect(broker)).await;
             self.disconnected(broker);
             runtime::sleep(PAUSE).await;
         }
     }
 
     /// Sends requests and handles responses until either direction closes.
-    async fn carry(&self, broker: usize, connection: &MemoryConnection) {
-        future::or(self.send_requests(broker, connection), self.take_replies(broker, connection))
-            .await;
+    async fn exchange(&self, broker: usize, connection: &MemoryConnection) {
+        future::or(
+            self.send_requests(broker, connection),
+            self.handle_responses(broker, connection),
+        )
+        .await;
     }
 
     fn disconnected(&self, broker: usize) {
         self.hub.borrow_mut().ingest().disconnected(broker, runtime::now());
         // Publishers that were waiting for this broker's next response will not get it.
         self.hub.borrow_mut().unblock();
-        self.settle();
+        self.flush();
     }
 
     async fn send_requests(&self, broker: usize, connection: &MemoryConnection) {
@@ -116,7 +119,7 @@ impl Net {
         later.is_none()
     }
 
-    async fn take_replies(&self, broker: usize, connection: &MemoryConnection) {
+    async fn handle_responses(&self, broker: usize, connection: &MemoryConnection) {
         while let Ok(first) = connection.replies.recv().await {
             let clock = clock();
             let mut hub = self.hub.borrow_mut();
@@ -129,16 +132,16 @@ impl Net {
                 next = connection.replies.try_recv().ok();
             }
             drop(hub);
-            self.settle();
+            self.flush();
         }
     }
 
     /// Returns when the connection to a broker should be closed.
-    async fn look_at(&self, broker: usize) {
+    async fn should_disconnect(&self, broker: usize) {
         loop {
-            runtime::sleep(LOOK).await;
-            let given_up = self.hub.borrow_mut().ingest().look_at(broker, runtime::now());
-            self.settle();
+            runtime::sleep(CHECK_EVERY).await;
+            let given_up = self.hub.borrow_mut().ingest().should_disconnect(broker, runtime::now());
+            self.flush();
             if given_up {
                 return;
             }

@@ -187,8 +187,8 @@ impl Reactor {
                 Ordering::SeqCst,
                 Ordering::SeqCst,
             );
-            let only_look = Timespec::default();
-            let timeout = if sleeps.is_ok() { None } else { Some(&only_look) };
+            let no_wait = Timespec::default();
+            let timeout = if sleeps.is_ok() { None } else { Some(&no_wait) };
             events.clear();
             if let Err(error) = epoll::wait(&self.epoll, spare_capacity(&mut events), timeout)
                 && error != rustix::io::Errno::INTR
@@ -200,12 +200,12 @@ impl Reactor {
             // awake.
             self.alarm.state.store(AWAKE, Ordering::SeqCst);
             for event in &events {
-                self.told(event, &mut ready);
+                self.dispatch(event, &mut ready);
             }
         }
     }
 
-    fn told(&self, event: &epoll::Event, ready: &mut impl FnMut(Ready)) {
+    fn dispatch(&self, event: &epoll::Event, ready: &mut impl FnMut(Ready)) {
         let flags = event.flags;
         match event.data.u64() {
             ALARM => {}
@@ -255,15 +255,15 @@ mod tests {
     }
 
     #[test]
-    fn the_earliest_moment_that_was_asked_for_is_told_first() {
+    fn the_earliest_timer_fires_first() {
         let reactor = Reactor::new().expect("a reactor");
-        let (told, waker) = (Cell::new(0), std::cell::RefCell::new(None::<Waker>));
+        let (dispatch, waker) = (Cell::new(0), std::cell::RefCell::new(None::<Waker>));
         let begin = Instant::now();
         let ms = Duration::from_millis;
         reactor.wake_at(begin + ms(10_000));
         reactor.wake_at(begin + ms(3));
         reactor.wake_at(begin + ms(5_000));
-        let future = std::future::poll_fn(|cx| match told.get() {
+        let future = std::future::poll_fn(|cx| match dispatch.get() {
             0 => {
                 *waker.borrow_mut() = Some(cx.waker().clone());
                 Poll::Pending
@@ -272,7 +272,7 @@ mod tests {
         });
         reactor.block_on(future, |ready| {
             assert_eq!(ready, Ready::Time);
-            told.set(told.get() + 1);
+            dispatch.set(dispatch.get() + 1);
             waker.borrow_mut().take().into_iter().for_each(Waker::wake);
         });
         assert!((3..5_000).contains(&begin.elapsed().as_millis()));

@@ -11,14 +11,14 @@ use weir_protocol::error::ErrorCode;
 use weir_protocol::types::NodeId;
 
 /// Maximum wait for partitions whose gateways are offline.
-const AWAY_MAX: Duration = Duration::from_secs(30);
+const OFFLINE_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Reads all sessions back, retrying until it succeeds. The wait for partitions whose gateways are
 /// offline is limited, because no client can publish during it.
 pub(crate) async fn restore(client: &Client, node: NodeId) -> Restored {
-    let patience = runtime::now() + AWAY_MAX;
+    let deadline = runtime::now() + OFFLINE_WAIT_MAX;
     loop {
-        match restore_once(client, node, patience).await {
+        match restore_once(client, node, deadline).await {
             Ok(restored) => return restored,
             Err(error) => log::warn!("mqtt: reading the sessions: {error}; retrying"),
         }
@@ -26,7 +26,7 @@ pub(crate) async fn restore(client: &Client, node: NodeId) -> Restored {
     }
 }
 
-async fn restore_once(client: &Client, node: NodeId, patience: Instant) -> Result<Restored, Error> {
+async fn restore_once(client: &Client, node: NodeId, deadline: Instant) -> Result<Restored, Error> {
     let (topic, mut restored, mut first) = (session::topic(node), Restored::default(), None);
     let each = |record: OwnedRecord| {
         first.get_or_insert(record.offset);
@@ -39,7 +39,7 @@ async fn restore_once(client: &Client, node: NodeId, patience: Instant) -> Resul
         let backup_end = client.epoch_end(&topic, 0, epoch - 1).await?;
         restored.is_from_backup = backup_end.is_some_and(|end| first < end.offset);
     }
-    find_publishes(client, &mut restored, patience).await?;
+    find_publishes(client, &mut restored, deadline).await?;
     Ok(restored)
 }
 
@@ -47,7 +47,7 @@ async fn restore_once(client: &Client, node: NodeId, patience: Instant) -> Resul
 pub(crate) async fn find_publishes(
     client: &Client,
     restored: &mut Restored,
-    patience: Instant,
+    deadline: Instant,
 ) -> Result<(), Error> {
     let mut positions = restored.positions();
     for (name, id) in restored.topic_ids() {
@@ -57,14 +57,14 @@ pub(crate) async fn find_publishes(
                 positions.extend(topic.partitions.iter().map(|it| ((name.clone(), it.index), 0)));
             }
             Err(error) if error.code() == Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => {}
-            Err(error) if runtime::now() <= patience => return Err(error),
+            Err(error) if runtime::now() <= deadline => return Err(error),
             _ => {}
         }
     }
     for ((topic, index), offset) in positions {
         let each = |record| restored.publish(&topic, &record);
         match client.read_to_end(&topic, index, Some(offset), each).await {
-            Err(error) if runtime::now() > patience => log::warn!(
+            Err(error) if runtime::now() > deadline => log::warn!(
                 "mqtt: {error}: QoS 2 publishes to {topic}-{index} from before the restart may be \
                  stored twice"
             ),
@@ -84,7 +84,7 @@ pub(super) async fn upgrade(
     (mut ends, log_end): (Ends, i64),
 ) {
     let Some(named) = restored.legacy_topics() else { return };
-    let patience = runtime::now() + AWAY_MAX;
+    let deadline = runtime::now() + OFFLINE_WAIT_MAX;
     for topic in all_topics(context.client()).await {
         if !named.contains(&topic.name) && !context.peek().has_rule_for(&topic.name) {
             continue;
@@ -93,7 +93,7 @@ pub(super) async fn upgrade(
             let is_fed = context.peek().delivery().downlinks().of(&topic.name).is_some();
             let end = match ends.get(&(topic.name.clone(), index)) {
                 Some(_) => continue,
-                None if is_fed => end_of(context, (&topic.name, index), patience).await,
+                None if is_fed => end_of(context, (&topic.name, index), deadline).await,
                 // An open transaction must not hide the publishes that were stored after it.
                 None => context.client().log_end(&topic.name, index).await.ok(),
             };

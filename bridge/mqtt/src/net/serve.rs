@@ -23,7 +23,7 @@ const ROUND_OUTPUT_BYTES: usize = 32 << 10;
 
 /// Time that clients get to close their sockets at shutdown. Their kernels have received the last
 /// packets by then, or will later.
-const STOPPING_PATIENCE: Duration = Duration::from_millis(100);
+const SHUTDOWN_LINGER: Duration = Duration::from_millis(100);
 
 impl Net {
     /// Serves connections forever.
@@ -38,12 +38,12 @@ impl Net {
             while turns < TURNS
                 && let Some(key) = { self.hub.borrow_mut().connections().next_ready() }
             {
-                self.attend(key);
+                self.serve_one(key);
                 let continues =
                     output_bytes() < output_bytes_max && payload_bytes() < payload_bytes_max;
                 turns = if continues { turns + 1 } else { TURNS };
             }
-            self.settle();
+            self.flush();
             if turns == TURNS {
                 future::yield_now().await;
             }
@@ -51,25 +51,25 @@ impl Net {
     }
 
     /// Handles one event of a connection.
-    fn attend(self: &Rc<Net>, key: Key) {
+    fn serve_one(self: &Rc<Net>, key: Key) {
         let event = self.hub.borrow_mut().connections().get(key).and_then(Connection::event);
         let is_write = matches!(event, Some(Event::Writable));
-        let lives = match event {
+        let is_open = match event {
             None => return,
             Some(Event::Ended) => false,
             Some(Event::Writable) => {
                 self.hub.borrow_mut().write(key, runtime::now());
                 true
             }
-            Some(Event::Unblocked) => self.with_kept(key, |net, kept| {
-                let used = net.hub.borrow_mut().bytes(key, kept, clock());
-                kept.drain(..used);
+            Some(Event::Unblocked) => self.with_input(key, |net, input| {
+                let used = net.hub.borrow_mut().bytes(key, input, clock());
+                input.drain(..used);
                 true
             }),
-            Some(Event::Request) => self.with_kept(key, |net, kept| net.read_request(key, kept)),
-            Some(Event::Readable) => self.with_kept(key, |net, kept| net.read(key, kept)),
+            Some(Event::Request) => self.with_input(key, |net, input| net.read_request(key, input)),
+            Some(Event::Readable) => self.with_input(key, |net, input| net.read(key, input)),
         };
-        if !lives {
+        if !is_open {
             return self.leave(key);
         }
         let mut hub = self.hub.borrow_mut();
@@ -81,39 +81,39 @@ impl Net {
         }
         drop(hub);
         if let Some(end) = silence {
-            self.look_before(end);
+            self.tick_before(end);
         }
     }
 
     /// Passes a connection's buffered input to `act`, and stores what remains of it.
-    fn with_kept(&self, key: Key, act: impl FnOnce(&Net, &mut Vec<u8>) -> bool) -> bool {
+    fn with_input(&self, key: Key, act: impl FnOnce(&Net, &mut Vec<u8>) -> bool) -> bool {
         let mut hub = self.hub.borrow_mut();
         let Some(connection) = hub.connections().get_mut(key) else { return false };
-        let mut kept = connection.take_input();
+        let mut input = connection.take_input();
         drop(hub);
-        let lives = act(self, &mut kept);
+        let is_open = act(self, &mut input);
         if let Some(connection) = self.hub.borrow_mut().connections().get_mut(key) {
-            connection.buffer_input(kept);
+            connection.buffer_input(input);
         }
-        lives
+        is_open
     }
 
     /// Appends the available bytes to the buffered input, and passes it to the hub. Returns whether
     /// the connection is still open.
-    fn read(&self, key: Key, kept: &mut Vec<u8>) -> bool {
-        if self.websocket_is_over(key) {
+    fn read(&self, key: Key, input: &mut Vec<u8>) -> bool {
+        if self.end_closed_websocket(key) {
             return true;
         }
         let mut buffer = self.read_buffer.borrow_mut();
         // A large packet accumulates in its own buffer.
-        let large = kept.len() > buffer.len() / 2;
-        let len = kept.len();
+        let large = input.len() > buffer.len() / 2;
+        let len = input.len();
         let bytes_max = self.hub.borrow().read_bytes_max(key, len);
         let (space, result) = if large {
-            self.read_large(key, kept, bytes_max)
+            self.read_large(key, input, bytes_max)
         } else {
             let space = bytes_max.min(buffer.len() - len);
-            buffer[..len].copy_from_slice(kept);
+            buffer[..len].copy_from_slice(input);
             (space, self.read_socket(key, &mut buffer[len..len + space]))
         };
         let read = match result {
@@ -129,33 +129,33 @@ impl Net {
         self.hub.borrow_mut().count_received(read);
         let mut end = len + read;
         if let Some(connection) = self.hub.borrow_mut().connections().get_mut(key) {
-            let bytes = if large { &mut kept[len..end] } else { &mut buffer[len..end] };
+            let bytes = if large { &mut input[len..end] } else { &mut buffer[len..end] };
             end = len + connection.socket_mut().decode(bytes, space);
         }
         if read > 0 && end == len {
             // Only a packet resets the keep-alive timer (MQTT-3.1.2-24).
-            kept.truncate(len);
+            input.truncate(len);
             return true;
         }
         if large {
-            kept.truncate(end);
-            let used = self.hub.borrow_mut().bytes(key, kept, clock());
-            kept.drain(..used);
+            input.truncate(end);
+            let used = self.hub.borrow_mut().bytes(key, input, clock());
+            input.drain(..used);
         } else {
             let bytes = &buffer[..end];
             let used = self.hub.borrow_mut().bytes(key, bytes, clock());
-            kept.clear();
-            kept.extend_from_slice(&bytes[used..]);
+            input.clear();
+            input.extend_from_slice(&bytes[used..]);
         }
         true
     }
 
-    /// Appends to `kept`, which may then end in unused bytes. Also returns the number of bytes
+    /// Appends to `input`, which may then end in unused bytes. Also returns the number of bytes
     /// requested.
     fn read_large(
         &self,
         key: Key,
-        kept: &mut Vec<u8>,
+        input: &mut Vec<u8>,
         bytes_max: usize,
     ) -> (usize, io::Result<usize>) {
         let direct = self
@@ -163,11 +163,11 @@ impl Net {
             .borrow_mut()
             .connections()
             .get(key)
-            .and_then(|it| it.socket().read_reserved(kept, it.reserved_bytes()));
+            .and_then(|it| it.socket().read_reserved(input, it.reserved_bytes()));
         direct.unwrap_or_else(|| {
-            let (len, space) = (kept.len(), bytes_max.min(READ_BYTES));
-            kept.resize(len + space, 0);
-            (space, self.read_socket(key, &mut kept[len..]))
+            let (len, space) = (input.len(), bytes_max.min(READ_BYTES));
+            input.resize(len + space, 0);
+            (space, self.read_socket(key, &mut input[len..]))
         })
     }
 
@@ -198,13 +198,13 @@ impl Net {
 
     async fn linger(self: Rc<Net>, key: Key) {
         let stops = self.hub.borrow_mut().connections().is_stopping();
-        let patience = if stops { STOPPING_PATIENCE } else { Duration::from_secs(1) };
-        let patience = async {
-            runtime::sleep(patience).await;
+        let timeout = if stops { SHUTDOWN_LINGER } else { Duration::from_secs(1) };
+        let timeout = async {
+            runtime::sleep(timeout).await;
         };
-        future::or(future::poll_fn(|cx| self.poll_end(cx, key)), patience).await;
+        future::or(future::poll_fn(|cx| self.poll_end(cx, key)), timeout).await;
         self.hub.borrow_mut().closed(key, runtime::now());
-        self.settle();
+        self.flush();
     }
 
     /// Waits until a client has hung up.

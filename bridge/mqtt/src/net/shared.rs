@@ -46,10 +46,10 @@ const CHECK_EVERY: Duration = Duration::from_millis(200);
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// Time that members get to acknowledge messages before they may be redelivered to others.
-const SETTLED_WITHIN: Duration = Duration::from_millis(500);
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Time for which a group is kept if the client that requested it never joins.
-const PATIENCE: Duration = Duration::from_secs(10);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 struct Group<'a> {
     context: &'a Context,
@@ -88,13 +88,13 @@ impl Group<'_> {
         let mut hub = self.context.peek();
         let groups = hub.delivery().groups();
         groups.members_count(self.name) > 0
-            || !groups.is_over(self.name) && runtime::elapsed(self.begun) < PATIENCE
+            || !groups.has_ended(self.name) && runtime::elapsed(self.begun) < JOIN_TIMEOUT
     }
 
     /// Unblocks the clients that wait for the group.
     fn admit(&self) {
         let mut hub = self.context.hub();
-        hub.delivery().groups_mut().placed(self.name);
+        hub.delivery().groups_mut().mark_committed(self.name);
         hub.unblock();
     }
 
@@ -127,7 +127,7 @@ impl Group<'_> {
         while self.is_wanted() {
             let clients = context.peek().delivery().groups().weight(name, runtime::now());
             if !member.stays(clients).await? {
-                self.settle(member).await;
+                self.drain(member).await;
                 let (stripes, reported) = member.join(clients, self.committed()).await?;
                 let stored = offset_in_log(member).await?;
                 let known = stored.iter().chain(&reported).cloned().reduce(|a, b| merge(&a, &b));
@@ -151,7 +151,9 @@ impl Group<'_> {
         self.commit(member).await?;
         // Another gateway may have overwritten an earlier commit, and this one will not rejoin to
         // restore it.
-        let Some(own) = self.committed().filter(|_| !member.is_alone()) else { return Ok(()) };
+        let Some(own) = self.committed().filter(|_| !member.is_only_member()) else {
+            return Ok(());
+        };
         let Some(stored) = offset_in_log(member).await? else { return Ok(()) };
         let merged = merge(&stored, &own);
         if is_same(&stored, &merged) { Ok(()) } else { member.commit(&[merged]).await }
@@ -174,22 +176,22 @@ impl Group<'_> {
     /// their last commit. This can overwrite a concurrent commit, which the next rebalance
     /// restores.
     async fn commit(&self, member: &Member) -> Result<(), Error> {
-        if !self.context.peek().delivery().groups().has_news(self.name) {
+        if !self.context.peek().delivery().groups().has_uncommitted_progress(self.name) {
             return Ok(());
         }
-        let known = if member.is_alone() { None } else { offset_in_log(member).await? };
+        let known = if member.is_only_member() { None } else { offset_in_log(member).await? };
         let offset =
             self.context.peek().delivery().groups_mut().uncommitted(self.name, known.as_ref());
         member.commit(offset.as_slice()).await
     }
 
     /// Waits briefly for members to acknowledge their messages before a rebalance.
-    async fn settle(&self, member: &Member) {
-        let until = runtime::now() + SETTLED_WITHIN;
-        let is_settled = |hub: &mut crate::hub::Hub| {
+    async fn drain(&self, member: &Member) {
+        let until = runtime::now() + DRAIN_TIMEOUT;
+        let is_drained = |hub: &mut crate::hub::Hub| {
             hub.delivery().groups_mut().pause(self.name) || runtime::now() >= until
         };
-        self.context.until(is_settled).await;
+        self.context.until(is_drained).await;
         if let Err(error) = self.commit(member).await {
             log::debug!("mqtt: {error}");
         }
@@ -202,7 +204,7 @@ impl Group<'_> {
         let mut ranges = Vec::new();
         for from in committed.iter().filter(|committed| committed.topic != LOG) {
             let end =
-                end_of(context, (&from.topic, from.partition), runtime::now() + PATIENCE).await;
+                end_of(context, (&from.topic, from.partition), runtime::now() + JOIN_TIMEOUT).await;
             ranges.extend(end.map(|end| (from, end)));
         }
         if ranges.is_empty() {

@@ -18,17 +18,17 @@ use weir_net::runtime;
 const LEGACY_RETAINED_GROUP: &str = "weir.mqtt.retained";
 
 /// Maximum wait at startup for users' partitions whose gateways are offline.
-const AWAY_MAX: Duration = Duration::from_secs(30);
+const OFFLINE_WAIT_MAX: Duration = Duration::from_secs(30);
 
 const PAUSE: Duration = Duration::from_millis(100);
 
 pub(crate) async fn start(context: &Rc<Context>) {
     let (client, node) = (context.client(), context.peek().ingest().node());
     let internal = context.peek().internal_topics();
-    let found = join_all(internal.iter().map(|wanted| topics::open_by_all_means(client, wanted)));
+    let found = join_all(internal.iter().map(|spec| topics::open_required(client, spec)));
     let ((), found) = future::zip(create_rule_topics(context), found).await;
-    for (wanted, found) in internal.iter().zip(found) {
-        context.hub().ingest().opened(wanted.topic, &found, runtime::now());
+    for (spec, found) in internal.iter().zip(found) {
+        context.hub().ingest().opened(spec.topic, &found, runtime::now());
     }
     let mut restored = restore::restore(client, node).await;
     tails::catch_up(context, Tail::Notices).await;
@@ -42,7 +42,7 @@ pub(crate) async fn start(context: &Rc<Context>) {
     let topics = all_topics(client).await;
     context.hub().start(topics.iter().map(|topic| topic.name.as_str()), log_end);
     takeover::learn_others(context, &topics).await;
-    let ends = place_feeds(context, &topics, log_end).await;
+    let ends = position_feeds(context, &topics, log_end).await;
     restore::upgrade(context, &mut restored, (ends, log_end)).await;
     context.hub().restored(restored, runtime::now());
     unfinished::learn(context, &topics).await;
@@ -65,8 +65,8 @@ fn spawn_tasks(context: &Rc<Context>) {
 async fn create_rule_topics(context: &Context) {
     let (client, mut missing) = (context.client(), context.peek().rule_topics());
     let topics = all_topics(client).await;
-    missing.retain(|wanted| topics.iter().all(|topic| topic.name != wanted.name));
-    for result in join_all(missing.iter().map(|wanted| topics::open(client, wanted))).await {
+    missing.retain(|spec| topics.iter().all(|topic| topic.name != spec.name));
+    for result in join_all(missing.iter().map(|spec| topics::open(client, spec))).await {
         if let Err(error) = result {
             log::warn!("mqtt: {error}; retrying when the first message arrives");
         }
@@ -75,14 +75,14 @@ async fn create_rule_topics(context: &Context) {
 
 /// Starts new feeds at the end of their topics, so that no old command is sent, and announces this
 /// gateway. Returns those end offsets.
-async fn place_feeds(context: &Context, topics: &[Topic], log_end: i64) -> Ends {
+async fn position_feeds(context: &Context, topics: &[Topic], log_end: i64) -> Ends {
     let downlinks = context.peek().delivery().downlinks().clone();
     let (imports, is_import_new) = {
         let mut hub = context.peek();
         let notices = hub.notices();
         (notices.is_legacy_present() || notices.has_importer(), !notices.has_importer())
     };
-    let (mut ends, patience) = (Ends::new(), runtime::now() + AWAY_MAX);
+    let (mut ends, deadline) = (Ends::new(), runtime::now() + OFFLINE_WAIT_MAX);
     for topic in topics {
         let name = topic.name.as_str();
         let is_known = context.peek().notices().has_downlink(|it| matches_pattern(it, name));
@@ -93,7 +93,7 @@ async fn place_feeds(context: &Context, topics: &[Topic], log_end: i64) -> Ends 
         }
         let mut partitions = Vec::new();
         for partition in &topic.partitions {
-            let end = end_of(context, (name, partition.index), patience).await;
+            let end = end_of(context, (name, partition.index), deadline).await;
             end.into_iter().for_each(|end| _ = ends.insert((name.into(), partition.index), end));
             // A partition whose end is unknown continues from wherever that turns out to be.
             let end = end.unwrap_or(i64::MAX);

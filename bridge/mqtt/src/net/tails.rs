@@ -73,12 +73,12 @@ pub(super) async fn read_to_end(context: &Context, tail: Tail) -> Result<(), Err
 /// power does not close its connections.
 async fn leader_replaced(client: &Client, tail: Tail, wait: Duration) -> Result<(), Error> {
     let topic = tail.topic();
-    let asked = client.leader(&topic, 0).await?;
+    let original = client.leader(&topic, 0).await?;
     runtime::sleep(wait).await;
     loop {
         runtime::sleep(OVERDUE_CHECK).await;
         client.forget(Broker::Leader(&topic, 0));
-        if client.leader(&topic, 0).await.is_ok_and(|leader| leader != asked) {
+        if client.leader(&topic, 0).await.is_ok_and(|leader| leader != original) {
             client.disconnect();
             return Ok(());
         }
@@ -86,7 +86,7 @@ async fn leader_replaced(client: &Client, tail: Tail, wait: Duration) -> Result<
 }
 
 async fn read(context: &Context, client: &Client, tail: Tail, wait: Duration) -> Result<(), Error> {
-    let (topic, asked) = (tail.topic(), runtime::now());
+    let (topic, sent_at) = (tail.topic(), runtime::now());
     let offset = context.peek().tail_offset(tail);
     let from = FetchFrom { topic: topic.clone(), partition: 0, offset };
     let fetched = fetch_one(client, from, wait, FETCH_BYTES).await?;
@@ -95,7 +95,7 @@ async fn read(context: &Context, client: &Client, tail: Tail, wait: Duration) ->
         context.hub().tail_moved(tail, offsets, clock());
         runtime::sleep(PAUSE).await;
     } else {
-        context.hub().tail_read(tail, &fetched, asked, clock());
+        context.hub().tail_read(tail, &fetched, sent_at, clock());
     }
     Ok(())
 }

@@ -34,18 +34,18 @@ async fn list_online(context: &Context) -> Result<BTreeSet<NodeId>, Error> {
 /// Opens the sessions of a gateway, unless they are open. Their topic is created if it is missing,
 /// so that none of its records is missed.
 async fn open(context: &Context, node: NodeId) -> Result<Option<PartitionHandle>, Error> {
-    let wanted = {
+    let spec = {
         let mut hub = context.peek();
         if node == hub.ingest().node() || hub.remote().nodes().any(|known| known == node) {
             return Ok(None);
         }
         let topic = hub.ingest().topic(&session::topic(node), 1, Kind::Compacted);
-        hub.ingest().wanted(topic)
+        hub.ingest().spec(topic)
     };
-    let found = topics::open(context.client(), &wanted).await?;
+    let found = topics::open(context.client(), &spec).await?;
     let mut hub = context.hub();
-    hub.ingest().opened(wanted.topic, &found, runtime::now());
-    Ok(Some(hub.ingest().place(wanted.topic, b"")))
+    hub.ingest().opened(spec.topic, &found, runtime::now());
+    Ok(Some(hub.ingest().partition_for(spec.topic, b"")))
 }
 
 /// Reads the sessions of the gateways that are online or once were.
@@ -71,7 +71,7 @@ pub(super) async fn learn_others(context: &Context, topics: &[Topic]) {
 }
 
 async fn learn(context: &Context, node: NodeId, deadline: Instant) -> Result<(), Error> {
-    let Some(place) = open(context, node).await? else { return Ok(()) };
+    let Some(partition) = open(context, node).await? else { return Ok(()) };
     let each = |record: OwnedRecord| {
         let seen = Seen::of(&record, node, runtime::now());
         seen.into_iter().for_each(|seen| context.hub().remote().on_record(seen));
@@ -81,15 +81,15 @@ async fn learn(context: &Context, node: NodeId, deadline: Instant) -> Result<(),
         Err(_) if runtime::now() > deadline => 0,
         next => next?,
     };
-    context.hub().remote().watch(node, place, next);
+    context.hub().remote().watch(node, partition, next);
     Ok(())
 }
 
 /// Follows the sessions of the gateways that have come online for the first time.
 async fn follow_new(context: &Rc<Context>, online: &BTreeSet<NodeId>) -> Result<(), Error> {
     for node in online {
-        if let Some(place) = open(context, *node).await?
-            && context.hub().remote().watch(*node, place, 0)
+        if let Some(partition) = open(context, *node).await?
+            && context.hub().remote().watch(*node, partition, 0)
         {
             context.spawn(tails::follow(context.clone(), Tail::Sessions(*node)));
         }
@@ -110,7 +110,7 @@ pub(super) async fn watch_site(context: Rc<Context>) {
             // A request to a silent gateway that used to lead would wait for its timeout.
             context.client().forget(Broker::Any);
         }
-        context.hub().gateways_are(&online, clock());
+        context.hub().set_online_gateways(&online, clock());
         if let Err(error) = follow_new(&context, &online).await {
             log::debug!("mqtt: {error}");
         }
@@ -204,7 +204,7 @@ async fn load(context: &Context, (client_id, source): (&Rc<str>, &Entry), record
         runtime::sleep(PAUSE).await;
     }
     if let Some((record, found)) = restored.into_one() {
-        context.hub().take_up((client_id, source), &record, &found, clock());
+        context.hub().install_session((client_id, source), &record, &found, clock());
     }
 }
 

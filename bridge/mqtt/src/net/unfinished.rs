@@ -28,7 +28,7 @@ const COMMIT_EVERY: Duration = Duration::from_secs(5);
 const COMMIT_BYTES: u64 = 4 << 20;
 
 /// Maximum wait at startup for the group's coordinator, which may be offline.
-const AWAY_MAX: Duration = Duration::from_secs(30);
+const OFFLINE_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Time allowed for clients to reconnect.
 const RETURN_WITHIN: Duration = Duration::from_secs(60);
@@ -57,7 +57,8 @@ pub(super) async fn learn(context: &Context, topics: &[Topic]) {
     if context.peek().delivery().downlinks().is_empty() {
         return;
     }
-    let (group, patience) = (group(context.peek().ingest().node()), runtime::now() + AWAY_MAX);
+    let (group, deadline) =
+        (group(context.peek().ingest().node()), runtime::now() + OFFLINE_WAIT_MAX);
     // Commands that waited at the centre during the restart arrive before their clients are back.
     let has_downward_route = topics.iter().any(|topic| topic.name == DOWNWARD_POSITIONS);
     let has_uncopied = has_downward_route || has_uncopied(context, topics).await;
@@ -65,7 +66,7 @@ pub(super) async fn learn(context: &Context, topics: &[Topic]) {
         let log_end = context.peek().delivery().log_end();
         match committed(context, &group).await? {
             Some(from) if from < log_end || from == log_end && has_uncopied => {
-                context.hub().clients_return(from, None)
+                context.hub().expect_returning_clients(from, None)
             }
             Some(from) if from == log_end => {}
             _ => context.client().commit(&group, &[in_log(log_end)]).await?,
@@ -73,7 +74,7 @@ pub(super) async fn learn(context: &Context, topics: &[Topic]) {
         Ok::<(), Error>(())
     };
     while let Err(error) = learn().await {
-        if runtime::now() > patience {
+        if runtime::now() > deadline {
             return log::warn!("mqtt: {error}: clients may miss unacknowledged downlink messages");
         }
         log::warn!("mqtt: {error}; retrying");
@@ -105,10 +106,10 @@ pub(super) async fn run(context: Rc<Context>) {
     }
     let own = group(context.peek().ingest().node());
     let (mut last, mut last_at, mut last_bytes) = (None, runtime::now(), 0);
-    let (mut away, mut lost_at) = (BTreeMap::new(), Some(runtime::now()));
+    let (mut offline, mut lost_at) = (BTreeMap::new(), Some(runtime::now()));
     loop {
         runtime::sleep(CHECK_EVERY).await;
-        if find_lost(&context, &mut away).await {
+        if find_lost(&context, &mut offline).await {
             lost_at = Some(runtime::now());
         }
         if lost_at.take_if(|at| runtime::elapsed(*at) > RETURN_WITHIN).is_some() {
@@ -138,26 +139,28 @@ pub(super) async fn run(context: Rc<Context>) {
     }
 }
 
-/// Returns whether a gateway has newly gone offline whose clients may connect here. `away` maps
+/// Returns whether a gateway has newly gone offline whose clients may connect here. `offline` maps
 /// each offline gateway to the time when that was noticed, or to `None` once its group is deleted.
-async fn find_lost(context: &Context, away: &mut BTreeMap<NodeId, Option<Instant>>) -> bool {
+async fn find_lost(context: &Context, offline: &mut BTreeMap<NodeId, Option<Instant>>) -> bool {
     let (now, mut is_new) = (context.peek().remote().offline().clone(), false);
-    away.retain(|node, _| now.contains(node));
+    offline.retain(|node, _| now.contains(node));
     for node in now {
         let group = group(node);
-        match away.get(&node) {
+        match offline.get(&node) {
             None => {
                 let Ok(from) = committed(context, &group).await else { continue };
                 if let Some(from) = from {
-                    context.hub().clients_return(from, runtime::now().checked_sub(NOTICED_WITHIN));
+                    context
+                        .hub()
+                        .expect_returning_clients(from, runtime::now().checked_sub(NOTICED_WITHIN));
                     is_new = true;
                 }
-                away.insert(node, Some(runtime::now()));
+                offline.insert(node, Some(runtime::now()));
             }
             Some(Some(since)) if runtime::elapsed(*since) > RETURN_WITHIN => {
                 let request = DeleteGroupsRequest { groups_names: vec![group.clone()] };
                 if context.client().request(Broker::Group(&group), &request).await.is_ok() {
-                    away.insert(node, None);
+                    offline.insert(node, None);
                 }
             }
             Some(_) => {}

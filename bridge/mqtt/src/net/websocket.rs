@@ -1,7 +1,7 @@
 //! Accepts WebSocket connections, which are then served like any other.
 
 use super::Net;
-use crate::packet::Refusal;
+use crate::packet::MqttError;
 use crate::slab::Key;
 use crate::websocket::handshake;
 use std::io::ErrorKind;
@@ -25,10 +25,10 @@ impl Net {
             Err(error) if error.kind() == ErrorKind::Interrupted => {}
             Err(_) => return false,
         }
-        let Some(answer) = handshake::answer(request, &self.guard) else { return true };
+        let Some(response) = handshake::respond(request, &self.origin_check) else { return true };
         request.clear();
-        connection.socket_mut().finish_upgrade(&answer.bytes, answer.lets_in);
-        if !answer.lets_in {
+        connection.socket_mut().finish_upgrade(&response.bytes, response.is_accepted);
+        if !response.is_accepted {
             hub.counters().refused.fetch_add(1, Relaxed);
             hub.end(key, runtime::now());
         }
@@ -37,12 +37,12 @@ impl Net {
 
     /// Ends the connection if its WebSocket was closed or violated the protocol, and returns
     /// whether it did. All earlier packets have been handled by then.
-    pub(super) fn websocket_is_over(&self, key: Key) -> bool {
+    pub(super) fn end_closed_websocket(&self, key: Key) -> bool {
         let (mut hub, now) = (self.hub.borrow_mut(), runtime::now());
         let closed = hub.connections().get(key).and_then(|it| it.socket().websocket_closed());
         let Some(closed) = closed else { return false };
         match closed.fault {
-            Some(fault) => hub.refuse(key, Refusal::protocol(fault), now),
+            Some(fault) => hub.reject(key, MqttError::protocol(fault), now),
             None => hub.end(key, now),
         }
         true

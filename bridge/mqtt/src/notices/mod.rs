@@ -19,7 +19,7 @@ pub(crate) use records::{Cursor, Position};
 
 use super::delivery::filters::FilterSet;
 use super::delivery::groups::shared_filter;
-use super::delivery::{Guard, each_record};
+use super::delivery::{Safeguard, each_record};
 use records::{GATEWAY, GROUP, Notice, decode, encode};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -64,13 +64,13 @@ pub(crate) struct Notices {
 #[derive(Debug, Default)]
 struct Gateway {
     notice: Notice,
-    owes: Option<Owed>,
+    unacknowledged: Option<Unacknowledged>,
     absent_since: Option<Instant>,
 }
 
 /// The announcements that a gateway has not acknowledged.
 #[derive(Clone, Copy, Debug)]
-struct Owed {
+struct Unacknowledged {
     first: i64,
     last: i64,
     /// Time at which the first was read here, and so was durable.
@@ -109,12 +109,12 @@ impl Notices {
     /// Continues at another offset, because the topic has lost records.
     pub fn skip_to(&mut self, offset: i64) {
         (self.end, self.lease_until) = (offset, None);
-        self.gateways.values_mut().for_each(|gateway| gateway.owes = None);
+        self.gateways.values_mut().for_each(|gateway| gateway.unacknowledged = None);
         self.announce();
     }
 
-    /// Applies the response to a fetch that was sent at `asked`. Returns whether groups changed.
-    pub fn read(&mut self, fetched: &Fetched, asked: Instant, now: Instant) -> bool {
+    /// Applies the response to a fetch that was sent at `sent_at`. Returns whether groups changed.
+    pub fn read(&mut self, fetched: &Fetched, sent_at: Instant, now: Instant) -> bool {
         let (before, mut groups_changed) = (self.end, false);
         self.end = each_record(fetched, self.end, |batch, record, offset| {
             let key = record.key.and_then(|key| std::str::from_utf8(key).ok()).unwrap_or_default();
@@ -136,7 +136,7 @@ impl Notices {
             ControlFlow::Continue(())
         });
         if self.end >= fetched.high_watermark {
-            self.lease_until = Some(asked + LEASE);
+            self.lease_until = Some(sent_at + LEASE);
         }
         if self.end > before {
             self.collect_interest();
@@ -153,19 +153,22 @@ impl Notices {
             return;
         };
         let gateway = self.gateways.entry(node).or_default();
-        gateway.owes = gateway.owes.filter(|owed| notice.seen <= owed.last).map(|owed| {
-            if notice.seen > owed.first {
-                Owed { first: notice.seen, since: now, ..owed }
-            } else {
-                owed
-            }
-        });
+        gateway.unacknowledged =
+            gateway.unacknowledged.filter(|owed| notice.seen <= owed.last).map(|owed| {
+                if notice.seen > owed.first {
+                    Unacknowledged { first: notice.seen, since: now, ..owed }
+                } else {
+                    owed
+                }
+            });
         let is_announcement = notice.is_announcement;
         gateway.notice = notice;
         if is_announcement {
             for (_, other) in self.gateways.iter_mut().filter(|(other, _)| **other != node) {
-                other.owes.get_or_insert(Owed { first: offset, last: offset, since: now }).last =
-                    offset;
+                other
+                    .unacknowledged
+                    .get_or_insert(Unacknowledged { first: offset, last: offset, since: now })
+                    .last = offset;
             }
             match node == self.node {
                 true => self.announced.1 = offset,
@@ -249,7 +252,7 @@ impl Notices {
 
     /// Whether this gateway knows all filters that are in effect.
     pub fn is_current(&self, now: Instant) -> bool {
-        self.own_as_read().is_some_and(|own| own.owes.is_none())
+        self.own_as_read().is_some_and(|own| own.unacknowledged.is_none())
             && self.lease_until.is_some_and(|until| now < until)
     }
 
@@ -261,13 +264,14 @@ impl Notices {
     /// Whether all gateways log the filters that this one has announced. If not, returns the time
     /// by which they will, if it is known.
     pub fn check_announced(&self, now: Instant) -> Result<(), Option<Instant>> {
-        if !self.is_site || !Guard::Announced.holds() {
+        if !self.is_site || !Safeguard::Announced.holds() {
             return Ok(());
         }
         self.own_as_read().ok_or(None)?;
         let others = self.gateways.iter().filter(|(node, _)| **node != self.node);
-        let owed =
-            others.filter_map(|(_, it)| it.owes).filter(|owed| owed.first <= self.announced.1);
+        let owed = others
+            .filter_map(|(_, it)| it.unacknowledged)
+            .filter(|owed| owed.first <= self.announced.1);
         match owed.map(|owed| owed.since + LEASE).max() {
             Some(until) if until > now => Err(Some(until)),
             _ => Ok(()),

@@ -2,7 +2,7 @@
 
 use super::fields::{Allowed, Fields, Properties, property, put_text};
 use super::validate::BRIDGE_BIT;
-use super::{Refusal, Version};
+use super::{MqttError, Version};
 
 /// The contents of a CONNECT.
 #[derive(Clone, Copy, Debug)]
@@ -22,7 +22,7 @@ pub(crate) struct Login<'a> {
 
 /// A packet from a broker, other than a PUBLISH or its acknowledgement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Answer<'a> {
+pub(crate) enum BrokerPacket<'a> {
     /// Reason 0 accepts the connection.
     Connack {
         session_present: bool,
@@ -105,7 +105,7 @@ pub(crate) fn connect(login: &Login, out: &mut Vec<u8>) {
     if flags & 0x40 != 0 {
         put_text(login.password, &mut body);
     }
-    super::codec::whole(0x10, &body, out);
+    super::codec::write_packet(0x10, &body, out);
 }
 
 /// Writes a SUBSCRIBE for one filter. An MQTT 5 broker is asked not to echo this client's messages,
@@ -129,13 +129,13 @@ pub(crate) fn subscribe(
     } else {
         qos
     });
-    super::codec::whole(0x82, &body, out);
+    super::codec::write_packet(0x82, &body, out);
 }
 
 pub(crate) fn unsubscribe(version: Version, identifier: u16, filter: &str, out: &mut Vec<u8>) {
     let mut body = head(version, identifier);
     put_text(filter, &mut body);
-    super::codec::whole(0xa2, &body, out);
+    super::codec::write_packet(0xa2, &body, out);
 }
 
 pub(crate) fn pingreq(out: &mut Vec<u8>) {
@@ -155,9 +155,13 @@ fn head(version: Version, identifier: u16) -> Vec<u8> {
     body
 }
 
-impl<'a> Answer<'a> {
+impl<'a> BrokerPacket<'a> {
     /// Reads the packet whose first byte is `first`; `body` follows the fixed header.
-    pub fn parse(version: Version, first: u8, body: &'a [u8]) -> Result<Answer<'a>, Refusal> {
+    pub fn parse(
+        version: Version,
+        first: u8,
+        body: &'a [u8],
+    ) -> Result<BrokerPacket<'a>, MqttError> {
         let (v5, mut fields) = (version == Version::V5, Fields(body));
         Ok(match first {
             0x20 => {
@@ -167,25 +171,25 @@ impl<'a> Answer<'a> {
                     false => Properties::default(),
                 };
                 let limits = Limits::new(properties);
-                Answer::Connack { session_present: flags & 1 != 0, reason, limits }
+                BrokerPacket::Connack { session_present: flags & 1 != 0, reason, limits }
             }
             0x90 => {
                 let packet_identifier = fields.packet_identifier()?;
                 if v5 {
                     fields.properties(ACK)?;
                 }
-                Answer::Suback { packet_identifier, reasons: fields.0 }
+                BrokerPacket::Suback { packet_identifier, reasons: fields.0 }
             }
-            0xb0 => Answer::Unsuback { packet_identifier: fields.packet_identifier()? },
-            0xd0 => Answer::Pingresp,
+            0xb0 => BrokerPacket::Unsuback { packet_identifier: fields.packet_identifier()? },
+            0xd0 => BrokerPacket::Pingresp,
             0xe0 if v5 => {
                 let reason = if fields.0.is_empty() { 0 } else { fields.u8()? };
                 if !fields.0.is_empty() {
                     fields.properties(DISCONNECT)?;
                 }
-                Answer::Disconnect { reason }
+                BrokerPacket::Disconnect { reason }
             }
-            _ => return Err(Refusal::protocol("a packet that no broker sends to a subscriber")),
+            _ => return Err(MqttError::protocol("a packet that no broker sends to a subscriber")),
         })
     }
 }

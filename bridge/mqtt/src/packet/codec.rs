@@ -5,7 +5,7 @@
 
 use super::fields::{property, put_length, put_text};
 use super::subscribe::{self, Acknowledgement, Filter};
-use super::{Refusal, reason, validate};
+use super::{MqttError, reason, validate};
 use bytes::BytesMut;
 use rumqttc::mqttbytes::v4;
 use rumqttc::v5::mqttbytes::v5;
@@ -133,19 +133,19 @@ pub(crate) fn decode(
     first: u8,
     body: &[u8],
     packet: &[u8],
-) -> Result<Packet, (Option<Version>, Refusal)> {
+) -> Result<Packet, (Option<Version>, MqttError)> {
     match (version, first >> 4) {
         (None, 1) => {
-            let silent = Refusal::new(0, "the first packet is not MQTT");
+            let silent = MqttError::new(0, "the first packet is not MQTT");
             // A client of an unsupported version most likely understands a 3.1.1 response, and
             // bridges try that version next.
             let version = validate::version(body)
                 .ok_or((None, silent))?
-                .map_err(|refusal| (Some(Version::V4), refusal))?;
+                .map_err(|rejection| (Some(Version::V4), rejection))?;
             let read = || {
                 let named = validate::connect(version, first, body)?;
                 let mut renamed = Vec::with_capacity(packet.len());
-                whole(0x10, &validate::renamed(version, body, &named), &mut renamed);
+                write_packet(0x10, &validate::renamed(version, body, &named), &mut renamed);
                 let mut packet = library(version, &renamed)?;
                 if let Packet::Connect(connect) = &mut packet {
                     connect.is_bridge = validate::is_bridge(body);
@@ -154,10 +154,10 @@ pub(crate) fn decode(
                 }
                 Ok(packet)
             };
-            read().map_err(|refusal| (Some(version), refusal))
+            read().map_err(|rejection| (Some(version), rejection))
         }
-        (None, _) => Err((None, Refusal::protocol("the first packet is not a CONNECT"))),
-        (Some(_), 1) => Err((version, Refusal::protocol("a second CONNECT"))),
+        (None, _) => Err((None, MqttError::protocol("the first packet is not a CONNECT"))),
+        (Some(_), 1) => Err((version, MqttError::protocol("a second CONNECT"))),
         (Some(Version::V5), 14) if body.len() < 2 && first == 0xe0 => {
             // The protocol allows omitting the properties and the reason code, but the library does
             // not.
@@ -172,24 +172,24 @@ pub(crate) fn decode(
                 15 => validate::auth(body).map(Packet::Auth),
                 _ => library(known, packet),
             })
-            .map_err(|refusal| (version, refusal)),
+            .map_err(|rejection| (version, rejection)),
     }
 }
 
 /// Writes a packet with this first byte and body.
-pub(super) fn whole(first: u8, body: &[u8], out: &mut Vec<u8>) {
+pub(super) fn write_packet(first: u8, body: &[u8], out: &mut Vec<u8>) {
     out.push(first);
     put_length(body.len(), out);
     out.extend_from_slice(body);
 }
 
-fn library(version: Version, packet: &[u8]) -> Result<Packet, Refusal> {
+fn library(version: Version, packet: &[u8]) -> Result<Packet, MqttError> {
     let mut bytes = BytesMut::from(packet);
     let packet = match version {
         Version::V5 => v5::Packet::read(&mut bytes, None).ok().and_then(from_v5),
         _ => v4::Packet::read(&mut bytes, packet.len()).ok().and_then(|p| from_v4(version, p)),
     };
-    packet.ok_or(Refusal::malformed("a packet is malformed for its protocol version"))
+    packet.ok_or(MqttError::malformed("a packet is malformed for its protocol version"))
 }
 
 fn from_v4(version: Version, packet: v4::Packet) -> Option<Packet> {
@@ -295,8 +295,8 @@ fn will_v5(will: v5::LastWill) -> Option<Will> {
 
 /// Writes a CONNACK that accepts the client, or rejects it with the MQTT 5 reason code in `Err`.
 /// 3.1.1 has only five return codes, and gets no CONNACK for other reasons.
-pub(crate) fn connack(version: Version, answer: Result<Connack, u8>, out: &mut Vec<u8>) {
-    match (version, answer) {
+pub(crate) fn connack(version: Version, result: Result<Connack, u8>, out: &mut Vec<u8>) {
+    match (version, result) {
         (Version::V3 | Version::V4, Ok(connack)) => {
             let session_present = connack.session_present && version == Version::V4;
             out.extend_from_slice(&[0x20, 2, u8::from(session_present), 0]);
@@ -357,7 +357,7 @@ pub(crate) fn auth(reason: u8, method: &str, data: &[u8], out: &mut Vec<u8>) {
     let mut body = vec![reason];
     put_length(properties.len(), &mut body);
     body.extend(properties);
-    whole(0xf0, &body, out);
+    write_packet(0xf0, &body, out);
 }
 
 /// Writes a PUBREL. A non-zero reason code is valid only in MQTT 5.
@@ -383,16 +383,22 @@ pub(crate) mod response {
 
 /// Writes a SUBACK.
 pub(crate) fn suback(version: Version, identifier: u16, reasons: &[u8], out: &mut Vec<u8>) {
-    filters_answer(0x90, version, identifier, reasons, out);
+    filters_response(0x90, version, identifier, reasons, out);
 }
 
 /// Writes an UNSUBACK. It has reason codes only in MQTT 5.
 pub(crate) fn unsuback(version: Version, identifier: u16, reasons: &[u8], out: &mut Vec<u8>) {
     let reasons = if version == Version::V5 { reasons } else { &[] };
-    filters_answer(0xb0, version, identifier, reasons, out);
+    filters_response(0xb0, version, identifier, reasons, out);
 }
 
-fn filters_answer(first: u8, version: Version, identifier: u16, reasons: &[u8], out: &mut Vec<u8>) {
+fn filters_response(
+    first: u8,
+    version: Version,
+    identifier: u16,
+    reasons: &[u8],
+    out: &mut Vec<u8>,
+) {
     out.push(first);
     put_length(2 + usize::from(version == Version::V5) + reasons.len(), out);
     out.extend_from_slice(&identifier.to_be_bytes());

@@ -1,97 +1,98 @@
 //! A cursor over one packet's bytes that parses MQTT's field types strictly.
 
-use super::{Refusal, reason};
+use super::{MqttError, reason};
 
 /// The unread bytes of a packet.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Fields<'a>(pub &'a [u8]);
 
-const TOO_SHORT: Refusal = Refusal::malformed("a packet ends in the middle of a field");
-const HAS_NULL: Refusal = Refusal::malformed("a string contains U+0000");
+const TOO_SHORT: MqttError = MqttError::malformed("a packet ends in the middle of a field");
+const HAS_NULL: MqttError = MqttError::malformed("a string contains U+0000");
 
 impl<'a> Fields<'a> {
-    pub fn take(&mut self, len: usize) -> Result<&'a [u8], Refusal> {
+    pub fn take(&mut self, len: usize) -> Result<&'a [u8], MqttError> {
         let (taken, rest) = self.0.split_at_checked(len).ok_or(TOO_SHORT)?;
         self.0 = rest;
         Ok(taken)
     }
 
-    pub fn u8(&mut self) -> Result<u8, Refusal> {
+    pub fn u8(&mut self) -> Result<u8, MqttError> {
         let (first, rest) = self.0.split_first().ok_or(TOO_SHORT)?;
         self.0 = rest;
         Ok(*first)
     }
 
-    pub fn u16(&mut self) -> Result<u16, Refusal> {
+    pub fn u16(&mut self) -> Result<u16, MqttError> {
         let (taken, rest) = self.0.split_first_chunk().ok_or(TOO_SHORT)?;
         self.0 = rest;
         Ok(u16::from_be_bytes(*taken))
     }
 
-    pub fn u32(&mut self) -> Result<u32, Refusal> {
+    pub fn u32(&mut self) -> Result<u32, MqttError> {
         let (taken, rest) = self.0.split_first_chunk().ok_or(TOO_SHORT)?;
         self.0 = rest;
         Ok(u32::from_be_bytes(*taken))
     }
 
     /// Reads a Variable Byte Integer, which must use the shortest encoding (MQTT-1.5.5-1).
-    pub fn varint(&mut self) -> Result<u32, Refusal> {
+    pub fn varint(&mut self) -> Result<u32, MqttError> {
         let mut value = 0;
         for shift in [0, 7, 14, 21] {
             let byte = self.u8()?;
             value |= u32::from(byte & 0x7f) << shift;
             if byte & 0x80 == 0 {
                 if byte == 0 && shift > 0 {
-                    return Err(Refusal::malformed("a variable byte integer is too long"));
+                    return Err(MqttError::malformed("a variable byte integer is too long"));
                 }
                 return Ok(value);
             }
         }
-        Err(Refusal::malformed("a variable byte integer has more than four bytes"))
+        Err(MqttError::malformed("a variable byte integer has more than four bytes"))
     }
 
-    pub fn binary(&mut self) -> Result<&'a [u8], Refusal> {
+    pub fn binary(&mut self) -> Result<&'a [u8], MqttError> {
         let len = self.u16()?;
         self.take(usize::from(len))
     }
 
     /// UTF-8 without U+0000 (MQTT-1.5.4-1 and -2).
-    pub fn string(&mut self) -> Result<&'a str, Refusal> {
+    pub fn string(&mut self) -> Result<&'a str, MqttError> {
         let text = self.utf8()?;
         if text.as_bytes().contains(&0) { Err(HAS_NULL) } else { Ok(text) }
     }
 
-    fn utf8(&mut self) -> Result<&'a str, Refusal> {
-        std::str::from_utf8(self.binary()?).map_err(|_| Refusal::malformed("a string is not UTF-8"))
+    fn utf8(&mut self) -> Result<&'a str, MqttError> {
+        std::str::from_utf8(self.binary()?)
+            .map_err(|_| MqttError::malformed("a string is not UTF-8"))
     }
 
     /// Reads a topic name, which must not contain wildcards.
-    pub fn topic_name(&mut self) -> Result<&'a str, Refusal> {
+    pub fn topic_name(&mut self) -> Result<&'a str, MqttError> {
         let topic = self.utf8()?;
         match memchr::memchr3(0, b'+', b'#', topic.as_bytes()) {
             None => Ok(topic),
             Some(_) if topic.contains('\0') => Err(HAS_NULL),
-            Some(_) => Err(Refusal::malformed("a topic name contains a wildcard")),
+            Some(_) => Err(MqttError::malformed("a topic name contains a wildcard")),
         }
     }
 
-    pub fn packet_identifier(&mut self) -> Result<u16, Refusal> {
+    pub fn packet_identifier(&mut self) -> Result<u16, MqttError> {
         match self.u16()? {
-            0 => Err(Refusal::malformed("a packet identifier is 0")),
+            0 => Err(MqttError::malformed("a packet identifier is 0")),
             identifier => Ok(identifier),
         }
     }
 
-    pub fn end(&self) -> Result<(), Refusal> {
+    pub fn end(&self) -> Result<(), MqttError> {
         if self.0.is_empty() {
             Ok(())
         } else {
-            Err(Refusal::malformed("a packet has trailing bytes"))
+            Err(MqttError::malformed("a packet has trailing bytes"))
         }
     }
 
     /// Reads MQTT 5 properties, all of which must be in `allowed`.
-    pub fn properties(&mut self, allowed: Allowed) -> Result<Properties<'a>, Refusal> {
+    pub fn properties(&mut self, allowed: Allowed) -> Result<Properties<'a>, MqttError> {
         let len = self.varint()?;
         let properties = Properties(self.take(len as usize)?);
         let (mut fields, mut seen) = (Fields(properties.0), 0u64);
@@ -99,10 +100,10 @@ impl<'a> Fields<'a> {
             let (id, value) = fields.property()?;
             let bit = 1u64 << id;
             if allowed.0 & bit == 0 {
-                return Err(Refusal::malformed("a property is not allowed in this packet type"));
+                return Err(MqttError::malformed("a property is not allowed in this packet type"));
             }
             if seen & bit != 0 && id != property::USER {
-                return Err(Refusal::protocol("a property appears twice in a packet"));
+                return Err(MqttError::protocol("a property appears twice in a packet"));
             }
             seen |= bit;
             check(id, value)?;
@@ -110,7 +111,7 @@ impl<'a> Fields<'a> {
         Ok(properties)
     }
 
-    fn property(&mut self) -> Result<(u8, Value<'a>), Refusal> {
+    fn property(&mut self) -> Result<(u8, Value<'a>), MqttError> {
         let id = self.u8()?;
         let value = match id {
             1 | 23 | 25 | 36 | 37 | 40 | 41 | 42 => Value::Number(self.u8()?.into()),
@@ -120,23 +121,23 @@ impl<'a> Fields<'a> {
             3 | 8 | 18 | 21 | 26 | 28 | 31 => Value::Text(self.string()?),
             9 | 22 => Value::Binary(self.binary()?),
             38 => Value::Pair(self.string()?, self.string()?),
-            _ => return Err(Refusal::malformed("a property identifier is unknown")),
+            _ => return Err(MqttError::malformed("a property identifier is unknown")),
         };
         Ok((id, value))
     }
 }
 
-fn check(id: u8, value: Value) -> Result<(), Refusal> {
+fn check(id: u8, value: Value) -> Result<(), MqttError> {
     match (id, value) {
         (1 | 23 | 25, Value::Number(2..)) => {
-            Err(Refusal::protocol("a flag property is not 0 or 1"))
+            Err(MqttError::protocol("a flag property is not 0 or 1"))
         }
-        (11 | 33 | 39, Value::Number(0)) => Err(Refusal::protocol("a property must not be 0")),
+        (11 | 33 | 39, Value::Number(0)) => Err(MqttError::protocol("a property must not be 0")),
         (35, Value::Number(0)) => {
-            Err(Refusal::new(reason::TOPIC_ALIAS_INVALID, "a topic alias is 0"))
+            Err(MqttError::new(reason::TOPIC_ALIAS_INVALID, "a topic alias is 0"))
         }
         (8, Value::Text(topic)) if topic.is_empty() || topic.contains(['+', '#']) => {
-            Err(Refusal::protocol("a response topic is empty or contains a wildcard"))
+            Err(MqttError::protocol("a response topic is empty or contains a wildcard"))
         }
         _ => Ok(()),
     }

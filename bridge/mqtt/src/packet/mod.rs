@@ -29,22 +29,22 @@ pub(crate) use subscribe::{
 
 /// The reason for rejecting a packet: an MQTT 5 reason code, and a message for the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Refusal {
+pub(crate) struct MqttError {
     pub reason: u8,
     pub why: &'static str,
 }
 
-impl Refusal {
-    pub const fn new(reason: u8, why: &'static str) -> Refusal {
-        Refusal { reason, why }
+impl MqttError {
+    pub const fn new(reason: u8, why: &'static str) -> MqttError {
+        MqttError { reason, why }
     }
 
-    pub const fn malformed(why: &'static str) -> Refusal {
-        Refusal::new(reason::MALFORMED_PACKET, why)
+    pub const fn malformed(why: &'static str) -> MqttError {
+        MqttError::new(reason::MALFORMED_PACKET, why)
     }
 
-    pub const fn protocol(why: &'static str) -> Refusal {
-        Refusal::new(reason::PROTOCOL_ERROR, why)
+    pub const fn protocol(why: &'static str) -> MqttError {
+        MqttError::new(reason::PROTOCOL_ERROR, why)
     }
 }
 
@@ -81,7 +81,7 @@ pub(crate) mod reason {
 pub(crate) enum Framed<'a> {
     /// The packet is incomplete, and needs at least this many bytes in total.
     Incomplete(usize),
-    Whole {
+    Complete {
         /// Type and flags.
         first: u8,
         body: &'a [u8],
@@ -92,7 +92,7 @@ pub(crate) enum Framed<'a> {
 
 /// Returns the length of the fixed header and the Remaining Length, or `None` if more bytes are
 /// needed.
-pub(crate) fn lengths(bytes: &[u8]) -> Result<Option<(usize, usize)>, Refusal> {
+pub(crate) fn lengths(bytes: &[u8]) -> Result<Option<(usize, usize)>, MqttError> {
     let (mut len, mut at) = (0usize, 1usize);
     loop {
         let Some(&byte) = bytes.get(at) else { return Ok(None) };
@@ -102,26 +102,26 @@ pub(crate) fn lengths(bytes: &[u8]) -> Result<Option<(usize, usize)>, Refusal> {
             return Ok(Some((at, len)));
         }
         if at > 4 {
-            return Err(Refusal::malformed("a remaining length has more than four bytes"));
+            return Err(MqttError::malformed("a remaining length has more than four bytes"));
         }
     }
 }
 
 /// Finds the first packet. Allocates nothing, whatever length the packet claims.
-pub(crate) fn frame(bytes: &[u8], packet_bytes_max: u32) -> Result<Framed<'_>, Refusal> {
+pub(crate) fn frame(bytes: &[u8], packet_bytes_max: u32) -> Result<Framed<'_>, MqttError> {
     let Some((at, len)) = lengths(bytes)? else {
         return Ok(Framed::Incomplete(bytes.len().max(1) + 1));
     };
-    let whole = at + len;
-    if whole > packet_bytes_max as usize {
-        return Err(Refusal::new(
+    let total = at + len;
+    if total > packet_bytes_max as usize {
+        return Err(MqttError::new(
             reason::PACKET_TOO_LARGE,
             "a packet exceeds the maximum packet size",
         ));
     }
-    match bytes.get(..whole) {
-        Some(packet) => Ok(Framed::Whole { first: packet[0], body: &packet[at..], packet }),
-        None => Ok(Framed::Incomplete(whole)),
+    match bytes.get(..total) {
+        Some(packet) => Ok(Framed::Complete { first: packet[0], body: &packet[at..], packet }),
+        None => Ok(Framed::Incomplete(total)),
     }
 }
 

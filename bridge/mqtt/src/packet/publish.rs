@@ -1,7 +1,7 @@
 //! An incoming PUBLISH, checked and borrowed from the buffer that it was read into.
 
 use super::fields::{Allowed, Fields, property};
-use super::{Properties, Refusal, Version};
+use super::{MqttError, Properties, Version};
 
 /// A PUBLISH packet.
 #[derive(Clone, Copy, Debug)]
@@ -41,15 +41,15 @@ impl<'a> Publish<'a> {
     }
 
     /// Reads the packet whose first byte is `first`; `body` follows the fixed header.
-    pub fn parse(version: Version, first: u8, body: &'a [u8]) -> Result<Publish<'a>, Refusal> {
+    pub fn parse(version: Version, first: u8, body: &'a [u8]) -> Result<Publish<'a>, MqttError> {
         let (dup, qos, retain) = (first & 8 != 0, (first >> 1) & 3, first & 1 != 0);
         if qos == 3 {
-            return Err(Refusal::malformed("a PUBLISH has QoS 3"));
+            return Err(MqttError::malformed("a PUBLISH has QoS 3"));
         }
         // MQTT 3.1 has no rule against the flag, which means nothing with QoS 0.
         let dup = dup && (qos > 0 || version != Version::V3);
         if dup && qos == 0 {
-            return Err(Refusal::malformed("a PUBLISH with QoS 0 has the DUP flag set"));
+            return Err(MqttError::malformed("a PUBLISH with QoS 0 has the DUP flag set"));
         }
         let mut fields = Fields(body);
         let topic = fields.topic_name()?;
@@ -63,8 +63,8 @@ impl<'a> Publish<'a> {
         }
         if topic.is_empty() && alias.is_none() {
             return Err(match version {
-                Version::V5 => Refusal::protocol("a topic name is empty and there is no alias"),
-                _ => Refusal::malformed("a topic name is empty"),
+                Version::V5 => MqttError::protocol("a topic name is empty and there is no alias"),
+                _ => MqttError::malformed("a topic name is empty"),
             });
         }
         let payload = fields.0;

@@ -2,7 +2,7 @@
 //! acknowledgements of messages.
 
 use super::fields::{Allowed, Fields, property};
-use super::{Packet, Refusal, Version, validate};
+use super::{MqttError, Packet, Version, validate};
 
 /// A topic filter with its subscription options.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -31,7 +31,7 @@ pub(crate) struct Acknowledgement {
     pub what: Acknowledged,
     pub packet_identifier: u16,
     /// The client rejected the message.
-    pub refused: bool,
+    pub rejected: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,7 +46,7 @@ pub(crate) enum Acknowledged {
 
 const ANY: Allowed = Allowed::new(&[11, 31, 38]);
 
-pub(crate) fn acknowledgement(first: u8, body: &[u8]) -> Result<Acknowledgement, Refusal> {
+pub(crate) fn acknowledgement(first: u8, body: &[u8]) -> Result<Acknowledgement, MqttError> {
     let mut fields = Fields(body);
     let what = match first >> 4 {
         4 => Acknowledged::Once,
@@ -54,11 +54,11 @@ pub(crate) fn acknowledgement(first: u8, body: &[u8]) -> Result<Acknowledgement,
         _ => Acknowledged::Completed,
     };
     let packet_identifier = fields.packet_identifier()?;
-    let refused = fields.u8().is_ok_and(|reason| reason >= 0x80);
-    Ok(Acknowledgement { what, packet_identifier, refused })
+    let rejected = fields.u8().is_ok_and(|reason| reason >= 0x80);
+    Ok(Acknowledgement { what, packet_identifier, rejected })
 }
 
-pub(super) fn subscribe(version: Version, body: &[u8]) -> Result<Packet, Refusal> {
+pub(super) fn subscribe(version: Version, body: &[u8]) -> Result<Packet, MqttError> {
     let mut fields = Fields(body);
     let packet_identifier = fields.packet_identifier()?;
     let identifier = match version {
@@ -85,7 +85,7 @@ pub(super) fn subscribe(version: Version, body: &[u8]) -> Result<Packet, Refusal
     Ok(Packet::Subscribe { packet_identifier, filters })
 }
 
-pub(super) fn unsubscribe(version: Version, body: &[u8]) -> Result<Packet, Refusal> {
+pub(super) fn unsubscribe(version: Version, body: &[u8]) -> Result<Packet, MqttError> {
     let mut fields = Fields(body);
     let packet_identifier = fields.packet_identifier()?;
     if version == Version::V5 {

@@ -6,7 +6,7 @@
 //! (`mosq_p_mqtt31` in its `handle_*.c`).
 
 use super::fields::{Allowed, Fields, Value, property};
-use super::{Auth, Refusal, Version, reason};
+use super::{Auth, MqttError, Version, reason};
 
 const CONNECT: Allowed = Allowed::new(&[17, 21, 22, 23, 25, 33, 34, 38, 39]);
 const WILL: Allowed = Allowed::new(&[1, 2, 3, 8, 9, 24, 38]);
@@ -26,7 +26,7 @@ pub(super) const BRIDGE_BIT: u8 = 0x80;
 
 /// Returns the protocol version of a CONNECT, or an error if it is unsupported. `None` means that
 /// the client does not speak MQTT, and is closed without a response.
-pub(super) fn version(body: &[u8]) -> Option<Result<Version, Refusal>> {
+pub(super) fn version(body: &[u8]) -> Option<Result<Version, MqttError>> {
     let mut fields = Fields(body);
     let name = fields.string().ok()?;
     let level = fields.u8().ok()?;
@@ -36,7 +36,7 @@ pub(super) fn version(body: &[u8]) -> Option<Result<Version, Refusal>> {
         ("MQTT", 5) => Some(Ok(Version::V5)),
         ("MQTT" | "MQIsdp", _) => {
             let why = "the protocol version is not 3.1, 3.1.1 or 5.0";
-            Some(Err(Refusal::new(reason::UNSUPPORTED_PROTOCOL_VERSION, why)))
+            Some(Err(MqttError::new(reason::UNSUPPORTED_PROTOCOL_VERSION, why)))
         }
         _ => None,
     }
@@ -82,10 +82,10 @@ fn connect_flags(version: Version, flags: u8) -> u8 {
 }
 
 /// Checks a whole packet that is neither CONNECT nor PUBLISH.
-pub(super) fn packet(version: Version, first: u8, body: &[u8]) -> Result<(), Refusal> {
+pub(super) fn packet(version: Version, first: u8, body: &[u8]) -> Result<(), MqttError> {
     let flags_wanted = if matches!(first >> 4, 6 | 8 | 10) { 2 } else { 0 };
     if version != Version::V3 && first & 0x0f != flags_wanted {
-        return Err(Refusal::malformed("reserved flags are set"));
+        return Err(MqttError::malformed("reserved flags are set"));
     }
     match first >> 4 {
         4..=7 => acknowledgement(version, body),
@@ -94,15 +94,15 @@ pub(super) fn packet(version: Version, first: u8, body: &[u8]) -> Result<(), Ref
         12 => Fields(body).end(),
         14 => disconnect(version, body),
         15 if version == Version::V5 => Ok(()),
-        0 | 15 => Err(Refusal::malformed("a packet type is reserved")),
-        _ => Err(Refusal::protocol("a packet type that only a server may send")),
+        0 | 15 => Err(MqttError::malformed("a packet type is reserved")),
+        _ => Err(MqttError::protocol("a packet type that only a server may send")),
     }
 }
 
 /// Validates a CONNECT of this version, and returns its credentials.
-pub(super) fn connect(version: Version, first: u8, body: &[u8]) -> Result<Named<'_>, Refusal> {
+pub(super) fn connect(version: Version, first: u8, body: &[u8]) -> Result<Named<'_>, MqttError> {
     if version != Version::V3 && first & 0x0f != 0 {
-        return Err(Refusal::malformed("reserved flags are set"));
+        return Err(MqttError::malformed("reserved flags are set"));
     }
     let mut fields = Fields(body);
     fields.string()?;
@@ -111,20 +111,20 @@ pub(super) fn connect(version: Version, first: u8, body: &[u8]) -> Result<Named<
     let (has_will, will_qos) = (flags & HAS_WILL != 0, (flags >> 3) & 3);
     let (has_password, has_username) = (flags & 0x40 != 0, flags & 0x80 != 0);
     if flags & 1 != 0 {
-        return Err(Refusal::malformed("the reserved flag of a CONNECT is set"));
+        return Err(MqttError::malformed("the reserved flag of a CONNECT is set"));
     }
     if will_qos == 3 || (!has_will && flags & WILL_OPTIONS != 0) {
-        return Err(Refusal::malformed("the will flags contradict each other"));
+        return Err(MqttError::malformed("the will flags contradict each other"));
     }
     if version != Version::V5 && has_password && !has_username {
-        return Err(Refusal::malformed("a password without a user name"));
+        return Err(MqttError::malformed("a password without a user name"));
     }
     fields.u16()?;
     if version == Version::V5 {
         let properties = fields.properties(CONNECT)?;
         let has = |wanted| properties.iter().any(|(id, _)| id == wanted);
         if has(property::AUTHENTICATION_DATA) && !has(property::AUTHENTICATION_METHOD) {
-            return Err(Refusal::protocol("authentication data without a method"));
+            return Err(MqttError::protocol("authentication data without a method"));
         }
     }
     fields.string()?;
@@ -133,7 +133,7 @@ pub(super) fn connect(version: Version, first: u8, body: &[u8]) -> Result<Named<
             fields.properties(WILL)?;
         }
         if fields.topic_name()?.is_empty() {
-            return Err(Refusal::malformed("the will topic is empty"));
+            return Err(MqttError::malformed("the will topic is empty"));
         }
         fields.binary()?;
     }
@@ -149,18 +149,18 @@ pub(super) fn connect(version: Version, first: u8, body: &[u8]) -> Result<Named<
     Ok(named)
 }
 
-fn acknowledgement(version: Version, body: &[u8]) -> Result<(), Refusal> {
+fn acknowledgement(version: Version, body: &[u8]) -> Result<(), MqttError> {
     let mut fields = Fields(body);
     fields.packet_identifier()?;
     reason_and_properties(version, fields, ACK)
 }
 
-fn disconnect(version: Version, body: &[u8]) -> Result<(), Refusal> {
+fn disconnect(version: Version, body: &[u8]) -> Result<(), MqttError> {
     reason_and_properties(version, Fields(body), DISCONNECT)
 }
 
 /// Reads an AUTH packet, all of whose fields are optional.
-pub(super) fn auth(body: &[u8]) -> Result<Auth, Refusal> {
+pub(super) fn auth(body: &[u8]) -> Result<Auth, MqttError> {
     let (mut fields, mut auth) = (Fields(body), Auth { reason: 0, method: None, data: [].into() });
     if fields.0.is_empty() {
         return Ok(auth);
@@ -186,7 +186,7 @@ fn reason_and_properties(
     version: Version,
     mut fields: Fields,
     allowed: Allowed,
-) -> Result<(), Refusal> {
+) -> Result<(), MqttError> {
     if version == Version::V5 && !fields.0.is_empty() {
         fields.u8()?;
         if !fields.0.is_empty() {
@@ -196,7 +196,7 @@ fn reason_and_properties(
     fields.end()
 }
 
-fn subscribe(version: Version, body: &[u8]) -> Result<(), Refusal> {
+fn subscribe(version: Version, body: &[u8]) -> Result<(), MqttError> {
     let mut fields = Fields(body);
     fields.packet_identifier()?;
     if version == Version::V5 {
@@ -209,13 +209,13 @@ fn subscribe(version: Version, body: &[u8]) -> Result<(), Refusal> {
         let options = subscription_options(version, fields.u8()?);
         let reserved = if version == Version::V5 { 0xc0 } else { 0xfc };
         if options & reserved != 0 || options & 3 == 3 {
-            return Err(Refusal::malformed("the subscription options are invalid"));
+            return Err(MqttError::malformed("the subscription options are invalid"));
         }
         if options & 0x30 == 0x30 {
-            return Err(Refusal::protocol("a retain handling option is 3"));
+            return Err(MqttError::protocol("a retain handling option is 3"));
         }
         if options & 4 != 0 && filter.starts_with("$share/") {
-            return Err(Refusal::protocol("No Local is set on a shared subscription"));
+            return Err(MqttError::protocol("No Local is set on a shared subscription"));
         }
     }
     Ok(())
@@ -226,7 +226,7 @@ pub(super) fn subscription_options(version: Version, options: u8) -> u8 {
     if version == Version::V3 { options & 3 } else { options }
 }
 
-fn unsubscribe(version: Version, body: &[u8]) -> Result<(), Refusal> {
+fn unsubscribe(version: Version, body: &[u8]) -> Result<(), MqttError> {
     let mut fields = Fields(body);
     fields.packet_identifier()?;
     if version == Version::V5 {
@@ -239,18 +239,18 @@ fn unsubscribe(version: Version, body: &[u8]) -> Result<(), Refusal> {
     Ok(())
 }
 
-fn at_least_one(version: Version, fields: &Fields) -> Result<(), Refusal> {
+fn at_least_one(version: Version, fields: &Fields) -> Result<(), MqttError> {
     if version != Version::V3 && fields.0.is_empty() {
-        return Err(Refusal::protocol("a packet without a topic filter"));
+        return Err(MqttError::protocol("a packet without a topic filter"));
     }
     Ok(())
 }
 
 /// `#` only at the end, `+` and `#` only as a whole level (MQTT-4.7.1).
-fn topic_filter(filter: &str) -> Result<(), Refusal> {
+fn topic_filter(filter: &str) -> Result<(), MqttError> {
     if weir_net::filter_is_valid(filter) {
         Ok(())
     } else {
-        Err(Refusal::malformed("a topic filter is invalid"))
+        Err(MqttError::malformed("a topic filter is invalid"))
     }
 }

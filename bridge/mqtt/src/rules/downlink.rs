@@ -4,7 +4,7 @@
 //! missing or contains a wildcard, the record is not sent.
 
 use super::filter::Pattern;
-use super::template::{Piece, pieces};
+use super::template::{Token, tokens};
 use crate::packet::sparkplug::is_certificate;
 use crate::rules::settings;
 use weir_client::reserved::is_reserved;
@@ -90,7 +90,7 @@ impl Downlink {
                 "topics that start with \"__\" are reserved for the gateway's own use".into()
             );
         }
-        let to = pieces(&settings.to)?.into_iter().map(Part::new).collect::<Result<Vec<_>, _>>()?;
+        let to = tokens(&settings.to)?.into_iter().map(Part::new).collect::<Result<Vec<_>, _>>()?;
         let (mut levels, mut is_open) = (String::new(), false);
         for part in &to {
             match part {
@@ -147,10 +147,10 @@ impl Downlink {
 }
 
 impl Part {
-    fn new(piece: Piece) -> Result<Part, String> {
-        let name = match piece {
-            Piece::Text(text) => return Ok(Part::Text(text)),
-            Piece::Name(name) => name,
+    fn new(token: Token) -> Result<Part, String> {
+        let name = match token {
+            Token::Text(text) => return Ok(Part::Text(text)),
+            Token::Name(name) => name,
         };
         match (name.as_str(), name.strip_prefix("header:")) {
             ("key", _) => Ok(Part::Key),
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_has_the_topic_that_its_template_says_or_none() {
+    fn a_record_gets_the_topic_of_its_template_or_none() {
         for (to, key, room, wanted) in [
             ("site/{key}/set", Some("pump"), "", Some("site/pump/set")),
             ("site/{key}", Some("a/b"), "", Some("site/a/b")),
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn a_star_stands_for_any_text_and_never_for_the_gateways_own_topics() {
+    fn a_star_matches_any_text_but_no_internal_topic() {
         for (pattern, name, wanted) in [
             ("cmd", "cmd", true),
             ("cmd", "cmd2", false),
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn filters_are_told_where_their_messages_may_be() {
+    fn a_filter_is_matched_to_the_topics_that_may_hold_its_messages() {
         for (to, filter, wanted) in [
             ("site/{key}/set", "site/#", true),
             ("site/{key}/set", "site/+/set", true),

@@ -129,11 +129,11 @@ impl Rules {
     /// Whether a rule with captures in its topic may have produced this name. False positives are
     /// harmless, since they only cause an extra read. Internal topics never match, because the
     /// topic of retained messages would yield duplicates.
-    pub fn makes(&self, rule: usize, name: &str) -> bool {
+    pub fn may_generate(&self, rule: usize, name: &str) -> bool {
         let topic = &self.rules[rule].topic;
         topic.literal().is_none()
             && !is_reserved(name)
-            && topic.makes(name, |text| text.chars().map(allowed).collect())
+            && topic.may_generate(name, |text| text.chars().map(allowed).collect())
     }
 
     /// Finds only the Kafka topic of a message.

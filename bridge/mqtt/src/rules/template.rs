@@ -17,15 +17,15 @@ enum Part {
 
 /// A token of a template, before its name is resolved.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Piece {
+pub(super) enum Token {
     Text(String),
     /// The name between braces.
     Name(String),
 }
 
 /// Splits a template into tokens. There is at least one.
-pub(super) fn pieces(text: &str) -> Result<Vec<Piece>, String> {
-    let (mut pieces, mut plain) = (Vec::new(), String::new());
+pub(super) fn tokens(text: &str) -> Result<Vec<Token>, String> {
+    let (mut tokens, mut plain) = (Vec::new(), String::new());
     let mut rest = text;
     while let Some(at) = rest.find(['{', '}']) {
         plain.push_str(&rest[..at]);
@@ -41,29 +41,29 @@ pub(super) fn pieces(text: &str) -> Result<Vec<Piece>, String> {
             .filter(|_| brace == "{")
             .ok_or_else(|| format!("unmatched brace in \"{text}\""))?;
         if !plain.is_empty() {
-            pieces.push(Piece::Text(std::mem::take(&mut plain)));
+            tokens.push(Token::Text(std::mem::take(&mut plain)));
         }
-        pieces.push(Piece::Name(name.into()));
+        tokens.push(Token::Name(name.into()));
         rest = after;
     }
     plain.push_str(rest);
     if !plain.is_empty() {
-        pieces.push(Piece::Text(plain));
+        tokens.push(Token::Text(plain));
     }
-    if pieces.is_empty() {
+    if tokens.is_empty() {
         return Err("it is empty".into());
     }
-    Ok(pieces)
+    Ok(tokens)
 }
 
 impl Template {
     /// Compiles a template for a filter whose wildcard levels have these names.
     pub fn new(text: &str, names: &Names) -> Result<Template, String> {
-        let part = |piece| match piece {
-            Piece::Text(text) => Ok(Part::Text(text)),
-            Piece::Name(name) => Part::new(&name, names),
+        let part = |token| match token {
+            Token::Text(text) => Ok(Part::Text(text)),
+            Token::Name(name) => Part::new(&name, names),
         };
-        Ok(Template(pieces(text)?.into_iter().map(part).collect::<Result<_, _>>()?))
+        Ok(Template(tokens(text)?.into_iter().map(part).collect::<Result<_, _>>()?))
     }
 
     /// The text, if it is the same for every message.
@@ -76,7 +76,7 @@ impl Template {
 
     /// Whether the template may have produced a name, which must contain its literal parts in
     /// order.
-    pub fn makes(&self, name: &str, allowed: impl Fn(&str) -> String) -> bool {
+    pub fn may_generate(&self, name: &str, allowed: impl Fn(&str) -> String) -> bool {
         let (mut rest, mut open) = (name, false);
         for part in &self.0 {
             let Part::Text(text) = part else {

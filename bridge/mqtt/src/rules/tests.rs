@@ -63,7 +63,7 @@ fn the_first_rule_that_matches_decides() {
 }
 
 #[test]
-fn a_filter_matches_as_mqtt_says() {
+fn a_filter_matches_as_mqtt_specifies() {
     let check = |filter: &str, topic: &str, matches: bool| {
         let (pattern, _) = Pattern::new(filter).unwrap();
         assert_eq!(pattern.matches(topic, &mut Vec::new()), matches, "{filter} {topic}");

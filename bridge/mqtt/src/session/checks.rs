@@ -33,7 +33,7 @@ impl Checks {
     }
 
     /// Whether the fault lies with a topic, so that waiting for this gateway's link is pointless.
-    pub fn is_hopeless(&self, now: Instant) -> bool {
+    pub fn is_topic_unreadable(&self, now: Instant) -> bool {
         self.unreadable_since.is_some_and(|since| now > since + UNREADABLE_MAX)
     }
 

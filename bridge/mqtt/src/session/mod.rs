@@ -59,7 +59,7 @@ pub(crate) use wills::{DueWill, Wills};
 use super::connection::access::Owner;
 use super::packet::{Version, Will};
 use crate::ingest::PartitionHandle;
-use crate::lazy_box::Rare;
+use crate::lazy_box::LazyBox;
 use crate::slab::Key;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
@@ -90,9 +90,9 @@ pub(crate) struct Session {
     /// Sequence of the next QoS 2 publish.
     pub next: u64,
     /// Packet identifiers of QoS 2 publishes that were not released.
-    pub open: Rare<BTreeMap<u16, Exchange>>,
+    pub open: LazyBox<BTreeMap<u16, Exchange>>,
     /// Partitions to search for its publishes after a crash.
-    pub positions: Rare<Vec<Position>>,
+    pub positions: LazyBox<Vec<Position>>,
     pub connection: Option<Key>,
     /// Session expiry interval, in seconds.
     pub expiry: u32,
@@ -106,7 +106,7 @@ pub(crate) struct Session {
     pub written: u32,
     pub durable: u32,
     /// Packets to send to its client, each once a version of the record is durable.
-    pub releases: Rare<VecDeque<(u32, Release)>>,
+    pub releases: LazyBox<VecDeque<(u32, Release)>>,
     /// Its subscriber in [`super::delivery::Delivery`].
     pub subscriber: Option<Key>,
     /// Number of messages acknowledged since the last record, and the deadline for the next record.
@@ -186,7 +186,7 @@ impl Exchange {
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Position {
-    pub place: PartitionHandle,
+    pub partition: PartitionHandle,
     /// The first record version that includes this position.
     pub version: u32,
 }
@@ -202,7 +202,7 @@ pub(crate) enum Missing {
 
 /// An unreleased publish that was found after a session's positions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Found {
+pub(crate) struct UnreleasedPublish {
     pub packet_identifier: u16,
     pub sequence: u64,
     pub missing: Option<Missing>,
@@ -216,8 +216,8 @@ impl Session {
             address: None,
             id,
             next: 0,
-            open: Rare::default(),
-            positions: Rare::default(),
+            open: LazyBox::default(),
+            positions: LazyBox::default(),
             connection: None,
             expiry: 0,
             ended: None,
@@ -225,7 +225,7 @@ impl Session {
             dirty: false,
             written: 0,
             durable: 0,
-            releases: Rare::default(),
+            releases: LazyBox::default(),
             subscriber: None,
             acknowledged: 0,
             record_before: None,
@@ -243,20 +243,26 @@ impl Session {
     pub fn restored(
         client_id: Rc<str>,
         record: &SessionRecord,
-        found: &[Found],
+        found: &[UnreleasedPublish],
         now: Instant,
     ) -> Session {
         let durable = record.open.iter().filter(|(_, _, durable)| *durable);
         let known = durable.map(|&(packet_identifier, sequence, _)| {
             let partial = record.partial.iter().find(|(other, _)| *other == packet_identifier);
-            Found { packet_identifier, sequence, missing: partial.map(|(_, missing)| *missing) }
+            UnreleasedPublish {
+                packet_identifier,
+                sequence,
+                missing: partial.map(|(_, missing)| *missing),
+            }
         });
-        let (wills, publishes): (Vec<Found>, Vec<Found>) =
+        let (wills, publishes): (Vec<UnreleasedPublish>, Vec<UnreleasedPublish>) =
             known.chain(found.iter().copied()).partition(|it| it.packet_identifier == WILL);
-        let open = publishes.into_iter().map(|Found { packet_identifier, sequence, missing }| {
-            let exchange = Exchange::new(sequence, missing);
-            (packet_identifier, Exchange { pending: 0, is_restored: true, ..exchange })
-        });
+        let open = publishes.into_iter().map(
+            |UnreleasedPublish { packet_identifier, sequence, missing }| {
+                let exchange = Exchange::new(sequence, missing);
+                (packet_identifier, Exchange { pending: 0, is_restored: true, ..exchange })
+            },
+        );
         let open: BTreeMap<u16, Exchange> = open.collect();
         let sent = wills.last().map(|will| will.missing);
         let will = record.will.as_ref().filter(|_| sent != Some(None)).map(|stored| {
@@ -273,7 +279,7 @@ impl Session {
         let after = found.iter().map(|found| found.sequence + 1).max().unwrap_or(0);
         Session {
             owner: record.owner.clone(),
-            open: if open.is_empty() { Rare::default() } else { open.into() },
+            open: if open.is_empty() { LazyBox::default() } else { open.into() },
             next: record.next.max(after),
             expiry: record.expiry,
             ended: Some(now),
@@ -295,7 +301,7 @@ impl Session {
 
     /// Whether the session is persistent, so that its QoS 2 publishes are remembered across a
     /// crash.
-    pub fn lasts(&self) -> bool {
+    pub fn is_persistent(&self) -> bool {
         self.stored && self.expiry > 0
     }
 
@@ -343,7 +349,7 @@ impl Session {
                 .positions
                 .iter()
                 .map(|position| {
-                    let (topic, index, offset) = end(position.place);
+                    let (topic, index, offset) = end(position.partition);
                     (topic.into(), index, offset)
                 })
                 .collect(),

@@ -29,7 +29,7 @@ const PLAIN: u8 = 1;
 const WITH_WILL: u8 = 2;
 const WITH_CURSORS: u8 = 3;
 const WITH_OWNER: u8 = 4;
-const WITH_OWED: u8 = 5;
+const WITH_PENDING_RETAINED: u8 = 5;
 const WITH_OFFSET: u8 = 6;
 
 const PAGE_KEY: u8 = 0xff;
@@ -95,7 +95,7 @@ impl SessionRecord {
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = self.owner.as_ref().map_or(Vec::new(), |it| append(it, vec![WITH_OWNER]));
         let format = match (&self.legacy, &self.will) {
-            (Some(legacy), _) if !legacy.owed().is_empty() => WITH_OWED,
+            (Some(legacy), _) if !legacy.pending_retained().is_empty() => WITH_PENDING_RETAINED,
             (Some(_), _) => WITH_CURSORS,
             _ if self.subscriber.is_some() || !self.partial.is_empty() => WITH_OFFSET,
             (None, Some(_)) => WITH_WILL,
@@ -104,7 +104,9 @@ impl SessionRecord {
         bytes.push(format);
         let bytes = append(self, bytes);
         let bytes = match (format, &self.legacy, &self.will) {
-            (WITH_OWED, Some(legacy), will) => append(&(will, legacy, legacy.owed()), bytes),
+            (WITH_PENDING_RETAINED, Some(legacy), will) => {
+                append(&(will, legacy, legacy.pending_retained()), bytes)
+            }
             (WITH_CURSORS, Some(legacy), will) => append(&(will, legacy), bytes),
             (WITH_OFFSET, _, will) => append(&(will, &self.subscriber, &self.partial), bytes),
             (_, _, Some(will)) => append(will, bytes),
@@ -122,10 +124,12 @@ impl SessionRecord {
         match *format {
             PLAIN => {}
             WITH_WILL => record.will = Some(take(rest)?),
-            WITH_CURSORS | WITH_OWED => {
+            WITH_CURSORS | WITH_PENDING_RETAINED => {
                 let (will, legacy): (_, LegacyRecord) = take(rest)?;
-                let owed = if *format == WITH_OWED { take(rest)? } else { Vec::new() };
-                (record.will, record.legacy) = (will, Some(Box::new(legacy.with_owed(owed))));
+                let pending_retained =
+                    if *format == WITH_PENDING_RETAINED { take(rest)? } else { Vec::new() };
+                (record.will, record.legacy) =
+                    (will, Some(Box::new(legacy.with_pending_retained(pending_retained))));
             }
             WITH_OFFSET => (record.will, record.subscriber, record.partial) = take(rest)?,
             _ => return None,

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use weir_protocol::types::NodeId;
 
 /// Time that an online gateway gets to hand a session over, or to complete its own claim.
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum number of a lost gateway's sessions that are claimed concurrently.
 const CLAIMS_MAX: usize = 100;
@@ -118,9 +118,9 @@ impl RemoteSessions {
     }
 
     /// Adds a gateway whose topic is read from an offset on. Returns whether it is new.
-    pub fn watch(&mut self, node: NodeId, place: PartitionHandle, from: i64) -> bool {
+    pub fn watch(&mut self, node: NodeId, partition: PartitionHandle, from: i64) -> bool {
         let is_new = !self.nodes.contains_key(&node);
-        self.nodes.entry(node).or_insert((place, from));
+        self.nodes.entry(node).or_insert((partition, from));
         is_new
     }
 
@@ -245,7 +245,9 @@ impl RemoteSessions {
         }
         for (client_id, node) in deleted {
             self.copies.remove(&client_id, node);
-            leftovers.stale.extend(self.nodes.get(&node).map(|(place, _)| (*place, client_id)));
+            leftovers
+                .stale
+                .extend(self.nodes.get(&node).map(|(partition, _)| (*partition, client_id)));
         }
         leftovers
     }
@@ -298,7 +300,7 @@ impl RemoteSessions {
     /// outbid each other immediately would never finish.
     pub fn contested_until(&self, client_id: &str, now: Instant) -> Option<Instant> {
         let leader = self.leader(client_id).filter(|it| !self.offline.contains(&it.node))?;
-        let until = leader.seen_at + ANSWER_WITHIN;
+        let until = leader.seen_at + HANDOVER_TIMEOUT;
         (leader.role == Role::Claimant && now < until).then_some(until)
     }
 
@@ -306,16 +308,16 @@ impl RemoteSessions {
     /// skips an epoch, so it outranks a simultaneous [adoption](RemoteSessions::adopt).
     pub fn claim(&mut self, client_id: &Rc<str>) {
         let epoch_max = self.epoch_max;
-        self.begin_claim(client_id, |highest| epoch_max.max(highest.saturating_add(2)));
+        self.start_claim(client_id, |highest| epoch_max.max(highest.saturating_add(2)));
     }
 
     /// Begins to claim a session whose client is not here. It may be connecting to another gateway
     /// right now, and must not lose that connection to this claim.
     pub fn adopt(&mut self, client_id: &Rc<str>) {
-        self.begin_claim(client_id, |highest| highest.saturating_add(1));
+        self.start_claim(client_id, |highest| highest.saturating_add(1));
     }
 
-    fn begin_claim(&mut self, client_id: &Rc<str>, epoch_above: impl FnOnce(u32) -> u32) {
+    fn start_claim(&mut self, client_id: &Rc<str>, epoch_above: impl FnOnce(u32) -> u32) {
         let highest = self.copies.current(client_id).map(|entry| entry.epoch).max();
         if let Some(epoch) = highest.filter(|_| !self.is_claimed(client_id)).map(epoch_above) {
             self.epoch_max = self.epoch_max.max(epoch);
@@ -354,8 +356,8 @@ impl RemoteSessions {
             }
             let has_to_answer =
                 |entry: &Entry| entry.role != Role::Giver && !self.offline.contains(&entry.node);
-            if now < since + ANSWER_WITHIN && self.copies.current(client_id).any(has_to_answer) {
-                next = earlier(next, Some(since + ANSWER_WITHIN));
+            if now < since + HANDOVER_TIMEOUT && self.copies.current(client_id).any(has_to_answer) {
+                next = earlier(next, Some(since + HANDOVER_TIMEOUT));
             } else if let Some(source) = self.copies.source(client_id) {
                 claim.state = State::Loading { since, source: source.clone() };
                 self.to_read.push(client_id.clone());

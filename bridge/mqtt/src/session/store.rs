@@ -92,10 +92,10 @@ impl SessionStore {
     /// Counts a session as persistent or not, after its expiry has changed.
     pub fn recount(&mut self, key: Key) {
         let Some(session) = self.all.get_mut(key) else { return };
-        let lasts = session.lasts();
-        let was_counted = std::mem::replace(&mut session.counted, lasts);
+        let is_persistent = session.is_persistent();
+        let was_counted = std::mem::replace(&mut session.counted, is_persistent);
         self.persistent_count =
-            self.persistent_count + usize::from(lasts) - usize::from(was_counted);
+            self.persistent_count + usize::from(is_persistent) - usize::from(was_counted);
     }
 
     /// Ends a session, which stays in memory until it is removed.
@@ -173,7 +173,7 @@ impl SessionStore {
     /// Starts trimming the topic, which ends at `end`, if most of its records are obsolete. Returns
     /// the sessions that must be rewritten. Compaction alone would not bound the topic: it leaves a
     /// tombstone for each ended session, for a day, and forever without a trusted clock.
-    pub fn begin_trim(&mut self, end: i64) -> Vec<Key> {
+    pub fn start_trim(&mut self, end: i64) -> Vec<Key> {
         if self.trim.is_some() || self.written_count < WRITTEN_MIN.max(4 * self.stored_count) {
             return Vec::new();
         }

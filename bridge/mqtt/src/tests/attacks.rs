@@ -2,8 +2,8 @@
 //! has the list.
 
 use super::downlinks::FIND_SECONDS;
-use super::permissions::{SITE, enters, gets, world};
-use super::subscribing::{SUBACK, messages, puback, subscribe, told};
+use super::permissions::{SITE, gets, log_in, world};
+use super::subscribing::{SUBACK, expected_message, messages, puback, subscribe};
 use super::users::{Site, login};
 use super::wire::{packet, packets, publish, pubrel, text};
 use super::world::{Device, World};
@@ -26,34 +26,34 @@ fn one(topic: &str, payload: &str) -> [(String, String); 1] {
 
 /// NATS advisory 2026-26: replayed messages bypassed the ACLs.
 #[test]
-fn what_is_replayed_is_judged_by_its_own_topic() {
+fn a_replayed_message_is_authorized_by_its_own_topic() {
     let mut world = world(&SITE);
-    let ann = enters(&mut world, false, "a", "ann");
+    let ann = log_in(&mut world, false, "a", "ann");
     for (number, topic) in (1..).zip(["plant/a", "plant/open", "plant/a"]) {
         world.send(ann, &publish(false, 2, topic, number, "stored"));
     }
-    let bob = enters(&mut world, false, "b", "bob");
+    let bob = log_in(&mut world, false, "b", "bob");
     let came = world.send(bob, &subscribe(false, 9, "$replay/0/plant/#", 1));
     assert_eq!(all(&mut world, bob, &came[5..]), one("plant/open", "stored"));
     // Revoking the permission also ends a replay in progress.
     world.close(bob);
-    world.knows(&Site { acls: &["deny bob all plant/#"], ..SITE });
-    let bob = enters(&mut world, false, "b", "bob");
+    world.set_permissions(&Site { acls: &["deny bob all plant/#"], ..SITE });
+    let bob = log_in(&mut world, false, "b", "bob");
     assert_eq!(gets(&mut world, bob), []);
 }
 
 /// The same check, for records that Kafka clients write.
 #[test]
-fn a_downlink_is_judged_by_the_topic_that_it_makes() {
+fn a_downlink_message_is_authorized_by_its_mqtt_topic() {
     let (topic, to) = ("commands".into(), "site/{key}/set".into());
     let downlink = vec![settings::Downlink { topic, to, ..settings::Downlink::default() }];
     let settings = settings::Mqtt { default_partitions: 1, downlink, ..Default::default() };
     let mut world = World::with(settings);
     let acls = &["allow ann all site/#", "allow bob read site/pump/set"];
-    world.knows(&Site { acls, ..SITE });
+    world.set_permissions(&Site { acls, ..SITE });
     world.write("commands", "pump", "before", &[]);
     world.passes(FIND_SECONDS);
-    let bob = enters(&mut world, false, "b", "bob");
+    let bob = log_in(&mut world, false, "b", "bob");
     world.send(bob, &subscribe(false, 9, "#", 1));
     world.write("commands", "valve", "on", &[]);
     world.write("commands", "pump", "on", &[]);
@@ -78,7 +78,7 @@ fn repeated_packet_identifiers_are_one() {
 
 /// CVE-2026-22040 (NanoMQ): a client that was taken over while it subscribed.
 #[test]
-fn who_is_taken_over_while_it_subscribes_harms_nobody() {
+fn a_takeover_during_a_subscribe_is_harmless() {
     let mut world = World::new();
     for round in 0..50u8 {
         let (old, new) = (world.connection(), world.connection());
@@ -98,12 +98,12 @@ fn who_is_taken_over_while_it_subscribes_harms_nobody() {
     let last = connected(&mut world, false, "last");
     world.send(last, &subscribe(false, 9, "a/#", 0));
     world.send(device, &publish(false, 0, "a/b", 0, "x"));
-    assert_eq!(messages(&world.run(last)), [told(0, "a/b", 0, "x")]);
+    assert_eq!(messages(&world.run(last)), [expected_message(0, "a/b", 0, "x")]);
 }
 
 /// CVE-2026-32696 (NanoMQ): a CONNECT that announces a name and has none.
 #[test]
-fn a_name_that_is_announced_has_to_come() {
+fn a_connect_with_the_user_name_flag_needs_a_user_name() {
     for (level, properties) in [(4, &[][..]), (5, &[0])] {
         for flags in [0x82, 0xc2] {
             let mut world = World::new();

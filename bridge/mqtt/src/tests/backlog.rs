@@ -39,8 +39,8 @@ pub(super) fn take_all(world: &mut World, device: Device, mut got: Vec<Arrival>)
 pub(super) fn publish_all(world: &mut World, flags: u8, topic: &str, payloads: &[impl AsRef<str>]) {
     let device = connected(world, false, "");
     for payload in payloads {
-        let answer = world.send(device, &publish(false, flags, topic, 1, payload.as_ref()));
-        assert_eq!(packets(&answer).len(), 1);
+        let response = world.send(device, &publish(false, flags, topic, 1, payload.as_ref()));
+        assert_eq!(packets(&response).len(), 1);
     }
     world.close(device);
 }
@@ -104,7 +104,7 @@ fn a_backlog_is_not_read_again_for_each_acknowledgement() {
 }
 
 #[test]
-fn who_unsubscribes_is_sent_no_more_retained_messages() {
+fn unsubscribing_stops_the_retained_messages() {
     let mut world = World::new();
     for topic in ["a/1", "a/2", "a/3"] {
         publish_all(&mut world, 3, topic, &[topic]);
@@ -137,7 +137,7 @@ fn a_new_subscription_is_not_sent_what_its_client_missed_before() {
 }
 
 #[test]
-fn what_was_not_acknowledged_comes_again_after_an_unsubscribe() {
+fn unacknowledged_messages_are_resent_after_an_unsubscribe() {
     for (qos, restart) in [(1, false), (1, true), (2, false), (2, true)] {
         let mut world = World::new();
         let (device, _) = slow(&mut world, "slow", 9);

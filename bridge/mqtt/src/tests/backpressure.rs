@@ -4,7 +4,7 @@
 use super::site::{FAILOVER_SECONDS, GATEWAYS, connected_at};
 use super::wire::{packet, packets, publish, text};
 use super::world::{Device, World, defaults};
-use super::{PUBACK, answers};
+use super::{PUBACK, acks_in};
 use crate::rules::settings::Mqtt;
 use weir_client::Broker;
 use weir_client::partition_of_key;
@@ -67,7 +67,7 @@ fn packets_that_wait_for_a_partition_count_against_the_memory_for_input() {
         world.passes(1);
         let sensor = connected_at(&mut world, 0, "sensor");
         let out = world.send(sensor, &publish(false, 2, &topic_in(0), 1, "x"));
-        assert_eq!(answers(&out), [(PUBACK, 1)], "small packets do not wait");
+        assert_eq!(acks_in(&out), [(PUBACK, 1)], "small packets do not wait");
         let mut kept = 0;
         for (_, connection) in world.gateway(0).hub().connections().iter_mut() {
             let bytes = connection.take_input();
@@ -91,19 +91,19 @@ fn slow_senders_of_smaller_packets_do_not_starve_a_larger_one() {
     cameras.iter().for_each(|camera| assert_eq!(world.send(*camera, head), b""));
     assert_eq!(world.send(video, &message(3_900_000)), b"", "it does not fit yet");
     let out = world.request(thumbnail, &message(300_000));
-    assert_eq!(answers(&out), [(PUBACK, 1)], "a packet that fits may overtake it");
+    assert_eq!(acks_in(&out), [(PUBACK, 1)], "a packet that fits may overtake it");
     // Each camera begins its next picture as soon as it has finished one.
     for camera in cameras {
-        assert_eq!(answers(&world.request(camera, &[tail, head].concat())), [(PUBACK, 1)]);
+        assert_eq!(acks_in(&world.request(camera, &[tail, head].concat())), [(PUBACK, 1)]);
     }
-    assert_eq!(answers(&world.request(video, &[])), [(PUBACK, 1)]);
+    assert_eq!(acks_in(&world.request(video, &[])), [(PUBACK, 1)]);
     for camera in cameras {
-        assert_eq!(answers(&world.request(camera, tail)), [(PUBACK, 1)]);
+        assert_eq!(acks_in(&world.request(camera, tail)), [(PUBACK, 1)]);
     }
 }
 
 #[test]
-fn a_partition_without_a_leader_holds_up_nobody_who_publishes_elsewhere() {
+fn a_partition_without_a_leader_does_not_block_other_partitions() {
     let mut world = site();
     let (away, elsewhere) = (topic_in(2), topic_in(0));
     let first = connected_at(&mut world, 0, "first");
@@ -118,7 +118,7 @@ fn a_partition_without_a_leader_holds_up_nobody_who_publishes_elsewhere() {
     let second = connected_at(&mut world, 0, "second");
     for id in 1..100 {
         let out = world.send(second, &publish(false, 2, &elsewhere, id, "x"));
-        assert_eq!(answers(&out), [(PUBACK, id)]);
+        assert_eq!(acks_in(&out), [(PUBACK, id)]);
     }
     let is_will = |record: &&weir_client::OwnedRecord| record.value.as_deref() == Some(b"will 2");
     assert_eq!(world.read("sensors", 0, 0).iter().filter(is_will).count(), 1);

@@ -74,7 +74,7 @@ fn cost(world: &World, bytes: &[u8]) -> usize {
 fn a_client_holds_16_kib_before_login() {
     let samples = samples();
     let mut world = World::new();
-    world.knows(&Site { users: &["ann"], ..Site::default() });
+    world.set_permissions(&Site { users: &["ann"], ..Site::default() });
     let runs = if std::env::var_os("WEIR_TESTS_LONG").is_some() { 100_000 } else { 20 };
     for seed in seeds(runs) {
         println!("SIM_SEED={seed}");

@@ -1,12 +1,12 @@
 //! Tests the features that Mosquitto's bridges need.
 
-use super::subscribing::{messages, puback, subscribe, subscribed, told};
+use super::subscribing::{expected_message, messages, puback, subscribe, subscribed};
 use super::wire::{packet, packets, publish, text};
 use super::world::World;
 use super::{CONNACK, PUBACK, connected};
 
 #[test]
-fn a_bridge_is_not_sent_what_it_has_brought() {
+fn a_bridge_does_not_receive_its_own_messages() {
     let mut world = World::new();
     let bridge = world.connection();
     // Mosquitto's `try_private`: the highest bit of the protocol level.
@@ -19,7 +19,7 @@ fn a_bridge_is_not_sent_what_it_has_brought() {
     }
     let device = connected(&mut world, false, "device");
     world.send(device, &publish(false, 1, "a", 0, "kept"));
-    assert_eq!(messages(&world.run(bridge)), [told(1, "a", 0, "kept")]);
+    assert_eq!(messages(&world.run(bridge)), [expected_message(1, "a", 0, "kept")]);
 }
 
 #[test]

@@ -9,10 +9,10 @@ use super::site::{connected_at, numbers, publish_at, site};
 use super::subscribing::{SUBACK, subscribe};
 use super::wire::{connect, packets, publish};
 use super::world::World;
-use crate::delivery::{Guard, LOG};
+use crate::delivery::{LOG, Safeguard};
 
 /// Lets the gateways park small backlogs and trim their log.
-fn run_upkeep(world: &mut World) {
+fn run_maintenance(world: &mut World) {
     for _ in 0..3 {
         world.skips(601);
         world.passes(3);
@@ -56,7 +56,7 @@ fn a_site_logs_only_what_a_subscription_matches() {
 
 #[test]
 fn the_log_is_trimmed_up_to_the_slowest_session() {
-    holds_only_with(Guard::Pin, || {
+    holds_only_with(Safeguard::Pin, || {
         let mut world = World::new();
         offline(&mut world, "early", "a", 1);
         publish_all(&mut world, 2, "a", &padded(0..4, 100_000));
@@ -64,11 +64,11 @@ fn the_log_is_trimmed_up_to_the_slowest_session() {
         offline(&mut world, "late", "a", 1);
         publish_all(&mut world, 2, "a", &padded(4..8, 100_000));
         assert_eq!(catch_up(&mut world, "early"), numbers(4..8));
-        run_upkeep(&mut world);
+        run_maintenance(&mut world);
         let start = world.log_start(LOG, 0);
         world.restart();
         let is_complete = catch_up(&mut world, "late") == numbers(4..8);
-        run_upkeep(&mut world);
+        run_maintenance(&mut world);
         assert_eq!(world.log_start(LOG, 0), 8);
         is_complete && start == 4 && world.status().overtaken == 0
     });
@@ -86,7 +86,7 @@ fn a_waiting_command_does_not_hold_the_log_whatever_step_the_power_is_cut_at() {
         publish_all(&mut world, 2, "a", &padded(0..3, 10_000));
         catch_up(&mut world, "logger");
         world.machine().steps_left = steps;
-        run_upkeep(&mut world);
+        run_maintenance(&mut world);
         let is_cut = !world.machine().is_up();
         world.restart();
         assert!(is_cut || world.log_start(LOG, 0) == 5, "the log is trimmed past the commands");
@@ -144,7 +144,7 @@ fn a_session_that_was_ahead_of_the_log_skips_no_message_after_a_power_cut() {
 
 #[test]
 fn a_subscription_is_granted_when_all_gateways_log_its_messages() {
-    holds_only_with(Guard::Announced, || {
+    holds_only_with(Safeguard::Announced, || {
         let mut world = site();
         let device = connected_at(&mut world, 1, "device");
         world.request(device, &publish(false, 2, "a", 1, "opens the topic"));

@@ -1,7 +1,7 @@
 //! Tests the delivery of Kafka clients' records to MQTT subscribers.
 
 use super::listener::Listener;
-use super::subscribing::{messages, puback, subscribe, subscribed, told};
+use super::subscribing::{expected_message, messages, puback, subscribe, subscribed};
 use super::wire::{connect, packets};
 use super::world::{Device, World, record};
 use super::{CONNACK, connected};
@@ -53,7 +53,7 @@ fn a_record_of_a_kafka_client_reaches_subscribers_once() {
     world.write("commands", "pump", "on", &[("reason", "cold")]);
     // A rule may store publishes in the same Kafka topic. They are not delivered a second time.
     world.store("commands", "x", b"off", &[("mqtt.topic", "site/valve/set"), ("mqtt.qos", "1")]);
-    let wanted = [told(2, "site/pump/set", 1, "on")];
+    let wanted = [expected_message(2, "site/pump/set", 1, "on")];
     assert_eq!(messages(&world.run(listener)), wanted);
     let (_, body) = &packets(&world.run(v5))[0];
     let property = [&[38, 0, 6][..], b"reason", &[0, 4], b"cold"].concat();
@@ -61,7 +61,7 @@ fn a_record_of_a_kafka_client_reaches_subscribers_once() {
 }
 
 #[test]
-fn who_was_away_gets_what_was_written_also_over_a_restart() {
+fn an_offline_session_gets_its_records_even_after_a_restart() {
     for restart in [false, true] {
         let mut world = world(false);
         leave(&mut world);
@@ -70,7 +70,10 @@ fn who_was_away_gets_what_was_written_also_over_a_restart() {
         if restart {
             world.restart();
         }
-        let wanted = [told(2, "site/pump/set", 1, "on"), told(2, "site/pump/set", 2, "off")];
+        let wanted = [
+            expected_message(2, "site/pump/set", 1, "on"),
+            expected_message(2, "site/pump/set", 2, "off"),
+        ];
         let (listener, sent) = back(&mut world);
         assert_eq!(sent, wanted, "restart {restart}");
         world.send(listener, &[puback(1), puback(2)].concat());
@@ -80,28 +83,28 @@ fn who_was_away_gets_what_was_written_also_over_a_restart() {
 }
 
 #[test]
-fn a_topic_that_comes_into_being_is_read_from_its_begin() {
+fn a_new_topic_is_read_from_its_start() {
     let mut world = world(false);
     let listener = subscribed(&mut world, "connected", "site/#", 1);
     leave(&mut world);
     world.write("commands-2", "pump", "on", &[]);
     world.passes(FIND_SECONDS);
-    assert_eq!(messages(&world.run(listener)), [told(2, "site/pump/set", 1, "on")]);
+    assert_eq!(messages(&world.run(listener)), [expected_message(2, "site/pump/set", 1, "on")]);
     // The offline client gets it too, although the gateway restarts meanwhile.
     world.restart();
-    assert_eq!(back(&mut world).1, [told(2, "site/pump/set", 1, "on")]);
+    assert_eq!(back(&mut world).1, [expected_message(2, "site/pump/set", 1, "on")]);
 }
 
 #[test]
-fn a_topic_that_was_deleted_and_created_again_is_read_from_its_begin() {
+fn a_recreated_topic_is_read_from_its_start() {
     let mut world = world(false);
     let listener = subscribed(&mut world, "listener", "site/#", 1);
     world.write("commands", "pump", "on", &[]);
-    assert_eq!(messages(&world.run(listener)), [told(2, "site/pump/set", 1, "on")]);
+    assert_eq!(messages(&world.run(listener)), [expected_message(2, "site/pump/set", 1, "on")]);
     world.delete_topic("commands");
     world.write("commands", "pump", "off", &[]);
     world.passes(FIND_SECONDS);
-    assert_eq!(messages(&world.run(listener)), [told(2, "site/pump/set", 2, "off")]);
+    assert_eq!(messages(&world.run(listener)), [expected_message(2, "site/pump/set", 2, "off")]);
 }
 
 #[test]
@@ -114,17 +117,17 @@ fn a_downlink_that_is_new_in_the_configuration_sends_nothing_old() {
         world.restart();
     }
     world.write("commands", "pump", "a new one", &[]);
-    assert_eq!(back(&mut world).1, [told(2, "site/pump/set", 1, "a new one")]);
+    assert_eq!(back(&mut world).1, [expected_message(2, "site/pump/set", 1, "a new one")]);
 }
 
 #[test]
-fn a_record_without_a_valid_topic_is_counted_once_and_left_out() {
+fn a_record_without_a_valid_topic_is_counted_once_and_skipped() {
     let mut world = world(false);
     let listener = subscribed(&mut world, "listener", "#", 1);
     for (key, value) in [("", "nobody"), ("#", "everybody"), ("pump", "on")] {
         world.write("commands", key, value, &[]);
     }
-    assert_eq!(messages(&world.run(listener)), [told(2, "site/pump/set", 1, "on")]);
+    assert_eq!(messages(&world.run(listener)), [expected_message(2, "site/pump/set", 1, "on")]);
     assert_eq!(world.status().downlink_nameless, 2);
 }
 
@@ -137,7 +140,7 @@ fn the_newest_record_is_retained_as_a_publish_is() {
     world.passes(FIND_SECONDS);
     let listener = connected(&mut world, false, "listener");
     let out = world.send(listener, &subscribe(false, 9, "site/#", 1));
-    assert_eq!(messages(&out[5..]), [told(3, "site/pump/set", 1, "off")]);
+    assert_eq!(messages(&out[5..]), [expected_message(3, "site/pump/set", 1, "off")]);
     // A subscription that comes between a record and its copy waits for the copy.
     world.delays().produce_requests = true;
     world.write("commands", "pump", "on again", &[]);
@@ -184,5 +187,5 @@ fn only_committed_records_reach_subscribers() {
     }
     world.passes(2);
     assert_eq!(listener.drain(&mut world), ["committed"]);
-    assert_eq!(back(&mut world).1, [told(2, "site/pump/set", 1, "committed")]);
+    assert_eq!(back(&mut world).1, [expected_message(2, "site/pump/set", 1, "committed")]);
 }

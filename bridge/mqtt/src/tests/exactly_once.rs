@@ -12,7 +12,7 @@ const SESSIONS: &str = "__mqtt_sessions-1";
 
 /// A device's publishes in flight. This state survives reconnects, as the protocol requires.
 #[derive(Debug, Default)]
-struct Ledger {
+struct InFlight {
     next: u32,
     done: u32,
     /// The message and the awaited step for each packet identifier.
@@ -29,7 +29,7 @@ enum Waits {
 const MESSAGES: u32 = 6;
 const WINDOW: usize = 2;
 
-impl Ledger {
+impl InFlight {
     /// Connects, resends the open publishes, and continues until all are done or the power is cut.
     /// Packets are handled one at a time, so releases and publishes interleave.
     fn run(&mut self, world: &mut World, v5: bool) {
@@ -101,9 +101,9 @@ fn topic(message: u32) -> &'static str {
 }
 
 /// Runs the device until the power is cut after some steps. Returns whether it was.
-fn is_cut(world: &mut World, ledger: &mut Ledger, v5: bool, steps: usize) -> bool {
+fn is_cut(world: &mut World, in_flight: &mut InFlight, v5: bool, steps: usize) -> bool {
     world.machine().steps_left = steps;
-    ledger.run(world, v5);
+    in_flight.run(world, v5);
     let is_cut = !world.machine().is_up();
     // Tests both a kill and a power cut, which also loses unflushed writes.
     if steps.is_multiple_of(3) {
@@ -123,10 +123,11 @@ fn each_publish_is_stored_once_whatever_two_steps_the_power_is_cut_at() {
         // Each first cut with a different sixth of the second ones.
         for second in (1 + first % 6..).step_by(6) {
             let v5 = (first + second / 6) % 2 == 0;
-            let (mut world, mut ledger) = (World::new(), Ledger::default());
-            let are_cut = [first, second].map(|steps| is_cut(&mut world, &mut ledger, v5, steps));
-            ledger.run(&mut world, v5);
-            assert_eq!(ledger.done, MESSAGES, "cut at {first} and {second}: {ledger:?}");
+            let (mut world, mut in_flight) = (World::new(), InFlight::default());
+            let are_cut =
+                [first, second].map(|steps| is_cut(&mut world, &mut in_flight, v5, steps));
+            in_flight.run(&mut world, v5);
+            assert_eq!(in_flight.done, MESSAGES, "cut at {first} and {second}: {in_flight:?}");
             let mut payloads = world.payloads();
             payloads.sort();
             let wanted: Vec<String> = (0..MESSAGES).map(|m| m.to_string()).collect();
@@ -150,7 +151,7 @@ fn each_publish_is_stored_once_whatever_two_steps_the_power_is_cut_at() {
 fn each_publish_is_stored_once_when_partitions_were_added_before_a_power_cut() {
     for idle_seconds in [0, 11] {
         for steps in 1.. {
-            let (mut world, mut ledger) = (World::new(), Ledger::default());
+            let (mut world, mut in_flight) = (World::new(), InFlight::default());
             let (device, _) = reconnect(&mut world, true);
             world.request(device, &publish(false, 2, "a", 1, "before"));
             world.close(device);
@@ -159,8 +160,8 @@ fn each_publish_is_stored_once_when_partitions_were_added_before_a_power_cut() {
             assert_ne!(old, new, "the key has to move");
             world.add_partitions("sensors", counts[1]);
             world.skips(idle_seconds);
-            let was_cut = is_cut(&mut world, &mut ledger, true, steps);
-            ledger.run(&mut world, true);
+            let was_cut = is_cut(&mut world, &mut in_flight, true, steps);
+            in_flight.run(&mut world, true);
             let mut payloads = world.payloads();
             payloads.sort();
             let case = format!("idle for {idle_seconds} s, cut after {steps} steps");
@@ -174,7 +175,7 @@ fn each_publish_is_stored_once_when_partitions_were_added_before_a_power_cut() {
 }
 
 #[test]
-fn a_release_is_answered_only_when_it_is_durable() {
+fn a_pubrel_is_acknowledged_only_when_it_is_durable() {
     let mut world = World::new();
     let device = world.connection();
     world.send(device, &connect(false, "dev", false));
@@ -222,7 +223,7 @@ fn a_repeat_after_a_reconnect_is_recognised_and_a_clean_start_forgets() {
 }
 
 #[test]
-fn a_session_that_its_client_was_told_is_over_does_not_come_back() {
+fn a_session_ended_by_a_clean_start_does_not_come_back() {
     for (steps, again) in (1..6).flat_map(|steps| [(steps, false), (steps, true)]) {
         let mut world = World::new();
         let (device, _) = reconnect(&mut world, false);
@@ -246,7 +247,7 @@ fn a_session_that_its_client_was_told_is_over_does_not_come_back() {
 }
 
 #[test]
-fn a_session_expires_and_a_start_gives_it_its_time_again() {
+fn a_session_expires_and_a_restart_resets_its_timer() {
     let week = 7 * 24 * 3_600;
     let mut world = World::new();
     for (before, restarts, after, is_present) in
@@ -284,7 +285,7 @@ fn an_expired_session_is_not_resumed_before_the_next_tick() {
 }
 
 #[test]
-fn the_sessions_topic_is_written_anew_when_it_has_grown() {
+fn the_sessions_topic_is_rewritten_when_it_has_grown() {
     let mut world = World::new();
     let idle = world.connection();
     world.send(idle, &connect(false, "idle", false));

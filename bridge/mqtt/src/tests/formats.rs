@@ -3,7 +3,7 @@
 
 use super::backlog::publish_all;
 use super::listener::Listener;
-use super::subscribing::{message, messages, told};
+use super::subscribing::{expected_message, message, messages};
 use super::wire::{connect, packets};
 use super::world::{World, defaults};
 use crate::delivery::LOG;
@@ -108,7 +108,7 @@ fn a_session_of_format_6_is_read_with_its_pages_and_entries() {
     publish_all(&mut world, 2, "valve", &["open"]);
     let device = world.connection();
     let got = messages(&world.send(device, &connect(false, "d", false))[4..]);
-    assert_eq!(got[0], told(10, "plant/a/temp", 7, "sent"));
+    assert_eq!(got[0], expected_message(10, "plant/a/temp", 7, "sent"));
     let payloads: Vec<&str> = got.iter().map(|(.., payload)| payload.as_str()).collect();
     assert_eq!(payloads, ["sent", "parked", "waits", "open"]);
 }

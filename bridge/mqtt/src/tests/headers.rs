@@ -1,7 +1,7 @@
 //! Neither a user property nor a Kafka client's header passes for the gateway's own.
 
-use super::permissions::{SITE, enters, world};
-use super::subscribing::{messages, subscribe, subscribed, told};
+use super::permissions::{SITE, log_in, world};
+use super::subscribing::{expected_message, messages, subscribe, subscribed};
 use super::wire::{connect, packet, packets, publish, text};
 use super::world::World;
 use super::{PUBREC, connected};
@@ -52,11 +52,11 @@ fn a_user_property_with_a_reserved_name_is_only_passed_on() {
 #[test]
 fn a_record_names_the_user_that_logged_in_and_subscribers_do_not_learn_it() {
     let mut world = world(&SITE);
-    let listener = enters(&mut world, true, "listener", "bob");
+    let listener = log_in(&mut world, true, "listener", "bob");
     world.send(listener, &subscribe(true, 9, "free", 1));
     // The gateway accepts the unknown user "mallory" as an anonymous client.
     for user in ["ann", "", "mallory"] {
-        let device = enters(&mut world, false, &format!("of-{user}"), user);
+        let device = log_in(&mut world, false, &format!("of-{user}"), user);
         world.send(device, &publish(false, 2, "free", 1, "x"));
     }
     let will = [text("w"), text("free"), text("x"), text("bob"), text("bob")].concat();
@@ -120,7 +120,7 @@ fn a_publish_that_an_earlier_release_stored_keeps_its_qos_and_needs_a_valid_topi
     world.store("sensors", "k", b"x", &[("mqtt.topic", "a"), ("mqtt.qos", "1"), ("mqtt.qos", "0")]);
     let listener = connected(&mut world, false, "listener");
     let out = world.send(listener, &subscribe(false, 9, "$replay/0/#", 1));
-    assert_eq!(messages(&out[5..]), [told(2, "a", 1, "x")]);
+    assert_eq!(messages(&out[5..]), [expected_message(2, "a", 1, "x")]);
 }
 
 #[test]

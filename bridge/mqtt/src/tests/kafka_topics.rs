@@ -1,7 +1,7 @@
 //! Tests how ACLs for Kafka topics and hosts apply to MQTT clients.
 
 use super::downlinks::FIND_SECONDS;
-use super::permissions::{enters, gets};
+use super::permissions::{gets, log_in};
 use super::subscribing::{messages, subscribe};
 use super::users::Site;
 use super::wire::{packet, packets, publish, text};
@@ -17,7 +17,7 @@ fn world(acls: &[&str]) -> World {
     let downlink = vec![settings::Downlink { topic, to, retain: true, ..Default::default() }];
     let settings = settings::Mqtt { default_partitions: 1, rule, downlink, ..Default::default() };
     let mut world = World::with(settings);
-    world.knows(&Site { anonymous: false, users: &["ann", "bob"], acls });
+    world.set_permissions(&Site { anonymous: false, users: &["ann", "bob"], acls });
     world
 }
 
@@ -43,7 +43,7 @@ fn a_publish_does_not_reach_a_kafka_topic_that_is_denied() {
     let acls = ["deny bob write kafka:home-vault", "deny bob write kafka:sensors"];
     let mut world = world(&[&acls[..], &["allow ann read kafka:home-hall"]].concat());
     world.create_topic("home-top.floor", 1, &[]);
-    let bob = enters(&mut world, true, "b", "bob");
+    let bob = log_in(&mut world, true, "b", "bob");
     // The top floor's topic cannot be created, so its messages would be diverted to `sensors`.
     for (room, reason) in [("vault", &[0x87][..]), ("top_floor", &[0x87]), ("hall", &[])] {
         let out = world.request(bob, &publish(true, 3, &format!("home/{room}/x"), 1, room));
@@ -67,14 +67,14 @@ fn a_will_is_authorized_by_the_address_of_its_client() {
 fn a_subscriber_gets_nothing_from_a_kafka_topic_that_is_denied() {
     for filter in ["home/#", "$replay/0/home/#", "$share/g/home/#"] {
         let mut world = world(&["deny bob read kafka:home-vault"]);
-        let ann = enters(&mut world, false, "a", "ann");
+        let ann = log_in(&mut world, false, "a", "ann");
         let says = |world: &mut World, flags| {
             for room in ["vault", "hall"] {
                 world.send(ann, &publish(false, flags, &format!("home/{room}/x"), 1, room));
             }
         };
         says(&mut world, 3);
-        let bob = enters(&mut world, false, "b", "bob");
+        let bob = log_in(&mut world, false, "b", "bob");
         let mut got = subscribes(&mut world, bob, filter);
         says(&mut world, 0);
         says(&mut world, 2);
@@ -88,7 +88,7 @@ fn a_downlink_sends_nothing_from_a_kafka_topic_that_is_denied() {
     let mut world = world(&["deny bob read kafka:commands", "deny ann read kafka:sensors"]);
     world.write("commands", "pump", "retained", &[]);
     world.passes(FIND_SECONDS);
-    let devices = ["ann", "bob"].map(|user| enters(&mut world, false, user, user));
+    let devices = ["ann", "bob"].map(|user| log_in(&mut world, false, user, user));
     let retained = devices.map(|it| subscribes(&mut world, it, "cmd/#").len());
     world.write("commands", "pump", "live", &[]);
     let live = devices.map(|device| gets(&mut world, device).len());
@@ -99,7 +99,7 @@ fn a_downlink_sends_nothing_from_a_kafka_topic_that_is_denied() {
 fn the_state_of_a_bridge_needs_a_permission_too() {
     let mut world = world(&["allow ann write $SYS/broker/connection/#"]);
     for (user, reason) in [("ann", &[][..]), ("bob", &[0x87])] {
-        let device = enters(&mut world, true, user, user);
+        let device = log_in(&mut world, true, user, user);
         let state = publish(true, 3, "$SYS/broker/connection/b/state", 1, "1");
         let out = world.send(device, &state);
         assert_eq!(packets(&out), [(PUBACK, [&[0, 1][..], reason].concat())], "{user}");

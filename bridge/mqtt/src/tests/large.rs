@@ -2,7 +2,7 @@
 
 use super::wire::{packet, packets, publish, text};
 use super::world::{World, header};
-use super::{DISCONNECT, PUBACK, PUBREC, answers, connected};
+use super::{DISCONNECT, PUBACK, PUBREC, acks_in, connected};
 use crate::rules::settings;
 
 /// A PUBLISH of a picture.
@@ -11,7 +11,7 @@ fn picture(flags: u8, id: u8, bytes: usize) -> Vec<u8> {
 }
 
 #[test]
-fn a_packet_above_the_limit_is_left_out_and_the_device_goes_on() {
+fn an_oversized_payload_is_dropped_and_the_device_continues() {
     let settings = settings::Mqtt {
         packet_bytes_max: 1_000,
         default_partitions: 1,
@@ -24,7 +24,7 @@ fn a_packet_above_the_limit_is_left_out_and_the_device_goes_on() {
     for piece in bytes.concat().chunks(700) {
         out.extend(world.send(device, piece));
     }
-    assert_eq!(answers(&out), [(PUBACK, 1), (PUBREC, 2), (PUBACK, 3)]);
+    assert_eq!(acks_in(&out), [(PUBACK, 1), (PUBREC, 2), (PUBACK, 3)]);
     assert_eq!(world.payloads(), ["", "", "on"]);
     let log = world.records("sensors");
     assert_eq!(header(&log[0], "mqtt.left_out_bytes").as_deref(), Some("5000"));
@@ -39,7 +39,7 @@ fn a_packet_above_the_limit_is_left_out_and_the_device_goes_on() {
 }
 
 #[test]
-fn a_topic_is_asked_to_take_more_before_a_payload_is_left_out() {
+fn the_topic_limit_is_raised_before_a_payload_is_dropped() {
     for may_raise in [true, false] {
         let mut world = World::new();
         if !may_raise {
@@ -52,7 +52,7 @@ fn a_topic_is_asked_to_take_more_before_a_payload_is_left_out() {
             world.passes(3);
             out.extend(world.run(device));
         }
-        assert_eq!(answers(&out), [(PUBACK, 1), (PUBACK, 2)], "{may_raise}");
+        assert_eq!(acks_in(&out), [(PUBACK, 1), (PUBACK, 2)], "{may_raise}");
         let log = world.records("sensors");
         let value = log[1].value.as_ref().unwrap();
         assert_eq!(value.len(), if may_raise { 1_500_000 } else { 0 });
@@ -62,7 +62,7 @@ fn a_topic_is_asked_to_take_more_before_a_payload_is_left_out() {
 }
 
 #[test]
-fn pictures_of_many_devices_gather_one_after_the_other() {
+fn large_packets_of_many_devices_are_buffered_in_turn() {
     let settings = settings::Mqtt {
         packet_bytes_max: 8 << 20,
         default_partitions: 1,
@@ -80,8 +80,8 @@ fn pictures_of_many_devices_gather_one_after_the_other() {
     assert_eq!(waiting.count(), 2, "there is room for two");
     let small = connected(&mut world, false, "small");
     let out = world.send(small, &publish(false, 2, "a", 1, "x"));
-    assert_eq!(answers(&out), [(PUBACK, 1)]);
+    assert_eq!(acks_in(&out), [(PUBACK, 1)]);
     for device in devices {
-        assert_eq!(answers(&world.request(device, rest)), [(PUBACK, 1)]);
+        assert_eq!(acks_in(&world.request(device, rest)), [(PUBACK, 1)]);
     }
 }

@@ -1,9 +1,9 @@
 //! Tests that QoS 0 messages share their flushes without weakening what other clients rely on.
 
-use super::subscribing::{SUBACK, message, messages, subscribe, subscribed, told};
+use super::subscribing::{SUBACK, expected_message, message, messages, subscribe, subscribed};
 use super::wire::{connect, packets, publish};
 use super::world::{Device, World};
-use super::{PUBACK, PUBREC, answers, connected};
+use super::{PUBACK, PUBREC, acks_in, connected};
 
 const RETAIN: u8 = 1;
 
@@ -26,7 +26,10 @@ fn a_stream_of_readings_is_delivered_immediately_and_written_once_per_interval()
         for number in 0..200 {
             let payload = number.to_string();
             world.send_only(device, &publish(false, flags, "plant/a", 0, &payload));
-            assert_eq!(messages(&world.run(listener)), [told(0, "plant/a", 0, &payload)]);
+            assert_eq!(
+                messages(&world.run(listener)),
+                [expected_message(0, "plant/a", 0, &payload)]
+            );
             world.passes_ms(50);
         }
         world.passes(2);
@@ -49,7 +52,7 @@ fn a_new_subscriber_gets_the_newest_retained_message_without_waiting_for_the_int
     world.passes_ms(50);
     let received = packets(&world.run(listener));
     assert_eq!((received.len(), received[0].0), (2, SUBACK));
-    assert_eq!(message(&received[1]), told(RETAIN, "plant/a", 0, "new"));
+    assert_eq!(message(&received[1]), expected_message(RETAIN, "plant/a", 0, "new"));
 }
 
 #[test]
@@ -58,7 +61,7 @@ fn an_acknowledged_message_takes_the_earlier_ones_to_the_flash() {
     world.send(device, &publish(false, 0, "plant/a", 0, "lazy"));
     world.passes_ms(50);
     let out = world.request(device, &publish(false, 2, "plant/a", 2, "last"));
-    assert_eq!(answers(&out), [(PUBACK, 2)]);
+    assert_eq!(acks_in(&out), [(PUBACK, 2)]);
     world.restart();
     assert_eq!(world.payloads(), ["first", "lazy", "last"]);
 }
@@ -74,13 +77,13 @@ fn qos_2_is_stored_once_after_a_power_cut_has_lost_lazy_records() {
         world.request(pump, &connect(false, "pump", false));
         let payload = identifier.to_string();
         let exactly = |dup: u8| publish(false, 4 | dup, "plant/a", identifier, &payload);
-        assert_eq!(answers(&world.request(pump, &exactly(0))), [(PUBREC, identifier)]);
+        assert_eq!(acks_in(&world.request(pump, &exactly(0))), [(PUBREC, identifier)]);
         world.send(device, &publish(false, 0, "plant/a", 0, "lost"));
         world.passes_ms(50);
         world.restart();
         let pump = world.connection();
         world.request(pump, &connect(false, "pump", false));
-        assert_eq!(answers(&world.request(pump, &exactly(8))), [(PUBREC, identifier)]);
+        assert_eq!(acks_in(&world.request(pump, &exactly(8))), [(PUBREC, identifier)]);
         world.close(pump);
         wanted.push(payload);
         assert_eq!(world.payloads(), wanted);

@@ -16,7 +16,7 @@ fn arrives(world: &mut World, address: &str) -> Option<Device> {
 }
 
 /// The reason code that a client gets in the end, and the user that its records then name.
-fn answer(world: &mut World, v5: bool, bytes: &[u8]) -> (u8, Option<String>) {
+fn response(world: &mut World, v5: bool, bytes: &[u8]) -> (u8, Option<String>) {
     let device = arrives(world, OUTSIDE).unwrap();
     let (first, body) = &packets(&world.request(device, bytes))[0];
     assert_eq!(*first, CONNACK);
@@ -29,7 +29,7 @@ fn answer(world: &mut World, v5: bool, bytes: &[u8]) -> (u8, Option<String>) {
 }
 
 #[test]
-fn a_name_and_its_password_let_in() {
+fn a_user_name_with_its_password_is_accepted() {
     let (users, ann) = (&["ann"][..], Some("ann".to_string()));
     for (v5, wrong, nobody) in [(false, 4, 5), (true, 0x86, 0x87)] {
         for anonymous in [false, true] {
@@ -37,7 +37,7 @@ fn a_name_and_its_password_let_in() {
             let mut check = |user: Option<&str>, password: Option<&[u8]>, reason, stored_as| {
                 let expected = (reason, stored_as);
                 let bytes = login(v5, "c", true, user, password);
-                assert_eq!(answer(&mut world, v5, &bytes), expected, "{v5} {anonymous} {user:?}");
+                assert_eq!(response(&mut world, v5, &bytes), expected, "{v5} {anonymous} {user:?}");
             };
             check(Some("ann"), Some(b"ann"), 0, ann.clone());
             check(Some("ann"), Some(b"bob"), wrong, None);
@@ -54,14 +54,14 @@ fn a_name_and_its_password_let_in() {
 }
 
 #[test]
-fn a_client_of_3_1_may_leave_out_the_name_that_it_announces() {
+fn an_mqtt_3_1_client_may_omit_a_flagged_user_name() {
     let site = Site { anonymous: true, ..Site::default() };
     let connect = packet(0x10, &[&text("MQIsdp"), &[3, 0xc2, 0, 10], &text("c")]);
-    assert_eq!(answer(&mut world(&site), false, &connect), (0, None));
+    assert_eq!(response(&mut world(&site), false, &connect), (0, None));
 }
 
 #[test]
-fn after_wrong_passwords_of_an_address_each_answer_waits() {
+fn wrong_passwords_delay_further_responses_to_that_address() {
     let mut world = world(&Site { users: &["ann"], ..Site::default() });
     let mut tenths = Vec::new();
     let passwords = std::iter::repeat_n(b"x", 7).map(|wrong| (&wrong[..], 4));
@@ -118,7 +118,7 @@ fn the_password_of_a_client_that_has_given_up_is_not_checked() {
 }
 
 #[test]
-fn a_user_who_is_gone_is_disconnected() {
+fn a_deleted_user_is_disconnected() {
     let (site, connect_ann) = (
         Site { anonymous: true, users: &["ann", "bob"], ..Site::default() },
         login(true, "a", true, Some("ann"), Some(b"ann")),
@@ -128,7 +128,7 @@ fn a_user_who_is_gone_is_disconnected() {
     world.send(ann, &connect_ann);
     world.send(other, &connect(true, "other", true));
     let mut now = |site: &Site| {
-        world.knows(site);
+        world.set_permissions(site);
         world.passes(1);
         [ann, other].map(|device| packets(&world.run(device)))
     };

@@ -62,19 +62,19 @@ const DISCONNECT: u8 = 0xe0;
 fn connected(world: &mut World, v5: bool, client_id: &str) -> Device {
     let device = world.connection();
     let out = world.request(device, &connect(v5, client_id, true));
-    let answer = &packets(&out)[0];
-    assert_eq!((answer.0, &answer.1[..2]), (CONNACK, &[0, 0][..]));
+    let response = &packets(&out)[0];
+    assert_eq!((response.0, &response.1[..2]), (CONNACK, &[0, 0][..]));
     device
 }
 
 /// Returns the first byte and packet identifier of each packet in `out`.
-fn answers(out: &[u8]) -> Vec<(u8, u16)> {
-    let answer = |(first, body): (u8, Vec<u8>)| (first, u16::from_be_bytes([body[0], body[1]]));
-    packets(out).into_iter().map(answer).collect()
+fn acks_in(out: &[u8]) -> Vec<(u8, u16)> {
+    let response = |(first, body): (u8, Vec<u8>)| (first, u16::from_be_bytes([body[0], body[1]]));
+    packets(out).into_iter().map(response).collect()
 }
 
 #[test]
-fn publishes_are_answered_in_their_order_when_they_are_durable() {
+fn publishes_are_acknowledged_in_order_once_they_are_durable() {
     for v5 in [false, true] {
         let mut world = World::new();
         let device = connected(&mut world, v5, "d");
@@ -85,10 +85,10 @@ fn publishes_are_answered_in_their_order_when_they_are_durable() {
             publish(v5, 2, "c", 3, "four"),
         ];
         let out = world.send(device, &bytes.concat());
-        assert_eq!(answers(&out), [(PUBACK, 1), (PUBREC, 2), (PUBACK, 3)]);
+        assert_eq!(acks_in(&out), [(PUBACK, 1), (PUBREC, 2), (PUBACK, 3)]);
         assert_eq!(world.payloads(), ["one", "two", "three", "four"]);
         let out = world.send(device, &pubrel(2));
-        assert_eq!(answers(&out), [(PUBCOMP, 2)]);
+        assert_eq!(acks_in(&out), [(PUBCOMP, 2)]);
     }
 }
 
@@ -100,11 +100,11 @@ fn nothing_is_acknowledged_before_the_flush() {
     world.machine().holds_flushes = true;
     assert_eq!(world.send(device, &publish(false, 2, "a", 1, "one")), b"");
     world.machine().holds_flushes = false;
-    assert_eq!(answers(&world.run(device)), [(PUBACK, 1)]);
+    assert_eq!(acks_in(&world.run(device)), [(PUBACK, 1)]);
 }
 
 #[test]
-fn a_packet_in_pieces_is_a_packet() {
+fn a_fragmented_packet_is_reassembled() {
     let mut world = World::new();
     let device = world.connection();
     let bytes = [connect(false, "d", true), publish(false, 2, "a", 1, "one")].concat();
@@ -116,7 +116,7 @@ fn a_packet_in_pieces_is_a_packet() {
 }
 
 #[test]
-fn who_does_not_speak_mqtt_is_not_listened_to() {
+fn a_client_that_does_not_speak_mqtt_is_disconnected() {
     for bytes in [&b"G"[..], b"GET / HTTP/1.1", &[0x30], &[0xc0, 0], &[0x16, 3, 1]] {
         let mut world = World::new();
         let device = world.connection();
@@ -127,9 +127,9 @@ fn who_does_not_speak_mqtt_is_not_listened_to() {
 }
 
 #[test]
-fn each_version_that_bridges_speak_is_taken_and_others_are_refused_as_3_1_1_does() {
+fn bridge_versions_are_accepted_and_unknown_ones_get_a_3_1_1_rejection() {
     let v5 = &[0][..];
-    for (name, level, properties, answer) in [
+    for (name, level, properties, response) in [
         ("MQIsdp", 3, &[][..], &[0, 0][..]),
         ("MQIsdp", 0x83, &[], &[0, 0]),
         ("MQTT", 4, &[], &[0, 0]),
@@ -148,9 +148,9 @@ fn each_version_that_bridges_speak_is_taken_and_others_are_refused_as_3_1_1_does
         let head = [level, 2, 0, 10];
         let connect = packet(0x10, &[&text(name), &head, properties, &text("bridge")]);
         let out = packets(&world.send(device, &connect));
-        assert_eq!((out[0].0, &out[0].1[..2]), (CONNACK, answer), "{name} {level:#x}");
+        assert_eq!((out[0].0, &out[0].1[..2]), (CONNACK, response), "{name} {level:#x}");
         let ended = world.has_ended(device);
-        assert_eq!(ended, answer[1] != 0, "{name} {level:#x}");
+        assert_eq!(ended, response[1] != 0, "{name} {level:#x}");
     }
     let mut world = World::new();
     let mut old = world.connection();
@@ -162,7 +162,7 @@ fn each_version_that_bridges_speak_is_taken_and_others_are_refused_as_3_1_1_does
     }
     world.send(old, &publish(false, 4, "a", 1, "x"));
     let repeated = packet(0x6a, &[&[0, 1]]);
-    assert_eq!(answers(&world.send(old, &repeated)), [(PUBCOMP, 1)]);
+    assert_eq!(acks_in(&world.send(old, &repeated)), [(PUBCOMP, 1)]);
 }
 
 #[test]
@@ -172,11 +172,11 @@ fn a_second_connection_takes_the_session_over() {
     let second = connected(&mut world, true, "d");
     assert_eq!(packets(&world.run(first)), [(DISCONNECT, vec![0x8e])]);
     let out = world.send(second, &publish(true, 2, "a", 1, "one"));
-    assert_eq!(answers(&out), [(PUBACK, 1)]);
+    assert_eq!(acks_in(&out), [(PUBACK, 1)]);
 }
 
 #[test]
-fn an_alias_stands_for_its_topic() {
+fn a_topic_alias_resolves_to_its_topic() {
     let mut world = World::new();
     let device = connected(&mut world, true, "d");
     let alias =
@@ -196,8 +196,8 @@ fn an_alias_stands_for_its_topic() {
 fn a_client_without_a_name_gets_one() {
     let mut world = World::new();
     let device = world.connection();
-    let answer = &packets(&world.send(device, &connect(true, "", true)))[0];
-    let name = String::from_utf8_lossy(&answer.1).into_owned();
+    let response = &packets(&world.send(device, &connect(true, "", true)))[0];
+    let name = String::from_utf8_lossy(&response.1).into_owned();
     assert!(name.contains("weir-"), "{name}");
     let device = world.connection();
     let out = world.send(device, &connect(false, "", false));
@@ -205,7 +205,7 @@ fn a_client_without_a_name_gets_one() {
 }
 
 #[test]
-fn limits_are_told() {
+fn exceeding_a_limit_is_reported_to_the_client() {
     let settings = settings::Mqtt {
         connections_max: 1,
         receive_maximum: 2,
@@ -214,10 +214,10 @@ fn limits_are_told() {
     };
     let mut world = World::with(settings);
     let device = connected(&mut world, true, "one");
-    for (v5, refusal) in [(true, vec![0, 0x97, 0]), (false, vec![0, 3])] {
+    for (v5, rejection) in [(true, vec![0, 0x97, 0]), (false, vec![0, 3])] {
         let surplus = world.connection();
         let out = world.send(surplus, &connect(v5, "two", true));
-        assert_eq!(packets(&out), [(CONNACK, refusal)]);
+        assert_eq!(packets(&out), [(CONNACK, rejection)]);
         world.close(surplus);
     }
     world.delays().produce_requests = true;
@@ -247,18 +247,18 @@ fn publishes_wait_while_the_storage_is_full_whatever_the_version() {
         }
     }
     // A persistent session needs disk space, but a clean one does not.
-    for (v5, clean, answer) in
+    for (v5, clean, response) in
         [(false, false, vec![0, 3]), (true, false, vec![0, 0x97, 0]), (false, true, vec![0, 0])]
     {
         let device = world.connection();
         let out = world.send(device, &connect(v5, "new", clean));
-        assert_eq!(packets(&out)[0].1[..answer.len()], answer, "clean {clean}");
+        assert_eq!(packets(&out)[0].1[..response.len()], response, "clean {clean}");
         world.close(device);
     }
     world.machine().input(Input::DiskFull(false));
     world.passes(3);
     for (_, device) in devices {
-        assert_eq!(answers(&world.run(device)), [(PUBACK, 1), (PUBREC, 2), (PUBACK, 3)]);
+        assert_eq!(acks_in(&world.run(device)), [(PUBACK, 1), (PUBREC, 2), (PUBACK, 3)]);
     }
     let wanted = ["before", "true 1", "true 2", "true 3", "false 1", "false 2", "false 3"];
     assert_eq!(world.payloads(), wanted);
@@ -286,7 +286,7 @@ fn a_silent_client_is_ended_and_its_will_published() {
 }
 
 #[test]
-fn an_mqtt_5_client_is_told_what_it_can_rely_on() {
+fn an_mqtt_5_connack_announces_limits_and_features() {
     let mut world = World::new();
     let device = world.connection();
     let connack = packets(&world.send(device, &connect(true, "d", true))).remove(0).1;
@@ -297,11 +297,11 @@ fn an_mqtt_5_client_is_told_what_it_can_rely_on() {
     }
     // Subscription features and retained messages are available if their properties are absent.
     assert!([&[40, 0][..], &[41, 0], &[42, 0], &[37, 0]].iter().all(|property| !says(property)));
-    assert_eq!(answers(&world.send(device, &publish(true, 3, "a", 1, "x"))), [(PUBACK, 1)]);
+    assert_eq!(acks_in(&world.send(device, &publish(true, 3, "a", 1, "x"))), [(PUBACK, 1)]);
 }
 
 #[test]
-fn rules_that_invent_topics_come_to_an_end() {
+fn the_number_of_topics_that_rules_create_is_limited() {
     let rule = settings::Rule {
         filter: "{site}/#".into(),
         topic: "{site}".into(),

@@ -2,7 +2,7 @@
 
 use super::wire::publish;
 use super::world::World;
-use super::{PUBACK, answers, connected};
+use super::{PUBACK, acks_in, connected};
 use crate::rules::settings;
 
 fn world() -> World {
@@ -19,7 +19,7 @@ fn world() -> World {
 
 /// `living_room` collides with `living.room`, as in Kafka.
 #[test]
-fn a_topic_that_cannot_be_created_holds_up_nobody() {
+fn a_topic_that_cannot_be_created_blocks_no_client() {
     let mut world = world();
     let device = connected(&mut world, false, "d");
     world.create_topic("living.room", 1, &[]);
@@ -29,7 +29,7 @@ fn a_topic_that_cannot_be_created_holds_up_nobody() {
         publish(false, 2, "home/kitchen", 3, "3"),
     ];
     let out = world.request(device, &publishes.concat());
-    assert_eq!(answers(&out).len(), 3);
+    assert_eq!(acks_in(&out).len(), 3);
     assert_eq!(world.values("sensors"), ["1", "2"]);
     assert_eq!(world.values("kitchen"), ["3"]);
     assert_eq!(world.status().diverted_unusable, 2);
@@ -42,15 +42,15 @@ fn a_topic_that_cannot_be_created_holds_up_nobody() {
 }
 
 #[test]
-fn what_waits_for_a_topic_that_is_gone_for_good_goes_to_the_default_topic() {
+fn records_queued_for_a_permanently_deleted_topic_go_to_the_default_topic() {
     let mut world = world();
     let device = connected(&mut world, false, "d");
     let out = world.send(device, &publish(false, 2, "home/top_floor", 1, "1"));
-    assert_eq!(answers(&out), [(PUBACK, 1)]);
+    assert_eq!(acks_in(&out), [(PUBACK, 1)]);
     world.delete_topic("top_floor");
     world.create_topic("top.floor", 1, &[]);
     let out = world.request(device, &publish(false, 2, "home/top_floor", 2, "2"));
-    assert_eq!(answers(&out), [(PUBACK, 2)]);
+    assert_eq!(acks_in(&out), [(PUBACK, 2)]);
     assert_eq!(world.values("sensors"), ["2"]);
 }
 

@@ -69,7 +69,7 @@ fn a_live_subscriber_does_not_wait_for_the_flush_at_qos_0_and_1() {
 }
 
 #[test]
-fn what_happens_to_topics_and_rules_changes_nothing_for_a_session() {
+fn changes_to_topics_and_rules_do_not_affect_a_session() {
     type Change = fn(&mut World);
     let changes: [(&str, Change); 6] = [
         ("trim", |world| (0..3).for_each(|partition| world.trim("plant", partition, -1))),

@@ -1,6 +1,6 @@
 //! Tests topic permissions and session ownership.
 
-use super::subscribing::{SUBACK, messages, puback, subscribe, told};
+use super::subscribing::{SUBACK, expected_message, messages, puback, subscribe};
 use super::users::{Site, login};
 use super::wire::{packet, packets, publish, pubrel, text};
 use super::world::{Device, World};
@@ -14,7 +14,7 @@ pub(super) const SITE: Site = Site {
 
 pub(super) fn world(site: &Site) -> World {
     let mut world = World::new();
-    world.knows(site);
+    world.set_permissions(site);
     world
 }
 
@@ -29,17 +29,17 @@ fn tries(world: &mut World, v5: bool, client_id: &str, user: &str) -> (Device, V
 }
 
 /// Connects a user's device with a persistent session.
-pub(super) fn enters(world: &mut World, v5: bool, client_id: &str, user: &str) -> Device {
-    let (device, answer) = tries(world, v5, client_id, user);
-    assert_eq!(answer[1], 0, "{client_id} {user}");
+pub(super) fn log_in(world: &mut World, v5: bool, client_id: &str, user: &str) -> Device {
+    let (device, response) = tries(world, v5, client_id, user);
+    assert_eq!(response[1], 0, "{client_id} {user}");
     device
 }
 
 #[test]
-fn a_publish_without_the_right_is_answered_and_dropped() {
+fn a_denied_publish_is_acknowledged_and_dropped() {
     let mut world = world(&SITE);
     for (v5, reason) in [(false, &[][..]), (true, &[0x87])] {
-        let bob = enters(&mut world, v5, "b", "bob");
+        let bob = log_in(&mut world, v5, "b", "bob");
         let bytes = [
             publish(v5, 0, "plant/a", 0, "no"),
             publish(v5, 2, "plant/a", 1, "no"),
@@ -47,9 +47,9 @@ fn a_publish_without_the_right_is_answered_and_dropped() {
             publish(v5, 2, "plant/open", 3, "yes"),
         ];
         let out = packets(&world.send(bob, &bytes.concat()));
-        let answer = |identifier: u8, reason: &[u8]| [&[0, identifier][..], reason].concat();
+        let response = |identifier: u8, reason: &[u8]| [&[0, identifier][..], reason].concat();
         let expected =
-            [(PUBACK, answer(1, reason)), (PUBREC, answer(2, reason)), (PUBACK, vec![0, 3])];
+            [(PUBACK, response(1, reason)), (PUBREC, response(2, reason)), (PUBACK, vec![0, 3])];
         assert_eq!(out, expected);
         if !v5 {
             assert_eq!(packets(&world.send(bob, &pubrel(2))), [(PUBCOMP, vec![0, 2])]);
@@ -62,10 +62,10 @@ fn a_publish_without_the_right_is_answered_and_dropped() {
 }
 
 #[test]
-fn a_will_needs_the_right_when_it_is_published() {
+fn a_will_is_authorized_when_it_is_published() {
     let mut world = world(&SITE);
     let mut will = |topic: &str, user: &str, site: &Site| {
-        world.knows(&SITE);
+        world.set_permissions(&SITE);
         let head = [4, 0b1100_0110, 0, 10];
         let (id, topic, payload) = (text("w"), text(topic), text(topic));
         let (user, password) = (text(user), text(user));
@@ -73,7 +73,7 @@ fn a_will_needs_the_right_when_it_is_published() {
         let device = world.connection();
         let out = world.send(device, &packet(0x10, &all));
         assert_eq!(packets(&out), [(CONNACK, vec![0, 0])]);
-        world.knows(site);
+        world.set_permissions(site);
         world.close(device);
         world.passes(1);
         world.payloads()
@@ -87,11 +87,11 @@ fn a_will_needs_the_right_when_it_is_published() {
 
 /// CVE-2026-49186: a subscription to `#` bypassed the ACLs.
 #[test]
-fn a_subscription_needs_something_that_it_may_bring() {
+fn a_subscription_must_match_a_readable_topic() {
     for (v5, refused) in [(false, 0x80), (true, 0x87)] {
         let mut world = world(&SITE);
-        let bob = enters(&mut world, v5, "b", "bob");
-        for (filter, answer) in [
+        let bob = log_in(&mut world, v5, "b", "bob");
+        for (filter, response) in [
             ("plant/open", 1),
             ("plant/+", 1),
             ("#", 1),
@@ -101,10 +101,10 @@ fn a_subscription_needs_something_that_it_may_bring() {
         ] {
             let out = packets(&world.send(bob, &subscribe(v5, 9, filter, 1)));
             let suback = out.iter().find(|(first, _)| *first == SUBACK).unwrap();
-            assert_eq!(suback.1.last(), Some(&answer), "{filter}");
+            assert_eq!(suback.1.last(), Some(&response), "{filter}");
         }
         let file = Site { acls: &["deny bob all plant/#"], ..SITE };
-        world.knows(&file);
+        world.set_permissions(&file);
         for filter in ["plant/a", "plant/#", "$share/g/plant/a", "$replay/1h/plant/a"] {
             let out = packets(&world.send(bob, &subscribe(v5, 9, filter, 1)));
             assert_eq!(out[0].1.last(), Some(&refused), "{filter}");
@@ -130,10 +130,10 @@ pub(super) fn gets(world: &mut World, device: Device) -> Vec<(u8, String, u16, S
 
 /// NATS advisory 2026-26: retained messages bypassed the ACLs.
 #[test]
-fn each_message_is_judged_by_its_own_topic_and_by_the_rights_of_now() {
+fn each_message_is_authorized_by_its_topic_and_the_current_permissions() {
     let mut world = world(&SITE);
-    let ann = enters(&mut world, false, "a", "ann");
-    let bob = enters(&mut world, false, "b", "bob");
+    let ann = log_in(&mut world, false, "a", "ann");
+    let bob = log_in(&mut world, false, "b", "bob");
     world.send(ann, &publish(false, 3, "plant/a", 1, "retained"));
     world.send(ann, &publish(false, 3, "plant/open", 2, "open"));
     world.send(bob, &subscribe(false, 9, "plant/#", 1)[..]);
@@ -151,11 +151,11 @@ fn each_message_is_judged_by_its_own_topic_and_by_the_rights_of_now() {
     // A message that was queued while the client was offline and still had permission.
     world.close(bob);
     world.send(ann, &publish(false, 2, "plant/open", 4, "queued"));
-    world.knows(&Site { acls: &["allow ann all plant/#"], ..SITE });
-    let bob = enters(&mut world, false, "b", "bob");
+    world.set_permissions(&Site { acls: &["allow ann all plant/#"], ..SITE });
+    let bob = log_in(&mut world, false, "b", "bob");
     assert_eq!(gets(&mut world, bob), []);
     // Once the permission is restored, it receives messages again.
-    world.knows(&SITE);
+    world.set_permissions(&SITE);
     world.send(ann, &publish(false, 2, "plant/open", 5, "again"));
     let got = gets(&mut world, bob);
     assert_eq!(got.len(), 1, "{got:?}");
@@ -167,13 +167,13 @@ fn each_message_is_judged_by_its_own_topic_and_by_the_rights_of_now() {
 #[test]
 fn a_shared_message_goes_to_a_member_that_may_have_it() {
     let mut world = world(&SITE);
-    let ann = enters(&mut world, false, "a", "ann");
-    let bob = enters(&mut world, false, "b", "bob");
+    let ann = log_in(&mut world, false, "a", "ann");
+    let bob = log_in(&mut world, false, "b", "bob");
     for device in [ann, bob] {
         let out = world.send(device, &subscribe(false, 9, "$share/g/plant/#", 1));
         assert_eq!(packets(&out)[0], (SUBACK, vec![0, 9, 1]));
     }
-    let device = enters(&mut world, false, "d", "ann");
+    let device = log_in(&mut world, false, "d", "ann");
     for number in 1..=6 {
         let topic = if number % 2 == 0 { "plant/open" } else { "plant/a" };
         world.send(device, &publish(false, 2, topic, number, &number.to_string()));
@@ -189,7 +189,7 @@ fn a_session_is_its_users() {
     for v5 in [false, true] {
         let mut world = world(&SITE);
         let other = if v5 { 0x85 } else { 2 };
-        let ann = enters(&mut world, v5, "c", "ann");
+        let ann = log_in(&mut world, v5, "c", "ann");
         for user in ["bob", ""] {
             assert_eq!(tries(&mut world, v5, "c", user).1, [0, other], "{user} takes it over");
         }
@@ -200,34 +200,40 @@ fn a_session_is_its_users() {
         for user in ["bob", ""] {
             assert_eq!(tries(&mut world, v5, "c", user).1, [0, other], "{user} resumes it");
         }
-        let (ann, answer) = tries(&mut world, v5, "c", "ann");
-        assert_eq!(answer, [1, 0]);
+        let (ann, response) = tries(&mut world, v5, "c", "ann");
+        assert_eq!(response, [1, 0]);
         world.close(ann);
         // The session of a deleted user goes to the first client that connects.
-        world.knows(&Site { users: &["bob"], ..SITE });
-        let (bob, answer) = tries(&mut world, v5, "c", "bob");
-        assert_eq!(answer, [1, 0]);
+        world.set_permissions(&Site { users: &["bob"], ..SITE });
+        let (bob, response) = tries(&mut world, v5, "c", "bob");
+        assert_eq!(response, [1, 0]);
         world.close(bob);
         assert_eq!(tries(&mut world, v5, "c", "").1, [0, other]);
         // So does an anonymous session.
-        let nobody = enters(&mut world, v5, "d", "");
+        let nobody = log_in(&mut world, v5, "d", "");
         assert_eq!(tries(&mut world, v5, "d", "bob").1, [1, 0]);
         assert!(world.has_ended(nobody));
     }
 }
 
 #[test]
-fn what_is_sent_again_is_judged_again() {
+fn a_resent_message_is_authorized_again() {
     let mut world = world(&SITE);
-    let ann = enters(&mut world, false, "a", "ann");
-    let bob = enters(&mut world, false, "b", "bob");
+    let ann = log_in(&mut world, false, "a", "ann");
+    let bob = log_in(&mut world, false, "b", "bob");
     world.send(bob, &subscribe(false, 9, "plant/open", 2));
     world.send(ann, &publish(false, 4, "plant/open", 1, "secret"));
     world.send(ann, &publish(false, 2, "plant/open", 2, "secret"));
     let got = messages(&world.run(bob));
-    assert_eq!(got, [told(4, "plant/open", 1, "secret"), told(2, "plant/open", 2, "secret")]);
+    assert_eq!(
+        got,
+        [
+            expected_message(4, "plant/open", 1, "secret"),
+            expected_message(2, "plant/open", 2, "secret")
+        ]
+    );
     world.close(bob);
-    world.knows(&Site { acls: &["deny bob all plant/#"], ..SITE });
+    world.set_permissions(&Site { acls: &["deny bob all plant/#"], ..SITE });
     let bob = world.connection();
     let out = world.send(bob, &login(false, "b", false, Some("bob"), Some(b"bob")));
     // It has the first one already, and waits for the PUBREL.

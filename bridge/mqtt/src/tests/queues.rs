@@ -58,7 +58,7 @@ fn a_message_that_has_waited_too_long_is_dropped_and_counted() {
 }
 
 #[test]
-fn a_client_is_told_how_much_the_log_has_lost() {
+fn a_client_is_notified_of_messages_that_the_log_has_lost() {
     let mut world = World::new();
     offline(&mut world, "slow", "a", 1);
     publish_all(&mut world, 2, "a", &numbers(0..6));
@@ -84,7 +84,7 @@ fn a_client_is_told_how_much_the_log_has_lost() {
 }
 
 #[test]
-fn a_session_whose_backlog_is_gone_makes_the_gateway_fetch_no_more() {
+fn a_deleted_backlog_causes_no_further_fetches() {
     let mut world = World::new();
     offline(&mut world, "late", "a", 1);
     publish_all(&mut world, 2, "a", &padded(0..3, 100_000));
@@ -130,7 +130,7 @@ fn qos_0_messages_for_a_subscriber_that_does_not_read_are_dropped_and_counted() 
 }
 
 #[test]
-fn a_session_with_a_waiting_message_makes_no_room_for_a_new_one() {
+fn a_session_with_a_waiting_message_is_not_evicted() {
     for restart in [false, true] {
         let mut world = World::with(settings::Mqtt { sessions_max: 1, ..defaults() });
         offline(&mut world, "valve", "a", 1);

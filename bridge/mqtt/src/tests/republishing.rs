@@ -1,6 +1,6 @@
 //! Tests sources that forward local messages to their broker.
 
-use super::sources::{let_in, settings};
+use super::sources::{accept_source, settings};
 use super::subscribing::{message, puback};
 use super::wire::{packet, packets, publish};
 use super::world::{Device, World};
@@ -13,14 +13,14 @@ fn got(world: &mut World, broker: Device) -> Vec<(u8, String, u16, String)> {
 }
 
 #[test]
-fn a_broker_gets_what_is_published_here_and_nothing_of_its_own() {
+fn a_broker_receives_local_messages_but_not_its_own() {
     let mut settings = settings("3.1.1", &["#"]);
     settings.source[0].publish = vec!["#".into()];
     settings.source[0].prefix = "there/".into();
     settings.source[0].remote_prefix = "here/".into();
     let mut world = World::with(settings);
-    let (broker, said) = let_in(&mut world, false, false);
-    world.send(broker, &packet(0x90, &[&said[0].1[..2], &[1]]));
+    let (broker, sent) = accept_source(&mut world, false, false);
+    world.send(broker, &packet(0x90, &[&sent[0].1[..2], &[1]]));
     assert_eq!(got(&mut world, broker), []);
     assert_eq!(got(&mut world, broker), []);
     let device = connected(&mut world, false, "device");
@@ -37,7 +37,7 @@ fn a_broker_gets_what_is_published_here_and_nothing_of_its_own() {
     world.close(broker);
     world.send(device, &publish(false, 2, "a", 2, "later"));
     world.restart();
-    let (broker, out) = let_in(&mut world, false, true);
+    let (broker, out) = accept_source(&mut world, false, true);
     let mut out: Vec<_> = out.iter().map(message).collect();
     out.extend(got(&mut world, broker));
     assert_eq!(out, [(2, "here/a".into(), 1, "later".into())]);

@@ -7,21 +7,21 @@ use super::site::numbers;
 use super::subscribing::subscribe;
 use super::wire::{Packet, decode, packet, publish};
 use super::world::World;
-use crate::delivery::Guard;
+use crate::delivery::Safeguard;
 
 /// Runs a scenario, which returns whether its guarantee held, with and without a safeguard.
 #[track_caller]
-pub(super) fn holds_only_with(guard: Guard, scenario: impl Fn() -> bool) {
+pub(super) fn holds_only_with(safeguard: Safeguard, scenario: impl Fn() -> bool) {
     assert!(scenario(), "it fails with all guards");
-    Guard::remove(Some(guard));
+    Safeguard::remove(Some(safeguard));
     let holds = scenario();
-    Guard::remove(None);
-    assert!(!holds, "{guard:?} is not missed");
+    Safeguard::remove(None);
+    assert!(!holds, "{safeguard:?} is not missed");
 }
 
 #[test]
 fn a_subscription_gets_no_older_message_that_was_logged_for_another_session() {
-    holds_only_with(Guard::Since, || {
+    holds_only_with(Safeguard::Since, || {
         let mut world = World::new();
         offline(&mut world, "other", "b", 1);
         let (device, _) = slow(&mut world, "slow", 1);
@@ -36,7 +36,7 @@ fn a_subscription_gets_no_older_message_that_was_logged_for_another_session() {
 
 #[test]
 fn retained_messages_that_were_not_sent_before_a_restart_come_after_it() {
-    holds_only_with(Guard::Owed, || {
+    holds_only_with(Safeguard::RetainedPending, || {
         let mut world = World::new();
         let topics = ["a/1", "a/2", "a/3"];
         topics.iter().for_each(|topic| publish_all(&mut world, 3, topic, &[topic]));
@@ -49,8 +49,8 @@ fn retained_messages_that_were_not_sent_before_a_restart_come_after_it() {
 }
 
 #[test]
-fn a_retained_message_that_finds_no_room_comes_later() {
-    holds_only_with(Guard::Room, || {
+fn a_retained_message_that_does_not_fit_is_sent_later() {
+    holds_only_with(Safeguard::RetainedRetry, || {
         let mut world = World::new();
         let device = connected(&mut world, false, "device");
         // A small one and a large one, which share a batch and so are read together.
@@ -73,7 +73,7 @@ fn a_retained_message_that_finds_no_room_comes_later() {
 
 #[test]
 fn a_retained_message_replaces_the_previous_one() {
-    holds_only_with(Guard::Newest, || {
+    holds_only_with(Safeguard::Newest, || {
         let mut world = World::new();
         publish_all(&mut world, 3, "a", &["old", "new"]);
         Listener::subscribed(&mut world, 0, "listener", "a").drain(&mut world) == ["new"]
@@ -82,7 +82,7 @@ fn a_retained_message_replaces_the_previous_one() {
 
 #[test]
 fn a_subscription_waits_until_the_retained_messages_are_read() {
-    holds_only_with(Guard::CopiesRead, || {
+    holds_only_with(Safeguard::CopiesRead, || {
         let mut world = World::new();
         world.delays().fetch_responses = true;
         publish_all(&mut world, 3, "a", &["retained"]);
@@ -94,7 +94,7 @@ fn a_subscription_waits_until_the_retained_messages_are_read() {
 
 #[test]
 fn a_message_that_was_released_does_not_come_again() {
-    holds_only_with(Guard::Release, || {
+    holds_only_with(Safeguard::Release, || {
         let mut world = World::new();
         let (device, _) = slow(&mut world, "listener", 9);
         world.send(device, &subscribe(true, 9, "a", 2));

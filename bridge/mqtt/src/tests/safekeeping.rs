@@ -7,7 +7,7 @@ use super::site::numbers;
 use super::subscribing::subscribe;
 use super::wire::{connect, publish, pubrel};
 use super::world::World;
-use crate::delivery::{Guard, LOG};
+use crate::delivery::{LOG, Safeguard};
 use crate::rules::settings;
 
 /// Pictures in a burst, and their size. Each is about what a full log of 16 MiB keeps.
@@ -35,7 +35,9 @@ fn lose_the_log(world: &mut World, (count, bytes): (usize, usize)) {
 
 /// Runs a scenario with each burst, and checks that it fails without safekeeping.
 fn with_each_burst(scenario: impl Fn((usize, usize)) -> bool) {
-    BURSTS.into_iter().for_each(|burst| holds_only_with(Guard::Safekeeping, || scenario(burst)));
+    BURSTS
+        .into_iter()
+        .for_each(|burst| holds_only_with(Safeguard::Safekeeping, || scenario(burst)));
 }
 
 #[test]

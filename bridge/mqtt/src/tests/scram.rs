@@ -77,7 +77,7 @@ fn proves(
 }
 
 #[test]
-fn a_client_logs_in_without_telling_its_password() {
+fn a_client_logs_in_without_sending_its_password() {
     for mechanism in Mechanism::ALL {
         let mut world = world();
         let device = world.connection_from(0, "10.0.0.9".parse().unwrap()).unwrap();
@@ -96,7 +96,7 @@ fn a_client_logs_in_without_telling_its_password() {
 }
 
 #[test]
-fn a_wrong_proof_and_an_unknown_user_are_refused_alike() {
+fn a_wrong_proof_and_an_unknown_user_are_rejected_alike() {
     for user in ["ann", "nobody"] {
         let mut world = world();
         let device = world.connection();
@@ -112,7 +112,7 @@ fn a_wrong_proof_and_an_unknown_user_are_refused_alike() {
 fn a_login_by_auth_packets_has_its_order() {
     let first = Login::begin(Mechanism::Sha256, "ann", "nonce").1;
     let begun = connect("SCRAM-SHA-256", &first);
-    let check = |sent: &[Vec<u8>], answer: (u8, u8)| {
+    let check = |sent: &[Vec<u8>], response: (u8, u8)| {
         let mut world = world();
         let device = world.connection();
         world.send_only(device, &sent.concat());
@@ -120,7 +120,7 @@ fn a_login_by_auth_packets_has_its_order() {
         let out = packets(&world.take(device));
         let (kind, body) = out.last().unwrap();
         let reason = if *kind == CONNACK { body[1] } else { body[0] };
-        assert_eq!((*kind, reason), answer, "{sent:x?}");
+        assert_eq!((*kind, reason), response, "{sent:x?}");
         assert!(world.has_ended(device));
     };
     check(&[connect("GS2-KRB5", b"")], (CONNACK, 0x8c));

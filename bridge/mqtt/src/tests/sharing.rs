@@ -1,7 +1,7 @@
 //! Tests the guarantees of shared subscriptions and their consumer groups.
 
 use super::connected;
-use super::subscribing::{SUBACK, messages, puback, subscribe, subscribed, told};
+use super::subscribing::{SUBACK, expected_message, messages, puback, subscribe, subscribed};
 use super::wire::{packet, packets, publish, text};
 use super::world::{Device, World};
 
@@ -32,8 +32,14 @@ fn each_message_goes_to_one_member_in_turn() {
     let two = subscribed(&mut world, "two", NAME, 0);
     let all = subscribed(&mut world, "all", "#", 0);
     publish_all(&mut world, &["1", "2", "3", "4"]);
-    assert_eq!(messages(&world.run(one)), [told(2, "job/a", 1, "1"), told(2, "job/a", 2, "3"),]);
-    assert_eq!(messages(&world.run(two)), [told(0, "job/a", 0, "2"), told(0, "job/a", 0, "4"),]);
+    assert_eq!(
+        messages(&world.run(one)),
+        [expected_message(2, "job/a", 1, "1"), expected_message(2, "job/a", 2, "3"),]
+    );
+    assert_eq!(
+        messages(&world.run(two)),
+        [expected_message(0, "job/a", 0, "2"), expected_message(0, "job/a", 0, "4"),]
+    );
     assert_eq!(payloads(&mut world, all).len(), 4, "an ordinary subscriber gets all");
     let unsubscribe = packet(0xa2, &[&[0, 7], &text(NAME)]);
     assert_eq!(packets(&world.send(one, &unsubscribe)), [(0xb0, vec![0, 7])]);
@@ -42,7 +48,7 @@ fn each_message_goes_to_one_member_in_turn() {
 }
 
 #[test]
-fn what_a_member_does_not_acknowledge_goes_to_another_when_it_is_gone() {
+fn unacknowledged_messages_go_to_another_member_after_a_disconnect() {
     let mut world = World::new();
     let one = subscribed(&mut world, "one", NAME, 1);
     let two = subscribed(&mut world, "two", NAME, 1);
@@ -51,12 +57,13 @@ fn what_a_member_does_not_acknowledge_goes_to_another_when_it_is_gone() {
     world.send(one, &puback(1));
     world.close(one);
     let got = messages(&world.run(two));
-    let wanted = [(1, "2"), (2, "4"), (3, "3")].map(|(id, payload)| told(2, "job/a", id, payload));
+    let wanted = [(1, "2"), (2, "4"), (3, "3")]
+        .map(|(id, payload)| expected_message(2, "job/a", id, payload));
     assert_eq!(got, wanted);
 }
 
 #[test]
-fn a_member_without_room_is_passed_over() {
+fn a_member_with_a_full_window_is_skipped() {
     let mut world = World::new();
     // Receive Maximum 1.
     let head = [&text("MQTT")[..], &[5, 2, 0, 0, 3, 33, 0, 1], &text("slow")].concat();
@@ -73,7 +80,7 @@ fn a_member_without_room_is_passed_over() {
 }
 
 #[test]
-fn a_group_keeps_its_place_while_nobody_is_connected_and_over_a_restart() {
+fn a_group_keeps_its_offset_without_members_and_across_a_restart() {
     let mut world = World::new();
     publish_all(&mut world, &["before there was a group"]);
     let member = subscribed(&mut world, "member", NAME, 1);
@@ -91,7 +98,7 @@ fn a_group_keeps_its_place_while_nobody_is_connected_and_over_a_restart() {
 }
 
 #[test]
-fn of_a_member_that_never_acknowledges_others_get_its_messages_and_no_more() {
+fn only_the_messages_of_a_member_that_never_acknowledges_are_redelivered() {
     for restart in [false, true] {
         let mut world = World::new();
         let silent = subscribed(&mut world, "silent", NAME, 1);

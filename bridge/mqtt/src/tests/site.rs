@@ -4,7 +4,7 @@ use super::listener::Listener;
 use super::seeds::for_each_seed;
 use super::wire::{Connect, Will, connect, packet, packets, publish, text};
 use super::world::{Device, World, defaults};
-use super::{CONNACK, PUBACK, answers};
+use super::{CONNACK, PUBACK, acks_in};
 use crate::rules::settings;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -34,7 +34,7 @@ pub(super) fn publish_at(world: &mut World, gateway: usize, topic: &str, payload
     let device = connected_at(world, gateway, "");
     for payload in payloads {
         let out = world.request(device, &publish(false, 2, topic, 1, payload));
-        assert_eq!(answers(&out), [(PUBACK, 1)]);
+        assert_eq!(acks_in(&out), [(PUBACK, 1)]);
     }
     world.close(device);
 }
@@ -190,7 +190,7 @@ fn the_messages_of_a_connection_arrive_in_order_at_every_gateway() {
 }
 
 #[test]
-fn a_gateway_that_restarts_while_its_session_is_claimed_gives_it_away() {
+fn a_gateway_that_restarts_while_its_session_is_claimed_hands_it_over() {
     for (gateway, pause_ms) in (0..GATEWAYS).flat_map(|at| [(at, 200), (at, 1_200), (at, 2_000)]) {
         let (mut world, mut listener) = (site(), Listener::new("listener"));
         listener.connect(&mut world, gateway, false);

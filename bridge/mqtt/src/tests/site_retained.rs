@@ -34,7 +34,7 @@ impl Scene {
         Scene { rng: Rng::new(seed), world, publishers, listeners: Vec::new(), messages_count: 0 }
     }
 
-    fn moment(&mut self) {
+    fn random_step(&mut self) {
         let gateway = self.rng.below(GATEWAYS as u64) as usize;
         match self.rng.below(48) {
             0..16 => self.publish(gateway),
@@ -53,7 +53,7 @@ impl Scene {
                 self.world.write("commands", &key, &payload, &[]);
             }
             38 => self.fail(gateway),
-            _ => self.go_on(),
+            _ => self.advance(),
         }
     }
 
@@ -121,7 +121,7 @@ impl Scene {
     }
 
     /// All clients read and acknowledge the packets that have arrived.
-    fn go_on(&mut self) {
+    fn advance(&mut self) {
         self.world.passes_ms(200);
         for (device, _) in &self.publishers {
             for (first, body) in packets(&self.world.take(*device)) {
@@ -141,7 +141,7 @@ impl Scene {
         self.world.cluster.machines.iter_mut().for_each(|it| it.delays = Delays::default());
         self.world.passes(FAILOVER_SECONDS);
         (0..GATEWAYS).for_each(|gateway| self.listen(gateway));
-        (0..5).for_each(|_| self.go_on());
+        (0..5).for_each(|_| self.advance());
         let mut last = BTreeMap::new();
         for (topic, prefix) in [("commands", "s/"), ("sensors", "")] {
             for record in self.world.records(topic) {
@@ -167,7 +167,7 @@ impl Scene {
 
 fn run(seed: u64) -> Result<(), String> {
     let mut scene = Scene::new(seed);
-    (0..60).for_each(|_| scene.moment());
+    (0..60).for_each(|_| scene.random_step());
     scene.check()
 }
 

@@ -78,7 +78,7 @@ impl Scene {
 }
 
 #[test]
-fn a_member_that_never_acknowledges_holds_up_nobody() {
+fn a_member_that_never_acknowledges_does_not_block_the_group() {
     let mut scene = Scene::new(&[0, 1]);
     scene.publish_everywhere(100);
     scene.finish(1);
@@ -136,7 +136,7 @@ fn a_gateway_that_keeps_its_share_sends_nothing_twice_when_the_group_is_divided(
 }
 
 /// Members come, go and stall while gateways are killed.
-fn live(seed: u64) -> Result<(), String> {
+fn run_seed(seed: u64) -> Result<(), String> {
     let mut rng = Rng::new(seed);
     let mut scene = Scene::new(&[rng.below(3) as usize]);
     for _ in 0..40 {
@@ -168,5 +168,5 @@ fn live(seed: u64) -> Result<(), String> {
 
 #[test]
 fn no_message_of_a_shared_subscription_is_lost_with_a_member_or_a_gateway() {
-    for_each_seed(6, live);
+    for_each_seed(6, run_seed);
 }

@@ -21,7 +21,7 @@ pub(super) fn settings(version: &str, filters: &[&str]) -> settings::Mqtt {
 }
 
 /// Accepts the source's connection as its broker. Returns the packets that it sends next.
-pub(super) fn let_in(
+pub(super) fn accept_source(
     world: &mut World,
     v5: bool,
     session_present: bool,
@@ -33,28 +33,28 @@ pub(super) fn let_in(
     assert!(client_id.contains("weir-") && client_id.ends_with("-z"), "{client_id}");
     let connack = [u8::from(session_present), 0];
     let properties: &[u8] = if v5 { &[0] } else { &[] };
-    let said = world.send(broker, &packet(0x20, &[&connack, properties]));
-    (broker, packets(&said))
+    let sent = world.send(broker, &packet(0x20, &[&connack, properties]));
+    (broker, packets(&sent))
 }
 
-fn filter(said: &(u8, Vec<u8>), v5: bool) -> (u8, String) {
+fn filter(sent: &(u8, Vec<u8>), v5: bool) -> (u8, String) {
     let at = if v5 { 5 } else { 4 };
-    let len = usize::from(said.1[at - 1]);
-    (said.0, String::from_utf8_lossy(&said.1[at..at + len]).into_owned())
+    let len = usize::from(sent.1[at - 1]);
+    (sent.0, String::from_utf8_lossy(&sent.1[at..at + len]).into_owned())
 }
 
 #[test]
-fn a_source_subscribes_once_and_takes_back_what_is_no_longer_configured() {
+fn a_source_subscribes_once_and_unsubscribes_from_removed_filters() {
     for (version, v5) in [("3.1.1", false), ("5", true)] {
         let mut world = World::with(settings(version, &["a/#", "b", "secret"]));
-        let (broker, mut said) = let_in(&mut world, v5, false);
-        said.sort_by_key(|packet| filter(packet, v5));
-        let asked: Vec<_> = said.iter().map(|packet| filter(packet, v5)).collect();
+        let (broker, mut sent) = accept_source(&mut world, v5, false);
+        sent.sort_by_key(|packet| filter(packet, v5));
+        let asked: Vec<_> = sent.iter().map(|packet| filter(packet, v5)).collect();
         let wanted = ["a/#", "b", "secret"].map(|filter| (SUBSCRIBE, filter.to_string()));
         assert_eq!(asked, wanted);
-        for (said, code) in said.iter().zip([1, 0, 0x80]) {
+        for (sent, code) in sent.iter().zip([1, 0, 0x80]) {
             let properties: &[u8] = if v5 { &[0] } else { &[] };
-            world.send(broker, &packet(0x90, &[&said.1[..2], properties, &[code]]));
+            world.send(broker, &packet(0x90, &[&sent.1[..2], properties, &[code]]));
         }
         let message = publish(v5, 2, "a/b", 7, "x");
         assert_eq!(packets(&world.send(broker, &message)), [(PUBACK, vec![0, 7])]);
@@ -62,22 +62,22 @@ fn a_source_subscribes_once_and_takes_back_what_is_no_longer_configured() {
         // After a restart, only the rejected filter is requested again, and "b" is unsubscribed.
         world.settings = settings(version, &["a/#", "secret"]);
         world.restart();
-        let (broker, mut said) = let_in(&mut world, v5, true);
-        said.sort();
-        let asked: Vec<_> = said.iter().map(|packet| filter(packet, v5)).collect();
+        let (broker, mut sent) = accept_source(&mut world, v5, true);
+        sent.sort();
+        let asked: Vec<_> = sent.iter().map(|packet| filter(packet, v5)).collect();
         assert_eq!(asked, [(SUBSCRIBE, "secret".into()), (UNSUBSCRIBE, "b".into())]);
-        for (said, first) in said.iter().zip([0x90, 0xb0]) {
+        for (sent, first) in sent.iter().zip([0x90, 0xb0]) {
             let properties: &[u8] = if v5 { &[0] } else { &[] };
             let codes: &[u8] = if v5 || first == 0x90 { &[0] } else { &[] };
-            world.send(broker, &packet(first, &[&said.1[..2], properties, codes]));
+            world.send(broker, &packet(first, &[&sent.1[..2], properties, codes]));
         }
         world.settings = settings(version, &["a/#", "secret"]);
         world.restart();
-        let (broker, said) = let_in(&mut world, v5, true);
-        assert_eq!(said, [], "nothing has changed");
+        let (broker, sent) = accept_source(&mut world, v5, true);
+        assert_eq!(sent, [], "nothing has changed");
         world.close(broker);
         // If the broker has lost the session, all filters are requested.
-        assert_eq!(let_in(&mut world, v5, false).1.len(), 2);
+        assert_eq!(accept_source(&mut world, v5, false).1.len(), 2);
     }
 }
 
@@ -91,27 +91,27 @@ fn a_filter_is_remembered_before_it_is_subscribed_to() {
 }
 
 #[test]
-fn a_large_message_of_a_broker_is_left_out_and_the_source_goes_on() {
+fn an_oversized_payload_of_a_broker_is_dropped_and_the_source_continues() {
     for (version, v5) in [("3.1.1", false), ("5", true)] {
         let small = settings::Mqtt { packet_bytes_max: 1_000, ..settings(version, &["a"]) };
         let mut world = World::with(small);
-        let (broker, _) = let_in(&mut world, v5, true);
+        let (broker, _) = accept_source(&mut world, v5, true);
         let properties: &[u8] = if v5 { &[4, 3, 0, 1, b'j'] } else { &[] };
         let large = packet(0x32, &[&text("a"), &[0, 1], properties, &[b'x'; 3_000]]);
-        let mut said = Vec::new();
+        let mut sent = Vec::new();
         for piece in [large, publish(v5, 2, "a", 2, "next")].concat().chunks(100) {
-            said.extend(world.send(broker, piece));
+            sent.extend(world.send(broker, piece));
         }
         let acks: Vec<_> =
-            packets(&said).into_iter().filter(|(first, _)| *first == PUBACK).collect();
+            packets(&sent).into_iter().filter(|(first, _)| *first == PUBACK).collect();
         assert_eq!(acks, [(PUBACK, vec![0, 1]), (PUBACK, vec![0, 2])]);
         assert_eq!(world.payloads(), ["", "next"]);
     }
 }
 
 #[test]
-fn a_broker_that_refuses_a_source_or_says_nonsense_is_left() {
-    for (answer, why) in [
+fn a_source_disconnects_after_a_rejection_or_an_invalid_packet() {
+    for (response, why) in [
         (packet(0x20, &[&[0, 5]]), "not authorized"),
         (packet(0x10, &[&[0, 5]]), "no broker sends"),
         (packet(0x34, &[&text("a"), &[0, 1]]), "QoS 2"),
@@ -119,10 +119,10 @@ fn a_broker_that_refuses_a_source_or_says_nonsense_is_left() {
         let mut world = World::with(settings("3.1.1", &["a"]));
         let broker = world.broker();
         world.request(broker, &[]);
-        world.send(broker, &answer);
+        world.send(broker, &response);
         assert!(world.has_ended(broker), "{why}");
         world.close(broker);
-        let said = world.status().sources.remove(0).error.unwrap();
-        assert!(said.contains(why), "{said}");
+        let sent = world.status().sources.remove(0).error.unwrap();
+        assert!(sent.contains(why), "{sent}");
     }
 }

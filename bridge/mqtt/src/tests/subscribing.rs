@@ -41,7 +41,7 @@ pub(super) fn subscribed(world: &mut World, client_id: &str, filter: &str, qos: 
     device
 }
 
-pub(super) fn told(
+pub(super) fn expected_message(
     flags: u8,
     topic: &str,
     identifier: u16,
@@ -64,7 +64,7 @@ fn a_subscriber_gets_each_message_once_with_the_lower_qos() {
         let wanted = [0u8, 1, 2].map(|published| {
             let least = published.min(qos);
             let identifier = if least == 0 { 0 } else { u16::from(published) };
-            told(least << 1, "plant/a/temp", identifier, &(published << 1).to_string())
+            expected_message(least << 1, "plant/a/temp", identifier, &(published << 1).to_string())
         });
         let got = messages(&world.run(listener));
         assert_eq!(got.len(), 3, "qos {qos}: {got:?}");
@@ -75,7 +75,7 @@ fn a_subscriber_gets_each_message_once_with_the_lower_qos() {
 }
 
 #[test]
-fn the_newest_retained_message_waits_for_who_subscribes() {
+fn a_new_subscriber_gets_the_newest_retained_message() {
     let mut world = World::new();
     let device = connected(&mut world, false, "device");
     for (topic, payload) in
@@ -86,13 +86,13 @@ fn the_newest_retained_message_waits_for_who_subscribes() {
     let listener = connected(&mut world, false, "listener");
     let mut out = packets(&world.send(listener, &subscribe(false, 9, "a/#", 1)));
     assert_eq!(out.remove(0), (SUBACK, vec![0, 9, 1]));
-    assert_eq!(out.iter().map(message).collect::<Vec<_>>(), [told(1, "a/1", 0, "new")]);
+    assert_eq!(out.iter().map(message).collect::<Vec<_>>(), [expected_message(1, "a/1", 0, "new")]);
     world.send(device, &publish(false, 1, "a/1", 0, "newer"));
-    assert_eq!(messages(&world.run(listener)), [told(0, "a/1", 0, "newer")]);
+    assert_eq!(messages(&world.run(listener)), [expected_message(0, "a/1", 0, "newer")]);
 }
 
 #[test]
-fn what_was_acknowledged_before_a_subscription_comes_as_retained_only() {
+fn a_message_acknowledged_before_a_subscription_arrives_only_as_retained() {
     let mut world = World::new();
     subscribed(&mut world, "watcher", "a", 1);
     let device = connected(&mut world, false, "device");
@@ -109,11 +109,11 @@ fn what_was_acknowledged_before_a_subscription_comes_as_retained_only() {
     let mut out = packets(&out);
     assert_eq!(out.remove(0), (SUBACK, vec![0, 9, 1]));
     let got: Vec<_> = out.iter().map(message).collect();
-    assert_eq!(got, [told(3, "a", 1, "before"), told(2, "a", 2, "after")]);
+    assert_eq!(got, [expected_message(3, "a", 1, "before"), expected_message(2, "a", 2, "after")]);
 }
 
 #[test]
-fn retained_messages_come_that_were_read_before_the_log_had_answered() {
+fn retained_messages_read_before_their_produce_response_are_delivered() {
     let mut world = World::new();
     subscribed(&mut world, "first", "b", 0);
     let device = connected(&mut world, false, "device");
@@ -123,7 +123,7 @@ fn retained_messages_come_that_were_read_before_the_log_had_answered() {
     let mut out = world.send(listener, &subscribe(false, 9, "a", 0));
     world.delays().produce_responses = false;
     out.extend(world.run(listener));
-    assert_eq!(messages(&out[5..]), [told(1, "a", 0, "retained")]);
+    assert_eq!(messages(&out[5..]), [expected_message(1, "a", 0, "retained")]);
 }
 
 #[test]
@@ -137,7 +137,7 @@ fn a_session_gets_what_it_missed_in_order_also_over_a_restart() {
         let device = connected(&mut world, false, "device");
         world.send(device, &publish(false, 2, "a", 1, "seen, not acknowledged"));
         let seen = messages(&world.run(listener));
-        assert_eq!(seen, [told(2, "a", 1, "seen, not acknowledged")]);
+        assert_eq!(seen, [expected_message(2, "a", 1, "seen, not acknowledged")]);
         world.close(listener);
         for number in 0..3 {
             world.send(device, &publish(false, 2, "a", 2, &number.to_string()));
@@ -150,10 +150,10 @@ fn a_session_gets_what_it_missed_in_order_also_over_a_restart() {
         assert_eq!(out.remove(0), (CONNACK, vec![1, 0]));
         let got: Vec<_> = out.iter().map(message).collect();
         let wanted = [
-            told(10, "a", 1, "seen, not acknowledged"),
-            told(2, "a", 2, "0"),
-            told(2, "a", 3, "1"),
-            told(2, "a", 4, "2"),
+            expected_message(10, "a", 1, "seen, not acknowledged"),
+            expected_message(2, "a", 2, "0"),
+            expected_message(2, "a", 3, "1"),
+            expected_message(2, "a", 4, "2"),
         ];
         assert_eq!(got, wanted, "restart {restart}");
         let acks: Vec<u8> = (1..5).flat_map(puback).collect();
@@ -161,29 +161,29 @@ fn a_session_gets_what_it_missed_in_order_also_over_a_restart() {
         let device = connected(&mut world, false, "device");
         let out = world.send(device, &publish(false, 2, "a", 9, "new"));
         assert_eq!(packets(&out), [(PUBACK, vec![0, 9])]);
-        assert_eq!(messages(&world.run(listener)), [told(2, "a", 5, "new")]);
+        assert_eq!(messages(&world.run(listener)), [expected_message(2, "a", 5, "new")]);
     }
 }
 
 #[test]
-fn two_clients_with_one_name_throw_each_other_out_once_in_a_while_only() {
+fn takeovers_between_clients_with_one_identifier_are_throttled() {
     let mut world = World::new();
-    let mut let_in = 0;
+    let mut accept_source = 0;
     for _ in 0..60 {
         let device = world.connection();
         let out = world.send(device, &connect(false, "twin", true));
-        let_in += usize::from(!out.is_empty());
+        accept_source += usize::from(!out.is_empty());
         if out.is_empty() {
             world.passes(2);
             assert_eq!(packets(&world.run(device))[0].0, CONNACK, "it only waits");
         }
     }
     // The first, and then five in each of two minutes.
-    assert_eq!(let_in, 1 + 2 * 5, "of 60 were let in at once");
+    assert_eq!(accept_source, 1 + 2 * 5, "of 60 were let in at once");
 }
 
 #[test]
-fn what_is_stored_is_replayed_to_who_asks_for_it() {
+fn stored_messages_are_replayed_on_request() {
     let mut world = World::new();
     let device = connected(&mut world, false, "device");
     for (flags, topic, payload) in
@@ -193,7 +193,7 @@ fn what_is_stored_is_replayed_to_who_asks_for_it() {
     }
     let listener = subscribed(&mut world, "listener", "a", 1);
     world.send(device, &publish(false, 2, "a", 1, "4"));
-    assert_eq!(messages(&world.run(listener)), [told(2, "a", 1, "4")]);
+    assert_eq!(messages(&world.run(listener)), [expected_message(2, "a", 1, "4")]);
     world.send(listener, &puback(1));
     let mut out = world.send(listener, &subscribe(false, 10, "$replay/0/a", 1));
     assert_eq!(packets(&out.split_off(5)).len() + packets(&out).len(), 5);
@@ -249,7 +249,7 @@ fn large_messages_go_out_as_fast_as_clients_take_them() {
 }
 
 #[test]
-fn filters_that_would_fill_the_memory_are_refused() {
+fn filters_that_would_fill_the_memory_are_rejected() {
     let mut world = World::new();
     let device = connected(&mut world, false, "device");
     let codes = |world: &mut World, device: Device, filter: &str| {

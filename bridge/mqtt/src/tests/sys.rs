@@ -6,12 +6,12 @@ use super::wire::{connect, packet, packets, publish, pubrel, text};
 use super::world::World;
 
 /// Topics and payloads.
-fn figures(out: &[u8]) -> Vec<(String, String)> {
+fn statistics(out: &[u8]) -> Vec<(String, String)> {
     messages(out).into_iter().map(|(_, topic, _, payload)| (topic, payload)).collect()
 }
 
 #[test]
-fn whoever_subscribes_to_sys_gets_all_figures_at_once_and_each_ten_seconds() {
+fn a_sys_subscriber_gets_all_statistics_immediately_and_every_ten_seconds() {
     let mut world = World::new();
     let all = connected(&mut world, false, "all");
     assert_eq!(packets(&world.send(all, &subscribe(false, 1, "#", 0))), [(SUBACK, vec![0, 1, 0])]);
@@ -52,7 +52,7 @@ fn whoever_subscribes_to_sys_gets_all_figures_at_once_and_each_ten_seconds() {
 }
 
 #[test]
-fn figures_end_with_the_last_listener_and_come_back_with_its_session() {
+fn statistics_stop_with_the_last_subscriber_and_resume_with_its_session() {
     let mut world = World::new();
     let back = |world: &mut World| {
         let listener = world.connection();
@@ -64,16 +64,16 @@ fn figures_end_with_the_last_listener_and_come_back_with_its_session() {
     let filter = "$SYS/broker/+/count";
     let out = world.send(listener, &subscribe(false, 9, filter, 0));
     let count = |payload: &str| ("$SYS/broker/subscriptions/count".into(), payload.into());
-    assert_eq!(figures(&out[5..])[0], count("1"));
-    assert_eq!(figures(&out[5..]).len(), 3, "and those of shared ones and retained messages");
+    assert_eq!(statistics(&out[5..])[0], count("1"));
+    assert_eq!(statistics(&out[5..]).len(), 3, "and those of shared ones and retained messages");
     world.close(listener);
-    let told = world.status().delivered;
+    let expected_message = world.status().delivered;
     world.passes(11);
-    assert_eq!(world.status().delivered, told, "no client listens");
+    assert_eq!(world.status().delivered, expected_message, "no client listens");
     let listener = back(&mut world);
     world.passes(11);
-    assert_eq!(figures(&world.run(listener))[0], count("1"));
-    assert_eq!(world.status().delivered, told + 3);
+    assert_eq!(statistics(&world.run(listener))[0], count("1"));
+    assert_eq!(world.status().delivered, expected_message + 3);
 }
 
 #[test]
@@ -86,9 +86,9 @@ fn clients_cannot_publish_below_sys() {
         let topic = "$SYS/broker/uptime";
         assert_eq!(world.send(device, &publish(v5, 0, topic, 0, "lie")), b"");
         let reason: &[u8] = if v5 { &[0x87] } else { &[] };
-        for (flags, answer) in [(2, 0x40), (4, 0x50)] {
+        for (flags, response) in [(2, 0x40), (4, 0x50)] {
             let out = world.send(device, &publish(v5, flags | 1, topic, 7, "lie"));
-            assert_eq!(packets(&out), [(answer, [&[0, 7], reason].concat())], "v5 {v5}");
+            assert_eq!(packets(&out), [(response, [&[0, 7], reason].concat())], "v5 {v5}");
         }
         if !v5 {
             assert_eq!(packets(&world.send(device, &pubrel(7))), [(0x70, vec![0, 7])]);
@@ -100,7 +100,7 @@ fn clients_cannot_publish_below_sys() {
 
 /// Mosquitto's `notifications`, which are on by default. Any other will is dropped.
 #[test]
-fn a_bridge_tells_whether_it_is_connected() {
+fn a_bridge_reports_whether_it_is_connected() {
     let mut world = World::new();
     let listener = connected(&mut world, false, "listener");
     world.send(listener, &subscribe(false, 9, "$SYS/broker/connection/#", 1));
@@ -116,8 +116,8 @@ fn a_bridge_tells_whether_it_is_connected() {
         assert_eq!(world.payloads(), [""; 0]);
     }
     let state = |payload: &str| ("$SYS/broker/connection/hall/state".into(), payload.into());
-    assert_eq!(figures(&world.run(listener)), [state("1"), state("0")]);
+    assert_eq!(statistics(&world.run(listener)), [state("1"), state("0")]);
     let late = connected(&mut world, false, "late");
     let out = world.send(late, &subscribe(false, 9, "$SYS/broker/connection/+/state", 1));
-    assert_eq!(figures(&out[5..]), [state("0")]);
+    assert_eq!(statistics(&out[5..]), [state("0")]);
 }

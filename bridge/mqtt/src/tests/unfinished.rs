@@ -3,7 +3,7 @@
 use super::listener::Listener;
 use super::seeds::for_each_seed;
 use super::world::{World, defaults};
-use crate::delivery::Guard;
+use crate::delivery::Safeguard;
 use crate::rules::settings;
 use weir_protocol::rng::Rng;
 
@@ -58,7 +58,7 @@ impl Actuator {
 }
 
 /// Commands are written while devices stall, go, and come back, and the gateway is killed.
-fn live(seed: u64) -> Result<(), String> {
+fn run_seed(seed: u64) -> Result<(), String> {
     let (mut rng, mut world) = (Rng::new(seed), world());
     let keys = [("both", &KEYS[..]), ("pump", &KEYS[..1]), ("valve", &KEYS[1..])];
     let mut devices = keys.map(|(name, keys)| Actuator::new(name, keys));
@@ -95,14 +95,14 @@ fn live(seed: u64) -> Result<(), String> {
 }
 
 #[test]
-fn a_command_reaches_each_device_that_was_there_though_the_gateway_is_killed() {
-    for_each_seed(20, live);
-    Guard::remove(Some(Guard::Unfinished));
-    assert!((1..100).any(|seed| live(seed).is_err()), "the guard is not missed");
+fn a_command_reaches_each_connected_device_though_the_gateway_is_killed() {
+    for_each_seed(20, run_seed);
+    Safeguard::remove(Some(Safeguard::Unfinished));
+    assert!((1..100).any(|seed| run_seed(seed).is_err()), "the guard is not missed");
 }
 
 #[test]
-fn only_what_was_not_acknowledged_comes_again_and_once() {
+fn only_unacknowledged_commands_are_redelivered_and_only_once() {
     let (mut world, mut one) = (world(), Actuator::new("device", &KEYS));
     one.connect(&mut world);
     for (key, value) in [("pump", "1"), ("pump", "2"), ("valve", "3")] {

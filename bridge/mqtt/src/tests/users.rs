@@ -22,7 +22,7 @@ pub(in crate::tests) struct Site<'a> {
 
 impl World {
     /// Replaces the users and their permissions.
-    pub fn knows(&mut self, site: &Site) {
+    pub fn set_permissions(&mut self, site: &Site) {
         self.authority.set_rights(site.rights());
         self.settle();
     }

@@ -2,7 +2,7 @@
 
 use super::wire::{Connect, Will, packet, packets, publish, text};
 use super::world::{Device, World, defaults};
-use super::{CONNACK, PUBACK, answers};
+use super::{CONNACK, PUBACK, acks_in};
 use crate::rules::settings;
 use std::collections::BTreeMap;
 use weir_protocol::rng::Rng;
@@ -27,7 +27,7 @@ fn a_will_outlives_a_gateway_that_is_killed_and_is_published_once() {
         let mut world = World::new();
         let device = connected(&mut world, "tas", clean);
         let out = world.send(device, &publish(false, 2, "tas", 1, "on"));
-        assert_eq!(answers(&out), [(PUBACK, 1)]);
+        assert_eq!(acks_in(&out), [(PUBACK, 1)]);
         // Killed: only the logs are left.
         for _ in 0..2 {
             world.restart();
@@ -85,8 +85,8 @@ fn a_will_is_published_once_whatever_step_the_power_is_cut_at() {
             world.passes(3);
             world.restart();
             world.passes(3);
-            let said = format!("clean {clean}, comes back {comes_back}, cut after {steps} steps");
-            assert_eq!(world.payloads(), ["off"], "{said}");
+            let sent = format!("clean {clean}, comes back {comes_back}, cut after {steps} steps");
+            assert_eq!(world.payloads(), ["off"], "{sent}");
         }
     }
 }
@@ -134,7 +134,7 @@ fn a_gateway_that_stops_publishes_the_wills_of_its_clients() {
 }
 
 #[test]
-fn a_client_that_comes_back_finds_its_will_before_what_it_says_next() {
+fn a_will_is_stored_before_the_next_publish_of_its_client() {
     let mut world = World::new();
     let device = connected(&mut world, "tas", true);
     world.close_only(device);
@@ -147,7 +147,7 @@ fn a_client_that_comes_back_finds_its_will_before_what_it_says_next() {
 /// Devices connect, publish "on", and leave with or without a DISCONNECT, while the gateway is
 /// killed at any step. The last message of each device that left without one must be its will.
 #[test]
-fn the_last_word_of_a_device_that_vanished_is_its_will() {
+fn the_last_message_of_a_lost_device_is_its_will() {
     for seed in 0..20 {
         let mut rng = Rng::new(seed);
         let mut world = World::new();
@@ -159,7 +159,7 @@ fn the_last_word_of_a_device_that_vanished_is_its_will() {
                 0 | 1 => {
                     let device = connected(&mut world, &name, rng.percent(50));
                     let out = world.send(device, &publish(false, 2, &name, 1, "on"));
-                    assert_eq!(answers(&out), [(PUBACK, 1)], "seed {seed}");
+                    assert_eq!(acks_in(&out), [(PUBACK, 1)], "seed {seed}");
                     there.insert(name.clone(), device);
                     expected.insert(name, "on");
                 }
@@ -197,7 +197,7 @@ fn the_last_word_of_a_device_that_vanished_is_its_will() {
 }
 
 #[test]
-fn a_session_that_holds_nothing_makes_room_for_a_new_one() {
+fn an_empty_session_is_evicted_for_a_new_one() {
     let settings = settings::Mqtt { sessions_max: 2, ..defaults() };
     let mut world = World::with(settings);
     let connect = |world: &mut World, name: &str, stays: bool| {

@@ -1,6 +1,6 @@
 //! A member of a shared subscription cannot make the group lose messages that it may not read.
 
-use super::permissions::{SITE, enters, gets, world};
+use super::permissions::{SITE, gets, log_in, world};
 use super::subscribing::subscribe;
 use super::users::Site;
 use super::wire::{packets, publish};
@@ -9,14 +9,14 @@ use super::world::{Device, World};
 const GROUP: &str = "$share/g/plant/#";
 
 fn joins(world: &mut World, user: &str) -> Device {
-    let member = enters(world, false, user, user);
+    let member = log_in(world, false, user, user);
     // Its messages stay in its socket, for `payloads`.
     world.send_only(member, &subscribe(false, 9, GROUP, 1));
     member
 }
 
 fn publish_all(world: &mut World, topics: &[&str]) {
-    let device = enters(world, false, "device", "ann");
+    let device = log_in(world, false, "device", "ann");
     let bytes = topics.iter().flat_map(|topic| publish(false, 2, topic, 1, topic));
     world.send(device, &bytes.collect::<Vec<u8>>());
     world.close(device);
@@ -60,10 +60,10 @@ fn a_member_that_has_lost_its_permission_drains_nothing() {
     let mut world = world(&SITE);
     let bob = joins(&mut world, "bob");
     world.run(bob);
-    world.knows(&Site { acls: &["allow ann all plant/#"], ..SITE });
+    world.set_permissions(&Site { acls: &["allow ann all plant/#"], ..SITE });
     publish_all(&mut world, &["plant/open"]);
     assert_eq!(gets(&mut world, bob), []);
-    world.knows(&SITE);
+    world.set_permissions(&SITE);
     world.passes(1);
     assert_eq!(payloads(&mut world, bob), ["plant/open"]);
 }

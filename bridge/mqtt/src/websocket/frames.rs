@@ -62,8 +62,8 @@ pub(crate) struct Closed {
 
 impl Frames {
     /// Starts framing after the handshake response, which is already in the output.
-    pub fn after(answer: &[u8]) -> Frames {
-        Frames { framed: answer.len(), ..Frames::default() }
+    pub fn after(response: &[u8]) -> Frames {
+        Frames { framed: response.len(), ..Frames::default() }
     }
 
     /// Decodes input in place. Moves the MQTT bytes to the front of `bytes` and returns their
@@ -279,12 +279,12 @@ mod tests {
 
     /// Feeds a stream in chunks of this size. Returns the MQTT bytes, the output and the close
     /// reason.
-    fn received(stream: &[u8], piece: usize) -> (Vec<u8>, Vec<u8>, Option<Closed>) {
+    fn received(stream: &[u8], chunk: usize) -> (Vec<u8>, Vec<u8>, Option<Closed>) {
         let (mut frames, mut taken, mut out) = (Frames::default(), Vec::new(), Vec::new());
-        for piece in stream.chunks(piece) {
-            let mut piece = piece.to_vec();
-            let len = frames.receive(&mut piece, &mut out);
-            taken.extend_from_slice(&piece[..len]);
+        for chunk in stream.chunks(chunk) {
+            let mut chunk = chunk.to_vec();
+            let len = frames.receive(&mut chunk, &mut out);
+            taken.extend_from_slice(&chunk[..len]);
         }
         (taken, out, frames.closed())
     }
@@ -297,20 +297,20 @@ mod tests {
     }
 
     #[test]
-    fn payloads_of_every_length_come_whole_however_they_are_cut() {
+    fn payloads_of_every_length_arrive_intact_however_they_are_split() {
         let data: Vec<u8> = (0..70_000u32).map(|number| (number % 251) as u8).collect();
         let lengths = [0, 1, 125, 126, 127, 65_535, 65_536, 70_000];
         let stream: Vec<u8> = lengths.iter().flat_map(|len| masked(0x82, &data[..*len])).collect();
         let wanted: Vec<u8> = lengths.iter().flat_map(|len| data[..*len].to_vec()).collect();
-        for piece in [1, 2, 3, 5, 7, 1_000, 65_536, stream.len()] {
-            let (taken, out, closed) = received(&stream, piece);
-            assert!(taken == wanted, "in pieces of {piece}");
+        for chunk in [1, 2, 3, 5, 7, 1_000, 65_536, stream.len()] {
+            let (taken, out, closed) = received(&stream, chunk);
+            assert!(taken == wanted, "in pieces of {chunk}");
             assert_eq!((out.len(), closed), (0, None));
         }
     }
 
     #[test]
-    fn control_frames_between_fragments_are_answered_at_once() {
+    fn control_frames_between_fragments_are_handled_immediately() {
         let mut stream = masked(0x02, b"one ");
         stream.extend(masked(0x89, b"are you there"));
         stream.extend(masked(0x00, b"two "));
@@ -319,9 +319,9 @@ mod tests {
         stream.extend(masked(0x80, b"three"));
         stream.extend(masked(0x88, &[0x03, 0xe9, b'g', b'o']));
         stream.extend(masked(0x82, b"nobody reads this"));
-        for piece in 1..=stream.len() {
-            let (taken, out, closed) = received(&stream, piece);
-            assert_eq!(taken, b"one two three", "in pieces of {piece}");
+        for chunk in 1..=stream.len() {
+            let (taken, out, closed) = received(&stream, chunk);
+            assert_eq!(taken, b"one two three", "in pieces of {chunk}");
             assert_eq!(out, b"\x8a\x0dare you there\x8a\x00");
             assert_eq!(closed, Some(Closed { code: 1001, fault: None }));
         }
@@ -329,7 +329,7 @@ mod tests {
 
     /// CVE-2026-27571 (NATS): a compressed frame, marked by a reserved bit, expanded to gigabytes.
     #[test]
-    fn what_breaks_the_protocol_ends_it_and_what_came_before_counts() {
+    fn a_protocol_violation_closes_the_websocket_after_the_earlier_data() {
         let mut unmasked = masked(0x82, b"x");
         unmasked[1] &= 0x7f;
         let endless = [&[0x82, 0xff][..], &[0xff; 8], &[0; 4]].concat();
@@ -392,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flipped_bit_makes_nothing_out_of_nothing() {
+    fn a_flipped_bit_creates_no_extra_bytes() {
         let frames = [
             masked(0x02, b"one "),
             masked(0x89, b"?"),
@@ -409,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_pings_and_does_not_read_gets_no_more_answers() {
+    fn a_client_that_pings_without_reading_gets_no_more_pongs() {
         let (mut frames, mut out) = (Frames::default(), Vec::new());
         for _ in 0..10_000 {
             frames.receive(&mut masked(0x89, &[b'p'; 125]), &mut out);

@@ -19,66 +19,70 @@ const SUFFIX: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 
 /// The response to an upgrade request.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Answer {
+pub(crate) struct UpgradeResponse {
     pub bytes: Vec<u8>,
     /// Whether the upgrade is accepted, so that both sides now send frames.
-    pub lets_in: bool,
+    pub is_accepted: bool,
 }
 
 /// Responds to an upgrade request. Returns `None` while it is incomplete.
-pub(crate) fn answer(request: &[u8], guard: &Guard) -> Option<Answer> {
+pub(crate) fn respond(request: &[u8], origin_check: &Guard) -> Option<UpgradeResponse> {
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut parsed = httparse::Request::new(&mut headers);
     let accepted = match parsed.parse(request) {
-        Ok(httparse::Status::Complete(len)) if len == request.len() => accept(&parsed, guard),
-        Ok(httparse::Status::Complete(_)) => Err(refusal(400, "unexpected data after the request")),
+        Ok(httparse::Status::Complete(len)) if len == request.len() => {
+            accept(&parsed, origin_check)
+        }
+        Ok(httparse::Status::Complete(_)) => {
+            Err(error_response(400, "unexpected data after the request"))
+        }
         Ok(httparse::Status::Partial) if request.len() < HEAD_BYTES_MAX => return None,
-        Ok(httparse::Status::Partial) => Err(refusal(431, "the request is too long")),
-        Err(_) => Err(refusal(
+        Ok(httparse::Status::Partial) => Err(error_response(431, "the request is too long")),
+        Err(_) => Err(error_response(
             400,
             "this port serves MQTT over WebSocket and expects an HTTP upgrade request",
         )),
     };
     Some(match accepted {
-        Ok(bytes) => Answer { bytes, lets_in: true },
-        Err(bytes) => Answer { bytes, lets_in: false },
+        Ok(bytes) => UpgradeResponse { bytes, is_accepted: true },
+        Err(bytes) => UpgradeResponse { bytes, is_accepted: false },
     })
 }
 
-fn accept(request: &httparse::Request, guard: &Guard) -> Result<Vec<u8>, Vec<u8>> {
+fn accept(request: &httparse::Request, origin_check: &Guard) -> Result<Vec<u8>, Vec<u8>> {
     if request.method != Some("GET") {
-        return Err(refusal(405, "a WebSocket handshake must use GET"));
+        return Err(error_response(405, "a WebSocket handshake must use GET"));
     }
     let visitor = Visitor {
         host: header(request, "host"),
         origin: page_origin(request),
         forwarded_host: header(request, "x-forwarded-host"),
     };
-    if let Some((code, sentence)) = guard(&visitor) {
-        return Err(refusal(code, &sentence));
+    if let Some((code, message)) = origin_check(&visitor) {
+        return Err(error_response(code, &message));
     }
     let asks = |name, word| words(request, name).any(|said| said.eq_ignore_ascii_case(word));
     if !asks("upgrade", "websocket") || !asks("connection", "upgrade") {
-        return Err(refusal(426, "this endpoint requires a WebSocket upgrade"));
+        return Err(error_response(426, "this endpoint requires a WebSocket upgrade"));
     }
     if header(request, "sec-websocket-version") != "13" {
-        return Err(refusal(426, "only WebSocket version 13 is supported"));
+        return Err(error_response(426, "only WebSocket version 13 is supported"));
     }
     let key = header(request, "sec-websocket-key");
     if key.len() != 24 {
-        return Err(refusal(400, "Sec-WebSocket-Key must be 16 bytes in base64"));
+        return Err(error_response(400, "Sec-WebSocket-Key must be 16 bytes in base64"));
     }
     let mut offered = words(request, "sec-websocket-protocol");
     let Some(protocol) = offered.find(|protocol| PROTOCOLS.contains(protocol)) else {
-        return Err(refusal(400, "the client must request the subprotocol \"mqtt\""));
+        return Err(error_response(400, "the client must request the subprotocol \"mqtt\""));
     };
     let digest = Sha1::new().chain_update(key).chain_update(SUFFIX).finalize();
-    let answer = format!(
+    let response = format!(
         "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
          Sec-WebSocket-Accept: {}\r\nSec-WebSocket-Protocol: {protocol}\r\n\r\n",
         Base64::encode_string(&digest),
     );
-    Ok(answer.into_bytes())
+    Ok(response.into_bytes())
 }
 
 /// The origin of the page that opens the WebSocket; empty if the client is not a browser.
@@ -116,7 +120,7 @@ fn words<'a>(request: &httparse::Request<'_, 'a>, name: &str) -> impl Iterator<I
     all.flat_map(|value| value.split(',')).map(str::trim)
 }
 
-fn refusal(code: u16, sentence: &str) -> Vec<u8> {
+fn error_response(code: u16, message: &str) -> Vec<u8> {
     let (reason, more) = match code {
         400 => ("Bad Request", ""),
         403 => ("Forbidden", ""),
@@ -125,11 +129,11 @@ fn refusal(code: u16, sentence: &str) -> Vec<u8> {
         426 => ("Upgrade Required", "Upgrade: websocket\r\nSec-WebSocket-Version: 13\r\n"),
         _ => ("Request Header Fields Too Large", ""),
     };
-    let sentence = sentence.trim_end();
+    let message = message.trim_end();
     format!(
         "HTTP/1.1 {code} {reason}\r\n{more}Content-Type: text/plain; charset=utf-8\r\n\
-         Content-Length: {}\r\nConnection: close\r\n\r\n{sentence}\n",
-        sentence.len() + 1,
+         Content-Length: {}\r\nConnection: close\r\n\r\n{message}\n",
+        message.len() + 1,
     )
     .into_bytes()
 }
@@ -139,7 +143,7 @@ mod tests {
     use super::*;
 
     /// Responds to the request of RFC 6455, 1.3, with `from` replaced by `to`.
-    fn answered(from: &str, to: &str) -> String {
+    fn response_to(from: &str, to: &str) -> String {
         let request = "GET /mqtt HTTP/1.1\r\nHost: server.example.com\r\nUpgrade: websocket\r\n\
                        Connection: keep-alive, Upgrade\r\n\
                        Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\
@@ -147,42 +151,45 @@ mod tests {
                        Sec-WebSocket-Version: 13\r\n\r\n";
         assert!(request.contains(from), "{from}");
         let request = request.replacen(from, to, 1);
-        let guard: Guard = Box::new(|visitor| {
+        let origin_check: Guard = Box::new(|visitor| {
             assert_eq!(visitor.host, "server.example.com");
             (visitor.origin != "http://example.com").then(|| (403, "not you\n".into()))
         });
         let head = request.find("\r\n\r\n").map_or(0, |end| end + 4);
         for len in 0..head {
-            let begun = answer(&request.as_bytes()[..len], &guard);
-            assert!(begun.is_none_or(|answer| !answer.lets_in), "{len} bytes are no request");
+            let begun = respond(&request.as_bytes()[..len], &origin_check);
+            assert!(
+                begun.is_none_or(|response| !response.is_accepted),
+                "{len} bytes are no request"
+            );
         }
         let open: Guard = Box::new(|_| None);
         for bit in 0..head * 8 {
             let mut flipped = request.as_bytes()[..head].to_vec();
             flipped[bit / 8] ^= 1 << (bit % 8);
-            let answer = answer(&flipped, &open);
-            assert!(answer.is_none_or(|answer| answer.bytes.starts_with(b"HTTP/1.1 ")));
+            let response = respond(&flipped, &open);
+            assert!(response.is_none_or(|response| response.bytes.starts_with(b"HTTP/1.1 ")));
         }
-        let answer = answer(request.as_bytes(), &guard).expect("the request is whole");
-        let text = String::from_utf8(answer.bytes).expect("an answer is text");
-        assert_eq!(answer.lets_in, text.starts_with("HTTP/1.1 101 "), "{text}");
+        let response = respond(request.as_bytes(), &origin_check).expect("the request is whole");
+        let text = String::from_utf8(response.bytes).expect("an answer is text");
+        assert_eq!(response.is_accepted, text.starts_with("HTTP/1.1 101 "), "{text}");
         text
     }
 
     #[test]
-    fn the_example_of_the_standard_is_let_in() {
-        let answer = answered("chat, mqtt", "chat, mqtt");
-        assert!(answer.contains("\r\nSec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n"));
-        assert!(answer.ends_with("\r\nSec-WebSocket-Protocol: mqtt\r\n\r\n"), "{answer}");
-        let answer = answered("chat, mqtt", "mqttv3.1\r\nSec-WebSocket-Protocol: mqtt");
-        assert!(answer.ends_with("\r\nSec-WebSocket-Protocol: mqttv3.1\r\n\r\n"), "{answer}");
+    fn the_example_of_the_standard_is_accepted() {
+        let response = response_to("chat, mqtt", "chat, mqtt");
+        assert!(response.contains("\r\nSec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n"));
+        assert!(response.ends_with("\r\nSec-WebSocket-Protocol: mqtt\r\n\r\n"), "{response}");
+        let response = response_to("chat, mqtt", "mqttv3.1\r\nSec-WebSocket-Protocol: mqtt");
+        assert!(response.ends_with("\r\nSec-WebSocket-Protocol: mqttv3.1\r\n\r\n"), "{response}");
         for path in ["/mqtt?token=1", "/", "/ws", "/mqtt/"] {
-            assert!(answered("/mqtt", path).starts_with("HTTP/1.1 101 "), "{path}");
+            assert!(response_to("/mqtt", path).starts_with("HTTP/1.1 101 "), "{path}");
         }
     }
 
     #[test]
-    fn everything_else_is_told_what_is_wrong() {
+    fn an_invalid_request_gets_an_error_message() {
         for (from, to, code) in [
             ("GET", "PUT", 405),
             ("example.com\r\nSec", "evil.example\r\nSec", 403),
@@ -194,14 +201,14 @@ mod tests {
             ("GET /mqtt", "\x10\x0c", 400),
             ("13\r\n\r\n", "13\r\n\r\nmore", 400),
         ] {
-            let answer = answered(from, to);
-            assert!(answer.starts_with(&format!("HTTP/1.1 {code} ")), "{to}: {answer}");
-            let (head, body) = answer.split_once("\r\n\r\n").expect("a head ends");
-            assert!(head.contains(&format!("Content-Length: {}\r\n", body.len())), "{answer}");
+            let response = response_to(from, to);
+            assert!(response.starts_with(&format!("HTTP/1.1 {code} ")), "{to}: {response}");
+            let (head, body) = response.split_once("\r\n\r\n").expect("a head ends");
+            assert!(head.contains(&format!("Content-Length: {}\r\n", body.len())), "{response}");
         }
         let endless = [b"GET /mqtt HTTP/1.1\r\nX: ".to_vec(), vec![b'x'; 9_000]].concat();
-        let guard: Guard = Box::new(|_| None);
-        let answer = answer(&endless, &guard).expect("so much is refused");
-        assert!(answer.bytes.starts_with(b"HTTP/1.1 431 "));
+        let origin_check: Guard = Box::new(|_| None);
+        let response = respond(&endless, &origin_check).expect("so much is refused");
+        assert!(response.bytes.starts_with(b"HTTP/1.1 431 "));
     }
 }

@@ -25,7 +25,7 @@ impl BridgeBit {
         matches!(self, BridgeBit::On | BridgeBit::Retested)
     }
 
-    pub fn after_no_answer(self) -> BridgeBit {
+    pub fn after_no_connack(self) -> BridgeBit {
         match self {
             BridgeBit::On => BridgeBit::Suspected,
             BridgeBit::Suspected => BridgeBit::On,

@@ -152,13 +152,13 @@ impl BrokerLink {
     }
 
     pub fn on_pingresp(&self) {
-        self.state.borrow_mut().answered(0);
+        self.state.borrow_mut().complete(0);
     }
 
     /// Handles a PUBACK. Returns whether its message must be resent.
     pub fn on_puback(&self, packet_identifier: u16, reason: u8, now: Instant) -> bool {
         let mut state = self.state.borrow_mut();
-        let Some(topic) = state.answered(packet_identifier) else { return false };
+        let Some(topic) = state.complete(packet_identifier) else { return false };
         let name = &self.source.settings.name;
         if reason == reason::QUOTA_EXCEEDED {
             if state.paused_until.is_none() {
@@ -250,7 +250,7 @@ impl State {
     }
 
     /// Removes a request, and returns its topic.
-    fn answered(&mut self, packet_identifier: u16) -> Option<Box<str>> {
+    fn complete(&mut self, packet_identifier: u16) -> Option<Box<str>> {
         let at = self.requests.iter().position(|it| it.packet_identifier == packet_identifier)?;
         let request = self.requests.remove(at)?;
         self.arrived_bytes = self.arrived_bytes.max(request.end_bytes);

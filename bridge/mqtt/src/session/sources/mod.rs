@@ -20,7 +20,7 @@ pub(crate) use record::{Record, TOPIC};
 pub(crate) use settings::Source;
 pub(crate) use topics::unshared;
 
-use crate::packet::client::{self, Answer, Limits, Login, describe};
+use crate::packet::client::{self, BrokerPacket, Limits, Login, describe};
 use crate::packet::{Version, reason};
 use crate::slab::Key;
 use crate::status::Counters;
@@ -206,32 +206,32 @@ impl Sources {
     }
 
     /// Handles a packet that is neither a PUBLISH nor its acknowledgement.
-    pub fn on_packet(&mut self, number: usize, answer: Answer, now: Instant) -> Outcome {
+    pub fn on_packet(&mut self, number: usize, response: BrokerPacket, now: Instant) -> Outcome {
         let state = &mut self.all[number];
         let Some(attempt) = &mut state.attempt else { return Outcome::Nothing };
-        match answer {
-            Answer::Connack { .. } if std::mem::replace(&mut attempt.has_connack, true) => {
+        match response {
+            BrokerPacket::Connack { .. } if std::mem::replace(&mut attempt.has_connack, true) => {
                 self.fail(number, "the broker has sent a second CONNACK".into())
             }
-            Answer::Connack { session_present, reason: 0, limits } => {
+            BrokerPacket::Connack { session_present, reason: 0, limits } => {
                 self.on_accepted(number, session_present, limits, now)
             }
-            Answer::Connack { reason, .. } => {
+            BrokerPacket::Connack { reason, .. } => {
                 let why = state.on_rejected(reason);
                 self.fail(number, format!("the broker refused the connection: {why}"))
             }
-            Answer::Suback { packet_identifier, reasons } => {
+            BrokerPacket::Suback { packet_identifier, reasons } => {
                 let reason = reasons.first().copied().unwrap_or(reason::UNSPECIFIED_ERROR);
                 self.on_response(number, packet_identifier, reason)
             }
-            Answer::Unsuback { packet_identifier } => {
+            BrokerPacket::Unsuback { packet_identifier } => {
                 self.on_response(number, packet_identifier, reason::SUCCESS)
             }
-            Answer::Pingresp => {
+            BrokerPacket::Pingresp => {
                 attempt.accepted.iter().for_each(|(_, link)| link.on_pingresp());
                 Outcome::Nothing
             }
-            Answer::Disconnect { reason } => {
+            BrokerPacket::Disconnect { reason } => {
                 if reason == reason::SESSION_TAKEN_OVER {
                     state.short_connections = SHORT_CONNECTIONS_MAX;
                 }
@@ -351,7 +351,7 @@ impl Sources {
             state.short_connections = if is_short { state.short_connections + 1 } else { 0 };
         }
         if attempt.as_ref().is_some_and(|attempt| !attempt.has_connack) {
-            state.bridge_bit = state.bridge_bit.after_no_answer();
+            state.bridge_bit = state.bridge_bit.after_no_connack();
             // The lost CONNACK may have announced a new session. With MQTT 5, subscribing again
             // does not repeat the retained messages.
             state.must_resubscribe |= state.version == Version::V5;

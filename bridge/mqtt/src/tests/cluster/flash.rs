@@ -8,14 +8,14 @@ const PAGE_BYTES: usize = 16 << 10;
 
 /// Sparse, because a log zeroes whole slots ahead of its writes. Clones share their pages.
 #[derive(Clone, Default)]
-pub(in crate::tests) struct Medium {
+pub(in crate::tests) struct Flash {
     pages: BTreeMap<usize, Rc<Vec<u8>>>,
     len: usize,
     /// Position and previous contents of each write since the last flush.
     unflushed: Vec<(usize, Vec<u8>)>,
 }
 
-impl Medium {
+impl Flash {
     pub fn len(&self) -> u64 {
         self.len as u64
     }

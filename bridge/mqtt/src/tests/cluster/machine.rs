@@ -1,6 +1,6 @@
 //! One simulated machine: a node, its flash device and their faults.
 
-use super::flash::Medium;
+use super::flash::Flash;
 use super::link::Delays;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -16,7 +16,7 @@ const SLOTS: u32 = 128;
 
 pub(in crate::tests) struct Machine {
     pub id: NodeId,
-    pub medium: Medium,
+    pub flash: Flash,
     pub delays: Delays,
     /// The process ends when this reaches zero. Each write, each flush and each response to its
     /// MQTT broker is a step.
@@ -53,7 +53,7 @@ impl Machine {
     pub(super) fn new(id: NodeId) -> Machine {
         Machine {
             id,
-            medium: Medium::default(),
+            flash: Flash::default(),
             delays: Delays::default(),
             steps_left: usize::MAX,
             is_frozen: false,
@@ -95,12 +95,12 @@ impl Machine {
             advertised_host: format!("gateway-{}", self.id.0),
             advertised_port: 9092,
             advertised_tls: None,
-            start: match self.medium.len() {
+            start: match self.flash.len() {
                 0 => Start::Format { store, slot_bytes: SLOT_BYTES, slots: SLOTS },
                 _ => Start::Recover,
             },
             history: History { restored: std::mem::take(&mut self.is_restored), durable_group: 0 },
-            medium_bytes: self.medium.len(),
+            medium_bytes: self.flash.len(),
             flush_cap: None,
             flush_window: FLUSH_WINDOW,
             flush_interval: weir_core::node::FLUSH_INTERVAL,
@@ -174,7 +174,7 @@ impl Machine {
         while let Some(output) = process.node.poll(time) {
             match output {
                 Output::Io(io @ (Io::Read { .. } | Io::Verify { .. })) => {
-                    let result = self.medium.perform(&io);
+                    let result = self.flash.perform(&io);
                     process.inbox.push_back(Input::Done { op: io.op(), result });
                 }
                 Output::Io(io) => process.held.push_back(io),
@@ -196,7 +196,7 @@ impl Machine {
                 return;
             }
             self.writes_count += u64::from(matches!(io, Io::Write { .. }));
-            let result = self.medium.perform(io);
+            let result = self.flash.perform(io);
             process.inbox.push_back(Input::Done { op: io.op(), result });
             process.held.pop_front();
         }

@@ -12,7 +12,7 @@ mod link;
 mod machine;
 mod trace;
 
-pub(super) use flash::Medium;
+pub(super) use flash::Flash;
 pub(super) use link::Delays;
 pub(super) use machine::Machine;
 
@@ -109,7 +109,7 @@ impl Cluster {
     pub fn run(&mut self) -> bool {
         let mut has_moved = self.simulation.run_tasks();
         self.accept();
-        has_moved |= self.carry();
+        has_moved |= self.forward();
         let now = runtime::now();
         for index in 0..self.machines.len() {
             let Some(outputs) = self.machines[index].run(now) else { continue };
@@ -147,7 +147,7 @@ impl Cluster {
     }
 
     /// Moves requests to the nodes and responses to the clients.
-    fn carry(&mut self) -> bool {
+    fn forward(&mut self) -> bool {
         let mut has_moved = false;
         for link in &mut self.links {
             let owner = link.owner.map(|owner| &mut self.machines[owner]);

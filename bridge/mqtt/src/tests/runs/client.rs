@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Session {
     None,
-    There,
+    Present,
     /// The gateway was killed before it answered a CONNECT that changes that.
     Unknown,
 }
@@ -31,7 +31,7 @@ pub(super) struct Subscription {
 
 /// A SUBSCRIBE or UNSUBSCRIBE that awaits its response.
 #[derive(Clone, Debug)]
-pub(super) enum Asked {
+pub(super) enum PendingRequest {
     /// `retained` has the topics and numbers of the retained messages that it must bring.
     Subscribe {
         filter: String,
@@ -43,9 +43,9 @@ pub(super) enum Asked {
     },
 }
 
-impl Asked {
+impl PendingRequest {
     fn is_subscribe(&self, to: &str) -> bool {
-        matches!(self, Asked::Subscribe { filter, .. } if filter == to)
+        matches!(self, PendingRequest::Subscribe { filter, .. } if filter == to)
     }
 }
 
@@ -98,9 +98,9 @@ pub(super) struct Client {
     /// Subscriptions that have ended, and when they began. Messages that were queued for one may
     /// still arrive if another subscription matches them (MQTT-3.10.4-2).
     ended: Vec<(String, Tick)>,
-    pub asked: BTreeMap<u16, Asked>,
+    pub requested: BTreeMap<u16, PendingRequest>,
     /// Acknowledgements that it has not sent yet, oldest first.
-    pub owed: VecDeque<(u8, u16)>,
+    pub pending: VecDeque<(u8, u16)>,
     pub publishes: BTreeMap<u16, Outgoing>,
     /// Retained messages that it is to be sent, by topic.
     pub expected: BTreeMap<String, Expected>,
@@ -143,8 +143,8 @@ impl Client {
             older_wills: Vec::new(),
             subscriptions: BTreeMap::new(),
             ended: Vec::new(),
-            asked: BTreeMap::new(),
-            owed: VecDeque::new(),
+            requested: BTreeMap::new(),
+            pending: VecDeque::new(),
             publishes: BTreeMap::new(),
             expected: BTreeMap::new(),
             arrived: 0,
@@ -165,8 +165,8 @@ impl Client {
     pub fn disconnected(&mut self) {
         self.device = None;
         let was_in = std::mem::take(&mut self.is_in);
-        self.asked.clear();
-        self.owed.clear();
+        self.requested.clear();
+        self.pending.clear();
         let in_flight = std::mem::take(&mut self.in_flight).into_iter();
         let again = in_flight.map(|(_, sent)| sent).filter(|(_, comes_again)| *comes_again);
         self.unacknowledged.extend(again.map(|(payload, _)| payload));
@@ -174,8 +174,8 @@ impl Client {
         self.expected.retain(|_, expected| expected.is_acknowledged);
         if !was_in {
             // The previous session may still exist.
-            let is_sure = self.session == Session::There && !self.is_clean;
-            self.session = if is_sure { Session::There } else { Session::Unknown };
+            let is_sure = self.session == Session::Present && !self.is_clean;
+            self.session = if is_sure { Session::Present } else { Session::Unknown };
         } else if self.is_clean {
             self.forget();
         }
@@ -188,7 +188,7 @@ impl Client {
 
     /// Requests a clean start and forgets the last session. Until the response arrives the gateway
     /// may still have that session, so the request is repeated.
-    pub fn begins_anew(&mut self) {
+    pub fn request_clean_start(&mut self) {
         self.wants_new = true;
         self.forget();
     }
@@ -222,11 +222,11 @@ impl Client {
                     history.acknowledge(publish.number);
                     publish.is_released = true;
                 }
-                self.owed.push_back((0x62, identifier));
+                self.pending.push_back((0x62, identifier));
             }
             Packet::Pubrel(identifier) => {
                 self.taken.remove(&identifier);
-                self.owed.push_back((0x70, identifier));
+                self.pending.push_back((0x70, identifier));
             }
             Packet::Pubcomp(identifier) => {
                 self.publishes.remove(&identifier);
@@ -236,7 +236,8 @@ impl Client {
                 self.subscribed(identifier, history);
             }
             Packet::Unsuback(identifier) => {
-                if let Some(Asked::Unsubscribe { filter }) = self.asked.remove(&identifier)
+                if let Some(PendingRequest::Unsubscribe { filter }) =
+                    self.requested.remove(&identifier)
                     && self.subscriptions.get(&filter).is_some_and(|one| one.is_ending)
                 {
                     let ended = self.subscriptions.remove(&filter);
@@ -256,7 +257,7 @@ impl Client {
         let is_right = match self.session {
             _ if self.is_clean => !present,
             Session::None => !present,
-            Session::There => present,
+            Session::Present => present,
             Session::Unknown => true,
         };
         let what = || format!("{}: {:?}, but present is {present}", self.name, self.session);
@@ -265,15 +266,15 @@ impl Client {
         if !present {
             self.forget();
         }
-        self.session = if self.is_clean { Session::None } else { Session::There };
+        self.session = if self.is_clean { Session::None } else { Session::Present };
         Ok(())
     }
 
     fn subscribed(&mut self, identifier: u16, history: &mut History) {
-        let asked = self.asked.remove(&identifier);
-        let Some(Asked::Subscribe { filter, qos, retained }) = asked else { return };
+        let requested = self.requested.remove(&identifier);
+        let Some(PendingRequest::Subscribe { filter, qos, retained }) = requested else { return };
         let Some(subscription) = self.subscriptions.get_mut(&filter) else { return };
-        let is_last = !self.asked.values().any(|asked| asked.is_subscribe(&filter));
+        let is_last = !self.requested.values().any(|requested| requested.is_subscribe(&filter));
         if is_last
             && !subscription.is_ending
             && (subscription.qos != qos || subscription.since.is_none())
@@ -292,7 +293,7 @@ impl Client {
         let Arrival { payload, qos, identifier, dup, .. } = &arrival;
         if *qos > 0 {
             self.identified(&arrival)?;
-            self.owed.push_back((if *qos == 1 { 0x40 } else { 0x50 }, *identifier));
+            self.pending.push_back((if *qos == 1 { 0x40 } else { 0x50 }, *identifier));
         }
         if !*dup {
             self.wanted(&arrival, history)?;
@@ -382,15 +383,15 @@ impl Client {
     /// A packet identifier that it does not use.
     pub fn free_identifier(&self) -> u16 {
         let is_free = |identifier: &u16| {
-            !self.publishes.contains_key(identifier) && !self.asked.contains_key(identifier)
+            !self.publishes.contains_key(identifier) && !self.requested.contains_key(identifier)
         };
         (1..).find(is_free).unwrap()
     }
 
     /// Removes and encodes up to `count` pending acknowledgements.
-    pub fn answers(&mut self, count: usize) -> Vec<u8> {
+    pub fn take_acks(&mut self, count: usize) -> Vec<u8> {
         let mut bytes = Vec::new();
-        for (first, identifier) in self.owed.drain(..count.min(self.owed.len())) {
+        for (first, identifier) in self.pending.drain(..count.min(self.pending.len())) {
             if matches!(first, 0x40 | 0x70) {
                 self.in_flight.remove(&identifier);
             }

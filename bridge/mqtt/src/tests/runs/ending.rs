@@ -3,10 +3,10 @@
 use super::checks::{Checker, Violation, require};
 use super::client::Session;
 use super::history::Message;
-use super::run::{Life, TOPICS};
+use super::run::{Run, TOPICS};
 use weir_net::runtime;
 
-impl Life {
+impl Run {
     pub fn finish(&mut self) -> Result<(), Violation> {
         self.calm()?;
         for at in 0..self.clients.len() {
@@ -36,7 +36,7 @@ impl Life {
             let (retain, is_deletion, attempts) = (false, false, Vec::new());
             let message =
                 Message { topic, qos: 1, retain, is_deletion, attempts, acknowledged: None };
-            let bytes = self.begin_publish(0, message);
+            let bytes = self.start_publish(0, message);
             self.talk(0, &bytes)?;
             self.take_all()?;
         }
@@ -54,9 +54,9 @@ impl Life {
             self.world.passes_ms(300);
             for at in 0..self.clients.len() {
                 self.talk(at, &[])?;
-                while !self.clients[at].owed.is_empty() {
-                    let answers = self.clients[at].answers(usize::MAX);
-                    self.talk(at, &answers)?;
+                while !self.clients[at].pending.is_empty() {
+                    let take_acks = self.clients[at].take_acks(usize::MAX);
+                    self.talk(at, &take_acks)?;
                 }
             }
         }

@@ -2,14 +2,14 @@
 
 use super::checks::{Checker, Violation};
 use super::outcome;
-use crate::delivery::Guard;
+use crate::delivery::Safeguard;
 
 /// The fault that is injected into a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fault {
     Nothing,
     /// A safeguard of the gateway is disabled.
-    Without(Guard),
+    Without(Safeguard),
     /// The DUP flag is cleared before a message reaches its client.
     DupCleared,
     /// All messages reach a client with the same packet identifier.
@@ -41,13 +41,13 @@ fn must_find(fault: Fault, checker: Checker) {
 
 /// Safeguards that few runs need have scenarios in [`crate::tests::safeguards`].
 #[test]
-fn guards_of_the_gateway_are_missed() {
-    for (guard, checker) in [
-        (Guard::Window, Checker::Finished),
-        (Guard::Cursor, Checker::Complete),
-        (Guard::Behind, Checker::ConnectionOrder),
+fn each_disabled_safeguard_is_detected() {
+    for (safeguard, checker) in [
+        (Safeguard::Window, Checker::Finished),
+        (Safeguard::Cursor, Checker::Complete),
+        (Safeguard::QueueOrder, Checker::ConnectionOrder),
     ] {
-        must_find(Fault::Without(guard), checker);
+        must_find(Fault::Without(safeguard), checker);
     }
 }
 

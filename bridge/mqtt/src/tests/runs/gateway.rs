@@ -2,7 +2,7 @@
 
 use super::checks::Violation;
 use super::faults::Fault;
-use super::run::Life;
+use super::run::Run;
 use crate::delivery::LOG;
 use crate::rules::settings;
 use crate::tests::cluster::Delays;
@@ -30,7 +30,7 @@ pub(super) fn configure(settings: &mut settings::Mqtt, rng: &mut Rng) {
     };
 }
 
-impl Life {
+impl Run {
     pub fn is_site(&self) -> bool {
         self.world.cluster.machines.len() > 1
     }
@@ -90,7 +90,7 @@ impl Life {
         let Some(((topic, partition), end)) = self.store.ends.iter().nth(at) else { return Ok(()) };
         let (topic, partition, end) = (topic.clone(), *partition, *end);
         let change = self.rng.below(4);
-        self.tell(|| {
+        self.trace(|| {
             format!("{topic}: {}", ["trim", "grow", "delete", "recreate"][change as usize])
         });
         match change {
@@ -142,7 +142,7 @@ impl Life {
         }
         self.history.kills += 1;
         self.tally.reported += self.world.gateway(gateway).status().overtaken;
-        self.tell(|| format!("gateway {gateway} is killed"));
+        self.trace(|| format!("gateway {gateway} is killed"));
         let killed = runtime::now();
         match self.rng.percent(30) {
             true => self.world.kill(gateway),
@@ -151,7 +151,7 @@ impl Life {
         let machine = &mut self.world.cluster.machines[gateway];
         machine.steps_left = usize::MAX;
         if self.fault == Fault::FlushIgnored {
-            machine.medium = self.earlier_medium.clone();
+            machine.flash = self.earlier_flash.clone();
         }
         self.wills.killed(&held, killed);
         self.down = Some(gateway);
@@ -168,7 +168,7 @@ impl Life {
         if self.rng.percent(40) {
             configure(&mut self.world.settings, &mut self.rng);
         }
-        self.tell(|| format!("gateway {gateway} starts with {:?}", self.world.settings.rule));
+        self.trace(|| format!("gateway {gateway} starts with {:?}", self.world.settings.rule));
         self.end_delays();
         self.world.start(gateway);
     }

@@ -88,12 +88,14 @@ impl History {
         self.messages.get_mut(&number).unwrap().acknowledged.get_or_insert(now);
     }
 
-    /// Checks that a message may be the retained one for a subscription that was sent at `asked`.
-    pub fn check_retained(&self, name: Name, asked: Tick) -> Result<(), Violation> {
+    /// Checks that a message may be the retained one for a subscription that was sent at
+    /// `requested`.
+    pub fn check_retained(&self, name: Name, requested: Tick) -> Result<(), Violation> {
         let message = &self.messages[&name.number];
         require(Checker::RetainedNewest, message.retain, || format!("{name:?} is not retained"))?;
         let replaces = |(_, other): &(&u32, &Message)| {
-            other.acknowledged.is_some_and(|at| at < asked) && other.follows(message, name.attempt)
+            other.acknowledged.is_some_and(|at| at < requested)
+                && other.follows(message, name.attempt)
         };
         let Some((number, newer)) = self.retained(message.topic).rfind(replaces) else {
             return Ok(());

@@ -27,19 +27,19 @@ mod wills;
 use super::seeds::seeds;
 use checks::{Checker, Violation};
 use faults::Fault;
-use run::{Tally, live};
+use run::{Tally, run_seed};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// Runs one seed. A panic counts as a violation too.
 fn outcome(seed: u64, gateways: usize, fault: Fault) -> Result<Tally, Violation> {
-    catch_unwind(AssertUnwindSafe(|| live(seed, gateways, fault))).unwrap_or_else(|panic| {
+    catch_unwind(AssertUnwindSafe(|| run_seed(seed, gateways, fault))).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<&str>().map(|text| text.to_string());
         let what = text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_default();
         Err(Violation { checker: Checker::Serves, what })
     })
 }
 
-fn live_all(count: u64, gateways: usize) {
+fn run_all(count: u64, gateways: usize) {
     let (mut total, mut failures) = (Tally::default(), Vec::new());
     for seed in seeds(count) {
         match outcome(seed, gateways, Fault::Nothing) {
@@ -54,13 +54,13 @@ fn live_all(count: u64, gateways: usize) {
 }
 
 #[test]
-fn what_mqtt_promises_holds_in_every_life_of_a_gateway() {
-    live_all(40, 1);
+fn mqtt_guarantees_hold_in_every_run_of_a_gateway() {
+    run_all(40, 1);
 }
 
 #[test]
-fn what_mqtt_promises_holds_in_every_life_of_a_site() {
-    live_all(6, 3);
+fn mqtt_guarantees_hold_in_every_run_of_a_site() {
+    run_all(6, 3);
 }
 
 #[test]

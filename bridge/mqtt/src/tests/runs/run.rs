@@ -1,15 +1,15 @@
 //! One run: random events for a gateway and its clients, generated from a seed.
 
 use super::checks::{Checker, Violation, require};
-use super::client::{Asked, Client, Outgoing, Subscription, matches};
+use super::client::{Client, Outgoing, PendingRequest, Subscription, matches};
 use super::faults::Fault;
 use super::gateway::configure;
 use super::history::{History, Message};
 use super::store::Store;
 use super::wills::Wills;
-use crate::delivery::Guard;
+use crate::delivery::Safeguard;
 use crate::rules::settings;
-use crate::tests::cluster::Medium;
+use crate::tests::cluster::Flash;
 use crate::tests::subscribing::subscribe;
 use crate::tests::wire::{Connect, Packet, Will, decode, packet, publish, pubrel, text};
 use crate::tests::world::World;
@@ -48,14 +48,14 @@ impl Tally {
     }
 }
 
-pub(super) struct Life {
+pub(super) struct Run {
     pub rng: Rng,
     pub fault: Fault,
     pub world: World,
     /// The gateway that waits for its start.
     pub down: Option<usize>,
     /// The first gateway's medium as it was a few moments ago.
-    pub earlier_medium: Medium,
+    pub earlier_flash: Flash,
     /// Sessions have such small queue limits that they lose messages.
     pub may_lose: bool,
     pub store: Store,
@@ -69,33 +69,37 @@ pub(super) struct Life {
     /// Bytes that payloads are padded with, so that output waits for clients.
     pub padding: usize,
     /// Prints what happens.
-    pub is_told: bool,
+    pub is_traced: bool,
 }
 
 /// Runs gateways and clients for a while. Then all clients receive their messages, and none may be
 /// missing.
-pub(super) fn live(seed: u64, gateways: usize, fault: Fault) -> Result<Tally, Violation> {
-    let mut life = Life::new(seed, gateways, fault);
-    for moment in 0..80 {
-        if moment % 5 == 0 && fault == Fault::FlushIgnored {
-            life.earlier_medium = life.world.machine().medium.clone();
+pub(super) fn run_seed(seed: u64, gateways: usize, fault: Fault) -> Result<Tally, Violation> {
+    let mut run = Run::new(seed, gateways, fault);
+    for random_step in 0..80 {
+        if random_step % 5 == 0 && fault == Fault::FlushIgnored {
+            run.earlier_flash = run.world.machine().flash.clone();
         }
-        life.moment()?;
+        run.random_step()?;
     }
-    life.finish()?;
-    let sum = |count: fn(&Client) -> u64| life.clients.iter().map(count).sum();
+    run.finish()?;
+    let sum = |count: fn(&Client) -> u64| run.clients.iter().map(count).sum();
     Ok(Tally {
-        kills: life.history.kills.into(),
-        published: life.history.messages.len() as u64,
+        kills: run.history.kills.into(),
+        published: run.history.messages.len() as u64,
         arrived: sum(|client| client.arrived),
         repeated: sum(|client| client.repeated),
-        ..life.tally
+        ..run.tally
     })
 }
 
-impl Life {
-    fn new(seed: u64, gateways: usize, fault: Fault) -> Life {
-        Guard::remove(if let Fault::Without(guard) = fault { Some(guard) } else { None });
+impl Run {
+    fn new(seed: u64, gateways: usize, fault: Fault) -> Run {
+        Safeguard::remove(if let Fault::Without(safeguard) = fault {
+            Some(safeguard)
+        } else {
+            None
+        });
         let (mut rng, mut settings) = (Rng::new(seed), settings::Mqtt::default());
         configure(&mut settings, &mut rng);
         let may_lose = rng.percent(15);
@@ -111,12 +115,12 @@ impl Life {
             Client::new(format!("c{number}"), v5, if v5 { maximum } else { 20 })
         });
         let clients = clients.collect();
-        Life {
+        Run {
             rng,
             fault,
             world: World::site(gateways, settings),
             down: None,
-            earlier_medium: Medium::default(),
+            earlier_flash: Flash::default(),
             may_lose,
             store: Store::default(),
             tally: Tally::default(),
@@ -126,12 +130,12 @@ impl Life {
             number: 0,
             packets_count: 0,
             padding,
-            is_told: std::env::var("SIM_TRACE").is_ok(),
+            is_traced: std::env::var("SIM_TRACE").is_ok(),
         }
     }
 
-    pub fn tell(&self, what: impl FnOnce() -> String) {
-        if self.is_told {
+    pub fn trace(&self, what: impl FnOnce() -> String) {
+        if self.is_traced {
             println!("{:>7} {}", runtime::wall_ms() % 10_000_000, what());
         }
     }
@@ -141,7 +145,7 @@ impl Life {
     }
 
     /// Performs one random event, during which the power may be cut.
-    fn moment(&mut self) -> Result<(), Violation> {
+    fn random_step(&mut self) -> Result<(), Violation> {
         let at = self.rng.below(self.clients.len() as u64) as usize;
         self.disturb();
         let seconds = 1 + self.rng.below(40);
@@ -158,7 +162,7 @@ impl Life {
                 10..20 => self.subscribe(at)?,
                 20..24 => self.unsubscribe(at)?,
                 24..60 => self.publish(at)?,
-                60..85 => self.answer(at)?,
+                60..85 => self.acknowledge_some(at)?,
                 85..91 => self.pass(seconds),
                 91..94 => self.change_topic()?,
                 97 if !self.is_site() => self.trim_log()?,
@@ -183,7 +187,7 @@ impl Life {
         };
         if !bytes.is_empty() {
             let name = &self.clients[at].name;
-            self.tell(|| format!("{name} sends {}", bytes[..bytes.len().min(150)].escape_ascii()));
+            self.trace(|| format!("{name} sends {}", bytes[..bytes.len().min(150)].escape_ascii()));
         }
         let out = self.world.send(device, bytes);
         self.take(at, &out, usize::MAX)?;
@@ -209,7 +213,7 @@ impl Life {
                 }
             }
             self.packets_count += 1;
-            self.tell(|| format!("{} gets {packet:?}", self.clients[at].name));
+            self.trace(|| format!("{} gets {packet:?}", self.clients[at].name));
             let client = &mut self.clients[at];
             if let (Packet::Connack { .. }, Some(will)) = (&packet, &client.will) {
                 self.wills.holds(will);
@@ -247,12 +251,12 @@ impl Life {
         }
         if let Some(will) = &will {
             let delay = if client.v5 && !is_clean { will.delay } else { 0 };
-            self.wills.said(&will.payload, Duration::from_secs(delay.into()));
+            self.wills.registered(&will.payload, Duration::from_secs(delay.into()));
             client.will = Some(will.payload.clone());
         }
         (client.is_clean, client.is_unanswered) = (is_clean, true);
         if is_clean {
-            client.begins_anew();
+            client.request_clean_start();
         }
         (client.gateway, client.connection) = (gateway, self.history.tick());
         client.device = Some(self.world.connection_at(gateway));
@@ -267,7 +271,7 @@ impl Life {
             will: will.as_ref(),
         };
         let bytes = connect.encode();
-        self.tell(|| format!("c{at} connects to gateway {gateway}, clean {is_clean}, {will:?}"));
+        self.trace(|| format!("c{at} connects to gateway {gateway}, clean {is_clean}, {will:?}"));
         self.talk(at, &bytes)?;
         if let Some(older) = older {
             self.world.close(older);
@@ -297,7 +301,7 @@ impl Life {
 
     /// Closes a client's connection.
     fn ended(&mut self, at: usize) {
-        self.tell(|| format!("{} has no connection", self.clients[at].name));
+        self.trace(|| format!("{} has no connection", self.clients[at].name));
         self.clients[at].device.into_iter().for_each(|device| self.world.close_only(device));
         self.clients[at].disconnected();
         if let Some(will) = &self.clients[at].will {
@@ -325,7 +329,7 @@ impl Life {
         // It is not read while an earlier packet waits for the log, but it may be later.
         let is_read = self.world.has_ended(device) || bytes.is_empty();
         if let Some(will) = self.clients[at].will.take() {
-            self.wills.taken_back(&will, is_read);
+            self.wills.withdrawn(&will, is_read);
         }
         self.ended(at);
         self.world.settle();
@@ -356,8 +360,9 @@ impl Life {
         let topics = TOPICS.iter().filter(|topic| wants_retained && matches(filter, topic));
         let retained = topics.filter_map(|it| Some((*it, self.history.newest_retained(it)?)));
         let identifier = client.free_identifier();
-        let asked = Asked::Subscribe { filter: filter.into(), qos, retained: retained.collect() };
-        client.asked.insert(identifier, asked);
+        let requested =
+            PendingRequest::Subscribe { filter: filter.into(), qos, retained: retained.collect() };
+        client.requested.insert(identifier, requested);
         let bytes = subscribe(client.v5, identifier, filter, qos | handling << 4);
         self.talk(at, &bytes)
     }
@@ -371,7 +376,7 @@ impl Life {
         let filter = filter.clone();
         client.expected.retain(|topic, _| !matches(&filter, topic));
         let identifier = client.free_identifier();
-        client.asked.insert(identifier, Asked::Unsubscribe { filter: filter.clone() });
+        client.requested.insert(identifier, PendingRequest::Unsubscribe { filter: filter.clone() });
         let properties: &[u8] = if client.v5 { &[0] } else { &[] };
         let bytes = packet(0xa2, &[&identifier.to_be_bytes(), properties, &text(&filter)]);
         self.talk(at, &bytes)
@@ -384,13 +389,13 @@ impl Life {
             let (qos, retain) = (self.rng.below(3) as u8, is_deletion || self.rng.percent(20));
             let (attempts, acknowledged) = (Vec::new(), None);
             let message = Message { topic, qos, retain, is_deletion, attempts, acknowledged };
-            all.extend(self.begin_publish(at, message));
+            all.extend(self.start_publish(at, message));
         }
         self.talk(at, &all)
     }
 
     /// Returns the packet of a new message.
-    pub fn begin_publish(&mut self, at: usize, message: Message) -> Vec<u8> {
+    pub fn start_publish(&mut self, at: usize, message: Message) -> Vec<u8> {
         self.number += 1;
         let (number, client) = (self.number, &mut self.clients[at]);
         let identifier = client.free_identifier();
@@ -414,11 +419,11 @@ impl Life {
     }
 
     /// A client acknowledges some of what it has got.
-    fn answer(&mut self, at: usize) -> Result<(), Violation> {
-        let owed = self.clients[at].owed.len() as u64;
-        let count = if self.rng.percent(50) { owed } else { self.rng.below(owed + 1) };
-        let answers = self.clients[at].answers(count as usize);
-        self.talk(at, &answers)
+    fn acknowledge_some(&mut self, at: usize) -> Result<(), Violation> {
+        let pending = self.clients[at].pending.len() as u64;
+        let count = if self.rng.percent(50) { pending } else { self.rng.below(pending + 1) };
+        let take_acks = self.clients[at].take_acks(count as usize);
+        self.talk(at, &take_acks)
     }
 
     /// Requests are delayed for a moment only: a longer delay is a failure of the node.

@@ -59,9 +59,9 @@ impl Store {
     /// Each message that was acknowledged is stored.
     pub fn check_complete(&self, history: &History) -> Result<(), Violation> {
         for (number, message) in &history.messages {
-            let is_owed = message.acknowledged.is_some() && !message.is_deletion;
+            let is_required = message.acknowledged.is_some() && !message.is_deletion;
             let what = || format!("{number} is not stored: {message:?}");
-            require(Checker::AckedIsDurable, !is_owed || self.numbers.contains(number), what)?;
+            require(Checker::AckedIsDurable, !is_required || self.numbers.contains(number), what)?;
         }
         Ok(())
     }

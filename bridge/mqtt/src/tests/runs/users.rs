@@ -3,7 +3,7 @@
 
 use super::checks::{Checker, Violation, require};
 use super::client::matches;
-use crate::delivery::Guard;
+use crate::delivery::Safeguard;
 use crate::tests::subscribing::subscribe;
 use crate::tests::users::{Site, login};
 use crate::tests::wire::{Packet, decode, packet, publish, pubrel};
@@ -29,10 +29,10 @@ struct Member {
     inbox: Vec<u8>,
     filters: BTreeSet<&'static str>,
     /// Payloads and topics that it must receive once it is connected, if it has permission.
-    owed: BTreeMap<String, &'static str>,
+    pending: BTreeMap<String, &'static str>,
 }
 
-struct Life {
+struct Run {
     rng: Rng,
     world: World,
     table: Table,
@@ -41,8 +41,8 @@ struct Life {
     number: u16,
 }
 
-fn live(seed: u64, guard: Option<Guard>) -> Result<(), Violation> {
-    Guard::remove(guard);
+fn run_seed(seed: u64, safeguard: Option<Safeguard>) -> Result<(), Violation> {
+    Safeguard::remove(safeguard);
     let site = Site { users: USERS, ..Site::default() };
     let member = |number: usize| Member {
         user: USERS[number % USERS.len()],
@@ -52,9 +52,9 @@ fn live(seed: u64, guard: Option<Guard>) -> Result<(), Violation> {
         has_session: false,
         inbox: Vec::new(),
         filters: BTreeSet::new(),
-        owed: BTreeMap::new(),
+        pending: BTreeMap::new(),
     };
-    let mut life = Life {
+    let mut run = Run {
         rng: Rng::new(seed),
         world: World::new(),
         table: Table::new(),
@@ -62,15 +62,15 @@ fn live(seed: u64, guard: Option<Guard>) -> Result<(), Violation> {
         retained: BTreeMap::new(),
         number: 0,
     };
-    life.world.knows(&site);
+    run.world.set_permissions(&site);
     for _ in 0..60 {
-        life.moment()?;
-        life.settles()?;
+        run.random_step()?;
+        run.settles()?;
     }
     Ok(())
 }
 
-impl Life {
+impl Run {
     fn pick(&mut self, all: &[&'static str]) -> &'static str {
         all[self.rng.below(all.len() as u64) as usize]
     }
@@ -79,10 +79,10 @@ impl Life {
         self.table.get(topic).is_none_or(|allowed| allowed.contains(&(user, action)))
     }
 
-    fn moment(&mut self) -> Result<(), Violation> {
+    fn random_step(&mut self) -> Result<(), Violation> {
         let at = self.rng.below(self.members.len() as u64) as usize;
         match self.rng.below(100) {
-            0..12 => self.change_rights(),
+            0..12 => self.change_permissions(),
             12..15 => {
                 self.world.restart();
                 self.members.iter_mut().for_each(|member| member.device = None);
@@ -99,7 +99,7 @@ impl Life {
         Ok(())
     }
 
-    fn change_rights(&mut self) {
+    fn change_permissions(&mut self) {
         let (mut table, mut acls) = (Table::new(), Vec::new());
         for topic in TOPICS {
             if self.rng.percent(40) {
@@ -117,7 +117,7 @@ impl Life {
             }
         }
         let acls: Vec<&str> = acls.iter().map(String::as_str).collect();
-        self.world.knows(&Site { users: USERS, acls: &acls, ..Site::default() });
+        self.world.set_permissions(&Site { users: USERS, acls: &acls, ..Site::default() });
         self.table = table;
     }
 
@@ -165,7 +165,7 @@ impl Life {
         let member = &mut self.members[at];
         member.filters.extend(is_granted.then_some(filter));
         let retained = self.retained.iter().filter(|(topic, _)| matches(filter, topic));
-        member.owed.extend(retained.map(|(topic, payload)| (payload.clone(), *topic)));
+        member.pending.extend(retained.map(|(topic, payload)| (payload.clone(), *topic)));
         self.number += 1;
         let bytes = subscribe(member.v5, self.number, filter, 2);
         self.send(at, &bytes);
@@ -189,7 +189,7 @@ impl Life {
         }
         for member in self.members.iter_mut().filter(|_| may && qos > 0) {
             if member.filters.iter().any(|filter| matches(filter, topic)) {
-                member.owed.insert(payload.clone(), topic);
+                member.pending.insert(payload.clone(), topic);
             }
         }
         Ok(())
@@ -209,11 +209,11 @@ impl Life {
             for at in 0..self.members.len() {
                 self.send(at, &[]);
                 let out = std::mem::take(&mut self.members[at].inbox);
-                let answers = self.take(at, &out)?;
+                let take_acks = self.take(at, &out)?;
                 if !out.is_empty() {
                     quiet = 0;
                 }
-                self.send(at, &answers);
+                self.send(at, &take_acks);
             }
         }
         for at in 0..self.members.len() {
@@ -221,7 +221,7 @@ impl Life {
                 continue;
             }
             let Member { user, .. } = self.members[at];
-            for (payload, topic) in std::mem::take(&mut self.members[at].owed) {
+            for (payload, topic) in std::mem::take(&mut self.members[at].pending) {
                 let what = || format!("{user} does not get {payload} of {topic}");
                 require(Checker::AllowedComplete, !self.may(user, "read", topic), what)?;
             }
@@ -238,7 +238,7 @@ impl Life {
                     let what = || format!("{user} gets {arrival:?}");
                     let may = self.may(user, "read", &arrival.topic);
                     require(Checker::OnlyAllowed, may, what)?;
-                    self.members[at].owed.remove(&arrival.payload);
+                    self.members[at].pending.remove(&arrival.payload);
                     let identifier = arrival.identifier.to_be_bytes();
                     match arrival.qos {
                         0 => {}
@@ -258,24 +258,25 @@ impl Life {
 }
 
 #[test]
-fn rights_hold_in_every_life() {
+fn permissions_hold_in_every_run() {
     for seed in super::seeds(20) {
-        if let Err(Violation { checker, what }) = live(seed, None) {
+        if let Err(Violation { checker, what }) = run_seed(seed, None) {
             panic!("seed {seed}: {checker:?}: {what}");
         }
     }
 }
 
 #[test]
-fn each_guard_of_rights_is_missed() {
-    for (guard, checker) in [
-        (Guard::Receive, Checker::OnlyAllowed),
-        (Guard::Publish, Checker::OnlyAllowedStored),
-        (Guard::NewRights, Checker::OnlyAllowed),
-        (Guard::NewRights, Checker::AllowedComplete),
-        (Guard::Owner, Checker::OwnSession),
+fn each_disabled_permission_safeguard_is_detected() {
+    for (safeguard, checker) in [
+        (Safeguard::Receive, Checker::OnlyAllowed),
+        (Safeguard::Publish, Checker::OnlyAllowedStored),
+        (Safeguard::NewPermissions, Checker::OnlyAllowed),
+        (Safeguard::NewPermissions, Checker::AllowedComplete),
+        (Safeguard::Owner, Checker::OwnSession),
     ] {
-        let is_found = |seed| live(seed, Some(guard)).is_err_and(|found| found.checker == checker);
-        assert!((1..1_000).any(is_found), "{guard:?}: {checker:?} is blind");
+        let is_found =
+            |seed| run_seed(seed, Some(safeguard)).is_err_and(|found| found.checker == checker);
+        assert!((1..1_000).any(is_found), "{safeguard:?}: {checker:?} is blind");
     }
 }

@@ -44,7 +44,7 @@ impl Wills {
     }
 
     /// A client sends a CONNECT with a will that has this delay.
-    pub fn said(&mut self, payload: &str, delay: Duration) {
+    pub fn registered(&mut self, payload: &str, delay: Duration) {
         let will = Will { state: State::Unsure, delay, was_due: self.is_site, is_published: false };
         self.all.insert(payload.into(), will);
     }
@@ -79,7 +79,7 @@ impl Wills {
     }
 
     /// The client has sent a DISCONNECT. `is_read`: the gateway is known to have read it.
-    pub fn taken_back(&mut self, payload: &str, is_read: bool) {
+    pub fn withdrawn(&mut self, payload: &str, is_read: bool) {
         self.change(payload, |_| if is_read { State::Off } else { State::Unsure });
         self.undecided.push(payload.into());
     }

@@ -1,7 +1,7 @@
 //! The MQTT thread of a gateway: its real tasks, polled by the test.
 
 use crate::hub::Hub;
-use crate::net::clients::Look;
+use crate::net::clients::Query;
 use crate::net::context::Context;
 use crate::net::reactor::Reactor;
 use crate::net::{Net, source};
@@ -30,7 +30,7 @@ pub(in crate::tests) struct Gateway {
     has_stopped: Rc<Cell<bool>>,
     authority: Arc<Authority>,
     counters: Arc<Counters>,
-    looks: Sender<Look>,
+    queries: Sender<Query>,
 }
 
 impl Gateway {
@@ -39,7 +39,7 @@ impl Gateway {
         local: Arc<dyn LocalNode>,
         authority: Arc<Authority>,
     ) -> Gateway {
-        let (looks, looked) = async_channel::bounded(16);
+        let (queries, query_receiver) = async_channel::bounded(16);
         let counters = Arc::new(Counters::default());
         let sources: Vec<_> = settings.source.iter().map(|it| Source::new(it).unwrap()).collect();
         *counters.sources.lock().unwrap() = sources.iter().map(Source::status).collect();
@@ -48,20 +48,20 @@ impl Gateway {
             rules: Rules::new(settings).unwrap(),
             sources,
             listeners: Vec::new(),
-            guard: Box::new(|_| None),
+            origin_check: Box::new(|_| None),
             local,
             authority: authority.clone(),
             acceptor: None,
             registry: None,
             counters: counters.clone(),
             serving: async_channel::bounded(1).1,
-            looked,
+            query_receiver,
             stopped: async_channel::bounded(1).1,
             reactor: Reactor::new().unwrap(),
         };
         let (executor, started) = (Rc::new(LocalExecutor::new()), Rc::new(OnceCell::new()));
         executor.spawn(start(setup, Rc::downgrade(&executor), started.clone())).detach();
-        Gateway { executor, started, has_stopped: Rc::default(), authority, counters, looks }
+        Gateway { executor, started, has_stopped: Rc::default(), authority, counters, queries }
     }
 
     pub fn hub(&self) -> RefMut<'_, Hub> {
@@ -90,8 +90,8 @@ impl Gateway {
     }
 
     /// Asks for the counters that are not kept up to date.
-    pub(super) fn look(&self) {
-        self.looks.try_send(Look::Status(async_channel::bounded(1).0)).ok().unwrap();
+    pub(super) fn refresh_status(&self) {
+        self.queries.try_send(Query::Status(async_channel::bounded(1).0)).ok().unwrap();
     }
 
     pub fn status(&self) -> Status {
@@ -101,7 +101,7 @@ impl Gateway {
     /// Hands over a connection, as a listener does. Returns whether it is accepted.
     pub(super) fn accept(&self, socket: TcpStream, address: IpAddr) -> bool {
         let mut hub = self.started().0.peek();
-        let place = match hub.wants_logins().then(|| self.authority.pending().enter(address)) {
+        let place = match hub.requires_login().then(|| self.authority.pending().enter(address)) {
             Some(None) => return false,
             place => place.flatten(),
         };
@@ -129,8 +129,8 @@ async fn start(
     started: Rc<OnceCell<(Rc<Context>, Rc<Net>)>>,
 ) {
     let (context, upgraded) = begin(&setup, executor).await.unwrap();
-    let net = Net::new(context.clone(), setup.reactor, None, setup.guard);
-    net.start(setup.local, setup.looked);
+    let net = Net::new(context.clone(), setup.reactor, None, setup.origin_check);
+    net.start(setup.local, setup.query_receiver);
     let (starting, sources_started) = async_channel::bounded(1);
     for number in 0..setup.sources.len() {
         context.spawn(source::run(net.clone(), number, upgraded, starting.clone()));

@@ -127,7 +127,7 @@ impl World {
     }
 
     pub fn status_at(&mut self, index: usize) -> Status {
-        self.gateway(index).look();
+        self.gateway(index).refresh_status();
         self.pump();
         self.gateway(index).status()
     }
@@ -141,7 +141,7 @@ impl World {
 
     pub fn cut_power(&mut self, index: usize) {
         self.kill(index);
-        self.cluster.machines[index].medium.lose_unflushed();
+        self.cluster.machines[index].flash.lose_unflushed();
     }
 
     pub fn start(&mut self, index: usize) {
