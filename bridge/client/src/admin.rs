@@ -25,12 +25,34 @@ pub struct NewTopic {
     pub configs: Vec<(String, String)>,
 }
 
+impl NewTopic {
+    /// Uses the cluster's default replication factor.
+    pub fn new(name: &str, partitions: i32, configs: &[(&str, &str)]) -> NewTopic {
+        let configs = configs.iter().map(|&(name, value)| (name.into(), value.into())).collect();
+        NewTopic { name: name.into(), partitions, replication_factor: -1, configs }
+    }
+
+    /// A compacted topic with one partition.
+    pub fn compacted(name: &str) -> NewTopic {
+        NewTopic::new(name, 1, &[("cleanup.policy", "compact")])
+    }
+}
+
 const TIMEOUT_MS: i32 = 30_000;
 
 /// Kafka's `ConfigResource.Type.TOPIC`.
 const RESOURCE_TOPIC: i8 = 2;
 
 impl Client {
+    /// Creates a topic unless it exists, and returns whether it did. A caller that may lack the
+    /// permission to create topics should try [`Client::find_topic`] first.
+    pub async fn ensure_topic(&self, topic: &NewTopic) -> Result<bool> {
+        match self.create_topic(topic).await {
+            Err(error) if error.code() == Some(ErrorCode::TOPIC_ALREADY_EXISTS) => Ok(false),
+            created => created.map(|()| true),
+        }
+    }
+
     /// Sets one config of a topic, and leaves the others as they are.
     pub async fn set_config(&self, topic: &str, name: &str, value: String) -> Result<()> {
         /// Kafka's `OpType.SET`.

@@ -49,6 +49,20 @@ pub struct FetchLimits {
     pub partition_max_bytes: i32,
 }
 
+impl FetchFrom {
+    pub fn new(topic: &str, partition: i32, offset: i64) -> FetchFrom {
+        FetchFrom { topic: topic.into(), partition, offset }
+    }
+}
+
+impl FetchLimits {
+    /// The limits of a fetch that does not wait for new records.
+    pub const fn immediate(max_bytes: i32) -> FetchLimits {
+        let max_wait = Duration::ZERO;
+        FetchLimits { max_wait, min_bytes: 0, max_bytes, partition_max_bytes: max_bytes }
+    }
+}
+
 impl Default for FetchLimits {
     fn default() -> FetchLimits {
         FetchLimits {

@@ -5,6 +5,9 @@
 //! Connection     one broker: pipelined requests, timeouts      TCP, or in memory to the local node
 //! Transaction    a transactional producer on top of a client
 //! Consumer       a member of a consumer group on top of a client
+//! RecordCursor   the batches and records of one fetch          for readers that track offsets
+//! StateTopic     a compacted topic that stores a component's state
+//! Standby        the choice of the gateway that runs a job
 //! ```
 //!
 //! Every request has a timeout, after which its connection is closed. Buffers grow only as data
@@ -20,6 +23,9 @@ pub mod compress;
 mod connection;
 mod consumer;
 mod coverage;
+mod cursor;
+#[cfg(test)]
+mod cursor_tests;
 mod epochs;
 mod error;
 mod fetch;
@@ -35,6 +41,7 @@ mod login_tests;
 mod metadata;
 mod murmur;
 mod oauth;
+mod open_batch;
 mod produce;
 mod proxy;
 pub mod read;
@@ -44,6 +51,8 @@ mod routing;
 mod scan;
 mod secret;
 mod selection;
+mod standby;
+mod state_topic;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -57,6 +66,7 @@ pub use aws::{Aws, region_of};
 pub use consumer::forgive;
 pub use consumer::{Consumer, ConsumerSettings, Polled};
 pub use coverage::{Coverage, CoverageLookup, PendingCoverage};
+pub use cursor::{OutOfRange, RecordCursor};
 pub use epochs::EpochEnd;
 pub use error::{Error, ErrorKind, RecordError, Result};
 pub use fetch::join_all;
@@ -71,12 +81,15 @@ pub use login::Sasl;
 pub use metadata::{Cluster, Partition, Topic};
 pub use murmur::{murmur2, partition_of_key};
 pub use oauth::{ClientAuth, OAuth};
+pub use open_batch::{OpenBatch, RecordBatch, RecordRef};
 pub use produce::{Acks, ProduceTimes, Produced, ToPartition};
 pub use proxy::Proxy;
 pub use records::record_timestamp;
 pub use records::{Batch, Batches, OwnedRecord, decode_records, open_section};
 pub use secret::Secret;
 pub use selection::{StartAt, TopicFilter};
+pub use standby::{Role, Standby};
+pub use state_topic::{Reach, StateTopic};
 pub use stream::Stream;
 pub use transaction::{PartitionError, Transaction, TransactionalId};
 pub use weir_net::http::escaped;

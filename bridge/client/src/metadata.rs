@@ -127,6 +127,19 @@ impl Client {
         Ok(topic)
     }
 
+    /// Like [`Client::topic`], but returns `None` if the topic does not exist.
+    pub async fn find_topic(&self, name: &str) -> Result<Option<Topic>> {
+        match self.topic(name).await {
+            Err(error) if error.code() == Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => Ok(None),
+            topic => topic.map(Some),
+        }
+    }
+
+    /// Waits until a new topic appears in the metadata, retrying as for a request to `to`.
+    pub async fn await_topic(&self, to: Broker<'_>, name: &str) -> Result<Topic> {
+        self.retry(to, async || self.topic(name).await).await
+    }
+
     /// Returns the leader's node id, from the cache if possible.
     pub async fn leader(&self, topic: &str, partition: i32) -> Result<i32> {
         self.leaders(&[(topic, partition)]).await?.remove(0)

@@ -1,0 +1,187 @@
+//! Fetches the committed records of a partition, and reads them one batch at a time.
+//!
+//! A [`RecordCursor`] holds the response for one partition, and an [`OpenBatch`] holds one
+//! decompressed batch of it. Together they are all the memory that a reader needs, whereas a fully
+//! decoded response can take a hundred times its size. Callers choose the fetch limits, and decide
+//! whether an error ends the read.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::TopicId;
+
+use super::error::{Error, ErrorKind, Result};
+use super::fetch::{FetchFrom, FetchLimits, Fetched};
+use super::open_batch::RecordBatch;
+use super::records::{Batches, OwnedRecord};
+use super::{Broker, Client};
+
+/// A position in the fetch response for one partition. Iterating returns its batches, and moves
+/// the position past each. A batch with a corrupt header is an error and ends the iteration.
+#[derive(Debug)]
+pub struct RecordCursor {
+    response: Fetched,
+    batches: Batches,
+    index: usize,
+    offset: i64,
+}
+
+/// The cause of an `OFFSET_OUT_OF_RANGE`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OutOfRange {
+    /// This many offsets were deleted before they were read.
+    Deleted(u64),
+    /// The log ends before the offset, for example after a restore.
+    Truncated,
+    /// The log contains the offset by now, so the next fetch may succeed.
+    Transient,
+}
+
+impl RecordCursor {
+    /// Fetches several partitions once. A partition's error code is in [`Self::response`]. `ids`
+    /// may be empty: see [`Client::fetch_by_id`].
+    pub async fn fetch_all(
+        client: &Client,
+        ids: &BTreeMap<String, TopicId>,
+        from: &[FetchFrom],
+        limits: FetchLimits,
+    ) -> Result<Vec<RecordCursor>> {
+        let responses = client.fetch_by_id(ids, from, limits).await?;
+        let mut indexes = BTreeMap::new();
+        for (index, at) in from.iter().enumerate() {
+            indexes.entry((at.topic.as_str(), at.partition)).or_insert(index);
+        }
+        let cursors = responses.into_iter().filter_map(|response| {
+            let index = *indexes.get(&(response.topic.as_str(), response.partition))?;
+            Some(RecordCursor { index, ..RecordCursor::new(response, from[index].offset) })
+        });
+        Ok(cursors.collect())
+    }
+
+    /// Fetches one partition once. Returns `None` if the response omits it.
+    pub async fn fetch(
+        client: &Client,
+        from: FetchFrom,
+        limits: FetchLimits,
+    ) -> Result<Option<RecordCursor>> {
+        Ok(Self::fetch_all(client, &BTreeMap::new(), &[from], limits).await?.pop())
+    }
+
+    /// Fetches one partition, and retries as [`Client::retry`] does. The only error code that the
+    /// response can have is `OFFSET_OUT_OF_RANGE`.
+    pub async fn fetch_with_retries(
+        client: &Client,
+        from: FetchFrom,
+        limits: FetchLimits,
+    ) -> Result<RecordCursor> {
+        let context = || format!("reading {}-{}", from.topic, from.partition);
+        let attempt =
+            async || Self::checked(Self::fetch(client, from.clone(), limits).await?, context);
+        client.retry(Broker::Leader(&from.topic, from.partition), attempt).await
+    }
+
+    /// Turns a missing response, and any error code but `OFFSET_OUT_OF_RANGE`, into an error.
+    pub fn checked(cursor: Option<Self>, context: impl Fn() -> String) -> Result<RecordCursor> {
+        let cursor = cursor.ok_or_else(|| Error::new(ErrorKind::Malformed, context()))?;
+        if !cursor.is_out_of_range() {
+            Error::check(cursor.response.error_code, context)?;
+        }
+        Ok(cursor)
+    }
+
+    /// Starts reading a response at `offset`.
+    pub fn new(response: Fetched, offset: i64) -> RecordCursor {
+        RecordCursor { batches: Batches::new(&response), response, index: 0, offset }
+    }
+
+    pub fn response(&self) -> &Fetched {
+        &self.response
+    }
+
+    /// The partition's index in the `from` of [`Self::fetch_all`].
+    pub fn index(&self) -> usize {
+        self.index
+    }
+
+    /// The next offset to read or fetch.
+    pub fn offset(&self) -> i64 {
+        self.offset
+    }
+
+    /// Skips the records before `offset`.
+    pub fn skip_to(&mut self, offset: i64) {
+        self.offset = self.offset.max(offset);
+    }
+
+    pub fn is_out_of_range(&self) -> bool {
+        self.response.error_code == ErrorCode::OFFSET_OUT_OF_RANGE
+    }
+
+    /// Looks up the log start offset, moves forward to it if necessary, and returns it.
+    pub async fn skip_deleted(&mut self, client: &Client) -> Result<i64> {
+        let start = client.log_start(&self.response.topic, self.response.partition).await?;
+        self.response.log_start_offset = start;
+        self.skip_to(start);
+        Ok(start)
+    }
+
+    /// Moves to the nearest offset in the leader's log, and updates the response's log start
+    /// offset.
+    pub async fn return_into_range(&mut self, client: &Client) -> Result<OutOfRange> {
+        let offset = self.offset;
+        let start = self.skip_deleted(client).await?;
+        if start > offset {
+            return Ok(OutOfRange::Deleted(start.abs_diff(offset)));
+        }
+        let end = client.log_end(&self.response.topic, self.response.partition).await?;
+        self.offset = offset.min(end).max(start);
+        Ok(if end < offset { OutOfRange::Truncated } else { OutOfRange::Transient })
+    }
+
+    /// Passes each record to `visit`, and fails at the first that is malformed. If `visit` breaks,
+    /// [`Self::offset`] stays before that record, and the caller must fetch again to continue.
+    pub fn visit(
+        &mut self,
+        visit: &mut dyn FnMut(&OwnedRecord) -> ControlFlow<()>,
+    ) -> Result<ControlFlow<()>> {
+        while let Some(batch) = self.batches.next() {
+            let batch = RecordBatch::new(batch?, self.offset);
+            let open = batch.open()?;
+            for record in open.records() {
+                let record = record?;
+                if record.offset < self.offset {
+                    continue;
+                }
+                if visit(&open.owned(&record)).is_break() {
+                    return Ok(ControlFlow::Break(()));
+                }
+                self.offset = record.offset + 1;
+            }
+            self.skip_to(batch.end_offset());
+        }
+        Ok(ControlFlow::Continue(()))
+    }
+
+    /// Passes each record to `apply`, and returns the next offset. A malformed batch is logged and
+    /// skipped entirely, so that a foreign record in an internal topic cannot block its readers.
+    pub fn replay(&mut self, apply: &mut dyn FnMut(OwnedRecord)) -> i64 {
+        let from = self.offset;
+        for batch in self.by_ref() {
+            match batch.and_then(|batch| batch.open()?.decode(from)) {
+                Ok(records) => records.into_iter().for_each(&mut *apply),
+                Err(error) => log::warn!("{error}"),
+            }
+        }
+        self.offset
+    }
+}
+
+impl Iterator for RecordCursor {
+    type Item = Result<RecordBatch>;
+
+    fn next(&mut self) -> Option<Result<RecordBatch>> {
+        let batch = self.batches.next()?.map(|batch| RecordBatch::new(batch, self.offset));
+        Some(batch.inspect(|batch| self.skip_to(batch.end_offset())))
+    }
+}

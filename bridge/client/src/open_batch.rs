@@ -1,0 +1,139 @@
+//! A batch that a [`RecordCursor`](super::RecordCursor) returns, before and after decompression.
+
+use bytes::Bytes;
+use weir_protocol::batch::{self, Header};
+use weir_protocol::bytes::SliceReader;
+
+use super::error::{Error, ErrorKind, Result};
+use super::records::{Batch, OwnedRecord, open_section, record_timestamp};
+use crate::compress::SECTION_BYTES_MAX;
+
+/// A fetched batch that has not been decompressed.
+#[derive(Debug)]
+pub struct RecordBatch {
+    header: Header,
+    /// `None` for a transaction marker or an aborted batch.
+    bytes: Option<Bytes>,
+    /// The cursor's offset before this batch.
+    from: i64,
+}
+
+/// A decompressed batch.
+#[derive(Debug)]
+pub struct OpenBatch {
+    header: Header,
+    section: Bytes,
+    records_count: i32,
+    from: i64,
+}
+
+/// A record that borrows from its [`OpenBatch`].
+#[derive(Debug)]
+pub struct RecordRef<'a> {
+    /// May lie outside the batch, because the broker does not look inside a compressed one.
+    pub offset: i64,
+    pub timestamp: i64,
+    pub data: batch::Record<'a>,
+}
+
+impl RecordBatch {
+    pub(super) fn new(batch: Batch, from: i64) -> RecordBatch {
+        match batch {
+            Batch::Data(header, bytes) => RecordBatch { header, bytes: Some(bytes), from },
+            Batch::Skipped(header) => RecordBatch { header, bytes: None, from },
+        }
+    }
+
+    pub fn header(&self) -> &Header {
+        &self.header
+    }
+
+    /// False for a transaction marker or an aborted batch, which open as batches without records.
+    pub fn is_data(&self) -> bool {
+        self.bytes.is_some()
+    }
+
+    /// The offset after the batch.
+    pub fn end_offset(&self) -> i64 {
+        self.header.last_offset().0.saturating_add(1)
+    }
+
+    /// Decompresses the batch to at most [`SECTION_BYTES_MAX`].
+    pub fn open(&self) -> Result<OpenBatch> {
+        self.open_within(SECTION_BYTES_MAX)
+    }
+
+    pub fn open_within(&self, bytes_max: usize) -> Result<OpenBatch> {
+        let (section, records_count) = match &self.bytes {
+            Some(bytes) => {
+                (open_section(&self.header, bytes, bytes_max)?, self.header.records_count)
+            }
+            None => (Bytes::new(), 0),
+        };
+        Ok(OpenBatch { header: self.header, section, records_count, from: self.from })
+    }
+}
+
+impl OpenBatch {
+    pub fn header(&self) -> &Header {
+        &self.header
+    }
+
+    /// The encoded records, each preceded by its length.
+    pub fn section(&self) -> &Bytes {
+        &self.section
+    }
+
+    /// Iterates over all records. Ends with an error if one is malformed, or if their number
+    /// differs from the header's.
+    pub fn records(&self) -> impl Iterator<Item = Result<RecordRef<'_>>> {
+        let records = batch::records(&self.section, self.records_count);
+        records.map(|data| data.map(|data| self.resolve(data)).map_err(|_| self.malformed()))
+    }
+
+    /// Like [`Self::records`], without those before the cursor's offset.
+    pub fn unread(&self) -> impl Iterator<Item = Result<RecordRef<'_>>> {
+        self.records().filter(|record| !record.as_ref().is_ok_and(|it| it.offset < self.from))
+    }
+
+    /// Returns the records from offset `from` on, or an error if any record is malformed.
+    pub fn decode(&self, from: i64) -> Result<Vec<OwnedRecord>> {
+        let wanted = self.records().filter(|it| !it.as_ref().is_ok_and(|it| it.offset < from));
+        wanted.map(|record| Ok(self.owned(&record?))).collect()
+    }
+
+    /// Parses the record at a byte position of the section, and returns it with the position of
+    /// the next. Returns `None` if it is malformed. This lets a reader pause inside a batch.
+    pub fn record_at(&self, position: usize) -> Option<(RecordRef<'_>, usize)> {
+        let mut reader = SliceReader::new(self.section.get(position..)?);
+        reader.nullable_bytes().ok()?;
+        let end = self.section.len() - reader.rest().len();
+        let data = batch::records(&self.section[position..end], 1).next()?.ok()?;
+        Some((self.resolve(data), end))
+    }
+
+    /// Detaches a record of this batch. The key and the values share the section's buffer.
+    pub fn owned(&self, record: &RecordRef<'_>) -> OwnedRecord {
+        let (data, share) = (&record.data, |bytes: &[u8]| self.section.slice_ref(bytes));
+        OwnedRecord {
+            offset: record.offset,
+            timestamp: record.timestamp,
+            key: data.key.map(share),
+            value: data.value.map(share),
+            headers: data.headers.iter().map(|(name, it)| (name.into(), it.map(share))).collect(),
+            is_external: self.header.is_external(),
+        }
+    }
+
+    /// The error for a malformed record in this batch.
+    pub fn malformed(&self) -> Error {
+        let context = format!("the records at offset {}", self.header.base_offset);
+        Error::new(ErrorKind::Malformed, context)
+    }
+
+    #[inline]
+    fn resolve<'a>(&self, data: batch::Record<'a>) -> RecordRef<'a> {
+        let offset = self.header.base_offset.0.saturating_add(data.offset_delta.into());
+        RecordRef { offset, timestamp: record_timestamp(&self.header, data.timestamp_delta), data }
+    }
+}
