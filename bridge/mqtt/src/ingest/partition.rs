@@ -23,7 +23,7 @@ use super::sealed::{Sealed, builder_for};
 use super::{AckToken, Outcome};
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
-use weir_net::runtime;
+use weir_net::{Backoff, runtime};
 use weir_protocol::batch::{Builder, ProducerStamp};
 use weir_protocol::error::ErrorCode;
 
@@ -70,7 +70,7 @@ pub(super) struct Partition {
     /// overtake the first.
     is_established: bool,
     retry: Option<RetryState>,
-    pause: Duration,
+    backoff: Backoff,
     /// Number of times the oldest batch was rejected for its timestamps.
     timestamps_tried: u32,
     /// The largest batch size for which a higher topic limit has been requested.
@@ -136,7 +136,7 @@ impl Partition {
             producer,
             is_established: false,
             retry: None,
-            pause: PAUSE,
+            backoff: Backoff::new(PAUSE, PAUSE_MAX),
             timestamps_tried: 0,
             requested_bytes: 0,
             batch_bytes: 0,
@@ -284,7 +284,8 @@ impl Partition {
             }
             follow_up.durable = Some((batch.since, batch.tokens.len()));
             done.extend(batch.tokens.into_iter().map(|token| (token, Outcome::Durable)));
-            (self.pause, self.timestamps_tried) = (PAUSE, 0);
+            self.backoff.reset();
+            self.timestamps_tried = 0;
             self.is_established = true;
         } else {
             let first = RetryState { error, failed: 0, until: None };
@@ -303,7 +304,7 @@ impl Partition {
     pub fn disconnected(&mut self, now: Instant) {
         self.in_flight = 0;
         if !self.queue.is_empty() {
-            let (error, until) = (ErrorCode::NETWORK_EXCEPTION, Some(now + self.pause));
+            let (error, until) = (ErrorCode::NETWORK_EXCEPTION, Some(now + self.backoff.peek()));
             self.retry = Some(RetryState { error, failed: 0, until });
         }
     }
@@ -327,12 +328,11 @@ impl Partition {
             ErrorAction::Shrink => self.shrink(follow_up),
             ErrorAction::Reject => follow_up.rejected = true,
         }
-        let pause =
-            if follow_up.find_leader { self.pause.min(LOOKUP_PAUSE_MAX) } else { self.pause };
+        let pause = self.backoff.next_delay();
+        let pause = if follow_up.find_leader { pause.min(LOOKUP_PAUSE_MAX) } else { pause };
         let waits = follow_up.reopen || follow_up.rejected || follow_up.larger.is_some();
         let until = (!waits).then_some(now + pause);
         self.retry = Some(RetryState { error, failed: 0, until });
-        self.pause = (self.pause * 2).min(PAUSE_MAX);
     }
 
     /// Handles an oldest batch that exceeds the topic's size limit.
@@ -442,7 +442,7 @@ impl Partition {
     pub fn expedite(&mut self, now: Instant) {
         if let Some(retry) = &mut self.retry {
             retry.until = Some(now);
-            self.pause = PAUSE;
+            self.backoff.reset();
         }
     }
 
