@@ -3,7 +3,7 @@
 use super::{Kind, PartitionMetadata, TopicMetadata, TopicNumber, TopicSpec};
 use std::time::Duration;
 use weir_client::{Broker, Client, Error, LATEST, NewTopic, Partition};
-use weir_net::runtime;
+use weir_net::{Backoff, runtime};
 use weir_protocol::error::ErrorCode;
 use weir_protocol::limits::MESSAGE_BYTES_MAX;
 use weir_protocol::types::NodeId;
@@ -28,7 +28,7 @@ const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
 /// Creates a topic if it is missing, and returns its metadata. Fails if the cluster rejects the
 /// topic or is unavailable for ten seconds.
 pub(crate) async fn open(client: &Client, spec: &TopicSpec) -> Result<TopicMetadata, Error> {
-    let (start, mut pause) = (runtime::now(), PAUSE);
+    let (start, mut backoff) = (runtime::now(), Backoff::new(PAUSE, PAUSE_MAX));
     loop {
         match open_once(client, spec).await {
             Err(error) if error.is_retriable() && runtime::elapsed(start) < OPEN_TIMEOUT => {
@@ -36,8 +36,7 @@ pub(crate) async fn open(client: &Client, spec: &TopicSpec) -> Result<TopicMetad
             }
             result => return result,
         }
-        runtime::sleep(pause).await;
-        pause = (pause * 2).min(PAUSE_MAX);
+        runtime::sleep(backoff.next_delay()).await;
     }
 }
 
