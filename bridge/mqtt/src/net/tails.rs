@@ -7,7 +7,7 @@ use futures_lite::future;
 use std::rc::Rc;
 use std::time::Duration;
 use weir_client::{Broker, Client, Error, FetchFrom};
-use weir_net::runtime;
+use weir_net::{Backoff, runtime};
 
 /// Maximum wait of a fetch. On a site, each response renews the lease on the notices.
 const SITE_WAIT: Duration = Duration::from_secs(2);
@@ -28,15 +28,14 @@ pub(crate) async fn follow(context: Rc<Context>, tail: Tail) {
         true => (context.new_client(), SITE_WAIT),
         false => (context.new_background_client(), STANDALONE_WAIT),
     };
-    let mut pause = PAUSE;
+    let mut backoff = Backoff::new(PAUSE, PAUSE_MAX);
     loop {
         let fetch = read(&context, &client, tail, wait);
         match future::or(fetch, leader_replaced(&client, tail, wait)).await {
-            Ok(()) => pause = PAUSE,
+            Ok(()) => backoff.reset(),
             Err(error) => {
                 log::debug!("mqtt: {error}");
-                runtime::sleep(pause).await;
-                pause = (pause * 2).min(PAUSE_MAX);
+                runtime::sleep(backoff.next_delay()).await;
             }
         }
     }
@@ -55,14 +54,13 @@ pub(super) async fn catch_up(context: &Context, tail: Tail) {
 pub(super) async fn read_to_end(context: &Context, tail: Tail) -> Result<(), Error> {
     let (client, topic) = (context.client(), tail.topic());
     let mut end = client.log_end(&topic, 0).await?;
-    let mut pause = Duration::from_millis(1);
+    let mut backoff = Backoff::new(Duration::from_millis(1), PAUSE);
     while context.peek().tail_offset(tail) < end {
         let before = context.peek().tail_offset(tail);
         read(context, client, tail, Duration::ZERO).await?;
         if context.peek().tail_offset(tail) == before {
             // The last records are not replicated yet, and a new leader may not have them.
-            runtime::sleep(pause).await;
-            pause = (pause * 2).min(PAUSE);
+            runtime::sleep(backoff.next_delay()).await;
             end = end.min(client.log_end(&topic, 0).await?);
         }
     }
