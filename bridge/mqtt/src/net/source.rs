@@ -23,8 +23,8 @@ use std::os::unix::net::UnixStream;
 use std::rc::Rc;
 use std::time::Duration;
 use weir_client::{Error, OwnedRecord};
-use weir_net::runtime;
 use weir_net::tls::client::{Trust, advice, server_name};
+use weir_net::{Backoff, runtime};
 
 /// The pause between connections doubles up to the maximum, until a connection is stable.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -59,7 +59,8 @@ pub(crate) async fn run(net: Rc<Net>, number: usize, is_upgraded: bool, starting
     let context = &net.context;
     let source = context.peek().sources().get(number).clone();
     let (name, publishes) = (&source.settings.name, !source.outgoing.is_empty());
-    let (mut starting, mut pause) = (publishes.then_some(starting), PAUSE);
+    let mut starting = publishes.then_some(starting);
+    let mut backoff = Backoff::new(PAUSE, PAUSE_MAX);
     loop {
         let Ok(first) = site_if_first(context).await else {
             runtime::sleep(PAUSE).await;
@@ -91,13 +92,13 @@ pub(crate) async fn run(net: Rc<Net>, number: usize, is_upgraded: bool, starting
         let error = result.err().map(|error| error.to_string());
         let error = context.peek().sources().on_ended(number, error, runtime::now());
         if runtime::elapsed(begun) > STABLE_AFTER {
-            pause = PAUSE;
+            backoff.reset();
         }
+        let pause = backoff.next_delay();
         log::warn!("mqtt: source \"{name}\": {error}; connecting again in {} s", pause.as_secs());
         // Up to a quarter more, so that gateways that lost the same broker do not return together.
         let jitter = context.peek().random() % (pause.as_millis() as u64 / 4 + 1);
         runtime::sleep(pause + Duration::from_millis(jitter)).await;
-        pause = (pause * 2).min(PAUSE_MAX);
     }
 }
 
