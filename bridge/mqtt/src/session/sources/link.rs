@@ -21,10 +21,10 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use weir_net::Backoff;
 
 /// The pause after a message was over the quota. It doubles after every ten pauses in a row.
-const QUOTA_PAUSE: Duration = Duration::from_secs(1);
-const QUOTA_DOUBLINGS_MAX: u32 = 5;
+const QUOTA_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(32));
 
 /// The slowest link that is waited for, about that of GSM data. A PINGREQ cannot overtake a large
 /// message, so the broker's silence means nothing until that message can have arrived. TCP detects
@@ -162,8 +162,7 @@ impl BrokerLink {
         let name = &self.source.settings.name;
         if reason == reason::QUOTA_EXCEEDED {
             if state.paused_until.is_none() {
-                let doublings = (state.pauses_in_a_row / 10).min(QUOTA_DOUBLINGS_MAX);
-                let pause = QUOTA_PAUSE * (1 << doublings);
+                let pause = QUOTA_BACKOFF.delay_after(state.pauses_in_a_row / 10);
                 (state.window, state.paused_until) = (0, Some(now + pause));
                 state.pauses_in_a_row += 1;
                 weir_protocol::limit_reached!(
