@@ -4,7 +4,6 @@ use super::{Kind, PartitionMetadata, TopicMetadata, TopicNumber, TopicSpec};
 use std::time::Duration;
 use weir_client::{Broker, Client, Error, LATEST, NewTopic, Partition};
 use weir_net::{Backoff, runtime};
-use weir_protocol::error::ErrorCode;
 use weir_protocol::limits::MESSAGE_BYTES_MAX;
 use weir_protocol::types::NodeId;
 use weir_protocol::wire::configs::{DescribeConfigsRequest, DescribeConfigsResource};
@@ -52,12 +51,12 @@ pub(crate) async fn open_required(client: &Client, spec: &TopicSpec) -> TopicMet
 }
 
 async fn open_once(client: &Client, spec: &TopicSpec) -> Result<TopicMetadata, Error> {
-    let topic = match client.topic(&spec.name).await {
-        Err(error) if error.code() == Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => {
+    let topic = match client.find_topic(&spec.name).await? {
+        Some(topic) => topic,
+        None => {
             create(client, spec).await?;
             client.topic(&spec.name).await?
         }
-        topic => topic?,
     };
     if let Some(bytes) = spec.batch_bytes {
         match raise_size_limit(client, &spec.name, bytes).await {
@@ -173,12 +172,8 @@ async fn create(client: &Client, spec: &TopicSpec) -> Result<(), Error> {
         replication_factor: -1,
         configs: configs.into_iter().map(|(name, value)| (name.into(), value)).collect(),
     };
-    match client.create_topic(&topic).await {
-        Err(error) if error.code() == Some(ErrorCode::TOPIC_ALREADY_EXISTS) => {}
-        created => {
-            created?;
-            log::info!("mqtt: created topic {} ({} partitions)", spec.name, spec.partitions);
-        }
+    if client.ensure_topic(&topic).await? {
+        log::info!("mqtt: created topic {} ({} partitions)", spec.name, spec.partitions);
     }
     Ok(())
 }
