@@ -22,7 +22,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::rc::Rc;
 use std::time::Duration;
-use weir_client::{Error, OwnedRecord};
+use weir_client::{Error, OwnedRecord, Standby};
 use weir_net::tls::client::{Trust, advice, server_name};
 use weir_net::{Backoff, runtime};
 
@@ -31,8 +31,8 @@ const PAUSE: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(120);
 const STABLE_AFTER: Duration = Duration::from_secs(10);
 
-/// Interval at which a gateway checks whether it should run the sources.
-const CHECK_EVERY: Duration = Duration::from_secs(5);
+/// Decides whether this gateway should run the sources.
+const STANDBY: Standby = Standby { topics: Some(&[]), interval: Duration::from_secs(5) };
 
 /// Timeout for each of name resolution, connecting to one address, and the TLS handshake.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -71,7 +71,7 @@ pub(crate) async fn run(net: Rc<Net>, number: usize, is_upgraded: bool, starting
             let exists = context.until(|hub| hub.has_source_session(number));
             if starting.is_none() || within(PAUSE, exists).await.is_some() {
                 starting = None;
-                runtime::sleep(CHECK_EVERY).await;
+                STANDBY.wait().await;
             }
             continue;
         };
@@ -132,9 +132,8 @@ async fn read_record(context: &Context, name: &str) -> Result<Option<Record>, Er
 
 /// Returns the cluster id if this gateway is the one that runs the sources.
 async fn site_if_first(context: &Context) -> Result<Option<String>, Error> {
-    let cluster = context.client().cluster(Some(&[])).await?;
-    let is_first = cluster.is_first(&context.client().settings().bootstrap);
-    Ok(is_first.then(|| cluster.cluster_id.unwrap_or_default()))
+    let role = STANDBY.check(context.client()).await?;
+    Ok(role.is_first.then(|| role.cluster.cluster_id.unwrap_or_default()))
 }
 
 /// Runs one connection until it ends.
@@ -155,7 +154,7 @@ async fn serve(
     net.register(key, socket)?;
     let hand_over = async {
         while !matches!(site_if_first(&net.context).await, Ok(None)) {
-            runtime::sleep(CHECK_EVERY).await;
+            STANDBY.wait().await;
         }
         net.context.hub().source_leaves(key, runtime::now());
         future::pending().await
