@@ -22,7 +22,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::rc::Rc;
 use std::time::Duration;
-use weir_client::{Error, OwnedRecord, Standby};
+use weir_client::{Error, Standby, StateTopic};
 use weir_net::tls::client::{Trust, advice, server_name};
 use weir_net::{Backoff, runtime};
 
@@ -120,14 +120,8 @@ async fn claim_session(context: &Context, number: usize) {
 }
 
 async fn read_record(context: &Context, name: &str) -> Result<Option<Record>, Error> {
-    let mut found = None;
-    let each = |record: OwnedRecord| {
-        if record.key.as_deref() == Some(name.as_bytes()) {
-            found = record.value.as_deref().and_then(Record::decode);
-        }
-    };
-    context.client().read_to_end(TOPIC, 0, None, each).await?;
-    Ok(found)
+    let value = StateTopic::new(TOPIC, 0).latest(context.client(), name.as_bytes()).await?;
+    Ok(value.as_deref().and_then(Record::decode))
 }
 
 /// Returns the cluster id if this gateway is the one that runs the sources.
