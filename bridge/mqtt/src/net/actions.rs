@@ -100,7 +100,7 @@ async fn fetch(client: &Client, read: &Read) -> Result<ReadResult, Error> {
             let exists = cluster.topics.iter().any(|it| it.partitions.len() > partition as usize);
             return if exists { Err(error) } else { Ok(ReadResult::DeletedUntil(i64::MAX)) };
         }
-        fetched => fetched?,
+        cursor => cursor?.response().clone(),
     };
     if fetched.records.is_empty() {
         let start = client.log_start(topic, partition).await?;

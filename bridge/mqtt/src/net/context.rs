@@ -6,11 +6,8 @@ use smol::LocalExecutor;
 use std::cell::{RefCell, RefMut};
 use std::rc::{Rc, Weak};
 use std::time::{Duration, Instant};
-use weir_client::{
-    Client, Error, ErrorKind, FetchFrom, FetchLimits, Fetched, LATEST, Settings, Topic,
-};
+use weir_client::{Client, Error, FetchFrom, FetchLimits, LATEST, RecordCursor, Settings, Topic};
 use weir_net::runtime;
-use weir_protocol::error::ErrorCode;
 
 /// Initial and maximum interval at which [`Context::until`] checks its condition.
 const CHECK_EVERY: Duration = Duration::from_millis(2);
@@ -111,16 +108,11 @@ pub(super) async fn fetch_one(
     from: FetchFrom,
     max_wait: Duration,
     max_bytes: i32,
-) -> Result<Fetched, Error> {
+) -> Result<RecordCursor, Error> {
     let min_bytes = i32::from(!max_wait.is_zero());
     let limits = FetchLimits { max_wait, min_bytes, max_bytes, partition_max_bytes: max_bytes };
     let what = || format!("reading {}-{} at {}", from.topic, from.partition, from.offset);
-    let fetched = client.fetch(std::slice::from_ref(&from), limits).await?.pop();
-    let fetched = fetched.ok_or_else(|| Error::new(ErrorKind::Malformed, what()))?;
-    if fetched.error_code != ErrorCode::OFFSET_OUT_OF_RANGE {
-        Error::check(fetched.error_code, what)?;
-    }
-    Ok(fetched)
+    RecordCursor::checked(RecordCursor::fetch(client, from.clone(), limits).await?, what)
 }
 
 /// The first offset of a partition at or after a time, which may be `EARLIEST` or `LATEST`. It is

@@ -14,7 +14,7 @@ use crate::packet::sparkplug::is_certificate;
 use crate::slab::Key;
 use futures_lite::future;
 use std::time::{Duration, Instant};
-use weir_client::{FetchFrom, Fetched};
+use weir_client::{FetchFrom, RecordCursor};
 use weir_net::auth::User;
 use weir_net::filter_is_valid;
 use weir_net::runtime;
@@ -101,9 +101,13 @@ impl Task<'_> {
         while read.is_useful(&details) && bytes < BACKLOG_BYTES_MAX {
             let from = read.offsets.start;
             // The rest of the details is worth showing even if the log cannot be read.
-            let Ok(fetched) = self.fetch(LOG, from).await else { break };
+            let Ok(cursor) = self.fetch(LOG, from).await else { break };
             let mut hub = self.context.peek();
-            hub.delivery().describe_backlog((&mut read, &fetched), &self.viewer, &mut details);
+            hub.delivery().describe_backlog(
+                (&mut read, cursor.response()),
+                &self.viewer,
+                &mut details,
+            );
             if read.offsets.start <= from {
                 break;
             }
@@ -219,8 +223,8 @@ impl Task<'_> {
         let mut messages = vec![None; offsets.len()];
         let (mut next, wall_ms) = (0, runtime::wall_ms());
         while let Some(from) = offsets.iter().copied().filter(|offset| *offset >= next).min() {
-            let fetched = self.fetch(RETAINED, from).await?;
-            let end = each_retained(&fetched, from, &mut |message, offset| {
+            let cursor = self.fetch(RETAINED, from).await?;
+            let end = each_retained(cursor.response(), from, &mut |message, offset| {
                 if let Some(at) = offsets.iter().position(|wanted| *wanted == offset)
                     && !message.has_expired(wall_ms)
                     && self.viewer.may_see(&message.for_rules(), message.stored_in)
@@ -265,13 +269,13 @@ impl Task<'_> {
         condition(&mut self.context.peek())
     }
 
-    async fn fetch(&self, topic: &str, offset: i64) -> Result<Fetched, Error> {
+    async fn fetch(&self, topic: &str, offset: i64) -> Result<RecordCursor, Error> {
         if runtime::now() >= self.deadline {
             return Err(Error::Failed("reading the messages takes too long".into()));
         }
         let from = FetchFrom { topic: topic.into(), partition: 0, offset };
-        let fetched = fetch_one(self.context.client(), from, Duration::ZERO, FETCH_BYTES).await;
-        fetched.map_err(|error| Error::Failed(error.to_string()))
+        let cursor = fetch_one(self.context.client(), from, Duration::ZERO, FETCH_BYTES).await;
+        cursor.map_err(|error| Error::Failed(error.to_string()))
     }
 }
 

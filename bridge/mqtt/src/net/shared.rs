@@ -217,13 +217,14 @@ impl Group<'_> {
             let mut cursor = Cursor { next: from.offset, live_from: 0 };
             while cursor.next < end {
                 let at = FetchFrom { topic: topic.clone(), partition, offset: cursor.next };
-                let fetched = fetch_one(client, at, Duration::ZERO, 256 << 10).await?;
+                let read = fetch_one(client, at, Duration::ZERO, 256 << 10).await?;
+                let fetched = read.response();
                 if fetched.records.is_empty() {
                     let start = client.log_start(topic, partition).await?;
                     cursor.next = if start > cursor.next { start } else { end };
                 }
                 copier
-                    .copy(context, Purpose::Group(self.name), &fetched, (&mut cursor, end))
+                    .copy(context, Purpose::Group(self.name), fetched, (&mut cursor, end))
                     .await?;
             }
             let mark = context.peek().flush_mark();

@@ -87,13 +87,13 @@ async fn read(context: &Context, client: &Client, tail: Tail, wait: Duration) ->
     let (topic, sent_at) = (tail.topic(), runtime::now());
     let offset = context.peek().tail_offset(tail);
     let from = FetchFrom { topic: topic.clone(), partition: 0, offset };
-    let fetched = fetch_one(client, from, wait, FETCH_BYTES).await?;
-    if fetched.error_code.is_error() {
+    let cursor = fetch_one(client, from, wait, FETCH_BYTES).await?;
+    if cursor.is_out_of_range() {
         let offsets = client.log_start(&topic, 0).await?..client.log_end(&topic, 0).await?;
         context.hub().tail_moved(tail, offsets, clock());
         runtime::sleep(PAUSE).await;
     } else {
-        context.hub().tail_read(tail, &fetched, sent_at, clock());
+        context.hub().tail_read(tail, cursor.response(), sent_at, clock());
     }
     Ok(())
 }

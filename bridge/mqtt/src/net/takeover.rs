@@ -11,7 +11,7 @@ use futures_lite::future;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
-use weir_client::{Broker, Error, FetchFrom, OwnedRecord, Topic, join_all, read};
+use weir_client::{Broker, Error, FetchFrom, OwnedRecord, Topic, join_all};
 use weir_net::runtime;
 use weir_protocol::types::NodeId;
 
@@ -211,9 +211,9 @@ async fn load(context: &Context, (client_id, source): (&Rc<str>, &Entry), record
 /// The value of a record, or `None` if it cannot be fetched or was replaced.
 async fn value_at(context: &Context, entry: &Entry) -> Option<Vec<u8>> {
     let from = FetchFrom { topic: session::topic(entry.node), partition: 0, offset: entry.offset };
-    let fetched = fetch_one(context.client(), from, Duration::ZERO, 64 << 10).await.ok()?;
+    let mut cursor = fetch_one(context.client(), from, Duration::ZERO, 64 << 10).await.ok()?;
     let mut found = None;
-    read::walk(&fetched, entry.offset, &mut |record| {
+    cursor.replay(&mut |record| {
         if record.offset == entry.offset {
             found = record.value.map(|value| value.to_vec());
         }

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
-use weir_client::read::walk;
 use weir_client::{
-    Acks, Bootstrap, Broker, Client, FetchFrom, FetchLimits, NewTopic, OwnedRecord, Settings,
+    Acks, Bootstrap, Broker, Client, FetchFrom, FetchLimits, NewTopic, OwnedRecord, RecordCursor,
+    Settings,
 };
 use weir_net::runtime;
 use weir_protocol::batch::{Builder, ProducerStamp};
@@ -165,7 +165,8 @@ impl World {
             let fetched = self.block_on(client.fetch(&at, limits)).ok().and_then(|mut it| it.pop());
             match fetched.as_ref().map(|fetched| (fetched.error_code, fetched)) {
                 Some((ErrorCode::NONE, fetched)) => {
-                    let next = walk(fetched, at[0].offset, &mut |record| records.push(record));
+                    let mut cursor = RecordCursor::new(fetched.clone(), at[0].offset);
+                    let next = cursor.replay(&mut |record| records.push(record));
                     if next >= fetched.last_stable_offset || next == at[0].offset {
                         return records;
                     }
