@@ -26,7 +26,7 @@ pub struct Client {
 impl Client {
     pub fn started(name: &str, command: &mut Command) -> Client {
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
-        let mut child = command.spawn().unwrap_or_else(|error| panic!("{command:?}: {error}"));
+        let mut child = tools::spawn(command);
         let lines: Arc<Mutex<Vec<String>>> = Arc::default();
         let (output, shared) = (child.stdout.take().expect("it is piped"), lines.clone());
         let reader = thread::spawn(move || {

@@ -1,6 +1,6 @@
 //! Shared code for the system tests: a real gateway, a real Apache Kafka and real clients.
 //!
-//! The tests are in `tests/tests`, one file per subject. `tests/run` installs their dependencies
+//! The tests are in `tests/tests`, one module per subject. `tests/run` installs their dependencies
 //! and runs them. If a dependency is missing, the test fails with a message that names it.
 
 #![allow(clippy::unwrap_used)]
@@ -40,6 +40,8 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
+const NEEDS_HINT: &str = "`tests/run` installs and builds the needs in tests/tests/needs.txt";
+
 /// The top of the checkout.
 pub fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests stands in the root").to_path_buf()
@@ -53,20 +55,29 @@ pub fn release_binary() -> PathBuf {
     path
 }
 
-/// A program of `weir-tests`, which stands beside the tests.
+/// The path of an example program that was built with the tests.
 pub fn program(name: &str) -> PathBuf {
     let tests = std::env::current_exe().unwrap();
     let path = tests.ancestors().nth(2).unwrap().join("examples").join(name);
-    assert!(path.exists(), "{} is missing: `cargo build --workspace --examples`", path.display());
+    assert!(path.exists(), "example:{name} is not built at {}. {NEEDS_HINT}", path.display());
     path
 }
 
 /// The directory into which `tests/setup/install` puts the test tools.
 pub fn cache() -> PathBuf {
-    let path = std::env::var_os("WEIR_TESTS_CACHE")
-        .map_or_else(|| root().join("tests/.cache"), PathBuf::from);
-    assert!(path.join("ready").exists(), "run tests/setup/install (or tests/run) first");
-    path
+    std::env::var_os("WEIR_TESTS_CACHE").map_or_else(|| root().join("tests/.cache"), PathBuf::from)
+}
+
+/// Returns [`cache`], after checking that `tests/setup/install` has prepared this part. A part that
+/// the installer skipped on this machine counts as prepared, but its files are missing.
+#[track_caller]
+pub fn installed(part: &str) -> PathBuf {
+    let cache = cache();
+    assert!(
+        cache.join("installed").join(part).exists(),
+        "{part} is not installed: run `tests/setup/install {part}`. {NEEDS_HINT}"
+    );
+    cache
 }
 
 /// Whether the long campaigns were asked for.

@@ -1,6 +1,6 @@
 //! A real Mosquitto broker that runs alongside the gateway.
 
-use crate::{folder, free_port, wait_for};
+use crate::{folder, free_port, tools, wait_for};
 use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::{Child, Command};
@@ -25,8 +25,9 @@ impl Mosquitto {
         );
         std::fs::write(&config, text).unwrap();
         let path = format!("{}:/usr/sbin", std::env::var("PATH").unwrap_or_default());
-        let child = Command::new("mosquitto").arg("-c").arg(&config).env("PATH", path).spawn();
-        let mosquitto = Mosquitto { child: child.unwrap(), folder, port };
+        let child =
+            tools::spawn(Command::new("mosquitto").arg("-c").arg(&config).env("PATH", path));
+        let mosquitto = Mosquitto { child, folder, port };
         wait_for("Mosquitto listens", Duration::from_secs(20), || {
             TcpStream::connect(("127.0.0.1", port)).ok()
         });

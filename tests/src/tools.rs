@@ -1,6 +1,7 @@
 //! Runs other programs, such as real clients, and captures their output.
 
-use std::io::{Read, Write};
+use crate::NEEDS_HINT;
+use std::io::{ErrorKind, Read, Write};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -44,7 +45,7 @@ pub fn run_for(command: &mut Command, limit: Duration) -> Output {
 fn execute(command: &mut Command, input: &[u8], limit: Duration) -> Output {
     let what = format!("{command:?}");
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().unwrap_or_else(|e| panic!("{what}: {e}"));
+    let mut child = spawn(command);
     let mut stdin = child.stdin.take().expect("it is piped");
     let input = input.to_vec();
     std::thread::spawn(move || stdin.write_all(&input).ok());
@@ -68,6 +69,14 @@ fn execute(command: &mut Command, input: &[u8], limit: Duration) -> Output {
     Output { what, code, stdout: text(stdout), stderr: text(stderr) }
 }
 
+/// Starts a program, or panics with a message that names it.
+pub fn spawn(command: &mut Command) -> Child {
+    command.spawn().unwrap_or_else(|error| match error.kind() {
+        ErrorKind::NotFound => panic!("{command:?} is not installed: {error}. {NEEDS_HINT}"),
+        _ => panic!("{command:?}: {error}"),
+    })
+}
+
 fn reader(mut from: impl Read + Send + 'static) -> std::thread::JoinHandle<Vec<u8>> {
     std::thread::spawn(move || {
         let mut bytes = Vec::new();
@@ -86,7 +95,7 @@ pub fn command(line: &str) -> Command {
 
 /// A Python client of `tests/clients`, with the libraries of `tests/setup/requirements.txt`.
 pub fn python(script: &str) -> Command {
-    let mut command = Command::new(crate::cache().join("venv/bin/python3"));
+    let mut command = Command::new(crate::installed("python").join("venv/bin/python3"));
     command.arg(crate::root().join("tests/clients").join(script));
     command
 }
@@ -109,7 +118,7 @@ pub struct Background(Child);
 
 impl Background {
     pub fn new(command: &mut Command) -> Background {
-        Background(command.spawn().unwrap_or_else(|e| panic!("{command:?}: {e}")))
+        Background(spawn(command))
     }
 
     /// Ends it without a word.

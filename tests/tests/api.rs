@@ -1,7 +1,5 @@
 //! The HTTP API: roles, request bodies, limits, and the details of HTTP/1.1 that proxies rely on.
 
-#![allow(clippy::unwrap_used)]
-
 use base64ct::{Base64, Encoding};
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Read, Write};

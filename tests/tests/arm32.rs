@@ -1,7 +1,5 @@
 //! The limits of 32 bits on the ARMv7 and ARMv6 builds: offsets above 4 GiB and dates after 2038.
 
-#![allow(clippy::unwrap_used)]
-
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom};

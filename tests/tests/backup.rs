@@ -1,7 +1,5 @@
 //! Backups of a running gateway, and gateways restored from them.
 
-#![allow(clippy::unwrap_used)]
-
 use serde_json::Value;
 use std::fs;
 use std::path::Path;

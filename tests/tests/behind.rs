@@ -1,7 +1,5 @@
 //! Lagging consumer groups: where they resume, and how long their records have been waiting.
 
-#![allow(clippy::unwrap_used)]
-
 use std::time::Duration;
 use weir_client::{
     Acks, Bootstrap, Broker, Client, CommittedOffset, ProduceTimes, Settings, ToPartition,

@@ -3,8 +3,6 @@
 //! These tests boot a tiny image with Debian's arm64 kernel, busybox and Weir, whose only disk is
 //! the log. `board_image` tests the image that users get.
 
-#![allow(clippy::unwrap_used)]
-
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};

@@ -1,7 +1,5 @@
 //! Weir's own Kafka client, which the bridge and the command line use, against a real Apache Kafka.
 
-#![allow(clippy::unwrap_used)]
-
 use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::sync::Mutex;

@@ -1,7 +1,5 @@
 //! The command line as the manual describes it: tables, JSON output and exit codes.
 
-#![allow(clippy::unwrap_used)]
-
 use serde_json::Value;
 use std::fs::File;
 use std::io::Write;

@@ -1,7 +1,5 @@
 //! Key compaction as seen by Kafka's own tools, and the batches that it stores.
 
-#![allow(clippy::unwrap_used)]
-
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::time::Duration;

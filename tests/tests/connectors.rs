@@ -1,8 +1,6 @@
 //! `weir connector` against a real Kafka Connect worker, and the HTTP client of commands and of the
 //! gateway against slow servers, proxies and TLS ports.
 
-#![allow(clippy::unwrap_used)]
-
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;

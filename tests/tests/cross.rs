@@ -1,8 +1,6 @@
 //! The ARM builds: their size, their CPU instructions and their behaviour under emulation. Also
 //! covers our configuration for `cross`, and the error messages for missing tools.
 
-#![allow(clippy::unwrap_used)]
-
 use std::ffi::OsString;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -14,8 +12,8 @@ use weir_tests::arm::{prepared, script};
 use weir_tests::tools::{command, run, run_for, run_with_input};
 use weir_tests::{Gateway, boards, folder, long, root, skipped};
 
-/// Tests of the core that know about sizes and places.
-const OF_PLACES: [&str; 4] = ["log::layout", "log::search", "bytes", "batch"];
+/// Filters for the core's tests that deal with sizes and positions.
+const POSITION_TESTS: [&str; 4] = ["store::layout", "store::search", "bytes", "batch"];
 
 const MUSL: &str = "aarch64-unknown-linux-musl";
 const TARGETS: [&str; 4] = [ARM64, ARMV7, ARMV6, MUSL];
@@ -121,8 +119,7 @@ fn the_crc_instructions_are_chosen_at_run_time(binary: &Path, data: &Path) {
     assert!(!executed(&["-E", &plain]).contains("crc32cx"), "it would end on another processor");
 }
 
-/// Places on flash beyond 4 GiB are among what they test, in [`OF_PLACES`]; all of them take
-/// minutes.
+/// [`POSITION_TESTS`] include positions on flash beyond 4 GiB. The full set takes minutes.
 #[test]
 fn the_core_passes_its_tests_on_armv7() {
     if !boards() {
@@ -130,14 +127,12 @@ fn the_core_passes_its_tests_on_armv7() {
     }
     let mut tests = script("cross/with");
     tests.current_dir(root()).env("CARGO_TARGET_DIR", root().join("target/armv7-tests"));
-    // Emulated, they take ten times as long otherwise.
     tests.arg(ARMV7).args(["cargo", "test", "--locked", "--quiet"]);
-    tests.args(["--config", "profile.dev.package.weir-core.opt-level=3"]);
-    tests.args(["-p", "weir-core", "--lib", "--"]);
+    tests.args(["-p", "weir-protocol", "-p", "weir-log", "-p", "weir-core", "--lib", "--"]);
     // The long version of the fuzzers would take hours in the emulator.
     tests.env_remove("WEIR_TESTS_LONG");
     if !long() {
-        tests.args(OF_PLACES);
+        tests.args(POSITION_TESTS);
         skipped("the rest of the core's tests on armv7: tests/run --long --boards");
     }
     // The build takes over ten minutes of CPU time, and the full set of tests another thirty.

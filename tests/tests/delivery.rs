@@ -1,7 +1,5 @@
 //! An MQTT session's queue depends only on its own limits, not on the Kafka topics of the rules.
 
-#![allow(clippy::unwrap_used)]
-
 use weir_tests::Gateway;
 use weir_tests::mqtt::{Mqtt, packet};
 use weir_tests::tools::{command, run, run_with_input};

@@ -1,8 +1,6 @@
 //! Downlinks deliver records written by kcat to real MQTT subscribers, including members of a
 //! shared subscription.
 
-#![allow(clippy::unwrap_used)]
-
 use serde_json::Value;
 use std::fs::File;
 use std::ops::Range;

@@ -1,8 +1,6 @@
 //! Acknowledged records survive any process being killed, and a gateway that cannot start reports
 //! why.
 
-#![allow(clippy::unwrap_used)]
-
 use std::collections::BTreeMap;
 use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};

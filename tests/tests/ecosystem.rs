@@ -1,8 +1,6 @@
 //! Kafka Streams, MirrorMaker 2 and Apache Flink run unmodified, in exactly-once mode, with
 //! gateways as their only brokers. `recipes.rs` does the same for Kafka Connect.
 
-#![allow(clippy::unwrap_used)]
-
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::Duration;

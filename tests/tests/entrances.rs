@@ -1,8 +1,6 @@
 //! Ways around the login that must stay closed: a start, a damaged log, a proxy on the gateway, and
 //! the files in the data directory.
 
-#![allow(clippy::unwrap_used)]
-
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;

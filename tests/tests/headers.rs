@@ -1,7 +1,5 @@
 //! Records that a real Kafka client writes with `mqtt.*` headers reach no MQTT subscriber.
 
-#![allow(clippy::unwrap_used)]
-
 use weir_tests::Site;
 use weir_tests::mqtt::{Mqtt, PUBACK, packet};
 use weir_tests::tools::{command, run_with_input};

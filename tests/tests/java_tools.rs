@@ -1,7 +1,5 @@
 //! Apache Kafka's own command line tools and Java clients against one gateway.
 
-#![allow(clippy::unwrap_used)]
-
 use std::time::Duration;
 use weir_client::Acks;
 use weir_protocol::batch::Builder;

@@ -1,8 +1,6 @@
 //! Malformed Kafka requests cause an error response or close that one connection, and have no other
 //! effect.
 
-#![allow(clippy::unwrap_used)]
-
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::time::Duration;

@@ -4,14 +4,12 @@
 //! The scenarios and their assertions are in `tests/clients`. With `WEIR_TESTS_REFERENCE=kafka`
 //! they run against a real Apache Kafka, where all of them pass.
 
-#![allow(clippy::unwrap_used)]
-
 use std::process::Command;
 use std::thread;
 use std::time::Duration;
 use weir_tests::kafka::{ask, console_producer, script};
 use weir_tests::tools::{command, python, run, run_with_input, run_with_input_for};
-use weir_tests::{Broker, Gateway, Proxy, cache, wait_for};
+use weir_tests::{Broker, Gateway, Proxy, installed, wait_for};
 
 fn scenario(mut client: Command, name: &str) {
     let broker = Broker::started(name);
@@ -47,7 +45,7 @@ mod kafka_python {
 
 mod go {
     use super::*;
-    scenarios! { Command::new(cache().join("franz")) =>
+    scenarios! { Command::new(installed("go").join("franz")) =>
         franz_go_reads_what_it_wrote_in_every_compression: "roundtrip";
         a_franz_go_group_resumes_and_has_no_lag: "group";
         sarama_produces_consumes_in_a_group_and_sets_quotas: "sarama";

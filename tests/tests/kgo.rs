@@ -3,11 +3,9 @@
 //! Tests that do not pass yet are listed in [`MISSING`] with the reason, and are reported as
 //! skipped.
 
-#![allow(clippy::unwrap_used)]
-
 use std::collections::BTreeMap;
 use std::process::Command;
-use weir_tests::{Gateway, cache, tools};
+use weir_tests::{Gateway, installed, tools};
 
 /// Top-level tests that need what Weir does not have yet.
 const MISSING: [(&str, &str); 2] = [
@@ -26,7 +24,7 @@ fn outcomes(text: &str) -> BTreeMap<String, String> {
 }
 
 fn suite(gateway: &Gateway, only: &str, skip: &str) -> BTreeMap<String, String> {
-    let mut command = Command::new(cache().join("kgo.test"));
+    let mut command = Command::new(installed("go").join("kgo.test"));
     command.current_dir(gateway.folder()).args(["-test.v", "-test.timeout", "280s"]);
     command.args(["-test.run", only, "-test.skip", skip]);
     command.env("KGO_SEEDS", gateway.bootstrap()).env("KGO_TEST_RF", "1");

@@ -1,8 +1,6 @@
 //! librdkafka's own test suite, run as an authenticated client against a gateway with users and
 //! ACLs. `tests/clients/librdkafka_suite.txt` lists the tests that pass and what the others need.
 
-#![allow(clippy::unwrap_used)]
-
 use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
@@ -10,7 +8,7 @@ use std::process::Command;
 use std::time::Duration;
 use weir_tests::suite::{all_pass, list};
 use weir_tests::tools::{run_for, run_with_input};
-use weir_tests::{Gateway, cache, long, release_binary, root, say, skipped};
+use weir_tests::{Gateway, installed, long, release_binary, root, say, skipped};
 
 /// The version that `tests/setup/install` builds.
 const SUITE: &str = "librdkafka-2.8.0";
@@ -30,7 +28,7 @@ const RACE: &str = "line 361: 0102_static_group_rebalance#consumer-4: \
 const RACE_RETRIES: usize = 2;
 
 fn suite() -> Option<PathBuf> {
-    let suite = cache().join(SUITE);
+    let suite = installed("librdkafka_suite").join(SUITE);
     let is_there = suite.join("tests/test-runner").exists();
     if !is_there {
         skipped("librdkafka's own tests: see tests/setup/install");
@@ -124,7 +122,7 @@ impl Setting {
         runner.env("RDKAFKA_TEST_CONF", if logs_in { "login.conf" } else { "open.conf" });
         runner.env("TEST_KAFKA_VERSION", "3.9.0").env("TEST_REPORT", &report);
         runner.env("TESTS", name).env("KAFKA_PATH", self.gateway.folder());
-        runner.env("BROKERS", self.gateway.bootstrap()).env("WEIR_TESTS_CACHE", cache());
+        runner.env("BROKERS", self.gateway.bootstrap()).env("WEIR_TESTS_CACHE", installed("kafka"));
         if !part.is_empty() {
             runner.env("SUBTESTS", part);
         }

@@ -1,15 +1,13 @@
 //! Runs seeds of the random test of the whole gateway, which is the Python package `tests/life`.
 
-#![allow(clippy::unwrap_used)]
-
 use std::process::Command;
-use weir_tests::{Kafka, cache, folder, free_port, long, release_binary, root, say};
+use weir_tests::{Kafka, folder, free_port, installed, long, release_binary, root, say};
 
 /// Runs `tests/life/run`, which has time limits of its own, and expects texts in its report.
 fn check(arguments: &str, exit_code: i32, expected: &[&str]) {
     let directory = folder("life");
     let output = Command::new(root().join("tests/life/run"))
-        .env("WEIR_TESTS_CACHE", cache())
+        .env("WEIR_TESTS_CACHE", installed("python"))
         .arg("--weir")
         .arg(release_binary())
         .arg("--directory")

@@ -1,8 +1,6 @@
 //! Checks the manual: its configurations are valid, the getting-started page works as written, and
 //! every link resolves.
 
-#![allow(clippy::unwrap_used)]
-
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;

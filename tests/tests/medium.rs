@@ -1,8 +1,6 @@
 //! A real gateway's storage: card wear, an exhausted disk budget, raw partitions, damage, and disks
 //! that reject writes. Once the fault is cleared, no acknowledged record may be missing.
 
-#![allow(clippy::unwrap_used)]
-
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};

@@ -1,7 +1,5 @@
 //! A mirror stops at its monthly budget, stays stopped after a crash, and resumes with more.
 
-#![allow(clippy::unwrap_used)]
-
 use serde_json::Value;
 use std::time::Duration;
 use weir_client::Acks;

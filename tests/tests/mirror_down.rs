@@ -1,8 +1,6 @@
 //! Downward routes copy topics of a real Apache Kafka to a gateway and its devices. The scenarios
 //! run side by side against one Kafka, because starting it is the largest cost.
 
-#![allow(clippy::unwrap_used)]
-
 use serde_json::Value;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use weir_client::{Acks, Broker, Client, OwnedRecord};

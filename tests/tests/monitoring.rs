@@ -1,8 +1,6 @@
 //! Tests how an unhealthy gateway is reported: by the CLI, the console, and a real Prometheus with
 //! the alert rules and the Grafana dashboard.
 
-#![allow(clippy::unwrap_used)]
-
 use serde_json::Value;
 use std::fs;
 use std::path::PathBuf;
@@ -10,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 use weir_tests::site::WHOLE;
 use weir_tests::tools::{command, run};
-use weir_tests::{Gateway, Site, cache, folder, free_port, root, skipped, wait_for};
+use weir_tests::{Gateway, Site, folder, free_port, installed, root, skipped, wait_for};
 
 fn file(name: &str) -> String {
     fs::read_to_string(root().join("edge-node/monitoring").join(name)).unwrap()
@@ -33,7 +31,7 @@ impl Prometheus {
             gateway.http_port
         );
         fs::write(folder.join("prometheus.yml"), settings).unwrap();
-        let mut start = Command::new(cache().join("prometheus/usr/bin/prometheus"));
+        let mut start = Command::new(installed("prometheus").join("prometheus/usr/bin/prometheus"));
         start.arg(format!("--config.file={}", folder.join("prometheus.yml").display()));
         start.arg(format!("--storage.tsdb.path={}", folder.join("data").display()));
         start.arg(format!("--web.listen-address=127.0.0.1:{port}"));
@@ -64,7 +62,7 @@ impl Drop for Prometheus {
 
 #[test]
 fn the_dashboard_shows_a_gateway_and_the_alerts_say_what_is_wrong_with_it() {
-    let promtool = cache().join("prometheus/usr/bin/promtool");
+    let promtool = installed("prometheus").join("prometheus/usr/bin/promtool");
     if !promtool.exists() {
         return skipped("dashboard and alerts: Debian's Prometheus package is not available");
     }

@@ -1,15 +1,13 @@
 //! Mosquitto's own broker tests, run against a gateway. `tests/clients/mosquitto_suite.txt` lists
 //! the tests that pass and explains why the others cannot.
 
-#![allow(clippy::unwrap_used)]
-
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 use weir_tests::suite::{all_pass, list};
 use weir_tests::tools::run_for;
-use weir_tests::{cache, folder, free_port, release_binary, root, say, skipped};
+use weir_tests::{folder, free_port, installed, release_binary, root, say, skipped};
 
 /// The version that `tests/setup/install` fetches.
 const SUITE: &str = "mosquitto-2.1.2/test";
@@ -20,7 +18,7 @@ const LANES: usize = 6;
 const LIST: &str = "mosquitto_suite.txt";
 
 fn suite() -> Option<PathBuf> {
-    let suite = cache().join(SUITE);
+    let suite = installed("mosquitto_suite").join(SUITE);
     if !suite.exists() {
         skipped("Mosquitto's own tests, which Debian has no more: see tests/setup/install");
     }
@@ -30,7 +28,7 @@ fn suite() -> Option<PathBuf> {
 /// Runs a script, and returns its output if it fails.
 fn failure(suite: &Path, script: &str) -> Option<String> {
     let folder = folder(script);
-    let mut python = Command::new(cache().join("venv/bin/python3"));
+    let mut python = Command::new(installed("python").join("venv/bin/python3"));
     python.arg(root().join("tests/clients/mosquitto_suite.py"));
     python.arg(release_binary()).arg(suite).arg(script).current_dir(&folder);
     python.args([free_port(), free_port()].map(|port| port.to_string()));

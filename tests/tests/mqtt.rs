@@ -1,7 +1,5 @@
 //! Messages from real MQTT publishers can be consumed over Kafka with kcat.
 
-#![allow(clippy::unwrap_used)]
-
 use serde_json::Value;
 use std::time::Duration;
 use weir_tests::mqtt::{Mqtt, PUBACK, PUBCOMP, PUBREC, packet};

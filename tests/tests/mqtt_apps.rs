@@ -1,14 +1,12 @@
 //! Common MQTT applications against a gateway: Node-RED, Telegraf, Home Assistant and a web page.
 
-#![allow(clippy::unwrap_used)]
-
 use std::io::{Read, Write};
 use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 use weir_tests::tools::{Background, command, run};
-use weir_tests::{Gateway, cache, free_port, long, root, skipped, wait_for};
+use weir_tests::{Gateway, free_port, installed, long, root, skipped, wait_for};
 
 const SOON: Duration = Duration::from_secs(60);
 
@@ -27,7 +25,7 @@ fn publish(port: u16, topic: &str, payload: &str, more: &str) {
 /// An MQTT-in node, a function, and an MQTT-out node, as its editor saves them.
 #[test]
 fn a_node_red_flow_goes_on_when_the_gateway_was_killed() {
-    let program = cache().join("npm/node_modules/node-red/red.js");
+    let program = installed("node").join("npm/node_modules/node-red/red.js");
     if !program.exists() {
         return skipped("Node-RED, which needs npm: see tests/setup/install");
     }
@@ -60,7 +58,7 @@ fn a_node_red_flow_goes_on_when_the_gateway_was_killed() {
 /// and restart of the gateway also arrive.
 #[test]
 fn telegraf_reads_and_writes_though_the_gateway_is_killed() {
-    let program = cache().join("telegraf");
+    let program = installed("telegraf").join("telegraf");
     if !program.exists() {
         return skipped("Telegraf: `tests/run --long` builds it, which needs Go");
     }
@@ -89,7 +87,7 @@ fn telegraf_reads_and_writes_though_the_gateway_is_killed() {
 /// the sensor's state, and the birth message and the will show whether Home Assistant is online.
 #[test]
 fn home_assistant_discovers_a_sensor_and_comes_back_after_a_restart() {
-    let python = cache().join("home-assistant/bin/python");
+    let python = installed("home_assistant").join("home-assistant/bin/python");
     if !long() || !python.exists() {
         return skipped(
             "Home Assistant itself, for --long with Python 3.14: see tests/setup/install",
@@ -140,7 +138,7 @@ fn serve(listener: &TcpListener, page: &str, library: &Path) {
 
 #[test]
 fn a_page_in_a_browser_speaks_mqtt_js_over_websocket() {
-    let library = cache().join("npm/node_modules/mqtt/dist/mqtt.min.js");
+    let library = installed("node").join("npm/node_modules/mqtt/dist/mqtt.min.js");
     let browsers = ["chromium", "chromium-headless-shell"];
     let browser = browsers.into_iter().find(|name| {
         let found = Command::new("sh").args(["-c", &format!("command -v {name}")]).output();

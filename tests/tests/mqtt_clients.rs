@@ -1,14 +1,12 @@
 //! Typical uses of an MQTT broker with real clients: Mosquitto's tools and bridge, Paho, MQTT.js,
 //! and the traffic patterns of Home Assistant and Zigbee2MQTT.
 
-#![allow(clippy::unwrap_used)]
-
 use serde_json::Value;
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 use weir_tests::tools::{command, python, run, run_with_input};
-use weir_tests::{Gateway, Mosquitto, cache, root, skipped, wait_for};
+use weir_tests::{Gateway, Mosquitto, installed, root, skipped, wait_for};
 
 const SOON: Duration = Duration::from_secs(30);
 
@@ -156,7 +154,7 @@ impl Drop for Zigbee2Mqtt {
 
 #[test]
 fn zigbee2mqtt_keeps_its_state_on_the_gateway() {
-    let modules = cache().join("npm/node_modules");
+    let modules = installed("node").join("npm/node_modules");
     if !modules.exists() {
         return skipped("MQTT.js, which needs npm: see tests/setup/install");
     }

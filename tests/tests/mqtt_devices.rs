@@ -1,7 +1,5 @@
 //! Devices with old MQTT stacks, or with keep-alives that are too long.
 
-#![allow(clippy::unwrap_used)]
-
 use weir_tests::Gateway;
 use weir_tests::mqtt::{CONNACK, Mqtt, PUBACK, PUBCOMP, PUBREC, Packet, packet};
 

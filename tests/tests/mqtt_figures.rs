@@ -1,7 +1,5 @@
 //! A gateway's MQTT statistics in `$SYS`, the status and the metrics.
 
-#![allow(clippy::unwrap_used)]
-
 use weir_tests::Gateway;
 use weir_tests::tools::{command, run};
 

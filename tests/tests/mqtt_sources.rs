@@ -1,8 +1,6 @@
 //! Bridges to other brokers (`[[mqtt.source]]`). The remote broker is Mosquitto where possible. For
 //! behaviour that Mosquitto does not show, the test plays the broker itself, following MQTT 5.
 
-#![allow(clippy::unwrap_used)]
-
 use std::io::Read;
 use std::net::TcpListener;
 use std::time::Duration;

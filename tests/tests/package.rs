@@ -1,7 +1,5 @@
 //! The Debian package, built from the arm64 binary and installed in an arm64 Debian system.
 
-#![allow(clippy::unwrap_used)]
-
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixDatagram;

@@ -1,7 +1,5 @@
 //! `weir acl check` against what Kafka, MQTT, HTTP and the console really allow.
 
-#![allow(clippy::unwrap_used)]
-
 use std::process::Command;
 use weir_tests::tools::{Output, command, run, run_with_input};
 use weir_tests::{Gateway, release_binary};

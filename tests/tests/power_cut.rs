@@ -4,8 +4,6 @@
 //! to mount, these tests pass without proving anything. They report this on standard error,
 //! bypassing output capture, and again at the end of `tests/run`.
 
-#![allow(clippy::unwrap_used)]
-
 use std::process::Command;
 use std::time::Duration;
 use weir_tests::{long, program, release_binary, say, skipped, tools};

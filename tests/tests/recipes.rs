@@ -1,8 +1,6 @@
 //! Runs the recipes of the manual for Telegraf and Kafka Connect. The configurations are taken from
 //! the page, and only their addresses and paths are replaced.
 
-#![allow(clippy::unwrap_used)]
-
 use std::fs::{self, File};
 use std::io::Write;
 use std::net::TcpStream;
@@ -15,7 +13,7 @@ use std::time::Duration;
 use weir_tests::gateway::http_get;
 use weir_tests::kafka::script;
 use weir_tests::tools::{Background, command, run, signal};
-use weir_tests::{Gateway, cache, free_port, long, root, skipped, wait_for, wait_within};
+use weir_tests::{Gateway, free_port, installed, long, root, skipped, wait_for, wait_within};
 
 /// Programs in Java are slow to start on a busy machine.
 const LIMIT: Duration = Duration::from_secs(240);
@@ -25,7 +23,7 @@ fn connect_copies_each_line_in_and_out_though_the_gateway_is_killed() {
     let mut gateway = Gateway::started("recipe-connect");
     let (port, folder) = (free_port(), gateway.folder().to_path_buf());
     let rest = ("127.0.0.1:8083", &*format!("127.0.0.1:{port}"));
-    let jars = cache().join("kafka-4.3.1-connect");
+    let jars = installed("kafka").join("kafka-4.3.1-connect");
     let changes = [
         ("127.0.0.1:9092", &*gateway.bootstrap()),
         ("/opt/kafka/libs", jars.to_str().unwrap()),
@@ -70,7 +68,8 @@ fn connect_copies_each_line_in_and_out_though_the_gateway_is_killed() {
 
 #[test]
 fn telegraf_brings_every_modbus_reading_to_postgresql_though_the_gateway_is_killed() {
-    let (telegraf, python) = (cache().join("telegraf"), cache().join("pymodbus/bin/python"));
+    let (telegraf, python) =
+        (installed("telegraf").join("telegraf"), installed("pymodbus").join("pymodbus/bin/python"));
     let is_ready = long() && telegraf.exists() && python.exists();
     let Some(programs) = Postgres::programs().filter(|_| is_ready) else {
         return skipped("Telegraf's recipes, for --long with Go: see tests/setup/install");

@@ -1,8 +1,6 @@
 //! The behaviour of mirrors, consumers and producers when a gateway is rolled back, by `weir
 //! restore` or by copying its files.
 
-#![allow(clippy::unwrap_used)]
-
 use std::collections::BTreeSet;
 use std::fs;
 use std::ops::Range;

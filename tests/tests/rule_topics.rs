@@ -1,7 +1,5 @@
 //! The topics of MQTT rules exist from the start, and a provisioning script can still create them.
 
-#![allow(clippy::unwrap_used)]
-
 use serde_json::Value;
 use std::time::Duration;
 use weir_tests::mqtt::{Mqtt, PUBACK};

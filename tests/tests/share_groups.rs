@@ -3,8 +3,6 @@
 //!
 //! With `WEIR_TESTS_REFERENCE=kafka` the same scenarios run against a real Apache Kafka.
 
-#![allow(clippy::unwrap_used)]
-
 use std::collections::BTreeMap;
 use std::process::{Command, Stdio};
 use std::time::Duration;

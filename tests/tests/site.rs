@@ -1,7 +1,5 @@
 //! A site of real gateways: how it forms, what it rejects, and how it recovers.
 
-#![allow(clippy::unwrap_used)]
-
 use std::time::Duration;
 use weir_tests::ledger::{self, Client};
 use weir_tests::mqtt::{Mqtt, PUBACK, PUBCOMP, PUBREC};

@@ -1,7 +1,5 @@
 //! The gateways of a site can still serve each other when all clients must log in.
 
-#![allow(clippy::unwrap_used)]
-
 use serde_json::Value;
 use std::collections::BTreeSet;
 use weir_tests::site::WHOLE;

@@ -4,8 +4,6 @@
 //! A normal run has five rounds and a long one 100. `SITE_ROUNDS` and `SITE_SEED` set the number of
 //! rounds and the seed.
 
-#![allow(clippy::unwrap_used)]
-
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -13,7 +11,7 @@ use std::time::{Duration, Instant};
 use weir_protocol::rng::Rng;
 use weir_tests::ledger::{self, Client};
 use weir_tests::network::End;
-use weir_tests::{Site, cache, kafka, long, say, skipped, tools, wait_for};
+use weir_tests::{Site, installed, kafka, long, say, skipped, tools, wait_for};
 
 /// The longest time that clients may stall after a fault that leaves a majority.
 const STANDSTILL: Duration = Duration::from_secs(45);
@@ -224,7 +222,7 @@ impl Clients {
 }
 
 fn franz() -> Option<Command> {
-    let program = cache().join("franz");
+    let program = installed("go").join("franz");
     program.exists().then(|| Command::new(program))
 }
 

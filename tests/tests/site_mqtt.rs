@@ -2,8 +2,6 @@
 //! state survives the loss of a gateway. `SITE_SEED` and `SITE_ROUNDS` determine which gateway
 //! fails and when.
 
-#![allow(clippy::unwrap_used)]
-
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::path::PathBuf;

@@ -1,7 +1,5 @@
 //! A session and its will exist once on a site, whichever gateway restarts or freezes.
 
-#![allow(clippy::unwrap_used)]
-
 use std::net::TcpStream;
 use weir_tests::Site;
 use weir_tests::mqtt::{CONNACK, Mqtt, PUBACK, packet};

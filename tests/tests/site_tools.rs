@@ -1,7 +1,5 @@
 //! Apache Kafka's own command line tools against a site of three gateways.
 
-#![allow(clippy::unwrap_used)]
-
 use std::fs;
 use std::path::PathBuf;
 use weir_tests::site::WHOLE;

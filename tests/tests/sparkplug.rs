@@ -1,8 +1,6 @@
 //! Sparkplug's certificates, together with ACLs, limits, restarts, sources and downlinks. Sites and
 //! restores are covered by `tests/life`.
 
-#![allow(clippy::unwrap_used)]
-
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;

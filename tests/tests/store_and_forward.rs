@@ -1,8 +1,6 @@
 //! Retention waits for records that a mirror has not sent, on one gateway and on a site. The centre
 //! is another gateway, which is started only when the link is meant to be up.
 
-#![allow(clippy::unwrap_used)]
-
 use std::time::Duration;
 use weir_client::{Acks, Client, EARLIEST};
 use weir_tests::network::End;

@@ -1,8 +1,6 @@
 //! Every file that a user writes gives the same result however an editor saved it, or a message
 //! that names the cause.
 
-#![allow(clippy::unwrap_used)]
-
 use std::fs;
 use std::process::Command;
 use std::time::Duration;

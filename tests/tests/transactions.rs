@@ -3,8 +3,6 @@
 //!
 //! With `WEIR_TESTS_REFERENCE=kafka` the same scenarios run against a real Apache Kafka.
 
-#![allow(clippy::unwrap_used)]
-
 use std::fs::File;
 use std::ops::Range;
 use std::thread::{self, JoinHandle};

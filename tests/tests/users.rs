@@ -1,8 +1,6 @@
 //! Users and ACLs created with `weir user` and `weir acl`, and in files written by Mosquitto's
 //! tools.
 
-#![allow(clippy::unwrap_used)]
-
 use serde_json::Value;
 use std::path::PathBuf;
 use std::process::Command;
@@ -10,7 +8,7 @@ use std::time::{Duration, Instant};
 use weir_tests::mqtt::{CONNACK, Mqtt, PUBACK, packet};
 use weir_tests::tools::{Output, command, run, run_with_input};
 use weir_tests::{
-    Gateway, Mosquitto, cache, folder, free_port, release_binary, root, skipped, wait_for,
+    Gateway, Mosquitto, folder, free_port, installed, release_binary, root, skipped, wait_for,
 };
 
 /// Runs `weir` as a user whose password is in a file.
@@ -183,7 +181,7 @@ fn string(text: &str) -> Vec<u8> {
 
 #[test]
 fn mqtt_js_logs_in_without_telling_its_password() {
-    let modules = cache().join("npm/node_modules");
+    let modules = installed("node").join("npm/node_modules");
     if !modules.exists() {
         return skipped("MQTT.js, which needs npm: see tests/setup/install");
     }

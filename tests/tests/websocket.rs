@@ -1,7 +1,5 @@
 //! MQTT over WebSocket, with a real client and with protocol violations.
 
-#![allow(clippy::unwrap_used)]
-
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;

@@ -2,7 +2,7 @@
 //!
 //! The keys and values match the output of ModemManager's `mmcli --output-keyvalue`.
 
-use crate::card::{Card, assert_has};
+use crate::board_scripts::card::{Card, assert_has};
 
 /// A modem whose SIM has the PIN 1234. Its state is in the files `modem` and `attempts`.
 const MMCLI: &str = r#"

@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use weir_tests::tools::python;
-use weir_tests::{Gateway, cache, skipped};
+use weir_tests::{Gateway, cache, installed, skipped};
 
 fn axe() -> PathBuf {
-    cache().join("npm/node_modules/axe-core/axe.min.js")
+    installed("node").join("npm/node_modules/axe-core/axe.min.js")
 }
 
 /// Reports the test as skipped if there is no browser.

@@ -1,7 +1,7 @@
 //! The list of a topic's records, and the page of one record.
 
-use crate::browser;
-use crate::exports::{get, spread};
+use crate::console::browser;
+use crate::console::exports::{get, spread};
 use std::time::Duration;
 use weir_tests::tools::run_for;
 use weir_tests::{Gateway, free_port};

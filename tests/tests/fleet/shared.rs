@@ -1,6 +1,6 @@
 //! Named sites mirror into topics that they share, at an Apache Kafka with ACLs and at a Weir.
 
-use crate::harness::{LIMIT, centre};
+use crate::fleet::harness::{LIMIT, centre};
 use serde_json::Value;
 use std::time::{Duration, Instant};
 use weir_client::{Acks, Broker, Client, CommittedOffset, OwnedRecord};

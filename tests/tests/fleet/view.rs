@@ -3,7 +3,7 @@
 mod logins;
 mod serve;
 
-use crate::harness::{LIMIT, fleet, fleet_json};
+use crate::fleet::harness::{LIMIT, fleet, fleet_json};
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::process::Command;

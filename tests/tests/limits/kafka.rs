@@ -1,6 +1,6 @@
 //! Kafka workloads that drive a gateway to its limits.
 
-use crate::{PATIENCE, logged};
+use crate::limits::{PATIENCE, logged};
 use bytes::Bytes;
 use smol::block_on;
 use std::net::TcpStream;

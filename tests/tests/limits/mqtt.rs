@@ -1,6 +1,6 @@
 //! MQTT workloads that drive a gateway to its limits.
 
-use crate::{PATIENCE, logged};
+use crate::limits::{PATIENCE, logged};
 use std::net::TcpStream;
 use weir_tests::mqtt::{CONNACK, Mqtt, PUBACK, packet};
 use weir_tests::{Gateway, long};
@@ -159,7 +159,12 @@ pub fn shared_subscriptions(gateway: &Gateway) -> Vec<TcpStream> {
     // They have a reserve beyond the limit of groups.
     let mut worker = connect(gateway, "worker");
     assert_eq!(subscribe(&mut worker, &["$share/workers/job/#".into()]), [0]);
-    crate::kafka::commit_until_rejected(gateway, |at| format!("$share/gone{at}/job/#"), 1, 0);
+    crate::limits::kafka::commit_until_rejected(
+        gateway,
+        |at| format!("$share/gone{at}/job/#"),
+        1,
+        0,
+    );
     assert_eq!(subscribe(&mut worker, &["$share/late/job/#".into()]), [QUOTA_EXCEEDED]);
     vec![worker.stream]
 }

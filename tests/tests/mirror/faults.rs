@@ -1,6 +1,6 @@
 //! A strict route and a live-first route copy the same records through seeded faults.
 
-use crate::way::{TOPIC, Way};
+use crate::mirror::way::{TOPIC, Way};
 use std::thread;
 use std::time::{Duration, Instant};
 use weir_mirror::{RouteStatus, State};

@@ -1,6 +1,6 @@
 //! With `order = "live-first"`, new records overtake a backlog, which follows in its own topic.
 
-use crate::way::{ROUTE, TOPIC, Way};
+use crate::mirror::way::{ROUTE, TOPIC, Way};
 use std::ops::Range;
 use weir_mirror::State;
 use weir_tests::numbered::create;

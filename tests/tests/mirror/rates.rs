@@ -1,6 +1,6 @@
 //! The rate limit, and how routes share a slow link.
 
-use crate::way::{ROUTE, TOPIC, Way};
+use crate::mirror::way::{ROUTE, TOPIC, Way};
 use std::time::{Duration, Instant};
 use weir_tests::numbered::{arrived, create, produce};
 use weir_tests::say;

@@ -1,6 +1,6 @@
 //! Records that cannot arrive are reported, and a target that forgets gets no duplicates.
 
-use crate::way::{Way, delete_records};
+use crate::mirror::way::{Way, delete_records};
 use std::time::Duration;
 use weir_client::Acks;
 use weir_protocol::batch::Builder;

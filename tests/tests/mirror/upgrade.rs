@@ -1,7 +1,7 @@
 //! The positions that release ef738f7 has left at a centre are taken over without a duplicate or a
 //! gap. Until the cluster level is raised, that release must also be able to take them back.
 
-use crate::way::{ROUTE, TOPIC, Way, delete_records};
+use crate::mirror::way::{ROUTE, TOPIC, Way, delete_records};
 use std::process::Command;
 use std::sync::{Mutex, PoisonError};
 use weir_client::{Acks, Broker, Client, CommittedOffset};
@@ -9,7 +9,7 @@ use weir_protocol::batch::Builder;
 use weir_protocol::wire::features::{FeatureUpdateKey, UpdateFeaturesRequest};
 use weir_tests::numbered::{batch, create, create_with, first_timestamp};
 use weir_tests::tools::run;
-use weir_tests::{cache, long, release_binary, root, skipped};
+use weir_tests::{installed, long, release_binary, root, skipped};
 
 /// The source offset of record 0, so that source offsets cannot pass for the target's.
 const FIRST_OFFSET: i64 = 40;
@@ -49,7 +49,7 @@ pub fn an_old_position_is_taken_over_after_the_level_is_raised(mut way: Way) {
 }
 
 pub fn the_previous_release_hands_over_in_the_middle_of_a_stream(mut way: Way) {
-    let previous = cache().join("weir-previous");
+    let previous = installed("previous_release").join("weir-previous");
     if !long() || !previous.exists() {
         return skipped("the mirror of the previous release: `tests/run --long` builds it");
     }

@@ -1,6 +1,6 @@
 //! Statements and queries have the permissions of their user, and reveal nothing beyond them.
 
-use crate::operator::{Operator, eventually, gateway, started};
+use crate::queries::operator::{Operator, eventually, gateway, started};
 use serde_json::json;
 use std::fs;
 use weir_tests::{Gateway, free_port};

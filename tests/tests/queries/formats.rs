@@ -1,6 +1,6 @@
 //! The formats of inputs and results, and records that are unreadable or late.
 
-use crate::operator::{Operator, eventually, gateway, now_ms, started};
+use crate::queries::operator::{Operator, eventually, gateway, now_ms, started};
 use serde_json::{Value, json};
 use std::fs;
 use weir_tests::free_port;

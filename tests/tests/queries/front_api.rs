@@ -1,6 +1,6 @@
 //! `POST /api/v1/sql` and the console's SQL forms, with curl.
 
-use crate::front::{Running, produce, with_readings};
+use crate::queries::front::{Running, produce, with_readings};
 use serde_json::{Value, json};
 use std::process::Command;
 use weir_tests::site::WHOLE;

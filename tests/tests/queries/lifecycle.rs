@@ -1,6 +1,6 @@
 //! Queries across restarts, restores and changes to their topics, and their limits and idle cost.
 
-use crate::operator::{Operator, eventually, gateway, started};
+use crate::queries::operator::{Operator, eventually, gateway, started};
 use serde_json::json;
 use std::fs;
 use std::time::Duration;

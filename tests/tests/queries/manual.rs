@@ -1,6 +1,6 @@
 //! The examples of `queries.md` and `sql.md` run as they are written.
 
-use crate::operator::{Follower, Operator, eventually, gateway, now_ms, sorted, started};
+use crate::queries::operator::{Follower, Operator, eventually, gateway, now_ms, sorted, started};
 use serde_json::{Value, json};
 use std::fs;
 use std::process::Command;

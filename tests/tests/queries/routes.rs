@@ -1,6 +1,6 @@
 //! Queries in a site, and their results on the way to a centre or to devices.
 
-use crate::operator::{Operator, eventually, gateway, started};
+use crate::queries::operator::{Operator, eventually, gateway, started};
 use serde_json::json;
 use weir_tests::Site;
 use weir_tests::tools::run;

@@ -5,7 +5,7 @@
 //! contains a version 2 backup. `session-format-6.tar.xz` contains a store in which a session and a
 //! shared subscription have messages waiting in the delivery log.
 
-use super::{filled, found, pack, unpacked};
+use super::{filled, found, is_wanted, pack, unpacked};
 use serde_json::Value;
 use std::fs;
 use std::path::Path;
@@ -29,10 +29,6 @@ fn restore(gateway: &mut Gateway, from: &Path) {
     let _ = fs::remove_dir_all(&data);
     gateway.weir(&["restore", from.to_str().unwrap(), "--data", data.to_str().unwrap()]).success();
     gateway.start();
-}
-
-fn is_wanted(name: &str) -> bool {
-    std::env::var("FIXTURE").is_ok_and(|made| made == name)
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! The fixture `cluster-level-10`: a store in which a mirror has saved its positions.
 
-use super::{filled, opens_whole_as_it_is, pack, unpacked};
+use super::{filled, is_wanted, opens_whole_as_it_is, pack, unpacked};
 use serde_json::Value;
 use std::time::Duration;
 use weir_tests::numbered::{client, create, produce};
@@ -11,7 +11,7 @@ const COUNT: u32 = 100;
 
 #[test]
 fn a_store_of_cluster_level_10_opens_whole_with_the_positions_of_its_mirror() {
-    if std::env::var("FIXTURE").is_ok_and(|made| made == NAME) {
+    if is_wanted(NAME) {
         make();
     }
     opens_whole_as_it_is(NAME);
@@ -26,17 +26,22 @@ fn make() {
     let centre = Gateway::started("released-centre");
     let mut gateway = filled().config(&route(&centre));
     gateway.start();
-    let from = client(&gateway.bootstrap());
-    smol::block_on(create(&from, "mirrored", 1));
-    smol::block_on(produce(&from, "mirrored", 1, COUNT, Duration::ZERO));
-    wait_until_sent(&gateway);
+    mirror_records(&gateway);
     assert!(gateway.stop().success());
     gateway.reconfigure(|_| String::new());
     gateway.start();
     pack(gateway, NAME, &["data"]);
 }
 
-fn route(centre: &Gateway) -> String {
+/// Fills the topic of [`route`], and waits until the mirror has sent it.
+pub fn mirror_records(gateway: &Gateway) {
+    let from = client(&gateway.bootstrap());
+    smol::block_on(create(&from, "mirrored", 1));
+    smol::block_on(produce(&from, "mirrored", 1, COUNT, Duration::ZERO));
+    wait_until_sent(gateway);
+}
+
+pub fn route(centre: &Gateway) -> String {
     let bootstrap = centre.bootstrap();
     format!(
         "[[mirror]]\nname = \"central\"\nbootstrap = [\"{bootstrap}\"]\ntopics = [\"mirrored\"]\n\
@@ -44,7 +49,7 @@ fn route(centre: &Gateway) -> String {
     )
 }
 
-fn wait_until_sent(gateway: &Gateway) {
+pub fn wait_until_sent(gateway: &Gateway) {
     wait_for("the mirror's position", Duration::from_secs(60), || {
         let status: Value = serde_json::from_str(&gateway.http("/api/v1/mirror")?.1).ok()?;
         (status["routes"][0]["partitions"][0]["source_position"] == COUNT).then_some(())

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use weir_tests::site::WHOLE;
 use weir_tests::tools::{Background, run};
-use weir_tests::{Site, cache, release_binary, skipped, wait_within};
+use weir_tests::{Site, installed, release_binary, skipped, wait_within};
 
 const GATEWAYS: [usize; 3] = [1, 2, 3];
 
@@ -20,7 +20,7 @@ fn publish_everywhere(site: &mut Site, stage: usize) -> [String; 3] {
 
 #[test]
 fn sessions_keep_their_waiting_messages_across_a_rolling_upgrade() {
-    let previous = cache().join("weir-previous");
+    let previous = installed("previous_release").join("weir-previous");
     if !previous.exists() {
         return skipped("a rolling upgrade: `tests/run --long` builds the previous release");
     }

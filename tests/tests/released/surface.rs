@@ -2,7 +2,7 @@
 //! API has been removed. `surface.json` records the released interface, and `weir.toml` sets every
 //! key. To record the additions of a new release, run:
 //!
-//! `FIXTURE=surface cargo test -p weir-tests --test released offered`
+//! `FIXTURE=surface cargo test --workspace --test system released::surface::`
 
 use super::{ask, here};
 use serde_json::{Map, Value, json};

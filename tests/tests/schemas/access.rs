@@ -1,6 +1,6 @@
 //! Permissions on subjects follow their topics, and no other interface gets around them.
 
-use crate::registry::{avro, start};
+use crate::schemas::registry::{avro, start};
 use serde_json::json;
 use std::process::Command;
 use std::time::Duration;

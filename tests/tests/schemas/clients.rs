@@ -16,9 +16,9 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use weir_tests::tools::python;
-use weir_tests::{Gateway, cache, kafka, root, skipped};
+use weir_tests::{Gateway, installed, kafka, root, skipped};
 
-use crate::registry;
+use crate::schemas::registry;
 
 const ALL: &[&str] = &["AVRO", "JSON", "PROTOBUF"];
 
@@ -72,7 +72,7 @@ fn clients(url: &str) -> Vec<Client> {
         Client::start("python", ALL, python("serializers.py").arg(url)),
         Client::start("java", &["AVRO"], kafka::script().args(["registry", "Serializers", url])),
     ];
-    let modules = cache().join("npm/node_modules");
+    let modules = installed("node").join("npm/node_modules");
     if modules.exists() {
         // KafkaJS leaves the message index out of Protobuf records, so no other client reads them.
         for (library, types) in [("confluent", ALL), ("kafkajs", &["AVRO", "JSON"])] {
@@ -83,7 +83,7 @@ fn clients(url: &str) -> Vec<Client> {
     } else {
         skipped("JavaScript serializers, which need npm: see tests/setup/install");
     }
-    let go = cache().join("serializers");
+    let go = installed("go").join("serializers");
     if go.exists() {
         clients.push(Client::start("go", ALL, Command::new(go).arg(url)));
     } else {

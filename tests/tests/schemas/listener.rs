@@ -1,6 +1,6 @@
 //! The registry's listener: HTTP details, limits, TLS, and its absence by default.
 
-use crate::registry::{MEDIA_TYPE, Registry, avro, start};
+use crate::schemas::registry::{MEDIA_TYPE, Registry, avro, start};
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -108,7 +108,8 @@ fn without_a_listener_there_is_no_thread_and_no_topic() {
 #[test]
 fn abandoned_connections_make_room_for_new_clients() {
     use std::io::{Read, Write};
-    let (_gateway, registry) = crate::registry::start(weir_tests::Gateway::new("schemas-crowded"));
+    let (_gateway, registry) =
+        crate::schemas::registry::start(weir_tests::Gateway::new("schemas-crowded"));
     let abandoned = (0..300).map(|_| {
         let mut stream = std::net::TcpStream::connect(&registry.address).unwrap();
         stream.write_all(b"GET /subjects HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();

@@ -1,6 +1,6 @@
 //! `weir schema`, and the decoding of records by commands, exports and the console.
 
-use crate::registry::start;
+use crate::schemas::registry::start;
 use serde_json::Value;
 use std::fs;
 use weir_client::Acks;

@@ -1,6 +1,6 @@
 //! MQTT rules with a subject: encoded records, dead letters, and what subscribers receive.
 
-use crate::registry::{Registry, start};
+use crate::schemas::registry::{Registry, start};
 use serde_json::{Value, json};
 use std::process::Command;
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! An id is never given to two schemas: across crashes, failovers, restores and a deleted topic.
 
-use crate::registry::{Registry, avro, start};
+use crate::schemas::registry::{Registry, avro, start};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::Mutex;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use weir_tests::pki::Pki;
 use weir_tests::tools::{Background, run};
-use weir_tests::{cache, free_port, long, root, skipped};
+use weir_tests::{free_port, installed, long, root, skipped};
 
 /// Keys and values that try to break out of a line.
 const READINGS: [(&str, &str); 4] = [
@@ -28,8 +28,9 @@ fn example(name: &str, server: &str) -> String {
     format!("{before}url = \"{server}/{}", url.splitn(4, '/').last().unwrap())
 }
 
-fn installed(path: &str) -> Option<PathBuf> {
-    let found = Some(cache().join("databases").join(path)).filter(|path| path.exists());
+fn database_file(path: &str) -> Option<PathBuf> {
+    let found =
+        Some(installed("databases").join("databases").join(path)).filter(|path| path.exists());
     if found.is_none() {
         skipped(&format!("{path} is not installed"));
     }
@@ -75,7 +76,7 @@ fn table(rows: &Value) -> impl Iterator<Item = (Value, Value)> {
 
 #[test]
 fn influxdb_stores_what_it_can_over_tls() {
-    let Some(program) = installed("usr/bin/influxd") else { return };
+    let Some(program) = database_file("usr/bin/influxd") else { return };
     let gateway = Gateway::new("sinks-influx");
     let (directory, port) = (gateway.folder().to_path_buf(), free_port());
     let (pki, at) = (Pki::new(&directory), directory.display());
@@ -123,7 +124,7 @@ fn influxdb_stores_what_it_can_over_tls() {
 
 #[test]
 fn victoriametrics_stores_every_number() {
-    let Some(program) = installed("usr/bin/victoria-metrics") else { return };
+    let Some(program) = database_file("usr/bin/victoria-metrics") else { return };
     let address = format!("127.0.0.1:{}", free_port());
     let server = format!("http://{address}");
     let gateway = Gateway::new("sinks-victoria").config(&example("victoria", &server));
@@ -153,7 +154,7 @@ fn questdb_stores_what_it_can() {
     if !long() {
         return skipped("QuestDB: only with --long");
     }
-    let Some(jar) = installed("questdb.jar") else { return };
+    let Some(jar) = database_file("questdb.jar") else { return };
     let address = format!("127.0.0.1:{}", free_port());
     let server = format!("http://{address}");
     let gateway = Gateway::new("sinks-questdb").config(&example("questdb", &server));

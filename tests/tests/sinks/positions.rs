@@ -11,7 +11,7 @@ use weir_protocol::wire::topics::{
 use weir_tests::network::End;
 use weir_tests::numbered::create_with;
 use weir_tests::tools::run;
-use weir_tests::{Site, cache};
+use weir_tests::{Site, installed};
 
 fn log_start(client: &Client, topic: &str) -> i64 {
     smol::block_on(client.log_start(topic, 0)).unwrap()
@@ -74,7 +74,7 @@ fn aborted_records_are_skipped_and_deleted_ones_are_counted() {
         p.init_transactions()\n\
         for value, end in ('99', p.abort_transaction), ('5', p.commit_transaction):\n \
         p.begin_transaction(); p.produce('t', value); p.flush(); end()";
-    let mut python = Command::new(cache().join("venv/bin/python3"));
+    let mut python = Command::new(installed("python").join("venv/bin/python3"));
     run(python.args(["-c", script, &gateway.bootstrap()])).success();
     assert!(gateway.stop().success());
     server.respond(200);

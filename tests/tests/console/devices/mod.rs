@@ -2,7 +2,7 @@
 
 mod client;
 
-use crate::browser;
+use crate::console::browser;
 use client::{
     Device, column, device, events_until, expect_message, http, json, leave, retain, subscribe,
 };

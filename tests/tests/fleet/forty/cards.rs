@@ -2,7 +2,7 @@
 
 use super::readings::{self, Series};
 use super::{FATES, Fate, Links, NEVER};
-use crate::harness::{LIMIT, centre};
+use crate::fleet::harness::{LIMIT, centre};
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::Command;

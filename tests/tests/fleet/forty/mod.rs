@@ -6,7 +6,7 @@ mod cards;
 mod readings;
 mod screen;
 
-use crate::harness::{Link, centre};
+use crate::fleet::harness::{Link, centre};
 use cards::{Cards, Site};
 use screen::Screen;
 use std::time::Instant;

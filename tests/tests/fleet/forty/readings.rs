@@ -2,7 +2,7 @@
 //! gap marker.
 
 use super::cards::{OVERFLOW_READINGS, OWN, SHARED, SHARED_AT_CENTRE, Site};
-use crate::harness::{LIMIT, centre};
+use crate::fleet::harness::{LIMIT, centre};
 use serde_json::Value;
 use std::ops::Range;
 use std::time::Duration;

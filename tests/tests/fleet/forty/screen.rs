@@ -2,7 +2,7 @@
 
 use super::cards::Site;
 use super::{Fate, NEVER};
-use crate::harness::{LIMIT, centre};
+use crate::fleet::harness::{LIMIT, centre};
 use serde_json::Value;
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

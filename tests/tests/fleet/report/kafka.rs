@@ -1,7 +1,7 @@
 //! Reports to a centre with ACLs, and their cost with TLS and SCRAM at an Apache Kafka.
 
 use super::{await_problem, has, newest, poll, readings, route};
-use crate::harness::{centre, named};
+use crate::fleet::harness::{centre, named};
 use weir_client::NewTopic;
 use weir_mirror::fleet::record::{TOPIC, TOPIC_CONFIGS};
 use weir_protocol::error::ErrorCode;

@@ -6,7 +6,7 @@ mod identity;
 mod kafka;
 mod record;
 
-use crate::harness::{LIMIT, named};
+use crate::fleet::harness::{LIMIT, named};
 use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 use std::fs;
 use std::time::Duration;

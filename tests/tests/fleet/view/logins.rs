@@ -1,7 +1,7 @@
 //! Tests the logins and ACLs of `weir fleet` against Apache Kafka.
 
 use super::{DAY_MS, now_ms, report, send, states, weir_fleet, with_shifted_clock};
-use crate::harness::centre;
+use crate::fleet::harness::centre;
 use serde_json::json;
 use weir_mirror::fleet::record::TOPIC;
 use weir_tests::{folder, tools};

@@ -2,7 +2,7 @@
 //! dashboard that use its metrics.
 
 use super::{DAY_MS, Hub, POLL_EVERY, healthy, now_ms, report, states, unsigned, weir_fleet};
-use crate::harness::LIMIT;
+use crate::fleet::harness::LIMIT;
 use serde_json::{Value, json};
 use std::fs;
 use std::path::Path;
@@ -11,7 +11,7 @@ use std::thread::sleep;
 use weir_mirror::fleet::record::TOPIC;
 use weir_tests::pki::Pki;
 use weir_tests::tools::{Background, command, python, run, run_for, run_with_input};
-use weir_tests::{cache, root, skipped, wait_for};
+use weir_tests::{installed, root, skipped, wait_for};
 
 struct Server {
     url: String,
@@ -107,7 +107,7 @@ fn the_server_can_require_a_login_over_tls() {
 
 #[test]
 fn the_page_works_in_chromium_and_its_text_stays_text() {
-    let axe = cache().join("npm/node_modules/axe-core/axe.min.js");
+    let axe = installed("node").join("npm/node_modules/axe-core/axe.min.js");
     if !axe.exists() || !Path::new("/usr/bin/chromium").exists() {
         return skipped("the fleet's page in a browser: there is no Chromium, or no npm");
     }
@@ -121,7 +121,7 @@ fn the_page_works_in_chromium_and_its_text_stays_text() {
 
 #[test]
 fn the_alerts_and_the_dashboard_use_metrics_that_the_server_has() {
-    let promtool = cache().join("prometheus/usr/bin/promtool");
+    let promtool = installed("prometheus").join("prometheus/usr/bin/promtool");
     if !promtool.exists() {
         return skipped("the fleet's alerts: Debian's Prometheus package is not available");
     }

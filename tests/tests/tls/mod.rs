@@ -1,8 +1,6 @@
 //! TLS on the Kafka, MQTT and HTTP listeners, with real clients and certificates in the forms that
 //! users supply.
 
-#![allow(clippy::unwrap_used)]
-
 mod advertise;
 mod devices;
 mod home_made;

@@ -1,8 +1,11 @@
-//! The MQTT broker's components own their state: it is private, and there is not much of it.
+//! The state of the MQTT broker's components is small and private, and the amount of code that can
+//! reach all of the node's state is limited.
 
-use super::{product_code, report};
+use super::{product_code, product_files, report};
 
 const FIELDS_MAX: usize = 15;
+/// Lines in all `impl Node` blocks, including comments and blank lines.
+const NODE_LINES_LIMIT: usize = 7_500;
 
 const COMPONENTS: [&str; 12] = [
     "Hub",
@@ -21,9 +24,9 @@ const COMPONENTS: [&str; 12] = [
 
 #[test]
 fn components_have_few_fields_and_all_are_private() {
-    let mut files = product_code("bridge/src/mqtt");
-    // A packet is called `Auth` too.
-    files.retain(|(file, _)| !file.starts_with("packet"));
+    let mut files = product_code("bridge/mqtt/src");
+    // A packet is called `Auth` too, and ingestion is not part of the broker.
+    files.retain(|(file, _)| !file.starts_with("packet") && !file.starts_with("ingest"));
     let mut breaches = Vec::new();
     for name in COMPONENTS {
         let head = format!("struct {name} {{\n");
@@ -41,8 +44,17 @@ fn components_have_few_fields_and_all_are_private() {
 
 #[test]
 fn only_the_hub_directory_extends_the_hub() {
-    let files = product_code("bridge/src").into_iter();
+    let files = product_code("bridge/mqtt/src").into_iter();
     let outside =
-        files.filter(|(file, code)| code.contains("impl Hub ") && !file.starts_with("mqtt/hub"));
+        files.filter(|(file, code)| code.contains("impl Hub ") && !file.starts_with("hub"));
     report("impl Hub", outside.map(|(file, _)| file.display().to_string()).collect());
+}
+
+#[test]
+fn the_methods_of_the_node_have_under_7_500_lines() {
+    let files = product_files("core/src");
+    let blocks = files.iter().flat_map(|(_, text)| text.split("\nimpl Node {\n").skip(1));
+    let count: usize = blocks.map(|it| it.lines().take_while(|line| *line != "}").count()).sum();
+    println!("impl Node: {count} lines");
+    assert!((1..NODE_LINES_LIMIT).contains(&count), "`impl Node` has {count} lines");
 }

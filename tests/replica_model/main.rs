@@ -23,11 +23,21 @@ use stateright::{Checker, HasDiscoveries, Model};
 use std::collections::BTreeSet;
 use std::collections::hash_map::{DefaultHasher, Entry, HashMap};
 use std::hash::{Hash, Hasher};
+use std::io::Write;
 use std::thread::available_parallelism;
 use std::time::Instant;
-use weir_tests::{long, say};
 
 const LOST: &str = "NoCommittedRecordLostGlobally";
+
+/// Whether `tests/run --long` has requested the larger bounds.
+fn long() -> bool {
+    std::env::var_os("WEIR_TESTS_LONG").is_some()
+}
+
+/// Prints past the harness, which hides the output of tests that pass.
+fn say(text: &str) {
+    writeln!(std::io::stderr(), "\n{text}").ok();
+}
 
 /// Explores all states, of which there must be `at_least`.
 fn check(bounds: Bounds, at_least: usize) {

@@ -1,7 +1,5 @@
 //! Stream SQL on a real gateway: results, recovery, permissions, and the command line and API.
 
-#![allow(clippy::unwrap_used)]
-
 mod access;
 mod formats;
 mod front;

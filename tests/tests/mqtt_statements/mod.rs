@@ -2,8 +2,6 @@
 //! statement at a time, over a raw socket. Statement numbers ([MQTT-x.y.z-n]) are those of MQTT
 //! 5.0.
 
-#![allow(clippy::unwrap_used)]
-
 mod client;
 mod connect;
 mod messages;

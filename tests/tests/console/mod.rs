@@ -1,7 +1,5 @@
 //! Tests of the console: every page and task in a real browser, and its forms with curl.
 
-#![allow(clippy::unwrap_used)]
-
 mod browser;
 mod devices;
 mod exports;

@@ -15,11 +15,9 @@
 //! | `cluster-level-10` | the saved positions of a mirror |
 //!
 //! The module `backups` covers the fixtures that contain backups. A new format gets its own test
-//! and fixture. To create the fixture with the binary in `WEIR_BIN`, run:
+//! and fixture. To create it with the binary in `WEIR_BIN`, run `tests/setup/install` and then:
 //!
-//! `FIXTURE=log-format-2 cargo test -p weir-tests --test released log_format_2`
-
-#![allow(clippy::unwrap_used)]
+//! `FIXTURE=log-format-2 cargo test --workspace --test system log_format_2`
 
 mod backups;
 mod mirrors;
@@ -306,8 +304,13 @@ fn unpacked(name: &str) -> (Gateway, Value) {
     (gateway, serde_json::from_str(&left).unwrap())
 }
 
+/// Whether `FIXTURE` requests that this fixture be created again.
+fn is_wanted(name: &str) -> bool {
+    std::env::var("FIXTURE").is_ok_and(|made| made == name)
+}
+
 fn opens_whole(name: &str) {
-    if std::env::var("FIXTURE").is_ok_and(|made| made == name) {
+    if is_wanted(name) {
         make(name);
     }
     opens_whole_as_it_is(name);

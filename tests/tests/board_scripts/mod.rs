@@ -1,7 +1,5 @@
 //! The scripts of the card image, run without QEMU. `board_image` boots the image itself.
 
-#![allow(clippy::unwrap_used)]
-
 mod card;
 mod modem;
 

@@ -1,7 +1,5 @@
 //! `weir demo`: its story, its screen, its verdict, and what it leaves behind.
 
-#![allow(clippy::unwrap_used)]
-
 use serde_json::Value;
 use std::fs;
 use std::io::{BufRead, BufReader, Lines};
@@ -9,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::Duration;
 use weir_tests::tools::{Output, run, run_for, signal};
-use weir_tests::{Gateway, cache, folder, long, release_binary, root, wait_for};
+use weir_tests::{Gateway, folder, installed, long, release_binary, root, wait_for};
 
 const LIMIT: Duration = Duration::from_secs(300);
 
@@ -152,7 +150,7 @@ impl Drop for Demo {
 /// Runs the story on a terminal with these rows and columns, and returns its raw output.
 fn on_terminal(size: (usize, usize), seconds: &str, environment: &[(&str, &str)]) -> String {
     let temporary = folder("demo-terminal");
-    let mut command = Command::new(cache().join("venv/bin/python3"));
+    let mut command = Command::new(installed("python").join("venv/bin/python3"));
     command.arg(root().join("tests/tests/demo/terminal.py"));
     command.args([size.0.to_string(), size.1.to_string()]).arg(release_binary());
     command.args(["demo", "--sensors", "2", "--seconds", seconds]).env("TMPDIR", &temporary);

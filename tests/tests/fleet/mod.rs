@@ -4,8 +4,6 @@
 //! by giving its sites names with a prefix of its own, and looks only at those rows. A test that
 //! needs the whole topic to itself uses a Weir as its centre.
 
-#![allow(clippy::unwrap_used)]
-
 mod forty;
 mod harness;
 mod report;

@@ -1,7 +1,5 @@
 //! The schema registry: its store, its listener, and the features that use it.
 
-#![allow(clippy::unwrap_used)]
-
 mod access;
 mod avro;
 mod clients;

@@ -5,8 +5,6 @@
 //! each with a gateway and a link of its own. `MIRROR_ONLY` selects the scenarios whose names
 //! contain it, and `MIRROR_SEED` selects the faults.
 
-#![allow(clippy::unwrap_used)]
-
 mod faults;
 mod live_first;
 mod rates;

@@ -1,8 +1,6 @@
 //! A mirror logs in to a real Apache Kafka with each supported mechanism, and has only the
 //! permissions that `weir mirror acls` lists.
 
-#![allow(clippy::unwrap_used)]
-
 mod http_proxy;
 mod links;
 

@@ -1,8 +1,6 @@
 //! `weir mirror verify` and `weir mirror offsets`. The centre is a second gateway, except where
 //! Apache Kafka's own behaviour matters.
 
-#![allow(clippy::unwrap_used)]
-
 mod groups;
 mod verify;
 

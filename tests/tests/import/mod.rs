@@ -1,8 +1,6 @@
 //! `weir config import`: what it writes and reports. `live` compares the result with the real
 //! Mosquitto.
 
-#![allow(clippy::unwrap_used)]
-
 mod live;
 
 use std::fs;

@@ -5,8 +5,6 @@
 //! the cap, and an allocation beyond it ends the process. The cap does not count the kernel's
 //! socket buffers. Each test prints its peak anonymous memory.
 
-#![allow(clippy::unwrap_used)]
-
 mod kafka;
 mod mqtt;
 

@@ -1,8 +1,6 @@
 //! A mirror sends the rows of a windowed table in place of a large backlog. The centre is another
 //! gateway, which is started only when the link is meant to be up.
 
-#![allow(clippy::unwrap_used)]
-
 mod plant;
 
 use plant::*;

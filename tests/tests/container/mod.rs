@@ -1,7 +1,5 @@
 //! The container image and its Compose example, and `boards/release`, which publishes it.
 
-#![allow(clippy::unwrap_used)]
-
 mod release;
 mod runc;
 

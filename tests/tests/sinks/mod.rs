@@ -1,7 +1,5 @@
 //! The HTTP sink against a scripted server and against real databases.
 
-#![allow(clippy::unwrap_used)]
-
 mod databases;
 mod delivery;
 mod positions;

@@ -1,8 +1,6 @@
 //! The card image: built twice, booted, powered off ten times, updated, and given invalid input.
 //! This takes over half an hour, so it runs only with `tests/run --boards` (`WEIR_TESTS_BOARDS`).
 
-#![allow(clippy::unwrap_used)]
-
 mod manual;
 
 use std::collections::BTreeSet;
