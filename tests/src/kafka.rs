@@ -31,7 +31,7 @@ pub struct Listener {
 /// The script that starts Kafka and runs its tools.
 pub fn script() -> Command {
     let mut command = Command::new(root().join("tests/setup/kafka"));
-    command.env("WEIR_TESTS_CACHE", crate::cache());
+    command.env("WEIR_TESTS_CACHE", crate::installed("kafka"));
     command
 }
 
@@ -145,6 +145,10 @@ impl Kafka {
         command.arg("start").arg(&self.folder).arg(self.port.to_string());
         if let Some(properties) = &self.properties {
             command.env("KAFKA_PROPS", properties);
+        }
+        if !crate::long() {
+            // Without the optimising compiler, a short-lived broker uses half the CPU time.
+            command.env("KAFKA_JIT_LEVEL", "1");
         }
         tools::run(command.env("KAFKA_FORMAT", &self.format)).success();
     }
