@@ -13,6 +13,7 @@
 //! | `cluster-level-8` | a share group |
 //! | `cluster-level-9` | a streams group with a member |
 //! | `cluster-level-10` | the saved positions of a mirror |
+//! | `f7e68136` | that release's schemas, query state and mirror positions |
 //!
 //! The module `backups` covers the fixtures that contain backups. A new format gets its own test
 //! and fixture. To create it with the binary in `WEIR_BIN`, run `tests/setup/install` and then:
@@ -20,6 +21,7 @@
 //! `FIXTURE=log-format-2 cargo test --workspace --test system log_format_2`
 
 mod backups;
+mod f7e68136;
 mod mirrors;
 mod rolling;
 mod surface;
