@@ -16,11 +16,11 @@ use weir_protocol::wire::group::JoinGroupResponse;
 
 use super::assignor;
 use super::error::{Error, ErrorKind, Result};
-use super::fetch::{EARLIEST, FetchFrom, FetchLimits, Fetched, LATEST};
+use super::fetch::{EARLIEST, FetchFrom, FetchLimits, LATEST};
 use super::group::{CommittedOffset, GroupTimeouts, Membership};
 use super::handling::{Asked, Handling};
-use super::records::{Batch, Batches, OwnedRecord, decode_records};
-use super::{Broker, Client};
+use super::records::OwnedRecord;
+use super::{Broker, Client, RecordCursor};
 use weir_net::runtime;
 
 #[derive(Clone, Debug)]
@@ -148,19 +148,19 @@ impl Consumer {
             return Ok(Vec::new());
         }
         let mut polled = Vec::new();
-        let fetched = match self.client.fetch(&self.positions, self.settings.limits).await {
-            Ok(fetched) => fetched,
-            Err(error) if error.is_retriable() => {
-                log::debug!("retrying: {error}");
-                runtime::sleep(Duration::from_millis(200)).await;
-                return Ok(Vec::new());
-            }
-            Err(error) => return Err(error),
-        };
-        for fetched in fetched {
-            if let Some(records) = self.take(fetched).await? {
-                polled.push(records);
-            }
+        let (ids, limits) = (BTreeMap::new(), self.settings.limits);
+        let cursors =
+            match RecordCursor::fetch_all(&self.client, &ids, &self.positions, limits).await {
+                Ok(cursors) => cursors,
+                Err(error) if error.is_retriable() => {
+                    log::debug!("retrying: {error}");
+                    runtime::sleep(Duration::from_millis(200)).await;
+                    return Ok(Vec::new());
+                }
+                Err(error) => return Err(error),
+            };
+        for cursor in cursors {
+            polled.extend(self.read(cursor).await?);
         }
         // Rotate the fetch order, so that a busy partition cannot starve the others.
         if !self.positions.is_empty() {
@@ -202,11 +202,10 @@ impl Consumer {
         }
     }
 
-    async fn take(&mut self, fetched: Fetched) -> Result<Option<Polled>> {
-        let (topic, partition) = (fetched.topic.clone(), fetched.partition);
-        let ours = |at: &&mut FetchFrom| at.topic == topic && at.partition == partition;
-        let Some(position) = self.positions.iter_mut().find(ours) else { return Ok(None) };
-        match fetched.error_code {
+    async fn read(&mut self, mut cursor: RecordCursor) -> Result<Option<Polled>> {
+        let position = &mut self.positions[cursor.index()];
+        let (topic, partition) = (position.topic.clone(), position.partition);
+        match cursor.response().error_code {
             ErrorCode::NONE => {}
             ErrorCode::OFFSET_OUT_OF_RANGE => {
                 position.offset = reset(&self.client, position, self.settings.reset_to).await?;
@@ -222,17 +221,11 @@ impl Consumer {
             }
         }
         let mut records = Vec::new();
-        for batch in Batches::new(&fetched) {
-            let header = match batch? {
-                Batch::Data(header, batch) => {
-                    records.extend(decode_records(&header, &batch, position.offset)?);
-                    header
-                }
-                Batch::Skipped(header) => header,
-            };
-            position.offset = position.offset.max(header.last_offset().0 + 1);
+        while let Some(batch) = cursor.next() {
+            records.extend(batch?.open()?.decode(position.offset)?);
+            position.offset = cursor.offset();
         }
-        let high_watermark = fetched.high_watermark;
+        let high_watermark = cursor.response().high_watermark;
         Ok((!records.is_empty()).then_some(Polled { topic, partition, high_watermark, records }))
     }
 

@@ -9,6 +9,7 @@ use weir_protocol::wire::fetch::AbortedTransaction;
 
 use super::error::{Error, ErrorKind, Result};
 use super::fetch::Fetched;
+use super::open_batch::RecordBatch;
 use crate::compress;
 
 /// Iterates over the complete batches of a response, as a `read_committed` consumer sees them.
@@ -115,28 +116,7 @@ pub fn open_section(header: &Header, batch: &Bytes, bytes_max: usize) -> Result<
 
 /// Returns the records of a batch from offset `from` on.
 pub fn decode_records(header: &Header, batch: &Bytes, from: i64) -> Result<Vec<OwnedRecord>> {
-    let section = open_section(header, batch, compress::SECTION_BYTES_MAX)?;
-    let mut records = Vec::new();
-    for record in batch::records(&section, header.records_count) {
-        let record = record.map_err(|_| {
-            let offset = header.base_offset;
-            Error::new(ErrorKind::Malformed, format!("the records at offset {offset}"))
-        })?;
-        let offset = header.base_offset.0 + i64::from(record.offset_delta);
-        if offset < from {
-            continue;
-        }
-        let share = |bytes: &[u8]| section.slice_ref(bytes);
-        records.push(OwnedRecord {
-            offset,
-            timestamp: record_timestamp(header, record.timestamp_delta),
-            key: record.key.map(share),
-            value: record.value.map(share),
-            headers: record.headers.iter().map(|(k, v)| (k.into(), v.map(share))).collect(),
-            is_external: header.is_external(),
-        });
-    }
-    Ok(records)
+    RecordBatch::new(Batch::Data(*header, batch.clone()), from).open()?.decode(from)
 }
 
 /// Returns a record's timestamp, which is the batch's if the topic uses `LogAppendTime`.
