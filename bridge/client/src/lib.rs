@@ -105,8 +105,8 @@ use weir_protocol::wire::Request;
 use connection::{Answer, AnyRequest, Connection, framed};
 use metadata::MetadataCache;
 use tokens::Tokens;
-use weir_net::runtime;
 use weir_net::tls::client::{ClientTls, Trust};
+use weir_net::{Backoff, runtime};
 
 /// The initial contact with a cluster.
 #[derive(Clone)]
@@ -210,9 +210,8 @@ enum CoordinatorKind {
     Transaction = 1,
 }
 
-/// The delay before the first retry. It doubles up to [`RETRY_PAUSE_MAX`].
-const RETRY_PAUSE: Duration = Duration::from_millis(20);
-const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// The delays between the attempts of a request.
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 
 impl Client {
     pub fn new(settings: Settings) -> Client {
@@ -301,11 +300,11 @@ impl Client {
         to: Broker<'_>,
         mut attempt: impl AsyncFnMut() -> Result<T>,
     ) -> Result<T> {
-        let (start, mut pause) = (runtime::now(), RETRY_PAUSE);
+        let (start, mut backoff) = (runtime::now(), RETRY_BACKOFF);
         loop {
             match attempt().await {
                 Ok(value) => return Ok(value),
-                Err(error) => self.pause(error, asked, to, start, &mut pause).await?,
+                Err(error) => self.pause(error, asked, to, start, &mut backoff).await?,
             }
         }
     }
@@ -317,18 +316,17 @@ impl Client {
         asked: Option<Asked>,
         to: Broker<'_>,
         start: Instant,
-        pause: &mut Duration,
+        backoff: &mut Backoff,
     ) -> Result<()> {
-        let handling = error.handling(asked);
-        if !handling.repeats() || runtime::elapsed(start) + *pause > self.inner.settings.retry_for {
+        let (handling, delay) = (error.handling(asked), backoff.next_delay());
+        if !handling.repeats() || runtime::elapsed(start) + delay > self.inner.settings.retry_for {
             return Err(error);
         }
         log::debug!("retrying: {error}");
         if handling == Handling::Refresh {
             self.forget(to);
         }
-        runtime::sleep(*pause).await;
-        *pause = (*pause * 2).min(RETRY_PAUSE_MAX);
+        runtime::sleep(delay).await;
         Ok(())
     }
 

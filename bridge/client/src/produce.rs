@@ -13,7 +13,7 @@ use weir_protocol::wire::produce::{
 use super::error::{Error, ErrorKind, RecordError, Result};
 use super::fetch::join_all;
 use super::handling::{Asked, Handling};
-use super::{Broker, Client, RETRY_PAUSE, RETRY_PAUSE_MAX};
+use super::{Broker, Client, RETRY_BACKOFF};
 use weir_net::runtime;
 
 /// The replicas that must have a batch before it is acknowledged.
@@ -117,11 +117,11 @@ impl Client {
             _ => times.repeat_for,
         };
         let start = runtime::now();
-        let mut pause = RETRY_PAUSE;
+        let mut backoff = RETRY_BACKOFF;
         let all: Vec<&ToPartition> = batches.iter().collect();
         let mut answers = self.produce_round(transaction, &all, times.carry).await;
         loop {
-            let next = runtime::elapsed(start) + pause;
+            let next = runtime::elapsed(start) + backoff.peek();
             let again = |answer: &Result<Produced>| {
                 answer.as_ref().is_err_and(|error| may_repeat(error) && next <= repeat_for(error))
             };
@@ -129,8 +129,7 @@ impl Client {
             if open.is_empty() {
                 return answers;
             }
-            runtime::sleep(pause).await;
-            pause = (pause * 2).min(RETRY_PAUSE_MAX);
+            runtime::sleep(backoff.next_delay()).await;
             let wanted: Vec<&ToPartition> = open.iter().map(|i| &batches[*i]).collect();
             let found = self.produce_round(transaction, &wanted, times.carry).await;
             for (index, answer) in open.into_iter().zip(found) {

@@ -6,16 +6,15 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use weir_net::runtime;
+use weir_net::{Backoff, runtime};
 
 /// The part of a token's lifetime after which it is replaced. It is less than that of a session, so
 /// that a session is renewed with a new token.
 const RENEW_AFTER: f64 = 0.8;
 /// The rest is left for the login itself.
 const USABLE_FOR: f64 = 0.98;
-/// The pause after a provider was unavailable. It doubles with each further failure.
-const PAUSE: Duration = Duration::from_millis(250);
-const PAUSE_MAX: Duration = Duration::from_secs(8);
+/// The delays between token requests while the provider is unavailable.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(8));
 
 /// A new token and its lifetime.
 pub(super) type Issued = Result<(String, Duration), TokenError>;
@@ -49,7 +48,7 @@ struct Token {
 
 struct Outage {
     error: TokenError,
-    pause: Duration,
+    backoff: Backoff,
     until: Instant,
 }
 
@@ -123,10 +122,11 @@ impl Cache {
                 Ok(text)
             }
             Err(error) if error.is_transient => {
-                let pause = earlier.map_or(PAUSE, |outage| (outage.pause * 2).min(PAUSE_MAX));
-                self.outage = Some(Outage { error: error.clone(), pause, until: now + pause });
+                let mut backoff = earlier.map_or(BACKOFF, |outage| outage.backoff);
+                let (is_new, until) = (backoff.failures() == 0, now + backoff.next_delay());
+                self.outage = Some(Outage { error: error.clone(), backoff, until });
                 let Some(token) = self.unexpired(now) else { return Err(error) };
-                if pause == PAUSE {
+                if is_new {
                     log::warn!("{}; using the previous token until it expires", error.message);
                 }
                 Ok(token)

@@ -44,7 +44,7 @@ use super::error::{Error, ErrorKind, Result};
 use super::group::{CommittedOffset, by_topic, offsets_requests};
 use super::handling::{Asked, Handling};
 use super::produce::{InTransaction, ProduceTimes, Produced, ToPartition};
-use super::{Broker, Client, RETRY_PAUSE_MAX};
+use super::{Broker, Client};
 use producer::{Producer, Protocol};
 use weir_net::runtime;
 
@@ -74,7 +74,8 @@ pub struct PartitionError {
 
 /// The time for which an unknown topic is retried, because a new one takes a moment to reach all
 /// brokers.
-const SETTLES_WITHIN: Duration = Duration::from_secs(2);
+const NEW_TOPIC_WAIT: Duration = Duration::from_secs(2);
+const NEW_TOPIC_PAUSE: Duration = Duration::from_millis(250);
 
 /// The transaction timeout is not halved below this.
 const TIMEOUT_MIN: Duration = Duration::from_secs(1);
@@ -211,11 +212,11 @@ impl Transaction {
             if answer.is_empty() {
                 break;
             }
-            if runtime::elapsed(start) < SETTLES_WITHIN {
+            if runtime::elapsed(start) < NEW_TOPIC_WAIT {
                 answer.retain(|refused| !refused.error.is_retriable());
             }
             if answer.is_empty() {
-                runtime::sleep(RETRY_PAUSE_MAX / 4).await;
+                runtime::sleep(NEW_TOPIC_PAUSE).await;
                 continue;
             }
             left.retain(|(topic, partition)| {
