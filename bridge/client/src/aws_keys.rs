@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::Value;
+use weir_net::text::{Replacement, replace_controls};
 
 use super::aws::Aws;
 use super::tokens::TokenError;
@@ -142,10 +143,11 @@ fn from_program(command: &str) -> Result<AccessKey, TokenError> {
     };
     let output = run(command).map_err(|error| failed(format!("failed: {error}"), true))?;
     if !output.status.success() {
-        let said = String::from_utf8_lossy(&output.stderr).replace(char::is_control, " ");
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        let stderr = replace_controls(&stderr, char::is_control, Replacement::SPACE);
         // The shell's codes for a program that it cannot find or execute.
         let did_run = !matches!(output.status.code(), Some(126 | 127));
-        return Err(failed(format!("failed ({}): {:.300}", output.status, said.trim()), did_run));
+        return Err(failed(format!("failed ({}): {:.300}", output.status, stderr.trim()), did_run));
     }
     read_output(&output.stdout).ok_or_else(|| {
         failed("did not print JSON with Version 1, AccessKeyId and SecretAccessKey".into(), false)

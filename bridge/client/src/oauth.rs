@@ -11,6 +11,7 @@ use super::secret::Secret;
 use super::tokens::{Issued, TokenError};
 use weir_net::http::{self, Limits, Method, Request, Response, StatusCode, Url, escaped, header};
 use weir_net::runtime::tcp::Dialer;
+use weir_net::text::{Replacement, first_chars, replace_controls};
 use weir_net::tls::client::ClientTls;
 
 const LIMITS: Limits = Limits {
@@ -167,7 +168,7 @@ fn read_token(response: &Response) -> Result<(String, u64), TokenError> {
             let detail = body["error_description"].as_str();
             let detail = detail.unwrap_or("see username and password_file");
             let message = format!("the provider rejected the request with {error}: {detail}");
-            message.replace(char::is_control, " ").chars().take(500).collect()
+            replace_controls(first_chars(&message, 500), char::is_control, Replacement::SPACE)
         }
         _ => format!("the provider's response ({status}) contains no token: see oauth_url"),
     };

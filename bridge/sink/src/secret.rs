@@ -3,6 +3,7 @@
 use std::fmt;
 
 use weir_client::Secret;
+use weir_net::text::{Replacement, first_chars, replace_controls};
 
 /// Shorter parts of a URL or header are ordinary words, such as `write` or `Bearer`.
 const SECRET_BYTES_MIN: usize = 8;
@@ -106,7 +107,6 @@ impl Redactor {
         for secret in &self.0 {
             text = text.replace(secret, "***");
         }
-        let printable = |c: char| if c.is_control() { ' ' } else { c };
-        text.trim().chars().take(chars_max).map(printable).collect()
+        replace_controls(first_chars(text.trim(), chars_max), char::is_control, Replacement::SPACE)
     }
 }

@@ -3,6 +3,8 @@
 //! Every word that was tried in vain at the current token is remembered, so that an error can list
 //! the words that would have fitted, and suggest the nearest one.
 
+use weir_net::text::{Replacement, first_chars, replace_controls};
+
 use super::ast::Name;
 use super::lexer::{Kind, Lexer, Piece, Token};
 use crate::error::{Error, Position, Result, nearest, suggestion};
@@ -163,7 +165,8 @@ impl<'a> Parser<'a> {
             let message = format!("unexpected {}; did you mean {keyword}?", alias.text);
             return Error::invalid(alias.position, message);
         }
-        let shown: String = token.text.chars().take(40).flat_map(shown_char).collect();
+        let shown =
+            replace_controls(first_chars(token.text, 40), char::is_control, Replacement::Escape);
         let words = self.expected.iter().copied().filter(|it| it.starts_with(char::is_alphabetic));
         let message = match token.kind {
             Kind::End => format!("expected {wanted}, but the statement ends here"),
@@ -321,9 +324,4 @@ pub fn split_duration(text: &str) -> Option<(f64, &str)> {
     let text = text.trim().trim_end_matches(" ago");
     let (count, unit) = text.split_at(text.find(char::is_alphabetic)?);
     Some((count.trim().parse().ok()?, unit))
-}
-
-fn shown_char(c: char) -> impl Iterator<Item = char> {
-    let escaped = c.is_control().then(|| c.escape_default());
-    escaped.into_iter().flatten().chain((!c.is_control()).then_some(c))
 }

@@ -32,6 +32,8 @@ mod tests;
 mod tree;
 mod types;
 
+use weir_net::text::{Replacement, replace_controls};
+
 use self::types::{Id, Types};
 use super::{Import, Invalid, SCHEMA_BYTES_MAX, shorten};
 
@@ -124,5 +126,5 @@ impl From<ValueError> for Invalid {
 
 /// Shortens untrusted text for an error message, and keeps it on one line.
 fn excerpt(text: &str) -> String {
-    shorten(text, 80).replace(char::is_control, "\u{fffd}")
+    replace_controls(&shorten(text, 80), char::is_control, Replacement::MARK)
 }
