@@ -4,17 +4,14 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use weir_protocol::batch::{self, Header};
-use weir_protocol::bytes::SliceReader;
+use weir_protocol::batch::Header;
 use weir_protocol::error::ErrorCode;
 
 use super::Sink;
 use super::positions::{Partition, Position};
-use weir_client::compress::SECTION_BYTES_MAX;
 use weir_client::{
-    Batch, Batches, Client, FetchFrom, FetchLimits, OwnedRecord, Result, open_section,
-    record_timestamp,
+    Client, FetchFrom, FetchLimits, OpenBatch, OutOfRange, OwnedRecord, RecordBatch, RecordCursor,
+    Result,
 };
 use weir_net::runtime;
 
@@ -39,8 +36,8 @@ pub(super) enum Content {
 pub(super) struct Reader<'a> {
     sink: &'a Sink,
     client: &'a Client,
-    fetched: VecDeque<(Rc<Partition>, Batches)>,
-    open: Option<OpenBatch>,
+    fetched: VecDeque<(Rc<Partition>, RecordCursor)>,
+    open: Option<CurrentBatch>,
     /// Changes of position that precede all fetched records of their partitions.
     moves: VecDeque<Entry>,
     /// Rotates the partitions, because brokers fill a response in the order of the request.
@@ -48,11 +45,13 @@ pub(super) struct Reader<'a> {
 }
 
 /// The record batch that is being read. It may have far more records than a request.
-struct OpenBatch {
+struct CurrentBatch {
     partition: Rc<Partition>,
     header: Header,
-    /// The records that have not been read, or the reason why they cannot be.
-    rest: std::result::Result<Bytes, String>,
+    /// The records, or the reason why the rest of them cannot be read.
+    records: std::result::Result<OpenBatch, String>,
+    /// The byte position of the next record.
+    position: usize,
 }
 
 impl<'a> Reader<'a> {
@@ -68,10 +67,10 @@ impl<'a> Reader<'a> {
                 return Ok(Some(entry));
             }
             self.open = None;
-            let Some((partition, mut batches)) = self.fetched.pop_front() else { return Ok(None) };
-            let Some(batch) = batches.next().transpose()? else { continue };
+            let Some((partition, mut cursor)) = self.fetched.pop_front() else { return Ok(None) };
+            let Some(batch) = cursor.next().transpose()? else { continue };
             if self.open_batch(&partition, batch).await? {
-                self.fetched.push_front((partition, batches));
+                self.fetched.push_front((partition, cursor));
             }
         }
     }
@@ -99,23 +98,20 @@ impl<'a> Reader<'a> {
         let limits =
             FetchLimits { max_wait: wait, min_bytes: 1, max_bytes, partition_max_bytes: max_bytes };
         let mut failure = None;
-        for fetched in self.client.fetch_by_id(&ids, &from, limits).await? {
-            if fetched.error_code == ErrorCode::NONE && fetched.records.is_empty() {
-                continue;
-            }
-            let is_it =
-                |it: &&Rc<Partition>| it.index == fetched.partition && it.topic == fetched.topic;
-            match (fetched.error_code, partitions.iter().find(is_it)) {
-                (ErrorCode::NONE, Some(partition)) => {
-                    partition.end.set(fetched.last_stable_offset);
-                    self.fetched.push_back((partition.clone(), Batches::new(&fetched)));
+        for cursor in RecordCursor::fetch_all(self.client, &ids, &from, limits).await? {
+            let (partition, response) = (&partitions[cursor.index()], cursor.response());
+            match response.error_code {
+                ErrorCode::NONE if response.records.is_empty() => {}
+                ErrorCode::NONE => {
+                    partition.end.set(response.last_stable_offset);
+                    self.fetched.push_back((partition.clone(), cursor));
                 }
-                (ErrorCode::OFFSET_OUT_OF_RANGE, Some(partition)) => {
-                    let moved = self.return_into_range(partition).await;
+                ErrorCode::OFFSET_OUT_OF_RANGE => {
+                    let moved = self.return_into_range(partition, cursor).await;
                     failure = moved.err().map(|error| error.to_string()).or(Some(String::new()));
                 }
                 // An election or the deletion of a topic. The other partitions continue.
-                (code, _) => failure = Some(code.to_string()),
+                code => failure = Some(code.to_string()),
             }
         }
         let has_news = !self.fetched.is_empty() || !self.moves.is_empty();
@@ -127,21 +123,16 @@ impl<'a> Reader<'a> {
     }
 
     /// Starts reading a batch. Returns false if the position has moved back instead.
-    async fn open_batch(&mut self, partition: &Rc<Partition>, batch: Batch) -> Result<bool> {
-        let (header, rest) = match batch {
-            Batch::Skipped(header) => (header, Ok(Bytes::new())),
-            Batch::Data(header, bytes) => {
-                let section = open_section(&header, &bytes, SECTION_BYTES_MAX);
-                (header, section.map_err(|error| error.context))
-            }
-        };
+    async fn open_batch(&mut self, partition: &Rc<Partition>, batch: RecordBatch) -> Result<bool> {
+        let (header, records) = (*batch.header(), batch.open().map_err(|error| error.context));
         if header.partition_leader_epoch != partition.read.get().epoch
             && let Some(fork) = self.fork(partition).await?
         {
             self.move_back(partition, fork);
             return Ok(false);
         }
-        self.open = Some(OpenBatch { partition: partition.clone(), header, rest });
+        self.open =
+            Some(CurrentBatch { partition: partition.clone(), header, records, position: 0 });
         Ok(true)
     }
 
@@ -156,12 +147,16 @@ impl<'a> Reader<'a> {
         Ok(end.map(|end| end.offset).filter(|end| *end < offset))
     }
 
-    async fn return_into_range(&mut self, partition: &Rc<Partition>) -> Result<()> {
-        let (topic, index, offset) =
-            (&partition.topic, partition.index, partition.read.get().offset);
-        let start = self.client.log_start(topic, index).await?;
-        if offset < start {
-            let (name, count) = (&self.sink.settings.name, (start - offset) as u64);
+    async fn return_into_range(
+        &mut self,
+        partition: &Rc<Partition>,
+        mut cursor: RecordCursor,
+    ) -> Result<()> {
+        let cause = cursor.return_into_range(self.client).await?;
+        let (start, nearest) = (cursor.response().log_start_offset, cursor.offset());
+        if let OutOfRange::Deleted(count) = cause {
+            let (name, topic, index) =
+                (&self.sink.settings.name, &partition.topic, partition.index);
             log::warn!(
                 "sink {name}: {count} records of {topic}-{index} were deleted before they were \
                  sent; resuming at offset {start}"
@@ -170,10 +165,9 @@ impl<'a> Reader<'a> {
             self.move_to(partition, start);
             return Ok(());
         }
-        let end = self.client.log_end(topic, index).await?;
         match self.fork(partition).await? {
-            Some(fork) => self.move_back(partition, fork.min(end).max(start)),
-            None if end < offset => self.move_back(partition, end),
+            Some(fork) => self.move_back(partition, fork.min(nearest).max(start)),
+            None if cause == OutOfRange::Truncated => self.move_back(partition, nearest),
             None => {}
         }
         Ok(())
@@ -204,47 +198,33 @@ impl Entry {
     }
 }
 
-impl OpenBatch {
+impl CurrentBatch {
     fn next(&mut self) -> Option<Entry> {
         let (from, end) = (self.partition.read.get().offset, self.header.last_offset().0 + 1);
         if from >= end {
             return None;
         }
         let (offset, content) = loop {
-            let rest = match &mut self.rest {
-                Ok(rest) if rest.is_empty() => break (end, Content::Nothing),
-                Ok(rest) => rest,
+            let open = match &mut self.records {
+                Ok(open) if self.position >= open.section().len() => break (end, Content::Nothing),
+                Ok(open) => open,
                 Err(why) => {
                     let first = from.max(self.header.base_offset.0);
                     break (end, Content::Unreadable(first, std::mem::take(why)));
                 }
             };
             // The broker does not look inside a compressed batch, so its offsets may be anything.
-            match take_record(&self.header, rest).filter(|record| record.offset < end) {
-                Some(record) if record.offset < from => {}
-                Some(record) => break (record.offset + 1, Content::Record(record)),
-                None => self.rest = Err("the record batch is malformed".into()),
+            let next = open.record_at(self.position).filter(|(record, _)| record.offset < end);
+            let Some((record, position)) = next else {
+                self.records = Err("the record batch is malformed".into());
+                continue;
+            };
+            self.position = position;
+            if record.offset >= from {
+                break (record.offset + 1, Content::Record(open.owned(&record)));
             }
         };
         let epoch = self.header.partition_leader_epoch;
         Some(Entry::new(&self.partition, Position { offset, epoch }, content))
     }
-}
-
-/// Removes the first record from a records section. Returns `None` if it is malformed.
-fn take_record(header: &Header, section: &mut Bytes) -> Option<OwnedRecord> {
-    let mut reader = SliceReader::new(section);
-    reader.nullable_bytes().ok()?;
-    let length = section.len() - reader.rest().len();
-    let bytes = section.split_to(length);
-    let record = batch::records(&bytes, 1).next()?.ok()?;
-    let share = |part: &[u8]| bytes.slice_ref(part);
-    Some(OwnedRecord {
-        offset: header.base_offset.0 + i64::from(record.offset_delta),
-        timestamp: record_timestamp(header, record.timestamp_delta),
-        key: record.key.map(share),
-        value: record.value.map(share),
-        headers: record.headers.iter().map(|(name, it)| (name.into(), it.map(share))).collect(),
-        is_external: header.is_external(),
-    })
 }
