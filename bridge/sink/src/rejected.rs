@@ -63,12 +63,7 @@ async fn create(client: &Client, topic: &str) -> Result<()> {
         return Ok(());
     }
     // The site's default may be compaction, which needs keys and would drop records.
-    let configs = vec![("cleanup.policy".into(), "delete".into())];
-    let topic = NewTopic { name: topic.into(), partitions: 1, replication_factor: -1, configs };
-    match client.create_topic(&topic).await {
-        Err(error) if error.code() == Some(ErrorCode::TOPIC_ALREADY_EXISTS) => Ok(()),
-        created => created,
-    }
+    client.ensure_topic(&NewTopic::new(topic, 1, &[("cleanup.policy", "delete")])).await.map(drop)
 }
 
 impl Rejection {
