@@ -13,11 +13,12 @@ use weir_protocol::limits::SINK_PRIORITY;
 
 use super::sender::Sender;
 use super::{Context, Settings, Sink, SinkState, endpoint};
-use weir_client::{Bootstrap, Client, Result, Topic, join_all};
+use weir_client::{Bootstrap, Client, Result, Role, Standby, Topic, join_all};
 use weir_net::runtime;
 
 /// The pause between two passes. It grows by a millisecond for each partition of the site.
 const INTERVAL: Duration = Duration::from_secs(1);
+const STANDBY: Standby = Standby { topics: None, interval: INTERVAL };
 /// The pause while the node or the group coordinator is starting.
 const START_INTERVAL: Duration = Duration::from_millis(200);
 /// Each commit is a flush. A crash repeats the records that were sent since the last one.
@@ -112,10 +113,10 @@ async fn supervise(context: &Context, sinks: &[Sink], client: &Client) {
 
 /// Updates every sink once, and returns the number of partitions in the site.
 async fn pass(context: &Context, sinks: &[Sink], client: &Client, is_due: bool) -> Result<usize> {
-    let mut cluster = client.cluster(None).await?;
+    let Role { is_first, mut cluster } = STANDBY.check(client).await?;
     cluster.topics.retain(|topic| !topic.error_code.is_error());
     *context.cluster_id.borrow_mut() = cluster.cluster_id.clone().unwrap_or_default();
-    let (is_first, topics) = (cluster.is_first(&client.settings().bootstrap), &cluster.topics);
+    let topics = &cluster.topics;
     let updates = sinks.iter().map(async |sink| {
         let reads = |topic: &&Topic| sink.settings.reads(&sink.filter, &topic.name);
         let topics: Vec<&Topic> = topics.iter().filter(reads).collect();
