@@ -15,8 +15,6 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use weir_protocol::rng::Rng;
-
 use super::batch::{Batcher, Item};
 use super::endpoint::{Cause, Endpoint, Failure, Outcome, Refusal};
 use super::positions::{Partition, Position};
@@ -25,11 +23,10 @@ use super::template::Format;
 use super::{Context, Sink};
 use weir_client::Client;
 use weir_net::http::StatusCode;
-use weir_net::runtime;
+use weir_net::{Backoff, runtime};
 
-/// The pause after a failure doubles from the first to the last.
-const PAUSE_FIRST: Duration = Duration::from_millis(100);
-const PAUSE_LAST: Duration = Duration::from_secs(20);
+/// The delays after consecutive failed requests.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(20));
 
 /// The rejections in a row that need no evidence, before and after the first accepted request.
 const REJECTIONS_AT_START: u64 = 10;
@@ -57,8 +54,7 @@ pub(super) struct Sender<'a> {
     /// The number of further records that may be rejected without evidence.
     allowance: u64,
     has_delivered: bool,
-    failures: u32,
-    rng: Rng,
+    backoff: Backoff,
     rejection_logged_at: Option<Instant>,
 }
 
@@ -93,8 +89,7 @@ impl<'a> Sender<'a> {
             },
             allowance: REJECTIONS_AT_START,
             has_delivered: false,
-            failures: 0,
-            rng: Rng::new(runtime::wall_ms() as u64),
+            backoff: BACKOFF.with_jitter(runtime::wall_ms() as u64),
             rejection_logged_at: None,
         }
     }
@@ -173,7 +168,7 @@ impl<'a> Sender<'a> {
             }
             Outcome::Failed(failure) => {
                 self.sink.update(|status| status.requests_failed += 1);
-                if self.failures >= SHRINK_AFTER {
+                if self.backoff.failures() >= SHRINK_AFTER {
                     self.window.shrink(failure.cause, records, length);
                 }
                 return Err(failure);
@@ -225,7 +220,8 @@ impl<'a> Sender<'a> {
         // Each attempt tries another partition, since one may have only invalid records.
         let mut partitions = self.sink.positions.partitions();
         partitions.retain(|it| it.end.get() > it.done.get().offset);
-        if let Some(partition) = partitions.get(self.failures as usize % partitions.len().max(1))
+        if let Some(partition) =
+            partitions.get(self.backoff.failures() as usize % partitions.len().max(1))
             && let Some(newest) = self.batcher.newest(partition).await?
         {
             let (body, key) = self.batcher.request(&mut std::iter::once(&newest));
@@ -299,15 +295,11 @@ impl<'a> Sender<'a> {
 
     async fn pause(&mut self, failure: Failure) {
         self.sink.report_failure(failure.message);
-        let pause = PAUSE_FIRST.saturating_mul(1 << self.failures.min(16)).min(PAUSE_LAST);
-        self.failures = self.failures.saturating_add(1);
-        // The jitter keeps the gateways of a fleet from retrying at the same time.
-        let pause = pause * (75 + self.rng.below(51) as u32) / 100;
-        runtime::sleep(pause.max(failure.retry_after)).await;
+        runtime::sleep(self.backoff.next_delay().max(failure.retry_after)).await;
     }
 
     fn recovered(&mut self) {
-        self.failures = 0;
+        self.backoff.reset();
         self.sink.report_success();
     }
 }
