@@ -135,6 +135,11 @@ impl Client {
         }
     }
 
+    /// Returns a topic's id, or [`TopicId::NONE`] if it does not exist.
+    pub async fn topic_id(&self, name: &str) -> Result<TopicId> {
+        Ok(self.find_topic(name).await?.map_or(TopicId::NONE, |topic| topic.id))
+    }
+
     /// Waits until a new topic appears in the metadata, retrying as for a request to `to`.
     pub async fn await_topic(&self, to: Broker<'_>, name: &str) -> Result<Topic> {
         self.retry(to, async || self.topic(name).await).await

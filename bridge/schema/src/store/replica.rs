@@ -96,7 +96,7 @@ impl Replica {
     /// previous state is served until the new one is complete.
     async fn open(&self, client: &Client) -> Result<bool> {
         let _loading = self.loading.lock().await;
-        let topic = topics::id(client, TOPIC).await?;
+        let topic = client.topic_id(TOPIC).await?;
         if lock(&self.current).continues(topic) {
             return Ok(topic != TopicId::NONE);
         }

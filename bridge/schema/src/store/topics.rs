@@ -1,6 +1,5 @@
 //! Creates the registry's topics, and corrects configs that would lose schemas.
 
-use weir_protocol::error::ErrorCode;
 use weir_protocol::types::TopicId;
 
 use weir_client::{Client, NewTopic, Result};
@@ -9,25 +8,10 @@ use weir_client::{Client, NewTopic, Result};
 const CONFIGS: [(&str, &str); 2] =
     [("cleanup.policy", "compact"), ("max.message.bytes", "4177920")];
 
-/// Returns a topic's id, or [`TopicId::NONE`] if it does not exist.
-pub async fn id(client: &Client, name: &str) -> Result<TopicId> {
-    match client.topic(name).await {
-        Err(error) if error.code() == Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => {
-            Ok(TopicId::NONE)
-        }
-        topic => Ok(topic?.id),
-    }
-}
-
 /// Makes sure that a topic exists with the right configs, and returns its id.
 pub async fn prepare(client: &Client, name: &str) -> Result<TopicId> {
-    if id(client, name).await? == TopicId::NONE {
-        let configs = CONFIGS.map(|(name, value)| (name.into(), value.into())).into();
-        let topic = NewTopic { name: name.into(), partitions: 1, replication_factor: -1, configs };
-        match client.create_topic(&topic).await {
-            Err(error) if error.code() == Some(ErrorCode::TOPIC_ALREADY_EXISTS) => {}
-            created => created?,
-        }
+    if client.topic_id(name).await? == TopicId::NONE {
+        client.ensure_topic(&NewTopic::new(name, 1, &CONFIGS)).await?;
     }
     let topic = client.topic(name).await?;
     correct_configs(client, name).await?;
