@@ -14,8 +14,7 @@ use weir_protocol::types::TopicId;
 use super::{TOPIC, topics};
 use crate::lock;
 use crate::state::State;
-use weir_client::read::walk;
-use weir_client::{Client, Error, ErrorKind, FetchFrom, FetchLimits, Fetched, Result};
+use weir_client::{Client, Error, ErrorKind, FetchFrom, FetchLimits, RecordCursor, Result};
 use weir_net::runtime;
 
 /// The time that the follower's fetch waits for records.
@@ -127,9 +126,9 @@ impl Replica {
         let mut log_end = client.log_end(TOPIC, 0).await?;
         let mut wait = Duration::ZERO;
         while lock(fold).offset < log_end {
-            let fetched = self.advance(fold, client, wait).await?;
+            let cursor = self.advance(fold, client, wait).await?;
             wait = COMMIT_WAIT;
-            let offset = lock(fold).offset;
+            let (fetched, offset) = (cursor.response(), lock(fold).offset);
             if offset < fetched.last_stable_offset || offset >= log_end {
                 continue;
             }
@@ -147,7 +146,7 @@ impl Replica {
         fold: &Mutex<Fold>,
         client: &Client,
         wait: Duration,
-    ) -> Result<Fetched> {
+    ) -> Result<RecordCursor> {
         let (topic, offset) = {
             let fold = lock(fold);
             (fold.topic, fold.offset)
@@ -158,15 +157,15 @@ impl Replica {
             let code = ErrorKind::Code(ErrorCode::UNKNOWN_TOPIC_ID);
             return Err(Error::new(code, format!("reading {TOPIC}")));
         }
-        let fetched = fetched.inspect_err(|error| {
+        let mut cursor = fetched.inspect_err(|error| {
             if error.code() == Some(ErrorCode::OFFSET_OUT_OF_RANGE) {
                 fold.fetched_at = None;
             }
         })?;
-        if fold.apply(&fetched, offset) {
+        if fold.apply(&mut cursor) {
             let _ = self.changes.try_send(());
         }
-        Ok(fetched)
+        Ok(cursor)
     }
 }
 
@@ -177,16 +176,18 @@ impl Fold {
         self.topic == Some(topic) && (is_recent || topic == TopicId::NONE)
     }
 
-    /// Applies the response to a fetch from `from`. Returns whether it had new records.
-    fn apply(&mut self, fetched: &Fetched, from: i64) -> bool {
+    /// Applies the records of a response that are beyond the offset. Returns whether there were any.
+    fn apply(&mut self, cursor: &mut RecordCursor) -> bool {
         let Snapshot { state, generation } = &mut self.snapshot;
-        let before = *generation;
-        self.offset = walk(fetched, self.offset, &mut |record| {
+        let (before, from) = (*generation, cursor.offset());
+        cursor.skip_to(self.offset);
+        self.offset = cursor.replay(&mut |record| {
             if let Some(key) = &record.key {
                 Arc::make_mut(state).apply(key, record.value.as_deref());
                 *generation += 1;
             }
         });
+        let fetched = cursor.response();
         if self.offset == from && from < fetched.last_stable_offset && !fetched.records.is_empty() {
             log::error!("schemas: skipping offset {from} of {TOPIC}, which cannot be read");
             self.offset += 1;
@@ -197,18 +198,19 @@ impl Fold {
 }
 
 /// Fetches committed records of `_schemas`. With [`TopicId::NONE`], any topic of that name will do.
-pub async fn fetch(client: &Client, id: TopicId, offset: i64, wait: Duration) -> Result<Fetched> {
-    let from = [FetchFrom { topic: TOPIC.into(), partition: 0, offset }];
-    let limits = FetchLimits {
-        max_wait: wait,
-        min_bytes: 1,
-        max_bytes: FETCH_BYTES,
-        partition_max_bytes: FETCH_BYTES,
-    };
+pub async fn fetch(
+    client: &Client,
+    id: TopicId,
+    offset: i64,
+    wait: Duration,
+) -> Result<RecordCursor> {
+    let from = [FetchFrom::new(TOPIC, 0, offset)];
+    let limits =
+        FetchLimits { max_wait: wait, min_bytes: 1, ..FetchLimits::immediate(FETCH_BYTES) };
     let ids = BTreeMap::from([(TOPIC.to_string(), id)]);
     let context = || format!("reading {TOPIC} at offset {offset}");
-    let fetched = client.fetch_by_id(&ids, &from, limits).await?.pop();
-    let fetched = fetched.ok_or_else(|| Error::new(ErrorKind::Malformed, context()))?;
-    Error::check(fetched.error_code, context)?;
-    Ok(fetched)
+    let cursor = RecordCursor::fetch_all(client, &ids, &from, limits).await?.pop();
+    let cursor = RecordCursor::checked(cursor, context)?;
+    Error::check(cursor.response().error_code, context)?;
+    Ok(cursor)
 }

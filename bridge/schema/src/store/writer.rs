@@ -12,8 +12,7 @@ use super::replica::{self, End, Replica, Snapshot};
 use super::{REQUEST_TIMEOUT, TOPIC, topics};
 use crate::state::{Record, State};
 use weir_client::{
-    Batch, Batches, Client, Error, ErrorKind, ProduceTimes, Result, ToPartition, Transaction,
-    TransactionalId,
+    Client, Error, ErrorKind, ProduceTimes, Result, ToPartition, Transaction, TransactionalId,
 };
 use weir_net::runtime;
 
@@ -164,9 +163,9 @@ fn batch(transaction: &mut Transaction, topic: &str, records: &[Record]) -> ToPa
 
 /// Whether the batch at this offset was committed. Its transaction must have ended.
 async fn is_committed(client: &Client, offset: i64) -> Result<bool> {
-    let fetched = replica::fetch(client, TopicId::NONE, offset, Duration::ZERO).await?;
-    let first = Batches::new(&fetched).next().transpose()?;
-    Ok(matches!(first, Some(Batch::Data(header, _)) if header.base_offset.0 == offset))
+    let mut cursor = replica::fetch(client, TopicId::NONE, offset, Duration::ZERO).await?;
+    let first = cursor.next().transpose()?;
+    Ok(first.is_some_and(|batch| batch.is_data() && batch.header().base_offset.0 == offset))
 }
 
 fn is_fenced(error: &Error) -> bool {
