@@ -11,10 +11,10 @@ use weir_protocol::types::TopicId;
 
 use super::catalog::{CATALOG_WRITER, DEFINITIONS, Definition, Entries, TOPIC, VERSION};
 use super::error::Result;
-use weir_client::read::walk;
+pub use weir_client::Reach;
 use weir_client::{
-    Broker, Client, ErrorKind, FetchFrom, FetchLimits, NewTopic, OwnedRecord, ProduceTimes,
-    ToPartition, Transaction, TransactionalId,
+    Broker, Client, NewTopic, OwnedRecord, ProduceTimes, StateTopic, ToPartition, Transaction,
+    TransactionalId,
 };
 use weir_net::runtime::{lock, sleep, wall_ms};
 
@@ -31,15 +31,6 @@ const CONFIGS: [(&str, &str); 4] = [
     ("message.timestamp.after.max.ms", "9223372036854775807"),
     ("message.timestamp.before.max.ms", "9223372036854775807"),
 ];
-
-/// How far a read goes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reach {
-    /// To the last stable offset. It never waits.
-    Visible,
-    /// To the end of the log, so that it includes every commit that has been acknowledged.
-    Complete,
-}
 
 /// A copy of one partition that catches up on request. A slow read holds up no other.
 pub struct Followed<T> {
@@ -61,7 +52,7 @@ impl<T: DeserializeOwned> Followed<T> {
     }
 
     pub async fn read(&self, client: &Client, reach: Reach) -> weir_client::Result<Entries<T>> {
-        let id = topic_id(client).await?;
+        let id = client.topic_id(TOPIC).await?;
         let (mut offset, mut entries) = match lock(&self.copy).clone() {
             (known, offset, entries) if known == id => (offset, entries),
             _ => Default::default(),
@@ -136,67 +127,19 @@ pub fn is_fenced(error: &weir_client::Error) -> bool {
 /// Unlike [`Client::read_to_end`], it fails rather than skip any.
 pub async fn read(
     client: &Client,
-    (partition, mut offset): (i32, i64),
+    (partition, offset): (i32, i64),
     reach: Reach,
-    mut each: &mut dyn FnMut(OwnedRecord),
+    each: &mut dyn FnMut(OwnedRecord),
 ) -> weir_client::Result<i64> {
-    let mut end =
-        if reach == Reach::Complete { client.log_end(TOPIC, partition).await? } else { 0 };
-    let (mut moved_at, context) = (Instant::now(), || format!("reading {TOPIC}-{partition}"));
-    loop {
-        let from = [FetchFrom { topic: TOPIC.into(), partition, offset }];
-        let limits = FetchLimits { max_wait: Duration::ZERO, min_bytes: 0, ..Default::default() };
-        let fetch = client.retry(Broker::Leader(TOPIC, partition), async || {
-            let fetched = client.fetch(&from, limits).await?.pop();
-            let fetched =
-                fetched.ok_or_else(|| weir_client::Error::new(ErrorKind::Malformed, context()))?;
-            if fetched.error_code != ErrorCode::OFFSET_OUT_OF_RANGE {
-                weir_client::Error::check(fetched.error_code, context)?;
-            }
-            Ok(fetched)
-        });
-        let fetched = fetch.await?;
-        if fetched.error_code.is_error() {
-            let start = client.log_start(TOPIC, partition).await?;
-            if start <= offset {
-                weir_client::Error::check(fetched.error_code, context)?;
-            }
-            offset = start;
-            continue;
-        }
-        let next = walk(&fetched, offset, &mut each);
-        if next >= end.max(fetched.last_stable_offset) {
-            return Ok(next);
-        }
-        if next > offset {
-            (offset, moved_at) = (next, Instant::now());
-        } else if moved_at.elapsed() < READ_TIMEOUT {
-            sleep(Duration::from_millis(10)).await;
-            end = end.min(client.log_end(TOPIC, partition).await?);
-        } else {
-            return Err(weir_client::Error::new(ErrorKind::TimedOut, context()));
-        }
-    }
-}
-
-async fn topic_id(client: &Client) -> weir_client::Result<TopicId> {
-    match client.topic(TOPIC).await {
-        Err(error) if error.code() == Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => {
-            Ok(TopicId::NONE)
-        }
-        topic => Ok(topic?.id),
-    }
+    let mut state = StateTopic::new(TOPIC, partition).at(offset);
+    state.catch_up_strictly(client, reach, READ_TIMEOUT, each).await?;
+    Ok(state.offset())
 }
 
 /// Creates the topic, or corrects the configs that an administrator has changed.
 pub async fn prepare(client: &Client) -> weir_client::Result<()> {
-    if topic_id(client).await? == TopicId::NONE {
-        let configs = CONFIGS.map(|(name, value)| (name.into(), value.into())).into();
-        create(
-            client,
-            &NewTopic { name: TOPIC.into(), partitions: 3, replication_factor: -1, configs },
-        )
-        .await?;
+    if client.topic_id(TOPIC).await? == TopicId::NONE {
+        create(client, &NewTopic::new(TOPIC, 3, &CONFIGS)).await?;
     }
     for (name, wanted) in CONFIGS {
         if client.topic_config(TOPIC, name).await?.as_deref() != Some(wanted) {
@@ -208,11 +151,8 @@ pub async fn prepare(client: &Client) -> weir_client::Result<()> {
 
 /// Creates a topic unless it exists, and waits until this gateway knows it.
 pub async fn create(client: &Client, topic: &NewTopic) -> weir_client::Result<()> {
-    match client.create_topic(topic).await {
-        Err(error) if error.code() == Some(ErrorCode::TOPIC_ALREADY_EXISTS) => {}
-        created => created?,
-    }
-    client.retry(Broker::Any, async || client.topic(&topic.name).await).await.map(drop)
+    client.ensure_topic(topic).await?;
+    client.await_topic(Broker::Any, &topic.name).await.map(drop)
 }
 
 async fn commit(mut transaction: Transaction, changes: &Changes) -> weir_client::Result<()> {
