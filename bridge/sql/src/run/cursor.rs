@@ -2,14 +2,12 @@
 
 use std::ops::Range;
 
-use bytes::Bytes;
 use weir_protocol::batch::{self, Header};
 use weir_protocol::bytes::SliceReader;
 
 use crate::catalog::Position;
 use crate::format::Record;
-use weir_client::compress::SECTION_BYTES_MAX;
-use weir_client::{Batch, Batches, Fetched, open_section, record_timestamp};
+use weir_client::{OpenBatch, RecordCursor, record_timestamp};
 
 /// The most open windows whose first offsets are remembered. Later ones share the last.
 const OPEN_MAX: usize = 64;
@@ -24,10 +22,9 @@ pub struct Cursor {
     ends: Option<(i64, i64)>,
     /// The last stable offset of the last fetch that succeeded.
     known_end: i64,
-    batches: Option<Batches>,
-    fetched_bytes: usize,
-    /// The batch that is being read, with its decompressed records.
-    open: Option<(Header, Bytes)>,
+    fetched: Option<RecordCursor>,
+    /// The batch that is being read, and its records unless they cannot be decompressed.
+    open: Option<(Header, Option<OpenBatch>)>,
     head: Option<Head>,
     /// The timestamp of the next record, or else of the last one.
     timestamp: i64,
@@ -48,8 +45,7 @@ impl Cursor {
             stop: if is_bounded { position.history_end } else { i64::MAX },
             ends: None,
             known_end: position.history_end,
-            batches: None,
-            fetched_bytes: 0,
+            fetched: None,
             open: None,
             head: None,
             timestamp: i64::MIN,
@@ -100,16 +96,16 @@ impl Cursor {
     }
 
     pub fn buffered_bytes(&self) -> usize {
-        self.open.as_ref().map_or(0, |(_, section)| self.fetched_bytes + section.len())
+        let (Some(fetched), Some((_, open))) = (&self.fetched, &self.open) else { return 0 };
+        fetched.response().records.len() + section(open).len()
     }
 
-    /// Takes a response, or `None` if the fetch failed.
-    pub fn fill(&mut self, fetched: Option<&Fetched>) {
-        self.ends = fetched.map(|fetched| (fetched.last_stable_offset, fetched.high_watermark));
-        if let Some(fetched) = fetched {
-            (self.known_end, self.fetched_bytes) =
-                (fetched.last_stable_offset, fetched.records.len());
-            self.batches = Some(Batches::new(fetched));
+    /// Starts reading a response. `None` means that the fetch failed.
+    pub fn fill(&mut self, fetched: Option<RecordCursor>) {
+        let response = fetched.as_ref().map(RecordCursor::response);
+        self.ends = response.map(|it| (it.last_stable_offset, it.high_watermark));
+        if let Some((stable, _)) = self.ends {
+            (self.known_end, self.fetched) = (stable, fetched);
             self.find_head(0);
         }
     }
@@ -130,8 +126,8 @@ impl Cursor {
     /// Returns the next record, or the number of records that are skipped because their batch is
     /// malformed.
     pub fn record(&self) -> Result<Record<'_>, u64> {
-        let (Some(head), Some((header, section))) = (&self.head, &self.open) else { return Err(0) };
-        let Some(Ok(record)) = batch::records(&section[head.bytes.clone()], 1).next() else {
+        let (Some(head), Some((header, open))) = (&self.head, &self.open) else { return Err(0) };
+        let Some(Ok(record)) = batch::records(&section(open)[head.bytes.clone()], 1).next() else {
             return Err(
                 (head.next_offset - self.position.offset.max(header.base_offset.0)).max(1) as u64
             );
@@ -172,14 +168,14 @@ impl Cursor {
     /// Finds the first unread record from a byte of the open batch on.
     fn find_head(&mut self, mut at: usize) {
         while self.position.offset < self.stop {
-            let Some((header, section)) = &self.open else {
+            let Some((header, open)) = &self.open else {
                 if !self.open_next() {
                     break;
                 }
                 at = 0;
                 continue;
             };
-            let batch_end = header.last_offset().0 + 1;
+            let (section, batch_end) = (section(open), header.last_offset().0 + 1);
             if at >= section.len() {
                 // Compaction may have removed the last records of the batch.
                 self.position.offset = self.position.offset.max(batch_end);
@@ -200,24 +196,22 @@ impl Cursor {
             }
             at += len;
         }
-        (self.batches, self.open) = (None, None);
+        (self.fetched, self.open) = (None, None);
     }
 
     /// Opens the next batch of records, and returns false if the response has no more.
     fn open_next(&mut self) -> bool {
-        match self.batches.as_mut().and_then(Iterator::next) {
-            Some(Ok(Batch::Data(header, _) | Batch::Skipped(header)))
-                if header.last_offset().0 < self.position.offset => {}
-            Some(Ok(Batch::Data(header, batch))) => {
-                // A section that cannot be decompressed is treated like one that is malformed.
-                let section = open_section(&header, &batch, SECTION_BYTES_MAX);
-                self.open = Some((header, section.unwrap_or(Bytes::from_static(&[0xff]))));
-            }
-            Some(Ok(Batch::Skipped(header))) => self.position.offset = header.last_offset().0 + 1,
-            Some(Err(_)) | None => return false,
+        let Some(Ok(batch)) = self.fetched.as_mut().and_then(Iterator::next) else { return false };
+        if batch.end_offset() > self.position.offset {
+            self.open = Some((*batch.header(), batch.open().ok()));
         }
         true
     }
+}
+
+/// Returns a batch's encoded records, or a malformed one if it could not be decompressed.
+fn section(open: &Option<OpenBatch>) -> &[u8] {
+    open.as_ref().map_or(&[0xff], |open| open.section())
 }
 
 /// Returns the length, the timestamp delta and the offset delta of the first record.

@@ -14,7 +14,9 @@ use super::cursor::Cursor;
 use crate::catalog::{InputPositions, Position, Start};
 use crate::plan::{Mode, Plan};
 use crate::sql::ast::Since;
-use weir_client::{Client, EARLIEST, FetchFrom, FetchLimits, LATEST};
+use weir_client::{
+    Client, EARLIEST, Error, FetchFrom, FetchLimits, LATEST, OutOfRange, RecordCursor,
+};
 use weir_net::runtime::{sleep, wall_ms};
 
 /// The interval at which a query checks for new partitions.
@@ -90,8 +92,12 @@ pub async fn wait_for_records(client: &Client, mut from: Vec<FetchFrom>, limit: 
     from.retain(|it| seen.insert((it.topic.clone(), it.partition)));
     let limits =
         FetchLimits { max_wait: limit, min_bytes: 1, max_bytes: 1, partition_max_bytes: 1 };
-    let is_fine = |all: Vec<weir_client::Fetched>| all.iter().all(|it| !it.error_code.is_error());
-    if from.is_empty() || !client.fetch(&from, limits).await.is_ok_and(is_fine) {
+    let is_fine =
+        |all: Vec<RecordCursor>| all.iter().all(|it| !it.response().error_code.is_error());
+    let ids = BTreeMap::new();
+    if from.is_empty()
+        || !RecordCursor::fetch_all(client, &ids, &from, limits).await.is_ok_and(is_fine)
+    {
         sleep(limit.min(Duration::from_millis(250))).await;
     }
 }
@@ -238,31 +244,21 @@ impl Inputs {
             partition_max_bytes: (FETCH_BYTES / self.cursors.len()).max(PARTITION_BYTES_MIN) as i32,
         };
         let InputTopic { name, id, .. } = &self.topics[input];
-        let mut outcome = Ok(());
-        for fetched in
-            client.fetch_by_id(&BTreeMap::from([(name.clone(), *id)]), &from, limits).await?
-        {
-            let found =
-                wanted.iter().find(|index| self.cursors[**index].partition() == fetched.partition);
-            let Some(cursor) = found.map(|index| &mut self.cursors[*index]) else { continue };
-            let offset = cursor.position().offset;
-            match fetched.error_code {
-                ErrorCode::NONE => cursor.fill(Some(&fetched)),
-                ErrorCode::OFFSET_OUT_OF_RANGE => {
-                    let (start, end) = (
-                        client.log_start(name, fetched.partition).await?,
-                        client.log_end(name, fetched.partition).await?,
-                    );
-                    if !(start..=end).contains(&offset) {
-                        *missed += (start - offset).max(0) as u64;
-                        cursor.jump(offset.min(end).max(start));
+        let (ids, mut outcome) = (BTreeMap::from([(name.clone(), *id)]), Ok(()));
+        for mut fetched in RecordCursor::fetch_all(client, &ids, &from, limits).await? {
+            let cursor = &mut self.cursors[wanted[fetched.index()]];
+            let (partition, offset) = (cursor.partition(), cursor.position().offset);
+            match fetched.response().error_code {
+                ErrorCode::NONE => cursor.fill(Some(fetched)),
+                ErrorCode::OFFSET_OUT_OF_RANGE => match fetched.return_into_range(client).await? {
+                    OutOfRange::Deleted(count) => {
+                        *missed += count;
+                        cursor.jump(fetched.offset());
                     }
-                }
-                code => {
-                    outcome = weir_client::Error::check(code, || {
-                        format!("reading {name}-{}", fetched.partition)
-                    })
-                }
+                    OutOfRange::Truncated => cursor.jump(fetched.offset()),
+                    OutOfRange::Transient => {}
+                },
+                code => outcome = Error::check(code, || format!("reading {name}-{partition}")),
             }
             self.has_moved |= cursor.has_record() || cursor.position().offset != offset;
         }
