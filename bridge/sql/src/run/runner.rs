@@ -14,11 +14,11 @@ use super::session::{End, Session};
 use crate::catalog::{self, Definition, Progress, Query, TOPIC};
 use crate::shared::Shared;
 use crate::store::{Reach, is_fenced};
-use weir_client::{Client, LATEST};
+use weir_client::{Client, LATEST, Standby};
+use weir_net::Backoff;
 use weir_net::runtime::sleep;
 
-/// A gateway that stands by checks once a second whether it should take over.
-const STANDBY_INTERVAL: Duration = Duration::from_secs(1);
+const STANDBY: Standby = Standby { topics: Some(&[TOPIC]), interval: Duration::from_secs(1) };
 
 /// The pause after a failed session. It doubles while sessions keep failing.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
@@ -36,7 +36,7 @@ struct Runner<'s> {
     halts: Vec<(u64, Halt)>,
     /// The time, the topic and the message of the last failure.
     failed: Option<(Instant, Option<String>, String)>,
-    pause: Duration,
+    backoff: Backoff,
 }
 
 /// Runs until the gateway stops or the site has no queries.
@@ -46,7 +46,7 @@ pub async fn run(shared: &Shared) {
         client: shared.client(),
         halts: Vec::new(),
         failed: None,
-        pause: PAUSE_MIN,
+        backoff: Backoff::new(PAUSE_MIN, PAUSE_MAX),
     };
     let work = async {
         while !shared.is_stopping() {
@@ -66,7 +66,7 @@ pub async fn run(shared: &Shared) {
 }
 
 pub async fn is_first(client: &Client) -> weir_client::Result<bool> {
-    Ok(client.cluster(Some(&[TOPIC])).await?.is_first(&client.settings().bootstrap))
+    Ok(STANDBY.check(client).await?.is_first)
 }
 
 /// Counts the records after a query's committed positions. `None` if an input is unavailable.
@@ -111,7 +111,7 @@ impl Runner<'_> {
             statuses.push((query.id, status));
         }
         self.shared.set_status(statuses);
-        sleep(STANDBY_INTERVAL).or(self.shared.signalled()).await;
+        STANDBY.wait().or(self.shared.signalled()).await;
         Ok(has_queries)
     }
 
@@ -144,8 +144,9 @@ impl Runner<'_> {
             return sleep(PAUSE_MIN * 2).await;
         }
         let is_shared = topic.as_ref().is_none_or(|topic| topic == TOPIC);
-        self.pause =
-            if before.is_some() && is_shared { (self.pause * 2).min(PAUSE_MAX) } else { PAUSE_MIN };
+        if before.is_none() || !is_shared {
+            self.backoff.reset();
+        }
         if is_shared && before.is_none_or(|(.., logged)| logged != message) {
             log::warn!("query: {message}. Queries will resume from their last commit");
         }
@@ -153,6 +154,6 @@ impl Runner<'_> {
             self.shared.set_waiting(&message);
         }
         self.failed = Some((Instant::now(), topic, message));
-        sleep(self.pause).or(self.shared.stopped()).await;
+        sleep(self.backoff.next_delay()).or(self.shared.stopped()).await;
     }
 }
