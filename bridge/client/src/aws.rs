@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn the_region_stands_in_the_name_of_a_broker() {
+    fn the_region_is_part_of_a_brokers_name() {
         for (host, region) in [
             ("b-1.pumps.a1.c2.kafka.eu-west-1.amazonaws.com", Some("eu-west-1")),
             ("boot-x.c1.kafka-serverless.us-east-1.amazonaws.com", Some("us-east-1")),

@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_supplies_a_key_or_says_why_not() {
+    fn a_program_supplies_a_key_or_its_failure_is_reported() {
         let json = r#"{"Version":1,"AccessKeyId":"i","SecretAccessKey":"s",
             "Expiration":"1970-01-01T01:00:00Z"}"#;
         let key = from_program(&format!("echo '{json}'")).unwrap();

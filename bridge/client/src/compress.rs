@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn every_codec_gives_back_what_it_was_given() {
+    fn every_codec_round_trips() {
         for codec in CODECS {
             for len in [0, 1, 17, 40_000, 300_000] {
                 let section = text(len);
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_section_that_expands_beyond_the_limit_is_refused() {
+    fn a_section_that_expands_beyond_the_limit_is_rejected() {
         for codec in CODECS {
             let packed = compress(codec, &vec![0; 4 << 20]).unwrap();
             let refused = Err(DecompressError::TooLarge { bytes_max: 1 << 20 });

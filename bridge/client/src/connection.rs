@@ -75,7 +75,7 @@ pub(super) struct Connection {
     /// Milliseconds after `opened` at which the last request was made.
     used_ms: AtomicU64,
     /// Milliseconds after `opened` until which the broker throttles this connection.
-    silent_until_ms: AtomicU64,
+    throttled_until_ms: AtomicU64,
     request_timeout: Duration,
     sasl: Option<Sasl>,
     tokens: Tokens,
@@ -83,9 +83,9 @@ pub(super) struct Connection {
     /// The time to reauthenticate. Write-locked during reauthentication.
     session: RwLock<Option<Instant>>,
     /// Whether any request but ApiVersions, which needs no login, has received a response.
-    has_answered: AtomicBool,
+    has_responded: AtomicBool,
     /// The reason why the connection closed, if it needs an operator's attention.
-    refused: Arc<OnceLock<Error>>,
+    rejection: Arc<OnceLock<Error>>,
     _task: smol::Task<()>,
 }
 
@@ -104,7 +104,7 @@ pub(super) fn framed<R: Request + Sync>(request: &R) -> impl Fn(i16, i32, &str) 
 
 /// A response that has not been decoded yet.
 #[derive(Debug)]
-pub(super) struct Answer {
+pub(super) struct RawResponse {
     version: i16,
     bytes: Bytes,
 }
@@ -117,7 +117,7 @@ impl Connection {
                 let transport = Transport::Memory(node.connect());
                 let connection = Connection::start("the local node", transport, settings).await?;
                 // The local node requires no login.
-                connection.has_answered.store(true, Ordering::Relaxed);
+                connection.has_responded.store(true, Ordering::Relaxed);
                 connection
             }
             Address::Peer(local, node, kafka) => {
@@ -155,13 +155,13 @@ impl Connection {
             let _ = stopped.recv().await;
             Ok(())
         };
-        let (broker, refused) = (broker.to_string(), Arc::new(OnceLock::new()));
+        let (broker, rejection) = (broker.to_string(), Arc::new(OnceLock::new()));
         let (sasl, task) = match transport {
             Transport::Memory(memory) => {
                 (None, runtime::spawn(run_memory(memory, receiver, stopped)))
             }
             Transport::Tcp(stream) => {
-                let run = run_tcp(broker.clone(), stream, receiver, stopped, refused.clone());
+                let run = run_tcp(broker.clone(), stream, receiver, stopped, rejection.clone());
                 (settings.sasl.clone(), runtime::spawn(run))
             }
         };
@@ -174,14 +174,14 @@ impl Connection {
             correlation_id: AtomicI32::new(0),
             opened: runtime::now(),
             used_ms: AtomicU64::new(0),
-            silent_until_ms: AtomicU64::new(0),
+            throttled_until_ms: AtomicU64::new(0),
             request_timeout: settings.request_timeout,
             sasl,
             tokens: settings.tokens.clone(),
             session: RwLock::new(None),
             dialer: settings.dialer.clone(),
-            has_answered: AtomicBool::new(false),
-            refused,
+            has_responded: AtomicBool::new(false),
+            rejection,
             _task: task,
         };
         connection.versions = connection.negotiate().await?;
@@ -192,7 +192,7 @@ impl Connection {
     /// connections, and reconnecting is cheaper than a timeout.
     pub fn is_usable(&self, idle_max: Duration) -> bool {
         let used = self.opened + Duration::from_millis(self.used_ms.load(Ordering::Relaxed));
-        let idle = runtime::elapsed(used.max(self.silent_until()));
+        let idle = runtime::elapsed(used.max(self.throttled_until()));
         !self.outgoing.is_closed() && idle < idle_max
     }
 
@@ -218,12 +218,12 @@ impl Connection {
         request: AnyRequest<'_>,
         newest: bool,
         held: Duration,
-    ) -> Result<Answer> {
+    ) -> Result<RawResponse> {
         let version = match newest {
             true => self.versions.newest(request.key),
             false => self.versions.pick(request.key),
         };
-        let version = self.known(request.key, version)?;
+        let version = self.require_version(request.key, version)?;
         self.exchange_in(version, request, held, Some(self.session().await?)).await
     }
 
@@ -245,12 +245,16 @@ impl Connection {
     }
 
     /// Sends a request that is part of the authentication exchange.
-    pub async fn ask<R: Request + Sync>(&self, request: &R) -> Result<R::Response> {
-        let version = self.known(R::API_KEY, self.versions.newest(R::API_KEY))?;
-        self.ask_in(version, request).await
+    pub async fn login_request<R: Request + Sync>(&self, request: &R) -> Result<R::Response> {
+        let version = self.require_version(R::API_KEY, self.versions.newest(R::API_KEY))?;
+        self.request_in_version(version, request).await
     }
 
-    async fn ask_in<R: Request + Sync>(&self, version: i16, request: &R) -> Result<R::Response> {
+    async fn request_in_version<R: Request + Sync>(
+        &self,
+        version: i16,
+        request: &R,
+    ) -> Result<R::Response> {
         let frame = framed(request);
         let request = AnyRequest { key: R::API_KEY, frame: &frame };
         self.decoded::<R>(&self.exchange_in(version, request, Duration::ZERO, None).await?)
@@ -263,7 +267,7 @@ impl Connection {
         Ok(lifetime.map(|lifetime| runtime::now() + lifetime.mul_f64(SESSION_USED)))
     }
 
-    fn known(&self, key: ApiKey, version: Option<i16>) -> Result<i16> {
+    fn require_version(&self, key: ApiKey, version: Option<i16>) -> Result<i16> {
         version.ok_or_else(|| Error::new(ErrorKind::Unsupported, self.context(key)))
     }
 
@@ -273,18 +277,18 @@ impl Connection {
         request: AnyRequest<'_>,
         held: Duration,
         session: Option<RwLockReadGuard<'_, Option<Instant>>>,
-    ) -> Result<Answer> {
-        runtime::sleep_until(self.silent_until()).await;
+    ) -> Result<RawResponse> {
+        runtime::sleep_until(self.throttled_until()).await;
         self.touch();
         let AnyRequest { key, frame } = request;
         let correlation_id = self.correlation_id.fetch_add(1, Ordering::Relaxed);
         let frame = frame(version, correlation_id, &self.client_id);
-        let (reply, answer) = async_channel::bounded(1);
+        let (reply, received) = async_channel::bounded(1);
         let exchange = async {
             let outgoing = Outgoing { correlation_id, frame, reply };
             self.outgoing.send(outgoing).await.map_err(|_| self.lost(key))?;
             drop(session);
-            answer.recv().await.map_err(|_| self.lost(key))
+            received.recv().await.map_err(|_| self.lost(key))
         };
         let timeout = async {
             // The timeout restarts after throttling that another response has announced, and after
@@ -292,7 +296,7 @@ impl Connection {
             let mut due = runtime::now() + self.request_timeout + held;
             while due > runtime::now() {
                 runtime::sleep_until(due).await;
-                let silent = self.silent_until();
+                let silent = self.throttled_until();
                 let since = self.dialer.delayed_until().map_or(silent, |until| until.max(silent));
                 due = since + self.request_timeout + held;
             }
@@ -302,13 +306,13 @@ impl Connection {
         };
         let bytes = exchange.or(timeout).await?;
         self.touch();
-        Ok(Answer { version, bytes })
+        Ok(RawResponse { version, bytes })
     }
 
-    pub fn decoded<R: Request>(&self, answer: &Answer) -> Result<R::Response> {
-        let response = decode_response::<R>(&answer.bytes, answer.version);
+    pub fn decoded<R: Request>(&self, raw: &RawResponse) -> Result<R::Response> {
+        let response = decode_response::<R>(&raw.bytes, raw.version);
         let (_, response) = response.map_err(|_| self.malformed(R::API_KEY))?;
-        self.heed(R::API_KEY, &response);
+        self.observe_response(R::API_KEY, &response);
         Ok(response)
     }
 
@@ -317,14 +321,14 @@ impl Connection {
         Error::new(ErrorKind::Malformed, self.context(key))
     }
 
-    fn heed(&self, key: ApiKey, response: &dyn Any) {
+    fn observe_response(&self, key: ApiKey, response: &dyn Any) {
         if key != ApiKey::ApiVersions {
-            self.has_answered.store(true, Ordering::Relaxed);
+            self.has_responded.store(true, Ordering::Relaxed);
         }
         let silent = throttle_time(response);
         if !silent.is_zero() {
             let until = (runtime::elapsed(self.opened) + silent).as_millis() as u64 + 1;
-            self.silent_until_ms.fetch_max(until, Ordering::Relaxed);
+            self.throttled_until_ms.fetch_max(until, Ordering::Relaxed);
         }
     }
 
@@ -334,9 +338,9 @@ impl Connection {
             client_software_name: "weir".into(),
             client_software_version: env!("CARGO_PKG_VERSION").into(),
         };
-        let mut response: ApiVersionsResponse = self.ask_in(3, &request).await?;
+        let mut response: ApiVersionsResponse = self.request_in_version(3, &request).await?;
         if response.error_code == ErrorCode::UNSUPPORTED_VERSION {
-            response = self.ask_in(0, &request).await?;
+            response = self.request_in_version(0, &request).await?;
         }
         Error::check(response.error_code, || self.context(ApiKey::ApiVersions))?;
         Ok(Versions::new(&response))
@@ -348,8 +352,8 @@ impl Connection {
     }
 
     /// The time at which the broker stops throttling this connection.
-    pub fn silent_until(&self) -> Instant {
-        self.opened + Duration::from_millis(self.silent_until_ms.load(Ordering::Relaxed))
+    pub fn throttled_until(&self) -> Instant {
+        self.opened + Duration::from_millis(self.throttled_until_ms.load(Ordering::Relaxed))
     }
 
     fn touch(&self) {
@@ -361,10 +365,10 @@ impl Connection {
     }
 
     fn lost(&self, key: ApiKey) -> Error {
-        if let Some(refused) = self.refused.get() {
-            return refused.clone();
+        if let Some(rejection) = self.rejection.get() {
+            return rejection.clone();
         }
-        let hint = match self.sasl.is_none() && !self.has_answered.load(Ordering::Relaxed) {
+        let hint = match self.sasl.is_none() && !self.has_responded.load(Ordering::Relaxed) {
             true => " before the first answer; the broker may require a login",
             false => "",
         };

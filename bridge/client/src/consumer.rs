@@ -73,7 +73,7 @@ struct Group {
     joined: bool,
     heartbeat_due: Instant,
     /// On the group leader: the partition counts that it assigned, and the time of the next check.
-    divided: Option<(BTreeMap<String, i32>, Instant)>,
+    assigned_counts: Option<(BTreeMap<String, i32>, Instant)>,
 }
 
 /// The interval at which the group leader checks for new partitions.
@@ -89,8 +89,13 @@ impl Consumer {
     ) -> Consumer {
         let mut member = Membership::outside(group);
         member.instance_id = settings.instance_id.clone();
-        let group =
-            Group { topics, member, joined: false, heartbeat_due: runtime::now(), divided: None };
+        let group = Group {
+            topics,
+            member,
+            joined: false,
+            heartbeat_due: runtime::now(),
+            assigned_counts: None,
+        };
         Consumer { client, settings, group: Some(group), positions: Vec::new(), processed: None }
     }
 
@@ -128,7 +133,7 @@ impl Consumer {
     pub async fn rest(&mut self) -> Result<()> {
         match &self.group {
             Some(group) if !group.joined => self.join().await,
-            _ => self.stay().await.map(drop),
+            _ => self.keep_alive().await.map(drop),
         }
     }
 
@@ -140,7 +145,7 @@ impl Consumer {
         {
             self.join().await?;
         }
-        if self.group.is_some() && !self.stay().await? {
+        if self.group.is_some() && !self.keep_alive().await? {
             return Ok(Vec::new());
         }
         if self.positions.is_empty() {
@@ -231,9 +236,9 @@ impl Consumer {
 
     /// Sends a heartbeat if one is due, and checks for new partitions. If a rebalance is needed,
     /// commits the positions and returns false; the next poll then rejoins.
-    async fn stay(&mut self) -> Result<bool> {
+    async fn keep_alive(&mut self) -> Result<bool> {
         let Some(group) = &mut self.group else { return Ok(true) };
-        let grown = match &mut group.divided {
+        let grown = match &mut group.assigned_counts {
             Some((counts, due)) if runtime::now() >= *due => {
                 *due = runtime::now() + TOPICS_INTERVAL;
                 partition_counts(&self.client, &counts_topics(counts, &group.topics)).await?
@@ -332,12 +337,12 @@ async fn join_once(
     }
     group.member.member_id = answer.member_id.clone();
     group.member.generation_id = answer.generation_id;
-    group.divided = None;
+    group.assigned_counts = None;
     let mut assignments = Vec::new();
     if answer.leader == answer.member_id && !answer.skip_assignment {
-        let (counts, divided) = divide(client, &answer).await?;
-        assignments = divided;
-        group.divided = Some((counts, runtime::now() + TOPICS_INTERVAL));
+        let (counts, encoded) = assign(client, &answer).await?;
+        assignments = encoded;
+        group.assigned_counts = Some((counts, runtime::now() + TOPICS_INTERVAL));
     }
     let assignment = client.sync(&group.member, timeouts, assignor::NAME, assignments).await?;
     if assignment.is_empty() {
@@ -352,7 +357,7 @@ async fn join_once(
 }
 
 /// Assigns the partitions to the members, as the group leader.
-async fn divide(
+async fn assign(
     client: &Client,
     answer: &JoinGroupResponse,
 ) -> Result<(BTreeMap<String, i32>, Vec<(String, bytes::Bytes)>)> {

@@ -64,9 +64,9 @@ impl Error {
     }
 
     /// Classifies the error. Without a request kind, only Kafka's retriable flag counts.
-    pub fn handling(&self, asked: Option<Asked>) -> Handling {
-        match (self.kind, asked) {
-            (ErrorKind::Code(code), Some(asked)) => Handling::of(asked, code),
+    pub fn handling(&self, request_kind: Option<Asked>) -> Handling {
+        match (self.kind, request_kind) {
+            (ErrorKind::Code(code), Some(request_kind)) => Handling::of(request_kind, code),
             _ if self.is_retriable() => Handling::Refresh,
             _ => Handling::Fatal,
         }

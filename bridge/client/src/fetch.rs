@@ -253,12 +253,12 @@ impl Fetched {
             last_stable_offset: partition.last_stable_offset,
             log_start_offset: partition.log_start_offset,
             aborted_transactions: partition.aborted_transactions.unwrap_or_default(),
-            records: one_piece(&partition.records),
+            records: contiguous(&partition.records),
         }
     }
 }
 
-fn one_piece(records: &Records) -> Bytes {
+fn contiguous(records: &Records) -> Bytes {
     match records.pieces() {
         [] => Bytes::new(),
         [one] => one.clone(),

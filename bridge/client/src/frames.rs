@@ -12,7 +12,7 @@ use weir_protocol::limits::FRAME_BYTES_MAX;
 use weir_protocol::wire::Frame;
 
 use super::error::Error;
-use super::stream::{SpeaksTls, Stream, refused};
+use super::stream::{SpeaksTls, Stream, rejection};
 use crate::MemoryConnection;
 
 #[derive(Debug)]
@@ -51,8 +51,8 @@ pub(super) async fn run_tcp(
     let ended: Ended = write.or(read).or(stopped).await;
     if let Err(e) = ended {
         log::debug!("connection to {address} ended: {e}");
-        if let Some(refused) = refused(&address, &e) {
-            let _ = why.set(refused);
+        if let Some(rejection) = rejection(&address, &e) {
+            let _ = why.set(rejection);
         }
     }
     outgoing.close();

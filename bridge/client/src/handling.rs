@@ -42,9 +42,9 @@ pub enum Handling {
 use Handling::{Abort, Fatal, Partition, Records, Refresh, Restart, Retry};
 
 impl Handling {
-    pub fn of(asked: Asked, code: ErrorCode) -> Handling {
+    pub fn of(request_kind: Asked, code: ErrorCode) -> Handling {
         let row = TABLE.iter().find(|(known, _)| *known == code);
-        let column = match asked {
+        let column = match request_kind {
             Asked::Produce => 0,
             Asked::Transaction => 1,
             Asked::Fetch => 2,

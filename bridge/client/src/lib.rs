@@ -102,7 +102,7 @@ use std::time::{Duration, Instant};
 use weir_protocol::types::NodeId;
 use weir_protocol::wire::Request;
 
-use connection::{Answer, AnyRequest, Connection, framed};
+use connection::{AnyRequest, Connection, RawResponse, framed};
 use metadata::MetadataCache;
 use tokens::Tokens;
 use weir_net::tls::client::{ClientTls, Trust};
@@ -196,7 +196,7 @@ struct State {
     /// The index of the next bootstrap address to try.
     bootstrap_next: usize,
     /// The number of times that cached metadata was found to be stale.
-    forgotten: usize,
+    invalidations: usize,
     metadata: MetadataCache,
     coordinators: BTreeMap<(CoordinatorKind, String), i32>,
 }
@@ -263,7 +263,7 @@ impl Client {
         request: AnyRequest<'_>,
         newest: bool,
         held: Duration,
-    ) -> Result<(Arc<Connection>, Answer)> {
+    ) -> Result<(Arc<Connection>, RawResponse)> {
         let exchange = async {
             let connection = self.connection(to).await?;
             let answer = connection.exchange(request, newest, held).await?;
@@ -291,12 +291,12 @@ impl Client {
         to: Broker<'_>,
         attempt: impl AsyncFnMut() -> Result<T>,
     ) -> Result<T> {
-        self.retry_as(to.asked(), to, attempt).await
+        self.retry_as(to.request_kind(), to, attempt).await
     }
 
     async fn retry_as<T>(
         &self,
-        asked: Option<Asked>,
+        request_kind: Option<Asked>,
         to: Broker<'_>,
         mut attempt: impl AsyncFnMut() -> Result<T>,
     ) -> Result<T> {
@@ -304,7 +304,7 @@ impl Client {
         loop {
             match attempt().await {
                 Ok(value) => return Ok(value),
-                Err(error) => self.pause(error, asked, to, start, &mut backoff).await?,
+                Err(error) => self.pause(error, request_kind, to, start, &mut backoff).await?,
             }
         }
     }
@@ -313,12 +313,12 @@ impl Client {
     async fn pause(
         &self,
         error: Error,
-        asked: Option<Asked>,
+        request_kind: Option<Asked>,
         to: Broker<'_>,
         start: Instant,
         backoff: &mut Backoff,
     ) -> Result<()> {
-        let (handling, delay) = (error.handling(asked), backoff.next_delay());
+        let (handling, delay) = (error.handling(request_kind), backoff.next_delay());
         if !handling.repeats() || runtime::elapsed(start) + delay > self.inner.settings.retry_for {
             return Err(error);
         }
@@ -333,7 +333,7 @@ impl Client {
     /// Discards the cached metadata for a destination.
     pub fn forget(&self, to: Broker<'_>) {
         let mut state = self.state();
-        state.forgotten = state.forgotten.wrapping_add(1);
+        state.invalidations = state.invalidations.wrapping_add(1);
         match to {
             Broker::Any | Broker::Node(_) | Broker::Controller => state.metadata.expire(),
             Broker::Leader(topic, _) => state.metadata.forget_topic(topic),
@@ -350,7 +350,7 @@ impl Client {
     pub fn silent_for(&self) -> Duration {
         let slots: Vec<Arc<Slot>> = self.state().slots.values().cloned().collect();
         let open = slots.iter().filter_map(|slot| slot.try_lock()?.clone());
-        let until = open.map(|connection| connection.silent_until());
+        let until = open.map(|connection| connection.throttled_until());
         until.max().map_or(Duration::ZERO, |until| until.saturating_duration_since(runtime::now()))
     }
 

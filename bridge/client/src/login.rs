@@ -88,11 +88,11 @@ pub(super) async fn log_in(
 ) -> Result<Option<Duration>> {
     let (mechanism, advice) = (sasl.mechanism(), sasl.advice());
     let mut login = Login { to, broker, mechanism, advice, lifetime: None };
-    login.choose().await?;
+    login.handshake().await?;
     match sasl {
         Sasl::Plain { username, password } => {
             let password = login.secret(password)?;
-            login.say(format!("\0{username}\0{password}").into_bytes()).await?;
+            login.authenticate(format!("\0{username}\0{password}").into_bytes()).await?;
         }
         Sasl::Scram { mechanism, username, password } => {
             let password = login.secret(password)?;
@@ -144,46 +144,46 @@ struct Login<'a> {
 }
 
 impl Login<'_> {
-    fn refused(&self, why: impl std::fmt::Display) -> Error {
+    fn failure(&self, why: impl std::fmt::Display) -> Error {
         let Login { broker, mechanism, .. } = self;
         Error::new(ErrorKind::Login, format!("login to {broker} with {mechanism} failed: {why}"))
     }
 
     fn secret(&self, secret: &Secret) -> Result<String> {
-        secret.read().map_err(|why| self.refused(format!("password_file {why}")))
+        secret.read().map_err(|why| self.failure(format!("password_file {why}")))
     }
 
-    async fn choose(&mut self) -> Result<()> {
+    async fn handshake(&mut self) -> Result<()> {
         let handshake = SaslHandshakeRequest { mechanism: self.mechanism.into() };
-        let answer = self.to.ask(&handshake).await?;
-        match answer.error_code {
+        let response = self.to.login_request(&handshake).await?;
+        match response.error_code {
             ErrorCode::NONE => Ok(()),
             ErrorCode::UNSUPPORTED_SASL_MECHANISM => {
-                let taken = answer.mechanisms.join(", ");
-                Err(self.refused(format!("the broker supports only {taken}: see sasl")))
+                let supported = response.mechanisms.join(", ");
+                Err(self.failure(format!("the broker supports only {supported}: see sasl")))
             }
             ErrorCode::ILLEGAL_SASL_STATE => {
-                Err(self.refused("the broker does not use SASL on this port: see sasl"))
+                Err(self.failure("the broker does not use SASL on this port: see sasl"))
             }
-            code => Err(self.refused(code)),
+            code => Err(self.failure(code)),
         }
     }
 
-    async fn say(&mut self, message: Vec<u8>) -> Result<Vec<u8>> {
+    async fn authenticate(&mut self, message: Vec<u8>) -> Result<Vec<u8>> {
         let request = SaslAuthenticateRequest { auth_bytes: message.into() };
-        let answer = self.to.ask(&request).await?;
-        if answer.error_code.is_error() {
-            let why = answer.error_message.unwrap_or_else(|| answer.error_code.to_string());
+        let response = self.to.login_request(&request).await?;
+        if response.error_code.is_error() {
+            let why = response.error_message.unwrap_or_else(|| response.error_code.to_string());
             if why.contains(TOO_MANY_CONNECTS) {
                 runtime::sleep(TOO_MANY_CONNECTS_PAUSE).await;
             } else if !why.contains(PRINCIPAL_CHANGED) {
-                return Err(self.refused(format!("{why}: {}", self.advice)));
+                return Err(self.failure(format!("{why}: {}", self.advice)));
             }
-            return Err(Error { kind: ErrorKind::Network, ..self.refused(why) });
+            return Err(Error { kind: ErrorKind::Network, ..self.failure(why) });
         }
-        let lifetime = u64::try_from(answer.session_lifetime_ms).ok().filter(|ms| *ms > 0);
+        let lifetime = u64::try_from(response.session_lifetime_ms).ok().filter(|ms| *ms > 0);
         self.lifetime = lifetime.map(Duration::from_millis);
-        Ok(answer.auth_bytes.to_vec())
+        Ok(response.auth_bytes.to_vec())
     }
 
     /// Logs in with a token from `tokens`, and records whether the broker accepted it.
@@ -194,7 +194,7 @@ impl Login<'_> {
         extensions: &[(String, String)],
     ) -> Result<()> {
         let token = token
-            .map_err(|error| Error { kind: kind_of(&error), ..self.refused(error.message) })?;
+            .map_err(|error| Error { kind: kind_of(&error), ..self.failure(error.message) })?;
         let Err(mut error) = self.bearer(&token, extensions).await else {
             tokens.accepted(&token).await;
             return Ok(());
@@ -207,35 +207,35 @@ impl Login<'_> {
     }
 
     async fn bearer(&mut self, token: &str, extensions: &[(String, String)]) -> Result<()> {
-        let answer = self.say(oauth::message(token, extensions)).await?;
-        if answer.is_empty() {
+        let response = self.authenticate(oauth::message(token, extensions)).await?;
+        if response.is_empty() {
             return Ok(());
         }
         // The response describes the error. The broker fails the login once we acknowledge it.
-        self.say(vec![1]).await.ok();
-        Err(self.refused(format!(
+        self.authenticate(vec![1]).await.ok();
+        Err(self.failure(format!(
             "the broker rejected the token: {}: {}",
-            String::from_utf8_lossy(&answer),
+            String::from_utf8_lossy(&response),
             self.advice
         )))
     }
 
     async fn scram(&mut self, mechanism: Mechanism, user: &str, password: String) -> Result<()> {
         let (login, message) = scram::Login::begin(mechanism, user, &nonce());
-        let answer = self.say(message).await?;
+        let response = self.authenticate(message).await?;
         // Salting takes milliseconds, or longer if the broker demands many iterations.
         let proof = smol::unblock(move || {
             let password = password.as_bytes();
-            login.answer(&answer, |salt, rounds| salted(mechanism, password, salt, rounds))
+            login.answer(&response, |salt, rounds| salted(mechanism, password, salt, rounds))
         });
         let proof = proof.await;
         let (message, expected) =
-            proof.map_err(|_| self.refused("the broker's response is not valid SCRAM"))?;
-        let answer = self.say(message).await?;
+            proof.map_err(|_| self.failure("the broker's response is not valid SCRAM"))?;
+        let response = self.authenticate(message).await?;
         // Extensions may follow.
-        let signature = answer.split(|byte| *byte == b',').next().unwrap_or_default();
+        let signature = response.split(|byte| *byte == b',').next().unwrap_or_default();
         if !scram::is_same(signature, &expected) {
-            return Err(self.refused("the broker's SCRAM signature does not match the password"));
+            return Err(self.failure("the broker's SCRAM signature does not match the password"));
         }
         Ok(())
     }

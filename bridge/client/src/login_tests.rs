@@ -51,14 +51,14 @@ fn client(bootstrap: Vec<String>, sasl: Option<Sasl>, tls: Option<ClientTls>) ->
     })
 }
 
-async fn ask(client: &Client) -> Result<(), Error> {
+async fn request_metadata(client: &Client) -> Result<(), Error> {
     client.retry(Broker::Any, async || client.topic("t").await).await.map(|_| ())
 }
 
 const MECHANISMS: [&str; 3] = ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"];
 
 #[test]
-fn a_client_logs_in_or_says_once_what_is_wrong() {
+fn a_client_logs_in_or_fails_without_retrying() {
     for mechanism in MECHANISMS {
         let centre = centre(2, None);
         let path = std::env::temp_dir().join(format!("weir-{mechanism}-{}", std::process::id()));
@@ -66,24 +66,24 @@ fn a_client_logs_in_or_says_once_what_is_wrong() {
         let sasl = sasl(mechanism, Secret::File(path.clone()));
         let client = client(centre.bootstrap(), Some(sasl), None);
         smol::block_on(async {
-            let error = ask(&client).await.unwrap_err();
+            let error = request_metadata(&client).await.unwrap_err();
             assert_eq!((error.kind, centre.logins()), (ErrorKind::Login, (0, 1)), "{error}");
             let said = error.to_string();
             assert!(said.contains(mechanism) && said.contains("Invalid username"), "{said}");
             // Correct the password with a Windows editor, which adds a byte order mark and CRLF.
             std::fs::write(&path, format!("\u{feff}{PASSWORD}\r\n")).unwrap();
-            ask(&client).await.unwrap();
+            request_metadata(&client).await.unwrap();
             assert_eq!(centre.logins(), (1, 1));
             std::fs::remove_file(&path).unwrap();
             client.disconnect();
-            let error = ask(&client).await.unwrap_err();
+            let error = request_metadata(&client).await.unwrap_err();
             assert!(error.to_string().contains("password_file"), "{error}");
         });
     }
 }
 
 #[test]
-fn a_session_is_renewed_on_its_connection_while_requests_go_on() {
+fn a_session_is_renewed_on_its_connection_while_requests_continue() {
     let centre = centre(1, Some(Duration::from_millis(300)));
     let sasl = sasl("SCRAM-SHA-512", Secret::Text(PASSWORD.into()));
     let client = client(centre.bootstrap(), Some(sasl), None);
@@ -101,15 +101,16 @@ fn a_session_is_renewed_on_its_connection_while_requests_go_on() {
 }
 
 #[test]
-fn without_a_login_the_end_of_the_connection_is_no_riddle() {
+fn a_closed_connection_hints_at_a_missing_login() {
     let centre = centre(1, None);
-    let error = smol::block_on(ask(&client(centre.bootstrap(), None, None))).unwrap_err();
+    let error =
+        smol::block_on(request_metadata(&client(centre.bootstrap(), None, None))).unwrap_err();
     assert!(error.to_string().contains("login"), "{error}");
 }
 
 /// Files of a CA, and of a certificate for `localhost` that serves both sides.
 struct Pki {
-    folder: PathBuf,
+    directory: PathBuf,
     /// Handshakes that resumed a session.
     resumed: Arc<AtomicUsize>,
     ca: CertifiedIssuer<'static, KeyPair>,
@@ -117,21 +118,22 @@ struct Pki {
 
 impl Pki {
     fn new(name: &str) -> Pki {
-        let folder = std::env::temp_dir().join(format!("weir-{name}-{}", std::process::id()));
-        std::fs::create_dir_all(&folder).unwrap();
+        let directory = std::env::temp_dir().join(format!("weir-{name}-{}", std::process::id()));
+        std::fs::create_dir_all(&directory).unwrap();
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let ca = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
-        std::fs::write(folder.join("ca.pem"), format!("\u{feff}{}", ca.pem().trim_end())).unwrap();
+        std::fs::write(directory.join("ca.pem"), format!("\u{feff}{}", ca.pem().trim_end()))
+            .unwrap();
         let key = KeyPair::generate().unwrap();
         let params = CertificateParams::new(vec!["localhost".to_string()]).unwrap();
         let leaf = params.signed_by(&key, &ca).unwrap();
-        std::fs::write(folder.join("both.pem"), leaf.pem() + &key.serialize_pem()).unwrap();
-        Pki { folder, ca, resumed: Arc::default() }
+        std::fs::write(directory.join("both.pem"), leaf.pem() + &key.serialize_pem()).unwrap();
+        Pki { directory, ca, resumed: Arc::default() }
     }
 
     fn file(&self, name: &str) -> Option<PathBuf> {
-        Some(self.folder.join(name))
+        Some(self.directory.join(name))
     }
 
     /// Starts a TLS proxy for a broker, and returns its port.
@@ -176,12 +178,12 @@ impl Pki {
 
 impl Drop for Pki {
     fn drop(&mut self) {
-        std::fs::remove_dir_all(&self.folder).ok();
+        std::fs::remove_dir_all(&self.directory).ok();
     }
 }
 
 #[test]
-fn a_client_speaks_tls_only_with_whom_it_trusts() {
+fn a_client_connects_only_to_a_trusted_tls_server() {
     let (pki, other) = (Pki::new("pki"), Pki::new("other"));
     let centre = Centre::start(1);
     let (open, _task) = pki.serve(centre.bootstrap().remove(0), false);

@@ -68,7 +68,7 @@ impl MetadataCache {
         self.topics.remove(topic);
     }
 
-    pub fn learn_address(&mut self, node: i32, address: String) {
+    pub fn cache_address(&mut self, node: i32, address: String) {
         self.brokers.insert(node, address);
     }
 
@@ -76,7 +76,7 @@ impl MetadataCache {
         self.brokers.values().cloned().collect()
     }
 
-    fn learn(&mut self, cluster: &Cluster) {
+    fn update(&mut self, cluster: &Cluster) {
         self.brokers = cluster.brokers.clone();
         self.brokers_count = Some(cluster.brokers.len());
         self.controller = (cluster.controller >= 0).then_some(cluster.controller);
@@ -91,8 +91,8 @@ impl MetadataCache {
     }
 
     fn leader(&self, topic: &str, partition: i32, age_max: Duration) -> Option<i32> {
-        let (learnt, leaders) = self.topics.get(topic)?;
-        leaders.get(&partition).copied().filter(|_| runtime::elapsed(*learnt) < age_max)
+        let (cached_at, leaders) = self.topics.get(topic)?;
+        leaders.get(&partition).copied().filter(|_| runtime::elapsed(*cached_at) < age_max)
     }
 }
 
@@ -112,7 +112,7 @@ impl Client {
         let response = self.request_any(&request).await?;
         Error::check(response.error_code, || "requesting metadata".to_string())?;
         let cluster = Cluster::from(response);
-        self.state().metadata.learn(&cluster);
+        self.state().metadata.update(&cluster);
         Ok(cluster)
     }
 
@@ -154,10 +154,10 @@ impl Client {
     pub(super) async fn leaders(&self, partitions: &[(&str, i32)]) -> Result<Vec<Result<i32>>> {
         let mut unknown: Vec<&str> = {
             let state = self.state();
-            let known = |(topic, partition): &&(&str, i32)| {
+            let cached = |(topic, partition): &&(&str, i32)| {
                 state.metadata.leader(topic, *partition, self.settings().metadata_age_max).is_some()
             };
-            partitions.iter().filter(|p| !known(p)).map(|(topic, _)| *topic).collect()
+            partitions.iter().filter(|p| !cached(p)).map(|(topic, _)| *topic).collect()
         };
         unknown.sort_unstable();
         unknown.dedup();
@@ -180,8 +180,8 @@ impl Client {
     }
 
     pub(super) async fn controller(&self) -> Result<i32> {
-        let known = self.state().metadata.controller;
-        if let Some(node) = known {
+        let cached = self.state().metadata.controller;
+        if let Some(node) = cached {
             return Ok(node);
         }
         let controller = self.cluster(Some(&[])).await?.controller;
@@ -195,8 +195,8 @@ impl Client {
     /// Whether the cluster has only one broker. The cached addresses cannot tell, because
     /// FindCoordinator also adds to them.
     pub(super) async fn is_lone_broker(&self) -> Result<bool> {
-        let known = self.state().metadata.brokers_count;
-        let count = match known {
+        let cached = self.state().metadata.brokers_count;
+        let count = match cached {
             Some(count) => count,
             None => self.cluster(Some(&[])).await?.brokers.len(),
         };
@@ -204,8 +204,8 @@ impl Client {
     }
 
     pub(super) async fn node_address(&self, node: i32) -> Result<String> {
-        let known = self.state().metadata.brokers.get(&node).cloned();
-        if let Some(address) = known {
+        let cached = self.state().metadata.brokers.get(&node).cloned();
+        if let Some(address) = cached {
             return Ok(address);
         }
         let cluster = self.cluster(Some(&[])).await?;
@@ -235,7 +235,7 @@ impl Cluster {
 
 impl Broker<'_> {
     /// The kind of request that goes to this destination, if it affects how errors are handled.
-    pub(super) fn asked(&self) -> Option<Asked> {
+    pub(super) fn request_kind(&self) -> Option<Asked> {
         match self {
             Broker::Leader(..) => Some(Asked::Fetch),
             Broker::Group(_) => Some(Asked::Group),

@@ -123,7 +123,7 @@ impl Client {
         loop {
             let next = runtime::elapsed(start) + backoff.peek();
             let again = |answer: &Result<Produced>| {
-                answer.as_ref().is_err_and(|error| may_repeat(error) && next <= repeat_for(error))
+                answer.as_ref().is_err_and(|error| may_retry(error) && next <= repeat_for(error))
             };
             let open: Vec<usize> = (0..batches.len()).filter(|i| again(&answers[*i])).collect();
             if open.is_empty() {
@@ -209,7 +209,7 @@ impl Client {
         if Handling::of(Asked::Produce, answer.error_code) == Handling::Refresh {
             self.forget(Broker::Leader(topic, partition));
         }
-        Error::check(answer.error_code, || refusal(topic, answer)).map_err(|error| {
+        Error::check(answer.error_code, || describe_rejection(topic, answer)).map_err(|error| {
             let records = answer.record_errors.iter().map(|record| RecordError {
                 index: record.batch_index,
                 message: record.batch_index_error_message.clone().unwrap_or_default(),
@@ -224,12 +224,12 @@ impl Client {
 }
 
 /// Whether a retry of the same batch may succeed.
-fn may_repeat(error: &Error) -> bool {
+fn may_retry(error: &Error) -> bool {
     error.kind != ErrorKind::TimedOut && error.handling(Some(Asked::Produce)).repeats()
 }
 
 /// Describes a rejected batch, with the broker's error message if there is one.
-fn refusal(topic: &str, answer: &PartitionProduceResponse) -> String {
+fn describe_rejection(topic: &str, answer: &PartitionProduceResponse) -> String {
     let partition = answer.index;
     let record = answer.record_errors.iter().find_map(|e| e.batch_index_error_message.as_ref());
     match record.or(answer.error_message.as_ref()) {

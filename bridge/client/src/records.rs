@@ -57,7 +57,7 @@ impl Batches {
         }
     }
 
-    fn judge(&mut self, header: Header, batch: Bytes) -> Batch {
+    fn classify(&mut self, header: Header, batch: Bytes) -> Batch {
         while let Some(next) = self.aborted.last()
             && next.first_offset <= header.last_offset().0
         {
@@ -81,7 +81,7 @@ impl Iterator for Batches {
 
     fn next(&mut self) -> Option<Result<Batch>> {
         match batch::next_batch(&mut self.records)? {
-            Ok((header, batch)) => Some(Ok(self.judge(header, batch))),
+            Ok((header, batch)) => Some(Ok(self.classify(header, batch))),
             // The size limit of a response may cut off its last batch.
             Err(batch::BatchError::Truncated) => {
                 self.records.clear();

@@ -48,7 +48,7 @@ impl Client {
         // Rotate after stale metadata, because a partitioned broker keeps returning it.
         let slots: Vec<Arc<Slot>> = {
             let state = self.state();
-            let first = state.forgotten % state.slots.len().max(1);
+            let first = state.invalidations % state.slots.len().max(1);
             state.slots.values().cycle().skip(first).take(state.slots.len()).cloned().collect()
         };
         for slot in slots {
@@ -145,7 +145,7 @@ impl Client {
         Error::check(response.error_code, || format!("finding the coordinator of {key}"))?;
         let address = format!("{}:{}", response.host, response.port);
         let mut state = self.state();
-        state.metadata.learn_address(response.node_id, address);
+        state.metadata.cache_address(response.node_id, address);
         state.coordinators.insert(entry, response.node_id);
         Ok(response.node_id)
     }

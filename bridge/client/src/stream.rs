@@ -60,7 +60,7 @@ pub(super) fn unreachable(address: &str, error: io::Error) -> Error {
     if error.kind() == io::ErrorKind::TimedOut && !error.to_string().contains("proxy") {
         return Error::new(ErrorKind::TimedOut, format!("connecting to {address}"));
     }
-    refused(address, &error).unwrap_or_else(|| {
+    rejection(address, &error).unwrap_or_else(|| {
         let is_refusal = ProxyRefusal::is_cause_of(&error);
         let kind = if is_refusal { ErrorKind::Login } else { ErrorKind::Network };
         Error::new(kind, format!("no connection to {address}: {error}"))
@@ -81,7 +81,7 @@ impl std::fmt::Display for SpeaksTls {
 
 /// Explains a connection failure that an operator must fix, such as a rejected certificate. Returns
 /// `None` for a network failure.
-pub(super) fn refused(address: &str, error: &io::Error) -> Option<Error> {
+pub(super) fn rejection(address: &str, error: &io::Error) -> Option<Error> {
     let error = error.get_ref()?;
     if let Some(error) = error.downcast_ref::<SpeaksTls>() {
         return Some(Error::new(ErrorKind::Login, format!("{address}: {error}")));

@@ -29,7 +29,7 @@ async fn transaction(client: &Client) -> Transaction {
 
 /// Injects each code of the table once. Retriable codes are retried, and the others are returned.
 #[test]
-fn the_client_does_what_the_table_of_codes_says() {
+fn each_error_code_is_handled_as_in_the_table() {
     let centre = Centre::start(1);
     centre.create("t", 1);
     let client = centre.client();
@@ -63,7 +63,7 @@ fn the_client_does_what_the_table_of_codes_says() {
 }
 
 #[test]
-fn after_a_leaders_death_its_successor_is_found_at_once() {
+fn a_new_leader_is_found_immediately_after_the_old_one_dies() {
     let centre = Centre::start(3);
     centre.create("t", 3);
     let client = centre.client();
@@ -86,7 +86,7 @@ fn after_a_leaders_death_its_successor_is_found_at_once() {
 }
 
 #[test]
-fn a_broker_that_is_cut_off_misleads_nobody_for_long() {
+fn stale_metadata_from_a_partitioned_broker_is_replaced() {
     let centre = Centre::start(3);
     centre.create("t", 3);
     let client = centre.client();
@@ -102,7 +102,7 @@ fn a_broker_that_is_cut_off_misleads_nobody_for_long() {
 }
 
 #[test]
-fn a_connection_that_a_quota_silences_is_left_alone() {
+fn a_throttled_connection_gets_no_requests() {
     let centre = Centre::start(1);
     centre.create("t", 1);
     centre.script(|script| script.throttle = Some(Duration::from_millis(60)));
@@ -116,7 +116,7 @@ fn a_connection_that_a_quota_silences_is_left_alone() {
 }
 
 #[test]
-fn a_transaction_names_what_is_refused_and_takes_the_rest() {
+fn a_transaction_reports_rejected_partitions_and_commits_the_rest() {
     let centre = Centre::start(1);
     centre.create("allowed", 2);
     centre.create("denied", 2);
@@ -143,7 +143,7 @@ fn a_transaction_names_what_is_refused_and_takes_the_rest() {
 }
 
 #[test]
-fn positions_are_committed_in_requests_that_a_coordinator_takes() {
+fn a_large_offset_commit_is_split_into_requests_that_fit() {
     let centre = Centre::start(1);
     centre.create("t", 1);
     // A real coordinator accepts a megabyte of records in one batch.
@@ -172,12 +172,12 @@ fn positions_are_committed_in_requests_that_a_coordinator_takes() {
 
 /// A producer returns after a week, when its id, offsets and records have all expired.
 #[test]
-fn a_cluster_that_forgot_a_producer_says_so_and_takes_it_anew() {
+fn an_expired_producer_gets_an_error_and_can_start_again() {
     let centre = Centre::start(1);
     centre.create("t", 1);
     smol::block_on(async {
         let client = centre.client();
-        let forgotten = transaction(&client).await;
+        let invalidations = transaction(&client).await;
         client.produce("t", 0, batch("old"), Acks::All).await.unwrap();
         let at = |offset| CommittedOffset {
             topic: "t".into(),
@@ -190,7 +190,7 @@ fn a_cluster_that_forgot_a_producer_says_so_and_takes_it_anew() {
         centre.forget_producers();
         centre.forget_positions();
         centre.forget_records();
-        let error = forgotten.add(&[("t".into(), 0)], "g").await.unwrap_err();
+        let error = invalidations.add(&[("t".into(), 0)], "g").await.unwrap_err();
         assert_eq!(error.code(), Some(ErrorCode::INVALID_PRODUCER_ID_MAPPING));
         assert_eq!(client.committed("g", None, true).await.unwrap(), []);
         let start = client.list_offsets(&[("t".into(), 0, EARLIEST)]).await.unwrap();

@@ -66,13 +66,13 @@ impl Tokens {
         request: impl FnOnce(usize) -> F,
     ) -> Result<String, TokenError> {
         let mut cache = self.0.lock().await;
-        let asked = runtime::now();
-        if let Some(known) = cache.known(asked) {
-            return known;
+        let requested_at = runtime::now();
+        if let Some(cached) = cache.cached(requested_at) {
+            return cached;
         }
         let (issued, method) = request(cache.method).await;
         cache.method = method;
-        cache.update(issued, asked, runtime::now())
+        cache.update(issued, requested_at, runtime::now())
     }
 
     /// Whether the provider was unavailable at the last request.
@@ -96,7 +96,7 @@ impl Tokens {
 
 impl Cache {
     /// Returns `None` if a new token must be requested.
-    fn known(&self, now: Instant) -> Option<Result<String, TokenError>> {
+    fn cached(&self, now: Instant) -> Option<Result<String, TokenError>> {
         if let Some(token) = self.token.as_ref().filter(|token| now < token.renew_at) {
             return Some(Ok(token.text.clone()));
         }
@@ -107,7 +107,7 @@ impl Cache {
     fn update(
         &mut self,
         issued: Issued,
-        asked: Instant,
+        requested_at: Instant,
         now: Instant,
     ) -> Result<String, TokenError> {
         let earlier = self.outage.take();
@@ -115,8 +115,8 @@ impl Cache {
             Ok((text, lifetime)) => {
                 self.token = Some(Token {
                     text: text.clone(),
-                    renew_at: asked + lifetime.mul_f64(RENEW_AFTER),
-                    expires: asked + lifetime.mul_f64(USABLE_FOR),
+                    renew_at: requested_at + lifetime.mul_f64(RENEW_AFTER),
+                    expires: requested_at + lifetime.mul_f64(USABLE_FOR),
                     was_accepted: false,
                 });
                 Ok(text)
@@ -156,16 +156,16 @@ mod tests {
         let (mut cache, start) = (Cache::default(), Instant::now());
         let at = |ms| start + Duration::from_millis(ms);
         let down = || Err(TokenError { message: "down".into(), is_transient: true });
-        assert!(cache.known(start).is_none());
+        assert!(cache.cached(start).is_none());
         cache.update(Ok(("old".into(), Duration::from_secs(100))), start, start).unwrap();
-        assert_eq!(cache.known(at(79_000)).unwrap().unwrap(), "old");
-        assert!(cache.known(at(81_000)).is_none());
+        assert_eq!(cache.cached(at(79_000)).unwrap().unwrap(), "old");
+        assert!(cache.cached(at(81_000)).is_none());
         assert_eq!(cache.update(down(), at(81_000), at(81_000)).unwrap(), "old");
-        assert_eq!(cache.known(at(81_100)).unwrap().unwrap(), "old");
-        assert!(cache.known(at(81_300)).is_none());
+        assert_eq!(cache.cached(at(81_100)).unwrap().unwrap(), "old");
+        assert!(cache.cached(at(81_300)).is_none());
         // The token expires while the request hangs.
         assert!(cache.update(down(), at(90_000), at(110_000)).unwrap_err().is_transient);
-        assert!(cache.known(at(110_400)).unwrap().is_err());
-        assert!(cache.known(at(110_600)).is_none());
+        assert!(cache.cached(at(110_400)).unwrap().is_err());
+        assert!(cache.cached(at(110_600)).is_none());
     }
 }

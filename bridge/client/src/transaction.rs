@@ -206,14 +206,14 @@ impl Transaction {
         partitions: &[(String, i32)],
     ) -> Result<Vec<PartitionError>> {
         let start = runtime::now();
-        let (mut left, mut refused) = (partitions.to_vec(), Vec::new());
+        let (mut left, mut rejected) = (partitions.to_vec(), Vec::new());
         while !left.is_empty() {
             let mut answer = self.add_partitions_once(&left).await?;
             if answer.is_empty() {
                 break;
             }
             if runtime::elapsed(start) < NEW_TOPIC_WAIT {
-                answer.retain(|refused| !refused.error.is_retriable());
+                answer.retain(|rejected| !rejected.error.is_retriable());
             }
             if answer.is_empty() {
                 runtime::sleep(NEW_TOPIC_PAUSE).await;
@@ -222,9 +222,9 @@ impl Transaction {
             left.retain(|(topic, partition)| {
                 !answer.iter().any(|r| r.topic == *topic && r.partition == *partition)
             });
-            refused.extend(answer);
+            rejected.extend(answer);
         }
-        Ok(refused)
+        Ok(rejected)
     }
 
     /// Returns the rejected partitions. An `Err` affects the entire transaction.
@@ -247,25 +247,26 @@ impl Transaction {
         self.client
             .retry(self.coordinator(), async || {
                 let response = self.client.request(self.coordinator(), &request).await?;
-                let mut refused = Vec::new();
+                let mut rejected = Vec::new();
                 for topic in response.results_by_topic_v3_and_below {
                     for answer in topic.results_by_partition {
                         let (code, partition) =
                             (answer.partition_error_code, answer.partition_index);
-                        refused.extend(self.refused(code, "Write", &topic.name, partition)?);
+                        let error = self.partition_error(code, "Write", &topic.name, partition);
+                        rejected.extend(error?);
                     }
                 }
-                Ok(refused)
+                Ok(rejected)
             })
             .await
     }
 
-    /// Returns a partition's error as `Ok(Some(..))`, and the transaction's as `Err`. `right` is
-    /// the ACL operation that the request needs on the topic.
-    fn refused(
+    /// Returns a partition's error as `Ok(Some(..))`, and the transaction's as `Err`. `operation`
+    /// is the ACL operation that the request needs on the topic.
+    fn partition_error(
         &self,
         code: ErrorCode,
-        right: &str,
+        operation: &str,
         topic: &str,
         partition: i32,
     ) -> Result<Option<PartitionError>> {
@@ -275,7 +276,7 @@ impl Transaction {
         }
         let mut context = format!("{topic}-{partition} in transaction {}", self.id.id);
         if code == ErrorCode::TOPIC_AUTHORIZATION_FAILED {
-            context = permission_needed(right, topic, partition);
+            context = permission_needed(operation, topic, partition);
         }
         let error = Error::new(ErrorKind::Code(code), context);
         match error.handling(Some(Asked::Transaction)) {
@@ -334,15 +335,15 @@ impl Transaction {
         group: &str,
         offsets: &[CommittedOffset],
     ) -> Result<Vec<PartitionError>> {
-        let mut refused = Vec::new();
+        let mut all_rejected = Vec::new();
         for offsets in offsets_requests(offsets) {
             let rejected = self.commit_offsets_once(group, offsets).await?;
             if rejected.len() < offsets.len() {
                 self.producer().committed_offsets(group);
             }
-            refused.extend(rejected);
+            all_rejected.extend(rejected);
         }
-        Ok(refused)
+        Ok(all_rejected)
     }
 
     async fn commit_offsets_once(
@@ -375,14 +376,15 @@ impl Transaction {
         self.client
             .retry(to, async || {
                 let response = self.request(to, &request).await?;
-                let mut refused = Vec::new();
+                let mut rejected = Vec::new();
                 for topic in response.topics {
                     for answer in topic.partitions {
                         let (code, partition) = (answer.error_code, answer.partition_index);
-                        refused.extend(self.refused(code, "Read", &topic.name, partition)?);
+                        let error = self.partition_error(code, "Read", &topic.name, partition);
+                        rejected.extend(error?);
                     }
                 }
-                Ok(refused)
+                Ok(rejected)
             })
             .await
     }
@@ -449,6 +451,6 @@ impl Transaction {
     }
 }
 
-fn permission_needed(right: &str, topic: &str, partition: i32) -> String {
-    format!("{topic}-{partition} requires the {right} permission on topic {topic}")
+fn permission_needed(operation: &str, topic: &str, partition: i32) -> String {
+    format!("{topic}-{partition} requires the {operation} permission on topic {topic}")
 }

@@ -49,13 +49,13 @@ pub(super) enum Outcome {
     /// With the size of the body on the wire.
     Accepted(usize),
     /// The server will not accept this body.
-    Refused(Refusal),
+    Rejected(RejectedResponse),
     /// The same request may succeed later.
     Failed(Failure),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Refusal {
+pub(super) struct RejectedResponse {
     pub status: StatusCode,
     /// May quote the records.
     pub response: String,
@@ -186,7 +186,7 @@ fn classify(response: &Response, bytes: usize, redactor: &Redactor) -> Outcome {
     }
     if status.is_client_error() && !NOT_ABOUT_RECORDS.contains(&status.as_u16()) {
         let response = redactor.excerpt(&response.body, RESPONSE_CHARS_MAX);
-        return Outcome::Refused(Refusal { status, response });
+        return Outcome::Rejected(RejectedResponse { status, response });
     }
     let advice = match status.as_u16() {
         300..=399 => " (redirects are not followed: change url)",

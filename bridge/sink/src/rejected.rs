@@ -5,7 +5,7 @@ use weir_protocol::auth::{self, ANY_HOST, Operation, Principal, ResourceType, Ri
 use weir_protocol::batch::Builder;
 use weir_protocol::error::ErrorCode;
 
-use super::endpoint::Refusal;
+use super::endpoint::RejectedResponse;
 use super::reader::{Content, Entry};
 use weir_client::{Acks, Client, NewTopic, Result};
 use weir_net::runtime;
@@ -17,7 +17,7 @@ pub(super) struct Rejection {
     pub entry: Entry,
     /// Does not quote the record.
     pub reason: String,
-    pub refusal: Option<Refusal>,
+    pub rejected: Option<RejectedResponse>,
 }
 
 /// Appends the rejections to `topic`, which is created if necessary.
@@ -92,12 +92,12 @@ impl Rejection {
         for (name, value) in record.iter().flat_map(|record| &record.headers) {
             headers.push((weir_client::headers::of_copy(name).into(), value.clone()));
         }
-        let refusal = self.refusal.as_ref();
+        let rejected = self.rejected.as_ref();
         let may_quote = omitted != Some("permissions");
         for (name, value) in [
             ("reason", Some(self.reason.clone())),
-            ("status", refusal.map(|refusal| refusal.status.as_u16().to_string())),
-            ("response", refusal.filter(|_| may_quote).map(|refusal| refusal.response.clone())),
+            ("status", rejected.map(|it| it.status.as_u16().to_string())),
+            ("response", rejected.filter(|_| may_quote).map(|it| it.response.clone())),
             ("topic", Some(partition.topic.clone())),
             ("partition", Some(partition.index.to_string())),
             ("offset", Some(self.offset().to_string())),

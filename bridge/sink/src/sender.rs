@@ -16,7 +16,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use super::batch::{Batcher, Item};
-use super::endpoint::{Cause, Endpoint, Failure, Outcome, Refusal};
+use super::endpoint::{Cause, Endpoint, Failure, Outcome, RejectedResponse};
 use super::positions::{Partition, Position};
 use super::rejected::{self, Rejection};
 use super::template::Format;
@@ -120,7 +120,7 @@ impl<'a> Sender<'a> {
                 Ok(0)
             };
             if sent.is_err() || self.rejections.is_empty() || self.items.len() <= 1 {
-                self.settle().await;
+                self.flush_rejections().await;
             }
             self.sink.is_busy.set(!self.reached.is_empty());
             match sent {
@@ -132,7 +132,7 @@ impl<'a> Sender<'a> {
                 break;
             }
         }
-        self.settle().await;
+        self.flush_rejections().await;
         self.sink.is_busy.set(false);
     }
 
@@ -154,7 +154,7 @@ impl<'a> Sender<'a> {
     async fn send(&mut self, count: usize, records: usize) -> Result<usize, Failure> {
         let (body, key) = self.batcher.request(&mut self.items.range(..count));
         let (settings, length) = (&self.sink.settings, body.len());
-        let refusal = match self.endpoint.send(body, Some(&key)).await {
+        let rejected = match self.endpoint.send(body, Some(&key)).await {
             Outcome::Accepted(bytes) => {
                 self.sink.update(|status| {
                     status.records_sent += records as u64;
@@ -173,45 +173,45 @@ impl<'a> Sender<'a> {
                 }
                 return Err(failure);
             }
-            Outcome::Refused(refusal) => refusal,
+            Outcome::Rejected(rejected) => rejected,
         };
         self.sink.update(|status| status.requests_failed += 1);
         self.window.accepted = 0;
-        let is_too_large = refusal.status == StatusCode::PAYLOAD_TOO_LARGE;
+        let is_too_large = rejected.status == StatusCode::PAYLOAD_TOO_LARGE;
         if records > 1 && is_too_large {
             self.window.bytes = length / 2;
         } else if records > 1 {
             self.window.records = records / 2;
         } else {
-            self.check_server(&refusal).await?;
+            self.check_server(&rejected).await?;
             if is_too_large {
                 // This record was the cause, so larger batches may fit.
                 self.window.bytes = self.window.bytes.max(length.min(settings.batch_bytes));
             }
             self.allowance -= 1;
-            self.complete(count, Some(refusal));
+            self.complete(count, Some(rejected));
             self.recovered();
         }
         Ok(length)
     }
 
     /// Fails unless the refusal of a single record can be blamed on that record.
-    async fn check_server(&mut self, refusal: &Refusal) -> Result<(), Failure> {
-        let status = refusal.status;
+    async fn check_server(&mut self, rejected: &RejectedResponse) -> Result<(), Failure> {
+        let status = rejected.status;
         let is_line = self.sink.settings.format == Format::Line;
         if is_line && (!self.has_delivered || self.allowance == 0) {
             match self.endpoint.send(String::new(), None).await {
                 Outcome::Accepted(_) => {
                     (self.allowance, self.has_delivered) = (REJECTIONS_IN_A_ROW, true);
                 }
-                Outcome::Refused(other) if other == *refusal && !other.response.is_empty() => {
+                Outcome::Rejected(other) if other == *rejected && !other.response.is_empty() => {
                     let response = other.response;
                     return Err(Failure::from(format!(
                         "the server responded with {status} even to an empty request (check \
                          url): {response:.200}"
                     )));
                 }
-                Outcome::Refused(_) | Outcome::Failed(_) => {}
+                Outcome::Rejected(_) | Outcome::Failed(_) => {}
             }
         }
         if self.allowance > 0 {
@@ -239,25 +239,26 @@ impl<'a> Sender<'a> {
     }
 
     /// Removes the first `count` items, which the server has accepted unless there is a refusal.
-    fn complete(&mut self, count: usize, refusal: Option<Refusal>) {
+    fn complete(&mut self, count: usize, rejected: Option<RejectedResponse>) {
         for Item { entry, text } in self.items.drain(..count) {
             match self.reached.last_mut() {
                 Some((last, next)) if Rc::ptr_eq(last, &entry.partition) => *next = entry.next,
                 _ => self.reached.push((entry.partition.clone(), entry.next)),
             }
-            let (reason, refusal) = match (text, &refusal) {
+            let (reason, rejected) = match (text, &rejected) {
                 (Some(Err(reason)), _) => (reason, None),
-                (Some(Ok(_)), Some(refusal)) => {
-                    (format!("the server responded with {}", refusal.status), Some(refusal.clone()))
-                }
+                (Some(Ok(_)), Some(rejected)) => (
+                    format!("the server responded with {}", rejected.status),
+                    Some(rejected.clone()),
+                ),
                 _ => continue,
             };
-            self.rejections.push(Rejection { entry, reason, refusal });
+            self.rejections.push(Rejection { entry, reason, rejected });
         }
     }
 
     /// Writes the rejections, and then advances the positions.
-    async fn settle(&mut self) {
+    async fn flush_rejections(&mut self) {
         let (name, topic) = (&self.sink.settings.name, self.sink.settings.rejected_topic());
         while let Some(first) = self.rejections.first() {
             let rights = self.context.authority.rights();

@@ -155,7 +155,7 @@ impl Definition {
 
 impl Position {
     /// The offset before which every window has closed.
-    pub fn settled(&self) -> i64 {
+    pub fn closed_offset(&self) -> i64 {
         self.open.first().map_or(self.offset, |(_, offset)| *offset)
     }
 }

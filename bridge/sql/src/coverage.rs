@@ -68,7 +68,7 @@ impl Coverages {
             } else {
                 at.first
             };
-            first..if has_results { at.settled().max(first) } else { first }
+            first..if has_results { at.closed_offset().max(first) } else { first }
         };
         Ok(Ok(Coverage {
             input: plan.inputs[0].source.topic.clone(),

@@ -60,11 +60,11 @@ impl Log {
                 if header.producer_epoch < known.epoch {
                     return Err(ErrorCode::INVALID_PRODUCER_EPOCH);
                 }
-                let goes_on = header.producer_epoch == known.epoch;
-                if goes_on && (first, last) == (known.last.0, known.last.1) {
+                let is_same_epoch = header.producer_epoch == known.epoch;
+                if is_same_epoch && (first, last) == (known.last.0, known.last.1) {
                     return Ok(known.last.2);
                 }
-                if first != if goes_on { known.last.1 + 1 } else { 0 } {
+                if first != if is_same_epoch { known.last.1 + 1 } else { 0 } {
                     return Err(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER);
                 }
             }

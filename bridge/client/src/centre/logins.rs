@@ -12,7 +12,7 @@ use weir_protocol::wire::sasl::{
 use weir_protocol::wire::{AnyRequest, Frame};
 
 use super::State;
-use super::answers::Reply;
+use super::handlers::Reply;
 use weir_net::auth::salted;
 
 /// The accepted credentials. If there are none, no login is required.
@@ -43,7 +43,7 @@ const MECHANISMS: &[&str] = &["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHB
 
 impl Login {
     /// Returns the response if the request is part of a login. An error closes the connection.
-    pub fn answer(
+    pub fn respond(
         &mut self,
         state: &mut State,
         request: &AnyRequest,
@@ -52,12 +52,12 @@ impl Login {
         let logins = state.script.logins.clone();
         match request {
             AnyRequest::ApiVersions(_) if self.mechanism.is_none() => Ok(None),
-            AnyRequest::SaslHandshake(request) => Ok(Some(reply.with(&self.choose(request)))),
+            AnyRequest::SaslHandshake(request) => Ok(Some(reply.with(&self.handshake(request)))),
             AnyRequest::SaslAuthenticate(request) => {
-                let answer = self.say(&logins, request);
+                let answer = self.authenticate(&logins, request);
                 state.logins +=
                     usize::from(!answer.error_code.is_error() && self.exchange.is_none());
-                state.logins_refused += usize::from(answer.error_code.is_error());
+                state.logins_rejected += usize::from(answer.error_code.is_error());
                 Ok(Some(reply.with(&answer)))
             }
             _ if logins.users.is_empty() && logins.tokens.is_empty() => Ok(None),
@@ -66,7 +66,7 @@ impl Login {
         }
     }
 
-    fn choose(&mut self, request: &SaslHandshakeRequest) -> SaslHandshakeResponse {
+    fn handshake(&mut self, request: &SaslHandshakeRequest) -> SaslHandshakeResponse {
         let is_known = MECHANISMS.contains(&&*request.mechanism);
         self.mechanism = is_known.then(|| request.mechanism.clone());
         let error_code =
@@ -75,20 +75,20 @@ impl Login {
         SaslHandshakeResponse { error_code, mechanisms }
     }
 
-    fn say(
+    fn authenticate(
         &mut self,
         logins: &Logins,
         request: &SaslAuthenticateRequest,
     ) -> SaslAuthenticateResponse {
         let name = self.mechanism.clone().unwrap_or_default();
-        let said = match (Mechanism::named(&name), self.exchange.take()) {
+        let message = match (Mechanism::named(&name), self.exchange.take()) {
             (Some(mechanism), None) => self.begin(logins, mechanism, &request.auth_bytes),
             (Some(_), Some(exchange)) => {
                 exchange.finish(&request.auth_bytes).map(|(_, answer)| answer).ok()
             }
-            _ => is_taken(logins, &request.auth_bytes).then(Vec::new),
+            _ => is_valid(logins, &request.auth_bytes).then(Vec::new),
         };
-        let Some(auth_bytes) = said else {
+        let Some(auth_bytes) = message else {
             let message = "Authentication failed: Invalid username or password";
             return SaslAuthenticateResponse {
                 error_code: ErrorCode::SASL_AUTHENTICATION_FAILED,
@@ -106,13 +106,13 @@ impl Login {
         SaslAuthenticateResponse { auth_bytes, session_lifetime_ms, ..Default::default() }
     }
 
-    fn begin(&mut self, logins: &Logins, mechanism: Mechanism, said: &[u8]) -> Option<Vec<u8>> {
+    fn begin(&mut self, logins: &Logins, mechanism: Mechanism, message: &[u8]) -> Option<Vec<u8>> {
         let credential = |user: &str| {
             let (salt, password) = (b"of the test", logins.users.get(user)?);
             let salted = salted(mechanism, password.as_bytes(), salt, ITERATIONS_MIN);
             Some(Credential::new(mechanism, salt, ITERATIONS_MIN, &salted))
         };
-        let begun = Exchange::begin(mechanism, said, "centre", b"decoy", credential);
+        let begun = Exchange::begin(mechanism, message, "centre", b"decoy", credential);
         let (exchange, answer) = begun.ok()?;
         self.exchange = Some(exchange);
         Some(answer)
@@ -120,7 +120,7 @@ impl Login {
 }
 
 /// Whether a PLAIN or OAUTHBEARER message has valid credentials.
-fn is_taken(logins: &Logins, message: &[u8]) -> bool {
+fn is_valid(logins: &Logins, message: &[u8]) -> bool {
     let message = String::from_utf8_lossy(message);
     let is_password =
         |(user, password): (&String, &String)| message == format!("\0{user}\0{password}");

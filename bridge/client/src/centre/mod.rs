@@ -5,7 +5,7 @@
 //! Centre        the test's handle: topics, the script, the records received
 //! logins        SASL, before and between the other requests
 //! socket        listeners and frames; the link's rate, and quotas (KIP-219)
-//! answers, transactions    the request handlers
+//! handlers, transactions   the request handlers
 //! log           a partition: batches, producer sequences, open transactions
 //! coordinator   transactional ids, their transactions, committed offsets
 //! ```
@@ -13,8 +13,8 @@
 //! The test controls time: transactions time out and offsets expire on its command. Only slow links
 //! and quotas take real time, as configured by the test.
 
-mod answers;
 mod coordinator;
+mod handlers;
 mod log;
 mod logins;
 mod socket;
@@ -79,13 +79,13 @@ struct State {
     script: Script,
     nodes: BTreeMap<i32, Node>,
     topics: BTreeMap<String, Topic>,
-    topics_made: u8,
+    topics_created: u8,
     coordinator: Coordinator,
     /// The injected error code for the current request.
     scripted: Option<ErrorCode>,
     requests: BTreeMap<ApiKey, usize>,
     logins: usize,
-    logins_refused: usize,
+    logins_rejected: usize,
     /// Bytes of record batches received, including rejected ones.
     batch_bytes: usize,
     /// Requests that arrived on a throttled connection.
@@ -118,12 +118,12 @@ impl Centre {
             script: Script::default(),
             nodes: BTreeMap::new(),
             topics: BTreeMap::new(),
-            topics_made: 0,
+            topics_created: 0,
             coordinator: Coordinator::default(),
             scripted: None,
             requests: BTreeMap::new(),
             logins: 0,
-            logins_refused: 0,
+            logins_rejected: 0,
             batch_bytes: 0,
             unthrottled: 0,
             link_free: Instant::now(),
@@ -252,7 +252,7 @@ impl Centre {
     /// The numbers of successful and failed logins.
     pub fn logins(&self) -> (usize, usize) {
         let state = self.lock();
-        (state.logins, state.logins_refused)
+        (state.logins, state.logins_rejected)
     }
 
     /// Bytes of record batches received, including rejected ones.
@@ -276,8 +276,8 @@ fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
 
 impl State {
     fn create(&mut self, name: &str, partitions: usize) -> TopicId {
-        self.topics_made += 1;
-        let id = TopicId([self.topics_made; 16]);
+        self.topics_created += 1;
+        let id = TopicId([self.topics_created; 16]);
         let nodes: Vec<i32> = self.nodes.keys().copied().collect();
         let leaders = nodes.into_iter().cycle().take(partitions);
         let topic = Topic { id, partitions: leaders.map(Log::new).collect() };

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_lite::{AsyncReadExt, AsyncWriteExt};
 use weir_protocol::wire::{AnyRequest, ApiKey, Frame, decode_request_header};
 
-use super::answers::Reply;
+use super::handlers::Reply;
 use super::logins::Login;
 use super::{State, lock};
 
@@ -54,18 +54,18 @@ async fn serve(node: i32, mut stream: TcpStream, state: Weak<Mutex<State>>) -> s
         stream.read_exact(&mut frame).await?;
         let arrived = Instant::now();
         let Some(shared) = state.upgrade() else { return Ok(()) };
-        let on_its_way = {
+        let transfer_time = {
             let mut state = lock(&shared);
             state.unthrottled += usize::from(arrived < silent_until);
             state.link_time(frame.len())
         };
         drop(shared);
-        smol::Timer::after(on_its_way).await;
+        smol::Timer::after(transfer_time).await;
         smol::Timer::at(silent_until).await;
         let Some(shared) = state.upgrade() else { return Ok(()) };
         let (reply, throttle, held) = {
             let mut state = lock(&shared);
-            let (reply, throttle) = answer(node, &frame.into(), &mut state, &mut login)?;
+            let (reply, throttle) = respond(node, &frame.into(), &mut state, &mut login)?;
             (reply, throttle, std::mem::take(&mut state.held))
         };
         drop(shared);
@@ -91,7 +91,7 @@ impl State {
 
 /// Returns the response to a frame and the connection's throttle time. An error closes the
 /// connection.
-fn answer(
+fn respond(
     node: i32,
     frame: &Bytes,
     state: &mut State,
@@ -104,10 +104,10 @@ fn answer(
     *state.requests.entry(key).or_default() += 1;
     let throttle = state.script.throttle.filter(|_| key == ApiKey::Produce).unwrap_or_default();
     let reply = Reply { key, version, correlation_id: header.correlation_id };
-    let said = login
-        .answer(state, &request, reply)
+    let message = login
+        .respond(state, &request, reply)
         .map_err(|code| std::io::Error::other(code.to_string()))?;
-    let response = said.unwrap_or_else(|| state.answer(node, request, reply));
+    let response = message.unwrap_or_else(|| state.respond(node, request, reply));
     match state.script.lose_response.take_if(|lost| *lost == key) {
         Some(_) => Err(std::io::ErrorKind::ConnectionReset.into()),
         None => Ok((response, throttle)),

@@ -25,7 +25,7 @@ use super::coordinator::Claim;
 use crate::decode_records;
 
 /// The error code for a rejected batch, and the indexes of the offending records.
-type Refused = (ErrorCode, Vec<i32>);
+type BatchRejection = (ErrorCode, Vec<i32>);
 
 impl State {
     pub(super) fn produce(
@@ -68,7 +68,7 @@ impl State {
         transaction: Option<(&str, i16)>,
         topic: &str,
         data: PartitionProduceData,
-    ) -> Result<i64, Refused> {
+    ) -> Result<i64, BatchRejection> {
         let mut records = data.records.pieces().concat().into();
         let all = |code| (code, Vec::new());
         self.batch_bytes += Bytes::len(&records);
@@ -77,9 +77,9 @@ impl State {
         if let Some((id, version)) = transaction {
             self.count_batch(id, version, &header, topic, data.index).map_err(all)?;
         }
-        self.led(node, topic, data.index).map_err(all)?;
+        self.leader_log(node, topic, data.index).map_err(all)?;
         self.check(topic, &header, &batch)?;
-        let log = self.led(node, topic, data.index).map_err(all)?;
+        let log = self.leader_log(node, topic, data.index).map_err(all)?;
         log.append(&header, &batch).map_err(all)
     }
 
@@ -117,7 +117,7 @@ impl State {
         Ok(())
     }
 
-    fn check(&self, topic: &str, header: &Header, batch: &Bytes) -> Result<(), Refused> {
+    fn check(&self, topic: &str, header: &Header, batch: &Bytes) -> Result<(), BatchRejection> {
         let script = &self.script;
         if script.denied.contains(topic) {
             return Err((ErrorCode::TOPIC_AUTHORIZATION_FAILED, Vec::new()));

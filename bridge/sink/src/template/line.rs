@@ -61,7 +61,7 @@ enum FieldKind {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum LinePart {
     Measurement,
     Tag,
     FieldName,
@@ -162,13 +162,13 @@ impl Line {
 
     fn render_series(&self, out: &mut String, input: &Input<'_>) -> Result<(), String> {
         let measurement = complete(&self.measurement, input)?;
-        push_name(out, &measurement.ok_or("the measurement has no value")?, Place::Measurement)?;
+        push_name(out, &measurement.ok_or("the measurement has no value")?, LinePart::Measurement)?;
         for (name, value) in &self.tags {
             if let (Some(name), Some(value)) = (complete(name, input)?, complete(value, input)?) {
                 out.push(',');
-                push_name(out, &name, Place::Tag)?;
+                push_name(out, &name, LinePart::Tag)?;
                 out.push('=');
-                push_name(out, &value, Place::Tag)?;
+                push_name(out, &value, LinePart::Tag)?;
             }
         }
         Ok(())
@@ -261,7 +261,7 @@ fn push_field(out: &mut String, name: &str, value: Option<String>) -> Result<(),
     if !out.is_empty() {
         out.push(',');
     }
-    push_name(out, name, Place::FieldName)?;
+    push_name(out, name, LinePart::FieldName)?;
     out.push('=');
     out.push_str(&value);
     Ok(())
@@ -297,19 +297,19 @@ fn quoted(text: &str) -> String {
     out + "\""
 }
 
-fn push_name(out: &mut String, text: &str, place: Place) -> Result<(), String> {
+fn push_name(out: &mut String, text: &str, part: LinePart) -> Result<(), String> {
     let problem = if text.contains(char::is_control) {
         "contains a line break or another control character"
     } else if text.ends_with('\\') {
         "ends with a backslash"
-    } else if place == Place::Measurement && text.starts_with('#') {
+    } else if part == LinePart::Measurement && text.starts_with('#') {
         "starts with #"
-    } else if place == Place::FieldName && text.contains('"') {
+    } else if part == LinePart::FieldName && text.contains('"') {
         "contains a quote"
     } else {
         let mut backslashes = 0;
         for c in text.chars() {
-            if matches!(c, ' ' | ',') || c == '=' && place != Place::Measurement {
+            if matches!(c, ' ' | ',') || c == '=' && part != LinePart::Measurement {
                 // An odd number, so that every parser takes the delimiter as escaped.
                 out.extend(std::iter::repeat_n('\\', backslashes + 1));
             }
@@ -318,10 +318,10 @@ fn push_name(out: &mut String, text: &str, place: Place) -> Result<(), String> {
         }
         return Ok(());
     };
-    let what = match place {
-        Place::Measurement => "the measurement",
-        Place::Tag => "a tag",
-        Place::FieldName => "a field name",
+    let what = match part {
+        LinePart::Measurement => "the measurement",
+        LinePart::Tag => "a tag",
+        LinePart::FieldName => "a field name",
     };
     Err(format!("{what} {problem}, which line protocol cannot express"))
 }

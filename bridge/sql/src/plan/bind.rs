@@ -14,7 +14,7 @@ pub const REWRITTEN: [&str; 3] = ["EXTRACTJSONFIELD", "HEADER", "MQTT_TOPIC"];
 
 /// The names that an expression can use, beside the columns of the sources.
 #[derive(Clone, Copy, Default)]
-pub struct Place<'s> {
+pub struct NameContext<'s> {
     /// Aggregates and window bounds. It is evaluated after grouping.
     pub is_result: bool,
     pub has_alarm: bool,
@@ -44,12 +44,12 @@ impl Binder {
         Err(Error::invalid(*position, message))
     }
 
-    pub fn condition(&mut self, expression: &Expression, place: Place<'_>) -> Result<Expr> {
+    pub fn condition(&mut self, expression: &Expression, place: NameContext<'_>) -> Result<Expr> {
         let typed = self.bind(expression, place)?;
         require_condition(&typed, expression.position).map(|()| typed.0)
     }
 
-    pub fn bind(&mut self, expression: &Expression, place: Place<'_>) -> Result<Typed> {
+    pub fn bind(&mut self, expression: &Expression, place: NameContext<'_>) -> Result<Typed> {
         let (at, ungrouped_count) = (expression.position, self.ungrouped.len());
         self.terms += 1;
         if self.terms > TERMS_MAX || self.scope.slots_count() > 2 * COLUMNS_MAX {
@@ -72,13 +72,13 @@ impl Binder {
         Ok((Expr::Slot(*slot), kind))
     }
 
-    fn names(&mut self, names: &[String], at: Position, place: Place<'_>) -> Result<Typed> {
+    fn names(&mut self, names: &[String], at: Position, place: NameContext<'_>) -> Result<Typed> {
         let input = self.scope.input_named(&names[0]).filter(|_| names.len() > 1);
         let (name, fields) = names[usize::from(input.is_some())..].split_first().expect("a name");
         let is = |word: &str| input.is_none() && name.eq_ignore_ascii_case(word);
         let has_window = place.is_result && self.grouping.window.is_some();
         let base = match place.aliases.iter().find(|(alias, _)| is(alias)) {
-            Some((_, aliased)) => self.bind(aliased, Place { aliases: &[], ..place })?,
+            Some((_, aliased)) => self.bind(aliased, NameContext { aliases: &[], ..place })?,
             None if has_window && is("WINDOWSTART") => (Expr::Slot(WINDOW_START), Type::Timestamp),
             None if has_window && is("WINDOWEND") => (Expr::Slot(WINDOW_END), Type::Timestamp),
             None if place.has_alarm && is("ALARM") => (Expr::Slot(ALARM), Type::Boolean),
@@ -91,7 +91,7 @@ impl Binder {
         path(base, fields.iter().cloned().map(Step::Field).collect(), at)
     }
 
-    pub fn note_column(&mut self, place: Place<'_>, at: Position, name: &str) {
+    pub fn note_column(&mut self, place: NameContext<'_>, at: Position, name: &str) {
         if place.is_result {
             self.ungrouped.push((at, name.into()));
         }
@@ -101,7 +101,7 @@ impl Binder {
         &mut self,
         first: &Expression,
         rest: &[(Operator, Expression)],
-        place: Place<'_>,
+        place: NameContext<'_>,
     ) -> Result<Typed> {
         let is_text = rest[0].0 == Operator::Concat;
         let mut operand = |expression: &Expression| {
@@ -132,7 +132,7 @@ impl Binder {
         &mut self,
         function: Function,
         operands: &[Expression],
-        place: Place<'_>,
+        place: NameContext<'_>,
     ) -> Result<Typed> {
         use Function::*;
         let mut bound = Vec::new();
@@ -180,7 +180,7 @@ impl Binder {
         name: &str,
         arguments: &[Expression],
         at: Position,
-        place: Place<'_>,
+        place: NameContext<'_>,
     ) -> Result<Typed> {
         let name = name.to_uppercase();
         let count = |least: usize, most: usize| {
@@ -235,7 +235,13 @@ impl Binder {
         }
     }
 
-    fn metadata(&mut self, origin: Origin, name: &str, at: Position, place: Place<'_>) -> Typed {
+    fn metadata(
+        &mut self,
+        origin: Origin,
+        name: &str,
+        at: Position,
+        place: NameContext<'_>,
+    ) -> Typed {
         self.note_column(place, at, name);
         (Expr::Slot(self.scope.read(0, origin, Type::String, name).0), Type::String)
     }
@@ -246,7 +252,7 @@ impl Binder {
         name: &str,
         argument: &Expression,
     ) -> Result<Typed> {
-        let typed = self.bind(argument, Place::default())?;
+        let typed = self.bind(argument, NameContext::default())?;
         if aggregate.takes_numbers() {
             require_number(&typed, argument.position)?;
         }

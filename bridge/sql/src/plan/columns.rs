@@ -1,6 +1,6 @@
 //! Plans the columns of a result: expands `*`, and gives every column a name of its own.
 
-use super::bind::{Binder, Place};
+use super::bind::{Binder, NameContext};
 use super::{Output, Role};
 use crate::error::{Error, Position, Result};
 use crate::eval::{AGGREGATES, Expr, Step};
@@ -19,7 +19,7 @@ pub fn aliases(items: &[Item]) -> Vec<(String, &Expression)> {
     named.take(COLUMNS_MAX).collect()
 }
 
-pub fn plan(binder: &mut Binder, items: &[Item], place: Place<'_>) -> Result<Vec<Output>> {
+pub fn plan(binder: &mut Binder, items: &[Item], place: NameContext<'_>) -> Result<Vec<Output>> {
     let mut outputs = Vec::new();
     for item in items {
         let position = match item {
@@ -73,7 +73,7 @@ pub fn add(binder: &Binder, outputs: &mut Vec<Output>, name: String, (expr, kind
 fn expand(
     binder: &mut Binder,
     (at, alias): (Position, Option<&Name>),
-    place: Place<'_>,
+    place: NameContext<'_>,
     outputs: &mut Vec<Output>,
 ) -> Result<()> {
     let inputs = match alias {

@@ -1,6 +1,6 @@
 //! Plans joins: finds the equalities by which rows are looked up.
 
-use super::bind::{Binder, Place};
+use super::bind::{Binder, NameContext};
 use super::scope::Scope;
 use super::{GRACE_MS, Lookup, Pairing};
 use crate::error::{Error, Result};
@@ -12,7 +12,7 @@ use crate::sql::ast::Join;
 pub fn plan(binder: &mut Binder, joins: &[Join]) -> Result<(Option<Pairing>, Vec<Lookup>)> {
     let (mut pairing, mut lookups) = (None, Vec::new());
     for (join, input) in joins.iter().zip(1..) {
-        let on = binder.condition(&join.on, Place::default())?;
+        let on = binder.condition(&join.on, NameContext::default())?;
         let (scope, invalid) =
             (&binder.scope, |message| Err(Error::invalid(join.position, message)));
         let (source, alias) = (&scope.inputs()[input].source, scope.alias(input));

@@ -1,6 +1,6 @@
 //! Plans a `SELECT` clause by clause, and rejects the combinations that have no meaning.
 
-use super::bind::{Binder, Place};
+use super::bind::{Binder, NameContext};
 use super::scope::Scope;
 use super::{
     ALARM, Alarm, GRACE_MS, Mode, Output, Pairing, Plan, Role, WINDOW_END, WINDOW_START, Window,
@@ -21,15 +21,15 @@ pub fn plan(select: &Select, sources: Vec<Source>, mode: Mode, format: Format) -
     check_clauses(select, mode)?;
     let mut binder = Binder::new(Scope::new(&select.sources, sources)?);
     let (pairing, lookups) = joins::plan(&mut binder, &select.joins)?;
-    let filter = condition(&mut binder, select.filter.as_ref(), Place::default())?;
+    let filter = condition(&mut binder, select.filter.as_ref(), NameContext::default())?;
     let aliases = columns::aliases(&select.items);
     let delay = pairing.as_ref().map_or(0, |pairing| pairing.within + pairing.grace + 1);
     plan_groups(&mut binder, select, &aliases, delay)?;
 
     let has_alarm = select.when.as_ref().is_some_and(|when| when.emits_clear);
-    let place = Place { is_result: true, has_alarm, aliases: &[] };
+    let place = NameContext { is_result: true, has_alarm, aliases: &[] };
     let mut outputs = columns::plan(&mut binder, &select.items, place)?;
-    let place = Place { has_alarm: false, aliases: &aliases, ..place };
+    let place = NameContext { has_alarm: false, aliases: &aliases, ..place };
     binder.grouping.having = condition(&mut binder, select.having.as_ref(), place)?;
     let alarm = plan_alarm(&mut binder, select, place, delay)?;
     let mut order = Vec::new();
@@ -88,7 +88,7 @@ pub fn plan(select: &Select, sources: Vec<Source>, mode: Mode, format: Format) -
 fn condition(
     binder: &mut Binder,
     clause: Option<&Expression>,
-    place: Place<'_>,
+    place: NameContext<'_>,
 ) -> Result<Option<Expr>> {
     clause.map(|expression| binder.condition(expression, place)).transpose()
 }
@@ -172,8 +172,8 @@ fn plan_groups(
     for expression in &select.groups {
         let expression = by_number(expression, select)?;
         // In `SELECT MAX(x) AS x ... GROUP BY x`, the name can only mean the column.
-        let by_alias = binder.bind(expression, Place { aliases, ..Place::default() });
-        let (expr, _) = by_alias.or_else(|_| binder.bind(expression, Place::default()))?;
+        let by_alias = binder.bind(expression, NameContext { aliases, ..NameContext::default() });
+        let (expr, _) = by_alias.or_else(|_| binder.bind(expression, NameContext::default()))?;
         let slot = binder.scope.add_slot("group".into());
         binder.grouping.groups.push((expr, slot));
     }
@@ -193,7 +193,7 @@ fn by_number<'s>(expression: &'s Expression, select: &'s Select) -> Result<&'s E
 fn plan_alarm(
     binder: &mut Binder,
     select: &Select,
-    place: Place<'_>,
+    place: NameContext<'_>,
     delay: i64,
 ) -> Result<Option<Alarm>> {
     let Some(when) = &select.when else { return Ok(None) };
@@ -224,7 +224,7 @@ fn plan_key(
         _ if is_grouped => {
             binder.grouping.groups.iter().map(|(_, slot)| Expr::Slot(*slot)).collect()
         }
-        (Some(expression), _) => vec![binder.bind(expression, Place::default())?.0],
+        (Some(expression), _) => vec![binder.bind(expression, NameContext::default())?.0],
         (None, Some(column)) => vec![column.expr.clone()],
         (None, None) if pairing.is_some() => {
             vec![Expr::Call(Function::Coalesce, vec![of_input(0), of_input(1)])]

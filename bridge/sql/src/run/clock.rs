@@ -46,7 +46,7 @@ impl Clock {
     }
 
     /// Judges a record's time against the query's `latest` time and the wall clock.
-    pub fn judge(&mut self, time: i64, latest: i64, wall_ms: i64) -> Verdict {
+    pub fn classify(&mut self, time: i64, latest: i64, wall_ms: i64) -> Verdict {
         let is_ahead = time > latest.max(wall_ms) + DISAGREEMENT_MS;
         let is_behind =
             latest > time.max(wall_ms) + DISAGREEMENT_MS && time > wall_ms - DISAGREEMENT_MS;
@@ -94,23 +94,23 @@ mod tests {
     fn one_wrong_clock_among_right_ones_is_never_believed() {
         let mut clock = Clock::new(true);
         for _ in 0..100 {
-            assert_eq!(clock.judge(NOW + DAY, NOW, NOW), Verdict::InTheFuture);
-            assert_eq!(clock.judge(NOW, NOW, NOW), Verdict::Plausible);
+            assert_eq!(clock.classify(NOW + DAY, NOW, NOW), Verdict::InTheFuture);
+            assert_eq!(clock.classify(NOW, NOW, NOW), Verdict::Plausible);
         }
     }
 
     #[test]
     fn many_records_in_a_row_move_the_time_in_either_direction() {
         let mut clock = Clock::new(true);
-        let ahead: Vec<_> = (0..16).map(|_| clock.judge(NOW + DAY, NOW, NOW)).collect();
+        let ahead: Vec<_> = (0..16).map(|_| clock.classify(NOW + DAY, NOW, NOW)).collect();
         assert_eq!(ahead[14..], [Verdict::InTheFuture, Verdict::Plausible]);
-        let behind: Vec<_> = (0..16).map(|_| clock.judge(NOW, NOW + DAY, NOW)).collect();
+        let behind: Vec<_> = (0..16).map(|_| clock.classify(NOW, NOW + DAY, NOW)).collect();
         assert_eq!(behind[14..], [Verdict::Plausible, Verdict::SetBack]);
     }
 
     #[test]
     fn old_records_never_set_the_time_back() {
         let mut clock = Clock::new(true);
-        assert!((0..100).all(|_| clock.judge(NOW - DAY, NOW, NOW) == Verdict::Plausible));
+        assert!((0..100).all(|_| clock.classify(NOW - DAY, NOW, NOW) == Verdict::Plausible));
     }
 }

@@ -65,7 +65,7 @@ struct Processor {
 }
 
 /// The outcome of processing a record.
-enum Taken {
+enum RecordOutcome {
     /// It has this time, unless it does not count.
     Read(Option<i64>),
     /// Its schema must be looked up first.
@@ -194,16 +194,16 @@ impl Task {
             Err(count) => {
                 processor.counters.records_in += count;
                 processor.counters.unreadable += count;
-                Taken::Read(None)
+                RecordOutcome::Read(None)
             }
         };
         match taken {
-            Taken::Pending => return None,
-            Taken::SetBack(time) => self.inputs.streams().for_each(|cursor| {
+            RecordOutcome::Pending => return None,
+            RecordOutcome::SetBack(time) => self.inputs.streams().for_each(|cursor| {
                 cursor.set_time(time);
                 cursor.close_windows(END);
             }),
-            Taken::Read(time) => {
+            RecordOutcome::Read(time) => {
                 if let Some(time) = time {
                     cursor.set_time(time.max(cursor.position().time));
                     last_due(&processor.plan, time)
@@ -259,11 +259,11 @@ impl Processor {
         (input, seen, is_history): (usize, i64, bool),
         record: &Record<'_>,
         output: &mut dyn Output,
-    ) -> Taken {
+    ) -> RecordOutcome {
         let plan = self.plan.clone();
         let texts = match self.schemas.texts(record, self.needs_value[input]) {
             Ok(texts) => texts,
-            Err(Fault::Pending) => return Taken::Pending,
+            Err(Fault::Pending) => return RecordOutcome::Pending,
             Err(Fault::Unreadable(reason)) => return self.reject(input, record, &reason, output),
         };
         let (source, mut row) = (&plan.inputs[input], vec![Value::Null; plan.slots.len()]);
@@ -289,10 +289,10 @@ impl Processor {
             None => record.timestamp.clamp(0, TIME_MS_MAX),
         };
         if is_history && !source.is_lookup && self.since_ms.is_some_and(|since| time < since) {
-            return Taken::Read(None);
+            return RecordOutcome::Read(None);
         }
         match if has_time {
-            self.clock.judge(time, self.latest, self.wall_ms)
+            self.clock.classify(time, self.latest, self.wall_ms)
         } else {
             Verdict::Plausible
         } {
@@ -310,7 +310,7 @@ impl Processor {
         let steps = Steps::new(&plan, &mut self.state, &mut emit);
         let is_late = match record.value {
             Some(_) => steps.take(arrival, &mut row),
-            None => return (steps.delete(arrival, &row), Taken::Read(None)).1,
+            None => return (steps.delete(arrival, &row), RecordOutcome::Read(None)).1,
         };
         drop(emit);
         if is_late {
@@ -318,7 +318,7 @@ impl Processor {
             output.set_aside(&source.source.topic, record, None);
         }
         self.latest = self.latest.max(if has_time { time } else { 0 });
-        Taken::Read(has_time.then_some(time))
+        RecordOutcome::Read(has_time.then_some(time))
     }
 
     fn reject(
@@ -327,17 +327,17 @@ impl Processor {
         record: &Record<'_>,
         reason: &str,
         output: &mut dyn Output,
-    ) -> Taken {
+    ) -> RecordOutcome {
         self.counters.records_in += 1;
         self.counters.unreadable += 1;
         output.set_aside(&self.plan.inputs[input].source.topic, record, Some(reason));
-        Taken::Read(None)
+        RecordOutcome::Read(None)
     }
 
-    fn set_back(&mut self, time: i64, output: &mut dyn Output) -> Taken {
+    fn set_back(&mut self, time: i64, output: &mut dyn Output) -> RecordOutcome {
         while self.plan.mode != Mode::Bounded && self.fire((END, time), output) {}
         (self.latest, self.closed) = (time, self.closed.min(time));
-        Taken::SetBack(time)
+        RecordOutcome::SetBack(time)
     }
 
     fn fire(&mut self, (time, now): (i64, i64), output: &mut dyn Output) -> bool {

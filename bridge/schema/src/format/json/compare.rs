@@ -80,7 +80,7 @@ pub fn problems_reading(reader: &Graph, writer: &Graph) -> Vec<String> {
     let root = Pair { writer: writer.root(), reader: reader.root(), is_swapped: false };
     solver.holds(root, None);
     while let Some(pair) = solver.queue.pop_front() {
-        solver.judge(pair);
+        solver.evaluate(pair);
     }
     let is_compatible = solver.holds(root, None);
     if solver.steps > STEPS_MAX {
@@ -116,7 +116,11 @@ impl<'a> Solver<'a> {
         if !self.verdicts.contains_key(&pair) {
             self.spend(STEPS_PER_PAIR);
             self.verdicts.insert(pair, Verdict::Compatible { dependents: vec![], is_queued: true });
-            if self.depth < RECURSION_MAX { self.judge(pair) } else { self.queue.push_back(pair) }
+            if self.depth < RECURSION_MAX {
+                self.evaluate(pair)
+            } else {
+                self.queue.push_back(pair)
+            }
         }
         let Some(Verdict::Compatible { dependents, .. }) = self.verdicts.get_mut(&pair) else {
             return false;
@@ -128,7 +132,7 @@ impl<'a> Solver<'a> {
         true
     }
 
-    fn judge(&mut self, pair: Pair) {
+    fn evaluate(&mut self, pair: Pair) {
         match self.verdicts.get_mut(&pair) {
             Some(Verdict::Compatible { is_queued, .. }) => *is_queued = false,
             _ => return,

@@ -7,7 +7,7 @@ use prost::Message;
 use prost_reflect::prost_types::FileDescriptorProto;
 use prost_reflect::{DescriptorPool, FileDescriptor};
 
-use super::guard::{EDITIONS, Guard};
+use super::guard::{ComplexityLimits, EDITIONS};
 use super::{Import, Invalid, builtin, shorten, wire};
 
 /// The file name that Confluent's registry gives to a serialized schema.
@@ -32,7 +32,7 @@ struct Source {
 struct Compiler<'a> {
     imports: &'a [Import<'a>],
     pool: DescriptorPool,
-    guard: Guard,
+    guard: ComplexityLimits,
     /// The files that importing each loaded file makes visible: itself and its public imports.
     exports: BTreeMap<String, BTreeSet<String>>,
     loading: Vec<String>,
@@ -45,7 +45,7 @@ pub fn compile(text: &str, imports: &[Import<'_>]) -> Result<Compiled, Invalid> 
     let mut compiler = Compiler {
         imports,
         pool: DescriptorPool::new(),
-        guard: Guard::default(),
+        guard: ComplexityLimits::default(),
         exports: BTreeMap::new(),
         loading: Vec::new(),
     };

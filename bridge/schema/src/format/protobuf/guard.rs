@@ -28,7 +28,7 @@ const LIST_MAX: usize = 1024;
 const RANGES_WITH_OPTIONS_MAX: usize = 8;
 
 #[derive(Default)]
-pub struct Guard {
+pub struct ComplexityLimits {
     items: usize,
     work: usize,
     named_defaults: usize,
@@ -44,7 +44,7 @@ macro_rules! options {
     };
 }
 
-impl Guard {
+impl ComplexityLimits {
     /// Checks text before it is parsed.
     pub fn check_text(&mut self, text: &str) -> Result<(), String> {
         if Tokens(text.as_bytes()).next() == Some(b"edition") {

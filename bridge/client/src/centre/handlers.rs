@@ -44,7 +44,7 @@ impl Reply {
 }
 
 impl State {
-    pub(super) fn answer(&mut self, node: i32, request: AnyRequest, reply: Reply) -> Frame {
+    pub(super) fn respond(&mut self, node: i32, request: AnyRequest, reply: Reply) -> Frame {
         let errors = &mut self.script.errors;
         let scripted = errors.iter().position(|(key, _)| *key == reply.key);
         self.scripted = scripted.and_then(|at| errors.remove(at)).map(|(_, code)| code);
@@ -78,7 +78,7 @@ impl State {
     }
 
     /// Returns a partition's log, or an error if the node is not its leader.
-    pub(super) fn led(
+    pub(super) fn leader_log(
         &mut self,
         node: i32,
         topic: &str,
@@ -231,7 +231,7 @@ impl State {
     fn list_offsets(&mut self, node: i32, request: ListOffsetsRequest) -> ListOffsetsResponse {
         let topics = request.topics.into_iter().map(|topic| {
             let partitions = topic.partitions.iter().map(|asked| {
-                let found = self.led(node, &topic.name, asked.partition_index);
+                let found = self.leader_log(node, &topic.name, asked.partition_index);
                 let found = found.map(|log| match asked.timestamp {
                     EARLIEST => log.start,
                     _ => log.last_stable(),
@@ -280,7 +280,7 @@ impl State {
             high_watermark: -1,
             ..Default::default()
         };
-        let log = match self.led(node, topic, partition_index) {
+        let log = match self.leader_log(node, topic, partition_index) {
             Ok(log) => log,
             Err(code) => return failed(code),
         };
