@@ -45,6 +45,7 @@ pub use tls::Keys;
 use weir_core::node::Input;
 use weir_core::peer::handshake::{Handshake, Hello, Purpose};
 use weir_core::peer::{Message, TLS_VERSION};
+use weir_net::Backoff;
 use weir_net::listen::Listener;
 use weir_net::text::tidied_secret;
 use weir_protocol::limits::BROKERS_MAX;
@@ -318,7 +319,8 @@ impl Peers {
     /// Dials a peer whenever it is disconnected, until it leaves the site.
     async fn dial(self: Rc<Self>, node: NodeId, nudged: Receiver<()>) {
         let times = self.settings.times;
-        let (mut pause, mut attempt) = (times.dial_again[0], 0);
+        let mut backoff = Backoff::new(times.dial_again[0], times.dial_again[1]);
+        let mut attempt = 0;
         let mut hangs_up = false;
         while !nudged.is_closed() {
             let wanted = self.dials(node) && !self.links.borrow().contains_key(&node);
@@ -343,13 +345,12 @@ impl Peers {
                     self.run(channel, peer, true).await;
                     hangs_up = false;
                     if began.elapsed() > times.dial_again[1] {
-                        pause = times.dial_again[0];
+                        backoff.reset();
                     }
                 }
                 Err(why) => self.say(format!("gateway {} at {address}", node.0), why.to_string()),
             }
-            Timer::after(pause).await;
-            pause = (pause * 2).min(times.dial_again[1]);
+            Timer::after(backoff.next_delay()).await;
         }
     }
 
