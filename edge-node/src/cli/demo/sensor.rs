@@ -13,6 +13,7 @@ use std::io;
 use std::time::{Duration, Instant};
 use weir_admin::text::moment::Moment;
 use weir_client::OwnedRecord;
+use weir_net::Backoff;
 
 /// The maximum number of unacknowledged readings. A sensor that has this many takes no more.
 const IN_FLIGHT_MAX: usize = 64;
@@ -66,11 +67,11 @@ impl Sensor {
 
     /// Publishes until the demo ends, then waits for the remaining acknowledgements.
     pub async fn run(mut self) {
-        let mut pause = RETRY_MIN;
+        let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
         while !self.is_over() {
             let mut result = self.connect().await;
             if let Ok(connection) = &mut result {
-                pause = RETRY_MIN;
+                backoff.reset();
                 self.world.borrow_mut().ledger.connected += 1;
                 let served = self.serve(connection).await;
                 self.world.borrow_mut().ledger.connected -= 1;
@@ -80,13 +81,12 @@ impl Sensor {
             log::debug!("sensor {}: {error}", self.index);
             self.world.borrow_mut().sensor_error = Some(error.to_string());
             // A sensor that has started measuring continues while it is offline.
-            let retry_at = Instant::now() + pause;
+            let retry_at = Instant::now() + backoff.next_delay();
             while self.next_number > 0 && self.due < retry_at {
                 Timer::at(self.due).await;
                 self.measure();
             }
             Timer::at(retry_at).await;
-            pause = (pause * 2).min(RETRY_MAX);
         }
     }
 
