@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
-use weir_admin::records::is_unprintable;
 use weir_admin::text::units::format_bytes;
+use weir_net::text::is_control_or_bidi;
 
 /// A text table with a header row. Numeric columns are right-aligned.
 pub struct Table {
@@ -177,7 +177,7 @@ pub fn print_json(value: &impl Serialize) -> Result<(), Failure> {
     // `serde_json` leaves DEL, the C1 controls and bidi controls in strings as they are.
     let mut safe = String::with_capacity(text.len() + 1);
     for c in text.chars().chain(['\n']) {
-        match c != '\n' && is_unprintable(c) {
+        match c != '\n' && is_control_or_bidi(c) {
             true => safe += &format!("\\u{:04x}", u32::from(c)),
             false => safe.push(c),
         }

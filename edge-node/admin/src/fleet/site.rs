@@ -7,6 +7,7 @@ use serde::{Serialize, Serializer};
 use std::rc::Rc;
 use std::time::Duration;
 use weir_mirror::fleet::record::{Invalid, Report, Severity, check_name};
+use weir_net::text::{Replacement, replace_controls};
 
 /// A report may be late by its own interval, but by no less and no more than this.
 const GRACE_SECONDS_MIN: u64 = 10;
@@ -395,7 +396,7 @@ fn conflicts(later: &Received, earlier: &Received, now_ms: i64) -> bool {
 
 /// Replaces everything but printable ASCII, which is all that a valid key contains.
 fn printable(text: &str) -> String {
-    text.chars().map(|c| if c.is_ascii_graphic() { c } else { '?' }).collect()
+    replace_controls(text, |c| !c.is_ascii_graphic(), Replacement::Char('?'))
 }
 
 fn backlog(report: &Report) -> String {

@@ -4,6 +4,7 @@
 //! truncated document. It does not recurse, and keeps numbers as they were written.
 
 use crate::text::units::format_bytes;
+use weir_net::text::{Replacement, first_chars, is_control_or_layout, replace_controls};
 
 const FIELDS_MAX: usize = 12;
 const TEXT_CHARS_MAX: usize = 120;
@@ -85,17 +86,9 @@ impl Summary {
 /// Shortens a text to `chars` characters, and escapes any that would control a terminal or reverse
 /// the text around them.
 pub fn printable(text: &str, chars: usize) -> String {
-    let mut shown = String::new();
-    for (at, c) in text.chars().enumerate() {
-        let is_bidi = matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}')
-            || matches!(c, '\u{2066}'..='\u{2069}');
-        match c {
-            _ if at == chars => return shown + "…",
-            _ if c.is_control() || is_bidi => shown.extend(c.escape_default()),
-            _ => shown.push(c),
-        }
-    }
-    shown
+    let start = first_chars(text, chars);
+    let shown = replace_controls(start, is_control_or_layout, Replacement::Escape);
+    if start.len() < text.len() { shown + "…" } else { shown }
 }
 
 /// Returns the values in a JSON object or array, or `None` if the text is something else.

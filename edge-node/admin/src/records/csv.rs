@@ -1,7 +1,8 @@
 //! Writes CSV cells (RFC 4180) that are safe to open in a spreadsheet.
 
-use super::escape::{CSV, OTHER, QUOTE, SEPARATOR, SPACING, classes, is_unprintable, put_escape};
+use super::escape::{CSV, OTHER, QUOTE, SEPARATOR, SPACING, classes, put_escape};
 use base64::prelude::{BASE64_STANDARD, Engine};
+use weir_net::text::is_control_or_bidi;
 
 /// Quotes a CSV cell, and prefixes a formula with an apostrophe.
 pub fn csv_cell(text: &str) -> String {
@@ -43,7 +44,8 @@ pub(super) fn put_cell(out: &mut Vec<u8>, bytes: &[u8]) {
 fn put_printable(out: &mut Vec<u8>, text: &str) {
     let (bytes, mut copied) = (text.as_bytes(), 0);
     for (at, c) in text.char_indices() {
-        if is_unprintable(c) && !matches!(bytes[at..], [b'\t' | b'\n', ..] | [b'\r', b'\n', ..]) {
+        if is_control_or_bidi(c) && !matches!(bytes[at..], [b'\t' | b'\n', ..] | [b'\r', b'\n', ..])
+        {
             CSV.put(out, &bytes[copied..at]);
             put_escape(out, c);
             copied = at + c.len_utf8();

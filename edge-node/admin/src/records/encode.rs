@@ -2,12 +2,13 @@
 //! act on.
 
 use super::csv::put_cell;
-use super::escape::{JSON, is_short_and_plain, is_unprintable, put_escape};
+use super::escape::{JSON, is_short_and_plain, put_escape};
 use super::{Fields, Record};
 use crate::text::moment::format_time;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use std::borrow::Cow;
 use weir_net::text::UTF8_MARK;
+use weir_net::text::is_control_or_bidi;
 use weir_protocol::batch::Headers;
 
 const DAY_MS: u64 = 86_400_000;
@@ -211,7 +212,7 @@ fn put_text(out: &mut Vec<u8>, bytes: Option<&[u8]>) -> bool {
 /// Unlike `serde_json`, this also escapes DEL and the C1 controls, such as U+009B (CSI).
 fn put_printable(out: &mut Vec<u8>, text: &str) {
     let (bytes, mut copied) = (text.as_bytes(), 0);
-    for (at, c) in text.char_indices().filter(|(_, c)| is_unprintable(*c)) {
+    for (at, c) in text.char_indices().filter(|(_, c)| is_control_or_bidi(*c)) {
         JSON.put(out, &bytes[copied..at]);
         match c {
             '\n' => out.extend_from_slice(b"\\n"),

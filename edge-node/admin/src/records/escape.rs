@@ -47,11 +47,6 @@ fn class(byte: u8) -> u8 {
     CLASSES[usize::from(byte)]
 }
 
-/// Whether a terminal would act on a character, or it would reorder the text after it.
-pub fn is_unprintable(c: char) -> bool {
-    c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-}
-
 /// Puts a prefix before each byte of some classes.
 pub struct Escaper {
     prefixes: [u8; 256],

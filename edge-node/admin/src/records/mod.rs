@@ -16,7 +16,6 @@ mod timestamps;
 pub use csv::csv_cell;
 pub use decode::{Decoder, Texts};
 pub use encode::{Encoder, ExportFormat, put_json};
-pub use escape::is_unprintable;
 pub use export::Export;
 pub use fields::Fields;
 pub use filter::Filter;

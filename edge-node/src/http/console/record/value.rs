@@ -3,8 +3,9 @@
 use maud::{Markup, PreEscaped, Render, html};
 use std::borrow::Cow;
 use std::fmt::Write;
-use weir_admin::records::{is_unprintable, json};
+use weir_admin::records::json;
 use weir_admin::text::counted;
+use weir_net::text::is_control_or_bidi;
 
 const BRIEF_CHARS: usize = 400;
 const BRIEF_BINARY_BYTES: usize = 32;
@@ -116,7 +117,7 @@ pub(super) fn dump(bytes: &[u8]) -> Markup {
 
 /// Spells out control characters, apart from tabs and line ends.
 pub(super) fn printable(text: &str) -> Cow<'_, str> {
-    let is_hidden = |c: char| is_unprintable(c) && !matches!(c, '\t' | '\n' | '\r');
+    let is_hidden = |c: char| is_control_or_bidi(c) && !matches!(c, '\t' | '\n' | '\r');
     if !text.contains(is_hidden) {
         return text.into();
     }
