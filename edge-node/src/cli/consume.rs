@@ -15,6 +15,7 @@ use weir_admin::records::{
 use weir_admin::text::lossy;
 use weir_admin::topics;
 use weir_client::{Client, Consumer, ConsumerSettings, EARLIEST, FetchFrom, LATEST};
+use weir_net::text::{Replacement, replace_controls};
 
 /// The memory for putting the records of all partitions in time order.
 const EXPORT_BYTES_MAX: usize = 16 << 20;
@@ -244,12 +245,10 @@ fn put_raw(out: &mut Vec<u8>, bytes: &[u8], is_terminal: bool) {
     if !is_terminal {
         return out.extend_from_slice(bytes);
     }
-    let shown = |c: char| match c {
-        '\n' | '\t' => c,
-        c if c.is_control() => '\u{fffd}',
-        c => c,
-    };
-    out.extend_from_slice(lossy(bytes).chars().map(shown).collect::<String>().as_bytes());
+    let is_control = |c: char| c.is_control() && !matches!(c, '\n' | '\t');
+    out.extend_from_slice(
+        replace_controls(&lossy(bytes), is_control, Replacement::MARK).as_bytes(),
+    );
 }
 
 /// Returns the partitions to read.

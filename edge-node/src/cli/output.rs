@@ -7,7 +7,7 @@ use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 use weir_admin::text::units::format_bytes;
-use weir_net::text::is_control_or_bidi;
+use weir_net::text::{Replacement, is_control_or_bidi, replace_controls};
 
 /// A text table with a header row. Numeric columns are right-aligned.
 pub struct Table {
@@ -68,7 +68,7 @@ impl Table {
 
 /// Replaces control characters, which a terminal could interpret.
 pub fn plain(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect()
+    replace_controls(text, char::is_control, Replacement::MARK)
 }
 
 /// Prints text, wrapping long lines if the output is a terminal.
