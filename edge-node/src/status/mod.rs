@@ -21,6 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use weir_core::node::{GroupStatus, Phase, TopicStatus};
 use weir_log::Stats;
 use weir_mirror::{Direction, RouteStatus, State};
+use weir_net::text::{Replacement, first_chars, is_control_or_bidi, replace_controls};
 use weir_sink::{SinkState, SinkStatus};
 
 /// A snapshot of the node, MQTT, the mirrors and the process. Read one from another gateway with
@@ -232,16 +233,10 @@ pub fn sink_backlog(sink: &SinkStatus) -> Option<u64> {
 /// Shortens a name or an error from outside, and replaces the characters that control a terminal or
 /// the direction of text.
 pub fn excerpt(text: &str, characters_max: usize) -> String {
-    let shown = |character: char| match character {
-        '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => '\u{fffd}',
-        '\n' | '\r' | '\t' => ' ',
-        _ if character.is_control() => '\u{fffd}',
-        _ => character,
-    };
-    let mut characters = text.chars();
-    let mut excerpt: String = characters.by_ref().take(characters_max).map(shown).collect();
-    excerpt.extend(characters.next().map(|_| '…'));
-    excerpt
+    let start = first_chars(text, characters_max);
+    let line = start.replace(['\n', '\r', '\t'], " ");
+    let excerpt = replace_controls(&line, is_control_or_bidi, Replacement::MARK);
+    if start.len() < text.len() { excerpt + "…" } else { excerpt }
 }
 
 /// The direction of a mirror, spelled as in the configuration.
