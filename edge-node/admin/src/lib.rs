@@ -9,6 +9,7 @@
 #![deny(clippy::print_stderr, clippy::print_stdout)]
 
 pub mod acls;
+mod backward;
 pub mod cluster;
 pub mod configs;
 pub mod connectors;

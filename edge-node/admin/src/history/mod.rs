@@ -254,7 +254,7 @@ impl History {
         Ok(())
     }
 
-    /// Reads one stretch of a partition, or its new records, as far as time allows.
+    /// Reads one window of a partition, or its new records, as far as time allows.
     async fn step(&mut self, turn: &mut Turn<'_>, at: usize) -> weir_client::Result<()> {
         let (client, origin, preferred) = (turn.client, self.origin(), self.preferred_direction());
         let walk = &mut self.walks[at];

@@ -1,21 +1,22 @@
 //! Tracks which offsets of a partition have been read, and chooses the next ones.
 //!
 //! ```text
-//! start      floor         low   stretch           high      end
-//!   |  too old  |  to read   | read | to read | read |  to read  |
+//! start      floor                 origin      high      end
+//!   |  too old  |  read backwards  |   read   |  to read  |
 //! ```
 //!
-//! Kafka's protocol only reads forward, so going back in time means reading ever earlier stretches.
-//! They grow, which finds the newest records quickly and wastes little on overlap.
+//! The windows of older records grow, which finds the newest records quickly and wastes little on
+//! overlap.
 
+use crate::backward::{self, BackwardCursor};
 use std::ops::Range;
 use weir_client::{Client, EARLIEST, LATEST};
 
 /// Small enough that the broker's other clients do not notice a fetch.
 pub const FETCH_BYTES: i64 = 1 << 20;
 const FETCH_BYTES_MIN: i64 = 64 << 10;
-const STRETCH_OFFSETS_MIN: i64 = 256;
-const STRETCH_BYTES_MAX: i64 = 16 << 20;
+const WINDOW_OFFSETS_MIN: i64 = 256;
+const WINDOW_BYTES_MAX: i64 = 16 << 20;
 /// Until the sensor is found, the partition that its name hashes to gets this many fetches for
 /// each fetch of another.
 const HOME_WEIGHT: i64 = 8;
@@ -29,11 +30,9 @@ pub struct Walk {
     pub oldest_match: Option<i64>,
     is_open: bool,
     start: i64,
-    /// The time index says that all records before this offset are older than `floor_time`.
-    floor: i64,
+    /// The time index shows that all records below its floor are older than `floor_time`.
+    older: BackwardCursor,
     floor_time: Option<i64>,
-    low: i64,
-    stretch: Range<i64>,
     high: i64,
     end: i64,
     bytes_read: i64,
@@ -53,7 +52,7 @@ impl Walk {
 
     /// The direction with unread offsets. If both have some, `preferred` wins.
     pub fn direction(&self, preferred: Direction) -> Option<Direction> {
-        let has_older = !self.is_open || !self.stretch.is_empty() || self.low > self.floor;
+        let has_older = !self.is_open || !self.older.is_finished();
         match (has_older, self.high < self.end) {
             (true, true) => Some(preferred),
             (true, false) => Some(Direction::Older),
@@ -82,11 +81,8 @@ impl Walk {
         since: Option<i64>,
         origin: Option<i64>,
     ) -> weir_client::Result<()> {
-        let index = self.index;
-        let offset_at = async |time| {
-            let found = client.list_offsets(&[(topic.into(), index, time)]).await?;
-            weir_client::Result::Ok(found.first().map(|it| it.offset).filter(|offset| *offset >= 0))
-        };
+        let partition = (topic, self.index);
+        let offset_at = async |time| backward::offset_at(client, partition, time).await;
         if !self.is_open {
             let start = offset_at(EARLIEST).await?.unwrap_or(0);
             let end = offset_at(LATEST).await?.unwrap_or(0);
@@ -94,30 +90,30 @@ impl Walk {
                 Some(time) => offset_at(time.max(0)).await?.map_or(end, |offset| offset.min(end)),
                 None => end,
             };
-            (self.is_open, self.low, self.high) = (true, origin, origin);
+            (self.is_open, self.older, self.high) = (true, BackwardCursor::new(origin), origin);
             self.set_bounds(start..end);
         }
-        if let Some(time) = since.filter(|_| since != self.floor_time && self.low > self.floor) {
-            self.raise_floor(offset_at(time).await?.unwrap_or(self.end));
+        let has_more = self.older.offsets_below_window() > 0;
+        if let Some(time) = since.filter(|_| since != self.floor_time && has_more) {
+            self.older.raise_floor(offset_at(time).await?.unwrap_or(self.end));
             self.floor_time = since;
         }
         Ok(())
     }
 
-    /// The offsets to read next in a direction. Starts a new stretch if the last one is finished.
+    /// The offsets to read next in a direction. Starts a new window if the last one is finished.
     pub fn next_offsets(&mut self, direction: Direction) -> Range<i64> {
-        if direction == Direction::Older && self.stretch.is_empty() && self.low > self.floor {
-            let offsets_max = (STRETCH_BYTES_MAX / self.bytes_per_offset()).max(1);
-            let offsets = (2 * self.offsets_read).max(STRETCH_OFFSETS_MIN).min(offsets_max);
-            self.stretch = (self.low - offsets).max(self.floor)..self.low;
-            self.low = self.stretch.start;
+        if direction == Direction::Older && !self.older.is_finished() {
+            let offsets_max = (WINDOW_BYTES_MAX / self.bytes_per_offset()).max(1);
+            let offsets = (2 * self.offsets_read).max(WINDOW_OFFSETS_MIN).min(offsets_max);
+            self.older.open_window(offsets);
         }
         self.unread(direction)
     }
 
     pub fn unread(&self, direction: Direction) -> Range<i64> {
         match direction {
-            Direction::Older => self.stretch.clone(),
+            Direction::Older => self.older.unread(),
             Direction::Newer => self.high..self.end,
         }
     }
@@ -134,12 +130,13 @@ impl Walk {
 
     /// Records that everything before `offset` has been read, at a cost of `bytes`.
     pub fn advance(&mut self, direction: Direction, offset: i64, bytes: usize) {
-        let (position, end) = match direction {
-            Direction::Older => (&mut self.stretch.start, self.stretch.end),
-            Direction::Newer => (&mut self.high, self.end),
+        self.offsets_read += match direction {
+            Direction::Older => self.older.advance(offset),
+            Direction::Newer => {
+                let offset = offset.min(self.end).max(self.high);
+                offset - std::mem::replace(&mut self.high, offset)
+            }
         };
-        let offset = offset.min(end).max(*position);
-        self.offsets_read += offset - std::mem::replace(position, offset);
         self.bytes_read += bytes as i64;
     }
 
@@ -148,12 +145,7 @@ impl Walk {
         self.start = self.start.max(bounds.start);
         self.high = self.high.max(self.start);
         self.end = self.end.max(bounds.end).max(self.high);
-        self.raise_floor(self.start);
-    }
-
-    fn raise_floor(&mut self, offset: i64) {
-        self.floor = self.floor.max(offset);
-        self.stretch.start = self.stretch.start.max(self.floor).min(self.stretch.end);
+        self.older.raise_floor(self.start);
     }
 
     pub fn is_open(&self) -> bool {
@@ -166,7 +158,8 @@ impl Walk {
 
     /// The fraction of the offsets that has been read.
     pub fn progress(&self) -> f64 {
-        let older = (self.low - self.floor).max(0) + (self.stretch.end - self.stretch.start);
+        let unread = self.older.unread();
+        let older = self.older.offsets_below_window() + (unread.end - unread.start);
         match older + (self.end - self.high) {
             0 => u8::from(self.is_open).into(),
             left => self.offsets_read as f64 / (self.offsets_read + left) as f64,

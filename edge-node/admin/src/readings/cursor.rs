@@ -5,6 +5,7 @@
 //!     |  too old  |  unread  [ ----> ... )|      read      |  new  |
 //! ```
 
+use crate::backward::{self, BackwardCursor};
 use std::ops::Range;
 use weir_client::{Client, LATEST, Partition, Topic};
 use weir_protocol::types::TopicId;
@@ -25,21 +26,14 @@ pub(super) struct Cursor {
     pub leader_epoch: Option<i32>,
     pub is_available: bool,
     pub log_start: i64,
-    pub floor: i64,
-    pub oldest: i64,
+    /// Its floor is never below `log_start`.
+    pub older: BackwardCursor,
     pub next: i64,
     pub end: i64,
-    /// The window below `oldest`, if a part of it has been read.
-    window: Option<Window>,
+    /// The bytes read in the current window.
+    window_bytes: i64,
     /// The length of the next window.
     window_offsets: i64,
-}
-
-#[derive(Clone, Copy)]
-struct Window {
-    start: i64,
-    next: i64,
-    bytes: i64,
 }
 
 impl Followed {
@@ -62,59 +56,47 @@ impl Cursor {
         partition: &Partition,
         since: Option<i64>,
     ) -> weir_client::Result<Cursor> {
-        let offset_at = async |time: i64| {
-            let found = client.list_offsets(&[(topic.into(), partition.index, time)]).await?;
-            weir_client::Result::Ok(found.first().map_or(-1, |found| found.offset))
-        };
-        let end = offset_at(LATEST).await?.max(0);
-        let floor = match since {
-            Some(time) => offset_at(time).await?,
-            None => 0,
-        };
+        let offset_at =
+            async |time| backward::offset_at(client, (topic, partition.index), time).await;
+        let end = offset_at(LATEST).await?.unwrap_or(0);
+        let mut older = BackwardCursor::new(end);
+        if let Some(time) = since {
+            older.raise_floor(offset_at(time).await?.unwrap_or(end));
+        }
         Ok(Cursor {
             leader_epoch: Some(partition.leader_epoch),
             is_available: true,
             // The first fetch reports it.
             log_start: 0,
-            floor: if floor < 0 { end } else { floor },
-            oldest: end,
+            older,
             next: end,
             end,
-            window: None,
+            window_bytes: 0,
             window_offsets: WINDOW_OFFSETS_MIN,
         })
     }
 
-    /// The first offset that is to be read.
-    pub fn first(&self) -> i64 {
-        self.log_start.max(self.floor)
-    }
-
     /// The offset to fetch older records from, and the offsets to accept from the response.
     pub fn next_window(&self) -> (i64, Range<i64>) {
-        let from = self.current_window().next;
+        let mut planned = self.older;
+        planned.open_window(self.window_offsets);
+        let Range { start: from, end } = planned.unread();
         // A new window grows to the start of its first batch, which is then unpacked only once.
-        (from, if self.window.is_some() { from } else { self.first() }..self.oldest)
+        (from, if self.older.has_window() { from } else { self.older.floor() }..end)
     }
 
     /// Notes the offsets and bytes that the fetch for [`Cursor::next_window`] has covered.
     pub fn advance_window(&mut self, read: &Range<i64>, bytes: i64) {
-        let window = self.current_window();
-        let (start, bytes) = (window.start.min(read.start), window.bytes + bytes);
-        if read.end > window.next && read.end < self.oldest {
-            self.window = Some(Window { start, next: read.end, bytes });
+        self.older.open_window(self.window_offsets);
+        self.older.extend_window(read.start);
+        self.window_bytes += bytes;
+        let unread = self.older.unread();
+        if read.end > unread.start && read.end < unread.end {
+            self.older.advance(read.end);
             return;
         }
-        let offsets = (self.oldest - start).max(0);
+        let (offsets, bytes) = (self.older.close_window(), std::mem::take(&mut self.window_bytes));
         let fitting = offsets.saturating_mul(WINDOW_BYTES) / bytes.max(1);
         self.window_offsets = fitting.min(offsets.saturating_mul(8)).max(WINDOW_OFFSETS_MIN);
-        (self.oldest, self.window) = (self.oldest - offsets, None);
-    }
-
-    fn current_window(&self) -> Window {
-        let start = self.oldest - self.window_offsets;
-        let Window { start, next, bytes } =
-            self.window.unwrap_or(Window { start, next: start, bytes: 0 });
-        Window { start: start.max(self.first()), next: next.max(self.first()), bytes }
     }
 }

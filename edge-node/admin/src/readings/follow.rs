@@ -87,7 +87,7 @@ impl Readings {
     pub fn look_further(&mut self) {
         self.since = None;
         let cursors = self.topics.iter_mut().flatten().flat_map(|topic| &mut topic.cursors);
-        cursors.for_each(|cursor| cursor.floor = 0);
+        cursors.for_each(|cursor| cursor.older.set_floor(cursor.log_start));
     }
 
     /// Reads new records and then older ones, until all are read or `time` has passed.
@@ -126,7 +126,7 @@ impl Readings {
     /// Whether all old records have been read, even if new ones are waiting.
     pub fn has_looked_back(&self) -> bool {
         let mut cursors = self.topics.iter().flatten().flat_map(|topic| &topic.cursors);
-        cursors.all(|cursor| cursor.is_available && cursor.oldest <= cursor.first())
+        cursors.all(|cursor| cursor.is_available && cursor.older.is_finished())
     }
 
     /// Whether any sensors were omitted because of the limits.
@@ -148,9 +148,9 @@ impl Readings {
         for (source, topic) in self.topics.iter().enumerate().filter(|(at, _)| sources[*at]) {
             for cursor in topic.iter().flat_map(|topic| &topic.cursors) {
                 if cursor.is_available {
-                    done += cursor.next - cursor.oldest;
-                    left +=
-                        (cursor.oldest - cursor.first()).max(0) + (cursor.end - cursor.next).max(0);
+                    let (oldest, floor) = (cursor.older.oldest(), cursor.older.floor());
+                    done += cursor.next - oldest;
+                    left += (oldest - floor).max(0) + (cursor.end - cursor.next).max(0);
                 } else {
                     unavailable = Some(&self.table.sources[source].name);
                 }
@@ -281,7 +281,7 @@ impl Readings {
 
     /// Fetches older records once. Returns whether there were any to fetch.
     async fn read_old(&mut self, place: Place) -> Result<bool> {
-        let cursor = self.cursor(place).filter(|it| it.is_available && it.oldest > it.first());
+        let cursor = self.cursor(place).filter(|it| it.is_available && !it.older.is_finished());
         let Some(cursor) = cursor else { return Ok(false) };
         let (from, wanted) = cursor.next_window();
         let Some(fetched) = self.fetch(&[self.fetch_from(place, from)]).await?.pop() else {
@@ -334,6 +334,7 @@ impl Readings {
         };
         if log_start > cursor.log_start {
             (cursor.log_start, cursor.next) = (log_start, cursor.next.max(log_start));
+            cursor.older.raise_floor(log_start);
             self.table.retain(&|entry| {
                 (entry.source as usize, entry.partition as usize) != place
                     || entry.offset >= log_start
