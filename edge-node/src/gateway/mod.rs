@@ -3,11 +3,11 @@
 
 pub mod bridge;
 pub mod fleet;
-pub mod guard;
 pub mod listening;
 pub mod logins;
 pub mod node;
 pub mod observer;
+pub mod origin;
 pub mod reload;
 pub mod signals;
 pub mod site;

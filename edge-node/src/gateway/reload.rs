@@ -6,7 +6,7 @@
 use crate::config::Config;
 use crate::gateway::bridge::Bridge;
 use crate::gateway::fleet::Fleet;
-use crate::gateway::guard::Guard;
+use crate::gateway::origin::Guard;
 use crate::gateway::signals::hangups;
 use log::{error, info, warn};
 use smol::io::AsyncReadExt;

@@ -3,7 +3,7 @@
 use super::api::schemas::schemas;
 use super::dispatch::Call;
 use super::login::Access;
-use super::look::Turn;
+use super::record_access::Turn;
 use super::request::Query;
 use super::response::{Reply, Response, error};
 use super::{State, UNREAD_BYTES_MAX};

@@ -9,7 +9,7 @@ use super::login::{self, Credentials};
 use super::request::{Head, Query, decode_name};
 use super::response::{Reply, Response, error, json, text};
 use super::{BUSY, Server, Service, console, metrics};
-use crate::gateway::guard::Guard;
+use crate::gateway::origin::Guard;
 use async_net::TcpListener;
 use futures_lite::{FutureExt, stream};
 use http::Method;

@@ -6,29 +6,29 @@
 //! flash.log.new  a log whose formatting was interrupted; formatted again at the next start
 //! access.copy    see `driver::access_copy`
 //! alarms.json    see `status::alarms`
-//! identity.toml, life.toml    see `kept`
+//! identity.toml, life.toml    see `state_files`
 //! ```
 
 pub mod backup;
 mod device;
+mod device_kind;
 mod format;
 mod grow;
-mod kept;
-mod medium;
-mod refusal;
+mod messages;
 pub mod restore;
 mod size;
+mod state_files;
 
 pub use device::{length, read_up_to};
+pub use device_kind::Medium;
 pub use format::{Formatting, format};
-pub use kept::{Past, replace, store_name, sync_folder_of};
-pub use medium::Medium;
-pub use refusal::refusal;
+pub use messages::refusal;
 pub use size::{flush_cap, free_bytes, has_room};
+pub use state_files::{Past, replace, store_name, sync_folder_of};
 
 use crate::config;
 use log::warn;
-use refusal::advice;
+use messages::advice;
 use rustix::fs::{FlockOperation, flock};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Write};
@@ -82,7 +82,7 @@ impl Store {
         create_folder(folder).map_err(|error| advice(&error, "make", folder))?;
         let lock = lock(folder)?;
         let path = flash.path.clone().unwrap_or_else(|| folder.join("flash.log"));
-        let identity = kept::identity(folder)?;
+        let identity = state_files::identity(folder)?;
         let (file, bytes) = open_log(&path, identity.as_deref())?;
         claim(&file, &path)?;
         make_private(&file, &path);
@@ -149,13 +149,13 @@ impl Store {
         if self.bytes == 0 {
             let from = self.log_path();
             fs::rename(&from, &self.path)
-                .and_then(|()| kept::sync_folder_of(&self.path))
+                .and_then(|()| state_files::sync_folder_of(&self.path))
                 .map_err(|error| advice(&error, "rename", &from))?;
         }
         if !self.identified
             && let Some(known) = known(&self.log, self.bytes, self.start)
         {
-            kept::write_identity(&self.folder, self.node, &known.store)?;
+            state_files::write_identity(&self.folder, self.node, &known.store)?;
         }
         // Recovery has made the existing contents durable.
         self.past.medium_bytes = self.bytes;
@@ -165,7 +165,7 @@ impl Store {
 
     /// Returns the data directory's record of the log's history.
     pub fn history(&self) -> History {
-        let restored = kept::is_restored(&self.folder);
+        let restored = state_files::is_restored(&self.folder);
         History { restored, durable_group: self.past.durable_group }
     }
 
@@ -175,7 +175,7 @@ impl Store {
             self.past.durable_group = log.durable_group;
             self.keep();
         }
-        kept::clear_restored(&self.folder)
+        state_files::clear_restored(&self.folder)
     }
 
     /// Writes the counters. A failure only loses counters, and is logged.
@@ -228,7 +228,7 @@ fn open_log(path: &Path, identity: Option<&str>) -> Result<(File, u64), String> 
     if length == 0
         && let Some(store) = identity
     {
-        return Err(refusal::missing(path, store));
+        return Err(messages::missing(path, store));
     }
     if length == 0 && path.starts_with("/dev") {
         return Err(format!("there is no device {}", path.display()));
@@ -275,7 +275,7 @@ fn check(
     if let Some(expected) = identity
         && expected != store
     {
-        return Err(refusal::other_store(path, expected, &store));
+        return Err(messages::other_store(path, expected, &store));
     }
     let device = device::is_block_device(path);
     let needed = if device { known.bytes() } else { past.medium_bytes };
@@ -286,7 +286,7 @@ fn check(
     // configured.
     let counted = known.bytes() - 2 * u64::from(known.slot_bytes);
     match flash.bytes {
-        Some(wanted) if counted > wanted => Err(refusal::too_large(path, known.bytes(), wanted)),
+        Some(wanted) if counted > wanted => Err(messages::too_large(path, known.bytes(), wanted)),
         _ => Ok(()),
     }
 }

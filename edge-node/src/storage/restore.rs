@@ -1,7 +1,7 @@
 //! Creates a data directory from a backup. Until the restore is complete, the log has a temporary
 //! name that no gateway opens.
 
-use super::{PRIVATE_FILE, advice, create_folder, has_room, kept, lock, new_name};
+use super::{PRIVATE_FILE, advice, create_folder, has_room, lock, new_name, state_files};
 use crate::storage::backup::Backup;
 use rustix::fs::{FallocateFlags, fallocate};
 use std::fs::{self, File};
@@ -89,10 +89,10 @@ impl Restored {
                 .and_then(|()| self.file.sync_all())
                 .map_err(|error| advice(&error, "write", &self.path))?;
         }
-        kept::write_identity(&self.folder, node, &self.known.store)?;
-        kept::mark_restored(&self.folder)?;
+        state_files::write_identity(&self.folder, node, &self.known.store)?;
+        state_files::mark_restored(&self.folder)?;
         fs::rename(&self.path, &to)
-            .and_then(|()| kept::sync_folder_of(&to))
+            .and_then(|()| state_files::sync_folder_of(&to))
             .map_err(|error| advice(&error, "rename", &self.path))
     }
 }

@@ -1,4 +1,4 @@
-//! The TLS configuration of the listeners: certificates from files or generated ([`made`]),
+//! The TLS configuration of the listeners: certificates from files or generated ([`generated`]),
 //! reloaded when they change.
 //!
 //! If a client CA is configured, clients are asked for a certificate, which is optional by default.
@@ -6,7 +6,7 @@
 //! connection.
 
 mod expiry;
-mod made;
+mod generated;
 mod rsa_key;
 #[cfg(test)]
 mod tests;
@@ -73,7 +73,7 @@ pub fn start(config: &Config) -> Result<Arc<Acceptor>, String> {
     // Taken before the files are read, so that a change in between causes a reload.
     let (stamps, names) = (source.stamps(), source.names());
     let acceptor = Acceptor::new(source.load()?);
-    if source.settings.certificate.is_none() && made::lacks_rsa(&source.data) {
+    if source.settings.certificate.is_none() && generated::lacks_rsa(&source.data) {
         // Keeps the thread from finishing before it is announced.
         let _turn = source.turn.lock().unwrap_or_else(PoisonError::into_inner);
         let (source, shared) = (source.clone(), acceptor.clone());
@@ -89,12 +89,12 @@ pub fn start(config: &Config) -> Result<Arc<Acceptor>, String> {
 pub fn covers(config: &Config, host: &str) -> bool {
     let Some(certificate) = &config.tls.certificate else { return true };
     let identity = files::identity(certificate, config.tls.key.as_deref());
-    identity.is_ok_and(|identity| made::is_for(&identity, &[host.into()]))
+    identity.is_ok_and(|identity| generated::is_for(&identity, &[host.into()]))
 }
 
 /// Returns the CA file that clients must trust, if the gateway generated it.
 pub fn made_ca(config: &Config) -> Option<PathBuf> {
-    config.tls.certificate.is_none().then(|| made::ca(&config.node.data))
+    config.tls.certificate.is_none().then(|| generated::ca(&config.node.data))
 }
 
 fn spawn(name: &str, work: Box<dyn FnOnce() + Send>) -> Result<Thread, String> {
@@ -146,7 +146,10 @@ impl Source {
             Some(certificate) => (files::identity(certificate, tls.key.as_deref())?, None),
             None => {
                 let names = self.names();
-                (made::identity(&self.data, &names)?, made::rsa_identity(&self.data, &names))
+                (
+                    generated::identity(&self.data, &names)?,
+                    generated::rsa_identity(&self.data, &names),
+                )
             }
         };
         let clients: Arc<dyn ClientCertVerifier> = match &tls.client_ca {
@@ -171,7 +174,7 @@ impl Source {
         thread::park_timeout(RSA_DELAY);
         let added = rsa_key::generate().and_then(|key| {
             let _turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
-            made::add_rsa(&self.data, &self.names(), &key)
+            generated::add_rsa(&self.data, &self.names(), &key)
         });
         match added.and_then(|()| self.reload(acceptor)) {
             Ok(()) => info!("tls: generated a second certificate for clients that need RSA"),

@@ -36,32 +36,33 @@ fn names(names: &[&str]) -> Vec<String> {
 fn a_certificate_is_made_once_and_again_for_a_new_name() {
     let (folder, other) = (Folder::new("made"), Folder::new("copied"));
     let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
-    let first = made::identity(&folder.0, &names(&["GW1.local", "10.0.0.7", "no name!"])).unwrap();
-    let again = made::identity(&folder.0, &names(&["10.0.0.7"])).unwrap();
+    let first =
+        generated::identity(&folder.0, &names(&["GW1.local", "10.0.0.7", "no name!"])).unwrap();
+    let again = generated::identity(&folder.0, &names(&["10.0.0.7"])).unwrap();
     assert_eq!(first.cert, again.cert);
-    let ca = fs::read(made::ca(&folder.0)).unwrap();
+    let ca = fs::read(generated::ca(&folder.0)).unwrap();
     for file in ["tls/ca.key", "tls/server.pem"] {
         assert_eq!(mode(&folder.0.join(file)), 0o600, "{file}");
     }
 
-    let moved = made::identity(&folder.0, &names(&["gw1.local", "fd00::7"])).unwrap();
+    let moved = generated::identity(&folder.0, &names(&["gw1.local", "fd00::7"])).unwrap();
     assert_ne!(first.cert, moved.cert);
-    assert!(made::is_for(&moved, &names(&["gw1.local", "fd00::7"])));
-    assert!(!made::is_for(&moved, &names(&["10.0.0.7"])));
-    assert_eq!(fs::read(made::ca(&folder.0)).unwrap(), ca, "clients trust it already");
+    assert!(generated::is_for(&moved, &names(&["gw1.local", "fd00::7"])));
+    assert!(!generated::is_for(&moved, &names(&["10.0.0.7"])));
+    assert_eq!(fs::read(generated::ca(&folder.0)).unwrap(), ca, "clients trust it already");
 
     // Copying the CA gives a site a single CA.
     fs::create_dir_all(other.0.join("tls")).unwrap();
     for file in ["tls/ca.pem", "tls/ca.key"] {
         fs::copy(folder.0.join(file), other.0.join(file)).unwrap();
     }
-    let second = made::identity(&other.0, &names(&["gw2.local"])).unwrap();
+    let second = generated::identity(&other.0, &names(&["gw2.local"])).unwrap();
     let issuer =
         |identity: &CertifiedKey| Certificate::read(&identity.cert[0]).unwrap().issuer.to_vec();
     assert_eq!(issuer(&second), issuer(&moved));
 
     fs::remove_file(other.0.join("tls/ca.key")).unwrap();
-    let error = made::identity(&other.0, &names(&["gw3.local"])).unwrap_err();
+    let error = generated::identity(&other.0, &names(&["gw3.local"])).unwrap_err();
     assert!(error.contains("ca.key"), "{error}");
 }
 

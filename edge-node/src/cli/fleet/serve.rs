@@ -5,7 +5,7 @@ use crate::cli::connect::block_on;
 use crate::cli::output::print;
 use crate::cli::{Failure, Outcome};
 use crate::config::{self, Address, Style};
-use crate::gateway::guard::Guard;
+use crate::gateway::origin::Guard;
 use crate::gateway::{logins, sockets};
 use crate::{http, tls};
 use log::warn;

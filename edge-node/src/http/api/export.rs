@@ -4,7 +4,7 @@
 use super::records::busy;
 use crate::http::connection::Connection;
 use crate::http::dispatch::Call;
-use crate::http::look::Turn;
+use crate::http::record_access::Turn;
 use crate::http::response::{Reply, Response, error};
 use futures_lite::stream;
 use std::io;

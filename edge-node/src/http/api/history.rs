@@ -7,7 +7,7 @@ use super::schemas::{decoder, schemas};
 use crate::http::State;
 use crate::http::dispatch::Call;
 use crate::http::login::Access;
-use crate::http::look::Turn;
+use crate::http::record_access::Turn;
 use crate::http::request::Query;
 use crate::http::response::{Reply, error, json};
 use serde_json::json;

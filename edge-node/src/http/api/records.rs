@@ -2,7 +2,7 @@
 
 use super::export;
 use crate::http::dispatch::Call;
-use crate::http::look::{self, Turn};
+use crate::http::record_access::{self, Turn};
 use crate::http::response::{Reply, Response, done, error};
 use serde_json::json;
 use weir_admin::records::{
@@ -12,8 +12,8 @@ use weir_client::EARLIEST;
 
 /// One page of records, or a download if `format` is given.
 pub async fn read(call: Call) -> Reply {
-    let decoder = look::decoder(call.state(), &call.access, &call.parameters);
-    let scan = look::scan(&call.name, &call.parameters, decoder)?;
+    let decoder = record_access::decoder(call.state(), &call.access, &call.parameters);
+    let scan = record_access::scan(&call.name, &call.parameters, decoder)?;
     match call.parameters.get("format") {
         Some("csv") => export::start(&call, scan, ExportFormat::Csv).await,
         Some("json") => export::start(&call, scan, ExportFormat::Json).await,

@@ -5,7 +5,7 @@ use super::parts::{ago, field, table, time};
 use super::record::{brief, excerpt, link};
 use super::{Context, Part, Parts};
 use crate::http::api::history::{RANGES, Search};
-use crate::http::look::Turn;
+use crate::http::record_access::Turn;
 use crate::http::request::Query;
 use maud::{Markup, html};
 use std::time::{Duration, Instant};

@@ -1,7 +1,7 @@
 //! The parts of a request that the server uses: its head and its parameters.
 
 use super::response::{Response, error};
-use crate::gateway::guard::Sender;
+use crate::gateway::origin::Sender;
 use http::request::Parts;
 use http::{Method, Version};
 use std::str::FromStr;

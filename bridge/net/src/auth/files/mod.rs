@@ -10,8 +10,8 @@
 //! MQTT devices do, both SCRAM credentials are derived from it and stored.
 
 mod acl;
-mod kept;
 mod passwords;
+mod stored;
 #[cfg(test)]
 mod tests;
 
@@ -19,7 +19,6 @@ use super::Authority;
 use super::salt::credentials;
 use super::secret::Secret;
 use crate::text;
-use kept::{Kept, Renewed, hash_of};
 use log::{error, info, warn};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -28,6 +27,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+use stored::{Kept, Renewed, hash_of};
 use weir_protocol::auth::scram::{Credential, ITERATIONS_MIN};
 use weir_protocol::auth::{AclFile, Local, Mapping, Permission};
 

@@ -6,7 +6,7 @@ pub use value::{brief, excerpt, full};
 
 use super::parts::{table, time};
 use super::{Context, Part, Parts};
-use crate::http::look::{self, Turn};
+use crate::http::record_access::{self, Turn};
 use maud::{Markup, html};
 use weir_admin::readings;
 use weir_admin::records::{Filter, Reader, Record, Span, Start};
@@ -72,7 +72,7 @@ pub async fn page(context: &mut Context<'_>) -> Parts {
             }
         }
     };
-    let mut reader = Reader::new(Filter::default(), look::decoder(state, access, query));
+    let mut reader = Reader::new(Filter::default(), record_access::decoder(state, access, query));
     let mut span = Span::new(topic, partition, offset..offset + 1);
     let mut render = |record: &Record<'_>| content = sections(record);
     reader.first(&state.client, &mut span, &mut render).await.map_err(failed)?;

@@ -2,7 +2,7 @@
 
 use crate::http::console::parts::{choice, field, table, time};
 use crate::http::console::{Context, record};
-use crate::http::look::{self, Turn};
+use crate::http::record_access::{self, Turn};
 use crate::http::request::Query;
 use maud::{Markup, html};
 use weir_admin::Error;
@@ -87,7 +87,11 @@ pub async fn list(context: &mut Context<'_>, name: &str) -> Result<Markup, Strin
 fn start(context: &Context<'_>, name: &str) -> weir_admin::Result<Listing> {
     // The form also sends its empty fields.
     let query = Query::parse(context.query.encoded().as_bytes());
-    let scan = look::scan(name, &query, look::decoder(context.state, context.access, &query))?;
+    let scan = record_access::scan(
+        name,
+        &query,
+        record_access::decoder(context.state, context.access, &query),
+    )?;
     if query.get("at").or(query.get("since")).is_some() {
         return Ok(Listing::new(scan, Direction::Forward));
     }

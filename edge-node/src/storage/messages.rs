@@ -1,6 +1,6 @@
 //! Explains why a log cannot be opened, and what to do.
 
-use super::kept::IDENTITY;
+use super::state_files::IDENTITY;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 use weir_admin::text::units::format_bytes;
