@@ -9,9 +9,9 @@ use crate::gateway::listening::Listening;
 use crate::gateway::logins;
 use crate::gateway::node::Node;
 use crate::gateway::observer::Observer;
-use crate::gateway::origin::Guard;
+use crate::gateway::origin::OriginGuard;
 use crate::gateway::reload;
-use crate::gateway::signals::{outlive_file_size_limit, stop_signals};
+use crate::gateway::signals::{stop_signals, survive_file_size_limit};
 use crate::gateway::site;
 use crate::gateway::sockets::{Sockets, advertise, advertise_tls, bind};
 use crate::http;
@@ -35,7 +35,7 @@ use weir_protocol::auth::scram::Nonces;
 use weir_protocol::types::{Nanos, NodeId};
 
 /// The time allowed for writing pending responses after the node has stopped.
-const LAST_WORDS: Duration = Duration::from_secs(1);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// The cache of the most recent writes, which serves consumers at the end of the log.
 const TAIL_CACHE_BYTES: u64 = 4 << 20;
 const FOOTER_CACHE_BYTES: u64 = 8 << 20;
@@ -45,13 +45,13 @@ const INDEX_RUNS_MAX: u64 = 1 << 20;
 /// Runs a gateway until it receives a stop signal. The error is a message for the operator.
 pub fn serve(config: &Config, again: reload::Read) -> Result<(), String> {
     raise_file_limit();
-    outlive_file_size_limit().map_err(|error| format!("cannot handle signals: {error}"))?;
+    survive_file_size_limit().map_err(|error| format!("cannot handle signals: {error}"))?;
     let (store, file) = Store::open(&config.node.data, config.node.id, &config.flash)?;
     let bind_one = |what, key, address: &Option<Address>| {
         address.as_ref().map(|address| bind(what, key, address)).transpose()
     };
     tls::set_clock(store.written_ms);
-    let acceptor = match config.speaks_tls() {
+    let acceptor = match config.uses_tls() {
         true => Some(tls::start(config)?),
         false => None,
     };
@@ -85,14 +85,14 @@ async fn run(
     let Sockets { acceptor, kafka, kafka_tls, console, console_tls, schemas, schemas_tls, peers } =
         sockets;
     let (log_path, authority) = (store.log_path(), logins::authority(&files)?);
-    let (limits, medium) = (limits(config, &store), (log_path.as_path(), file, store.extent));
+    let (limits, log_file) = (limits(config, &store), (log_path.as_path(), file, store.extent));
     let (driver, handle, progress) =
-        Driver::new(settings, limits, medium, peers, authority.clone(), executor.clone())
+        Driver::new(settings, limits, log_file, peers, authority.clone(), executor.clone())
             .map_err(|error| format!("cannot start a thread: {error}"))?;
     logins::watch(&files, &driver)?;
     let access_file = driver.keep_access_copy(&config.node.data, handle.clone());
     let port: Arc<dyn LocalNode> = Arc::new(driver.port.clone());
-    let (guard, rights, tls) = (Guard::new(config), authority.clone(), acceptor.clone());
+    let (guard, rights, tls) = (OriginGuard::new(config), authority.clone(), acceptor.clone());
     let bridge = Bridge::start(config, &store, guard.websocket(), port.clone(), rights, tls)?;
     bridge.with_mqtt(|mqtt| listening.add_mqtt(mqtt));
     let node = Node::new(handle.clone(), &executor);
@@ -100,10 +100,19 @@ async fn run(
     let fleet = Fleet::new(config, observer.clone(), port.clone());
     let running = reload::Running::new(config, again, bridge.clone(), fleet.clone(), guard.clone());
     executor.spawn(reload::watch(running.clone())).detach();
-    let door = http::Door { authority, tls_port: listening.http_tls.map(|at| at.port()) };
+    let auth_config =
+        http::AuthConfig { authority, tls_port: listening.http_tls.map(|at| at.port()) };
     let log = Arc::new(store.reader()?);
-    let parts =
-        http::Parts { node, bridge: bridge.clone(), observer, running, guard, door, port, log };
+    let parts = http::Parts {
+        node,
+        bridge: bridge.clone(),
+        observer,
+        running,
+        guard,
+        auth_config,
+        port,
+        log,
+    };
     http::start_registry([(schemas, None), (schemas_tls, acceptor.clone())], parts.clone())?;
     http::start([(console, None), (console_tls, acceptor.clone())], parts.clone())?;
     let accept = [Some((kafka, None)), kafka_tls.map(|listener| (listener, acceptor))];
@@ -111,9 +120,9 @@ async fn run(
     let node = executor.spawn(driver.run());
     let signals = watch_stop_signals(&executor)?;
 
-    let mut told = false;
+    let mut is_signalled = false;
     let started = smol::future::or(started(&mut store, &handle, progress), async {
-        told = signals.recv().await.is_ok();
+        is_signalled = signals.recv().await.is_ok();
         Ok(false)
     });
     let mut accepting = Vec::new();
@@ -122,7 +131,7 @@ async fn run(
         bridge.serve()?;
         let queries = config.node.roles.broker.then(|| bridge.queries().clone().watch());
         accepting.extend(queries.map(|watch| executor.spawn(watch)));
-        listening.say(config, &store, &flushes);
+        listening.print(config, &store, &flushes);
         let _ = sd_notify::notify(&[NotifyState::Ready, NotifyState::Status("serving")]);
         handle.set_serving(true);
         fleet.start()?;
@@ -130,14 +139,14 @@ async fn run(
     let stop = stop(signals.clone(), handle.clone(), parts, fleet, accepting);
     let stop = executor.spawn(async move {
         // A signal that interrupted startup also triggers the shutdown.
-        if told || signals.recv().await.is_ok() {
+        if is_signalled || signals.recv().await.is_ok() {
             stop.await;
         }
     });
     let watchdog = executor.spawn(watchdog());
-    let end = smol::future::or(node, keep_life(&mut store, &handle)).await;
+    let end = smol::future::or(node, save_wear_counters(&mut store, &handle)).await;
     drop(watchdog);
-    handle.written(LAST_WORDS).await;
+    handle.written(DRAIN_TIMEOUT).await;
     access_file.write(&handle).await;
     drop(stop);
     ended(store, &handle, end)
@@ -153,12 +162,12 @@ fn watch_stop_signals(executor: &LocalExecutor<'static>) -> Result<Receiver<()>,
 fn ended(mut store: Store, handle: &Handle, end: End) -> Result<(), String> {
     match end {
         End::Stopped => {
-            store.past.take(&handle.status().log);
+            store.counters.take(&handle.status().log);
             store.stopped();
             info!("stopped; all data has been flushed");
             Ok(())
         }
-        End::Refused(error) => Err(storage::refusal(&error, &store.log_path())),
+        End::Refused(error) => Err(storage::explain_open_error(&error, &store.log_path())),
     }
 }
 
@@ -201,20 +210,20 @@ async fn started(
 
 /// The wear counters are saved at this interval, and after this many programmed bytes. That bounds
 /// what a power cut loses.
-const KEEP_EVERY: Duration = Duration::from_secs(3_600);
-const KEEP_BYTES: u64 = 1 << 30;
+const SAVE_EVERY: Duration = Duration::from_secs(3_600);
+const SAVE_BYTES: u64 = 1 << 30;
 
 /// Saves the wear counters periodically. Never returns.
-async fn keep_life(store: &mut Store, handle: &Handle) -> End {
-    let mut kept = (Instant::now(), store.past.life.programmed_bytes);
+async fn save_wear_counters(store: &mut Store, handle: &Handle) -> End {
+    let mut kept = (Instant::now(), store.counters.life.programmed_bytes);
     loop {
         Timer::after(Duration::from_secs(60)).await;
         let log = handle.status().log;
         let programmed = log.life.programmed_bytes.saturating_sub(kept.1);
-        if kept.0.elapsed() >= KEEP_EVERY || programmed >= KEEP_BYTES {
+        if kept.0.elapsed() >= SAVE_EVERY || programmed >= SAVE_BYTES {
             kept = (Instant::now(), log.life.programmed_bytes);
-            store.past.take(&log);
-            store.keep();
+            store.counters.take(&log);
+            store.save_counters();
         }
     }
 }
@@ -225,7 +234,7 @@ fn settings(
     sockets: &Sockets,
     local_access: Arc<Local>,
 ) -> Result<(Settings, String), String> {
-    let (flush_cap, flushes) = flush_cap(&config.flash, &store.past, &store.medium);
+    let (flush_cap, flushes) = flush_cap(&config.flash, &store.counters, &store.device_kind);
     let advertise = match &config.kafka.advertise {
         Some(address) => address.clone(),
         None => advertise("clients", "kafka", &config.kafka.listen, &sockets.kafka),
@@ -276,10 +285,10 @@ fn upkeep(config: &Config, store: &Store) -> Upkeep {
     let pass = |pass: Duration| Nanos(u64::try_from(pass.as_nanos()).unwrap_or(u64::MAX));
     let scrub = config.flash.scrub.map(|time| ScrubPlan {
         pass: pass(time),
-        slot: store.past.scrub_slot,
+        slot: store.counters.scrub_slot,
         quarantine_unreadable: false,
     });
-    Upkeep { card: config.flash.card, life: store.past.life, scrub }
+    Upkeep { card: config.flash.card, life: store.counters.life, scrub }
 }
 
 /// Raises the limit on open files. The usual soft limit of 1,024 is below the gateway's connection

@@ -18,7 +18,7 @@
 
 use crate::auth::Authority;
 use crate::auth::pending::Permit;
-use crate::tls::{Acceptor, Held, MaybeTls};
+use crate::tls::{Acceptor, MaybeTls, RsaWaitQueue};
 use smol::{Async, Timer};
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// A flood of clients must not become a flood of log lines.
-const REFUSED_EVERY: Duration = Duration::from_secs(10);
+const WARN_EVERY: Duration = Duration::from_secs(10);
 /// The interval at which held connections are checked.
 const HELD_EVERY: Duration = Duration::from_millis(10);
 
@@ -38,8 +38,8 @@ pub struct Listener {
     name: &'static str,
     /// Set if the listener uses TLS.
     acceptor: Option<Arc<Acceptor>>,
-    held: RefCell<Held>,
-    refused_at: Cell<Option<Instant>>,
+    held: RefCell<RsaWaitQueue>,
+    warned_at: Cell<Option<Instant>>,
 }
 
 /// A connection that may proceed to authenticate.
@@ -52,7 +52,7 @@ pub struct Admitted {
 
 impl Listener {
     pub fn new(name: &'static str, acceptor: Option<Arc<Acceptor>>) -> Listener {
-        Listener { name, acceptor, held: RefCell::default(), refused_at: Cell::new(None) }
+        Listener { name, acceptor, held: RefCell::default(), warned_at: Cell::new(None) }
     }
 
     /// Accepts the next connection. `readable` waits until the socket may have one.
@@ -119,8 +119,8 @@ impl Listener {
 
     /// Logs why a connection is rejected, with a rate limit.
     pub fn refuse(&self, from: SocketAddr, why: &str) {
-        if self.refused_at.get().is_none_or(|at| at.elapsed() >= REFUSED_EVERY) {
-            self.refused_at.set(Some(Instant::now()));
+        if self.warned_at.get().is_none_or(|at| at.elapsed() >= WARN_EVERY) {
+            self.warned_at.set(Some(Instant::now()));
             log::warn!("{}: {from} refused: {why}", self.name);
         }
     }

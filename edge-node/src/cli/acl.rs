@@ -2,7 +2,7 @@
 
 use super::args::KafkaTarget;
 use super::args::access::{Acl as Command, Resources};
-use super::output::{Table, lines, print, print_folded, print_json, tell_folded};
+use super::output::{Table, lines, print, print_folded, print_json, print_notice_folded};
 use super::{Failure, Outcome};
 use weir_admin::acls::{
     self, Acls, Check, Removed, Row, Selection, kind, permission, principal, summary, user,
@@ -24,7 +24,7 @@ pub fn command(command: Command) -> Outcome {
             let selection = select(&who, &operation, resources)?;
             let removed = target.run(acls::remove(&target.client()?, &selection))?;
             print_changed("removed", &removed.acls, &target)?;
-            tell_effects(&removed);
+            print_effects(&removed);
             Ok(())
         }
         Command::Check { who, operation, resources, host, client_id, target } => {
@@ -39,8 +39,8 @@ pub fn command(command: Command) -> Outcome {
 }
 
 /// Reports which resources are open or still closed after ACLs were removed.
-pub fn tell_effects(removed: &Removed) {
-    tell_folded(&(lines(&removed.opened) + &lines(&removed.closed)));
+pub fn print_effects(removed: &Removed) {
+    print_notice_folded(&(lines(&removed.opened) + &lines(&removed.closed)));
 }
 
 fn select(user: &str, operations: &[String], resources: Resources) -> Result<Selection, Failure> {
@@ -83,13 +83,13 @@ fn list(only: Option<&str>, target: &KafkaTarget) -> Outcome {
     }
     table.print()?;
     if acls.iter().any(Acl::is_placeholder) {
-        tell_folded(&format!(
+        print_notice_folded(&format!(
             "\n{PLACEHOLDER} keeps a resource closed after its last permission was removed. It \
              denies nothing that another ACL allows.\n"
         ));
     }
     if let Some(acl) = acls.iter().find(|acl| shows_devices(acl)) {
-        tell_folded(&format!(
+        print_notice_folded(&format!(
             "\nREAD on a Kafka topic exposes every MQTT message stored in it, regardless of the \
              ACLs for MQTT topics: {}.\n",
             summary(acl)

@@ -7,9 +7,9 @@ use super::args::backup::BackupArgs;
 use super::log::check::Findings;
 use super::output::{Progress, print, print_folded, print_json};
 use super::{Failure, Outcome};
-use crate::http::PIECE_BYTES;
+use crate::http::CHUNK_BYTES;
 use crate::storage::backup::{Backup, Manifest, Use};
-use crate::storage::has_room;
+use crate::storage::check_free_space;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::Write;
@@ -58,7 +58,7 @@ pub fn command(args: &BackupArgs) -> Outcome {
             continue;
         }
         backup.finish()?;
-        return tell(args, &backup, copied.bytes, &findings);
+        return print_summary(args, &backup, copied.bytes, &findings);
     }
     Err(Failure::Failed(
         "the gateway overwrites its log faster than it can be copied: run `weir backup` over a \
@@ -77,13 +77,15 @@ struct Copied {
 const PATH: &str = "/api/v1/backup";
 
 /// Returns the backup that a directory already holds. Fails if it holds anything else.
-fn may_hold(folder: &Path) -> Result<Option<Manifest>, Failure> {
-    let before = Backup::manifest(folder)?;
-    let mut files = fs::read_dir(folder).into_iter().flatten().flatten();
+fn may_hold(directory: &Path) -> Result<Option<Manifest>, Failure> {
+    let before = Backup::manifest(directory)?;
+    let mut files = fs::read_dir(directory).into_iter().flatten().flatten();
     let is_foreign = before.is_none() && files.any(|file| file.file_name() != "slots");
     if is_foreign {
-        let folder = folder.display();
-        return Err(Failure::Failed(format!("{folder} holds other files: use an empty directory")));
+        let directory = directory.display();
+        return Err(Failure::Failed(format!(
+            "{directory} holds other files: use an empty directory"
+        )));
     }
     Ok(before)
 }
@@ -128,10 +130,10 @@ fn matches(
     slot_bytes: u32,
 ) -> Result<Option<bool>, Failure> {
     let from = if one.bytes == slot_bytes { one.bytes.saturating_sub(TAIL_BYTES) } else { 0 };
-    for at in (from..one.bytes).step_by(PIECE_BYTES as usize) {
-        let Some(piece) = piece(args, one, at)? else { return Ok(None) };
-        let mut kept = vec![0; piece.len()];
-        if file.read_exact_at(&mut kept, at.into()).is_err() || kept != piece {
+    for at in (from..one.bytes).step_by(CHUNK_BYTES as usize) {
+        let Some(chunk) = chunk(args, one, at)? else { return Ok(None) };
+        let mut kept = vec![0; chunk.len()];
+        if file.read_exact_at(&mut kept, at.into()).is_err() || kept != chunk {
             return Ok(Some(false));
         }
     }
@@ -139,42 +141,42 @@ fn matches(
 }
 
 /// Reads the next chunk of a slot. Returns `None` if the gateway has reused the slot.
-fn piece(args: &BackupArgs, one: &Use, at: u32) -> Result<Option<Vec<u8>>, Failure> {
-    let bytes = PIECE_BYTES.min(one.bytes - at);
+fn chunk(args: &BackupArgs, one: &Use, at: u32) -> Result<Option<Vec<u8>>, Failure> {
+    let bytes = CHUNK_BYTES.min(one.bytes - at);
     let Use { slot, seg_seq, .. } = one;
     let path = format!("{PATH}/{slot}?seg_seq={seg_seq}&at={at}&bytes={bytes}");
-    match args.target.ask("GET", &path)? {
-        (code, piece) if code == "200" && piece.len() == bytes as usize => Ok(Some(piece)),
+    match args.target.send_empty("GET", &path)? {
+        (code, chunk) if code == "200" && chunk.len() == bytes as usize => Ok(Some(chunk)),
         (code, _) if code == "409" => Ok(None),
-        (code, said) => Err(args.target.refused(&code, &String::from_utf8_lossy(&said))?),
+        (code, said) => Err(args.target.explain_status(&code, &String::from_utf8_lossy(&said))?),
     }
 }
 
 /// Copies the missing slots. Returns false if the gateway has reused one of them.
 fn copy(args: &BackupArgs, backup: &Backup, copied: &mut Copied) -> Result<bool, Failure> {
     let cannot = |error: std::io::Error| {
-        Failure::Failed(format!("cannot write to {}: {error}", backup.folder.display()))
+        Failure::Failed(format!("cannot write to {}: {error}", backup.directory.display()))
     };
-    let folder = backup.slots_folder();
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(&folder).map_err(cannot)?;
+    let directory = backup.slots_directory();
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(&directory).map_err(cannot)?;
     let mut missing: Vec<&Use> = backup.missing().collect();
     // The oldest are reused first.
     missing.sort_by_key(|one| one.seg_seq);
     let bytes: u64 = missing.iter().map(|one| u64::from(one.bytes)).sum();
-    has_room(&backup.folder, bytes)?;
+    check_free_space(&backup.directory, bytes)?;
     let mut progress = Progress::new("copied", bytes);
     for one in missing {
         let mut options = File::options();
         let file = options.write(true).create(true).truncate(true).mode(0o600);
         let mut file = file.open(backup.path(one)).map_err(cannot)?;
-        for at in (0..one.bytes).step_by(PIECE_BYTES as usize) {
-            let Some(piece) = piece(args, one, at)? else {
+        for at in (0..one.bytes).step_by(CHUNK_BYTES as usize) {
+            let Some(chunk) = chunk(args, one, at)? else {
                 drop(fs::remove_file(backup.path(one)));
                 return Ok(false);
             };
-            file.write_all(&piece).map_err(cannot)?;
-            copied.bytes += piece.len() as u64;
-            progress.add(piece.len() as u64);
+            file.write_all(&chunk).map_err(cannot)?;
+            copied.bytes += chunk.len() as u64;
+            progress.add(chunk.len() as u64);
         }
         file.sync_data().map_err(cannot)?;
         copied.uses.insert(one.seg_seq);
@@ -182,7 +184,7 @@ fn copy(args: &BackupArgs, backup: &Backup, copied: &mut Copied) -> Result<bool,
     Ok(true)
 }
 
-fn tell(args: &BackupArgs, backup: &Backup, copied: u64, findings: &Findings) -> Outcome {
+fn print_summary(args: &BackupArgs, backup: &Backup, copied: u64, findings: &Findings) -> Outcome {
     let Manifest { node, made_ms, uses, .. } = &backup.manifest;
     if args.target.json {
         return print_json(&serde_json::json!({
@@ -190,7 +192,7 @@ fn tell(args: &BackupArgs, backup: &Backup, copied: u64, findings: &Findings) ->
             "slots": uses.len(), "copied_bytes": copied, "damaged": findings.is_damaged(),
         }));
     }
-    let folder = args.folder.display();
+    let directory = args.folder.display();
     print(&format!(
         "backup of gateway {node}: {} in {}, {} copied in this run\n",
         format_bytes(backup.manifest.bytes()),
@@ -203,7 +205,7 @@ fn tell(args: &BackupArgs, backup: &Backup, copied: u64, findings: &Findings) ->
             findings.text()
         )),
         false => print_folded(&format!(
-            "all checksums are valid. To restore it: weir restore {folder} --data NEW\nweir.toml \
+            "all checksums are valid. To restore it: weir restore {directory} --data NEW\nweir.toml \
              and certificates are not in the backup: copy them separately\n"
         )),
     }

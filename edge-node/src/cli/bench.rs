@@ -3,7 +3,7 @@
 
 use super::Outcome;
 use super::args::{Bench, BenchArgs};
-use super::output::{print, print_json, tell};
+use super::output::{print, print_json, print_notice};
 use bytes::Bytes;
 use serde_json::json;
 use smol::{LocalExecutor, Timer};
@@ -67,7 +67,7 @@ impl Progress {
             Timer::after(Duration::from_millis(200)).await;
             let percent = self.done.get() * 100 / self.total.max(1);
             let filled = (percent as usize / 4).min(25);
-            tell(&format!(
+            print_notice(&format!(
                 "\r\x1b[2K[{}{}] {percent} %  {} records/s",
                 "█".repeat(filled),
                 " ".repeat(25 - filled),
@@ -78,7 +78,7 @@ impl Progress {
 
     fn report(&self, what: &str, json_wanted: bool) -> Outcome {
         if std::io::stderr().is_terminal() {
-            tell("\r\x1b[2K");
+            print_notice("\r\x1b[2K");
         }
         let seconds = self.started.elapsed().as_secs_f64();
         let mut latencies = self.latencies.take();

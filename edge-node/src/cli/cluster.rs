@@ -3,7 +3,7 @@
 use super::args::KafkaTarget;
 use super::args::cluster::{Cluster, Quorum};
 use super::connect::block_on;
-use super::output::{Table, lines, print, print_folded, print_json, tell};
+use super::output::{Table, lines, print, print_folded, print_json, print_notice};
 use super::{Failure, Outcome};
 use std::io::{IsTerminal, stderr};
 use std::time::Duration;
@@ -96,7 +96,7 @@ fn drain(node: i32, timeout: Duration, target: &KafkaTarget) -> Outcome {
     let progress = |left: Option<usize>| {
         has_started = true;
         if let Some(left) = left.filter(|_| stderr().is_terminal()) {
-            tell(&format!("gateway {node} still leads {}\n", counted(left, "partition")));
+            print_notice(&format!("gateway {node} still leads {}\n", counted(left, "partition")));
         }
     };
     match block_on(cluster::drain(&client, node, timeout, progress))? {

@@ -39,7 +39,7 @@ impl KafkaTarget {
         let tls = self.login.tls(texts.iter().any(is_secure));
         let port = if tls.is_some() { 9094 } else { 9092 };
         let schemes = &["plaintext", "sasl_plaintext", "tcp", SECURE[0], SECURE[1], SECURE[2]];
-        let kafka = Style { schemes, port: Some(port), every: false };
+        let kafka = Style { schemes, port: Some(port), allows_wildcard: false };
         let read = |text: &String| {
             let address = Address::read(text, kafka).map(|address| address.to_string());
             address.map_err(|why| {

@@ -3,7 +3,7 @@
 use super::args::ConsumeArgs;
 use super::args::records::Format;
 use super::connect::block_on;
-use super::output::{print_bytes, tell_folded};
+use super::output::{print_bytes, print_notice_folded};
 use super::{Failure, Outcome};
 use rustix::fs::{FileType, fstat};
 use std::io::IsTerminal;
@@ -88,7 +88,7 @@ pub fn command(mut args: ConsumeArgs) -> Outcome {
             true => "",
             false => ". Use --from-beginning to include existing records",
         };
-        tell_folded(&format!("waiting for records; press Ctrl-C to stop{hint}\n"));
+        print_notice_folded(&format!("waiting for records; press Ctrl-C to stop{hint}\n"));
     }
     let outcome = block_on(read(&mut consumer, &mut printer, &args, &ends))?.unwrap_or(Ok(()));
     // Leaving the group spares the other members the wait for this one's session timeout.

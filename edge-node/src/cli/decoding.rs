@@ -5,7 +5,7 @@
 
 use super::args::schema::Decoding;
 use super::args::{HttpTarget, KafkaTarget};
-use super::output::tell_folded;
+use super::output::print_notice_folded;
 use smol::lock::Mutex;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -60,7 +60,7 @@ impl Source {
         let is_denied =
             read.is_err_and(|it| it.code() == Some(ErrorCode::TOPIC_AUTHORIZATION_FAILED));
         if is_denied && !std::mem::replace(&mut self.has_warned, true) {
-            tell_folded(
+            print_notice_folded(
                 "some records may be encoded with a schema: to decode them, give the gateway's \
                  HTTP address with --http, or use --raw to keep them as they are\n",
             );

@@ -39,7 +39,7 @@ impl HttpTarget {
     }
 
     /// Sends a request without a body, and returns the status code and body of any response.
-    pub fn ask(&self, method: &str, path: &str) -> Result<(String, Vec<u8>), Failure> {
+    pub fn send_empty(&self, method: &str, path: &str) -> Result<(String, Vec<u8>), Failure> {
         let response = self.send(request(method, path), LIMITS)?;
         Ok((response.status.as_str().into(), response.body))
     }
@@ -48,13 +48,13 @@ impl HttpTarget {
     pub(super) fn body_of(&self, request: Request, limits: Limits) -> Result<Vec<u8>, Failure> {
         let Response { status, body, .. } = self.send(request, limits)?;
         if !status.is_success() {
-            return Err(self.refused(status.as_str(), &String::from_utf8_lossy(&body))?);
+            return Err(self.explain_status(status.as_str(), &String::from_utf8_lossy(&body))?);
         }
         Ok(body)
     }
 
     /// Explains an unsuccessful response.
-    pub fn refused(&self, code: &str, body: &str) -> Result<Failure, Failure> {
+    pub fn explain_status(&self, code: &str, body: &str) -> Result<Failure, Failure> {
         let url = self.url()?;
         let server = url.server();
         // The gateway's errors are plain text. HTML comes from a proxy or some other server.
@@ -97,7 +97,7 @@ impl HttpTarget {
     fn prepare(&self, mut request: Request) -> Result<(Client, Request), Failure> {
         let url = self.url()?;
         let address = Address { host: url.host().into(), port: url.port() };
-        let login = self.login.told(&address, url.is_https(), "http.listen_tls")?;
+        let login = self.login.plain_credentials(&address, url.is_https(), "http.listen_tls")?;
         if let Some((user, password)) = login {
             request = request.basic_auth(&user, &password);
         }

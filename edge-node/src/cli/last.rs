@@ -2,7 +2,7 @@
 
 use super::Outcome;
 use super::args::LastArgs;
-use super::output::{Table, print, print_json, tell, tell_folded};
+use super::output::{Table, print, print_json, print_notice, print_notice_folded};
 use serde::Serialize;
 use smol::Timer;
 use std::collections::{BTreeMap, BTreeSet};
@@ -169,7 +169,7 @@ async fn read(client: &Client, args: &LastArgs) -> weir_admin::Result<Readings> 
     progress.end();
     if readings.is_full() || !readings.has_looked_back() {
         let advice = if readings.is_full() { "a filter" } else { "--silent or --since 30d" };
-        tell_folded(&format!(
+        print_notice_folded(&format!(
             "sensors without a reading in the last day may be missing: use {advice} to look \
              further back\n"
         ));
@@ -198,34 +198,36 @@ async fn read_until(
             }
             Coverage::Unavailable(_) => _ = Timer::after(STEP / 4).await,
         }
-        progress.say(readings.records());
+        progress.show(readings.records());
     }
     Ok(())
 }
 
 /// A count of the records read, shown only on a terminal.
 struct Progress {
-    said: Option<Instant>,
+    shown_at: Option<Instant>,
     is_shown: bool,
 }
 
 impl Progress {
     fn new() -> Progress {
-        let said = std::io::stderr().is_terminal().then(Instant::now);
-        Progress { said, is_shown: false }
+        let shown_at = std::io::stderr().is_terminal().then(Instant::now);
+        Progress { shown_at, is_shown: false }
     }
 
-    fn say(&mut self, records: u64) {
-        if let Some(said) = self.said.as_mut().filter(|it| it.elapsed() > Duration::from_secs(1)) {
-            tell(&format!("\r{} records read", format_count(records)));
-            *said = Instant::now();
+    fn show(&mut self, records: u64) {
+        if let Some(shown_at) =
+            self.shown_at.as_mut().filter(|it| it.elapsed() > Duration::from_secs(1))
+        {
+            print_notice(&format!("\r{} records read", format_count(records)));
+            *shown_at = Instant::now();
             self.is_shown = true;
         }
     }
 
     fn end(self) {
         if self.is_shown {
-            tell("\r\x1b[K");
+            print_notice("\r\x1b[K");
         }
     }
 }

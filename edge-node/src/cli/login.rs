@@ -45,7 +45,7 @@ impl Login {
 
     /// Returns the name and password for a protocol that sends them as they are. Without TLS, this
     /// is allowed only over loopback. `listener` is the key of the TLS listener to suggest.
-    pub fn told(
+    pub fn plain_credentials(
         &self,
         address: &Address,
         is_secure: bool,

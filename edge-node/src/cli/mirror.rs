@@ -3,7 +3,7 @@
 use super::args::HttpTarget;
 use super::args::mirror::{MirrorCommand, OffsetsArgs, VerifyArgs};
 use super::http::parse;
-use super::output::{Table, plain, print_folded, print_json, tell};
+use super::output::{Table, plain, print_folded, print_json, print_notice};
 use super::{Failure, Outcome, status};
 use std::io::IsTerminal;
 use weir_admin::mirror::Running;
@@ -141,10 +141,10 @@ fn path(mirror: Option<&str>, verb: &str, query: &[String]) -> String {
 fn run(target: &HttpTarget, path: &str) -> Result<Vec<u8>, Failure> {
     let show = |line: &str| {
         if std::io::stderr().is_terminal() {
-            tell(&format!("\r\x1b[K{line}"));
+            print_notice(&format!("\r\x1b[K{line}"));
         }
     };
-    let mut response = target.ask("POST", path);
+    let mut response = target.send_empty("POST", path);
     while let Ok((code, body)) = &response
         && code == "202"
     {
@@ -152,13 +152,13 @@ fn run(target: &HttpTarget, path: &str) -> Result<Vec<u8>, Failure> {
         let Progress { partitions, partitions_done, bytes_read } = progress;
         let read = format_bytes(bytes_read);
         show(&format!("{partitions_done} of {partitions} partitions, {read} read"));
-        response = target.ask("GET", &format!("/api/v1/mirror-jobs/{}", escaped(&job)));
+        response = target.send_empty("GET", &format!("/api/v1/mirror-jobs/{}", escaped(&job)));
     }
     show("");
     let (code, body) = response?;
     if code == "200" {
         return Ok(body);
     }
-    let failure = target.refused(&code, &String::from_utf8_lossy(&body))?;
-    Err(if code == "400" { Failure::Usage(failure.sentence().into()) } else { failure })
+    let failure = target.explain_status(&code, &String::from_utf8_lossy(&body))?;
+    Err(if code == "400" { Failure::Usage(failure.message().into()) } else { failure })
 }

@@ -52,7 +52,7 @@ pub enum Failure {
 pub type Outcome = Result<(), Failure>;
 
 impl Failure {
-    pub fn sentence(&self) -> &str {
+    pub fn message(&self) -> &str {
         let (Failure::Failed(sentence) | Failure::Usage(sentence)) = self;
         sentence
     }
@@ -105,11 +105,11 @@ pub fn run(cli: Cli) -> ExitCode {
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(Failure::Failed(sentence)) => {
-            output::tell_folded(&format!("weir: {sentence}\n"));
+            output::print_notice_folded(&format!("weir: {sentence}\n"));
             ExitCode::from(1)
         }
         Err(Failure::Usage(sentence)) => {
-            output::tell_folded(&format!("weir: {sentence}\n"));
+            output::print_notice_folded(&format!("weir: {sentence}\n"));
             ExitCode::from(2)
         }
     }
@@ -151,9 +151,8 @@ fn dispatch(cli: Cli) -> Outcome {
 
 fn serve_command(args: ServeArgs) -> Outcome {
     let config = configured(args.clone())?;
-    let again = Box::new(move || {
-        configured(args.clone()).map_err(|failure| failure.sentence().to_string())
-    });
+    let again =
+        Box::new(move || configured(args.clone()).map_err(|failure| failure.message().to_string()));
     serve::serve(&config, again).map_err(Failure::Failed)
 }
 

@@ -77,8 +77,10 @@ pub fn print_folded(text: &str) -> Result<(), Failure> {
 }
 
 /// Like [`print_folded`], but to standard error.
-pub fn tell_folded(text: &str) {
-    tell(&size(io::stderr()).map_or_else(|| text.into(), |(_, columns)| folded(text, columns)));
+pub fn print_notice_folded(text: &str) {
+    print_notice(
+        &size(io::stderr()).map_or_else(|| text.into(), |(_, columns)| folded(text, columns)),
+    );
 }
 
 /// Lines and columns of the terminal, if the output is one.
@@ -114,7 +116,7 @@ pub fn folded(text: &str, columns: usize) -> String {
 
 /// Writes a notice to standard error. A write error, such as a full disk, must not fail the
 /// command, whereas `eprint!` would panic.
-pub fn tell(text: &str) {
+pub fn print_notice(text: &str) {
     let _ = io::stderr().write_all(text.as_bytes());
 }
 
@@ -123,33 +125,34 @@ pub struct Progress {
     what: &'static str,
     done: u64,
     all: u64,
-    said: Option<Instant>,
+    shown_at: Option<Instant>,
     is_shown: bool,
 }
 
 impl Progress {
     /// `all` is the total number of bytes.
     pub fn new(what: &'static str, all: u64) -> Progress {
-        let said = io::stderr().is_terminal().then(Instant::now);
-        Progress { what, done: 0, all, said, is_shown: false }
+        let shown_at = io::stderr().is_terminal().then(Instant::now);
+        Progress { what, done: 0, all, shown_at, is_shown: false }
     }
 
     pub fn add(&mut self, bytes: u64) {
         self.done += bytes;
-        let Some(said) = self.said.filter(|it| it.elapsed() >= Duration::from_millis(500)) else {
+        let Some(shown_at) = self.shown_at.filter(|it| it.elapsed() >= Duration::from_millis(500))
+        else {
             return;
         };
-        self.said = Some(said + said.elapsed());
+        self.shown_at = Some(shown_at + shown_at.elapsed());
         self.is_shown = true;
         let (done, all) = (format_bytes(self.done), format_bytes(self.all));
-        tell(&format!("\r\x1b[K{done} of {all} {}", self.what));
+        print_notice(&format!("\r\x1b[K{done} of {all} {}", self.what));
     }
 }
 
 impl Drop for Progress {
     fn drop(&mut self) {
         if self.is_shown {
-            tell("\r\x1b[K");
+            print_notice("\r\x1b[K");
         }
     }
 }
@@ -217,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn sentences_are_folded_and_tables_are_not() {
+    fn text_is_wrapped_and_tables_are_not() {
         let text = "one two three four\nA      B       C       D\n";
         assert_eq!(folded(text, 10), "one two\n  three\n  four\nA      B       C       D\n");
         assert_eq!(folded("°°° °°°°°\nwithout_a_space", 4), "°°°\n  °°°°°\nwithout_a_space\n");

@@ -2,7 +2,7 @@
 //! argument, because every user of the machine can see those.
 
 use super::Failure;
-use super::output::tell;
+use super::output::print_notice;
 use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, tcgetattr, tcsetattr};
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufRead, IsTerminal, Read};
@@ -18,8 +18,8 @@ pub fn new_password(user: &str) -> Result<String, Failure> {
     if !io::stdin().is_terminal() {
         return line_of(io::stdin().lock());
     }
-    let password = ask(&format!("New password for {user}: "))?;
-    match ask("Repeat the password: ")? == password {
+    let password = prompt_for(&format!("New password for {user}: "))?;
+    match prompt_for("Repeat the password: ")? == password {
         true => Ok(password),
         false => Err(Failure::Failed("the two passwords differ; nothing was changed".into())),
     }
@@ -27,7 +27,7 @@ pub fn new_password(user: &str) -> Result<String, Failure> {
 
 /// Prompts for a login password on the terminal. Standard input may hold the command's data.
 pub fn password(user: &str) -> Result<String, Failure> {
-    ask(&format!("Password for {user}: "))
+    prompt_for(&format!("Password for {user}: "))
 }
 
 fn line_of(input: impl BufRead) -> Result<String, Failure> {
@@ -45,7 +45,7 @@ fn line_of(input: impl BufRead) -> Result<String, Failure> {
     let text = text::clean(&bytes).map_err(|why| format!("the password: {why}"))?;
     let password = checked(text.lines().next().unwrap_or_default())?;
     if let Some(oddity) = Secret::oddity(&password) {
-        tell(&format!("warning: the password {oddity}\n"));
+        print_notice(&format!("warning: the password {oddity}\n"));
     }
     Ok(password)
 }
@@ -55,7 +55,7 @@ fn checked(password: &str) -> Result<String, Failure> {
     Ok(password.into())
 }
 
-fn ask(prompt: &str) -> Result<String, Failure> {
+fn prompt_for(prompt: &str) -> Result<String, Failure> {
     let terminal = OpenOptions::new().read(true).write(true).open("/dev/tty").map_err(|_| {
         Failure::Failed(
             "a password is required, but there is no terminal to prompt on: set \
@@ -63,9 +63,9 @@ fn ask(prompt: &str) -> Result<String, Failure> {
                 .into(),
         )
     })?;
-    tell(prompt);
+    print_notice(prompt);
     let typed = typed(&terminal);
-    tell("\n");
+    print_notice("\n");
     checked(&typed.map_err(|error| format!("cannot read the password: {error}"))?)
 }
 
@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_edit_a_line_that_nobody_sees() {
+    fn keys_edit_a_hidden_line() {
         let mut line = Vec::new();
         assert!(edit(&mut line, "wrong\x15gru\u{308}ß\x7f\x7fün".as_bytes()).is_none());
         assert!(edit(&mut line, b"\r").unwrap().is_ok());

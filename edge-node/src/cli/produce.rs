@@ -1,7 +1,7 @@
 //! `weir produce`: writes one record per line of standard input.
 
 use super::args::ProduceArgs;
-use super::output::{print_json, tell};
+use super::output::{print_json, print_notice};
 use super::{Failure, Outcome};
 use serde_json::json;
 use std::io::{self, BufRead, IsTerminal, Read};
@@ -47,7 +47,7 @@ pub fn command(args: ProduceArgs) -> Outcome {
         writer.push(args.key.as_deref(), value.as_bytes());
     } else {
         if io::stdin().is_terminal() && !args.target.json {
-            tell("type one record per line; press Ctrl-D to finish\n");
+            print_notice("type one record per line; press Ctrl-D to finish\n");
         }
         writer.lines()?;
     }
@@ -55,7 +55,7 @@ pub fn command(args: ProduceArgs) -> Outcome {
     if args.target.json {
         print_json(&json!({ "topic": args.topic, "records": writer.count }))
     } else if io::stderr().is_terminal() {
-        tell(&format!("{} written\n", counted(writer.count as usize, "record")));
+        print_notice(&format!("{} written\n", counted(writer.count as usize, "record")));
         Ok(())
     } else {
         Ok(())
@@ -77,7 +77,7 @@ async fn partitions(client: &Client, name: &str) -> weir_admin::Result<i32> {
             let topic = NewTopic { name: name.into(), ..NewTopic::default() };
             // The notice helps a user who mistyped the name.
             if topics::create_if_missing(client, &topic).await? && io::stderr().is_terminal() {
-                tell(&format!("created topic {name}\n"));
+                print_notice(&format!("created topic {name}\n"));
             }
             topics::metadata(client, name).await?
         }

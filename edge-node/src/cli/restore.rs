@@ -1,7 +1,7 @@
 //! `weir restore`: creates a data directory from a backup.
 
 use super::args::backup::RestoreArgs;
-use super::log::Medium;
+use super::log::LogFile;
 use super::log::check::Findings;
 use super::output::{Progress, print, print_json};
 use super::{Failure, Outcome};
@@ -29,19 +29,19 @@ pub fn command(args: &RestoreArgs) -> Outcome {
     drop(progress);
     let node = args.node.unwrap_or(manifest.node);
     let (path, bytes) = (restored.path.clone(), manifest.medium_bytes);
-    let medium = Medium { path, file: restored.reader()?, bytes };
-    let checked = Findings::of(bytes, &mut |at, len| medium.read(at, len));
+    let log_file = LogFile { path, file: restored.reader()?, bytes };
+    let checked = Findings::of(bytes, &mut |at, len| log_file.read(at, len));
     let renumbered = checked.and_then(|findings| {
         if node != manifest.node {
             let nodes = (NodeId(manifest.node), NodeId(node));
-            renumber(bytes, nodes, &mut |io| medium.perform(io))?;
+            renumber(bytes, nodes, &mut |io| log_file.perform(io))?;
         }
         Ok(findings)
     });
     let findings = renumbered.map_err(|error| {
         // The file still has a temporary name, so no gateway would ever use it.
-        drop(fs::remove_file(&medium.path));
-        storage::refusal(&error, &backup.folder)
+        drop(fs::remove_file(&log_file.path));
+        storage::explain_open_error(&error, &backup.directory)
     })?;
     restored.finish(node)?;
     if args.json {

@@ -1,10 +1,10 @@
 //! `weir user`: manages the users who can log in with a password on every gateway of the site.
 
 use super::Outcome;
-use super::acl::tell_effects;
+use super::acl::print_effects;
 use super::args::access::User as Command;
 use super::args::{KafkaTarget, Login};
-use super::output::{Table, print, print_done, print_folded, print_json, tell_folded};
+use super::output::{Table, print, print_done, print_folded, print_json, print_notice_folded};
 use super::password::new_password;
 use std::collections::BTreeMap;
 use weir_admin::users::{self, Caller, NewUser};
@@ -29,7 +29,7 @@ fn add(name: &str, administrator: bool, target: &KafkaTarget) -> Outcome {
     }
     print(&format!("added {name}\n"))?;
     if added.is_first_administrator {
-        tell_folded(&format!(
+        print_notice_folded(&format!(
             "{name} is the administrator, because the site had none. From now on, only \
              administrators can change users, ACLs and settings. Log in with --user {name}\n"
         ));
@@ -61,7 +61,7 @@ fn remove(names: &[String], target: &KafkaTarget) -> Outcome {
         1 => print("and the ACL that named them\n")?,
         count => print(&format!("and the {count} ACLs that named them\n"))?,
     }
-    tell_effects(&removed);
+    print_effects(&removed);
     Ok(())
 }
 

@@ -19,23 +19,29 @@ pub struct Style {
     /// The default port.
     pub port: Option<u16>,
     /// Whether a wildcard host is allowed.
-    pub every: bool,
+    pub allows_wildcard: bool,
 }
 
 /// The address of a Kafka broker.
-pub const KAFKA: Style =
-    Style { schemes: &["plaintext", "sasl_plaintext", "tcp"], port: Some(9092), every: false };
+pub const KAFKA: Style = Style {
+    schemes: &["plaintext", "sasl_plaintext", "tcp"],
+    port: Some(9092),
+    allows_wildcard: false,
+};
 
 /// The address of a listener. An empty host is a wildcard, as in ":9092".
-pub const LISTEN: Style =
-    Style { schemes: &["plaintext", "tcp", "mqtt", "ws", "http"], port: None, every: true };
+pub const LISTEN: Style = Style {
+    schemes: &["plaintext", "tcp", "mqtt", "ws", "http"],
+    port: None,
+    allows_wildcard: true,
+};
 
 /// The address of a TLS listener. Kafka's `SASL_SSL` means the same as `SSL`, because the client
 /// chooses how to log in.
 pub const LISTEN_TLS: Style = Style {
     schemes: &["ssl", "sasl_ssl", "tls", "mqtts", "wss", "https"],
     port: None,
-    every: true,
+    allows_wildcard: true,
 };
 
 impl Address {
@@ -46,7 +52,9 @@ impl Address {
             Some((scheme, rest)) => {
                 let scheme = scheme.to_ascii_lowercase();
                 if !style.schemes.contains(&scheme.as_str()) {
-                    let hint = match style.every && LISTEN_TLS.schemes.contains(&scheme.as_str()) {
+                    let hint = match style.allows_wildcard
+                        && LISTEN_TLS.schemes.contains(&scheme.as_str())
+                    {
                         true => ": TLS listeners have separate keys, such as kafka.listen_tls",
                         false => "",
                     };
@@ -64,9 +72,9 @@ impl Address {
             Some(port) => port.parse().map_err(|_| format!("{port:?} is not a valid port"))?,
             None => style.port.ok_or("the port is missing")?,
         };
-        let host = if style.every && matches!(host, "" | "*") { "0.0.0.0" } else { host };
-        check_host(host, style.every)?;
-        if port == 0 && !style.every {
+        let host = if style.allows_wildcard && matches!(host, "" | "*") { "0.0.0.0" } else { host };
+        check_host(host, style.allows_wildcard)?;
+        if port == 0 && !style.allows_wildcard {
             return Err("clients cannot connect to port 0".into());
         }
         Ok(Address { host: host.into(), port })
@@ -103,13 +111,13 @@ fn split(text: &str) -> Result<(&str, Option<&str>), String> {
     }
 }
 
-fn check_host(host: &str, every: bool) -> Result<(), String> {
+fn check_host(host: &str, allows_wildcard: bool) -> Result<(), String> {
     // A zone, as in fe80::1%eth0, names a local network interface.
     let address = host.split_once('%').map_or(host, |(address, _)| address);
     if host.contains(':') && address.parse::<Ipv6Addr>().is_err() {
         return Err(format!("{host:?} is not a valid IPv6 address"));
     }
-    if !every && (host == "0.0.0.0" || address.parse() == Ok(Ipv6Addr::UNSPECIFIED)) {
+    if !allows_wildcard && (host == "0.0.0.0" || address.parse() == Ok(Ipv6Addr::UNSPECIFIED)) {
         return Err("clients cannot connect to a wildcard address".into());
     }
     let legal = |c: char| c.is_alphanumeric() || "-._:%".contains(c);

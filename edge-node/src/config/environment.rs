@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn variables_of_services_are_no_settings() {
+    fn service_variables_are_not_settings() {
         for (name, text) in [
             ("WEIR_KAFKA_SERVICE_HOST", "10.43.0.5"),
             ("WEIR_KAFKA_SERVICE_PORT", "9092"),

@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn each_centre_in_the_manual_has_a_configuration_that_holds() {
+    fn each_centre_in_the_manual_has_a_valid_configuration() {
         let manual = include_str!("../../docs/mirror-targets.md");
         let (_, table) = manual.split_once("| service | configuration | notes |").unwrap();
         let rows = table.lines().skip(2).take_while(|line| line.starts_with('|'));
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_login_that_cannot_be_is_refused_with_the_name_of_the_key() {
+    fn an_invalid_login_is_rejected_with_the_name_of_the_key() {
         const BROKER: &str = "bootstrap = [\"a:1\"]\n";
         const USER: &str = "username = \"u\"\npassword_file = \"f\"\n";
         for (lines, words) in [

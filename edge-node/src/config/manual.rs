@@ -96,7 +96,7 @@ fn the_manual_names_every_key_once() {
 }
 
 #[test]
-fn the_manual_names_the_defaults_that_hold() {
+fn the_manual_names_the_actual_defaults() {
     let mut compared = 0;
     for (key, default) in rows() {
         let value = default.strip_prefix('`').and_then(|value| value.strip_suffix('`'));

@@ -123,14 +123,14 @@ pub struct Flash {
 /// `flash.flushes_per_second`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flushes {
-    ByMedium,
+    ByDevice,
     Unlimited,
     PerSecond(u32),
 }
 
 impl Config {
     /// Whether a listener needs a certificate.
-    pub fn speaks_tls(&self) -> bool {
+    pub fn uses_tls(&self) -> bool {
         let mqtt = [&self.mqtt.listen_tls, &self.mqtt.websocket_tls];
         self.kafka.listen_tls.is_some()
             || self.http.listen_tls.is_some()
@@ -289,7 +289,7 @@ fn flash(mut section: Section) -> Flash {
     };
     let flushes = section
         .text("flushes_per_second", "a whole number or \"unlimited\"", per_second)
-        .unwrap_or(Flushes::ByMedium);
+        .unwrap_or(Flushes::ByDevice);
     let window = section.duration("flush_window", Duration::ZERO..=FLUSH_WINDOW_MAX);
     let window = window.unwrap_or(Duration::from_nanos(FLUSH_WINDOW.0));
     let interval = section.duration("flush_interval", Duration::ZERO..=FLUSH_INTERVAL_MAX);
@@ -311,7 +311,7 @@ fn card(section: &mut Section, flushes: Flushes) -> Option<Card> {
     }
     let years = years.unwrap_or(CARD_YEARS);
     let tbw = tbw?;
-    if flushes != Flushes::ByMedium {
+    if flushes != Flushes::ByDevice {
         section
             .fail("card_tbw and flushes_per_second both limit the flush rate: remove one of them");
     }

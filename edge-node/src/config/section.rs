@@ -49,7 +49,7 @@ impl Section {
     }
 
     /// Reports an invalid value.
-    fn wrong(&self, key: &str, source: &Source, expected: &str, found: &str) {
+    fn report_invalid(&self, key: &str, source: &Source, expected: &str, found: &str) {
         let path = self.path_of(key);
         let error = format!("{source}: {path} must be {expected}, not {found}");
         self.report(error);
@@ -103,7 +103,7 @@ impl Section {
             Kind::Float(number) => number.to_string(),
             Kind::Boolean(value) => value.to_string(),
             other => {
-                self.wrong(key, &source, expected, other.name());
+                self.report_invalid(key, &source, expected, other.name());
                 return None;
             }
         };
@@ -112,7 +112,7 @@ impl Section {
             Err(why) if why.is_empty() => why,
             Err(why) => format!(": {why}"),
         };
-        self.wrong(key, &source, expected, &format!("\"{text}\"{why}"));
+        self.report_invalid(key, &source, expected, &format!("\"{text}\"{why}"));
         None
     }
 
@@ -146,7 +146,7 @@ impl Section {
         match kind {
             Kind::Raw(text) | Kind::String(text) => Some(unquote(&text).to_string()),
             other => {
-                self.wrong(key, &source, "a string", other.name());
+                self.report_invalid(key, &source, "a string", other.name());
                 None
             }
         }
@@ -227,7 +227,7 @@ impl Section {
             },
             Kind::String(text) => return Some(vec![text]),
             other => {
-                self.wrong(key, &source, "a list of strings", other.name());
+                self.report_invalid(key, &source, "a list of strings", other.name());
                 return None;
             }
         };
@@ -235,7 +235,7 @@ impl Section {
         for item in items {
             match item.kind {
                 Kind::String(text) => strings.push(text),
-                other => self.wrong(key, &source, "a list of strings", other.name()),
+                other => self.report_invalid(key, &source, "a list of strings", other.name()),
             }
         }
         Some(strings)
@@ -251,7 +251,7 @@ impl Section {
             Some(Kind::Table(table)) => table,
             Some(other) => {
                 let at = source.as_ref().expect("a value has a source");
-                self.wrong(key, at, &format!("a section [{path}]"), other.name());
+                self.report_invalid(key, at, &format!("a section [{path}]"), other.name());
                 Table::new()
             }
         };
@@ -266,7 +266,7 @@ impl Section {
         let items = match expand(kind, &source) {
             Kind::Array(items) => items,
             other => {
-                self.wrong(key, &source, &expected, other.name());
+                self.report_invalid(key, &source, &expected, other.name());
                 return Vec::new();
             }
         };
@@ -277,7 +277,7 @@ impl Section {
                     let (path, errors) = (format!("{path}[{index}]"), self.errors.clone());
                     sections.push(Section::new(path, Some(item.source), values, errors));
                 }
-                other => self.wrong(key, &item.source, &expected, other.name()),
+                other => self.report_invalid(key, &item.source, &expected, other.name()),
             }
         }
         sections
@@ -301,7 +301,7 @@ impl Section {
                         "{} (a key with dots needs quotes: write \"{key}...\")",
                         other.name()
                     );
-                    self.wrong(&key, &source, "a string or a number", &hint);
+                    self.report_invalid(&key, &source, "a string or a number", &hint);
                     continue;
                 }
             };

@@ -76,8 +76,9 @@ pub fn listen_tls(
 ) -> Option<Address> {
     let address = section.address_or_off(key, LISTEN_TLS).flatten()?;
     let is_taken = |other: &&Address| {
-        let is_every = |host: &str| matches!(host, "0.0.0.0" | "::");
-        let meets = other.host == address.host || is_every(&other.host) || is_every(&address.host);
+        let is_wildcard = |host: &str| matches!(host, "0.0.0.0" | "::");
+        let meets =
+            other.host == address.host || is_wildcard(&other.host) || is_wildcard(&address.host);
         address.port != 0 && other.port == address.port && meets
     };
     if plain.1.filter(is_taken).is_some() {
@@ -93,6 +94,6 @@ pub fn listen_tls(
 /// listener, so that a shared environment can set it.
 pub fn advertise_tls(section: &mut Section, listen_tls: Option<&Address>) -> Option<Address> {
     let port = Some(listen_tls.map_or(9094, |listen| listen.port));
-    let style = Style { schemes: &["ssl", "sasl_ssl", "tls"], port, every: false };
+    let style = Style { schemes: &["ssl", "sasl_ssl", "tls"], port, allows_wildcard: false };
     section.address("advertise_tls", style)
 }

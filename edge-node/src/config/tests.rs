@@ -57,13 +57,13 @@ bytes_per_second = 50000
 "#;
 
 #[test]
-fn an_empty_file_is_a_gateway_on_its_own() {
+fn an_empty_file_is_a_standalone_gateway() {
     let config = check("", &[], &[]).unwrap();
     assert_eq!(config.node.id, 1);
     assert_eq!(config.kafka.listen.to_string(), "127.0.0.1:9092");
     assert_eq!(config.http.listen.unwrap().port, 8080);
     assert_eq!(config.mqtt.listen, "127.0.0.1:1883");
-    assert_eq!(config.flash.flushes, Flushes::ByMedium);
+    assert_eq!(config.flash.flushes, Flushes::ByDevice);
     assert_eq!(config.flash.window, Duration::from_micros(800));
     assert_eq!(config.flash.interval, Duration::from_secs(2));
     assert_eq!(config.flash.checkpoint_bytes, None);
@@ -131,7 +131,7 @@ fn an_unknown_key_is_named_with_its_line_and_the_nearest_known_one() {
 }
 
 #[test]
-fn a_wrong_value_is_named_with_what_it_should_be() {
+fn an_invalid_value_is_reported_with_the_expected_form() {
     for (toml, expected) in [
         ("[flash]\nbytes = \"many\"", "weir.toml:2: flash.bytes must be a size of at least 16 MiB"),
         ("[flash]\nflush_window = \"2s\"", "a duration from 0ns to 1s, such as"),
@@ -224,7 +224,7 @@ fn connect_url_may_have_a_login_and_a_path_and_its_password_is_never_shown() {
 }
 
 #[test]
-fn roles_follow_from_the_voters_unless_said() {
+fn roles_follow_from_the_voters_unless_set() {
     let site = |id: i32, roles: &str| {
         let toml = format!(
             "[node]\nid = {id}\n{roles}\n[cluster]\nsecret_file = \"s\"\n\
@@ -243,7 +243,7 @@ fn roles_follow_from_the_voters_unless_said() {
 }
 
 #[test]
-fn a_card_that_cannot_be_kept_is_explained() {
+fn an_impossible_card_lifetime_is_explained() {
     let card = check("[flash]\ncard_tbw = 30\ncard_years = 5\n", &[], &[]).unwrap().flash.card;
     assert_eq!(card.unwrap().endurance_bytes, 30_000_000_000_000);
     assert_eq!(card.unwrap().wanted_seconds, 5 * YEAR_SECONDS);

@@ -24,8 +24,8 @@ pub struct AccessFile {
 }
 
 impl AccessFile {
-    pub fn new(folder: &Path) -> AccessFile {
-        AccessFile { path: folder.join("access.copy"), written: Mutex::default() }
+    pub fn new(directory: &Path) -> AccessFile {
+        AccessFile { path: directory.join("access.copy"), written: Mutex::default() }
     }
 
     pub fn read(&self) -> Option<AccessCopy> {
@@ -51,7 +51,7 @@ impl AccessFile {
     /// Brings the file up to date; returns the number of bytes written.
     pub async fn write(&self, handle: &Handle) -> usize {
         let mut written = self.written.lock().await;
-        let Some(copy) = handle.look(Node::access_copy) else { return 0 };
+        let Some(copy) = handle.inspect(Node::access_copy) else { return 0 };
         let is_needless = copy.is_empty() && !self.path.exists();
         if is_needless || written.as_ref().is_some_and(|written| written.has_same_access(&copy)) {
             return 0;

@@ -96,7 +96,7 @@ impl Budget {
         let Demand { conn, frame_bytes, has_requests_in_flight } = demand;
         let is_next = self.next_waiter().is_none_or(|next| self.ticket(conn) <= next);
         let allowance = match frame_bytes {
-            _ if is_next && self.has_room(frame_bytes.unwrap_or(0)) => Allowance::Anything,
+            _ if is_next && self.has_capacity(frame_bytes.unwrap_or(0)) => Allowance::Anything,
             None => Allowance::Frame,
             Some(..=SMALL_FRAME_BYTES_MAX) if !has_requests_in_flight => Allowance::Frame,
             Some(_) if self.overdraft.get() == Some(conn) || is_next && self.may_overdraw() => {
@@ -136,7 +136,7 @@ impl Budget {
         self.wake_next();
     }
 
-    fn has_room(&self, frame_bytes: usize) -> bool {
+    fn has_capacity(&self, frame_bytes: usize) -> bool {
         self.used.get() < self.bytes_max / if frame_bytes > self.bytes_max { 8 } else { 1 }
     }
 
@@ -149,7 +149,7 @@ impl Budget {
         if self.is_full() && !self.may_overdraw() {
             return None;
         }
-        let could_read = |it: &Waiter| self.may_overdraw() || self.has_room(it.frame_bytes);
+        let could_read = |it: &Waiter| self.may_overdraw() || self.has_capacity(it.frame_bytes);
         self.waiting.borrow().iter().find_map(|(ticket, it)| could_read(it).then_some(*ticket))
     }
 
@@ -216,7 +216,7 @@ mod tests {
         Demand { conn: ConnId(conn.into()), frame_bytes, has_requests_in_flight: true }
     }
 
-    fn ask(budget: &Budget, conn: u8, frame_bytes: usize) -> Allowance {
+    fn request(budget: &Budget, conn: u8, frame_bytes: usize) -> Allowance {
         budget.allow(demand(conn, Some(frame_bytes)), &Context::from_waker(Waker::noop()))
     }
 
@@ -224,48 +224,48 @@ mod tests {
     fn a_full_budget_lets_one_unfinished_frame_finish() {
         let budget = Budget::new(100);
         budget.resize_partial(0, 100);
-        assert_eq!([2, 3, 2].map(|conn| ask(&budget, conn, 50)), [Frame, Nothing, Frame]);
+        assert_eq!([2, 3, 2].map(|conn| request(&budget, conn, 50)), [Frame, Nothing, Frame]);
         budget.end_frame(ConnId(2));
-        assert_eq!([2, 3].map(|conn| ask(&budget, conn, 50)), [Nothing, Frame]);
+        assert_eq!([2, 3].map(|conn| request(&budget, conn, 50)), [Nothing, Frame]);
         budget.resize_partial(100, 99);
-        assert_eq!(ask(&budget, 2, 50), Anything);
+        assert_eq!(request(&budget, 2, 50), Anything);
     }
 
     #[test]
     fn frames_larger_than_the_budget_take_turns_and_leave_it_to_others() {
         let budget = Budget::new(100);
         budget.resize_partial(0, 20);
-        assert!(ask(&budget, 1, 200) == Frame && !budget.is_contended());
-        assert!(ask(&budget, 2, 200) == Nothing && budget.is_contended());
-        assert_eq!(ask(&budget, 3, 50), Anything);
+        assert!(request(&budget, 1, 200) == Frame && !budget.is_contended());
+        assert!(request(&budget, 2, 200) == Nothing && budget.is_contended());
+        assert_eq!(request(&budget, 3, 50), Anything);
         budget.end_frame(ConnId(1));
-        assert_eq!(ask(&budget, 2, 200), Frame);
+        assert_eq!(request(&budget, 2, 200), Frame);
     }
 
     #[test]
     fn connections_wait_in_order_of_arrival_while_finished_frames_fill_the_budget() {
         let budget = Budget::new(100);
         budget.take(200);
-        assert_eq!([3, 2, 3].map(|conn| ask(&budget, conn, 50)), [Nothing; 3]);
+        assert_eq!([3, 2, 3].map(|conn| request(&budget, conn, 50)), [Nothing; 3]);
         budget.release(200);
-        assert_eq!([1, 2, 3].map(|conn| ask(&budget, conn, 50)), [Nothing, Nothing, Anything]);
+        assert_eq!([1, 2, 3].map(|conn| request(&budget, conn, 50)), [Nothing, Nothing, Anything]);
         budget.stop_waiting(ConnId(2));
         budget.end_frame(ConnId(3));
-        assert_eq!([3, 1].map(|conn| ask(&budget, conn, 50)), [Nothing, Anything]);
+        assert_eq!([3, 1].map(|conn| request(&budget, conn, 50)), [Nothing, Anything]);
     }
 
     #[test]
-    fn a_connection_keeps_its_place_until_its_frame_is_complete() {
+    fn a_connection_keeps_its_position_until_its_frame_is_complete() {
         let budget = Budget::new(100);
         budget.take(100);
-        assert_eq!([1, 2, 3].map(|conn| ask(&budget, conn, 50)), [Nothing; 3]);
+        assert_eq!([1, 2, 3].map(|conn| request(&budget, conn, 50)), [Nothing; 3]);
         budget.release(20);
-        assert_eq!([1, 1].map(|conn| ask(&budget, conn, 50)), [Anything; 2]);
+        assert_eq!([1, 1].map(|conn| request(&budget, conn, 50)), [Anything; 2]);
         budget.resize_partial(0, 20);
         // While the first is waiting for the network, the second takes the overdraft.
-        assert_eq!([2, 1].map(|conn| ask(&budget, conn, 50)), [Frame, Nothing]);
+        assert_eq!([2, 1].map(|conn| request(&budget, conn, 50)), [Frame, Nothing]);
         budget.end_frame(ConnId(2));
-        assert_eq!([2, 3, 1].map(|conn| ask(&budget, conn, 50)), [Nothing, Nothing, Frame]);
+        assert_eq!([2, 3, 1].map(|conn| request(&budget, conn, 50)), [Nothing, Nothing, Frame]);
     }
 
     #[test]
@@ -277,7 +277,7 @@ mod tests {
             budget.allow(demand, &Context::from_waker(Waker::noop()))
         };
         assert_eq!([None, Some(1_024), Some(1_025)].map(alone), [Frame, Frame, Nothing]);
-        assert_eq!(ask(&budget, 2, 10), Nothing);
+        assert_eq!(request(&budget, 2, 10), Nothing);
     }
 
     #[derive(Default)]
@@ -299,7 +299,7 @@ mod tests {
         assert!(asleep.0.load(Ordering::Relaxed));
         budget.release(200);
         assert!(!asleep.0.load(Ordering::Relaxed), "it is woken");
-        assert_eq!(ask(&budget, 1, 50), Frame);
+        assert_eq!(request(&budget, 1, 50), Frame);
     }
 
     /// Connections run in random order, and one that may not read sleeps until it is woken.

@@ -31,42 +31,42 @@ impl Clock {
 
 /// The node gets the wall clock at this interval, and immediately after a step of `STEP_MS` or
 /// more.
-const TELL_EVERY_MS: u64 = 1_000;
+const REPORT_EVERY_MS: u64 = 1_000;
 const STEP_MS: u64 = 100;
 
 /// The time for which the trust check is cached, because a battery clock is read over a slow bus.
-const TRUST_KEPT: Duration = Duration::from_secs(10);
+const TRUST_CACHE_TIME: Duration = Duration::from_secs(10);
 
 /// Reports the wall clock to the node.
 #[derive(Debug)]
 pub struct WallClock {
     /// The time of the last write to the log.
     floor_ms: Option<i64>,
-    told: Cell<Option<(Time, WallTime)>>,
+    reported: Cell<Option<(Time, WallTime)>>,
     /// The last trust check: its instant, the wall time then, and the result.
     trust: Cell<Option<(Instant, WallTime, bool)>>,
 }
 
 impl WallClock {
     pub fn new(floor_ms: Option<i64>) -> WallClock {
-        WallClock { floor_ms, told: Cell::new(None), trust: Cell::new(None) }
+        WallClock { floor_ms, reported: Cell::new(None), trust: Cell::new(None) }
     }
 
     /// Returns the wall time and whether it is trusted, if the node is due an update.
-    pub fn news(&self, now: Time) -> Option<(WallTime, bool)> {
+    pub fn poll_update(&self, now: Time) -> Option<(WallTime, bool)> {
         let wall = wall_time();
-        if !self.is_news(now, wall) {
+        if !self.needs_update(now, wall) {
             return None;
         }
-        self.told.set(Some((now, wall)));
+        self.reported.set(Some((now, wall)));
         Some((wall, self.is_trusted(wall)))
     }
 
-    fn is_news(&self, now: Time, wall: WallTime) -> bool {
-        let Some((at, told)) = self.told.get() else { return true };
+    fn needs_update(&self, now: Time, wall: WallTime) -> bool {
+        let Some((at, reported)) = self.reported.get() else { return true };
         let elapsed_ms = now.since(at).0 / 1_000_000;
-        let due = told.0.saturating_add_unsigned(elapsed_ms);
-        elapsed_ms >= TELL_EVERY_MS || wall.0.abs_diff(due) >= STEP_MS
+        let due = reported.0.saturating_add_unsigned(elapsed_ms);
+        elapsed_ms >= REPORT_EVERY_MS || wall.0.abs_diff(due) >= STEP_MS
     }
 
     /// Returns the wall time, if it is trusted.
@@ -78,11 +78,11 @@ impl WallClock {
     fn is_trusted(&self, now: WallTime) -> bool {
         if let Some((at, shown, is_trusted)) = self.trust.get() {
             let due = shown.0.saturating_add_unsigned(at.elapsed().as_millis() as u64);
-            if at.elapsed() < TRUST_KEPT && now.0.abs_diff(due) < STEP_MS {
+            if at.elapsed() < TRUST_CACHE_TIME && now.0.abs_diff(due) < STEP_MS {
                 return is_trusted;
             }
         }
-        let is_trusted = Witnesses::ask().vouch_for(now, self.floor_ms);
+        let is_trusted = TimeSources::read().confirm(now, self.floor_ms);
         self.trust.set(Some((Instant::now(), now, is_trusted)));
         is_trusted
     }
@@ -105,7 +105,7 @@ const DIFFERS_SECONDS_MAX: u64 = 600;
 /// The sources that can confirm the wall clock. A plausible date is not enough: a board without a
 /// battery resumes at the time of its shutdown, and is behind by the length of the outage.
 #[derive(Clone, Copy, Debug, Default)]
-struct Witnesses {
+struct TimeSources {
     /// systemd-timesyncd has set the clock since the boot.
     timesyncd: bool,
     /// The kernel's time, if an NTP daemon keeps it synchronized.
@@ -113,19 +113,19 @@ struct Witnesses {
     battery_seconds: Option<i64>,
 }
 
-impl Witnesses {
-    fn ask() -> Witnesses {
+impl TimeSources {
+    fn read() -> TimeSources {
         let timesyncd = Path::new(SYNCHRONIZED).exists();
         let ntp_seconds = ntp::synchronized_seconds();
         let is_needed = !timesyncd && ntp_seconds.is_none();
         let battery = is_needed.then(|| fs::read_to_string(BATTERY_CLOCK).ok()).flatten();
         let battery_seconds = battery.and_then(|shown| shown.trim().parse().ok());
-        Witnesses { timesyncd, ntp_seconds, battery_seconds }
+        TimeSources { timesyncd, ntp_seconds, battery_seconds }
     }
 
     /// A battery clock counts only if it shows the same time, and that is after the last write to
     /// the log (`floor_ms`). A Raspberry Pi 5 has such a clock and mostly no battery.
-    fn vouch_for(self, now: WallTime, floor_ms: Option<i64>) -> bool {
+    fn confirm(self, now: WallTime, floor_ms: Option<i64>) -> bool {
         let agrees = |seconds: i64| seconds.abs_diff(now.0 / 1_000) <= DIFFERS_SECONDS_MAX;
         let by_battery = self.battery_seconds.is_some_and(agrees) && Some(now.0) > floor_ms;
         now >= WallTime::EARLIEST
@@ -138,30 +138,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_clock_that_something_vouches_for_is_trusted() {
+    fn only_a_clock_that_a_time_source_confirms_is_trusted() {
         let (seconds, now, nobody) =
-            (1_800_000_000, WallTime(1_800_000_000_400), Witnesses::default());
-        let battery = |seconds| Witnesses { battery_seconds: Some(seconds), ..nobody };
+            (1_800_000_000, WallTime(1_800_000_000_400), TimeSources::default());
+        let battery = |seconds| TimeSources { battery_seconds: Some(seconds), ..nobody };
         for (witnesses, floor_ms, expected) in [
             (nobody, None, false),
             (nobody, Some(now.0 - 1), false),
-            (Witnesses { timesyncd: true, ..nobody }, Some(now.0 + 1), true),
-            (Witnesses { ntp_seconds: Some(seconds), ..nobody }, Some(now.0 + 1), true),
+            (TimeSources { timesyncd: true, ..nobody }, Some(now.0 + 1), true),
+            (TimeSources { ntp_seconds: Some(seconds), ..nobody }, Some(now.0 + 1), true),
             (battery(seconds - 599), Some(now.0 - 1), true),
             (battery(seconds), Some(now.0 + 1), false),
             (battery(97), None, false),
         ] {
-            assert_eq!(witnesses.vouch_for(now, floor_ms), expected, "{witnesses:?} {floor_ms:?}");
+            assert_eq!(witnesses.confirm(now, floor_ms), expected, "{witnesses:?} {floor_ms:?}");
         }
-        assert!(!battery(97).vouch_for(WallTime(97_000), None));
+        assert!(!battery(97).confirm(WallTime(97_000), None));
     }
 
     #[test]
-    fn the_node_hears_each_second_and_at_once_when_the_clock_is_set() {
+    fn the_node_is_updated_each_second_and_after_a_clock_step() {
         let clock = WallClock::new(None);
-        assert!(clock.is_news(Time::ZERO, WallTime(0)));
-        clock.told.set(Some((Time::ZERO, WallTime(50_000))));
-        let news = |ms, wall| clock.is_news(Time::ZERO.plus_ms(ms), WallTime(wall));
+        assert!(clock.needs_update(Time::ZERO, WallTime(0)));
+        clock.reported.set(Some((Time::ZERO, WallTime(50_000))));
+        let news = |ms, wall| clock.needs_update(Time::ZERO.plus_ms(ms), WallTime(wall));
         assert!(!news(500, 50_500) && !news(500, 50_450) && news(1_000, 51_000));
         assert!(news(1, 3_650_000) && news(1, 0), "ahead and back");
     }

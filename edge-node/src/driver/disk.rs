@@ -71,7 +71,7 @@ impl Disk {
             reserve: Reserve::new(file.clone(), log),
             dirty: DirtyWrites::default(),
             unread: UnreadWrites::default(),
-            flush_refused: false,
+            flush_lacked_space: false,
             file,
             inbox,
         };
@@ -148,7 +148,7 @@ struct Writer {
     reserve: Reserve,
     /// Whether the last flush failed because the disk was full, in which case another would fail
     /// too.
-    flush_refused: bool,
+    flush_lacked_space: bool,
     inbox: Arc<Inbox>,
 }
 
@@ -157,18 +157,19 @@ impl Writer {
         let mut done = Vec::new();
         loop {
             let changed = self.reserve.advance(0);
-            self.say(changed);
+            self.report_space(changed);
             let mut jobs = self.jobs.take(self.reserve.is_full());
             while let Some(io) = jobs.pop_front() {
                 match io {
                     Io::Write { op, at, bytes } => {
-                        let written = self.write_piece(at, &bytes, jobs.front());
+                        let written = self.write_chunk(at, &bytes, jobs.front());
                         done.push(outcome(op, at, "write", written));
                     }
                     Io::Flush { op } => {
                         self.trim_page_cache();
                         let flushed = self.file.sync_data();
-                        self.flush_refused = flushed.as_ref().is_err_and(|e| is_full(e.kind()));
+                        self.flush_lacked_space =
+                            flushed.as_ref().is_err_and(|e| is_full(e.kind()));
                         done.push(outcome(op, 0, "flush", flushed));
                         // Report now: acknowledgements wait for this flush, and later jobs belong
                         // to another commit.
@@ -190,7 +191,7 @@ impl Writer {
         }
     }
 
-    fn write_piece(&mut self, at: u64, bytes: &[u8], next: Option<&Io>) -> io::Result<()> {
+    fn write_chunk(&mut self, at: u64, bytes: &[u8], next: Option<&Io>) -> io::Result<()> {
         let end = at + bytes.len() as u64;
         self.write(end, |it| it.file.write_all_at(bytes, at))?;
         let next = match next {
@@ -219,31 +220,31 @@ impl Writer {
         end: u64,
         mut write: impl FnMut(&mut Writer) -> io::Result<()>,
     ) -> io::Result<()> {
-        while self.flush_refused && !self.reserve.disk_has_space() && self.waits() {}
-        self.flush_refused = false;
+        while self.flush_lacked_space && !self.reserve.disk_has_space() && self.wait_for_space() {}
+        self.flush_lacked_space = false;
         let changed = self.reserve.advance(end);
-        self.say(changed);
+        self.report_space(changed);
         loop {
             match write(self) {
-                Err(error) if is_full(error.kind()) && self.waits() => {}
+                Err(error) if is_full(error.kind()) && self.wait_for_space() => {}
                 result => return result,
             }
         }
     }
 
     /// Waits briefly for free space. Returns false without waiting during shutdown.
-    fn waits(&mut self) -> bool {
+    fn wait_for_space(&mut self) -> bool {
         if self.jobs.stopping.load(Ordering::Relaxed) {
             return false;
         }
-        let changed = self.reserve.refused();
-        self.say(changed);
+        let changed = self.reserve.mark_full();
+        self.report_space(changed);
         drop(self.jobs.pause(self.jobs.lock()));
         true
     }
 
     /// Notifies the node and logs when the disk has become full, or has free space again.
-    fn say(&self, changed: Option<bool>) {
+    fn report_space(&self, changed: Option<bool>) {
         let Some(full) = changed else { return };
         match full {
             true => error!(

@@ -36,7 +36,7 @@ fn perform_on(path: &Path, operations: Vec<Io>) -> Vec<(OpId, IoResult)> {
 }
 
 #[test]
-fn what_is_written_beyond_4_gib_is_read_there_and_nowhere_else() {
+fn a_write_beyond_4_gib_does_not_wrap_around() {
     let path = std::env::temp_dir().join(format!("weir-disk-{}-far", std::process::id()));
     let (near, far) = (4096, (4 << 30) + 4096);
     let body = Bytes::from_static(b"a commit group");
@@ -57,7 +57,7 @@ fn what_is_written_beyond_4_gib_is_read_there_and_nowhere_else() {
 }
 
 #[test]
-fn what_was_written_is_read_back_and_a_slot_is_zeroed_whole() {
+fn writes_are_read_back_and_a_slot_is_zeroed_completely() {
     let (slot, body) = (300 << 10, Bytes::from_static(b"a commit group"));
     let (results, content) = perform(
         "roundtrip",
@@ -76,7 +76,7 @@ fn what_was_written_is_read_back_and_a_slot_is_zeroed_whole() {
 }
 
 #[test]
-fn the_parts_that_matter_are_read_to_their_places() {
+fn the_requested_parts_are_read_to_their_positions() {
     let body = Bytes::from_static(b"abcdefgh");
     let (results, _) = perform(
         "parts",
@@ -90,7 +90,7 @@ fn the_parts_that_matter_are_read_to_their_places() {
 }
 
 #[test]
-fn what_lies_beyond_the_end_reads_as_zeros() {
+fn bytes_beyond_the_end_read_as_zeros() {
     let body = Bytes::from_static(b"abc");
     let (results, _) = perform(
         "short",

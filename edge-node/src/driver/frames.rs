@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_come_out_whole_however_the_stream_is_cut() {
+    fn frames_are_reassembled_however_the_stream_is_split() {
         let frames: [&[u8]; 5] = [b"one", b"", b"three is longer", b"4", &[7; 300]];
         let bytes = stream(&frames);
         for step in 1..=bytes.len() {
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_size_beyond_the_limit_or_below_zero_is_refused() {
+    fn a_size_beyond_the_limit_or_below_zero_is_rejected() {
         for claimed in [*b"GET ", [0xff; 4], (FRAME_BYTES_MAX as i32 + 1).to_be_bytes()] {
             for step in [1, 4] {
                 let mut reader = FrameReader::default();

@@ -21,8 +21,8 @@ struct Contents {
     mirrors: Holds,
     sinks: Holds,
     /// Whether each report is newer than the node's.
-    has_mirror_news: bool,
-    has_sink_news: bool,
+    has_mirror_update: bool,
+    has_sink_update: bool,
     outlooks: Option<Outlooks>,
     next_outlook: Option<Instant>,
 }
@@ -30,25 +30,25 @@ struct Contents {
 impl Mailbox {
     pub fn exchange(&self, holds: Holds) -> Option<Outlooks> {
         let mut contents = self.lock();
-        (contents.mirrors, contents.has_mirror_news) = (holds, true);
+        (contents.mirrors, contents.has_mirror_update) = (holds, true);
         contents.outlooks.take()
     }
 
     pub fn set_sinks(&self, holds: Holds) {
         let mut contents = self.lock();
-        contents.has_sink_news |= holds != contents.sinks;
+        contents.has_sink_update |= holds != contents.sinks;
         contents.sinks = holds;
     }
 
     /// Gives a new report to the node, if there is one.
     pub fn deliver(&self, now: Time, node: &mut Node) {
         let mut contents = self.lock();
-        let has_mirror_news = std::mem::take(&mut contents.has_mirror_news);
-        if !std::mem::take(&mut contents.has_sink_news) && !has_mirror_news {
+        let has_mirror_update = std::mem::take(&mut contents.has_mirror_update);
+        if !std::mem::take(&mut contents.has_sink_update) && !has_mirror_update {
             return;
         }
         let holds = merge(&contents.mirrors, &contents.sinks);
-        let is_complete = has_mirror_news && !contents.mirrors.topics.is_empty();
+        let is_complete = has_mirror_update && !contents.mirrors.topics.is_empty();
         node.handle(now, Input::Holds(holds));
         let at = Instant::now();
         if is_complete && contents.next_outlook.is_none_or(|next| next <= at) {

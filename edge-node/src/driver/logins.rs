@@ -18,8 +18,8 @@ impl Driver {
     }
 
     /// Gives the node the stored copy of the site's users and ACLs, and keeps that copy up to date.
-    pub fn keep_access_copy(&self, folder: &Path, handle: Handle) -> Rc<AccessFile> {
-        let file = Rc::new(AccessFile::new(folder));
+    pub fn keep_access_copy(&self, directory: &Path, handle: Handle) -> Rc<AccessFile> {
+        let file = Rc::new(AccessFile::new(directory));
         if let Some(copy) = file.read() {
             self.node.borrow_mut().set_access_copy(copy);
         }

@@ -95,7 +95,7 @@ pub struct Memory {
 }
 
 impl Memory {
-    pub fn answered(&self, reply: Option<Frame>) -> usize {
+    pub fn complete_request(&self, reply: Option<Frame>) -> usize {
         if let Some(frame) = reply {
             // The bridge may have closed the connection, in which case `Input::Closed` follows.
             let _ = self.replies.try_send(frame);

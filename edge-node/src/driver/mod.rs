@@ -119,14 +119,14 @@ impl Driver {
     pub fn new(
         settings: Settings,
         limits: Limits,
-        medium: (&Path, File, Extent),
+        log_file: (&Path, File, Extent),
         peers: Option<peer::Settings>,
         authority: Arc<Authority>,
         executor: Rc<LocalExecutor<'static>>,
     ) -> io::Result<(Driver, Handle, Receiver<Progress>)> {
         let clock = Clock::start();
         let inbox = Arc::new(Inbox::default());
-        let disk = Disk::start(medium.0, medium.1, medium.2, inbox.clone())?;
+        let disk = Disk::start(log_file.0, log_file.1, log_file.2, inbox.clone())?;
         let memory = usize::try_from(limits.memory_bytes).unwrap_or(usize::MAX);
         let scaled = Memory::new(limits.memory_bytes);
         let budget = Rc::new(Budget::new(scaled.requests_bytes()));
@@ -204,11 +204,11 @@ impl Driver {
         let mut node = self.node.borrow_mut();
         let mut end = None;
         self.port.holds.deliver(now, &mut node);
-        if let Some(bytes) = self.shared.news_of_room() {
+        if let Some(bytes) = self.shared.capacity_update() {
             node.handle(now, Input::ReplyRoom { bytes });
         }
         // The node must learn of a clock step before it handles records stamped after the step.
-        if let Some((wall, trusted)) = self.wall_clock.news(now) {
+        if let Some((wall, trusted)) = self.wall_clock.poll_update(now) {
             node.handle(now, Input::WallClock { now: wall, trusted });
         }
         for input in inputs.drain(..) {
@@ -217,16 +217,16 @@ impl Driver {
                 end = end.or(self.perform(now, &mut node));
                 peers.open(*peer);
             }
-            let asker = match &input {
+            let requester = match &input {
                 Input::Request { conn, .. } if node.meters_time() => Some(*conn),
                 _ => None,
             };
-            let begun = asker.map(|_| Instant::now());
+            let begun = requester.map(|_| Instant::now());
             if matches!(input, Input::Stop) {
                 self.disk.stop();
             }
             node.handle(now, input);
-            if let (Some(conn), Some(begun)) = (asker, begun) {
+            if let (Some(conn), Some(begun)) = (requester, begun) {
                 let time = Nanos(begun.elapsed().as_nanos() as u64);
                 node.handle(now, Input::Worked { conn, time });
             }
@@ -248,13 +248,13 @@ impl Driver {
             match output {
                 Output::Io(io) => operations.push(io),
                 Output::Reply { conn, frame } => {
-                    let awaited_login = self.shared.answered(conn, Some(frame));
+                    let awaited_login = self.shared.complete_request(conn, Some(frame));
                     if awaited_login && !node.awaits_login(conn) {
                         self.shared.logged_in(conn);
                     }
                 }
                 Output::NoReply { conn } => {
-                    self.shared.answered(conn, None);
+                    self.shared.complete_request(conn, None);
                 }
                 Output::Rights(rights) => self.authority.set_rights(rights),
                 Output::CheckPassword { conn, user, password } => {
@@ -303,7 +303,7 @@ impl Driver {
         }
         let seconds = u32::try_from(self.clock.now().0 / 1_000_000_000).unwrap_or(u32::MAX);
         self.shared.seconds.set(seconds);
-        let short = self.shared.is_short();
+        let short = self.shared.is_short_of_memory();
         if short || seconds.is_multiple_of(PROGRESS_CHECK_SECONDS) {
             let stall_max = if short { STALL_SECONDS_SHORT } else { STALL_SECONDS_MAX };
             for route in self.shared.routes.borrow().values() {
@@ -312,7 +312,7 @@ impl Driver {
                 }
             }
         }
-        self.shared.give_memory_back();
+        self.shared.release_memory();
     }
 }
 
@@ -328,8 +328,8 @@ impl Handle {
     }
 
     /// Gives read access to the node, for details that the status lacks.
-    pub fn look<T>(&self, look: impl FnOnce(&Node) -> T) -> T {
-        look(&self.node.borrow())
+    pub fn inspect<T>(&self, inspect: impl FnOnce(&Node) -> T) -> T {
+        inspect(&self.node.borrow())
     }
 
     /// Bytes of requests that are being received or handled.

@@ -93,13 +93,13 @@ mod tests {
     }
 
     #[test]
-    fn adjacent_pieces_are_written_back_together() {
+    fn adjacent_writes_are_written_back_together() {
         let kib = |range: Range<u64>| range.start << 10..range.end << 10;
-        let pieces =
+        let chunks =
             [0..4, 4..500, 500..504, 504..1000, 1000..1004, 1004..1500, 4000..4004].map(kib);
         let mut dirty = DirtyWrites::default();
-        let push = |n: usize| dirty.push(pieces[n].clone(), pieces.get(n + 1).cloned());
-        let ranges: Vec<_> = (0..pieces.len()).filter_map(push).collect();
+        let push = |n: usize| dirty.push(chunks[n].clone(), chunks.get(n + 1).cloned());
+        let ranges: Vec<_> = (0..chunks.len()).filter_map(push).collect();
         assert_eq!(ranges, [0..1004, 1004..1500, 4000..4004].map(kib));
     }
 

@@ -19,7 +19,7 @@ use std::sync::Arc;
 const SLOTS_AHEAD: u64 = 12;
 /// Of these, the slots that are kept for offsets and metadata when the disk is full. Each restart
 /// opens another.
-const SLOTS_KEPT: u64 = 8;
+const SLOTS_FOR_METADATA: u64 = 8;
 
 #[derive(Debug)]
 pub struct Reserve {
@@ -59,11 +59,11 @@ impl Reserve {
         let missing = wanted.saturating_sub(self.reserved) / slot_bytes;
         // Stay full until all slots are reserved. Otherwise a log near the limit would report each
         // write.
-        self.note(missing > if self.full { 0 } else { SLOTS_AHEAD - SLOTS_KEPT })
+        self.note(missing > if self.full { 0 } else { SLOTS_AHEAD - SLOTS_FOR_METADATA })
     }
 
     /// Records that a write failed because the disk is full.
-    pub fn refused(&mut self) -> Option<bool> {
+    pub fn mark_full(&mut self) -> Option<bool> {
         self.note(true)
     }
 
@@ -76,8 +76,8 @@ impl Reserve {
         (std::mem::replace(&mut self.full, full) != full).then_some(full)
     }
 
-    fn reserve(&self, piece: u64) -> bool {
-        match fallocate(&self.file, FallocateFlags::KEEP_SIZE, self.reserved, piece) {
+    fn reserve(&self, chunk: u64) -> bool {
+        match fallocate(&self.file, FallocateFlags::KEEP_SIZE, self.reserved, chunk) {
             Ok(()) => true,
             Err(Errno::NOSPC | Errno::DQUOT) => false,
             // FAT, NFS 3 and others have no fallocate.
@@ -124,7 +124,7 @@ mod tests {
         let file = Arc::new(File::open("/dev/null").unwrap());
         let mut reserve = Reserve::new(file, Extent::default());
         assert_eq!(reserve.advance(1 << 40), None);
-        assert_eq!((reserve.refused(), reserve.refused()), (Some(true), None));
+        assert_eq!((reserve.mark_full(), reserve.mark_full()), (Some(true), None));
         assert_eq!((reserve.advance(0), reserve.advance(0)), (Some(false), None));
     }
 }

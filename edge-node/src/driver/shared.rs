@@ -5,7 +5,7 @@ use super::budget::Budget;
 use super::inbox::Inbox;
 use super::memory::Memory;
 use super::socket::Socket;
-use crate::machine::memory::give_back;
+use crate::machine::memory::trim_heap;
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -23,7 +23,7 @@ const REPLY_BYTES_MIN: usize = 8 << 20;
 /// Memory is returned to the system once requests and responses are this far below their peak.
 const GIVE_BACK_BYTES: usize = 4 << 20;
 /// The granularity with which the free capacity for responses is reported to the node.
-const ROOM_STEP: usize = 1 << 20;
+const CAPACITY_STEP: usize = 1 << 20;
 /// The size of the read buffer that all connections share. Larger reads save little more.
 const SCRATCH_BYTES: usize = 64 << 10;
 
@@ -39,10 +39,10 @@ pub struct Shared {
     pub(super) unsent_bytes: Cell<usize>,
     unsent_bytes_max: usize,
     /// The response capacity last reported to the node, and the response bytes queued since.
-    room_told: Cell<usize>,
+    capacity_reported: Cell<usize>,
     replied_bytes: Cell<usize>,
     /// The peak size of requests and responses since memory was last returned to the system.
-    held_bytes_most: Cell<usize>,
+    held_bytes_peak: Cell<usize>,
     /// Seconds since startup, as a coarse clock.
     pub(super) seconds: Cell<u32>,
     conn_last: Cell<u64>,
@@ -72,42 +72,43 @@ impl Shared {
             sockets: Cell::new(0),
             unsent_bytes: Cell::new(0),
             unsent_bytes_max: REPLY_BYTES_MAX.min(memory / 32).max(REPLY_BYTES_MIN),
-            room_told: Cell::new(0),
+            capacity_reported: Cell::new(0),
             replied_bytes: Cell::new(0),
-            held_bytes_most: Cell::new(0),
+            held_bytes_peak: Cell::new(0),
             seconds: Cell::new(0),
             conn_last: Cell::new(0),
             serving: Cell::new(false),
         }
     }
 
-    /// Returns the free capacity for responses, rounded down to [`ROOM_STEP`].
-    pub(super) fn room(&self) -> usize {
-        self.unsent_bytes_max.saturating_sub(self.unsent_bytes.get()) / ROOM_STEP * ROOM_STEP
+    /// Returns the free capacity for responses, rounded down to [`CAPACITY_STEP`].
+    pub(super) fn reply_capacity(&self) -> usize {
+        self.unsent_bytes_max.saturating_sub(self.unsent_bytes.get()) / CAPACITY_STEP
+            * CAPACITY_STEP
     }
 
     /// Whether clients wait because others hold the memory for requests or responses.
-    pub(super) fn is_short(&self) -> bool {
+    pub(super) fn is_short_of_memory(&self) -> bool {
         // The node responds only while there is capacity for the largest batch.
-        let least = (self.unsent_bytes_max / 4).max(MESSAGE_BYTES_MAX as usize + ROOM_STEP);
-        if self.room() < least {
+        let least = (self.unsent_bytes_max / 4).max(MESSAGE_BYTES_MAX as usize + CAPACITY_STEP);
+        if self.reply_capacity() < least {
             weir_protocol::limit_reached!(
                 "unread responses to Kafka clients are near their limit of {} MiB of memory: \
                  fetches are delayed, and clients that have stopped reading are disconnected",
                 self.unsent_bytes_max >> 20
             );
         }
-        self.room() < least || self.budget.is_contended()
+        self.reply_capacity() < least || self.budget.is_contended()
     }
 
     /// Returns the free capacity if the node's estimate may be stale. The node assumes that every
     /// response since the last report is still unread.
-    pub(super) fn news_of_room(&self) -> Option<usize> {
-        let room = self.room();
-        if room == self.room_told.get() && self.replied_bytes.get() < ROOM_STEP {
+    pub(super) fn capacity_update(&self) -> Option<usize> {
+        let room = self.reply_capacity();
+        if room == self.capacity_reported.get() && self.replied_bytes.get() < CAPACITY_STEP {
             return None;
         }
-        self.room_told.set(room);
+        self.capacity_reported.set(room);
         self.replied_bytes.set(0);
         Some(room)
     }
@@ -121,21 +122,23 @@ impl Shared {
     /// them.
     pub(super) fn sent(&self, bytes: usize) {
         self.unsent_bytes.set(self.unsent_bytes.get() - bytes);
-        if self.room() > self.room_told.get() || self.replied_bytes.get() >= ROOM_STEP {
+        if self.reply_capacity() > self.capacity_reported.get()
+            || self.replied_bytes.get() >= CAPACITY_STEP
+        {
             self.inbox.push(Input::Tick);
         }
     }
 
     /// Returns freed memory to the system after a peak of requests or responses. It also does so
     /// every 20 s, because startup frees a lot.
-    pub(super) fn give_memory_back(&self) {
+    pub(super) fn release_memory(&self) {
         let held = self.unsent_bytes.get() + self.budget.used();
-        let most = self.held_bytes_most.get().max(held);
+        let most = self.held_bytes_peak.get().max(held);
         let done = most - held >= GIVE_BACK_BYTES || self.seconds.get().is_multiple_of(20);
         if done {
-            give_back();
+            trim_heap();
         }
-        self.held_bytes_most.set(if done { held } else { most });
+        self.held_bytes_peak.set(if done { held } else { most });
     }
 
     pub(super) fn next_conn(&self) -> ConnId {
@@ -144,10 +147,12 @@ impl Shared {
     }
 
     /// Completes a connection's oldest request. Returns whether the client still needed to log in.
-    pub(super) fn answered(&self, conn: ConnId, reply: Option<Frame>) -> bool {
+    pub(super) fn complete_request(&self, conn: ConnId, reply: Option<Frame>) -> bool {
         let (bytes, awaits_login) = match self.routes.borrow().get(&conn) {
-            Some(Route::Socket(socket)) => (socket.answered(reply, self), socket.awaits_login()),
-            Some(Route::Memory(memory)) => (memory.answered(reply), false),
+            Some(Route::Socket(socket)) => {
+                (socket.complete_request(reply, self), socket.awaits_login())
+            }
+            Some(Route::Memory(memory)) => (memory.complete_request(reply), false),
             // The connection has closed, which released its bytes.
             None => return false,
         };

@@ -35,7 +35,7 @@ use weir_protocol::wire::Frame;
 /// more than one full fetch of a typical client.
 const UNSENT_BYTES_MAX: usize = 2 << 20;
 /// The most slices in one vectored write. Linux accepts up to 1,024.
-const PIECES_MAX: usize = 64;
+const CHUNKS_MAX: usize = 64;
 
 pub struct Socket {
     pub id: ConnId,
@@ -45,7 +45,7 @@ pub struct Socket {
     /// required login are complete.
     awaits_login_since: Cell<Option<u32>>,
     /// The permit that the connection holds until it has logged in.
-    place: Cell<Option<Permit>>,
+    permit: Cell<Option<Permit>>,
     /// Whether the node has been notified of the connection.
     is_open: Cell<bool>,
     outgoing: RefCell<VecDeque<Bytes>>,
@@ -77,7 +77,7 @@ impl Socket {
         id: ConnId,
         peer: SocketAddr,
         stream: Stream,
-        place: Option<Permit>,
+        permit: Option<Permit>,
         now: u32,
     ) -> Rc<Socket> {
         Rc::new(Socket {
@@ -85,7 +85,7 @@ impl Socket {
             peer,
             stream,
             awaits_login_since: Cell::new(Some(now)),
-            place: Cell::new(place),
+            permit: Cell::new(permit),
             is_open: Cell::new(false),
             outgoing: RefCell::default(),
             unsent_bytes: Cell::new(0),
@@ -100,7 +100,7 @@ impl Socket {
     }
 
     /// Completes the oldest in-flight request, and returns the budget bytes that it held.
-    pub fn answered(&self, reply: Option<Frame>, shared: &Shared) -> usize {
+    pub fn complete_request(&self, reply: Option<Frame>, shared: &Shared) -> usize {
         if let Some(frame) = reply {
             self.unsent_bytes.set(self.unsent_bytes.get() + frame.len());
             shared.replied(frame.len());
@@ -118,7 +118,7 @@ impl Socket {
     /// Marks the client as authenticated.
     pub fn logged_in(&self) {
         self.awaits_login_since.set(None);
-        self.place.take();
+        self.permit.take();
         self.wake();
     }
 
@@ -151,8 +151,8 @@ impl Socket {
 
     fn is_late(&self, now: u32) -> bool {
         let since = self.awaits_login_since.get();
-        let patience = pending::PATIENCE.as_secs() as u32;
-        since.is_some_and(|since| now.saturating_sub(since) > patience)
+        let timeout = pending::PATIENCE.as_secs() as u32;
+        since.is_some_and(|since| now.saturating_sub(since) > timeout)
     }
 
     fn wake(&self) {
@@ -175,7 +175,7 @@ impl Socket {
             End::BadSize(bad) => warn!("{}: closed: {}", self.peer, describe(bad)),
         }
         self.stream.end();
-        self.place.take();
+        self.permit.take();
         let held: u32 = self.in_flight.take().iter().sum();
         shared.budget.release(held as usize);
         shared.budget.resize_partial(reader.partial_bytes(), 0);
@@ -228,10 +228,10 @@ impl Socket {
     fn poll_write(&self, cx: &mut Context<'_>, shared: &Shared) -> Poll<io::Result<()>> {
         let mut outgoing = self.outgoing.borrow_mut();
         while !outgoing.is_empty() {
-            let mut slices = [IoSlice::new(&[]); PIECES_MAX];
-            let count = outgoing.len().min(PIECES_MAX);
-            for (slice, piece) in slices.iter_mut().zip(outgoing.iter()) {
-                *slice = IoSlice::new(piece);
+            let mut slices = [IoSlice::new(&[]); CHUNKS_MAX];
+            let count = outgoing.len().min(CHUNKS_MAX);
+            for (slice, chunk) in slices.iter_mut().zip(outgoing.iter()) {
+                *slice = IoSlice::new(chunk);
             }
             match self.stream.write(&slices[..count]) {
                 Ok(written) => {
@@ -248,7 +248,7 @@ impl Socket {
             }
         }
         // Release the capacity of a queue that was long.
-        if outgoing.capacity() > PIECES_MAX {
+        if outgoing.capacity() > CHUNKS_MAX {
             outgoing.shrink_to_fit();
         }
         self.stream.poll_sent(cx)
@@ -308,7 +308,7 @@ impl Socket {
         if self.muted.get()
             || in_flight >= in_flight_max
             || self.unsent_bytes.get() >= UNSENT_BYTES_MAX
-            || self.unsent_bytes.get() > 0 && shared.room() == 0
+            || self.unsent_bytes.get() > 0 && shared.reply_capacity() == 0
         {
             shared.budget.stop_waiting(self.id);
             return Poll::Pending;

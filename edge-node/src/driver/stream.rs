@@ -44,8 +44,8 @@ impl Stream {
         self.tls.borrow_mut().read(self.socket.get_ref(), bytes)
     }
 
-    pub fn write(&self, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
-        self.tls.borrow_mut().write(self.socket.get_ref(), pieces)
+    pub fn write(&self, chunks: &[IoSlice<'_>]) -> io::Result<usize> {
+        self.tls.borrow_mut().write(self.socket.get_ref(), chunks)
     }
 
     /// Waits until the socket may be readable. Meanwhile sends any pending TLS messages.

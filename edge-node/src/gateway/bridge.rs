@@ -35,7 +35,7 @@ pub struct Bridge {
     /// Whether devices may connect.
     serves: AtomicBool,
     /// Held while the MQTT broker stops, or restarts with new settings.
-    turn: Mutex<()>,
+    restart_lock: Mutex<()>,
 }
 
 /// The running mirrors. Dropping `stop` ends them.
@@ -77,7 +77,7 @@ impl Bridge {
             acceptor,
             flash_bytes: store.capacity(),
             serves: AtomicBool::new(false),
-            turn: Mutex::default(),
+            restart_lock: Mutex::default(),
         };
         // A witness serves no clients.
         if config.node.roles.broker {
@@ -138,7 +138,7 @@ impl Bridge {
         wanted: &settings::Mqtt,
         guard: impl Fn() -> weir_mqtt::Guard,
     ) -> Result<(), String> {
-        let _turn = lock(&self.turn);
+        let _lock = lock(&self.restart_lock);
         let Some(running) = lock(&self.mqtt).take() else { return Ok(()) };
         running.stop();
         let begin = |settings| {
@@ -165,7 +165,7 @@ impl Bridge {
     }
 
     /// Makes the MQTT broker refresh the statistics that it computes only on demand.
-    pub async fn look(&self) {
+    pub async fn refresh_statistics(&self) {
         let look = self.with_mqtt(Mqtt::look);
         if let Some(look) = look {
             look.await;
@@ -221,7 +221,7 @@ impl Bridge {
     pub async fn stop(self: &Arc<Self>) {
         let bridge = self.clone();
         let stop = move || {
-            let _turn = lock(&bridge.turn);
+            let _lock = lock(&bridge.restart_lock);
             let mqtt = lock(&bridge.mqtt).take();
             lock(&bridge.mirrors).stop.close();
             if let Some(mqtt) = mqtt {

@@ -51,7 +51,7 @@ impl Listening {
         self.websocket_tls = mqtt.websocket_tls_listens();
     }
 
-    pub fn say(&self, config: &Config, store: &Store, flushes: &str) {
+    pub fn print(&self, config: &Config, store: &Store, flushes: &str) {
         let mut text = format!("weir {}, node {} is ready\n", env!("WEIR_VERSION"), config.node.id);
         if let Some(fleet) = &config.fleet {
             text += &format!("  site   {}\n", fleet.name);
@@ -72,8 +72,8 @@ impl Listening {
         line("schema", self.schemas, "http://", "/  schema registry");
         line("schema", self.schemas_tls, "https://", "/  schema registry");
         line("peers", self.peers, "", &format!(", {}", site::described(config)));
-        if config.speaks_tls()
-            && let Some(ca) = tls::made_ca(config)
+        if config.uses_tls()
+            && let Some(ca) = tls::generated_ca(config)
         {
             text +=
                 &format!("  CA     {}: TLS clients must trust this certificate\n", ca.display());
@@ -84,8 +84,8 @@ impl Listening {
             }
             Start::Recover => format!("existing log of {}", format_bytes(store.bytes)),
         };
-        let (data, medium) = (config.node.data.display(), store.medium.name());
-        text += &format!("  data   {data}: {log} on {medium}\n         {flushes}\n");
+        let (data, device_kind) = (config.node.data.display(), store.device_kind.name());
+        text += &format!("  data   {data}: {log} on {device_kind}\n         {flushes}\n");
         if config.node.roles.broker {
             let is_closed = config.auth.anonymous == Some(false);
             text += &self.examples(&config.mqtt.default_topic, is_closed);

@@ -17,7 +17,7 @@ pub fn open(config: &Config) -> Result<Arc<Files>, String> {
         has_registry: config.schemas.is_some(),
         password_file: auth.password_file.clone(),
         acl_file: auth.acl_file.clone(),
-        folder: Some(config.node.data.clone()),
+        directory: Some(config.node.data.clone()),
     })
 }
 

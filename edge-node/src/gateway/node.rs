@@ -5,33 +5,33 @@ use crate::driver::Handle;
 use async_channel::Sender;
 use smol::LocalExecutor;
 
-type Question = Box<dyn FnOnce(&Handle) + Send>;
+type Query = Box<dyn FnOnce(&Handle) + Send>;
 
 #[derive(Clone)]
-pub struct Node(Sender<Question>);
+pub struct Node(Sender<Query>);
 
 impl Node {
     /// `executor` must belong to the node's thread.
     pub fn new(handle: Handle, executor: &LocalExecutor<'static>) -> Node {
-        let (sender, questions) = async_channel::bounded::<Question>(1);
-        let answers = async move {
-            while let Ok(question) = questions.recv().await {
-                question(&handle);
+        let (sender, queries) = async_channel::bounded::<Query>(1);
+        let serve = async move {
+            while let Ok(run) = queries.recv().await {
+                run(&handle);
             }
         };
-        executor.spawn(answers).detach();
+        executor.spawn(serve).detach();
         Node(sender)
     }
 
-    pub async fn ask<T: Send + 'static>(
+    pub async fn query<T: Send + 'static>(
         &self,
-        question: impl FnOnce(&Handle) -> T + Send + 'static,
+        run: impl FnOnce(&Handle) -> T + Send + 'static,
     ) -> T {
-        let (sender, answer) = async_channel::bounded(1);
-        let question = move |handle: &Handle| _ = sender.try_send(question(handle));
-        let _ = self.0.send(Box::new(question)).await;
-        match answer.recv().await {
-            Ok(answer) => answer,
+        let (sender, result) = async_channel::bounded(1);
+        let run = move |handle: &Handle| _ = sender.try_send(run(handle));
+        let _ = self.0.send(Box::new(run)).await;
+        match result.recv().await {
+            Ok(result) => result,
             // The gateway is shutting down, and this thread ends with it.
             Err(_) => std::future::pending().await,
         }

@@ -48,7 +48,7 @@ impl Observer {
     pub async fn status_without_process(&self, config: &Config) -> Status {
         let (node, serving, kafka_connections, request_bytes) = self
             .node
-            .ask(|node| (node.status(), node.is_serving(), node.sockets(), node.request_bytes()))
+            .query(|node| (node.status(), node.is_serving(), node.sockets(), node.request_bytes()))
             .await;
         let uptime_seconds = self.started.elapsed().as_secs();
         Status {

@@ -32,7 +32,7 @@ const PRIVATE: [&str; 9] = [
 /// The shortest interval between two warnings about rejected requests.
 const WARN_EVERY: Duration = Duration::from_secs(60);
 
-pub struct Guard {
+pub struct OriginGuard {
     /// In lower case.
     names: Vec<String>,
     /// `http.host_names`: the names of proxies that serve the console.
@@ -49,8 +49,8 @@ pub struct Sender {
     pub forwarded_host: String,
 }
 
-impl Guard {
-    pub fn new(config: &Config) -> Arc<Guard> {
+impl OriginGuard {
+    pub fn new(config: &Config) -> Arc<OriginGuard> {
         let mut names = machine::names();
         let peer = &config.cluster.peer;
         let kafka = &config.kafka;
@@ -60,12 +60,12 @@ impl Guard {
         let schemas = config.schemas.iter().flat_map(|it| [&it.listen, &it.listen_tls]);
         let addresses = addresses.chain(schemas.flatten());
         names.extend(addresses.map(|address| address.host.clone()));
-        Arc::new(Guard::of(&names, &config.http.host_names))
+        Arc::new(OriginGuard::of(&names, &config.http.host_names))
     }
 
-    fn of(names: &[String], configured: &[String]) -> Guard {
+    fn of(names: &[String], configured: &[String]) -> OriginGuard {
         let names = names.iter().map(|name| host_of(name)).collect();
-        let guard = Guard { names, proxies: Mutex::default(), warned_at: Mutex::default() };
+        let guard = OriginGuard { names, proxies: Mutex::default(), warned_at: Mutex::default() };
         guard.set_host_names(configured);
         guard
     }
@@ -78,7 +78,7 @@ impl Guard {
     }
 
     /// The status code and error message for a request that must be rejected.
-    pub fn refusal(&self, path: &str, sender: &Sender) -> Option<(u16, String)> {
+    pub fn rejection(&self, path: &str, sender: &Sender) -> Option<(u16, String)> {
         let name = host_of(&sender.host);
         let (code, name) = if !self.is_own_page(sender) {
             (403, host_of(&sender.origin))
@@ -101,7 +101,7 @@ impl Guard {
     }
 
     /// The same check for MQTT over WebSocket.
-    pub fn websocket(self: &Arc<Guard>) -> weir_mqtt::Guard {
+    pub fn websocket(self: &Arc<OriginGuard>) -> weir_mqtt::Guard {
         let guard = self.clone();
         Box::new(move |visitor| {
             let sender = Sender {
@@ -109,13 +109,13 @@ impl Guard {
                 origin: visitor.origin.into(),
                 forwarded_host: visitor.forwarded_host.into(),
             };
-            guard.websocket_refusal(&sender)
+            guard.websocket_rejection(&sender)
         })
     }
 
     /// The WebSocket port serves no pages, so pages from any port of this host are accepted. A
     /// client that sends no `Origin` is not a browser (RFC 6455, 4.1).
-    fn websocket_refusal(&self, sender: &Sender) -> Option<(u16, String)> {
+    fn websocket_rejection(&self, sender: &Sender) -> Option<(u16, String)> {
         let (scheme, page) = sender.origin.split_once("://").unwrap_or((&sender.origin, ""));
         if scheme.is_empty() {
             return None;
@@ -128,7 +128,7 @@ impl Guard {
             origin: format!("{scheme}://{page}"),
             forwarded_host: host_of(&sender.forwarded_host),
         };
-        let (code, mut message) = self.refusal("/mqtt", &without_ports)?;
+        let (code, mut message) = self.rejection("/mqtt", &without_ports)?;
         if code == 403 && page == "null" {
             message += "Any website can make a browser send this origin, so require a login too.\n";
         }
@@ -193,8 +193,8 @@ mod tests {
         let text = str::to_string;
         let sender =
             Sender { host: text(host), origin: text(origin), forwarded_host: text(forwarded_host) };
-        Guard::of(&names, &[text("Console.Example")])
-            .refusal(path, &sender)
+        OriginGuard::of(&names, &[text("Console.Example")])
+            .rejection(path, &sender)
             .map_or(200, |(code, _)| code)
     }
 
@@ -220,7 +220,7 @@ mod tests {
 
     #[test]
     fn websockets_are_for_pages_of_any_port_of_this_host_and_for_devices() {
-        let guard = Guard::of(&["gw.plant.example".into()], &["Panel.Example".into()]);
+        let guard = OriginGuard::of(&["gw.plant.example".into()], &["Panel.Example".into()]);
         for (host, origin, code) in [
             ("anything.example:9001", "", 200),
             ("localhost:9001", "http://localhost:3000", 200),
@@ -234,13 +234,13 @@ mod tests {
         ] {
             let sender =
                 Sender { host: host.into(), origin: origin.into(), forwarded_host: String::new() };
-            let refused = guard.websocket_refusal(&sender).map_or(200, |(code, _)| code);
+            let refused = guard.websocket_rejection(&sender).map_or(200, |(code, _)| code);
             assert_eq!(refused, code, "{host} {origin}");
         }
     }
 
     #[test]
-    fn pages_of_other_sites_are_refused() {
+    fn pages_of_other_sites_are_rejected() {
         assert_eq!(check("/api/v1/status", "evil.example", "", ""), 421);
         assert_eq!(
             check("/api/v1/status", "evil.example:8080", "http://evil.example:8080", ""),

@@ -6,7 +6,7 @@
 use crate::config::Config;
 use crate::gateway::bridge::Bridge;
 use crate::gateway::fleet::Fleet;
-use crate::gateway::origin::Guard;
+use crate::gateway::origin::OriginGuard;
 use crate::gateway::signals::hangups;
 use log::{error, info, warn};
 use smol::io::AsyncReadExt;
@@ -21,9 +21,9 @@ pub struct Running {
     read: Read,
     bridge: Arc<Bridge>,
     fleet: Arc<Fleet>,
-    guard: Arc<Guard>,
+    guard: Arc<OriginGuard>,
     /// Held during a reload.
-    turn: Mutex<()>,
+    reload_lock: Mutex<()>,
 }
 
 impl Running {
@@ -32,10 +32,10 @@ impl Running {
         read: Read,
         bridge: Arc<Bridge>,
         fleet: Arc<Fleet>,
-        guard: Arc<Guard>,
+        guard: Arc<OriginGuard>,
     ) -> Arc<Running> {
         let config = Mutex::new(Arc::new(config.clone()));
-        Arc::new(Running { config, read, bridge, fleet, guard, turn: Mutex::default() })
+        Arc::new(Running { config, read, bridge, fleet, guard, reload_lock: Mutex::default() })
     }
 
     pub fn config(&self) -> Arc<Config> {
@@ -46,17 +46,17 @@ impl Running {
     /// replaced mirrors to stop.
     pub async fn read_again(self: &Arc<Self>) -> Result<String, String> {
         let running = self.clone();
-        let said = smol::unblock(move || {
-            let _turn = lock(&running.turn);
+        let result = smol::unblock(move || {
+            let _lock = lock(&running.reload_lock);
             running.apply()
         });
-        let said = said.await;
-        match &said {
-            Err(sentence) => error!("{sentence}"),
-            Ok(sentence) if sentence.contains("restart") => warn!("{sentence}"),
-            Ok(sentence) => info!("{sentence}"),
+        let result = result.await;
+        match &result {
+            Err(message) => error!("{message}"),
+            Ok(message) if message.contains("restart") => warn!("{message}"),
+            Ok(message) => info!("{message}"),
         }
-        said
+        result
     }
 
     fn apply(&self) -> Result<String, String> {
@@ -76,7 +76,7 @@ impl Running {
             config.sinks.clone_from(&wanted.sinks);
         }
         // TLS cannot be enabled unless a certificate was loaded at startup.
-        let has_certificate = used.speaks_tls() || !wanted.speaks_tls();
+        let has_certificate = used.uses_tls() || !wanted.uses_tls();
         let mut failed = None;
         if differ(&used.mqtt, &wanted.mqtt) && has_certificate {
             let guard = || self.guard.websocket();
@@ -92,7 +92,7 @@ impl Running {
         if !now.is_empty() {
             self.fleet.set(config)?;
         }
-        failed.map_or_else(|| Ok(sentence(&now, &later)), Err)
+        failed.map_or_else(|| Ok(message(&now, &later)), Err)
     }
 }
 
@@ -112,7 +112,7 @@ pub async fn watch(running: Arc<Running>) {
     }
 }
 
-fn sentence(now: &[&str], later: &[&str]) -> String {
+fn message(now: &[&str], later: &[&str]) -> String {
     let mut parts = Vec::new();
     if !now.is_empty() {
         parts.push(format!("now in effect: {}", now.join(", ")));
@@ -163,7 +163,7 @@ mod tests {
     use crate::config::load;
 
     #[test]
-    fn what_differs_is_named() {
+    fn changed_sections_are_listed() {
         let config = |flags: &[&str]| {
             let flags: Vec<String> = flags.iter().map(ToString::to_string).collect();
             load(None, std::iter::empty(), &flags).unwrap()
@@ -176,9 +176,9 @@ mod tests {
     }
 
     #[test]
-    fn it_is_said_what_is_in_use_and_what_needs_a_restart() {
-        assert!(sentence(&[], &[]).ends_with("nothing has changed"));
-        let both = sentence(&["[[mirror]]"], &["[mqtt]", "[flash]"]);
+    fn the_message_lists_applied_changes_and_pending_restarts() {
+        assert!(message(&[], &[]).ends_with("nothing has changed"));
+        let both = message(&["[[mirror]]"], &["[mqtt]", "[flash]"]);
         let wanted = "the configuration has changed: now in effect: [[mirror]]; restart the \
                       gateway to apply [mqtt], [flash]";
         assert_eq!(both, wanted);

@@ -9,19 +9,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 /// Makes a write beyond the file size limit fail with an error instead of killing the process.
-pub fn outlive_file_size_limit() -> io::Result<()> {
+pub fn survive_file_size_limit() -> io::Result<()> {
     let seen = Arc::new(AtomicBool::new(false));
     signal_hook::flag::register(signal_hook::consts::SIGXFSZ, seen).map(drop)
 }
 
 /// Set while no task waits for signals, so that they terminate the process as if it had no handler.
 /// That is the case while a command reads the terminal between two requests, for example.
-static UNHEARD: OnceLock<Arc<AtomicBool>> = OnceLock::new();
+static IS_UNWATCHED: OnceLock<Arc<AtomicBool>> = OnceLock::new();
 
 /// Signals are delivered as messages until this is dropped.
-struct Hearing(Arc<AtomicBool>);
+struct Watch(Arc<AtomicBool>);
 
-impl Drop for Hearing {
+impl Drop for Watch {
     fn drop(&mut self) {
         self.0.store(true, Ordering::SeqCst);
     }
@@ -37,19 +37,19 @@ pub fn stop_signals() -> io::Result<(Receiver<()>, impl Future<Output = ()>)> {
         signal_hook::flag::register(SIGHUP, Arc::default())?;
     }
     let of_terminal = io::stdin().is_terminal().then_some(SIGHUP);
-    let is_first = UNHEARD.get().is_none();
-    let hearing = Hearing(UNHEARD.get_or_init(Arc::default).clone());
-    hearing.0.store(false, Ordering::SeqCst);
+    let is_first = IS_UNWATCHED.get().is_none();
+    let watch = Watch(IS_UNWATCHED.get_or_init(Arc::default).clone());
+    watch.0.store(false, Ordering::SeqCst);
     for signal in [SIGTERM, SIGINT].into_iter().chain(of_terminal) {
         if is_first {
-            signal_hook::flag::register_conditional_default(signal, hearing.0.clone())?;
+            signal_hook::flag::register_conditional_default(signal, watch.0.clone())?;
         }
         signal_hook::low_level::pipe::register(signal, write.try_clone()?)?;
     }
     let (sender, receiver) = async_channel::unbounded();
     let mut read = Async::new(read)?;
     let forward = async move {
-        let _hearing = hearing;
+        let _watch = watch;
         let mut byte = [0];
         while let Ok(1) = smol::io::AsyncReadExt::read(&mut read, &mut byte).await {
             if sender.send(()).await.is_err() {

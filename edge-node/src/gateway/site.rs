@@ -21,10 +21,10 @@ use weir_protocol::types::NodeId;
 /// A larger file is probably not the secret.
 const SECRET_BYTES_MAX: usize = 4096;
 /// The interval at which startup logs which peers it is waiting for.
-const SAY_EVERY: Duration = Duration::from_secs(10);
+const WARN_EVERY: Duration = Duration::from_secs(10);
 /// The extension of systemd's start timeout that each of those messages requests. It spans several
 /// intervals.
-const WAIT_ON: Duration = Duration::from_secs(60);
+const TIMEOUT_EXTENSION: Duration = Duration::from_secs(60);
 
 /// Returns the peer settings, or `None` without a cluster secret. The error is a message for the
 /// operator.
@@ -110,18 +110,18 @@ fn secret(path: &Path) -> Result<Vec<u8>, String> {
 /// for a gateway to boot before its peers. Never returns.
 pub async fn wait(handle: &Handle) -> Infallible {
     loop {
-        Timer::after(SAY_EVERY).await;
-        let Some(sentence) = awaited(handle) else { return std::future::pending().await };
-        warn!("{sentence}");
+        Timer::after(WARN_EVERY).await;
+        let Some(message) = waiting_message(handle) else { return std::future::pending().await };
+        warn!("{message}");
         let _ = sd_notify::notify(&[
-            NotifyState::Status(&sentence),
-            NotifyState::ExtendTimeoutUsec(WAIT_ON.as_micros() as u32),
+            NotifyState::Status(&message),
+            NotifyState::ExtendTimeoutUsec(TIMEOUT_EXTENSION.as_micros() as u32),
         ]);
     }
 }
 
 /// Describes what startup is waiting for. Returns `None` for a standalone gateway.
-fn awaited(handle: &Handle) -> Option<String> {
+fn waiting_message(handle: &Handle) -> Option<String> {
     let peers = handle.peers()?;
     let (met, missing) = peers.voters();
     let all: Vec<NodeId> = met.iter().chain(&missing).copied().collect();
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_no_secret_is_refused_with_what_to_do() {
+    fn an_unusable_secret_file_is_rejected_with_advice() {
         let short = check("short", b"fifteen bytes..\n").unwrap_err();
         assert!(short.contains("has 15 bytes") && short.contains("/dev/urandom"), "{short}");
         let large = check("larger", &[b'x'; SECRET_BYTES_MAX + 1]).unwrap_err();

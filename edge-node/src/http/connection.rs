@@ -11,7 +11,7 @@
 //! an operation halfway.
 
 use super::first_line::FirstLine;
-use super::login::Visitor;
+use super::login::ClientInfo;
 use super::proxy::Ends;
 use super::response::{Chunks, Response};
 use super::{Server, Service, State, dispatch, fleet, registry};
@@ -134,10 +134,10 @@ impl Connection {
         }
     }
 
-    pub fn visitor(&self) -> Visitor {
+    pub fn client_info(&self) -> ClientInfo {
         let stream = self.stream.borrow();
         let (is_encrypted, principal) = (stream.is_encrypted(), stream.principal());
-        Visitor { ends: self.ends, is_encrypted, principal }
+        ClientInfo { ends: self.ends, is_encrypted, principal }
     }
 
     /// Lifts the limits that apply before login.

@@ -57,7 +57,7 @@ async fn dispatch(
     unread: &mut Option<Incoming>,
 ) -> Reply {
     let state = connection.state();
-    if let Some((code, message)) = state.parts.guard.refusal(&head.path, &head.sender) {
+    if let Some((code, message)) = state.parts.guard.rejection(&head.path, &head.sender) {
         return Err(super::response::text(code, &message));
     }
     let found = routes::find(&head.method, &head.path);
@@ -72,10 +72,10 @@ async fn dispatch(
         *unread = None;
         credentials = Credentials::from_form(&body::decode(&head, &bytes)?.parameters);
     }
-    let visitor = connection.visitor();
-    let is_exempt = role == Role::Public || role == Role::Local && visitor.is_local(&head);
+    let client_info = connection.client_info();
+    let is_exempt = role == Role::Public || role == Role::Local && client_info.is_local(&head);
     let access = match is_exempt {
-        true => Access::unauthenticated(&state.parts.door),
+        true => Access::unauthenticated(&state.parts.auth_config),
         false => authenticate(connection, &head, credentials).await?,
     };
     if !is_exempt {
@@ -119,7 +119,7 @@ async fn run(route: &Route, call: Call) -> Reply {
     let reply = (route.handler)(call).await;
     if is_change {
         // The next page must show the change.
-        connection.state().looked.outdate();
+        connection.state().snapshots.outdate();
     }
     reply
 }
@@ -130,9 +130,9 @@ pub async fn authenticate(
     head: &Head,
     form: Option<Credentials>,
 ) -> Result<Access, Response> {
-    let (state, visitor) = (connection.state(), connection.visitor());
-    state.starting.check(&state.parts.node, head, visitor.is_local(head)).await?;
-    let access = login::check(state, &visitor, head, form).await?;
+    let (state, client_info) = (connection.state(), connection.client_info());
+    state.starting.check(&state.parts.node, head, client_info.is_local(head)).await?;
+    let access = login::check(state, &client_info, head, form).await?;
     connection.mark_authenticated();
     if state.unread_bytes.get() >= UNREAD_BYTES_MAX {
         return Err(error(503, BUSY));

@@ -9,7 +9,7 @@ use super::login::{self, Credentials};
 use super::request::{Head, Query, decode_name};
 use super::response::{Reply, Response, error, json, text};
 use super::{BUSY, Server, Service, console, metrics};
-use crate::gateway::origin::Guard;
+use crate::gateway::origin::OriginGuard;
 use async_net::TcpListener;
 use futures_lite::{FutureExt, stream};
 use http::Method;
@@ -32,7 +32,7 @@ const UPDATE_EVERY: Duration = Duration::from_secs(2);
 pub struct Settings {
     /// A client of the central cluster.
     pub client: Client,
-    pub guard: Arc<Guard>,
+    pub guard: Arc<OriginGuard>,
     pub authority: Arc<Authority>,
     pub requires_login: bool,
 }
@@ -74,7 +74,7 @@ pub(super) async fn respond(
 }
 
 async fn dispatch(connection: &Rc<Connection>, state: &Rc<State>, mut head: Head) -> Reply {
-    if let Some((code, message)) = state.settings.guard.refusal(&head.path, &head.sender) {
+    if let Some((code, message)) = state.settings.guard.rejection(&head.path, &head.sender) {
         let message = message.replace("to http.host_names", "with --host-name");
         return Err(text(code, &message.replace("this gateway", "this server")));
     }
@@ -130,15 +130,15 @@ async fn authenticate(
     head: &Head,
 ) -> Result<(), Response> {
     if settings.requires_login {
-        let visitor = connection.visitor();
-        if !visitor.is_private(head) {
+        let client_info = connection.client_info();
+        if !client_info.is_private(head) {
             let message = "passwords are accepted only over TLS, or from this machine. A proxy \
                            that terminates TLS must send X-Forwarded-Proto: https";
             return Err(error(403, message));
         }
         let credentials = Credentials::from_header(&head.authorization);
         let credentials = credentials.ok_or_else(login::basic_challenge)?;
-        if !credentials.are_right(&settings.authority, &visitor).await {
+        if !credentials.are_right(&settings.authority, &client_info).await {
             return Err(login::basic_challenge());
         }
     }

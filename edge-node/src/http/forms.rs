@@ -106,7 +106,7 @@ async fn show_outcome(call: &Call, reply: Reply, next: &str) -> Reply {
         Ok(_) => return Ok(redirect(next)),
         Err(failure) => (failure.code, String::from_utf8_lossy(&failure.body).trim().into()),
     };
-    Ok(console::refused(call, &outcome).await)
+    Ok(console::form_result(call, &outcome).await)
 }
 
 /// Turns the fields of a form into the parameters of the API.

@@ -31,14 +31,14 @@ const SESSION: Duration = Duration::from_secs(7 * 24 * 3_600);
 pub const COOKIES: [&str; 2] = ["weir", "__Host-weir"];
 
 /// The client of a connection.
-pub struct Visitor {
+pub struct ClientInfo {
     pub ends: Ends,
     pub is_encrypted: bool,
     /// The identity in the client's certificate.
     pub principal: Principal,
 }
 
-impl Visitor {
+impl ClientInfo {
     /// Whether the request comes from the gateway itself, and not through a proxy there.
     pub fn is_local(&self, head: &Head) -> bool {
         self.ends.is_loopback() && !self.ends.is_proxied(head)
@@ -88,8 +88,8 @@ pub const NO_STATUS: &str = "you may not see this gateway's status: an administr
 
 impl Access {
     /// The access of a client whose credentials were not checked.
-    pub fn unauthenticated(door: &Door) -> Access {
-        let (rights, principal) = (door.authority.rights(), Principal::Anonymous);
+    pub fn unauthenticated(auth_config: &AuthConfig) -> Access {
+        let (rights, principal) = (auth_config.authority.rights(), Principal::Anonymous);
         Access {
             rights,
             principal,
@@ -152,7 +152,7 @@ impl Access {
 
 /// The settings for logins.
 #[derive(Clone)]
-pub struct Door {
+pub struct AuthConfig {
     pub authority: Arc<Authority>,
     /// The port that serves the same pages over TLS.
     pub tls_port: Option<u16>,
@@ -183,8 +183,8 @@ impl Credentials {
     }
 
     /// Checks the password, after a delay if the client's earlier attempts have failed.
-    pub async fn are_right(&self, authority: &Arc<Authority>, visitor: &Visitor) -> bool {
-        let (user, address) = (&self.user, visitor.ends.client.ip());
+    pub async fn are_right(&self, authority: &Arc<Authority>, client_info: &ClientInfo) -> bool {
+        let (user, address) = (&self.user, client_info.ends.client.ip());
         let is_right = authority.check(user, &self.password).await;
         let pause = authority.pending().judged(Some(address), user, is_right, Instant::now());
         if !pause.is_zero() {
@@ -200,65 +200,72 @@ impl Credentials {
 /// Authenticates a request, or returns the response that rejects it.
 pub async fn check(
     state: &State,
-    visitor: &Visitor,
+    client_info: &ClientInfo,
     head: &Head,
     form: Option<Credentials>,
 ) -> Result<Access, Response> {
-    let (door, now) = (&state.parts.door, state.started.elapsed().as_secs());
-    let authority = &door.authority;
+    let (auth_config, now) = (&state.parts.auth_config, state.started.elapsed().as_secs());
+    let authority = &auth_config.authority;
     let rights = authority.rights();
-    let is_private = visitor.is_private(head);
-    let session = cookie(head, visitor).and_then(|token| authority.user_of(token, now));
+    let is_private = client_info.is_private(head);
+    let session = cookie(head, client_info).and_then(|token| authority.user_of(token, now));
     // A proxy with its own login forwards its `Authorization` header, which is not meant for us.
     // It must not lock a browser out of its session, or any client out of an open gateway.
-    let has_proxied_session = session.is_some() && visitor.ends.is_proxied(head);
+    let has_proxied_session = session.is_some() && client_info.ends.is_proxied(head);
     let is_open = rights.local().anonymous && !rights.has_administrator();
     let basic = Credentials::from_header(&head.authorization)
         .filter(|basic| !has_proxied_session && (!is_open || rights.has_user(&basic.user)));
     let mut principal = match session {
         Some(user) => Principal::User(user.into()),
-        None => visitor.principal.clone(),
+        None => client_info.principal.clone(),
     };
     let is_from_login_page = form.is_some();
     if let Some(credentials) = form.or(basic) {
         if !is_private {
             return Err(error(403, NOT_PRIVATE));
         }
-        if !credentials.are_right(authority, visitor).await {
-            return Err(door.challenge(head, is_private, "The name or the password is wrong."));
+        if !credentials.are_right(authority, client_info).await {
+            return Err(auth_config.challenge(
+                head,
+                is_private,
+                "The name or the password is wrong.",
+            ));
         }
         principal = Principal::User(credentials.user.into());
     }
-    let host = visitor.host(head, &rights, &principal).await;
+    let host = client_info.host(head, &rights, &principal).await;
     if !rights.lets_in(&Client { principal: &principal, host: &host }) {
-        return Err(door.challenge(head, is_private, ""));
+        return Err(auth_config.challenge(head, is_private, ""));
     }
     Ok(Access { rights, principal, host, is_private, is_from_login_page })
 }
 
 /// Starts a session for an authenticated user, and shows the login page to other clients.
 pub async fn log_in(call: Call) -> Reply {
-    let (state, door) = (call.state(), &call.state().parts.door);
+    let (state, auth_config) = (call.state(), &call.state().parts.auth_config);
     let Some(user) = call.access.user() else {
-        return Ok(console::answer(200, door.page(&call.head, call.access.is_private, "")));
+        return Ok(console::page_response(
+            200,
+            auth_config.page(&call.head, call.access.is_private, ""),
+        ));
     };
-    let token = door.authority.token(user, (state.started.elapsed() + SESSION).as_secs());
+    let token = auth_config.authority.token(user, (state.started.elapsed() + SESSION).as_secs());
     let response =
         if call.access.is_from_login_page { redirect("./") } else { text(200, "logged in\n") };
     Ok(response.with(&set_cookie(&call, &token, SESSION)))
 }
 
 pub async fn log_out(call: Call) -> Reply {
-    let door = &call.state().parts.door;
-    let page = door.page(&call.head, call.access.is_private, "You are logged out.");
-    Ok(console::answer(200, page).with(&set_cookie(&call, "", Duration::ZERO)))
+    let auth_config = &call.state().parts.auth_config;
+    let page = auth_config.page(&call.head, call.access.is_private, "You are logged out.");
+    Ok(console::page_response(200, page).with(&set_cookie(&call, "", Duration::ZERO)))
 }
 
-impl Door {
+impl AuthConfig {
     /// Asks for a login: browsers get the login page, and tools a Basic challenge.
     fn challenge(&self, head: &Head, is_private: bool, message: &str) -> Response {
         match head.is_browser {
-            true => console::answer(401, self.page(head, is_private, message)),
+            true => console::page_response(401, self.page(head, is_private, message)),
             false => basic_challenge(),
         }
     }
@@ -279,19 +286,20 @@ pub fn basic_challenge() -> Response {
 }
 
 fn set_cookie(call: &Call, token: &str, lifetime: Duration) -> String {
-    let visitor = call.connection.visitor();
-    let secure = if visitor.is_encrypted || call.head.is_forwarded_tls { "; Secure" } else { "" };
-    let (name, seconds) = (cookie_name(&visitor), lifetime.as_secs());
+    let client_info = call.connection.client_info();
+    let secure =
+        if client_info.is_encrypted || call.head.is_forwarded_tls { "; Secure" } else { "" };
+    let (name, seconds) = (cookie_name(&client_info), lifetime.as_secs());
     format!(
         "Set-Cookie: {name}={token}; Path=/; Max-Age={seconds}; HttpOnly; SameSite=Strict{secure}"
     )
 }
 
-fn cookie_name(visitor: &Visitor) -> &'static str {
-    COOKIES[usize::from(visitor.is_encrypted)]
+fn cookie_name(client_info: &ClientInfo) -> &'static str {
+    COOKIES[usize::from(client_info.is_encrypted)]
 }
 
-fn cookie<'a>(head: &'a Head, visitor: &Visitor) -> Option<&'a str> {
+fn cookie<'a>(head: &'a Head, client_info: &ClientInfo) -> Option<&'a str> {
     let mut cookies = head.cookie.split(';').filter_map(|cookie| cookie.split_once('='));
-    cookies.find(|(name, _)| *name == cookie_name(visitor)).map(|(_, token)| token)
+    cookies.find(|(name, _)| *name == cookie_name(client_info)).map(|(_, token)| token)
 }

@@ -36,13 +36,13 @@ mod routes;
 mod starting;
 mod status;
 
-pub use api::backup::PIECE_BYTES;
-pub use login::Door;
+pub use api::backup::CHUNK_BYTES;
+pub use login::AuthConfig;
 
 use crate::gateway::bridge::Bridge;
 use crate::gateway::node::Node;
 use crate::gateway::observer::Observer;
-use crate::gateway::origin::Guard;
+use crate::gateway::origin::OriginGuard;
 use crate::gateway::reload::Running;
 use crate::status::growth::Growth;
 use crate::status::history::History;
@@ -73,8 +73,8 @@ pub struct Parts {
     pub bridge: Arc<Bridge>,
     pub observer: Arc<Observer>,
     pub running: Arc<Running>,
-    pub guard: Arc<Guard>,
-    pub door: Door,
+    pub guard: Arc<OriginGuard>,
+    pub auth_config: AuthConfig,
     /// The in-process Kafka connection to this gateway's node.
     pub port: Arc<dyn LocalNode>,
     /// The flash log, for backups.
@@ -104,7 +104,7 @@ struct State {
     client: Client,
     readings: browse::Cache,
     histories: api::history::Cache,
-    looked: status::Looked,
+    snapshots: status::SnapshotCache,
     growth: Growth,
     trends: RefCell<History>,
     ages: ages::Ages,
@@ -177,7 +177,7 @@ fn start_service(
             client: Client::new(settings),
             readings: browse::Cache::default(),
             histories: Default::default(),
-            looked: status::Looked::default(),
+            snapshots: status::SnapshotCache::default(),
             growth: Growth::default(),
             trends: RefCell::default(),
             ages: ages::Ages::default(),
@@ -193,7 +193,7 @@ fn start_service(
                 Some(registry) => Service::Registry(state.clone(), registry),
                 None => Service::Console(state.clone()),
             },
-            authority: state.parts.door.authority.clone(),
+            authority: state.parts.auth_config.authority.clone(),
             connections: Cell::new(0),
             unread_bytes: state.unread_bytes.clone(),
         });

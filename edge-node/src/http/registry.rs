@@ -64,7 +64,7 @@ async fn handle(
     let state = connection.state();
     // The console's sessions, its login page and its exemptions for some paths do not apply here.
     (head.cookie, head.is_browser, head.path) = (String::new(), false, "/".into());
-    if let Some((code, message)) = state.parts.guard.refusal(&head.path, &head.sender) {
+    if let Some((code, message)) = state.parts.guard.rejection(&head.path, &head.sender) {
         return Err(error(code, &message));
     }
     let access = dispatch::authenticate(connection, &head, None).await?;

@@ -26,7 +26,7 @@ impl Starting {
     pub async fn check(&self, node: &Node, head: &Head, is_local: bool) -> Result<(), Response> {
         let give_up_at = Instant::now() + WAIT_MAX;
         while !self.is_over.get() {
-            match node.ask(|handle| handle.look(|node| node.access_state())).await {
+            match node.query(|handle| handle.inspect(|node| node.access_state())).await {
                 AccessState::Current => self.is_over.set(true),
                 AccessState::Stored => break,
                 AccessState::Missing if is_local && OWN_STATE.contains(&&*head.path) => break,

@@ -28,7 +28,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The most recent snapshot, and the current rates.
 #[derive(Default)]
-pub struct Looked {
+pub struct SnapshotCache {
     last: RefCell<Option<Rc<Snapshot>>>,
     is_outdated: Cell<bool>,
     rates: RefCell<Rates>,
@@ -45,18 +45,18 @@ impl Snapshot {
     /// Returns a snapshot that is less than a second old. All pages together cause about one
     /// collection per second.
     pub async fn current(state: &State) -> Rc<Snapshot> {
-        let last = state.looked.last.borrow().clone();
+        let last = state.snapshots.last.borrow().clone();
         let last = last.filter(|last| last.at.elapsed() < COMPARED_FOR);
-        let is_outdated = state.looked.is_outdated.take();
+        let is_outdated = state.snapshots.is_outdated.take();
         let fresh = last.as_ref().filter(|last| last.at.elapsed() < FRESH_FOR && !is_outdated);
         if let Some(snapshot) = fresh {
             return snapshot.clone();
         }
         let before = last.map(|last| (last.status.clone(), last.at));
-        let status = Rc::new(Status::ask(state).await);
-        state.looked.rates.borrow_mut().observe(&status, Instant::now());
+        let status = Rc::new(Status::collect(state).await);
+        state.snapshots.rates.borrow_mut().observe(&status, Instant::now());
         let snapshot = Rc::new(Snapshot { status, at: Instant::now(), before });
-        *state.looked.last.borrow_mut() = Some(snapshot.clone());
+        *state.snapshots.last.borrow_mut() = Some(snapshot.clone());
         snapshot
     }
 
@@ -68,7 +68,7 @@ impl Snapshot {
     }
 }
 
-impl Looked {
+impl SnapshotCache {
     pub fn rates(&self) -> Ref<'_, Rates> {
         self.rates.borrow()
     }
@@ -97,7 +97,7 @@ pub async fn maintain(state: &State) {
         let tick = state.trends.borrow().tick();
         sampler.sample(state, tick).await;
         state.parts.observer.alarms().save_if_due().await;
-        state.looked.tidy();
+        state.snapshots.tidy();
         state.readings.tidy();
         state.histories.tidy();
         let next = state.trends.borrow().start_of(tick + 1);
@@ -115,7 +115,7 @@ struct Sampler {
 
 impl Sampler {
     async fn sample(&mut self, state: &State, tick: u64) {
-        let log = state.parts.node.ask(|node| node.look(|it| it.log().stats())).await;
+        let log = state.parts.node.query(|node| node.inspect(|it| it.log().stats())).await;
         state.growth.sample(&log);
         let written = self.written.replace((tick, log.payload_bytes)).and_then(|(then, bytes)| {
             let seconds = (tick - then) * growth::INTERVAL.as_secs();
@@ -128,7 +128,7 @@ impl Sampler {
             return history.record(tick, &samples);
         }
         let mut status = collect(state).await;
-        state.looked.rates.borrow_mut().observe(&status, Instant::now());
+        state.snapshots.rates.borrow_mut().observe(&status, Instant::now());
         self.due = tick + if is_large(&status) { LARGE_TICKS } else { 1 };
         complete_lags(state, &mut status, SAMPLE_TIMEOUT).await;
         if status.serving {
@@ -171,8 +171,8 @@ async fn collect(state: &State) -> Status {
 
 impl Status {
     /// Collects the status from the node, MQTT, the mirrors and the kernel.
-    pub(super) async fn ask(state: &State) -> Status {
-        state.parts.bridge.look().await;
+    pub(super) async fn collect(state: &State) -> Status {
+        state.parts.bridge.refresh_statistics().await;
         let mut status = collect(state).await;
         status.process = Process::current(status.uptime_seconds);
         complete_lags(state, &mut status, STATUS_TIMEOUT).await;

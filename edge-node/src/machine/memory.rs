@@ -43,7 +43,7 @@ fn group_limit(root: &Path, own: &str) -> u64 {
 ///
 /// All threads share one heap: with an arena per thread, free memory is unavailable to the others,
 /// and malloc_trim(3) does not trim its top. The buffers of a few commits stay in the heap until
-/// [`give_back`], because faulting their pages in for each commit took a quarter of a fast
+/// [`trim_heap`], because faulting their pages in for each commit took a quarter of a fast
 /// producer's CPU.
 ///
 /// A gateway with less than 256 MiB cannot afford that. The largest requests do not fit into the
@@ -69,14 +69,14 @@ pub fn set_up_heap() {
 /// gateway would otherwise stay at its peak size.
 #[cfg(target_env = "gnu")]
 #[allow(unsafe_code)]
-pub fn give_back() {
+pub fn trim_heap() {
     // SAFETY: malloc_trim(3) touches free memory only, and may be called by any thread.
     unsafe { libc::malloc_trim(0) };
 }
 
 /// musl returns free memory by itself.
 #[cfg(not(target_env = "gnu"))]
-pub fn give_back() {}
+pub fn trim_heap() {}
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_least_limit_of_all_control_groups_holds() {
+    fn the_lowest_limit_of_all_control_groups_applies() {
         let root = std::env::temp_dir().join(format!("weir-cgroup-{}", std::process::id()));
         let own = root.join("system.slice/weir.service");
         fs::create_dir_all(&own).unwrap();

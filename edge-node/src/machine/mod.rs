@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_are_those_of_this_machine_and_last() {
+    fn only_local_and_permanent_addresses_are_listed() {
         let trie = "Main:\n  +-- 0.0.0.0/0 3 0 5\n     |-- 0.0.0.0\n        /0 universe UNICAST\n\
                     Local:\n  +-- 10.0.0.0/24 2 0 2\n     |-- 10.0.0.0\n        /24 link UNICAST\n\
                     \x20    |-- 10.0.0.7\n        /32 host LOCAL\n     |-- 10.0.0.255\n\

@@ -104,7 +104,7 @@ impl Manifest {
     }
 
     /// Returns the byte position of a slot in the log.
-    pub fn place(&self, slot: u32) -> u64 {
+    pub fn position(&self, slot: u32) -> u64 {
         bytes_of(self.slot_bytes, slot)
     }
 
@@ -123,7 +123,7 @@ impl Manifest {
 /// A backup on disk, which may be incomplete.
 #[derive(Debug)]
 pub struct Backup {
-    pub folder: PathBuf,
+    pub directory: PathBuf,
     pub manifest: Manifest,
     superblock: Geometry,
     by_slot: BTreeMap<u32, Use>,
@@ -133,20 +133,20 @@ pub struct Backup {
 
 impl Backup {
     /// Describes the backup that will be written to a directory.
-    pub fn new(folder: &Path, mut manifest: Manifest) -> Result<Backup, String> {
+    pub fn new(directory: &Path, mut manifest: Manifest) -> Result<Backup, String> {
         if manifest.uses.iter().any(|one| one.variant > 0) {
             manifest.version = VERSION;
         }
         let superblock = manifest.superblock();
         let superblock = superblock.ok_or("the backup has an invalid slot size or count")?;
         let by_slot = manifest.uses.iter().map(|one| (one.slot, *one)).collect();
-        let (folder, open) = (folder.to_path_buf(), RefCell::default());
-        Ok(Backup { folder, manifest, superblock, by_slot, open })
+        let (directory, open) = (directory.to_path_buf(), RefCell::default());
+        Ok(Backup { directory, manifest, superblock, by_slot, open })
     }
 
     /// Reads a directory's manifest, if it has one.
-    pub fn manifest(folder: &Path) -> Result<Option<Manifest>, String> {
-        let path = folder.join(MANIFEST);
+    pub fn manifest(directory: &Path) -> Result<Option<Manifest>, String> {
+        let path = directory.join(MANIFEST);
         let Ok(text) = fs::read_to_string(&path) else { return Ok(None) };
         let version = serde_json::from_str::<serde_json::Value>(&text);
         let version = version.ok().and_then(|value| value["version"].as_u64());
@@ -159,16 +159,16 @@ impl Backup {
     }
 
     /// Opens a complete backup.
-    pub fn open(folder: &Path) -> Result<Backup, String> {
-        let named = folder.display();
+    pub fn open(directory: &Path) -> Result<Backup, String> {
+        let named = directory.display();
         let manifest =
-            Backup::manifest(folder)?.ok_or_else(|| match folder.join(SLOTS).is_dir() {
+            Backup::manifest(directory)?.ok_or_else(|| match directory.join(SLOTS).is_dir() {
                 true => {
                     format!("the backup in {named} was interrupted: run weir backup {named} again")
                 }
                 false => format!("there is no backup in {named}"),
             })?;
-        let backup = Backup::new(folder, manifest)?;
+        let backup = Backup::new(directory, manifest)?;
         let missing: Vec<&Use> = backup.missing().collect();
         match missing.first() {
             None => Ok(backup),
@@ -182,12 +182,12 @@ impl Backup {
         }
     }
 
-    pub fn slots_folder(&self) -> PathBuf {
-        self.folder.join(SLOTS)
+    pub fn slots_directory(&self) -> PathBuf {
+        self.directory.join(SLOTS)
     }
 
     pub fn path(&self, of: &Use) -> PathBuf {
-        of.path(&self.folder)
+        of.path(&self.directory)
     }
 
     /// Returns the uses whose file is missing or has the wrong size.
@@ -202,10 +202,10 @@ impl Backup {
     /// used.
     pub fn finish(&self) -> Result<(), String> {
         let text = serde_json::to_string(&self.manifest).map_err(|error| error.to_string())?;
-        storage::sync_folder_of(&self.slots_folder().join("0"))
-            .and_then(|()| storage::replace(&self.folder.join(MANIFEST), &text, 0o600))
-            .map_err(|error| format!("cannot write to {}: {error}", self.folder.display()))?;
-        let files = fs::read_dir(self.slots_folder()).into_iter().flatten().flatten();
+        storage::sync_directory_of(&self.slots_directory().join("0"))
+            .and_then(|()| storage::replace(&self.directory.join(MANIFEST), &text, 0o600))
+            .map_err(|error| format!("cannot write to {}: {error}", self.directory.display()))?;
+        let files = fs::read_dir(self.slots_directory()).into_iter().flatten().flatten();
         let known: Vec<PathBuf> = self.manifest.uses.iter().map(|one| self.path(one)).collect();
         for old in files.map(|file| file.path()).filter(|path| !known.contains(path)) {
             // A leftover file only wastes space, and the next backup tries again.

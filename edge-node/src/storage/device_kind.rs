@@ -7,7 +7,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Medium {
+pub enum DeviceKind {
     SdCard,
     Emmc,
     Ssd,
@@ -18,20 +18,20 @@ pub enum Medium {
     Unknown,
 }
 
-impl Medium {
+impl DeviceKind {
     /// Detects the type of a block device, or of the device that holds a file or directory.
-    pub fn of(path: &Path) -> Medium {
-        let Ok(stat) = stat(path) else { return Medium::Unknown };
+    pub fn of(path: &Path) -> DeviceKind {
+        let Ok(stat) = stat(path) else { return DeviceKind::Unknown };
         let device = if is_block_device(path) { stat.st_rdev } else { stat.st_dev };
         let device = format!("{}:{}", major(device), minor(device));
         match fs::canonicalize(Path::new("/sys/dev/block").join(device)) {
-            Ok(path) => Medium::of_device(path),
+            Ok(path) => DeviceKind::of_device(path),
             // No block device, as with tmpfs, overlayfs or a network file system.
-            Err(_) => Medium::Unknown,
+            Err(_) => DeviceKind::Unknown,
         }
     }
 
-    fn of_device(mut device: PathBuf) -> Medium {
+    fn of_device(mut device: PathBuf) -> DeviceKind {
         if device.join("partition").exists() {
             device.pop();
         }
@@ -40,16 +40,16 @@ impl Medium {
         // A mapped disk counts as the disk below it (dm-crypt, LVM, RAID).
         let below = fs::read_dir(device.join("slaves")).into_iter().flatten().flatten().next();
         if let Some(below) = below.and_then(|entry| fs::canonicalize(entry.path()).ok()) {
-            return Medium::of_device(below);
+            return DeviceKind::of_device(below);
         }
         let read = |file: &str| {
             fs::read_to_string(device.join(file)).map(|text| text.trim().to_string()).ok()
         };
         if name.starts_with("mmcblk") {
             return match read("device/type").as_deref() {
-                Some("SD") => Medium::SdCard,
-                Some("MMC") => Medium::Emmc,
-                _ => Medium::Unknown,
+                Some("SD") => DeviceKind::SdCard,
+                Some("MMC") => DeviceKind::Emmc,
+                _ => DeviceKind::Unknown,
             };
         }
         // The kernel reports a SCSI disk as rotational unless it states its rotation rate, which
@@ -60,30 +60,30 @@ impl Medium {
         // Virtual disks do not reveal the underlying disk.
         let is_real = name.starts_with("nvme") || name.starts_with("sd");
         match read("queue/rotational").as_deref() {
-            Some(_) if is_real && is_usb && is_removable => Medium::UsbStick,
-            Some("0") if is_real => Medium::Ssd,
-            Some("1") if is_real => Medium::Hdd,
-            _ => Medium::Unknown,
+            Some(_) if is_real && is_usb && is_removable => DeviceKind::UsbStick,
+            Some("0") if is_real => DeviceKind::Ssd,
+            Some("1") if is_real => DeviceKind::Hdd,
+            _ => DeviceKind::Unknown,
         }
     }
 
     pub fn name(self) -> &'static str {
         match self {
-            Medium::SdCard => "an SD card",
-            Medium::Emmc => "eMMC",
-            Medium::Ssd => "an SSD",
-            Medium::UsbStick => "a USB stick",
-            Medium::Hdd => "a hard disk",
-            Medium::Unknown => "a disk of unknown type",
+            DeviceKind::SdCard => "an SD card",
+            DeviceKind::Emmc => "eMMC",
+            DeviceKind::Ssd => "an SSD",
+            DeviceKind::UsbStick => "a USB stick",
+            DeviceKind::Hdd => "a hard disk",
+            DeviceKind::Unknown => "a disk of unknown type",
         }
     }
 
     /// The default flush cap of devices that wear out. Bursts are five times that.
     pub fn flushes_per_second(self) -> Option<u32> {
         match self {
-            Medium::SdCard | Medium::UsbStick => Some(20),
-            Medium::Emmc => Some(50),
-            Medium::Ssd | Medium::Hdd | Medium::Unknown => None,
+            DeviceKind::SdCard | DeviceKind::UsbStick => Some(20),
+            DeviceKind::Emmc => Some(50),
+            DeviceKind::Ssd | DeviceKind::Hdd | DeviceKind::Unknown => None,
         }
     }
 }
@@ -96,12 +96,12 @@ mod tests {
     #[test]
     fn cards_and_disks_are_told_apart() {
         let root = std::env::temp_dir().join(format!("weir-medium-{}", std::process::id()));
-        for (path, file, text, medium) in [
-            ("mmcblk0/mmcblk0p2", "../device/type", "SD\n", Medium::SdCard),
-            ("mmcblk1/mmcblk1p1", "../device/type", "MMC\n", Medium::Emmc),
-            ("nvme0n1/nvme0n1p1", "../queue/rotational", "0\n", Medium::Ssd),
-            ("sda/sda1", "../queue/rotational", "1\n", Medium::Hdd),
-            ("vda/vda1", "../queue/rotational", "0\n", Medium::Unknown),
+        for (path, file, text, device_kind) in [
+            ("mmcblk0/mmcblk0p2", "../device/type", "SD\n", DeviceKind::SdCard),
+            ("mmcblk1/mmcblk1p1", "../device/type", "MMC\n", DeviceKind::Emmc),
+            ("nvme0n1/nvme0n1p1", "../queue/rotational", "0\n", DeviceKind::Ssd),
+            ("sda/sda1", "../queue/rotational", "1\n", DeviceKind::Hdd),
+            ("vda/vda1", "../queue/rotational", "0\n", DeviceKind::Unknown),
         ] {
             let device = root.join(path);
             let file = device.parent().unwrap().join(file.trim_start_matches("../"));
@@ -109,20 +109,20 @@ mod tests {
             fs::create_dir_all(&device).unwrap();
             fs::write(device.join("partition"), "1").unwrap();
             fs::write(file, text).unwrap();
-            assert_eq!(Medium::of_device(device), medium, "{path}");
+            assert_eq!(DeviceKind::of_device(device), device_kind, "{path}");
         }
         let usb = root.join("usb1/1-1/host0/block/sdb");
         fs::create_dir_all(usb.join("queue")).unwrap();
         fs::write(usb.join("queue/rotational"), "1\n").unwrap();
-        for (removable, medium) in [("0\n", Medium::Hdd), ("1\n", Medium::UsbStick)] {
+        for (removable, device_kind) in [("0\n", DeviceKind::Hdd), ("1\n", DeviceKind::UsbStick)] {
             fs::write(usb.join("removable"), removable).unwrap();
-            assert_eq!(Medium::of_device(usb.clone()), medium);
+            assert_eq!(DeviceKind::of_device(usb.clone()), device_kind);
         }
         let mapped = root.join("virtual/block/dm-0");
         fs::create_dir_all(mapped.join("slaves")).unwrap();
         std::os::unix::fs::symlink(root.join("mmcblk0/mmcblk0p2"), mapped.join("slaves/mmcblk0p2"))
             .unwrap();
-        assert_eq!(Medium::of_device(mapped), Medium::SdCard);
+        assert_eq!(DeviceKind::of_device(mapped), DeviceKind::SdCard);
         fs::remove_dir_all(root).unwrap();
     }
 }

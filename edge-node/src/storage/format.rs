@@ -67,7 +67,7 @@ fn make(
     super::claim(file, path)?;
     let length = device::length(file).map_err(|error| advice(&error, "read", path))?;
     let content = device::content(file, length).map_err(|error| advice(&error, "read", path))?;
-    may_go(path, content, formatting.yes)?;
+    check_overwrite(path, content, formatting.yes)?;
     let bytes = match (formatting.bytes, is_device) {
         (Some(bytes), true) if bytes > length => {
             return Err(format!(
@@ -85,7 +85,7 @@ fn make(
             ));
         }
     };
-    let start = size::figures(bytes, formatting.slot_bytes)?;
+    let start = size::geometry_for(bytes, formatting.slot_bytes)?;
     let Start::Format { store, slot_bytes, slots } = start else {
         unreachable!("figures are those of a format")
     };
@@ -103,7 +103,7 @@ fn make(
 }
 
 /// Checks that `--yes` was given often enough to overwrite the contents.
-fn may_go(path: &Path, content: Content, yes: u8) -> Result<(), String> {
+fn check_overwrite(path: &Path, content: Content, yes: u8) -> Result<(), String> {
     let path = path.display();
     match content {
         Content::Known(name) if yes < 2 => Err(format!(

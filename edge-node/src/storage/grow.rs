@@ -3,7 +3,7 @@
 //! Existing slots do not change; only the slot count in the two superblocks does. A power cut
 //! between their writes leaves them different, and the next start completes the change.
 
-use super::{advice, device, folder_of, free_bytes, read};
+use super::{advice, device, directory_of, free_bytes, read};
 use log::{info, warn};
 use rustix::fs::statvfs;
 use std::fs::File;
@@ -26,7 +26,7 @@ pub fn grow(
     let begun = begun.map_or(known.slots, |copy| copy.slots.max(known.slots));
     let wanted = wanted.map_or(0, |bytes| (bytes / slot_bytes).saturating_sub(2));
     let wanted = u32::try_from(wanted).unwrap_or(u32::MAX - 1);
-    let slots = match wanted > begun && has_room(path, file, bytes_of(known.slot_bytes, wanted)) {
+    let slots = match wanted > begun && has_space(path, file, bytes_of(known.slot_bytes, wanted)) {
         true => wanted,
         false => begun,
     };
@@ -45,12 +45,12 @@ pub fn grow(
 
 /// Whether the disk can hold a log of this size. If not, the gateway starts with the log's current
 /// size.
-fn has_room(path: &Path, file: &File, bytes: u64) -> bool {
+fn has_space(path: &Path, file: &File, bytes: u64) -> bool {
     let there = match device::is_block_device(path) {
         true => device::length(file).unwrap_or(0),
         false => {
             let taken = file.metadata().map_or(0, |metadata| metadata.blocks() * 512);
-            let free = statvfs(folder_of(path)).map_or(0, |stat| free_bytes(&stat));
+            let free = statvfs(directory_of(path)).map_or(0, |stat| free_bytes(&stat));
             free.saturating_add(taken)
         }
     };

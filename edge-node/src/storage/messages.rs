@@ -7,7 +7,7 @@ use weir_admin::text::units::format_bytes;
 use weir_log::OpenError;
 
 /// Explains why the log was rejected, and what to do.
-pub fn refusal(error: &OpenError, path: &Path) -> String {
+pub fn explain_open_error(error: &OpenError, path: &Path) -> String {
     let device = super::device::is_block_device(path);
     let path = path.display();
     match error {
@@ -58,7 +58,7 @@ pub fn refusal(error: &OpenError, path: &Path) -> String {
             "{path} cannot be read or written: the disk is full or failing. See the messages \
              above for details; free some space, or check the kernel log"
         ),
-        OpenError::Settings(sentence) => format!("{path}: {sentence}"),
+        OpenError::Settings(message) => format!("{path}: {message}"),
     }
 }
 

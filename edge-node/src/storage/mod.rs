@@ -20,11 +20,11 @@ mod size;
 mod state_files;
 
 pub use device::{length, read_up_to};
-pub use device_kind::Medium;
+pub use device_kind::DeviceKind;
 pub use format::{Formatting, format};
-pub use messages::refusal;
-pub use size::{flush_cap, free_bytes, has_room};
-pub use state_files::{Past, replace, store_name, sync_folder_of};
+pub use messages::explain_open_error;
+pub use size::{check_free_space, flush_cap, free_bytes};
+pub use state_files::{StoredCounters, replace, store_name, sync_directory_of};
 
 use crate::config;
 use log::warn;
@@ -53,7 +53,7 @@ pub struct Extent {
 /// An open data directory. It and its log stay locked until this is dropped.
 #[derive(Debug)]
 pub struct Store {
-    folder: PathBuf,
+    directory: PathBuf,
     /// The path of the log once it is formatted.
     path: PathBuf,
     /// A separate handle on the log, which also holds its lock.
@@ -69,8 +69,8 @@ pub struct Store {
     pub extent: Extent,
     /// Length of the log at startup.
     pub bytes: u64,
-    pub medium: Medium,
-    pub past: Past,
+    pub device_kind: DeviceKind,
+    pub counters: StoredCounters,
     /// When the log was last written to, in milliseconds since 1970.
     pub written_ms: Option<i64>,
 }
@@ -78,11 +78,15 @@ pub struct Store {
 impl Store {
     /// Creates the directory if necessary, locks it and checks its files. Errors are messages for
     /// the operator.
-    pub fn open(folder: &Path, node: i32, flash: &config::Flash) -> Result<(Store, File), String> {
-        create_folder(folder).map_err(|error| advice(&error, "make", folder))?;
-        let lock = lock(folder)?;
-        let path = flash.path.clone().unwrap_or_else(|| folder.join("flash.log"));
-        let identity = state_files::identity(folder)?;
+    pub fn open(
+        directory: &Path,
+        node: i32,
+        flash: &config::Flash,
+    ) -> Result<(Store, File), String> {
+        create_directory(directory).map_err(|error| advice(&error, "make", directory))?;
+        let lock = lock(directory)?;
+        let path = flash.path.clone().unwrap_or_else(|| directory.join("flash.log"));
+        let identity = state_files::identity(directory)?;
         let (file, bytes) = open_log(&path, identity.as_deref())?;
         claim(&file, &path)?;
         make_private(&file, &path);
@@ -92,9 +96,9 @@ impl Store {
         };
         let mut known = known(&file, bytes, start);
         let store = known.map_or(String::new(), |known| store_name(&known.store));
-        let past = Past::read(folder, &store);
+        let counters = StoredCounters::read(directory, &store);
         if let Some(known) = known.as_mut().filter(|_| bytes > 0) {
-            check(&path, (known, bytes), identity.as_deref(), &past, flash)?;
+            check(&path, (known, bytes), identity.as_deref(), &counters, flash)?;
             grow::grow(&path, &file, known, flash.bytes)?;
         }
         let metadata = file.metadata().ok().filter(|_| bytes > 0);
@@ -111,8 +115,8 @@ impl Store {
         };
         let handle = file.try_clone().map_err(|error| advice(&error, "open", &path))?;
         let store = Store {
-            folder: folder.to_path_buf(),
-            medium: Medium::of(if bytes > 0 { &path } else { folder_of(&path) }),
+            directory: directory.to_path_buf(),
+            device_kind: DeviceKind::of(if bytes > 0 { &path } else { directory_of(&path) }),
             path,
             log: handle,
             _lock: lock,
@@ -123,7 +127,7 @@ impl Store {
             start,
             extent,
             bytes,
-            past,
+            counters,
             written_ms,
         };
         Ok((store, file))
@@ -149,39 +153,39 @@ impl Store {
         if self.bytes == 0 {
             let from = self.log_path();
             fs::rename(&from, &self.path)
-                .and_then(|()| state_files::sync_folder_of(&self.path))
+                .and_then(|()| state_files::sync_directory_of(&self.path))
                 .map_err(|error| advice(&error, "rename", &from))?;
         }
         if !self.identified
             && let Some(known) = known(&self.log, self.bytes, self.start)
         {
-            state_files::write_identity(&self.folder, self.node, &known.store)?;
+            state_files::write_identity(&self.directory, self.node, &known.store)?;
         }
         // Recovery has made the existing contents durable.
-        self.past.medium_bytes = self.bytes;
-        self.keep();
+        self.counters.medium_bytes = self.bytes;
+        self.save_counters();
         Ok(())
     }
 
     /// Returns the data directory's record of the log's history.
     pub fn history(&self) -> History {
-        let restored = state_files::is_restored(&self.folder);
-        History { restored, durable_group: self.past.durable_group }
+        let restored = state_files::is_restored(&self.directory);
+        History { restored, durable_group: self.counters.durable_group }
     }
 
     /// Called once the gateway has joined its site, when any rollback has been handled.
     pub fn serving(&mut self, log: &Stats) -> Result<(), String> {
-        if log.durable_group < self.past.durable_group {
-            self.past.durable_group = log.durable_group;
-            self.keep();
+        if log.durable_group < self.counters.durable_group {
+            self.counters.durable_group = log.durable_group;
+            self.save_counters();
         }
-        state_files::clear_restored(&self.folder)
+        state_files::clear_restored(&self.directory)
     }
 
     /// Writes the counters. A failure only loses counters, and is logged.
-    pub fn keep(&self) {
-        if let Err(error) = self.past.write(&self.folder, &self.store) {
-            warn!("cannot write life.toml in {}: {error}", self.folder.display());
+    pub fn save_counters(&self) {
+        if let Err(error) = self.counters.write(&self.directory, &self.store) {
+            warn!("cannot write life.toml in {}: {error}", self.directory.display());
         }
     }
 
@@ -191,14 +195,14 @@ impl Store {
         if self.log.sync_all().is_ok()
             && let Ok(bytes) = device::length(&self.log)
         {
-            self.past.medium_bytes = bytes;
+            self.counters.medium_bytes = bytes;
         }
-        self.keep();
+        self.save_counters();
     }
 }
 
-fn folder_of(path: &Path) -> &Path {
-    path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."))
+fn directory_of(path: &Path) -> &Path {
+    path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 /// The name of a log until it is formatted.
@@ -268,7 +272,7 @@ fn check(
     path: &Path,
     (known, bytes): (&Geometry, u64),
     identity: Option<&str>,
-    past: &Past,
+    counters: &StoredCounters,
     flash: &config::Flash,
 ) -> Result<(), String> {
     let store = store_name(&known.store);
@@ -278,9 +282,9 @@ fn check(
         return Err(messages::other_store(path, expected, &store));
     }
     let device = device::is_block_device(path);
-    let needed = if device { known.bytes() } else { past.medium_bytes };
+    let needed = if device { known.bytes() } else { counters.medium_bytes };
     if bytes < needed {
-        return Err(refusal(&OpenError::MediumTooShort { bytes, needed }, path));
+        return Err(explain_open_error(&OpenError::MediumTooShort { bytes, needed }, path));
     }
     // Older releases did not count the superblocks: their logs are two slots larger than
     // configured.
@@ -319,20 +323,20 @@ fn make_private(file: &File, path: &Path) {
 }
 
 /// Creates the directory durably.
-fn create_folder(folder: &Path) -> io::Result<()> {
-    if folder.is_dir() {
+fn create_directory(directory: &Path) -> io::Result<()> {
+    if directory.is_dir() {
         return Ok(());
     }
-    fs::create_dir_all(folder)?;
-    match folder.parent().filter(|parent| !parent.as_os_str().is_empty()) {
+    fs::create_dir_all(directory)?;
+    match directory.parent().filter(|parent| !parent.as_os_str().is_empty()) {
         Some(parent) => File::open(parent)?.sync_all(),
         None => File::open(".")?.sync_all(),
     }
 }
 
 /// Locks a data directory.
-fn lock(folder: &Path) -> Result<File, String> {
-    let path = folder.join("lock");
+fn lock(directory: &Path) -> Result<File, String> {
+    let path = directory.join("lock");
     let mut file = File::options()
         .read(true)
         .write(true)
@@ -347,7 +351,7 @@ fn lock(folder: &Path) -> Result<File, String> {
         return Err(format!(
             "the data directory {} is in use by a running weir (process{holder}): stop that \
              process first, or choose another directory with --data DIR",
-            folder.display()
+            directory.display()
         ));
     }
     let number = format!("{:<10}\n", std::process::id());

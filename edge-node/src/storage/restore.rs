@@ -1,7 +1,9 @@
 //! Creates a data directory from a backup. Until the restore is complete, the log has a temporary
 //! name that no gateway opens.
 
-use super::{PRIVATE_FILE, advice, create_folder, has_room, lock, new_name, state_files};
+use super::{
+    PRIVATE_FILE, advice, check_free_space, create_directory, lock, new_name, state_files,
+};
 use crate::storage::backup::Backup;
 use rustix::fs::{FallocateFlags, fallocate};
 use std::fs::{self, File};
@@ -10,11 +12,11 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use weir_log::inspect::{Geometry, superblocks};
 
-const PIECE_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// A restored data directory, before its log is renamed.
 pub struct Restored {
-    folder: PathBuf,
+    directory: PathBuf,
     /// The temporary path of the log.
     pub path: PathBuf,
     file: File,
@@ -25,47 +27,47 @@ pub struct Restored {
 /// Copies a backup into a new or empty directory. The callback reports progress in bytes.
 pub fn restore(
     backup: &Backup,
-    folder: &Path,
-    tell: &mut dyn FnMut(u64),
+    directory: &Path,
+    on_progress: &mut dyn FnMut(u64),
 ) -> Result<Restored, String> {
     let known = backup.manifest.superblock().ok_or("the backup has no log")?;
-    if fs::read_dir(folder).is_ok_and(|mut files| files.next().is_some()) {
-        let named = folder.display();
+    if fs::read_dir(directory).is_ok_and(|mut files| files.next().is_some()) {
+        let named = directory.display();
         return Err(format!("{named} is not empty: specify a new directory with --data"));
     }
-    create_folder(folder).map_err(|error| advice(&error, "make", folder))?;
-    has_room(folder, backup.manifest.medium_bytes)?;
-    let lock = lock(folder)?;
-    let path = new_name(&folder.join("flash.log"));
+    create_directory(directory).map_err(|error| advice(&error, "make", directory))?;
+    check_free_space(directory, backup.manifest.medium_bytes)?;
+    let lock = lock(directory)?;
+    let path = new_name(&directory.join("flash.log"));
     let mut options = File::options();
     options.mode(PRIVATE_FILE);
     let file = options.read(true).write(true).create(true).truncate(true).open(&path);
     let file = file.map_err(|error| advice(&error, "make", &path))?;
-    copy(backup, &known, &file, tell).map_err(|error| advice(&error, "write", &path))?;
-    Ok(Restored { folder: folder.to_path_buf(), path, file, known, _lock: lock })
+    copy(backup, &known, &file, on_progress).map_err(|error| advice(&error, "write", &path))?;
+    Ok(Restored { directory: directory.to_path_buf(), path, file, known, _lock: lock })
 }
 
 fn copy(
     backup: &Backup,
     known: &Geometry,
     log: &File,
-    tell: &mut dyn FnMut(u64),
+    on_progress: &mut dyn FnMut(u64),
 ) -> io::Result<()> {
     let manifest = &backup.manifest;
     log.set_len(manifest.medium_bytes)?;
     // The gateway expects its log's space to be allocated. Not every file system supports that.
     let _ = fallocate(log, FallocateFlags::empty(), 0, manifest.medium_bytes);
-    let mut piece = vec![0; PIECE_BYTES];
+    let mut chunk = vec![0; CHUNK_BYTES];
     for one in &manifest.uses {
-        let (mut from, mut at) = (File::open(backup.path(one))?, manifest.place(one.slot));
+        let (mut from, mut at) = (File::open(backup.path(one))?, manifest.position(one.slot));
         loop {
-            let read = from.read(&mut piece)?;
+            let read = from.read(&mut chunk)?;
             if read == 0 {
                 break;
             }
-            log.write_all_at(&piece[..read], at)?;
+            log.write_all_at(&chunk[..read], at)?;
             at += read as u64;
-            tell(read as u64);
+            on_progress(read as u64);
         }
     }
     write_superblocks(log, known)?;
@@ -83,16 +85,16 @@ impl Restored {
 
     /// Writes the identity, and gives the log its final name.
     pub fn finish(self, node: i32) -> Result<(), String> {
-        let to = self.folder.join("flash.log");
+        let to = self.directory.join("flash.log");
         if node != self.known.node {
             write_superblocks(&self.file, &Geometry { node, ..self.known })
                 .and_then(|()| self.file.sync_all())
                 .map_err(|error| advice(&error, "write", &self.path))?;
         }
-        state_files::write_identity(&self.folder, node, &self.known.store)?;
-        state_files::mark_restored(&self.folder)?;
+        state_files::write_identity(&self.directory, node, &self.known.store)?;
+        state_files::mark_restored(&self.directory)?;
         fs::rename(&self.path, &to)
-            .and_then(|()| state_files::sync_folder_of(&to))
+            .and_then(|()| state_files::sync_directory_of(&to))
             .map_err(|error| advice(&error, "rename", &self.path))
     }
 }

@@ -1,8 +1,8 @@
 //! Chooses the size of a new log, and the flush rate limit for its device.
 
-use super::{advice, folder_of, random_uuid};
+use super::{advice, directory_of, random_uuid};
 use crate::config::{self, Flushes};
-use crate::storage::Medium;
+use crate::storage::DeviceKind;
 use rustix::fs::{StatVfs, statvfs};
 use std::path::Path;
 use weir_admin::text::units::format_bytes;
@@ -21,10 +21,10 @@ const BYTES_DEFAULT: u64 = 8 << 30;
 
 /// The geometry of a new log in a file.
 pub(super) fn of_new(path: &Path, flash: &config::Flash) -> Result<Start, String> {
-    let folder = folder_of(path);
-    let stat = statvfs(folder).map_err(|error| advice(&error.into(), "inspect", folder))?;
+    let directory = directory_of(path);
+    let stat = statvfs(directory).map_err(|error| advice(&error.into(), "inspect", directory))?;
     let start = choose(free_bytes(&stat), flash)
-        .map_err(|sentence| format!("{}: {sentence}", folder.display()))?;
+        .map_err(|message| format!("{}: {message}", directory.display()))?;
     if let Start::Format { slot_bytes, .. } = start
         && flash.slot_bytes.is_none()
         && u64::from(slot_bytes) < SLOT_BYTES_SMALL
@@ -46,13 +46,13 @@ pub fn free_bytes(stat: &StatVfs) -> u64 {
 }
 
 /// Fails if a directory has less than `bytes` of free space. Unknown free space counts as enough.
-pub fn has_room(folder: &Path, bytes: u64) -> Result<(), String> {
-    let free = statvfs(folder).map_or(u64::MAX, |stat| free_bytes(&stat));
+pub fn check_free_space(directory: &Path, bytes: u64) -> Result<(), String> {
+    let free = statvfs(directory).map_or(u64::MAX, |stat| free_bytes(&stat));
     if free >= bytes {
         return Ok(());
     }
     let (free, bytes) = (format_bytes(free), format_bytes(bytes));
-    Err(format!("{} has {free} free, and {bytes} are needed", folder.display()))
+    Err(format!("{} has {free} free, and {bytes} are needed", directory.display()))
 }
 
 /// The geometry of a new log on a file system with this many free bytes.
@@ -80,7 +80,7 @@ fn choose(free: u64, flash: &config::Flash) -> Result<Start, String> {
             fits >> 20,
         ));
     }
-    figures(bytes, flash.slot_bytes)
+    geometry_for(bytes, flash.slot_bytes)
 }
 
 fn bytes_min(slot_bytes: u64) -> u64 {
@@ -88,7 +88,7 @@ fn bytes_min(slot_bytes: u64) -> u64 {
 }
 
 /// The geometry of a log that takes at most this many bytes.
-pub(super) fn figures(bytes: u64, slot_bytes: Option<u32>) -> Result<Start, String> {
+pub(super) fn geometry_for(bytes: u64, slot_bytes: Option<u32>) -> Result<Start, String> {
     let slot_bytes = slot_bytes.map_or_else(|| self::slot_bytes(bytes), u64::from);
     let slots = (bytes / slot_bytes).saturating_sub(SUPERBLOCK_SLOTS);
     if slots < SLOTS_MIN {
@@ -120,8 +120,8 @@ fn slot_bytes(bytes: u64) -> u64 {
 /// adjusts the cap of a card later.
 pub fn flush_cap(
     flash: &config::Flash,
-    past: &super::Past,
-    medium: &Medium,
+    counters: &super::StoredCounters,
+    device_kind: &DeviceKind,
 ) -> (Option<FlushCap>, String) {
     let cap = |per_second: u32| FlushCap { per_second, burst: per_second.saturating_mul(5) };
     let said = |cap: Option<FlushCap>, why: &str| match cap {
@@ -131,16 +131,16 @@ pub fn flush_cap(
     match (flash.flushes, flash.card) {
         (Flushes::Unlimited, _) => said(None, " (flash.flushes_per_second)"),
         (Flushes::PerSecond(rate), _) => said(Some(cap(rate)), " (flash.flushes_per_second)"),
-        (Flushes::ByMedium, Some(card)) => {
+        (Flushes::ByDevice, Some(card)) => {
             let why = format!(
                 " ({:.1} TB in {:.1} years, {:.3} TB so far)",
                 card.endurance_bytes as f64 / 1e12,
                 card.wanted_seconds as f64 / YEAR_SECONDS as f64,
-                past.life.programmed_bytes as f64 / 1e12,
+                counters.life.programmed_bytes as f64 / 1e12,
             );
-            said(Some(cap(card.flushes_per_second(&past.life, 0))), &why)
+            said(Some(cap(card.flushes_per_second(&counters.life, 0))), &why)
         }
-        (Flushes::ByMedium, None) => said(medium.flushes_per_second().map(cap), ""),
+        (Flushes::ByDevice, None) => said(device_kind.flushes_per_second().map(cap), ""),
     }
 }
 
@@ -151,7 +151,7 @@ mod tests {
     use crate::config::Flash;
 
     #[test]
-    fn a_file_system_that_tells_no_size_is_not_full() {
+    fn a_file_system_that_reports_no_size_is_not_full() {
         assert_eq!(free_bytes(&statvfs("/proc/self").unwrap()), u64::MAX);
         assert!(free_bytes(&statvfs("/").unwrap()) < u64::MAX);
     }
@@ -159,7 +159,7 @@ mod tests {
     #[test]
     fn a_small_log_gets_the_largest_slots_that_leave_it_enough() {
         for (mib, slot_mib, count) in [(16, 1, 14), (31, 1, 29), (32, 2, 14), (64, 4, 14)] {
-            let Ok(Start::Format { slot_bytes, slots, .. }) = figures(mib << 20, None) else {
+            let Ok(Start::Format { slot_bytes, slots, .. }) = geometry_for(mib << 20, None) else {
                 panic!("{mib} MiB are rejected")
             };
             assert_eq!((slot_bytes, slots), (slot_mib << 20, count), "{mib} MiB");
@@ -167,12 +167,12 @@ mod tests {
     }
 
     #[test]
-    fn a_size_that_is_advised_is_taken() {
+    fn the_suggested_size_is_accepted() {
         let flash = |bytes, slot_bytes| Flash {
             path: None,
             bytes,
             slot_bytes,
-            flushes: Flushes::ByMedium,
+            flushes: Flushes::ByDevice,
             window: std::time::Duration::ZERO,
             interval: std::time::Duration::ZERO,
             checkpoint_bytes: None,

@@ -27,8 +27,8 @@ pub fn store_name(store: &[u8; 16]) -> String {
 }
 
 /// Returns the id of the store that the data directory belongs to, if it is recorded.
-pub fn identity(folder: &Path) -> Result<Option<String>, String> {
-    let path = folder.join(IDENTITY);
+pub fn identity(directory: &Path) -> Result<Option<String>, String> {
+    let path = directory.join(IDENTITY);
     let bytes = match fs::read(&path) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
@@ -45,31 +45,31 @@ pub fn identity(folder: &Path) -> Result<Option<String>, String> {
     })
 }
 
-pub fn write_identity(folder: &Path, node: i32, store: &[u8; 16]) -> Result<(), String> {
+pub fn write_identity(directory: &Path, node: i32, store: &[u8; 16]) -> Result<(), String> {
     let text = format!(
         "# Which flash log belongs to this folder. Delete it only to begin with another log.\n\
          node = {node}\nstore = \"{}\"\n",
         store_name(store)
     );
-    let path = folder.join(IDENTITY);
+    let path = directory.join(IDENTITY);
     replace(&path, &text, 0o644).map_err(|error| advice(&error, "write", &path))
 }
 
 /// Marks the directory's log as older than the data that its clients have seen.
-pub fn mark_restored(folder: &Path) -> Result<(), String> {
+pub fn mark_restored(directory: &Path) -> Result<(), String> {
     let text =
         "This log was put back from a backup. Weir deletes this file when it serves again.\n";
-    let path = folder.join(RESTORED);
+    let path = directory.join(RESTORED);
     replace(&path, text, 0o644).map_err(|error| advice(&error, "write", &path))
 }
 
-pub fn is_restored(folder: &Path) -> bool {
-    folder.join(RESTORED).exists()
+pub fn is_restored(directory: &Path) -> bool {
+    directory.join(RESTORED).exists()
 }
 
-pub fn clear_restored(folder: &Path) -> Result<(), String> {
-    let path = folder.join(RESTORED);
-    match fs::remove_file(&path).and_then(|()| sync_folder_of(&path)) {
+pub fn clear_restored(directory: &Path) -> Result<(), String> {
+    let path = directory.join(RESTORED);
+    match fs::remove_file(&path).and_then(|()| sync_directory_of(&path)) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(advice(&error, "delete", &path)),
         _ => Ok(()),
     }
@@ -77,7 +77,7 @@ pub fn clear_restored(folder: &Path) -> Result<(), String> {
 
 /// Counters of the log from earlier runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Past {
+pub struct StoredCounters {
     pub life: Life,
     /// Length of the log when it was last known to be on flash.
     pub medium_bytes: u64,
@@ -87,18 +87,18 @@ pub struct Past {
     pub durable_group: u64,
 }
 
-impl Past {
+impl StoredCounters {
     /// Reads the counters of this store. The card's wear counters are kept even if the store
     /// differs.
-    pub fn read(folder: &Path, store: &str) -> Past {
-        let text = fs::read_to_string(folder.join(LIFE)).unwrap_or_default();
+    pub fn read(directory: &Path, store: &str) -> StoredCounters {
+        let text = fs::read_to_string(directory.join(LIFE)).unwrap_or_default();
         let table: toml::Table = text.parse().unwrap_or_default();
         let number = |name: &str| {
             table.get(name).and_then(|v| v.as_integer()).and_then(|n| u64::try_from(n).ok())
         };
         let of = |name| number(name).unwrap_or(0);
         let same = table.get("store").and_then(|store| store.as_str()) == Some(store);
-        Past {
+        StoredCounters {
             life: Life {
                 seconds: of("seconds"),
                 programmed_bytes: of("programmed_bytes"),
@@ -120,7 +120,7 @@ impl Past {
         self.durable_group = self.durable_group.max(log.durable_group);
     }
 
-    pub fn write(&self, folder: &Path, store: &str) -> io::Result<()> {
+    pub fn write(&self, directory: &Path, store: &str) -> io::Result<()> {
         let Life { seconds, programmed_bytes, payload_bytes, .. } = self.life;
         let Life { written_bytes, zeroed_bytes, flushes, .. } = self.life;
         let text = format!(
@@ -131,7 +131,7 @@ impl Past {
              medium_bytes = {}\nscrub_slot = {}\ndurable_group = {}\n",
             self.medium_bytes, self.scrub_slot, self.durable_group
         );
-        replace(&folder.join(LIFE), &text, 0o644)
+        replace(&directory.join(LIFE), &text, 0o644)
     }
 }
 
@@ -144,13 +144,13 @@ pub fn replace(path: &Path, content: impl AsRef<[u8]>, mode: u32) -> io::Result<
     file.write_all(content.as_ref())?;
     file.sync_all()?;
     fs::rename(&new, path)?;
-    sync_folder_of(path)
+    sync_directory_of(path)
 }
 
 /// Makes the entries of a file's directory durable.
-pub fn sync_folder_of(path: &Path) -> io::Result<()> {
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
-    File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
+pub fn sync_directory_of(path: &Path) -> io::Result<()> {
+    let directory = path.parent().filter(|directory| !directory.as_os_str().is_empty());
+    File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
 }
 
 #[cfg(test)]
@@ -159,24 +159,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_kept_survives_and_a_cut_in_between_leaves_the_old_one() {
-        let folder = std::env::temp_dir().join(format!("weir-kept-{}", std::process::id()));
-        fs::create_dir_all(&folder).unwrap();
-        assert_eq!(identity(&folder).unwrap(), None);
-        write_identity(&folder, 3, &[0xab; 16]).unwrap();
-        assert_eq!(identity(&folder).unwrap().unwrap(), "ab".repeat(16));
-        fs::write(folder.join(IDENTITY), "store = 7").unwrap();
-        assert!(identity(&folder).unwrap_err().contains("delete that file"));
+    fn state_files_survive_a_restart_and_an_interrupted_write() {
+        let directory = std::env::temp_dir().join(format!("weir-kept-{}", std::process::id()));
+        fs::create_dir_all(&directory).unwrap();
+        assert_eq!(identity(&directory).unwrap(), None);
+        write_identity(&directory, 3, &[0xab; 16]).unwrap();
+        assert_eq!(identity(&directory).unwrap().unwrap(), "ab".repeat(16));
+        fs::write(directory.join(IDENTITY), "store = 7").unwrap();
+        assert!(identity(&directory).unwrap_err().contains("delete that file"));
 
         let life = Life { seconds: 7, programmed_bytes: 1 << 40, flushes: 9, ..Life::default() };
-        let past = Past { life, medium_bytes: 5 << 20, scrub_slot: 17, durable_group: 40 };
-        past.write(&folder, "one").unwrap();
-        fs::write(folder.join("life.new"), "half a fi").unwrap();
-        assert_eq!(Past::read(&folder, "one"), past);
-        let other = Past::read(&folder, "other");
-        assert_eq!(other, Past { life, ..Past::default() }, "a card goes on, its log does not");
-        fs::write(folder.join(LIFE), "seconds = \"many\"\n[").unwrap();
-        assert_eq!(Past::read(&folder, "one"), Past::default());
-        fs::remove_dir_all(folder).unwrap();
+        let counters =
+            StoredCounters { life, medium_bytes: 5 << 20, scrub_slot: 17, durable_group: 40 };
+        counters.write(&directory, "one").unwrap();
+        fs::write(directory.join("life.new"), "half a fi").unwrap();
+        assert_eq!(StoredCounters::read(&directory, "one"), counters);
+        let other = StoredCounters::read(&directory, "other");
+        assert_eq!(
+            other,
+            StoredCounters { life, ..StoredCounters::default() },
+            "a card goes on, its log does not"
+        );
+        fs::write(directory.join(LIFE), "seconds = \"many\"\n[").unwrap();
+        assert_eq!(StoredCounters::read(&directory, "one"), StoredCounters::default());
+        fs::remove_dir_all(directory).unwrap();
     }
 }

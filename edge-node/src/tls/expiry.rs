@@ -45,7 +45,7 @@ impl Expiries {
                 found.push(Expiry { name, expires_ms, expires_in_seconds });
             }
         };
-        if config.speaks_tls() {
+        if config.uses_tls() {
             add("tls.certificate".into(), &config.tls.certificate);
             add("tls.client_ca".into(), &config.tls.client_ca);
         }

@@ -41,27 +41,27 @@ const RSA_FILE: &str = "server-rsa.pem";
 
 /// Returns the path of the CA certificate in the data directory.
 pub fn ca(data: &Path) -> PathBuf {
-    folder(data).join("ca.pem")
+    directory(data).join("ca.pem")
 }
 
-fn folder(data: &Path) -> PathBuf {
+fn directory(data: &Path) -> PathBuf {
     data.join("tls")
 }
 
 /// Returns a certificate that covers all of `names`, and issues one if necessary.
 pub fn identity(data: &Path, names: &[String]) -> Result<CertifiedKey, String> {
-    let path = folder(data).join(ECDSA_FILE);
+    let path = directory(data).join(ECDSA_FILE);
     match files::identity(&path, None) {
         Ok(identity) if is_for(&identity, names) => {
             // A certificate of an earlier release is replaced if possible, and still works if not.
             let is_upgraded = !lists_addresses_as_names(&identity, names)
                 && can_reissue(data, &identity)
-                && write(data, &path, names, kept_key(&path)).is_ok();
+                && write(data, &path, names, stored_key(&path)).is_ok();
             if is_upgraded { files::identity(&path, None) } else { Ok(identity) }
         }
         _ => {
             ensure_ca(data)?;
-            write(data, &path, names, kept_key(&path))?;
+            write(data, &path, names, stored_key(&path))?;
             files::identity(&path, None)
         }
     }
@@ -69,13 +69,13 @@ pub fn identity(data: &Path, names: &[String]) -> Result<CertifiedKey, String> {
 
 /// The RSA certificate, if its key has been generated. It is reissued if it lacks a name.
 pub fn rsa_identity(data: &Path, names: &[String]) -> Option<CertifiedKey> {
-    let path = folder(data).join(RSA_FILE);
+    let path = directory(data).join(RSA_FILE);
     let identity = files::identity(&path, None).ok()?;
-    let main = files::identity(&folder(data).join(ECDSA_FILE), None).ok()?;
+    let main = files::identity(&directory(data).join(ECDSA_FILE), None).ok()?;
     if is_for(&identity, names) && issuer(&identity) == issuer(&main) {
         return Some(identity);
     }
-    match write(data, &path, names, kept_key(&path)) {
+    match write(data, &path, names, stored_key(&path)) {
         Ok(()) => files::identity(&path, None).ok(),
         Err(error) => {
             warn!("tls: the previous RSA certificate stays in use: {error}");
@@ -86,14 +86,14 @@ pub fn rsa_identity(data: &Path, names: &[String]) -> Option<CertifiedKey> {
 
 /// Whether the RSA certificate is missing, and the CA that clients trust can issue it.
 pub fn lacks_rsa(data: &Path) -> bool {
-    let read = |file| files::identity(&folder(data).join(file), None);
+    let read = |file| files::identity(&directory(data).join(file), None);
     read(RSA_FILE).is_err() && read(ECDSA_FILE).is_ok_and(|main| can_reissue(data, &main))
 }
 
 /// Issues the RSA certificate for a key in PEM format.
 pub fn add_rsa(data: &Path, names: &[String], key: &str) -> Result<(), String> {
     let key = KeyPair::from_pem(key).map_err(cannot_make)?;
-    write(data, &folder(data).join(RSA_FILE), names, Some(key))
+    write(data, &directory(data).join(RSA_FILE), names, Some(key))
 }
 
 /// Whether a certificate is valid for all of `names`.
@@ -140,26 +140,26 @@ fn issuer(identity: &CertifiedKey) -> Option<&[u8]> {
 
 /// Whether the CA that issued a certificate is available, with its key.
 fn can_reissue(data: &Path, identity: &CertifiedKey) -> bool {
-    let Ok(ca) = files::identity(&ca(data), Some(&folder(data).join("ca.key"))) else {
+    let Ok(ca) = files::identity(&ca(data), Some(&directory(data).join("ca.key"))) else {
         return false;
     };
     ca.cert.first().and_then(|der| Certificate::read(der)).map(|it| it.subject) == issuer(identity)
 }
 
 /// The key in a file that [`write`] has written.
-fn kept_key(path: &Path) -> Option<KeyPair> {
+fn stored_key(path: &Path) -> Option<KeyPair> {
     let text = fs::read_to_string(path).ok()?;
     KeyPair::from_pem(&text[text.find("-----BEGIN PRIVATE KEY-----")?..]).ok()
 }
 
 fn ensure_ca(data: &Path) -> Result<(), String> {
     let fail = |error| cannot_write(data, &error);
-    fs::create_dir_all(folder(data)).map_err(fail)?;
+    fs::create_dir_all(directory(data)).map_err(fail)?;
     if !ca(data).exists() {
         let (certificate, key) = new_ca()?;
         // Write the certificate last, so that the next start begins again after a power cut in
         // between.
-        replace(&folder(data).join("ca.key"), &key, 0o600).map_err(fail)?;
+        replace(&directory(data).join("ca.key"), &key, 0o600).map_err(fail)?;
         replace(&ca(data), &certificate, 0o644).map_err(fail)?;
     }
     Ok(())
@@ -167,7 +167,7 @@ fn ensure_ca(data: &Path) -> Result<(), String> {
 
 /// Issues a certificate and stores it with its key, which is a new ECDSA key if none is given.
 fn write(data: &Path, path: &Path, names: &[String], key: Option<KeyPair>) -> Result<(), String> {
-    let ca_key = folder(data).join("ca.key");
+    let ca_key = directory(data).join("ca.key");
     let ca_key = fs::read_to_string(&ca_key).map_err(|error| {
         format!(
             "the gateway has a name or address that its certificate does not list, and cannot \
@@ -181,7 +181,7 @@ fn write(data: &Path, path: &Path, names: &[String], key: Option<KeyPair>) -> Re
 }
 
 fn cannot_write(data: &Path, error: &std::io::Error) -> String {
-    format!("cannot write the gateway's certificate to {}: {error}", folder(data).display())
+    format!("cannot write the gateway's certificate to {}: {error}", directory(data).display())
 }
 
 /// Generates a CA, and returns its certificate and key.

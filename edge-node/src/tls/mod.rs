@@ -32,8 +32,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use weir_net::tls::{Acceptor, ClientVerifier, Clock, files, provider};
 
 /// The interval at which the files are polled. The machine's addresses are polled less often.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
-const LOOKS_A_NAME: u32 = 10;
+const POLL_EVERY: Duration = Duration::from_secs(1);
+const POLLS_PER_NAME_CHECK: u32 = 10;
 /// The delay before the RSA key is generated, so that it does not slow down startup. A client that
 /// needs the key ends the delay.
 const RSA_DELAY: Duration = Duration::from_secs(10);
@@ -46,7 +46,7 @@ struct Source {
     /// Configured names of the gateway, in addition to the machine's own.
     names: Vec<String>,
     /// Held while certificates are issued and loaded, which two threads do.
-    turn: Mutex<()>,
+    issue_lock: Mutex<()>,
 }
 
 /// The gateway's certificate, and the alternative for clients that support only RSA.
@@ -63,8 +63,8 @@ type Stamp = Option<(u64, u64, u64, i64, i64)>;
 /// Supplies the dates that certificates are checked against when the clock is behind. `written_ms`
 /// is the time of the last write to the log.
 pub fn set_clock(written_ms: Option<i64>) {
-    Clock::is_at_least(program_seconds());
-    Clock::is_at_least(written_ms.map_or(0, |ms| u64::try_from(ms / 1000).unwrap_or(0)));
+    Clock::raise_floor(program_seconds());
+    Clock::raise_floor(written_ms.map_or(0, |ms| u64::try_from(ms / 1000).unwrap_or(0)));
 }
 
 /// Loads the TLS configuration of the listeners, and watches its files on a background thread.
@@ -75,7 +75,7 @@ pub fn start(config: &Config) -> Result<Arc<Acceptor>, String> {
     let acceptor = Acceptor::new(source.load()?);
     if source.settings.certificate.is_none() && generated::lacks_rsa(&source.data) {
         // Keeps the thread from finishing before it is announced.
-        let _turn = source.turn.lock().unwrap_or_else(PoisonError::into_inner);
+        let _lock = source.issue_lock.lock().unwrap_or_else(PoisonError::into_inner);
         let (source, shared) = (source.clone(), acceptor.clone());
         let generator = spawn("weir-rsa", Box::new(move || source.add_rsa(&shared)))?;
         acceptor.set_rsa_generator(Some(generator));
@@ -93,7 +93,7 @@ pub fn covers(config: &Config, host: &str) -> bool {
 }
 
 /// Returns the CA file that clients must trust, if the gateway generated it.
-pub fn made_ca(config: &Config) -> Option<PathBuf> {
+pub fn generated_ca(config: &Config) -> Option<PathBuf> {
     config.tls.certificate.is_none().then(|| generated::ca(&config.node.data))
 }
 
@@ -121,12 +121,12 @@ impl Source {
         let addresses = addresses.chain(cluster.secret_file.as_ref().map(|_| &cluster.peer.listen));
         let mut names: Vec<String> = addresses.map(|address| address.host.clone()).collect();
         for listen in [&config.mqtt.listen_tls, &config.mqtt.websocket_tls] {
-            let style = crate::config::Style { schemes: &[], port: None, every: true };
+            let style = crate::config::Style { schemes: &[], port: None, allows_wildcard: true };
             names.extend(Address::read(listen, style).map(|address| address.host));
         }
         names.extend(config.http.host_names.iter().cloned());
         let (settings, data) = (config.tls.clone(), config.node.data.clone());
-        Source { settings, data, names, turn: Mutex::default() }
+        Source { settings, data, names, issue_lock: Mutex::default() }
     }
 
     /// Returns all names and addresses that a generated certificate must cover.
@@ -165,7 +165,7 @@ impl Source {
     }
 
     fn reload(&self, acceptor: &Acceptor) -> Result<(), String> {
-        let _turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
+        let _lock = self.issue_lock.lock().unwrap_or_else(PoisonError::into_inner);
         self.load().map(|config| acceptor.set(config))
     }
 
@@ -173,7 +173,7 @@ impl Source {
     fn add_rsa(&self, acceptor: &Acceptor) {
         thread::park_timeout(RSA_DELAY);
         let added = rsa_key::generate().and_then(|key| {
-            let _turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
+            let _lock = self.issue_lock.lock().unwrap_or_else(PoisonError::into_inner);
             generated::add_rsa(&self.data, &self.names(), &key)
         });
         match added.and_then(|()| self.reload(acceptor)) {
@@ -192,14 +192,14 @@ impl Source {
     /// Reloads the acceptor whenever the files or names change. Never returns.
     fn follow(&self, (mut stamps, mut names): (Vec<Stamp>, Vec<String>), acceptor: &Acceptor) {
         // The error of the last attempt, and whether it has been logged.
-        let (mut looks, mut failed) = (0_u32, None::<(String, bool)>);
+        let (mut polls, mut failed) = (0_u32, None::<(String, bool)>);
         loop {
-            thread::sleep(LOOK_EVERY);
-            looks = looks.wrapping_add(1);
+            thread::sleep(POLL_EVERY);
+            polls = polls.wrapping_add(1);
             let now = self.stamps();
             let mut is_due = now != stamps || matches!(failed, Some((_, false)));
             stamps = now;
-            if looks.is_multiple_of(LOOKS_A_NAME) {
+            if polls.is_multiple_of(POLLS_PER_NAME_CHECK) {
                 // Retry even if no file has changed: space may have been freed on a full disk.
                 is_due |= failed.is_some();
                 if self.settings.certificate.is_none() {

@@ -6,13 +6,13 @@ use rcgen::{CertificateParams, IsCa, Issuer, KeyPair};
 use std::os::unix::fs::PermissionsExt;
 use weir_net::tls::{Certificate, common_name};
 
-struct Folder(PathBuf);
+struct Directory(PathBuf);
 
-impl Folder {
-    fn new(name: &str) -> Folder {
+impl Directory {
+    fn new(name: &str) -> Directory {
         let path = std::env::temp_dir().join(format!("weir-tls-{name}-{}", std::process::id()));
         fs::create_dir_all(&path).unwrap();
-        Folder(path)
+        Directory(path)
     }
 
     fn write(&self, name: &str, text: impl AsRef<[u8]>) -> PathBuf {
@@ -22,7 +22,7 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for Directory {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.0);
     }
@@ -33,28 +33,28 @@ fn names(names: &[&str]) -> Vec<String> {
 }
 
 #[test]
-fn a_certificate_is_made_once_and_again_for_a_new_name() {
-    let (folder, other) = (Folder::new("made"), Folder::new("copied"));
+fn a_certificate_is_generated_once_and_reissued_for_a_new_name() {
+    let (directory, other) = (Directory::new("made"), Directory::new("copied"));
     let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
     let first =
-        generated::identity(&folder.0, &names(&["GW1.local", "10.0.0.7", "no name!"])).unwrap();
-    let again = generated::identity(&folder.0, &names(&["10.0.0.7"])).unwrap();
+        generated::identity(&directory.0, &names(&["GW1.local", "10.0.0.7", "no name!"])).unwrap();
+    let again = generated::identity(&directory.0, &names(&["10.0.0.7"])).unwrap();
     assert_eq!(first.cert, again.cert);
-    let ca = fs::read(generated::ca(&folder.0)).unwrap();
+    let ca = fs::read(generated::ca(&directory.0)).unwrap();
     for file in ["tls/ca.key", "tls/server.pem"] {
-        assert_eq!(mode(&folder.0.join(file)), 0o600, "{file}");
+        assert_eq!(mode(&directory.0.join(file)), 0o600, "{file}");
     }
 
-    let moved = generated::identity(&folder.0, &names(&["gw1.local", "fd00::7"])).unwrap();
+    let moved = generated::identity(&directory.0, &names(&["gw1.local", "fd00::7"])).unwrap();
     assert_ne!(first.cert, moved.cert);
     assert!(generated::is_for(&moved, &names(&["gw1.local", "fd00::7"])));
     assert!(!generated::is_for(&moved, &names(&["10.0.0.7"])));
-    assert_eq!(fs::read(generated::ca(&folder.0)).unwrap(), ca, "clients trust it already");
+    assert_eq!(fs::read(generated::ca(&directory.0)).unwrap(), ca, "clients trust it already");
 
     // Copying the CA gives a site a single CA.
     fs::create_dir_all(other.0.join("tls")).unwrap();
     for file in ["tls/ca.pem", "tls/ca.key"] {
-        fs::copy(folder.0.join(file), other.0.join(file)).unwrap();
+        fs::copy(directory.0.join(file), other.0.join(file)).unwrap();
     }
     let second = generated::identity(&other.0, &names(&["gw2.local"])).unwrap();
     let issuer =
@@ -87,14 +87,14 @@ fn chain() -> (Vec<String>, KeyPair) {
 }
 
 #[test]
-fn files_are_taken_as_people_have_them() {
-    let folder = Folder::new("files");
+fn pem_files_are_read_leniently() {
+    let directory = Directory::new("files");
     let (chain, key) = chain();
     let key_pem = key.serialize_pem();
     let name = |der: &[u8]| common_name(der).unwrap().to_string();
     let check = |what: &str, certificate: Vec<u8>, key: Option<&str>| {
-        let certificate = folder.write("server.pem", certificate);
-        let key = key.map(|key| folder.write("server.key", key));
+        let certificate = directory.write("server.pem", certificate);
+        let key = key.map(|key| directory.write("server.key", key));
         let identity = files::identity(&certificate, key.as_deref());
         let identity = identity.unwrap_or_else(|error| panic!("{what}: {error}"));
         let found: Vec<String> = identity.cert.iter().map(|der| name(der)).collect();
@@ -117,8 +117,8 @@ fn files_are_taken_as_people_have_them() {
 }
 
 #[test]
-fn a_file_that_does_not_fit_is_named_with_the_cause() {
-    let folder = Folder::new("wrong");
+fn an_unusable_file_is_reported_with_the_cause() {
+    let directory = Directory::new("wrong");
     let (chain, key) = chain();
     let (certificate, key) = (chain.concat(), key.serialize_pem());
     let cut = &certificate[..certificate.len() / 2];
@@ -136,7 +136,7 @@ fn a_file_that_does_not_fit_is_named_with_the_cause() {
         (b"", &key, "BEGIN CERTIFICATE"),
     ] {
         let (certificate, key) =
-            (folder.write("server.pem", certificate), folder.write("server.key", key));
+            (directory.write("server.pem", certificate), directory.write("server.key", key));
         let error = files::identity(&certificate, Some(&key)).unwrap_err();
         assert!(error.contains(words), "{words}: {error}");
     }

@@ -30,7 +30,7 @@ use weir_protocol::auth::Rights;
 use weir_protocol::auth::scram::{Credential, Exchange, Failed, ITERATIONS_MIN, Mechanism};
 
 /// The most users whose last password is cached. An entry takes about 100 bytes.
-const REMEMBERED_MAX: usize = 10_000;
+const CACHED_MAX: usize = 10_000;
 
 /// The highest `nice` value of Linux, which is the lowest priority.
 const PRIORITY_LEAST: i32 = 19;
@@ -44,11 +44,11 @@ pub struct Authority {
     changes: (Sender<()>, Receiver<()>),
     key: hmac::Key,
     /// The MAC of the secret and the last correct password, by user.
-    remembered: Mutex<HashMap<String, hmac::Tag>>,
+    cached: Mutex<HashMap<String, hmac::Tag>>,
     files: OnceLock<Arc<Files>>,
     /// A secret that no password matches. It is checked for unknown users, so that response times
     /// do not reveal which users exist.
-    nobody: Secret,
+    decoy: Secret,
     /// Permits for ordinary password checks, one per core.
     checks: Arc<Semaphore>,
     /// The permit for Argon2 checks, which take tens of megabytes.
@@ -66,9 +66,9 @@ impl Authority {
             version: AtomicU64::new(0),
             changes: async_channel::bounded(1),
             key: hmac::Key::new(hmac::HMAC_SHA256, key),
-            remembered: Mutex::default(),
+            cached: Mutex::default(),
             files: OnceLock::new(),
-            nobody: Secret::Scram(Credential::new(Mechanism::Sha512, key, ITERATIONS_MIN, key)),
+            decoy: Secret::Scram(Credential::new(Mechanism::Sha512, key, ITERATIONS_MIN, key)),
             checks: Arc::new(Semaphore::new(cores)),
             large_checks: Arc::new(Semaphore::new(1)),
             renewals: Arc::new(Semaphore::new(1)),
@@ -119,11 +119,11 @@ impl Authority {
 
     /// Whether this is the user's password.
     pub async fn check(self: &Arc<Self>, user: &str, password: &[u8]) -> bool {
-        let secret = self.secret(user).unwrap_or_else(|| self.nobody.clone());
+        let secret = self.secret(user).unwrap_or_else(|| self.decoy.clone());
         let known = hmac::sign(&self.key, &[secret.bytes(), password].concat());
-        let lock = || self.remembered.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_remembered = lock().get(user).is_some_and(|tag| tag.as_ref() == known.as_ref());
-        if is_remembered {
+        let lock = || self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_cached = lock().get(user).is_some_and(|tag| tag.as_ref() == known.as_ref());
+        if is_cached {
             self.renew(user, password);
             return true;
         }
@@ -132,18 +132,18 @@ impl Authority {
             _ => &self.checks,
         };
         // The thread holds the permit, because it keeps running if this future is dropped.
-        let under_way = checks.acquire_arc().await;
+        let permit = checks.acquire_arc().await;
         let given = password.to_vec();
         let is_right = runtime::unblock(move || {
-            let _under_way = under_way;
+            let _permit = permit;
             secret.is_of(&given)
         })
         .await;
         if is_right {
             self.renew(user, password);
-            let mut remembered = lock();
-            if remembered.len() < REMEMBERED_MAX || remembered.contains_key(user) {
-                remembered.insert(user.into(), known);
+            let mut cached = lock();
+            if cached.len() < CACHED_MAX || cached.contains_key(user) {
+                cached.insert(user.into(), known);
             }
         }
         is_right
@@ -157,10 +157,10 @@ impl Authority {
         let Some(files) = files.filter(|_| !self.rights().access().users.contains_key(user)) else {
             return;
         };
-        if let Some(under_way) = self.renewals.try_acquire_arc() {
+        if let Some(permit) = self.renewals.try_acquire_arc() {
             let (files, user, password) = (files.clone(), user.to_string(), password.to_vec());
             let renewal = move || {
-                let _under_way = under_way;
+                let _permit = permit;
                 // The priority cannot be raised again, so this does not run in the pool that checks
                 // passwords.
                 let _ = setpriority_process(None, PRIORITY_LEAST);

@@ -22,7 +22,7 @@ pub struct PendingLogins {
     counts: Mutex<HashMap<IpAddr, u32>>,
     /// Failed MQTT and HTTP logins. The node counts Kafka's separately, with its own clock.
     failures: Mutex<Failures>,
-    begun: Instant,
+    started: Instant,
 }
 
 /// One of an address's permits for unauthenticated connections. Dropping it releases it.
@@ -35,7 +35,7 @@ pub struct Permit {
 impl Default for PendingLogins {
     fn default() -> PendingLogins {
         let (counts, failures) = (Mutex::default(), Mutex::default());
-        PendingLogins { counts, failures, begun: runtime::now() }
+        PendingLogins { counts, failures, started: runtime::now() }
     }
 }
 
@@ -62,7 +62,7 @@ impl PendingLogins {
         is_right: bool,
         now: Instant,
     ) -> Duration {
-        let now = now.saturating_duration_since(self.begun).as_nanos();
+        let now = now.saturating_duration_since(self.started).as_nanos();
         let now = Time(u64::try_from(now).unwrap_or(u64::MAX));
         let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
         Duration::from_nanos(failures.judged(now, address, user, is_right).0)
@@ -92,22 +92,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_has_few_places_and_the_gateway_itself_has_all() {
+    fn an_address_has_few_permits_and_loopback_is_unlimited() {
         let pending = Arc::<PendingLogins>::default();
         let enter = |address: &str| pending.enter(address.parse().unwrap());
-        let mut places: Vec<Permit> = (0..20).map(|_| enter("10.0.0.9").unwrap()).collect();
+        let mut permits: Vec<Permit> = (0..20).map(|_| enter("10.0.0.9").unwrap()).collect();
         assert!(enter("10.0.0.9").is_none() && enter("::ffff:10.0.0.9").is_none());
         assert!(enter("10.0.0.10").is_some());
-        places.pop();
-        places.push(enter("10.0.0.9").unwrap());
+        permits.pop();
+        permits.push(enter("10.0.0.9").unwrap());
         assert!(enter("10.0.0.9").is_none());
         for address in ["127.0.0.1", "::1", "::ffff:127.0.0.1"] {
-            places.extend((0..50).map(|_| enter(address).unwrap()));
+            permits.extend((0..50).map(|_| enter(address).unwrap()));
         }
         // Every IPv6 host has many addresses.
-        places.extend((0..20).map(|host| enter(&format!("fd00::{host}")).unwrap()));
+        permits.extend((0..20).map(|host| enter(&format!("fd00::{host}")).unwrap()));
         assert!(enter("fd00::99").is_none() && enter("fd00:1::99").is_some());
-        drop(places);
+        drop(permits);
         assert!(pending.counts().is_empty());
     }
 }

@@ -61,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_holds_until_its_time_or_the_password_changes() {
+    fn a_token_is_valid_until_it_expires_or_the_password_changes() {
         let authority = Authority::new(&[7; 32]);
         with_password(&authority, "one");
         let token = authority.token("ann", 100);

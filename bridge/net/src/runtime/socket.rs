@@ -232,18 +232,18 @@ impl AsyncWrite for Socket {
     fn poll_write_vectored(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
-        pieces: &[IoSlice<'_>],
+        chunks: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let wanted = pieces.iter().map(|piece| piece.len()).sum();
+        let wanted = chunks.iter().map(|chunk| chunk.len()).sum();
         self.0.poll_transfer(context, Direction::Send, wanted, |context, mut allowed| {
             let mut stream = &self.0.stream;
             if allowed == wanted {
-                return Pin::new(&mut stream).poll_write_vectored(context, pieces);
+                return Pin::new(&mut stream).poll_write_vectored(context, chunks);
             }
             let mut front = Vec::new();
-            for piece in pieces {
-                let length = piece.len().min(allowed);
-                front.push(IoSlice::new(&piece[..length]));
+            for chunk in chunks {
+                let length = chunk.len().min(allowed);
+                front.push(IoSlice::new(&chunk[..length]));
                 allowed -= length;
                 if allowed == 0 {
                     break;

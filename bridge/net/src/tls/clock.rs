@@ -24,7 +24,7 @@ pub struct Clock;
 
 impl Clock {
     /// Reports the date of a file, in seconds since 1970.
-    pub fn is_at_least(seconds: u64) {
+    pub fn raise_floor(seconds: u64) {
         FLOOR_SECONDS.fetch_max(seconds, Ordering::Relaxed);
     }
 

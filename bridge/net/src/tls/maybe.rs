@@ -46,12 +46,12 @@ impl MaybeTls {
     }
 
     /// Writes a prefix of the data, which may stay buffered until [`MaybeTls::flush`].
-    pub fn write(&mut self, mut socket: &TcpStream, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
-        match (&mut self.0, pieces) {
-            (Some(tls), _) => tls.write(socket, pieces),
+    pub fn write(&mut self, mut socket: &TcpStream, chunks: &[IoSlice<'_>]) -> io::Result<usize> {
+        match (&mut self.0, chunks) {
+            (Some(tls), _) => tls.write(socket, chunks),
             // send(2) has a shorter way through the kernel than writev(2).
-            (None, [piece]) => socket.write(piece),
-            (None, _) => socket.write_vectored(pieces),
+            (None, [chunk]) => socket.write(chunk),
+            (None, _) => socket.write_vectored(chunks),
         }
     }
 

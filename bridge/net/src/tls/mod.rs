@@ -21,7 +21,7 @@ pub use clock::Clock;
 pub use explain::explain;
 pub use maybe::MaybeTls;
 pub use name::common_name;
-pub use rsa_wait::Held;
+pub use rsa_wait::RsaWaitQueue;
 pub use session::Session;
 pub use verify::ClientVerifier;
 

@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn half_a_certificate_is_nobodys() {
+    fn a_truncated_certificate_names_no_user() {
         let whole = certificate(&[(DnType::CommonName, "device-7")]);
         for len in 0..whole.len() {
             assert_eq!(common_name(&whole[..len]), None);

@@ -17,9 +17,9 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
 const KEY_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
-pub struct Held(Vec<(TcpStream, SocketAddr, Instant)>);
+pub struct RsaWaitQueue(Vec<(TcpStream, SocketAddr, Instant)>);
 
-impl Held {
+impl RsaWaitQueue {
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

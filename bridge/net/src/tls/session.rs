@@ -24,14 +24,14 @@ use weir_protocol::auth::Principal;
 /// The most encrypted bytes in one read from the socket.
 const READ_BYTES_MAX: usize = 64 << 10;
 /// An upper bound on the overhead of a TLS record.
-const RECORD_BYTES: usize = 256;
+const RECORD_OVERHEAD_BYTES: usize = 256;
 
 #[derive(Debug)]
 pub struct Session {
     tls: Connection,
     /// Bytes read from the socket, and how many of them rustls has consumed.
     encrypted: Vec<u8>,
-    taken: usize,
+    consumed: usize,
     has_ended: bool,
     /// A server's configuration, until the ClientHello has arrived.
     awaits_hello: Option<Arc<ServerConfig>>,
@@ -47,7 +47,7 @@ impl Session {
         Session {
             tls,
             encrypted: Vec::new(),
-            taken: 0,
+            consumed: 0,
             has_ended: false,
             awaits_hello: None,
             payload_bytes_max: None,
@@ -102,7 +102,7 @@ impl Session {
             if read == bytes.len() || self.has_ended {
                 return Ok(read);
             }
-            match self.take(socket, bytes.len() - read + RECORD_BYTES) {
+            match self.take(socket, bytes.len() - read + RECORD_OVERHEAD_BYTES) {
                 Ok(0) => self.has_ended = true,
                 Ok(_) => {}
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
@@ -128,8 +128,8 @@ impl Session {
         if self.awaits_hello.is_some() && !self.read_hello(socket)? {
             return Ok(0);
         }
-        if self.taken == self.encrypted.len() {
-            self.taken = 0;
+        if self.consumed == self.encrypted.len() {
+            self.consumed = 0;
             self.encrypted.clear();
             self.encrypted.reserve_exact(bytes_max.min(READ_BYTES_MAX));
             let read = rustix::io::read(socket, spare_capacity(&mut self.encrypted));
@@ -138,10 +138,10 @@ impl Session {
             }
             read?;
         }
-        let mut rest = &self.encrypted[self.taken..];
-        let taken = self.tls.read_tls(&mut rest)?;
-        self.taken += taken;
-        Ok(taken)
+        let mut rest = &self.encrypted[self.consumed..];
+        let consumed = self.tls.read_tls(&mut rest)?;
+        self.consumed += consumed;
+        Ok(consumed)
     }
 
     /// Buffers the first record and applies the limit in it. Returns false if the socket has ended.
@@ -169,13 +169,13 @@ impl Session {
     }
 
     /// Encrypts as much as fits in the buffer, and sends as much as the socket accepts.
-    pub fn write(&mut self, socket: &TcpStream, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
+    pub fn write(&mut self, socket: &TcpStream, chunks: &[IoSlice<'_>]) -> io::Result<usize> {
         self.flush(socket)?;
         let written = match self.payload_bytes_max {
-            Some(max) => self.write_short_records(pieces, max)?,
-            None => self.tls.writer().write_vectored(pieces)?,
+            Some(max) => self.write_short_records(chunks, max)?,
+            None => self.tls.writer().write_vectored(chunks)?,
         };
-        if written == 0 && pieces.iter().any(|piece| !piece.is_empty()) {
+        if written == 0 && chunks.iter().any(|chunk| !chunk.is_empty()) {
             return Err(ErrorKind::WouldBlock.into());
         }
         match self.flush(socket) {
@@ -185,8 +185,8 @@ impl Session {
     }
 
     /// rustls starts a new record for each write.
-    fn write_short_records(&mut self, pieces: &[IoSlice<'_>], max: usize) -> io::Result<usize> {
-        let mut bytes = pieces.iter().flat_map(|piece| piece.iter().copied());
+    fn write_short_records(&mut self, chunks: &[IoSlice<'_>], max: usize) -> io::Result<usize> {
+        let mut bytes = chunks.iter().flat_map(|chunk| chunk.iter().copied());
         let (mut written, mut payload) = (0, Vec::with_capacity(max));
         loop {
             payload.clear();

@@ -87,7 +87,7 @@ fn url(block: &Block, head: &Line) -> Result<String, String> {
     let (host, port) = line.word().rsplit_once(':').unwrap_or((line.word(), "1883"));
     let port = port.parse().map_err(|_| line.error("expected HOST or HOST:PORT"))?;
     let address = Address { host: host.trim_matches(['[', ']']).into(), port }.to_string();
-    let style = Style { schemes: &[], port: None, every: false };
+    let style = Style { schemes: &[], port: None, allows_wildcard: false };
     Address::read(&address, style).map_err(|why| line.error(&why))?;
     Ok(format!("{}://{address}", if has_tls(block) { "mqtts" } else { "mqtt" }))
 }

@@ -340,7 +340,7 @@ fn address(block: &Block, is_local_only: bool) -> Result<Address, String> {
         host => host.unwrap_or("0.0.0.0"),
     };
     let address = Address { host: host.into(), port };
-    let style = Style { schemes: &[], port: None, every: true };
+    let style = Style { schemes: &[], port: None, allows_wildcard: true };
     Address::read(&address.to_string(), style)
         .map_err(|why| listener.or(bind_address).map_or(why.clone(), |line| line.error(&why)))
 }

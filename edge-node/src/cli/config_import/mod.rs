@@ -16,7 +16,7 @@ use super::Outcome;
 use super::args::ImportArgs;
 use super::output::{plain, print_folded};
 use crate::config;
-use crate::storage::sync_folder_of;
+use crate::storage::sync_directory_of;
 use bridges::Password;
 use conf::{Conf, Fate};
 use listeners::Listeners;
@@ -159,7 +159,9 @@ impl<'a> Draft<'a> {
 
     fn publish(&self) -> Result<(), String> {
         let renamed = fs::rename(&self.temporary, self.path);
-        renamed.and_then(|()| sync_folder_of(self.path)).map_err(|it| cannot_write(self.path, &it))
+        renamed
+            .and_then(|()| sync_directory_of(self.path))
+            .map_err(|it| cannot_write(self.path, &it))
     }
 }
 

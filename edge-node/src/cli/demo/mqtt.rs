@@ -73,11 +73,11 @@ impl Broker {
         let text = text.trim();
         let tls = login.tls(text.to_ascii_lowercase().starts_with("mqtts:"));
         let port = if tls.is_some() { 8883 } else { 1883 };
-        let style = Style { schemes: &["mqtt", "mqtts"], port: Some(port), every: false };
+        let style = Style { schemes: &["mqtt", "mqtts"], port: Some(port), allows_wildcard: false };
         let address = Address::read(text, style).map_err(|why| {
             Failure::Usage(format!("--mqtt {text}: write it as HOST:PORT: {why}"))
         })?;
-        let login = login.told(&address, tls.is_some(), "mqtt.listen_tls")?;
+        let login = login.plain_credentials(&address, tls.is_some(), "mqtt.listen_tls")?;
         let tls = tls.map(|tls| tls.config()).transpose().map_err(|why| with_options(&why))?;
         Ok(Broker { address: address.to_string(), tls, login, protocol })
     }

@@ -47,7 +47,7 @@ pub async fn run(
     let narrator = Narrator { args, world, stage: &stage };
     let outcome = narrator.run(executor).or(failed(world)).or(stage.supervise()).await;
     if let Err(failure) = &outcome {
-        world.borrow_mut().fail(failure.sentence().into());
+        world.borrow_mut().fail(failure.message().into());
     }
     // The output may be blocked, so the processes go first.
     let directory = stage.directory();

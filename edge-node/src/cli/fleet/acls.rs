@@ -3,7 +3,7 @@
 use super::centre::{complete, load};
 use crate::cli::acls::{command as kafka_acls, plain_lines};
 use crate::cli::args::fleet::{AclsArgs, Centre};
-use crate::cli::output::{print, print_json, tell_folded};
+use crate::cli::output::{print, print_json, print_notice_folded};
 use crate::cli::{Failure, Outcome};
 use serde::Serialize;
 use weir_admin::fleet::acls::{self, Grant, Role};
@@ -90,7 +90,7 @@ fn for_sites(centre: &Centre, args: &AclsArgs) -> Result<(Vec<Grant>, Option<Rou
             one.principal
         ));
     }
-    warnings.iter().for_each(|warning| tell_folded(&format!("warning: {warning}\n")));
+    warnings.iter().for_each(|warning| print_notice_folded(&format!("warning: {warning}\n")));
     Ok((grants, Some(centre.route(&first)?.clone())))
 }
 

@@ -97,10 +97,10 @@ pub fn show(centre: &Centre, name: &str) -> Outcome {
     let client = centre.client()?;
     let overview = complete(&client, fleet::read(&client))?;
     let remarks: String = overview.remarks().map(|remark| paragraph(remark)).collect();
-    let site = overview.site(name).inspect_err(|_| crate::cli::output::tell(&remarks))?;
+    let site = overview.site(name).inspect_err(|_| crate::cli::output::print_notice(&remarks))?;
     if centre.json {
         print_json(site)?;
-        crate::cli::output::tell(&remarks);
+        crate::cli::output::print_notice(&remarks);
     } else {
         let gap = if remarks.is_empty() { "" } else { "\n" };
         print(&format!("{}{gap}{remarks}", detail(site)))?;

@@ -5,14 +5,15 @@ use crate::cli::connect::block_on;
 use crate::cli::output::print;
 use crate::cli::{Failure, Outcome};
 use crate::config::{self, Address, Style};
-use crate::gateway::origin::Guard;
+use crate::gateway::origin::OriginGuard;
 use crate::gateway::{logins, sockets};
 use crate::{http, tls};
 use log::warn;
 use weir_net::auth::files::{Files, Settings};
 use weir_protocol::auth::Permission;
 
-const LISTEN: Style = Style { schemes: &["http", "https"], port: Some(8090), every: true };
+const LISTEN: Style =
+    Style { schemes: &["http", "https"], port: Some(8090), allows_wildcard: true };
 
 pub fn command(centre: &Centre, args: ServeArgs) -> Outcome {
     let ServeArgs { listen, host_name, password_file, tls_certificate, tls_key } = args;
@@ -32,7 +33,7 @@ pub fn command(centre: &Centre, args: ServeArgs) -> Outcome {
         has_registry: false,
         password_file,
         acl_file: None,
-        folder: None,
+        directory: None,
     })?;
     files.watch(drop).map_err(|error| format!("cannot start a thread: {error}"))?;
 
@@ -50,7 +51,7 @@ pub fn command(centre: &Centre, args: ServeArgs) -> Outcome {
         _ => {}
     }
     let scheme = if acceptor.is_some() { "https" } else { "http" };
-    let (guard, authority) = (Guard::new(&config), logins::authority(&files)?);
+    let (guard, authority) = (OriginGuard::new(&config), logins::authority(&files)?);
     let settings = http::fleet::Settings { client, guard, authority, requires_login };
     let serving = async {
         print(&format!("fleet: {scheme}://{bound}/\n"))?;

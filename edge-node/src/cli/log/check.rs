@@ -1,7 +1,7 @@
 //! `weir log check`: verifies all slots in use, lists the damage, and quarantines it on request.
 
-use super::Medium;
-use crate::cli::output::{print, print_json, tell};
+use super::LogFile;
+use crate::cli::output::{print, print_json, print_notice};
 use crate::cli::{Failure, Outcome};
 use bytes::Bytes;
 use serde::Serialize;
@@ -95,24 +95,24 @@ impl Findings {
     }
 }
 
-pub(super) fn command(medium: &Medium, repairs: bool, json: bool) -> Outcome {
+pub(super) fn command(log_file: &LogFile, repairs: bool, json: bool) -> Outcome {
     let mut damages = Vec::new();
     let live = io::stderr().is_terminal() && !json;
     let mut visit = |checked: Checked<'_>| match checked {
         Checked::Damage(damage) => damages.push(damage.clone()),
         Checked::Slot(slot) if live => {
-            tell(&format!("\r\x1b[2Kslot {slot}"));
+            print_notice(&format!("\r\x1b[2Kslot {slot}"));
         }
         Checked::Slot(_) => {}
     };
     let checked = match repairs {
-        true => repair(medium.bytes, &mut |io| medium.perform(io), &mut visit),
-        false => check(medium.bytes, &mut |at, len| medium.read(at, len), &mut visit),
+        true => repair(log_file.bytes, &mut |io| log_file.perform(io), &mut visit),
+        false => check(log_file.bytes, &mut |at, len| log_file.read(at, len), &mut visit),
     };
     if live {
-        tell("\r\x1b[2K");
+        print_notice("\r\x1b[2K");
     }
-    let overview = checked.map_err(|error| medium.refusal(&error))?;
+    let overview = checked.map_err(|error| log_file.explain_open_error(&error))?;
     let findings = Findings::new(&overview, damages, repairs);
     if json {
         print_json(&findings)?;
@@ -128,14 +128,14 @@ pub(super) fn command(medium: &Medium, repairs: bool, json: bool) -> Outcome {
         true => Err(Failure::Failed(format!(
             "{} is damaged. The gateway can still start and serve the intact records. Run \
              `weir log check --repair` to quarantine the damage, so that later checks pass",
-            medium.path.display()
+            log_file.path.display()
         ))),
         false if json => Ok(()),
         false => print("all checksums are valid\n"),
     }
 }
 
-impl Medium {
+impl LogFile {
     /// Performs a disk operation of the log.
     pub fn perform(&self, io: &Io) -> IoResult {
         let done = |result: io::Result<()>| match result {

@@ -17,10 +17,10 @@ use weir_log::inspect::{Item, Overview, overview, walk};
 pub fn command(log: Log) -> Outcome {
     match log {
         Log::Check { repair, args } => {
-            check::command(&Medium::open(&args, repair)?, repair, args.json)
+            check::command(&LogFile::open(&args, repair)?, repair, args.json)
         }
-        Log::Dump(args) => dump(&Medium::open(&args, false)?, args.json),
-        Log::Stat(args) => stat(&Medium::open(&args, false)?, args.json),
+        Log::Dump(args) => dump(&LogFile::open(&args, false)?, args.json),
+        Log::Stat(args) => stat(&LogFile::open(&args, false)?, args.json),
         Log::Format(args) => format(&args),
     }
 }
@@ -49,14 +49,14 @@ fn format(args: &FormatArgs) -> Outcome {
 }
 
 /// An open log, locked against other processes.
-pub struct Medium {
+pub struct LogFile {
     pub path: PathBuf,
     pub file: File,
     pub bytes: u64,
 }
 
-impl Medium {
-    fn open(args: &LogArgs, writes: bool) -> Result<Medium, Failure> {
+impl LogFile {
+    fn open(args: &LogArgs, writes: bool) -> Result<LogFile, Failure> {
         let place = args.place.clone().or_else(|| args.data.clone());
         let path = match place.unwrap_or_else(|| "weir-data".into()) {
             folder if folder.is_dir() => folder.join("flash.log"),
@@ -74,7 +74,7 @@ impl Medium {
             )
         })?;
         storage::claim(&file, &path)?;
-        Ok(Medium { path, file, bytes })
+        Ok(LogFile { path, file, bytes })
     }
 
     /// Reads zeros beyond the end, as the log expects from a file that grows.
@@ -91,22 +91,22 @@ impl Medium {
 
     fn overview(&self) -> Result<Overview, Failure> {
         overview(self.bytes, &mut |at, len| self.read(at, len))
-            .map_err(|error| self.refusal(&error))
+            .map_err(|error| self.explain_open_error(&error))
     }
 
     fn walk(&self, visit: impl FnMut(Item) -> bool) -> Outcome {
         let walked = walk(self.bytes, &mut |at, len| self.read(at, len), visit);
-        walked.map_err(|error| self.refusal(&error))
+        walked.map_err(|error| self.explain_open_error(&error))
     }
 
-    fn refusal(&self, error: &OpenError) -> Failure {
-        Failure::Failed(storage::refusal(error, &self.path))
+    fn explain_open_error(&self, error: &OpenError) -> Failure {
+        Failure::Failed(storage::explain_open_error(error, &self.path))
     }
 }
 
-fn dump(medium: &Medium, json: bool) -> Outcome {
+fn dump(log_file: &LogFile, json: bool) -> Outcome {
     let mut outcome = Ok(());
-    medium.walk(|item| {
+    log_file.walk(|item| {
         let line = match json {
             true => serde_json::to_string(&item).map_err(|error| error.to_string()),
             false => Ok(describe(&item)),
@@ -152,8 +152,8 @@ fn describe(item: &Item) -> String {
     }
 }
 
-fn stat(medium: &Medium, json: bool) -> Outcome {
-    let overview = medium.overview()?;
+fn stat(log_file: &LogFile, json: bool) -> Outcome {
+    let overview = log_file.overview()?;
     let store: String = overview.store.iter().map(|byte| format!("{byte:02x}")).collect();
     if json {
         let mut value = serde_json::to_value(&overview)
@@ -169,7 +169,7 @@ fn stat(medium: &Medium, json: bool) -> Outcome {
         overview.slots,
         format_bytes(slot_bytes),
         format_bytes(slot_bytes * u64::from(overview.stats.slots_free)),
-        format_bytes(medium.bytes),
+        format_bytes(log_file.bytes),
     ))?;
     let head = ["PARTITION", "LANE", "START", "END", "BYTES", "PRODUCERS", "LOST", "NEWEST"];
     let mut table = Table::new(&head);

@@ -126,7 +126,7 @@ impl Runner<'_> {
             return Err(match (serde_json::from_str(&body), response.status().as_str()) {
                 (Ok(Event::Error(error)), _) => Stop::Rejected(error),
                 (_, "404") => Stop::Failed(not_supported()),
-                (_, code) => Stop::Failed(target.refused(code, &body)?),
+                (_, code) => Stop::Failed(target.explain_status(code, &body)?),
             });
         }
         loop {

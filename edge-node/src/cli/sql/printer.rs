@@ -2,7 +2,7 @@
 
 use super::table::Table;
 use crate::cli::Outcome;
-use crate::cli::output::{plain, print, tell, tell_folded};
+use crate::cli::output::{plain, print, print_notice, print_notice_folded};
 use serde_json::json;
 use std::io::{self, IsTerminal};
 use weir_admin::records::csv_cell;
@@ -71,7 +71,7 @@ impl Printer {
             Event::Footer { rows } => {
                 self.end_result()?;
                 if self.format == Format::Table && self.is_terminal && self.shows_progress {
-                    tell(&format!("({})\n", counted(rows as usize, "row")));
+                    print_notice(&format!("({})\n", counted(rows as usize, "row")));
                 }
             }
             Event::Rows(_) | Event::Done { .. } | Event::Error(_) => {}
@@ -176,7 +176,7 @@ impl Printer {
     fn note(&mut self, note: &str) -> Outcome {
         self.write(!self.is_following)?;
         self.show_progress("");
-        tell_folded(&format!("{}\n", plain(note)));
+        print_notice_folded(&format!("{}\n", plain(note)));
         Ok(())
     }
 
@@ -191,7 +191,7 @@ impl Printer {
     /// Replaces the progress line. An empty text removes it.
     fn show_progress(&mut self, text: &str) {
         if self.shows_progress && (self.is_progress_visible || !text.is_empty()) {
-            tell(&format!("\r\x1b[K{text}"));
+            print_notice(&format!("\r\x1b[K{text}"));
             self.is_progress_visible = !text.is_empty();
         }
     }

@@ -3,7 +3,7 @@
 use super::source::Source;
 use super::{Ending, Runner};
 use crate::cli::args::sql::SqlArgs;
-use crate::cli::output::{tell, tell_folded};
+use crate::cli::output::{print_notice, print_notice_folded};
 use crate::cli::{Failure, Outcome};
 use rustyline::error::ReadlineError;
 use rustyline::{Behavior, Config, DefaultEditor};
@@ -39,18 +39,18 @@ pub fn run(args: &SqlArgs) -> Outcome {
         // There is no file on first use.
         editor.load_history(path).ok();
     }
-    tell("End statements with a semicolon. Type help for examples, or exit to leave.\n");
+    print_notice("End statements with a semicolon. Type help for examples, or exit to leave.\n");
     while let Some(text) = read_statements(&mut editor)? {
         editor.add_history_entry(text.trim()).map_err(unusable)?;
         // rustyline makes the file readable only by its owner.
         if let Some(Err(error)) = history.as_ref().map(|path| editor.append_history(path)) {
-            tell_folded(&format!("The history cannot be saved: {error}\n"));
+            print_notice_folded(&format!("The history cannot be saved: {error}\n"));
             history = None;
         }
         match runner.run(&Source::new(&text)) {
             Ok(Ending::Complete) => {}
-            Ok(Ending::Interrupted { .. }) => tell("\r\x1b[KStopped.\n"),
-            Err(failure) => tell_folded(&format!("error: {}\n", failure.sentence())),
+            Ok(Ending::Interrupted { .. }) => print_notice("\r\x1b[KStopped.\n"),
+            Err(failure) => print_notice_folded(&format!("error: {}\n", failure.message())),
         }
     }
     Ok(())
@@ -67,7 +67,7 @@ fn read_statements(editor: &mut DefaultEditor) -> Result<Option<String>, Failure
                 continue;
             }
             Err(ReadlineError::Io(error)) if error.kind() == std::io::ErrorKind::InvalidData => {
-                tell("The input is not UTF-8, and was discarded.\n");
+                print_notice("The input is not UTF-8, and was discarded.\n");
                 text.clear();
                 continue;
             }
@@ -76,7 +76,7 @@ fn read_statements(editor: &mut DefaultEditor) -> Result<Option<String>, Failure
         };
         match &*line.trim().trim_end_matches(';').trim_end().to_lowercase() {
             "exit" | "quit" | "\\q" if text.is_empty() => return Ok(None),
-            "help" | "?" | "\\?" if text.is_empty() => tell(HELP),
+            "help" | "?" | "\\?" if text.is_empty() => print_notice(HELP),
             _ => text += &format!("{line}\n"),
         }
         match weir_sql::split(&text).last() {

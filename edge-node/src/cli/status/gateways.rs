@@ -63,7 +63,7 @@ fn query_all<T: Send>(
 ) -> Vec<Result<T, String>> {
     let query_one = |name: &String| {
         let target = HttpTarget { http: Some(name.clone()), ..target.clone() };
-        query(&target).map_err(|failure| failure.sentence().to_string())
+        query(&target).map_err(|failure| failure.message().to_string())
     };
     thread::scope(|scope| {
         let threads: Vec<_> =

@@ -23,7 +23,7 @@ const UNSENT_BYTES_MAX: usize = 256 << 10;
 /// The most memory that is allocated for a declared size before the bytes arrive.
 const CLAIM_BYTES_MAX: usize = 64 << 10;
 /// The most slices in one vectored write. Linux accepts up to 1,024.
-const PIECES_MAX: usize = 64;
+const CHUNKS_MAX: usize = 64;
 
 pub struct Channel {
     socket: Arc<Async<TcpStream>>,
@@ -110,7 +110,7 @@ impl Channel {
 
     /// Returns `head` followed by the next `len` bytes. The peer declared `len`, so the buffer
     /// grows only as bytes arrive. `count` is called with the size of each read.
-    pub async fn read_behind(
+    pub async fn read_after(
         &self,
         head: &[u8],
         len: usize,
@@ -135,26 +135,26 @@ impl Channel {
 
     /// Writes a complete frame, and waits until the socket has accepted it.
     pub async fn write(&self, frame: Frame) -> io::Result<()> {
-        let mut pieces: VecDeque<Bytes> = frame.0.into();
-        while !pieces.is_empty() {
-            let mut slices = [IoSlice::new(&[]); PIECES_MAX];
-            let count = pieces.len().min(PIECES_MAX);
-            for (slice, piece) in slices.iter_mut().zip(&pieces) {
-                *slice = IoSlice::new(piece);
+        let mut chunks: VecDeque<Bytes> = frame.0.into();
+        while !chunks.is_empty() {
+            let mut slices = [IoSlice::new(&[]); CHUNKS_MAX];
+            let count = chunks.len().min(CHUNKS_MAX);
+            for (slice, chunk) in slices.iter_mut().zip(&chunks) {
+                *slice = IoSlice::new(chunk);
             }
             let write = |socket: &TcpStream| self.tls.borrow_mut().write(socket, &slices[..count]);
             let mut written = self.socket.write_with(write).await?;
             if written == 0 {
                 return Err(ErrorKind::WriteZero.into());
             }
-            while let Some(front) = pieces.front_mut() {
+            while let Some(front) = chunks.front_mut() {
                 let part = written.min(front.len());
                 front.advance(part);
                 written -= part;
                 if !front.is_empty() {
                     break;
                 }
-                pieces.pop_front();
+                chunks.pop_front();
             }
         }
         self.socket.write_with(|socket| self.tls.borrow_mut().flush(socket)).await

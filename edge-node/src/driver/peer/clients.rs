@@ -65,7 +65,7 @@ impl Peers {
             match self.greet(to, &address, 1, Some(Purpose::Kafka)).await {
                 Ok(greeted) => return Some(greeted.channel),
                 Err(failed) => {
-                    self.say(format!("gateway {} at {address}", to.0), failed.to_string())
+                    self.warn_once(format!("gateway {} at {address}", to.0), failed.to_string())
                 }
             }
         }
@@ -95,14 +95,14 @@ fn ended(node: NodeId, end: io::Result<Infallible>) {
 async fn write<T>(
     channel: &Channel,
     source: &Receiver<T>,
-    pieces: impl Fn(T) -> Vec<Bytes>,
+    chunks: impl Fn(T) -> Vec<Bytes>,
 ) -> io::Result<Infallible> {
     while let Ok(first) = source.recv().await {
-        let mut frame = Frame(pieces(first));
+        let mut frame = Frame(chunks(first));
         while frame.len() < BATCH_BYTES
             && let Ok(next) = source.try_recv()
         {
-            frame.0.extend(pieces(next));
+            frame.0.extend(chunks(next));
         }
         channel.write(frame).await?;
     }
@@ -117,5 +117,5 @@ async fn read_frame(channel: &Channel) -> io::Result<Bytes> {
     if len > FRAME_BYTES_MAX {
         return Err(io::Error::new(ErrorKind::InvalidData, format!("a frame of {len} bytes")));
     }
-    channel.read_behind(&size, len, |_| ()).await
+    channel.read_after(&size, len, |_| ()).await
 }

@@ -38,7 +38,7 @@ pub struct Link {
     pub hello: Hello,
     pub queue: Queue,
     times: Times,
-    heard_at: Cell<Instant>,
+    received_at: Cell<Instant>,
 }
 
 /// The messages waiting to be sent to a peer.
@@ -139,7 +139,7 @@ impl Queue {
 
 impl Link {
     pub fn new(hello: Hello, times: Times) -> Link {
-        Link { hello, queue: Queue::default(), times, heard_at: Cell::new(Instant::now()) }
+        Link { hello, queue: Queue::default(), times, received_at: Cell::new(Instant::now()) }
     }
 
     /// Reads and writes until the link ends, and returns the reason. `receive` gets each message
@@ -172,7 +172,7 @@ impl Link {
         loop {
             let held = Held { budget, bytes: Cell::new(0) };
             let count = |bytes| {
-                self.heard_at.set(Instant::now());
+                self.received_at.set(Instant::now());
                 held.take(bytes);
             };
             let (kind, payload) = read_frame(channel, PEER_FRAME_BYTES_MAX, count).await?;
@@ -201,10 +201,10 @@ impl Link {
     async fn silence(&self) -> io::Result<Infallible> {
         let silence_max = self.times.silence_max;
         loop {
-            let end = self.heard_at.get() + silence_max;
+            let end = self.received_at.get() + silence_max;
             if end <= Instant::now() {
-                let sentence = format!("nothing was received for {} ms", silence_max.as_millis());
-                return Err(io::Error::new(ErrorKind::TimedOut, sentence));
+                let text = format!("nothing was received for {} ms", silence_max.as_millis());
+                return Err(io::Error::new(ErrorKind::TimedOut, text));
             }
             Timer::at(end).await;
         }
@@ -239,7 +239,7 @@ pub async fn read_frame(
     let mut size = [0; 4];
     channel.read_exact(&mut size).await?;
     let len = peer::frame_len(size, max).map_err(bad)?;
-    peer::open(channel.read_behind(&[], len, count).await?).map_err(bad)
+    peer::open(channel.read_after(&[], len, count).await?).map_err(bad)
 }
 
 fn bad(bad: BadFrame) -> io::Error {
@@ -254,6 +254,6 @@ fn bad(bad: BadFrame) -> io::Error {
     })
 }
 
-fn invalid(sentence: String) -> io::Error {
-    io::Error::new(ErrorKind::InvalidData, sentence)
+fn invalid(text: String) -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, text)
 }

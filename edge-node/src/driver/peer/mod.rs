@@ -52,12 +52,12 @@ use weir_protocol::limits::BROKERS_MAX;
 use weir_protocol::types::NodeId;
 
 /// The most concurrent handshakes, which bounds the memory that unauthenticated peers can use.
-const GREETING_MAX: usize = 16;
+const HANDSHAKES_MAX: usize = 16;
 /// Reading from peers pauses while this many of their bytes wait for the node.
 const READ_AHEAD_BYTES: usize = 1 << 20;
 /// The most warnings that are remembered in order to log each only once. A limit is needed, because
 /// strangers can connect from any number of addresses.
-const SAID_MAX: usize = 64;
+const LOGGED_MAX: usize = 64;
 
 /// A gateway's identity and credentials within its site.
 pub struct Settings {
@@ -74,7 +74,7 @@ pub struct Settings {
 #[derive(Clone, Copy, Debug)]
 pub struct Times {
     /// The first and the longest delay between attempts to reach a peer.
-    pub dial_again: [Duration; 2],
+    pub redial_delays: [Duration; 2],
     /// The timeout for connecting to a peer, and for each step of the handshake.
     pub step_max: Duration,
     pub ping_every: Duration,
@@ -84,7 +84,7 @@ pub struct Times {
 impl Default for Times {
     fn default() -> Times {
         Times {
-            dial_again: [Duration::from_millis(200), Duration::from_secs(2)],
+            redial_delays: [Duration::from_millis(200), Duration::from_secs(2)],
             step_max: Duration::from_secs(3),
             ping_every: Duration::from_secs(1),
             silence_max: Duration::from_secs(3),
@@ -116,23 +116,23 @@ pub struct Peers {
     addresses: RefCell<BTreeMap<NodeId, String>>,
     joined: Cell<bool>,
     links: RefCell<BTreeMap<NodeId, Rc<Link>>>,
-    known: RefCell<BTreeMap<NodeId, Known>>,
-    greeting: Cell<usize>,
+    known: RefCell<BTreeMap<NodeId, Member>>,
+    handshakes: Cell<usize>,
     /// The number of incoming handshakes that have failed.
-    turned_away: Cell<usize>,
+    failed_handshakes: Cell<usize>,
     /// The budget bytes held by messages that wait for the node.
     waiting_bytes: Cell<usize>,
     /// The warnings already logged. A peer's entries are removed when it connects.
-    said: RefCell<BTreeSet<String>>,
+    logged: RefCell<BTreeSet<String>>,
 }
 
 /// A gateway with which this one must stay connected.
-struct Known {
+struct Member {
     /// Candidate addresses: the one in the site's metadata, then the configured one, which may be
     /// newer.
     addresses: Vec<String>,
     /// Wakes the dialing task, which ends when this is dropped.
-    nudge: Sender<()>,
+    wake: Sender<()>,
 }
 
 impl Peers {
@@ -154,10 +154,10 @@ impl Peers {
             joined: Cell::new(false),
             links: RefCell::default(),
             known: RefCell::default(),
-            greeting: Cell::new(0),
-            turned_away: Cell::new(0),
+            handshakes: Cell::new(0),
+            failed_handshakes: Cell::new(0),
             waiting_bytes: Cell::new(0),
-            said: RefCell::default(),
+            logged: RefCell::default(),
         })
     }
 
@@ -165,7 +165,7 @@ impl Peers {
     pub fn join(self: &Rc<Self>) {
         if !self.joined.replace(true) {
             self.executor.spawn(self.clone().listen()).detach();
-            self.learn();
+            self.update_members();
         }
     }
 
@@ -185,7 +185,7 @@ impl Peers {
         }
         drop(links);
         if self.joined.get() {
-            self.learn();
+            self.update_members();
         }
     }
 
@@ -235,7 +235,7 @@ impl Peers {
     }
 
     /// Starts dialing new peers, and disconnects gateways that have left the site.
-    fn learn(self: &Rc<Self>) {
+    fn update_members(self: &Rc<Self>) {
         let mut wanted: BTreeMap<NodeId, Vec<String>> = BTreeMap::new();
         for (node, address) in self.addresses.borrow().iter().chain(&self.settings.voters) {
             let addresses = wanted.entry(*node).or_default();
@@ -257,9 +257,9 @@ impl Peers {
                 known.addresses = addresses;
                 continue;
             }
-            let (nudge, nudged) = async_channel::bounded(1);
-            known.insert(node, Known { addresses, nudge });
-            self.executor.spawn(self.clone().dial(node, nudged)).detach();
+            let (wake, woken) = async_channel::bounded(1);
+            known.insert(node, Member { addresses, wake });
+            self.executor.spawn(self.clone().dial(node, woken)).detach();
         }
     }
 
@@ -269,9 +269,9 @@ impl Peers {
         let socket: Arc<Async<std::net::TcpListener>> = self.settings.listener.clone().into();
         loop {
             let (stream, address) = listener.next(&socket).await;
-            if self.greeting.get() >= GREETING_MAX {
+            if self.handshakes.get() >= HANDSHAKES_MAX {
                 debug!(
-                    "peer: {address} refused: {GREETING_MAX} handshakes are already in progress"
+                    "peer: {address} refused: {HANDSHAKES_MAX} handshakes are already in progress"
                 );
                 continue;
             }
@@ -283,9 +283,9 @@ impl Peers {
     }
 
     async fn accept(&self, stream: TcpStream, address: String) {
-        self.greeting.set(self.greeting.get() + 1);
+        self.handshakes.set(self.handshakes.get() + 1);
         let handshake = |is_encrypted| {
-            let attempt = if is_encrypted { 1 } else { self.turned_away.get() };
+            let attempt = if is_encrypted { 1 } else { self.failed_handshakes.get() };
             let mut handshake = Handshake::listen(self.secret(attempt), self.fresh_hello()?);
             handshake.set_alternative(tidied_secret(&self.settings.secret));
             Ok(handshake.with_connected(self.directories()))
@@ -293,15 +293,15 @@ impl Peers {
         let settings = &self.settings;
         let greeted = greet::listen(stream, handshake, &settings.keys, settings.times.step_max);
         let greeted = greeted.await;
-        self.greeting.set(self.greeting.get() - 1);
+        self.handshakes.set(self.handshakes.get() - 1);
         match greeted {
             Ok(Greeted { channel, peer, purpose: Purpose::Kafka }) => {
                 self.serve(channel, peer.node).await;
             }
             Ok(Greeted { channel, peer, .. }) => self.run(channel, peer, false).await,
             Err(why) => {
-                self.turned_away.set(self.turned_away.get() + 1);
-                self.say(format!("a connection from {address}"), why);
+                self.failed_handshakes.set(self.failed_handshakes.get() + 1);
+                self.warn_once(format!("a connection from {address}"), why);
             }
         }
     }
@@ -317,38 +317,40 @@ impl Peers {
     }
 
     /// Dials a peer whenever it is disconnected, until it leaves the site.
-    async fn dial(self: Rc<Self>, node: NodeId, nudged: Receiver<()>) {
+    async fn dial(self: Rc<Self>, node: NodeId, woken: Receiver<()>) {
         let times = self.settings.times;
-        let mut backoff = Backoff::new(times.dial_again[0], times.dial_again[1]);
+        let mut backoff = Backoff::new(times.redial_delays[0], times.redial_delays[1]);
         let mut attempt = 0;
-        let mut hangs_up = false;
-        while !nudged.is_closed() {
+        let mut skips_tls = false;
+        while !woken.is_closed() {
             let wanted = self.dials(node) && !self.links.borrow().contains_key(&node);
             let Some(address) = self.address(node, attempt).filter(|_| wanted) else {
-                let _ = nudged.recv().await;
+                let _ = woken.recv().await;
                 continue;
             };
             attempt += 1;
             let began = Instant::now();
-            let mut greeted = match hangs_up {
+            let mut greeted = match skips_tls {
                 true => Err(Failed::NoTls),
                 false => self.greet(node, &address, attempt, Some(Purpose::Peers)).await,
             };
             if matches!(greeted, Err(Failed::NoTls)) && self.may_be_older() {
                 // An older release switches its secret after each failed connection. Skipping the
                 // TLS attempt every second time makes it try both.
-                hangs_up = !hangs_up;
+                skips_tls = !skips_tls;
                 greeted = self.greet(node, &address, attempt, None).await;
             }
             match greeted {
                 Ok(Greeted { channel, peer, .. }) => {
                     self.run(channel, peer, true).await;
-                    hangs_up = false;
-                    if began.elapsed() > times.dial_again[1] {
+                    skips_tls = false;
+                    if began.elapsed() > times.redial_delays[1] {
                         backoff.reset();
                     }
                 }
-                Err(why) => self.say(format!("gateway {} at {address}", node.0), why.to_string()),
+                Err(why) => {
+                    self.warn_once(format!("gateway {} at {address}", node.0), why.to_string())
+                }
             }
             Timer::after(backoff.next_delay()).await;
         }
@@ -415,14 +417,14 @@ impl Peers {
             Some(held) => self.end(&held),
             None if self.links.borrow().len() >= BROKERS_MAX => {
                 let why = format!("refused: {BROKERS_MAX} gateways are already connected");
-                return self.say(format!("gateway {}", node.0), why);
+                return self.warn_once(format!("gateway {}", node.0), why);
             }
             None => {}
         }
         let link = Rc::new(Link::new(hello.clone(), self.settings.times));
         self.links.borrow_mut().insert(node, link.clone());
         let about = format!("gateway {} ", node.0);
-        self.said.borrow_mut().retain(|sentence| !sentence.starts_with(&about));
+        self.logged.borrow_mut().retain(|text| !text.starts_with(&about));
         info!("peer: gateway {} is connected", node.0);
         self.inbox.push(Input::PeerUp { node, hello: Box::new(hello) });
         let receive = async |message, bytes| {
@@ -447,22 +449,22 @@ impl Peers {
             self.inbox.push(Input::PeerDown { node });
             if let Some(known) = self.known.borrow().get(&node) {
                 // One pending wake-up is enough.
-                let _ = known.nudge.try_send(());
+                let _ = known.wake.try_send(());
             }
         }
     }
 
     /// Logs why a connection failed. Repetitions are logged only at debug level.
-    fn say(&self, about: String, why: String) {
-        let sentence = format!("{about}: {why}");
-        let mut said = self.said.borrow_mut();
-        if said.contains(&sentence) {
-            return debug!("peer: {sentence}");
+    fn warn_once(&self, about: String, why: String) {
+        let text = format!("{about}: {why}");
+        let mut logged = self.logged.borrow_mut();
+        if logged.contains(&text) {
+            return debug!("peer: {text}");
         }
-        warn!("peer: {sentence}");
-        if said.len() >= SAID_MAX {
-            said.clear();
+        warn!("peer: {text}");
+        if logged.len() >= LOGGED_MAX {
+            logged.clear();
         }
-        said.insert(sentence);
+        logged.insert(text);
     }
 }

@@ -19,7 +19,7 @@ const LIMIT: Duration = Duration::from_secs(20);
 
 /// Short delays, and a silence limit that no test reaches by accident.
 const TIMES: Times = Times {
-    dial_again: [Duration::from_millis(5), Duration::from_millis(20)],
+    redial_delays: [Duration::from_millis(5), Duration::from_millis(20)],
     step_max: Duration::from_secs(3),
     ping_every: Duration::from_millis(20),
     silence_max: Duration::from_secs(10),
@@ -142,8 +142,8 @@ impl Gateway {
         self.heard.borrow().iter().rfind(|(of, _)| *of == node).is_some_and(|(_, up)| *up)
     }
 
-    fn said(&self, words: &str) -> bool {
-        self.peers.said.borrow().iter().any(|sentence| sentence.contains(words))
+    fn logged(&self, words: &str) -> bool {
+        self.peers.logged.borrow().iter().any(|text| text.contains(words))
     }
 }
 
@@ -180,7 +180,7 @@ async fn of_version(gateway: &Gateway, incarnation: u8, version: u16) -> Result<
 }
 
 #[test]
-fn messages_go_both_ways_in_their_order_and_large_ones_whole() {
+fn messages_arrive_in_order_and_intact_in_both_directions() {
     run(async |executor| {
         let one = Plan::new(1, &[1, 2]).make(executor).await;
         let two = Plan::new(2, &[1, 2]).make(executor).await;
@@ -205,14 +205,14 @@ fn messages_go_both_ways_in_their_order_and_large_ones_whole() {
 }
 
 #[test]
-fn a_gateway_with_another_secret_is_refused_by_both() {
+fn gateways_with_different_secrets_reject_each_other() {
     run(async |executor| {
         let one = Plan::new(1, &[1, 2]).make(executor).await;
         let wrong = Plan { secret: b"another, just as good a secret..", ..Plan::new(2, &[1, 2]) };
         let two = wrong.make(executor).await;
         one.join(&[&two], 1);
         two.join(&[&one], 1);
-        until(|| one.said("different secrets") && two.said("different secrets")).await;
+        until(|| one.logged("different secrets") && two.logged("different secrets")).await;
         assert_eq!(one.peers.voters(), (vec![NodeId(1)], vec![NodeId(2)]));
         assert_eq!((one.heard(), two.heard()), (vec![], vec![]));
     });
@@ -251,7 +251,7 @@ fn one_connection_stays_when_both_have_dialed() {
             // The connection that is replaced may lose messages, but later ones arrive.
             one.peers.send(NodeId(2), quorum("there"));
             two.peers.send(NodeId(1), quorum("and back"));
-            Timer::after(10 * TIMES.dial_again[1]).await;
+            Timer::after(10 * TIMES.redial_delays[1]).await;
             one.take(&mut take_all(&one));
             two.take(&mut take_all(&two));
             let came = [&one, &two].map(|it| !it.messages.take().is_empty());
@@ -272,7 +272,7 @@ fn noop() -> std::task::Context<'static> {
 }
 
 #[test]
-fn a_peer_that_has_started_anew_takes_its_old_connections_place() {
+fn a_restarted_peer_replaces_its_old_connection() {
     run(async |executor| {
         let one = Plan::new(3, &[2, 3]).make(executor).await;
         one.join(&[], 1);
@@ -301,7 +301,7 @@ fn a_peer_that_has_started_anew_takes_its_old_connections_place() {
 }
 
 #[test]
-fn a_peer_that_says_nothing_is_down_and_one_that_is_slow_is_not() {
+fn a_silent_peer_is_down_and_a_slow_one_is_not() {
     run(async |executor| {
         let times = Times { silence_max: Duration::from_millis(200), ..TIMES };
         let one = Plan { times, ..Plan::new(3, &[2, 3]) }.make(executor).await;
@@ -322,7 +322,7 @@ fn a_peer_that_says_nothing_is_down_and_one_that_is_slow_is_not() {
 }
 
 #[test]
-fn a_peer_that_takes_nothing_is_let_go_and_one_that_sends_damage_too() {
+fn a_peer_that_stops_reading_or_sends_corrupt_frames_is_disconnected() {
     run(async |executor| {
         let one = Plan::new(3, &[2, 3]).make(executor).await;
         one.join(&[], 1);
@@ -352,7 +352,7 @@ fn a_peer_that_takes_nothing_is_let_go_and_one_that_sends_damage_too() {
 }
 
 #[test]
-fn a_gateway_that_is_not_one_of_the_site_any_more_is_let_go() {
+fn a_gateway_that_has_left_the_site_is_disconnected() {
     run(async |executor| {
         let one = Plan::new(1, &[1]).make(executor).await;
         let two = Plan::new(2, &[1]).make(executor).await;
@@ -367,7 +367,7 @@ fn a_gateway_that_is_not_one_of_the_site_any_more_is_let_go() {
 }
 
 #[test]
-fn an_older_release_is_let_go_when_the_cluster_is_above_it() {
+fn a_release_below_the_feature_level_is_disconnected() {
     run(async |executor| {
         let one = Plan::new(3, &[2, 3]).make(executor).await;
         one.join(&[], 1);

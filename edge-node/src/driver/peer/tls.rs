@@ -47,7 +47,7 @@ impl Keys {
         let mut dialer = ClientConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&TLS13])?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(Anybody(provider.clone())))
+            .with_custom_certificate_verifier(Arc::new(AnyCertificate(provider.clone())))
             .with_no_client_auth();
         dialer.enable_sni = false;
         dialer.resumption = Resumption::disabled();
@@ -89,9 +89,9 @@ fn has_aes() -> bool {
 
 /// Accepts any certificate, provided that the server has its private key.
 #[derive(Debug)]
-struct Anybody(Arc<CryptoProvider>);
+struct AnyCertificate(Arc<CryptoProvider>);
 
-impl ServerCertVerifier for Anybody {
+impl ServerCertVerifier for AnyCertificate {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,

@@ -31,8 +31,8 @@ use weir_mirror::{Route, State};
 const ISOLATED_AFTER: Duration = Duration::from_secs(10);
 
 /// The longest wait of the first report for the backlog and the sensors, and its polling interval.
-const SETTLE_MAX: Duration = Duration::from_secs(3);
-const SETTLE_STEP: Duration = Duration::from_millis(200);
+const WARM_UP_MAX: Duration = Duration::from_secs(3);
+const WARM_UP_STEP: Duration = Duration::from_millis(200);
 
 /// The longest time that a request to the site may delay a report.
 const SITE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -176,7 +176,7 @@ async fn run(config: &Config, observer: &Observer, port: Arc<dyn LocalNode>, end
             status.log_full_in_seconds = growth.full_in_seconds(&status.node.log);
             if !status.serving {
                 // The gateway is stopping, which the final report announces separately.
-                Timer::after(SETTLE_STEP).await;
+                Timer::after(WARM_UP_STEP).await;
                 continue;
             }
             let has_sensors = counts.borrow().as_ref().is_some_and(|it| it.is_known);
@@ -185,9 +185,9 @@ async fn run(config: &Config, observer: &Observer, port: Arc<dyn LocalNode>, end
                     counts.take();
                     reporter.stand_by().await
                 }
-                Duty::Settle => {
+                Duty::WarmUp => {
                     counts.borrow_mut().get_or_insert_default();
-                    SETTLE_STEP
+                    WARM_UP_STEP
                 }
                 Duty::Report => {
                     let gateways = site.gateways(&status).await;
@@ -223,7 +223,7 @@ struct Site {
 enum Duty {
     StandBy,
     /// This gateway reports, but does not know its backlog and its sensors yet.
-    Settle,
+    WarmUp,
     Report,
 }
 
@@ -251,10 +251,11 @@ impl Site {
             self.responsible_since = None;
             return Duty::StandBy;
         }
-        let is_new = self.responsible_since.get_or_insert_with(Instant::now).elapsed() < SETTLE_MAX;
+        let is_new =
+            self.responsible_since.get_or_insert_with(Instant::now).elapsed() < WARM_UP_MAX;
         let mut states = status.mirror.routes.iter().map(|route| &route.state);
         let is_starting = states.any(|state| matches!(state, State::Connecting | State::Standby));
-        if is_new && (is_starting || !has_sensors) { Duty::Settle } else { Duty::Report }
+        if is_new && (is_starting || !has_sensors) { Duty::WarmUp } else { Duty::Report }
     }
 
     async fn gateways(&mut self, status: &Status) -> (u32, u32) {

@@ -9,18 +9,18 @@ use weir_admin::text::moment::Moment;
 use weir_log::inspect::bytes_of;
 
 /// The largest chunk of a backup. Each chunk is held in memory until it has been sent.
-pub const PIECE_BYTES: u32 = 1 << 20;
+pub const CHUNK_BYTES: u32 = 1 << 20;
 
 /// Lists the slots that are in use.
 pub async fn manifest(call: Call) -> Reply {
     let parts = &call.state().parts;
     let (now, medium_bytes) = (Moment::now().0, length(&parts.log).unwrap_or(u64::MAX));
-    let manifest = move |node: &Handle| node.look(|node| Manifest::of(node, now, medium_bytes));
-    Ok(json(&parts.node.ask(manifest).await))
+    let manifest = move |node: &Handle| node.inspect(|node| Manifest::of(node, now, medium_bytes));
+    Ok(json(&parts.node.query(manifest).await))
 }
 
 /// Returns `bytes` bytes from position `at` of a slot, if it still holds the segment `seg_seq`.
-pub async fn piece(call: Call) -> Reply {
+pub async fn chunk(call: Call) -> Reply {
     let parts = &call.state().parts;
     let number = |name| call.parameters.get(name).and_then(|text: &str| text.parse::<u64>().ok());
     let (Ok(slot), Some(seg_seq), Some(at), Some(bytes)) =
@@ -28,24 +28,25 @@ pub async fn piece(call: Call) -> Reply {
     else {
         return Err(error(400, "request a piece as SLOT?seg_seq=N&at=N&bytes=N"));
     };
-    let slot_bytes = parts.node.ask(|node| node.look(|it| it.log().stats().slot_bytes)).await;
-    if bytes > PIECE_BYTES.into() || at.checked_add(bytes).is_none_or(|end| end > slot_bytes) {
+    let slot_bytes = parts.node.query(|node| node.inspect(|it| it.log().stats().slot_bytes)).await;
+    if bytes > CHUNK_BYTES.into() || at.checked_add(bytes).is_none_or(|end| end > slot_bytes) {
         return Err(error(400, "the piece is larger than 1 MiB or lies outside the slot"));
     }
     let check_slot = async || {
-        let look = move |node: &Handle| node.look(|node| node.log().has_slot_use(slot, seg_seq));
-        let is_unchanged = parts.node.ask(look).await;
+        let inspect =
+            move |node: &Handle| node.inspect(|node| node.log().has_slot_use(slot, seg_seq));
+        let is_unchanged = parts.node.query(inspect).await;
         if is_unchanged { Ok(()) } else { Err(error(409, "the slot has been reused")) }
     };
     check_slot().await?;
     let (log, position) = (parts.log.clone(), bytes_of(slot_bytes as u32, slot) + at);
     let read = smol::unblock(move || {
-        let mut piece = vec![0; bytes as usize];
-        read_up_to(&log, &mut piece, position).map(|_| piece)
+        let mut chunk = vec![0; bytes as usize];
+        read_up_to(&log, &mut chunk, position).map(|_| chunk)
     });
     let read = read.await;
     // A slot is reassigned before it is overwritten, so this detects a write during the read.
     check_slot().await?;
-    let piece = read.map_err(|cause| error(500, &format!("cannot read the flash log: {cause}")))?;
-    Ok(Response::new(200, "application/octet-stream", piece))
+    let chunk = read.map_err(|cause| error(500, &format!("cannot read the flash log: {cause}")))?;
+    Ok(Response::new(200, "application/octet-stream", chunk))
 }

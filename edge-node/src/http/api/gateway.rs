@@ -14,24 +14,24 @@ const MIRROR_WAIT: Duration = Duration::from_secs(3);
 
 /// Responds only if the broker's thread does.
 pub async fn health(call: Call) -> Reply {
-    call.state().parts.node.ask(|_| ()).await;
+    call.state().parts.node.query(|_| ()).await;
     Ok(text(200, "alive\n"))
 }
 
 pub async fn readiness(call: Call) -> Reply {
-    match call.state().parts.node.ask(|node| node.is_serving()).await {
+    match call.state().parts.node.query(|node| node.is_serving()).await {
         true => Ok(text(200, "serving\n")),
         false => Err(error(503, "not serving: see `weir status`")),
     }
 }
 
 pub async fn metrics(call: Call) -> Reply {
-    let metrics = crate::http::metrics::render(&Status::ask(call.state()).await);
+    let metrics = crate::http::metrics::render(&Status::collect(call.state()).await);
     Ok(Response::new(200, "text/plain; version=0.0.4; charset=utf-8", metrics.into_bytes()))
 }
 
 pub async fn status(call: Call) -> Reply {
-    Ok(json(&Status::ask(call.state()).await))
+    Ok(json(&Status::collect(call.state()).await))
 }
 
 pub async fn alarms(call: Call) -> Reply {

@@ -102,7 +102,7 @@ impl Session {
         };
         if matches!(event, Some(Event::Message(_))) {
             // The next page must show the change.
-            connection.state().looked.outdate();
+            connection.state().snapshots.outdate();
         }
         event
     }

@@ -1,7 +1,7 @@
 //! The pages of `weir fleet serve`: the list of sites, and one site in detail.
 
 use super::parts::{facts, field, table, time};
-use super::{answer, files, name};
+use super::{files, name, page_response};
 use crate::http::request::Query;
 use crate::http::response::Response;
 use maud::{DOCTYPE, Markup, html};
@@ -59,7 +59,7 @@ pub fn page(known: &Known, path: &str, query: &Query) -> Response {
             }
         }
     };
-    answer(code, page.into_string())
+    page_response(code, page.into_string())
 }
 
 /// Renders the parts that change, as pairs of element id and HTML.

@@ -42,7 +42,7 @@ pub async fn page(context: &mut Context<'_>) -> Parts {
                     p { strong { (problem.summary) } " " (problem.advice) }
                 }
             }
-            (sinks(&snapshot.status, &context.state.looked.rates()))
+            (sinks(&snapshot.status, &context.state.snapshots.rates()))
         }),
         Part::Live(trends.section("mirrors", &[trends.backlog()])),
         Part::Live(html! { @if !routes.is_empty() { (traffic(&snapshot.status)) } }),

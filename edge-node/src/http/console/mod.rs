@@ -149,7 +149,7 @@ pub async fn page(state: &State, access: &Access, path: &str, query: &Query) -> 
 }
 
 /// Renders the page of a submitted form again, with the result as a message.
-pub async fn refused(call: &Call, (code, message): &(u16, String)) -> Response {
+pub async fn form_result(call: &Call, (code, message): &(u16, String)) -> Response {
     let memory = Memory { form: call.parameters.clone(), ..Memory::default() };
     let place = (&*call.head.path, &call.head.query);
     let page = render(call.state(), &call.access, place, memory, (*code, message)).await;
@@ -268,10 +268,10 @@ async fn render(
             }
         }
     };
-    Some(answer(code, text.into_string()))
+    Some(page_response(code, text.into_string()))
 }
 
-pub fn answer(code: u16, page: String) -> Response {
+pub fn page_response(code: u16, page: String) -> Response {
     html(code, &page).with(POLICY)
 }
 

@@ -22,7 +22,7 @@ const ALARMS_MAX: usize = 5;
 pub async fn page(context: &mut Context<'_>) -> Parts {
     let (state, snapshot) = (context.state, Snapshot::current(context.state).await);
     let (status, rates, config) =
-        (&snapshot.status, state.looked.rates(), state.parts.running.config());
+        (&snapshot.status, state.snapshots.rates(), state.parts.running.config());
     let problems = health::problems(status);
     let trends = Trends::new(context, status, trends::BRIEF);
     Ok(vec![

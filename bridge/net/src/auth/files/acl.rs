@@ -56,7 +56,7 @@ pub fn read(text: &str) -> Result<Contents, Vec<String>> {
             Err(why) => errors.push(format!("line {number}: {why}")),
             // Only `pattern` lines substitute these. Keeping the rule would grant access to a
             // user's topics.
-            Ok(rule) if rule.principal.is_some() && has_place(&rule.filter) => remarks.push(format!(
+            Ok(rule) if rule.principal.is_some() && has_placeholder(&rule.filter) => remarks.push(format!(
                 "line {number} has no effect: %u and %c are only substituted in lines that start \
                  with \"pattern\""
             )),
@@ -66,7 +66,7 @@ pub fn read(text: &str) -> Result<Contents, Vec<String>> {
     if errors.is_empty() { Ok(Contents { rules, users, remarks }) } else { Err(errors) }
 }
 
-fn has_place(filter: &str) -> bool {
+fn has_placeholder(filter: &str) -> bool {
     filter.contains("%u") || filter.contains("%c")
 }
 

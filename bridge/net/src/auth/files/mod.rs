@@ -27,13 +27,13 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
-use stored::{Kept, Renewed, hash_of};
+use stored::{Renewed, Stored, hash_of};
 use weir_protocol::auth::scram::{Credential, ITERATIONS_MIN};
 use weir_protocol::auth::{AclFile, Local, Mapping, Permission};
 
 /// A change is detected at one poll and loaded at the next. By then, a program that writes the file
 /// in place, as `mosquitto_passwd` does, has finished.
-const LOOK_EVERY: Duration = Duration::from_millis(300);
+const POLL_EVERY: Duration = Duration::from_millis(300);
 /// Enough for 80,000 lines written by `mosquitto_passwd`.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 /// Derived credentials are written in batches, because 10,000 devices may log in together.
@@ -52,7 +52,7 @@ pub struct Settings {
     pub password_file: Option<PathBuf>,
     pub acl_file: Option<PathBuf>,
     /// The data directory. Without one, nothing is stored.
-    pub folder: Option<PathBuf>,
+    pub directory: Option<PathBuf>,
 }
 
 /// The loaded password file and ACL file.
@@ -72,10 +72,10 @@ struct State {
     mapping: Mapping,
     /// The files to poll, until [`Files::watch`] moves them to its thread.
     watched: Vec<Watched>,
-    kept: Kept,
-    /// When `kept` was last written, and whether it has changed since.
+    stored: Stored,
+    /// When `stored` was last written, and whether it has changed since.
     written_at: Option<Instant>,
-    is_unwritten: bool,
+    is_dirty: bool,
     /// Whether the result of [`Files::local`] has changed since its last call.
     is_new: bool,
 }
@@ -83,22 +83,22 @@ struct State {
 impl Files {
     /// Reads the files. The error is a message for the operator.
     pub fn open(settings: Settings) -> Result<Arc<Files>, String> {
-        let mut kept = settings.folder.as_deref().map(Kept::read).unwrap_or_default();
+        let mut stored = settings.directory.as_deref().map(Stored::read).unwrap_or_default();
         let paths: Vec<&PathBuf> =
             settings.password_file.iter().chain(&settings.acl_file).collect();
-        let count = kept.contents.len();
-        kept.contents.retain(|name, _| paths.iter().any(|path| name_of(path) == *name));
-        let forgets_users = settings.acl_file.is_none() && !kept.acl_users.is_empty();
+        let count = stored.contents.len();
+        stored.contents.retain(|name, _| paths.iter().any(|path| name_of(path) == *name));
+        let forgets_users = settings.acl_file.is_none() && !stored.acl_users.is_empty();
         if forgets_users {
-            kept.acl_users.clear();
+            stored.acl_users.clear();
         }
         let state = State {
             users: BTreeMap::new(),
             mqtt: None,
             mapping: Mapping::default(),
             watched: paths.into_iter().map(|path| Watched::new(path)).collect(),
-            is_unwritten: kept.contents.len() < count || forgets_users,
-            kept,
+            is_dirty: stored.contents.len() < count || forgets_users,
+            stored,
             written_at: None,
             is_new: false,
         };
@@ -106,7 +106,7 @@ impl Files {
         for path in [&files.settings.password_file, &files.settings.acl_file].into_iter().flatten()
         {
             let Err(why) = files.take(path) else { continue };
-            let last = files.state().kept.contents.get(&name_of(path)).cloned();
+            let last = files.state().stored.contents.get(&name_of(path)).cloned();
             if last.is_none_or(|bytes| files.parse(path, &bytes).is_err()) {
                 return Err(why);
             }
@@ -141,27 +141,30 @@ impl Files {
 
     /// Polls the files and reports changes to the callback, until `self` is dropped. It uses its
     /// own thread, because the files may be on a network mount that hangs.
-    pub fn watch(self: &Arc<Files>, tell: impl Fn(Arc<Local>) + Send + 'static) -> io::Result<()> {
-        *self.listener.lock().unwrap_or_else(PoisonError::into_inner) = Some(Box::new(tell));
+    pub fn watch(
+        self: &Arc<Files>,
+        on_change: impl Fn(Arc<Local>) + Send + 'static,
+    ) -> io::Result<()> {
+        *self.listener.lock().unwrap_or_else(PoisonError::into_inner) = Some(Box::new(on_change));
         let mut watched = std::mem::take(&mut self.state().watched);
         if watched.is_empty() {
             return Ok(());
         }
         let files = Arc::downgrade(self);
-        let look = move || {
+        let poll = move || {
             while let Some(files) = files.upgrade() {
                 for file in &mut watched {
                     if file.has_changed() {
-                        files.take_again(&file.path);
+                        files.reload(&file.path);
                     }
                 }
                 files.notify();
                 files.write();
                 drop(files);
-                std::thread::sleep(LOOK_EVERY);
+                std::thread::sleep(POLL_EVERY);
             }
         };
-        std::thread::Builder::new().name("weir-logins".into()).spawn(look).map(drop)
+        std::thread::Builder::new().name("weir-logins".into()).spawn(poll).map(drop)
     }
 
     /// Returns a user's secret from the password file.
@@ -193,8 +196,8 @@ impl Files {
         let Ok(credentials) = credentials(password, iterations) else { return };
         let renewed = Renewed { of: hash_of(of.bytes()), credentials: credentials.into() };
         let mut state = self.state();
-        state.kept.renewed.insert(user.into(), renewed);
-        state.is_unwritten = true;
+        state.stored.renewed.insert(user.into(), renewed);
+        state.is_dirty = true;
         state.is_new = true;
     }
 
@@ -207,7 +210,7 @@ impl Files {
         }
     }
 
-    fn take_again(&self, path: &Path) {
+    fn reload(&self, path: &Path) {
         match self.take(path) {
             Ok(()) => info!("{} was reloaded", path.display()),
             Err(why) => error!("{why}: the previous version stays in force"),
@@ -221,9 +224,9 @@ impl Files {
         self.parse(path, &bytes)?;
         let mut state = self.state();
         let name = name_of(path);
-        if state.kept.contents.get(&name) != Some(&bytes) {
-            state.kept.contents.insert(name, bytes);
-            state.is_unwritten = true;
+        if state.stored.contents.get(&name) != Some(&bytes) {
+            state.stored.contents.insert(name, bytes);
+            state.is_dirty = true;
         }
         Ok(())
     }
@@ -235,8 +238,8 @@ impl Files {
         let remarks = if self.settings.password_file.as_deref() == Some(path) {
             let (users, problems) = passwords::read(&text);
             let mut state = self.state();
-            let State { kept, .. } = &mut *state;
-            kept.renewed.retain(|name, _| users.contains_key(name));
+            let State { stored, .. } = &mut *state;
+            stored.renewed.retain(|name, _| users.contains_key(name));
             state.users = users;
             problems
         } else {
@@ -244,7 +247,7 @@ impl Files {
             let acl::Contents { rules, users, mut remarks } = acl::read(&text).map_err(refused)?;
             let mut state = self.state();
             remarks.extend(state.remember_acl_users(users));
-            state.mqtt = Some(AclFile::new(rules, state.kept.acl_users.clone()));
+            state.mqtt = Some(AclFile::new(rules, state.stored.acl_users.clone()));
             remarks
         };
         self.state().is_new = true;
@@ -262,12 +265,12 @@ impl Files {
 
     fn write_now(&self) {
         let mut state = self.state();
-        if let (true, Some(folder)) = (state.is_unwritten, &self.settings.folder) {
+        if let (true, Some(directory)) = (state.is_dirty, &self.settings.directory) {
             state.written_at = Some(Instant::now());
-            state.is_unwritten = false;
-            if let Err(error) = state.kept.write(folder) {
-                let folder = folder.display();
-                warn!("cannot store credentials in {folder}: {error}");
+            state.is_dirty = false;
+            if let Err(error) = state.stored.write(directory) {
+                let directory = directory.display();
+                warn!("cannot store credentials in {directory}: {error}");
             }
         }
     }
@@ -300,12 +303,12 @@ impl State {
     /// Merges the ACL file's current users with its former ones: removing a site user's lines must
     /// not give that user `auth.default`. Returns a warning if some are forgotten.
     fn remember_acl_users(&mut self, mut users: BTreeSet<String>) -> Option<String> {
-        let former: Vec<&String> = self.kept.acl_users.difference(&users).collect();
+        let former: Vec<&String> = self.stored.acl_users.difference(&users).collect();
         let forgotten = former.len().saturating_sub(FORMER_USERS_MAX);
         let former: Vec<String> = former.into_iter().skip(forgotten).cloned().collect();
         users.extend(former);
-        self.is_unwritten |= users != self.kept.acl_users;
-        self.kept.acl_users = users;
+        self.is_dirty |= users != self.stored.acl_users;
+        self.stored.acl_users = users;
         (forgotten > 0).then(|| {
             format!(
                 "{forgotten} removed users were forgotten, because at most {FORMER_USERS_MAX} are \
@@ -316,7 +319,7 @@ impl State {
     }
 
     fn renewed(&self, user: &str, secret: &Secret) -> Option<&[Credential]> {
-        let renewed = self.kept.renewed.get(user)?;
+        let renewed = self.stored.renewed.get(user)?;
         (renewed.of == hash_of(secret.bytes())).then_some(&renewed.credentials[..])
     }
 }
@@ -328,35 +331,35 @@ fn name_of(path: &Path) -> String {
 /// A file that is polled for changes.
 struct Watched {
     path: PathBuf,
-    taken: Looks,
-    seen: Looks,
+    loaded: FileStamp,
+    seen: FileStamp,
 }
 
 /// The inode, size, mtime and ctime of a file, or `None` if it does not exist.
-type Looks = Option<[i64; 6]>;
+type FileStamp = Option<[i64; 6]>;
 
 impl Watched {
     fn new(path: &Path) -> Watched {
-        let mut watched = Watched { path: path.to_path_buf(), taken: None, seen: None };
-        watched.taken = watched.looks();
-        watched.seen = watched.taken;
+        let mut watched = Watched { path: path.to_path_buf(), loaded: None, seen: None };
+        watched.loaded = watched.stamp();
+        watched.seen = watched.loaded;
         watched
     }
 
-    fn looks(&self) -> Looks {
+    fn stamp(&self) -> FileStamp {
         let data = fs::metadata(&self.path).ok()?;
         let (written, changed) = (data.mtime(), data.ctime());
-        let places = [data.ino() as i64, data.size() as i64];
-        Some([places[0], places[1], written, data.mtime_nsec(), changed, data.ctime_nsec()])
+        let identity = [data.ino() as i64, data.size() as i64];
+        Some([identity[0], identity[1], written, data.mtime_nsec(), changed, data.ctime_nsec()])
     }
 
     /// Whether the file differs from the loaded version, and is unchanged since the previous poll.
     fn has_changed(&mut self) -> bool {
-        let looks = self.looks();
-        let is_quiet = std::mem::replace(&mut self.seen, looks) == looks;
-        let has_changed = is_quiet && looks != self.taken;
+        let stamp = self.stamp();
+        let is_quiet = std::mem::replace(&mut self.seen, stamp) == stamp;
+        let has_changed = is_quiet && stamp != self.loaded;
         if has_changed {
-            self.taken = looks;
+            self.loaded = stamp;
         }
         has_changed
     }

@@ -4,7 +4,7 @@
 //!
 //! ```text
 //! 32 bytes  SHA-256 of the rest
-//! rest      [`Kept`] by postcard, then [`Kept::acl_users`] by postcard
+//! rest      [`Stored`] by postcard, then [`Stored::acl_users`] by postcard
 //! ```
 //!
 //! Older releases do not write the last part, and ignore it.
@@ -23,7 +23,7 @@ use weir_protocol::auth::scram::Credential;
 const NAME: &str = "logins";
 
 #[derive(Debug, Default, Deserialize, PartialEq, Serialize)]
-pub struct Kept {
+pub struct Stored {
     /// The last valid contents of each file, by path.
     pub contents: BTreeMap<String, Vec<u8>>,
     /// Derived credentials, by user.
@@ -47,26 +47,26 @@ pub fn hash_of(bytes: &[u8]) -> [u8; 32] {
     hash.as_ref().try_into().expect("SHA-256 has 32 bytes")
 }
 
-impl Kept {
-    pub fn read(folder: &Path) -> Kept {
-        let bytes = fs::read(folder.join(NAME)).unwrap_or_default();
+impl Stored {
+    pub fn read(directory: &Path) -> Stored {
+        let bytes = fs::read(directory.join(NAME)).unwrap_or_default();
         let body = bytes.split_first_chunk().filter(|(hash, rest)| **hash == hash_of(rest));
         let read = body.and_then(|(_, rest)| postcard::take_from_bytes(rest).ok());
-        let (kept, rest): (Kept, &[u8]) = read.unwrap_or_default();
-        Kept { acl_users: postcard::from_bytes(rest).unwrap_or_default(), ..kept }
+        let (stored, rest): (Stored, &[u8]) = read.unwrap_or_default();
+        Stored { acl_users: postcard::from_bytes(rest).unwrap_or_default(), ..stored }
     }
 
     /// Writes the file atomically and durably: a power cut leaves the old or the new contents.
-    pub fn write(&self, folder: &Path) -> io::Result<()> {
+    pub fn write(&self, directory: &Path) -> io::Result<()> {
         let body = postcard::to_allocvec(&(self, &self.acl_users)).map_err(io::Error::other)?;
-        let new = folder.join("logins.new");
+        let new = directory.join("logins.new");
         // A file left by a power cut may have been made readable since.
         let _ = fs::remove_file(&new);
         let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new)?;
         file.write_all(&hash_of(&body))?;
         file.write_all(&body)?;
         file.sync_all()?;
-        fs::rename(&new, folder.join(NAME))?;
-        File::open(folder)?.sync_all()
+        fs::rename(&new, directory.join(NAME))?;
+        File::open(directory)?.sync_all()
     }
 }

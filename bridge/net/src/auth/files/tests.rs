@@ -25,17 +25,17 @@ U9izUnbn0lMD/mlKxQ==
 ";
 
 /// A data directory with the two files. Dropping it deletes it.
-struct Folder(PathBuf);
+struct Directory(PathBuf);
 
-impl Folder {
-    fn new(name: &str) -> Folder {
-        let folder = std::env::temp_dir().join(format!("weir-{name}-{}", std::process::id()));
-        let _ = fs::remove_dir_all(&folder);
-        fs::create_dir_all(&folder).unwrap();
-        Folder(folder)
+impl Directory {
+    fn new(name: &str) -> Directory {
+        let directory = std::env::temp_dir().join(format!("weir-{name}-{}", std::process::id()));
+        let _ = fs::remove_dir_all(&directory);
+        fs::create_dir_all(&directory).unwrap();
+        Directory(directory)
     }
 
-    fn write(&self, name: &str, content: impl AsRef<[u8]>) -> &Folder {
+    fn write(&self, name: &str, content: impl AsRef<[u8]>) -> &Directory {
         fs::write(self.0.join(name), content).unwrap();
         self
     }
@@ -43,19 +43,19 @@ impl Folder {
     fn open(&self) -> Result<Arc<Files>, String> {
         let path = |name| Some(self.0.join(name)).filter(|path| path.exists());
         let (password_file, acl_file) = (path("passwords"), path("acl"));
-        let folder = Some(self.0.clone());
+        let directory = Some(self.0.clone());
         Files::open(Settings {
             anonymous: false,
             default: Permission::Allow,
             has_registry: false,
             password_file,
             acl_file,
-            folder,
+            directory,
         })
     }
 }
 
-impl Drop for Folder {
+impl Drop for Directory {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.0);
     }
@@ -76,9 +76,9 @@ fn iterations(files: &Files, user: &str) -> Vec<(Mechanism, u32)> {
 }
 
 #[test]
-fn a_password_of_every_form_is_renewed_for_scram_when_it_was_right_once() {
-    let folder = Folder::new("renew");
-    let files = folder.write("passwords", PASSWORDS).open().unwrap();
+fn every_hash_format_gets_scram_credentials_after_one_login() {
+    let directory = Directory::new("renew");
+    let files = directory.write("passwords", PASSWORDS).open().unwrap();
     let authority = authority(&files);
     let check = |user, password| smol::block_on(authority.check(user, password));
     let both = vec![(Mechanism::Sha256, 4_096), (Mechanism::Sha512, 4_096)];
@@ -103,11 +103,11 @@ fn a_password_of_every_form_is_renewed_for_scram_when_it_was_right_once() {
         std::thread::sleep(Duration::from_millis(10));
     }
     drop(files);
-    let mode = fs::metadata(folder.0.join("logins")).unwrap().mode();
+    let mode = fs::metadata(directory.0.join("logins")).unwrap().mode();
     assert_eq!(mode & 0o777, 0o600);
     let line = PASSWORDS.lines().find(|line| line.starts_with("bob")).unwrap();
     let other = PASSWORDS.replace(line, &line.replace("$+tK1", "$AAAA"));
-    let files = folder.write("passwords", other).open().unwrap();
+    let files = directory.write("passwords", other).open().unwrap();
     assert_eq!(iterations(&files, "ann"), both);
     assert_eq!(iterations(&files, "bob"), []);
 }
@@ -119,16 +119,16 @@ fn files_are_read_however_they_were_saved() {
     let wide: Vec<u8> = wide.iter().flat_map(|unit| unit.to_le_bytes()).collect();
     let page = [b"# S\xfcd\nM\xfcller:$6$\n", text.as_bytes()].concat();
     let marked = [text::UTF8_MARK, text.as_bytes()].concat();
-    let folder = Folder::new("saved");
+    let directory = Directory::new("saved");
     for saved in [text.into_bytes(), wide, page, marked] {
-        let files = folder.write("passwords", saved).open().unwrap();
+        let files = directory.write("passwords", saved).open().unwrap();
         let names: Vec<String> = files.local().names.iter().cloned().collect();
         assert_eq!(names, ["ann", "bob", "carl", "dora"]);
     }
 }
 
 #[test]
-fn a_line_that_cannot_be_used_is_named_and_costs_nobody_else_the_login() {
+fn an_invalid_line_is_reported_and_affects_only_its_user() {
     let good = PASSWORDS.lines().nth(2).unwrap();
     let lines = [
         good,
@@ -204,38 +204,38 @@ fn rules_are_read_as_mosquitto_reads_them() {
 }
 
 #[test]
-fn what_could_be_used_last_holds_until_the_file_is_mended() {
-    let folder = Folder::new("mended");
-    folder.write("acl", "topic reed x");
-    let error = folder.open().err().unwrap();
+fn the_last_valid_version_applies_until_the_file_is_fixed() {
+    let directory = Directory::new("mended");
+    directory.write("acl", "topic reed x");
+    let error = directory.open().err().unwrap();
     let expected = "line 1: unknown access type \"reed\": expected read, write, readwrite or deny";
     assert!(error.ends_with(&format!("acl: {expected}")), "{error}");
-    let files = folder.write("acl", "topic read x").open().unwrap();
-    let (tell, told) = mpsc::channel();
-    files.watch(move |local| tell.send(local).unwrap()).unwrap();
+    let files = directory.write("acl", "topic read x").open().unwrap();
+    let (on_change, told) = mpsc::channel();
+    files.watch(move |local| on_change.send(local).unwrap()).unwrap();
     let rules = |local: Arc<Local>| local.mqtt.as_ref().unwrap().rules().len();
     let next = || rules(told.recv_timeout(Duration::from_secs(30)).unwrap());
     assert_eq!(next(), 1);
-    folder.write("acl", "topic reed x\ntopic read y\ntopic read z");
-    assert!(files.take(&folder.0.join("acl")).is_err());
+    directory.write("acl", "topic reed x\ntopic read y\ntopic read z");
+    assert!(files.take(&directory.0.join("acl")).is_err());
     assert_eq!(rules(files.local()), 1);
     // A restart meanwhile also finds the file invalid.
-    assert_eq!(rules(folder.open().unwrap().local()), 1);
-    folder.write("acl", "topic read x\ntopic read y");
+    assert_eq!(rules(directory.open().unwrap().local()), 1);
+    directory.write("acl", "topic read x\ntopic read y");
     assert_eq!(next(), 2);
 }
 
 #[test]
 fn a_user_whose_lines_are_removed_stays_confined_to_the_file() {
-    let folder = Folder::new("former-users");
-    let has_ann = || folder.open().unwrap().local().mqtt.as_ref().unwrap().has_user("ann");
-    folder.write("acl", "user ann\ntopic read x");
+    let directory = Directory::new("former-users");
+    let has_ann = || directory.open().unwrap().local().mqtt.as_ref().unwrap().has_user("ann");
+    directory.write("acl", "user ann\ntopic read x");
     assert!(has_ann());
-    folder.write("acl", "user bob\ntopic read x");
+    directory.write("acl", "user bob\ntopic read x");
     assert!(has_ann(), "after a restart");
     // A start without the file forgets its users.
-    fs::remove_file(folder.0.join("acl")).unwrap();
-    drop(folder.open().unwrap());
-    folder.write("acl", "user bob\ntopic read x");
+    fs::remove_file(directory.0.join("acl")).unwrap();
+    drop(directory.open().unwrap());
+    directory.write("acl", "user bob\ntopic read x");
     assert!(!has_ann());
 }

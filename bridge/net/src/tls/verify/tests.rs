@@ -89,7 +89,7 @@ fn a_self_signed_certificate_must_be_the_configured_one_and_valid() {
 #[test]
 fn the_date_of_a_file_makes_up_for_a_slow_clock_and_expires_nothing_that_is_valid() {
     // In the past, so that other tests of this process are not affected.
-    Clock::is_at_least(date_time_ymd(2022, 6, 1).unix_timestamp().unsigned_abs());
+    Clock::raise_floor(date_time_ymd(2022, 6, 1).unix_timestamp().unsigned_abs());
     let (root, key) = (ca(params("root", true)), KeyPair::generate().unwrap());
     for (from, until, expected) in
         [(2020, 2021, true), (2022, 2023, true), (2021, 2022, false), (2023, 2024, false)]

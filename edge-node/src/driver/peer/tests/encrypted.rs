@@ -54,7 +54,7 @@ impl Middle {
 }
 
 #[test]
-fn nobody_between_two_gateways_can_read_what_they_say() {
+fn an_eavesdropper_cannot_read_peer_traffic() {
     run(async |executor| {
         let one = Plan::new(1, &[1, 2]).make(executor).await;
         let two = Plan::new(2, &[1, 2]).make(executor).await;
@@ -75,19 +75,19 @@ fn nobody_between_two_gateways_can_read_what_they_say() {
 }
 
 #[test]
-fn who_keeps_two_gateways_from_tls_keeps_them_apart() {
+fn blocking_tls_does_not_downgrade_the_connection() {
     run(async |executor| {
         let one = Plan::new(1, &[1, 2]).make(executor).await;
         let two = Plan::new(2, &[1, 2]).make(executor).await;
         let middle = Rc::new(Middle { refuses_tls: true, ..Middle::default() });
         one.join_at(&[(2, middle.listen(&two.address, executor).await)], 1);
         two.join_at(&[], 1);
-        until(|| one.said("both support TLS") && two.said("both support TLS")).await;
+        until(|| one.logged("both support TLS") && two.logged("both support TLS")).await;
         assert_eq!((one.heard(), two.heard()), (vec![], vec![]));
         // Once the site is at that feature level, a plain connection is not even tried.
         one.level.set(TLS_VERSION);
         one.join_at(&[(2, middle.listen(&two.address, executor).await)], 1);
-        until(|| one.said("at the start of the TLS handshake")).await;
+        until(|| one.logged("at the start of the TLS handshake")).await;
     });
 }
 
@@ -96,17 +96,17 @@ async fn older(executor: &Rc<LocalExecutor<'static>>, secret: &'static [u8]) -> 
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let serve = async move {
-        let (keys, mut turned_away, mut greeted) = (Keys::new().unwrap(), 0, Vec::new());
+        let (keys, mut failed_handshakes, mut greeted) = (Keys::new().unwrap(), 0, Vec::new());
         loop {
             let (stream, _) = listener.accept().await.unwrap();
             let mut first = [0];
             stream.peek(&mut first).await.unwrap();
-            let plain = secret.strip_suffix(b"\r").filter(|_| turned_away % 2 == 1);
-            turned_away += 1;
+            let plain = secret.strip_suffix(b"\r").filter(|_| failed_handshakes % 2 == 1);
+            failed_handshakes += 1;
             if first == [TLS] {
                 continue;
             }
-            let mut hello = Hello::new(NodeId(2), [2; 16], [2; 16], [turned_away; 32]);
+            let mut hello = Hello::new(NodeId(2), [2; 16], [2; 16], [failed_handshakes; 32]);
             (hello.cluster, hello.version) = (Some(CLUSTER), TLS_VERSION - 1);
             let handshake = |_| Ok(Handshake::listen(plain.unwrap_or(secret), hello));
             greeted.extend(greet::listen(stream, handshake, &keys, TIMES.step_max).await);
@@ -144,7 +144,7 @@ fn sized(bytes: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn a_client_inside_of_one_gateway_asks_another() {
+fn an_internal_client_reaches_another_gateway() {
     run(async |executor| {
         let one = Plan::new(1, &[1, 2]).make(executor).await;
         let two = Plan::new(2, &[1, 2]).make(executor).await;
@@ -157,8 +157,8 @@ fn a_client_inside_of_one_gateway_asks_another() {
             client.requests.send(request.clone().into()).await.unwrap();
             assert!(served.requests.recv().await.unwrap() == request);
             let reply = sized(&request);
-            let pieces = vec![reply[..4].to_vec().into(), reply[4..].to_vec().into()];
-            served.replies.send(Frame(pieces)).await.unwrap();
+            let chunks = vec![reply[..4].to_vec().into(), reply[4..].to_vec().into()];
+            served.replies.send(Frame(chunks)).await.unwrap();
             assert!(client.replies.recv().await.unwrap().0.concat() == reply);
         }
         // It is not one of the connections between the two.
@@ -169,7 +169,7 @@ fn a_client_inside_of_one_gateway_asks_another() {
 }
 
 #[test]
-fn a_client_asks_an_older_release_at_its_kafka_listener() {
+fn a_client_reaches_an_older_release_at_its_kafka_listener() {
     run(async |executor| {
         let one = Plan::new(1, &[1, 2]).make(executor).await;
         one.join_at(&[(2, older(executor, SECRET).await)], 1);
