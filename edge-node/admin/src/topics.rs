@@ -6,7 +6,6 @@ use super::error::check_response;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use weir_client::{Broker, Client, EARLIEST, LATEST, Topic};
-use weir_protocol::error::ErrorCode;
 use weir_protocol::types::is_reserved;
 
 /// A topic to create. Anything left unset gets the site's default.
@@ -58,24 +57,23 @@ impl Partition {
 }
 
 pub async fn create(client: &Client, topic: &NewTopic) -> Result<()> {
-    /// Kafka's value for "use the broker's default".
-    const DEFAULT: i16 = -1;
-    let config = |change: &Change| Some((change.name.clone(), change.kafka_value()?));
-    let topic = weir_client::NewTopic {
-        name: topic.name.clone(),
-        partitions: topic.partitions.unwrap_or(DEFAULT.into()),
-        replication_factor: topic.replication_factor.unwrap_or(DEFAULT),
-        configs: topic.configs.iter().filter_map(config).collect(),
-    };
-    Ok(client.create_topic(&topic).await?)
+    Ok(client.create_topic(&kafka_topic(topic)).await?)
 }
 
 /// Creates a topic unless it exists. Returns whether it was created.
 pub async fn create_if_missing(client: &Client, topic: &NewTopic) -> Result<bool> {
-    match create(client, topic).await {
-        Ok(()) => Ok(true),
-        Err(error) if error.code() == Some(ErrorCode::TOPIC_ALREADY_EXISTS) => Ok(false),
-        Err(error) => Err(error),
+    Ok(client.ensure_topic(&kafka_topic(topic)).await?)
+}
+
+fn kafka_topic(topic: &NewTopic) -> weir_client::NewTopic {
+    /// Kafka's value for "use the broker's default".
+    const DEFAULT: i16 = -1;
+    let config = |change: &Change| Some((change.name.clone(), change.kafka_value()?));
+    weir_client::NewTopic {
+        name: topic.name.clone(),
+        partitions: topic.partitions.unwrap_or(DEFAULT.into()),
+        replication_factor: topic.replication_factor.unwrap_or(DEFAULT),
+        configs: topic.configs.iter().filter_map(config).collect(),
     }
 }
 
