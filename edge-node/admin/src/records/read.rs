@@ -9,12 +9,11 @@ use bytes::Bytes;
 use smol::Timer;
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
-use weir_client::compress::SECTION_BYTES_MAX;
 use weir_client::{
-    Asked, Batch, Batches, Client, ErrorKind, FetchFrom, FetchLimits, Fetched, Handling,
-    OwnedRecord, open_section,
+    Asked, Client, ErrorKind, FetchFrom, FetchLimits, Handling, OutOfRange, OwnedRecord,
+    RecordBatch, RecordCursor, RecordRef,
 };
-use weir_protocol::batch::{self, Builder, Header};
+use weir_protocol::batch::{self, Builder};
 use weir_protocol::error::ErrorCode;
 use weir_sql::Record as Stored;
 
@@ -132,29 +131,20 @@ impl Reader {
         visit: Visit<'_>,
     ) -> Result<ControlFlow<()>> {
         let before = span.offset;
-        let from =
-            FetchFrom { topic: span.topic.clone(), partition: span.partition, offset: before };
-        let max_bytes = span.fetch_bytes as i32;
-        let limits = FetchLimits {
-            max_wait: Duration::ZERO,
-            min_bytes: 0,
-            max_bytes,
-            partition_max_bytes: max_bytes,
-        };
-        let fetched = match client.fetch(&[from], limits).await {
+        let from = FetchFrom::new(&span.topic, span.partition, before);
+        let limits = FetchLimits::immediate(span.fetch_bytes as i32);
+        let cursor = match RecordCursor::fetch(client, from, limits).await {
             Err(error) if error.is_retriable() => None,
-            fetched => fetched?.pop(),
+            cursor => cursor?,
         };
         let mut flow = ControlFlow::Continue(());
-        match fetched.as_ref().map(|fetched| (fetched.error_code, fetched)) {
-            Some((ErrorCode::NONE, fetched)) => flow = self.batches(fetched, span, visit).await?,
-            // Retention has deleted the records, or the log was truncated below them.
-            Some((ErrorCode::OFFSET_OUT_OF_RANGE, _)) => {
-                let start = client.log_start(&span.topic, span.partition).await?;
-                if start > before {
-                    span.offset = start;
-                } else if client.log_end(&span.topic, span.partition).await? < before {
-                    span.offset = span.end;
+        match cursor.map(|cursor| (cursor.response().error_code, cursor)) {
+            Some((ErrorCode::NONE, cursor)) => flow = self.batches(cursor, span, visit).await?,
+            Some((ErrorCode::OFFSET_OUT_OF_RANGE, mut cursor)) => {
+                match cursor.return_into_range(client).await? {
+                    OutOfRange::Deleted(_) => span.offset = cursor.offset(),
+                    OutOfRange::Truncated => span.offset = span.end,
+                    OutOfRange::Transient => {}
                 }
             }
             Some((code, _)) if !Handling::of(Asked::Fetch, code).repeats() => {
@@ -226,25 +216,22 @@ impl Reader {
 
     async fn batches(
         &mut self,
-        fetched: &Fetched,
+        cursor: RecordCursor,
         span: &mut Span,
         visit: Visit<'_>,
     ) -> Result<ControlFlow<()>> {
         let mut used_bytes = 0;
-        for batch in Batches::new(fetched) {
-            let header = match batch? {
-                Batch::Data(header, batch) => {
-                    used_bytes += batch.len();
-                    span.batch_time = Some(header.max_timestamp);
-                    if self.records(&header, &batch, span, visit).await?.is_break() {
-                        span.fetch_bytes = used_bytes.clamp(FETCH_BYTES_MIN, FETCH_BYTES_MAX);
-                        return Ok(ControlFlow::Break(()));
-                    }
-                    header
+        for batch in cursor {
+            let batch = batch?;
+            if batch.is_data() {
+                used_bytes += batch.header().batch_bytes as usize;
+                span.batch_time = Some(batch.header().max_timestamp);
+                if self.records(&batch, span, visit).await?.is_break() {
+                    span.fetch_bytes = used_bytes.clamp(FETCH_BYTES_MIN, FETCH_BYTES_MAX);
+                    return Ok(ControlFlow::Break(()));
                 }
-                Batch::Skipped(header) => header,
-            };
-            span.offset = span.offset.max(header.last_offset().0 + 1).min(span.end);
+            }
+            span.offset = span.offset.max(batch.end_offset()).min(span.end);
             if span.is_empty() {
                 return Ok(ControlFlow::Continue(()));
             }
@@ -255,35 +242,24 @@ impl Reader {
 
     async fn records(
         &mut self,
-        header: &Header,
-        batch: &Bytes,
+        batch: &RecordBatch,
         span: &mut Span,
         visit: Visit<'_>,
     ) -> Result<ControlFlow<()>> {
-        let section = open_section(header, batch, SECTION_BYTES_MAX)?;
-        let is_ruled_out = self.filter.rules_out(&section);
+        let (header, open) = (batch.header(), batch.open()?);
+        let is_ruled_out = self.filter.rules_out(open.section());
         let is_whole = span.offset <= header.base_offset.0 && header.last_offset().0 < span.end;
         if is_ruled_out && is_whole && self.decoder.is_off() {
             self.read += u64::try_from(header.records_count).unwrap_or(0);
             return Ok(ControlFlow::Continue(()));
         }
         let (partition, plain) = (span.partition, Texts::default());
-        for record in batch::records(&section, header.records_count) {
-            let batch::Record { offset_delta, timestamp_delta, key, value, headers } = record
-                .map_err(|_| {
-                    let context = format!("the records at offset {}", header.base_offset);
-                    weir_client::Error::new(ErrorKind::Malformed, context)
-                })?;
-            let offset = header.base_offset.0 + i64::from(offset_delta);
-            if offset < span.offset {
-                continue;
-            } else if offset >= span.end {
+        for record in open.unread() {
+            let RecordRef { offset, timestamp, data } = record?;
+            if offset >= span.end {
                 break;
             }
-            let timestamp = match header.is_log_append_time() {
-                true => header.max_timestamp,
-                false => header.base_timestamp.wrapping_add(timestamp_delta),
-            };
+            let batch::Record { key, value, headers, .. } = data;
             let stored = Stored { partition, offset, timestamp, key, value, headers };
             let mut record = Record { topic: &span.topic, stored, texts: &plain };
             let may_be_encoded = self.decoder.applies_to([key, value]);
