@@ -20,14 +20,14 @@ use super::records::Decoder;
 use super::{Error, Result};
 use crate::text::moment::Moment;
 use futures_lite::future::{yield_now, zip};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 use walk::{Direction, FETCH_BYTES, Walk};
 use weir_client::partition_of_key;
-use weir_client::{Batch, Batches, Client, FetchFrom, FetchLimits, Fetched, OwnedRecord};
+use weir_client::{Client, FetchFrom, FetchLimits, OwnedRecord, RecordCursor};
 use weir_protocol::batch::Header;
-use weir_protocol::error::ErrorCode;
 use weir_protocol::types::TopicId;
 
 /// The number of records on a page.
@@ -236,18 +236,21 @@ impl History {
         if from.is_empty() {
             return Ok(());
         }
-        let responses = match turn.client.fetch(&from, limits(FETCH_BYTES)).await {
-            Err(error) if error.is_retriable() => {
-                self.walks.iter_mut().for_each(|walk| walk.is_unavailable = true);
-                return Ok(());
-            }
-            responses => responses?,
-        };
-        for fetched in responses {
+        let limits = FetchLimits::immediate(FETCH_BYTES as i32);
+        let cursors =
+            match RecordCursor::fetch_all(turn.client, &BTreeMap::new(), &from, limits).await {
+                Err(error) if error.is_retriable() => {
+                    self.walks.iter_mut().for_each(|walk| walk.is_unavailable = true);
+                    return Ok(());
+                }
+                cursors => cursors?,
+            };
+        for mut cursor in cursors {
+            let fetched = cursor.response();
             let at = fetched.partition as usize;
             if let Some(walk) = self.walks.get_mut(at).filter(|walk| walk.is_open()) {
                 walk.set_bounds(fetched.log_start_offset..fetched.last_stable_offset);
-                let result = self.consume(turn, at, Direction::Newer, &fetched).await;
+                let result = self.consume(turn, at, Direction::Newer, &mut cursor).await;
                 self.tolerate(at, result)?;
             }
         }
@@ -263,22 +266,23 @@ impl History {
         let Range { start, end } = walk.next_offsets(direction);
         let fetch = |history: &History, offset: i64| {
             let walk = &history.walks[at];
-            let from = [history.fetch_from(walk, offset)];
-            let limits = limits(walk.fetch_bytes(&(offset..end)));
+            let from = history.fetch_from(walk, offset);
+            let limits = FetchLimits::immediate(walk.fetch_bytes(&(offset..end)) as i32);
             async move {
                 match offset < end {
-                    true => client.fetch(&from, limits).await.map(|mut all| all.pop()),
+                    true => RecordCursor::fetch(client, from, limits).await,
                     false => Ok(None),
                 }
             }
         };
         let mut response = fetch(self, start).await?;
-        while let Some(fetched) = response {
+        while let Some(mut cursor) = response {
             // The broker reads the next response while this one is searched.
-            let next = offset_after(&fetched.records).unwrap_or(end);
+            let next = offset_after(&cursor.response().records).unwrap_or(end);
             let (ahead, consumed) =
-                zip(fetch(self, next), self.consume(turn, at, direction, &fetched)).await;
+                zip(fetch(self, next), self.consume(turn, at, direction, &mut cursor)).await;
             consumed?;
+            let fetched = cursor.response();
             if !fetched.error_code.is_error() && fetched.records.is_empty() {
                 // Compaction or damage has left nothing here, or a new leader is still catching up.
                 match fetched.last_stable_offset >= end {
@@ -299,28 +303,29 @@ impl History {
         turn: &mut Turn<'_>,
         at: usize,
         direction: Direction,
-        fetched: &Fetched,
+        cursor: &mut RecordCursor,
     ) -> weir_client::Result<()> {
-        let (topic, offsets) = (&fetched.topic, self.walks[at].unread(direction));
-        if fetched.error_code == ErrorCode::OFFSET_OUT_OF_RANGE {
-            match turn.client.log_start(topic, fetched.partition).await? {
+        let offsets = self.walks[at].unread(direction);
+        if cursor.is_out_of_range() {
+            match cursor.skip_deleted(turn.client).await? {
                 start if start > offsets.start => self.walks[at].set_bounds(start..start),
                 // The log was truncated.
                 _ => self.restart(),
             }
             return Ok(());
         }
-        let context = || format!("fetching {topic}-{}", fetched.partition);
+        let fetched = cursor.response();
+        let context = || format!("fetching {}-{}", fetched.topic, fetched.partition);
         weir_client::Error::check(fetched.error_code, context)?;
-        for batch in Batches::new(fetched) {
+        for batch in cursor {
             let batch = batch?;
-            let (Batch::Data(header, _) | Batch::Skipped(header)) = &batch;
+            let header = batch.header();
             if header.base_offset.0 >= offsets.end {
                 self.walks[at].advance(direction, offsets.end, 0);
                 break;
             }
-            if let Batch::Data(header, bytes) = &batch {
-                let records = turn.filter.matches(header, bytes);
+            if batch.is_data() {
+                let records = batch.open().map(|open| turn.filter.matches(open));
                 self.unreadable_batches += u64::from(records.is_err());
                 for record in records.into_iter().flatten() {
                     self.unreadable_batches += u64::from(record.is_err());
@@ -331,8 +336,7 @@ impl History {
                     share_thread(&mut turn.yielded).await;
                 }
             }
-            let next = header.last_offset().0.saturating_add(1);
-            self.walks[at].advance(direction, next, header.batch_bytes as usize);
+            self.walks[at].advance(direction, batch.end_offset(), header.batch_bytes as usize);
             if share_thread(&mut turn.yielded).await && Instant::now() >= turn.deadline {
                 break;
             }
@@ -392,16 +396,6 @@ fn offset_after(mut records: &[u8]) -> Option<i64> {
         records = &records[header.batch_bytes as usize..];
     }
     next
-}
-
-fn limits(bytes: i64) -> FetchLimits {
-    let bytes = bytes as i32;
-    FetchLimits {
-        max_wait: Duration::ZERO,
-        min_bytes: 0,
-        max_bytes: bytes,
-        partition_max_bytes: bytes,
-    }
 }
 
 impl Position {

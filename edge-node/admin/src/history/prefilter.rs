@@ -4,12 +4,10 @@
 //! parsed, and [`name_of`] has the last word on each.
 
 use crate::readings::name_of;
-use bytes::Bytes;
 use memchr::memmem::Finder;
-use weir_client::compress::SECTION_BYTES_MAX;
-use weir_client::{ErrorKind, OwnedRecord, open_section};
+use weir_client::{OpenBatch, OwnedRecord};
 use weir_mirror::HEADER_SITE;
-use weir_protocol::batch::{self, Header};
+use weir_protocol::batch;
 use weir_protocol::bytes::SliceReader;
 
 /// Selects the records of one sensor.
@@ -27,9 +25,8 @@ pub struct Prefilter {
 pub struct Matches<'a> {
     filter: &'a Prefilter,
     finder: &'a Finder<'static>,
-    header: &'a Header,
-    section: Bytes,
-    /// The start of the next record in `section`.
+    batch: OpenBatch,
+    /// The start of the next record in the batch's section.
     position: usize,
 }
 
@@ -51,16 +48,11 @@ impl Prefilter {
         }
     }
 
-    /// Decompresses a batch if necessary, and returns the sensor's records in it.
-    pub fn matches<'a>(
-        &'a self,
-        header: &'a Header,
-        batch: &Bytes,
-    ) -> weir_client::Result<Matches<'a>> {
-        let section = open_section(header, batch, SECTION_BYTES_MAX)?;
-        let is_shared = self.site_header.find(&section).is_some();
+    /// Returns the sensor's records in a batch.
+    pub fn matches(&self, batch: OpenBatch) -> Matches<'_> {
+        let is_shared = self.site_header.find(batch.section()).is_some();
         let finder = if is_shared { &self.last_level } else { &self.whole };
-        Ok(Matches { filter: self, finder, header, section, position: 0 })
+        Matches { filter: self, finder, batch, position: 0 }
     }
 
     /// A test on borrowed bytes that passes every record of the sensor, and few others.
@@ -77,7 +69,7 @@ impl Matches<'_> {
     /// Returns `None` if the batch is malformed, and `Some(None)` at its end.
     fn find(&mut self) -> Option<Option<OwnedRecord>> {
         loop {
-            let rest = &self.section[self.position..];
+            let rest = &self.batch.section()[self.position..];
             let Some(hit) = self.finder.find(rest).filter(|_| !rest.is_empty()) else {
                 return Some(None);
             };
@@ -88,31 +80,15 @@ impl Matches<'_> {
                 reader.nullable_bytes().ok()?;
                 (start, end) = (end, rest.len() - reader.rest().len());
             }
-            self.position += end;
-            let record = batch::records(&rest[start..end], 1).next()?.ok()?;
-            if !self.filter.may_match(&record) {
+            let (record, next) = self.batch.record_at(self.position + start)?;
+            self.position = next;
+            if !self.filter.may_match(&record.data) {
                 continue;
             }
-            let record = self.owned(&record);
+            let record = self.batch.owned(&record);
             if name_of(&record).map_or(self.filter.is_topic, |name| name == self.filter.name) {
                 return Some(Some(record));
             }
-        }
-    }
-
-    fn owned(&self, record: &batch::Record<'_>) -> OwnedRecord {
-        let header = self.header;
-        let share = |bytes: &[u8]| self.section.slice_ref(bytes);
-        OwnedRecord {
-            offset: header.base_offset.0.saturating_add(record.offset_delta.into()),
-            timestamp: match header.is_log_append_time() {
-                true => header.max_timestamp,
-                false => header.base_timestamp.wrapping_add(record.timestamp_delta),
-            },
-            key: record.key.map(share),
-            value: record.value.map(share),
-            headers: record.headers.iter().map(|(name, it)| (name.into(), it.map(share))).collect(),
-            is_external: header.is_external(),
         }
     }
 }
@@ -122,9 +98,8 @@ impl Iterator for Matches<'_> {
 
     fn next(&mut self) -> Option<Self::Item> {
         let found = self.find().ok_or_else(|| {
-            self.position = self.section.len();
-            let context = format!("the records at offset {}", self.header.base_offset);
-            weir_client::Error::new(ErrorKind::Malformed, context)
+            self.position = self.batch.section().len();
+            self.batch.malformed()
         });
         found.transpose()
     }
