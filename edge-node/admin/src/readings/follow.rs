@@ -11,25 +11,18 @@ use crate::Result;
 use crate::error::check_response;
 use crate::records::Decoder;
 use crate::text::moment::Moment;
-use bytes::Bytes;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
 use std::time::{Duration, Instant};
-use weir_client::compress::SECTION_BYTES_MAX;
 use weir_client::{
-    Asked, Batch, Batches, Client, FetchFrom, FetchLimits, Fetched, Handling, OwnedRecord, Topic,
-    open_section,
+    Asked, Client, FetchFrom, FetchLimits, Handling, OpenBatch, OwnedRecord, RecordCursor,
+    RecordRef, Topic,
 };
 use weir_protocol::auth::matches;
-use weir_protocol::batch::{self, Header, Record};
+use weir_protocol::batch::Record;
 use weir_protocol::error::ErrorCode;
 
-const FETCH: FetchLimits = FetchLimits {
-    max_wait: Duration::ZERO,
-    min_bytes: 0,
-    max_bytes: 256 << 10,
-    partition_max_bytes: 256 << 10,
-};
+const FETCH: FetchLimits = FetchLimits::immediate(256 << 10);
 
 /// The progress of reading the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -253,17 +246,17 @@ impl Readings {
         }
         let sources = self.sources_by_name();
         let (mut waiting, mut served, mut has_progress) = (Vec::new(), Vec::new(), false);
-        for fetched in self.fetch(&positions).await? {
-            let Some(source) = sources.get(&fetched.topic) else { continue };
-            let place = (*source, fetched.partition as usize);
-            if !self.check(place, &fetched).await? {
+        for mut fetched in self.fetch(&positions).await? {
+            let Some(source) = sources.get(&fetched.response().topic) else { continue };
+            let place = (*source, fetched.response().partition as usize);
+            if !self.check(place, &mut fetched).await? {
                 continue;
             }
             let Some(cursor) = self.cursor(place) else { continue };
             let from = cursor.next;
-            let (read, _) = self.add(place, &fetched, from..i64::MAX).await;
+            let (read, _) = self.add(place, &mut fetched, from..i64::MAX).await;
             let Some(cursor) = self.cursor(place) else { continue };
-            (cursor.next, cursor.end) = (read.end, fetched.last_stable_offset);
+            (cursor.next, cursor.end) = (read.end, fetched.response().last_stable_offset);
             has_progress |= read.end > from;
             if cursor.next < cursor.end {
                 if read.end > from { served.push(place) } else { waiting.push(place) }
@@ -284,19 +277,19 @@ impl Readings {
         let cursor = self.cursor(place).filter(|it| it.is_available && !it.older.is_finished());
         let Some(cursor) = cursor else { return Ok(false) };
         let (from, wanted) = cursor.next_window();
-        let Some(fetched) = self.fetch(&[self.fetch_from(place, from)]).await?.pop() else {
+        let Some(mut fetched) = self.fetch(&[self.fetch_from(place, from)]).await?.pop() else {
             return Ok(false);
         };
-        if self.check(place, &fetched).await? {
-            let (read, bytes) = self.add(place, &fetched, wanted).await;
+        if self.check(place, &mut fetched).await? {
+            let (read, bytes) = self.add(place, &mut fetched, wanted).await;
             self.cursor(place).into_iter().for_each(|cursor| cursor.advance_window(&read, bytes));
         }
         Ok(true)
     }
 
     /// Fetches once. An unreachable broker makes its partitions unavailable, which is not an error.
-    async fn fetch(&mut self, positions: &[FetchFrom]) -> Result<Vec<Fetched>> {
-        match self.client.fetch(positions, FETCH).await {
+    async fn fetch(&mut self, positions: &[FetchFrom]) -> Result<Vec<RecordCursor>> {
+        match RecordCursor::fetch_all(&self.client, &BTreeMap::new(), positions, FETCH).await {
             Err(error) if error.is_retriable() => log::debug!("{error}"),
             fetched => return Ok(fetched?),
         }
@@ -309,13 +302,13 @@ impl Readings {
     }
 
     /// Applies deletions and errors that a response shows. Returns whether it has usable records.
-    async fn check(&mut self, place: Place, fetched: &Fetched) -> Result<bool> {
-        let (code, client) = (fetched.error_code, self.client.clone());
+    async fn check(&mut self, place: Place, fetched: &mut RecordCursor) -> Result<bool> {
+        let (code, client) = (fetched.response().error_code, self.client.clone());
         let Some(cursor) = self.cursor(place) else { return Ok(false) };
         let log_start = match code {
-            ErrorCode::NONE => fetched.log_start_offset,
+            ErrorCode::NONE => fetched.response().log_start_offset,
             ErrorCode::OFFSET_OUT_OF_RANGE => {
-                let log_start = client.log_start(&fetched.topic, fetched.partition).await?;
+                let log_start = fetched.skip_deleted(&client).await?;
                 if log_start <= cursor.log_start {
                     // The log was truncated. The next read starts the topic again.
                     (cursor.leader_epoch, cursor.is_available) = (Some(i32::MIN), false);
@@ -325,7 +318,8 @@ impl Readings {
             }
             _ => {
                 if !Handling::of(Asked::Fetch, code).repeats() {
-                    let action = format!("fetching {}-{}", fetched.topic, fetched.partition);
+                    let response = fetched.response();
+                    let action = format!("fetching {}-{}", response.topic, response.partition);
                     check_response(code, &None, &action)?;
                 }
                 cursor.is_available = false;
@@ -348,54 +342,43 @@ impl Readings {
     async fn add(
         &mut self,
         place: Place,
-        fetched: &Fetched,
+        fetched: &mut RecordCursor,
         wanted: Range<i64>,
     ) -> (Range<i64>, i64) {
         // The first batch may hold records that have just been deleted.
-        let wanted = wanted.start.max(fetched.log_start_offset)..wanted.end;
+        let wanted = wanted.start.max(fetched.response().log_start_offset)..wanted.end;
         let (mut read, mut bytes) = (wanted.end..wanted.start, 0);
         // A damaged batch ends the response, and is skipped like a gap.
-        for batch in Batches::new(fetched).map_while(|batch| batch.ok()) {
-            let (Batch::Data(header, _) | Batch::Skipped(header)) = &batch;
+        for batch in fetched.map_while(|batch| batch.ok()) {
+            let header = batch.header();
             if header.base_offset.0 >= wanted.end {
                 read.end = wanted.end;
                 break;
             }
             read.start = read.start.min(header.base_offset.0.max(wanted.start));
-            read.end = read.end.max(header.last_offset().0 + 1);
-            if let Batch::Data(header, batch) = &batch
-                && let Ok(section) = open_section(header, batch, SECTION_BYTES_MAX)
-            {
-                bytes += section.len() as i64;
-                self.add_batch(place, header, &section, &wanted).await;
+            read.end = read.end.max(batch.end_offset());
+            if let Ok(open) = batch.open() {
+                bytes += open.section().len() as i64;
+                self.add_batch(place, &open, &wanted).await;
             }
         }
         (read, bytes)
     }
 
-    async fn add_batch(
-        &mut self,
-        place: Place,
-        header: &Header,
-        section: &Bytes,
-        wanted: &Range<i64>,
-    ) {
+    async fn add_batch(&mut self, place: Place, batch: &OpenBatch, wanted: &Range<i64>) {
         let (now, filters) = (Moment::now().0, &self.filters);
         let is_wanted =
             |name: &str| filters.is_empty() || filters.iter().any(|it| matches(it, name));
-        for record in batch::records(section, header.records_count).map_while(|it| it.ok()) {
-            let offset = header.base_offset.0 + i64::from(record.offset_delta);
+        for record in batch.records().map_while(|it| it.ok()) {
+            let RecordRef { offset, timestamp, data: record } = record;
             if !wanted.contains(&offset) {
                 continue;
             }
-            let timestamp = match header.is_log_append_time() {
-                true => header.max_timestamp,
-                false => header.base_timestamp.wrapping_add(record.timestamp_delta),
-            };
-            let (is_external, mut decoded) = (header.is_external(), None);
+            let (is_external, mut decoded) = (batch.header().is_external(), None);
             // Only a value in Confluent's wire format starts with a zero byte.
             if let Some(value @ [0, ..]) = record.value {
-                let (key, value, headers) = (None, Some(section.slice_ref(value)), Vec::new());
+                let (key, value, headers) =
+                    (None, Some(batch.section().slice_ref(value)), Vec::new());
                 let owned = OwnedRecord { offset, timestamp, key, value, headers, is_external };
                 self.decoder.prepare(&owned).await;
                 decoded = self.decoder.decode(&owned);
