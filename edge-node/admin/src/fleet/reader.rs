@@ -2,15 +2,14 @@
 
 use super::clock::Clock;
 use crate::Result;
-use bytes::Bytes;
 use smol::Timer;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use weir_client::{
-    Batch, Batches, Broker, Client, ErrorKind, FetchFrom, FetchLimits, Fetched, Topic, open_section,
+    Broker, Client, ErrorKind, FetchFrom, FetchLimits, RecordBatch, RecordCursor, RecordRef, Topic,
 };
 use weir_mirror::fleet::record::TOPIC;
-use weir_protocol::batch::{self, Header, Headers};
+use weir_protocol::batch::{self, Headers};
 use weir_protocol::error::ErrorCode;
 
 /// The limit for a decompressed batch. Sites send one report per batch.
@@ -145,13 +144,14 @@ impl Reader {
     ) -> weir_client::Result<Instant> {
         let ids = BTreeMap::from([(TOPIC.to_string(), self.topic.id)]);
         let limits = FetchLimits { max_wait, ..FetchLimits::default() };
-        let responses = self.client.fetch_by_id(&ids, open, limits).await?;
+        let cursors = RecordCursor::fetch_all(&self.client, &ids, open, limits).await?;
         let (received_at, action) = (Instant::now(), || format!("reading {TOPIC}"));
         let (mut has_progressed, mut code) = (false, ErrorCode::OFFSET_NOT_AVAILABLE);
         // A broker sends at least one batch if there is any (KIP-74). If it keeps sending none,
         // compaction has removed the rest.
-        let is_gap = is_stalled && responses.iter().all(|fetched| fetched.records.is_empty());
-        for fetched in responses {
+        let is_gap = is_stalled && cursors.iter().all(|it| it.response().records.is_empty());
+        for mut cursor in cursors {
+            let fetched = cursor.response();
             let index = self.positions.iter().position(|at| at.partition == fetched.partition);
             let Some(index) = index else { continue };
             let offset = self.positions[index].offset;
@@ -166,12 +166,12 @@ impl Reader {
                     ends[index].get_or_insert(end);
                     match is_gap {
                         true => end.max(offset),
-                        false => self.visit_batches(&fetched, offset, visit)?,
+                        false => self.visit_batches(cursor, visit)?,
                     }
                 }
                 ErrorCode::OFFSET_OUT_OF_RANGE => {
                     code = fetched.error_code;
-                    self.client.log_start(TOPIC, fetched.partition).await?.max(offset)
+                    cursor.skip_deleted(&self.client).await?.max(offset)
                 }
                 other => {
                     code = other;
@@ -190,41 +190,35 @@ impl Reader {
     /// Returns the offset after the last batch.
     fn visit_batches(
         &mut self,
-        fetched: &Fetched,
-        mut offset: i64,
+        mut cursor: RecordCursor,
         visit: Visit<'_>,
     ) -> weir_client::Result<i64> {
-        for batch in Batches::new(fetched) {
-            let header = match batch? {
-                Batch::Skipped(header) => header,
-                Batch::Data(header, bytes) => {
-                    if header.records_count > 0 {
-                        self.has_create_time = !header.is_log_append_time();
-                        let appended = header.is_log_append_time().then_some(header.max_timestamp);
-                        self.appended_ms = appended.or(self.appended_ms);
-                    }
-                    visit_records((&header, &bytes), fetched.partition, offset, visit);
-                    header
-                }
-            };
-            offset = offset.max(header.last_offset().0 + 1);
+        let partition = cursor.response().partition;
+        for batch in &mut cursor {
+            let batch = batch?;
+            if !batch.is_data() {
+                continue;
+            }
+            let header = batch.header();
+            if header.records_count > 0 {
+                self.has_create_time = !header.is_log_append_time();
+                let appended = header.is_log_append_time().then_some(header.max_timestamp);
+                self.appended_ms = appended.or(self.appended_ms);
+            }
+            visit_records(&batch, partition, visit);
         }
-        Ok(offset)
+        Ok(cursor.offset())
     }
 }
 
-fn visit_records((header, bytes): (&Header, &Bytes), partition: i32, from: i64, visit: Visit<'_>) {
+fn visit_records(batch: &RecordBatch, partition: i32, visit: Visit<'_>) {
+    let header = batch.header();
     let is_centre_time = header.is_log_append_time();
     let undecodable =
         Record { partition, at_ms: header.max_timestamp, is_centre_time, content: None };
-    let Ok(section) = open_section(header, bytes, SECTION_BYTES_MAX) else {
-        return visit(undecodable);
-    };
-    for record in batch::records(&section, header.records_count) {
-        let Ok(record) = record else { return visit(undecodable) };
-        if header.base_offset.0 + i64::from(record.offset_delta) < from {
-            continue;
-        }
+    let Ok(open) = batch.open_within(SECTION_BYTES_MAX) else { return visit(undecodable) };
+    for record in open.unread() {
+        let Ok(RecordRef { data: record, .. }) = record else { return visit(undecodable) };
         let at_ms = match is_centre_time {
             true => header.max_timestamp,
             false => header.base_timestamp.saturating_add(record.timestamp_delta),
@@ -237,9 +231,5 @@ fn visit_records((header, bytes): (&Header, &Bytes), partition: i32, from: i64, 
 
 /// Returns the status topic's metadata, or `None` if it does not exist.
 pub async fn find_topic(client: &Client) -> Result<Option<Topic>> {
-    let attempt = async || match client.topic(TOPIC).await {
-        Err(error) if error.code() == Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => Ok(None),
-        topic => topic.map(Some),
-    };
-    Ok(client.retry(Broker::Any, attempt).await?)
+    Ok(client.retry(Broker::Any, async || client.find_topic(TOPIC).await).await?)
 }
