@@ -8,16 +8,16 @@ use bytes::Bytes;
 use serde_json::json;
 use smol::{LocalExecutor, Timer};
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::rc::Rc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use weir_admin::text::units::{format_bytes, format_count};
 use weir_admin::topics::{self, NewTopic};
 use weir_client::{
-    Acks, Batch, Batches, Client, EARLIEST, Error as ClientError, FetchFrom, FetchLimits, LATEST,
+    Acks, Client, EARLIEST, Error as ClientError, FetchFrom, FetchLimits, LATEST, RecordCursor,
 };
 use weir_protocol::batch::Builder;
-use weir_protocol::types::Offset;
 
 const PARTITIONS: i32 = 4;
 
@@ -199,21 +199,17 @@ fn consume(args: &BenchArgs) -> Outcome {
         let limits = FetchLimits::default();
         let read = async {
             while progress.done.get() < progress.total {
-                for fetched in client.fetch(&from, limits).await? {
-                    let position = from.iter_mut().find(|f| f.partition == fetched.partition);
-                    let Some(position) = position else { continue };
-                    for batch in Batches::new(&fetched) {
-                        match batch? {
-                            Batch::Data(header, bytes) => {
-                                let new = header.last_offset().0 + 1 - position.offset;
-                                progress.add(new.max(0) as u64, bytes.len() as u64);
-                                position.offset = header.last_offset().plus(1).0;
-                            }
-                            Batch::Skipped(header) => {
-                                let Offset(last) = header.last_offset();
-                                position.offset = last + 1;
-                            }
+                for cursor in
+                    RecordCursor::fetch_all(&client, &BTreeMap::new(), &from, limits).await?
+                {
+                    let position = &mut from[cursor.index()];
+                    for batch in cursor {
+                        let batch = batch?;
+                        if batch.is_data() {
+                            let new = batch.end_offset() - position.offset;
+                            progress.add(new.max(0) as u64, batch.header().batch_bytes as u64);
                         }
+                        position.offset = batch.end_offset();
                     }
                 }
             }
