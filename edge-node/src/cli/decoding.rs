@@ -11,7 +11,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use weir_admin::records::Decoder;
 use weir_admin::schemas::Bundle;
-use weir_client::{Client, OwnedRecord};
+use weir_client::{Client, OwnedRecord, StateTopic};
 use weir_protocol::error::ErrorCode;
 use weir_schema::TOPIC;
 use weir_schema::format::Schema;
@@ -21,7 +21,7 @@ struct Source {
     client: Client,
     http: Option<HttpTarget>,
     state: State,
-    offset: i64,
+    topic: StateTopic<'static>,
     has_warned: bool,
 }
 
@@ -34,9 +34,8 @@ impl Decoding {
         let http = self.http.clone().or_else(|| std::env::var("WEIR_HTTP").ok());
         let http =
             http.map(|it| HttpTarget { http: Some(it), login: target.login.clone(), json: false });
-        let (client, state) = (client.clone(), State::default());
-        let source =
-            Rc::new(Mutex::new(Source { client, http, state, offset: 0, has_warned: false }));
+        let (client, state, topic) = (client.clone(), State::default(), StateTopic::new(TOPIC, 0));
+        let source = Rc::new(Mutex::new(Source { client, http, state, topic, has_warned: false }));
         Decoder::new(move |id| {
             let source = source.clone();
             async move { source.lock().await.schema(id).await.map(Arc::new) }
@@ -46,11 +45,10 @@ impl Decoding {
 
 impl Source {
     async fn schema(&mut self, id: u32) -> Option<Schema> {
-        let apply = |record: OwnedRecord| {
+        let mut apply = |record: OwnedRecord| {
             self.state.apply(record.key.as_deref().unwrap_or_default(), record.value.as_deref());
         };
-        let read = self.client.read_to_end(TOPIC, 0, Some(self.offset), apply).await;
-        self.offset = *read.as_ref().unwrap_or(&self.offset);
+        let read = self.topic.catch_up(&self.client, &mut apply).await;
         if let Some(resolved) = self.state.schema(id) {
             return resolved.ok()?.parse().ok();
         }
