@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 use summary::Summary;
 use weir_admin::cluster;
 use weir_client::LocalNode;
-use weir_client::{Bootstrap, Client};
+use weir_client::{Bootstrap, Client, Standby};
 use weir_mirror::fleet::{Observation, Reporter, Settings};
 use weir_mirror::{Route, State};
 
@@ -36,6 +36,9 @@ const WARM_UP_STEP: Duration = Duration::from_millis(200);
 
 /// The longest time that a request to the site may delay a report.
 const SITE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The reporter decides how long to wait between two checks.
+const STANDBY: Standby = Standby { topics: Some(&[]), interval: Duration::ZERO };
 
 /// A witness that has not fetched for this long is down.
 const WITNESS_SILENT_MS: i64 = 10_000;
@@ -241,8 +244,8 @@ impl Site {
             true
         } else if status.node.controller_reachable {
             self.isolated_since = None;
-            let cluster = or(async { self.client.cluster(Some(&[])).await.ok() }, timeout()).await;
-            cluster.map_or(was_responsible, |it| it.is_first(&self.client.settings().bootstrap))
+            let role = or(async { STANDBY.check(&self.client).await.ok() }, timeout()).await;
+            role.map_or(was_responsible, |role| role.is_first)
         } else {
             let isolated = self.isolated_since.get_or_insert_with(Instant::now).elapsed();
             was_responsible || isolated >= ISOLATED_AFTER
