@@ -20,19 +20,18 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures_lite::FutureExt;
 use weir_client::{Cluster, EARLIEST, Error, ErrorKind, LATEST, StartAt, Topic, TopicFilter};
-use weir_net::runtime;
+use weir_net::{Backoff, runtime};
 use weir_protocol::error::ErrorCode;
 
 use crate::backlog::{Backlog, offsets, wanted};
-use crate::backoff::Backoff;
 use crate::context::RouteContext;
 use crate::ended::Ended;
 use crate::identity::Identity;
-use crate::login;
 use crate::refusal::Rejections;
 use crate::session::{Session, SessionState};
 use crate::status::State;
 use crate::store::{PartitionProgress, TopicRecord};
+use crate::{backoff, login};
 
 /// Retry delays for the source. They are short because the source is this gateway or close to it.
 const SOURCE_WAIT: Duration = Duration::from_millis(200);
@@ -78,8 +77,8 @@ impl Running {
             retry: RetryState {
                 source_seen: false,
                 store_failures: 0,
-                backoff: Backoff::new(seed),
-                login_backoff: Backoff::slow(seed),
+                backoff: backoff::for_link(seed),
+                login_backoff: backoff::for_rejection(seed),
             },
         }
     }
@@ -269,7 +268,7 @@ impl Running {
     async fn source_failed(&mut self, error: Error) {
         let mut wait = SOURCE_WAIT;
         if self.retry.source_seen {
-            wait = self.retry.backoff.next().min(SOURCE_WAIT_MAX);
+            wait = self.retry.backoff.next_delay().min(SOURCE_WAIT_MAX);
             let reason = format!("the source: {error}");
             log::warn!("mirror {}: {reason}", self.route.settings().name);
             self.route.handle().update(|status| status.last_error = Some(reason));
@@ -302,8 +301,8 @@ impl Running {
     async fn back_off(&mut self, error: Error, wait_max: Duration) {
         let is_login = error.kind == ErrorKind::Login;
         let wait = match is_login {
-            true => self.retry.login_backoff.next() * login::SLOWER,
-            false => self.retry.backoff.next(),
+            true => self.retry.login_backoff.next_delay() * login::SLOWER,
+            false => self.retry.backoff.next_delay(),
         };
         let wait = wait.min(wait_max);
         let reason = error.to_string();

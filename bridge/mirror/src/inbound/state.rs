@@ -5,10 +5,10 @@ use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
 
 use weir_client::{DownlinkGate, Error};
-use weir_net::runtime;
+use weir_net::{Backoff, runtime};
 
 use super::upward::Upward;
-use crate::backoff::Backoff;
+use crate::backoff;
 use crate::context::RouteContext;
 use crate::settings::LinkKind;
 
@@ -85,7 +85,7 @@ pub(super) struct Inbound {
 impl Inbound {
     pub fn new(route: RouteContext, upward: Upward, downlinks: DownlinkGate) -> Inbound {
         Inbound {
-            backoff: Backoff::new(RandomState::new().hash_one(&route.settings().name)),
+            backoff: backoff::for_link(RandomState::new().hash_one(&route.settings().name)),
             route,
             upward,
             downlinks,
@@ -181,7 +181,7 @@ impl Inbound {
 
     /// Counts a failed session, and returns the delay before the next one.
     pub fn next_backoff(&mut self) -> Duration {
-        self.backoff.next().min(BACKOFF_MAX)
+        self.backoff.next_delay().min(BACKOFF_MAX)
     }
 
     pub fn reset_backoff(&mut self) {

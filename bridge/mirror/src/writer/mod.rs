@@ -26,11 +26,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use weir_client::{Client, Error, ErrorKind, PartitionError, Result, Transaction, TransactionalId};
-use weir_net::runtime;
+use weir_net::{Backoff, runtime};
 use weir_protocol::error::ErrorCode;
 
 use self::slice::Slice;
-use crate::backoff::Backoff;
+use crate::backoff;
 use crate::batch_set::{Load, LoadPart};
 use crate::link::Link;
 use crate::position::group::decode_all;
@@ -262,10 +262,11 @@ impl Writer {
             self.closed_on.remove(key);
             return Outcome::Committed;
         };
-        let backoff = self.failing.entry(entry).or_insert_with(|| Backoff::slow(key.1 as u64));
+        let backoff =
+            self.failing.entry(entry).or_insert_with(|| backoff::for_rejection(key.1 as u64));
         match reason {
             Reason::Batch { refusal, .. } => Outcome::Refused(refusal),
-            Reason::Partition(error) => Outcome::Later { error, wait: backoff.next() },
+            Reason::Partition(error) => Outcome::Later { error, wait: backoff.next_delay() },
         }
     }
 
