@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use futures_lite::future::{self, BoxedLocal, FutureExt};
 use weir_client::{ErrorKind, FetchFrom, FetchLimits, Fetched, Result as ClientResult, Topic};
-use weir_net::runtime;
+use weir_net::{Backoff, runtime};
 use weir_protocol::types::TopicId;
 
 use super::state::{Ended, Inbound, Key};
@@ -54,7 +54,7 @@ pub(super) struct Session<'a> {
 
 struct Blocked {
     until: Instant,
-    delay: Duration,
+    backoff: Backoff,
     reason: String,
 }
 
@@ -124,14 +124,15 @@ impl<'a> Session<'a> {
     /// Excludes a partition from fetches for a while. `is_outdated` requests new metadata.
     pub fn block(&mut self, key: Key, reason: String, is_outdated: bool) {
         let before = self.blocked.get(&key);
-        let delay = before.map_or(BLOCKED_FIRST, |it| it.delay * 2);
-        let delay = delay.min(self.inbound.pace().blocked_max);
+        let first = || Backoff::new(BLOCKED_FIRST, self.inbound.pace().blocked_max);
+        let mut backoff = before.map_or_else(first, |it| it.backoff.clone());
         if before.is_none_or(|before| before.reason != reason) {
             let message = format!("{}-{}: {reason}", key.0, key.1);
             log::warn!("mirror {}: {message}; retrying", self.inbound.route().settings().name);
             self.inbound.route().handle().update(|status| status.last_error = Some(message));
         }
-        self.blocked.insert(key, Blocked { until: runtime::now() + delay, delay, reason });
+        let until = runtime::now() + backoff.next_delay();
+        self.blocked.insert(key, Blocked { until, backoff, reason });
         self.is_outdated |= is_outdated;
     }
 
