@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use weir_net::Backoff;
+
 use super::record::Report;
 
 /// Number of changes that are reported immediately after a quiet period.
@@ -82,7 +84,7 @@ impl Schedule {
         };
         let wait = match (self.failures, cause) {
             (0, Cause::Unavailable) => Duration::ZERO,
-            (failures, _) => (first * (1 << failures.min(16))).min(last),
+            (failures, _) => Backoff::new(first, last).delay_after(failures),
         };
         (self.due, self.failures) = (now + wait, self.failures.saturating_add(1));
     }
