@@ -23,6 +23,7 @@ use bytes::Bytes;
 use ring::digest::{SHA256, digest};
 use ring::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
 use serde::{Deserialize, Serialize};
+use weir_net::text::{Replacement, is_control_bidi_or_separator, replace_controls};
 
 pub const TOPIC: &str = weir_client::reserved::FLEET_STATUS;
 /// The configs that [`TOPIC`] is created with. Compaction skips the active segment, so it is short.
@@ -361,7 +362,7 @@ pub fn check_label(name: &str, value: &str) -> Result<(), String> {
             "a label's name has 1 to {TEXT_BYTES_MAX} letters, digits, \"-\" or \"_\""
         ));
     }
-    if value.len() > TEXT_BYTES_MAX || value.chars().any(is_control) {
+    if value.len() > TEXT_BYTES_MAX || value.chars().any(is_control_bidi_or_separator) {
         return Err(format!(
             "a label's value has at most {TEXT_BYTES_MAX} bytes and no control characters"
         ));
@@ -374,17 +375,13 @@ fn is_word(text: &str, bytes_max: usize) -> bool {
     (1..=bytes_max).contains(&text.len()) && text.bytes().all(is_allowed)
 }
 
-/// Includes line separators and the characters that reverse the direction of the following text.
-fn is_control(c: char) -> bool {
-    c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-}
-
 fn clipped(text: &str, bytes_max: usize) -> String {
     let is_cut = text.len() > bytes_max;
     let room = if is_cut { bytes_max - '…'.len_utf8() } else { bytes_max };
-    let kept = text.char_indices().take_while(|(at, c)| at + c.len_utf8() <= room);
-    let kept = kept.map(|(_, c)| if is_control(c) { ' ' } else { c });
-    kept.chain(is_cut.then_some('…')).collect()
+    let end = (0..=room).rfind(|end| text.is_char_boundary(*end)).unwrap_or(0);
+    let mut kept = replace_controls(&text[..end], is_control_bidi_or_separator, Replacement::SPACE);
+    kept.extend(is_cut.then_some('…'));
+    kept
 }
 
 fn fingerprint(public_key: &[u8]) -> String {
