@@ -10,6 +10,7 @@
 //! adds `weir.site`, and in a shared topic the key is `<site>/weir.gap`.
 
 use weir_net::runtime::wall_ms;
+use weir_net::text::{Replacement, replace_controls};
 use weir_protocol::batch::Builder;
 
 use crate::origin::{HEADER_CLUSTER, HEADER_OFFSET, HEADER_PARTITION, HEADER_TOPIC, Origin};
@@ -59,10 +60,8 @@ impl Gap {
     pub fn write(&self, builder: &mut Builder, origin: &Origin, thinned: Option<&Thinned>) {
         let now = wall_ms();
         // A reason may contain a broker's error message, so it needs escaping for JSON.
-        let reason: String = self
-            .reason
+        let reason: String = replace_controls(&self.reason, char::is_control, Replacement::Nothing)
             .chars()
-            .filter(|c| !c.is_control())
             .flat_map(|c| matches!(c, '"' | '\\').then_some('\\').into_iter().chain([c]))
             .collect();
         let (from, to, more) =
