@@ -33,11 +33,9 @@ pub(crate) async fn ensure_target(
         true => shared_partitions(pipeline, topic, lane),
         false => (topic.partitions.len(), topic.partitions.len()),
     };
-    let (found, is_new) = match pipeline.route.remote().topic(&name).await {
-        Err(error) if error.code() == Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => {
-            (create_target(pipeline.route, &name, count as i32).await?, true)
-        }
-        found => (found?, false),
+    let (found, is_new) = match pipeline.route.remote().find_topic(&name).await? {
+        Some(found) => (found, false),
+        None => (create_target(pipeline.route, &name, count as i32).await?, true),
     };
     let partitions = found.partitions.len();
     if partitions < needed && pipeline.route.is_shared() {
@@ -50,19 +48,13 @@ pub(crate) async fn ensure_target(
 
 async fn create_target(route: &RouteContext, name: &str, count: i32) -> Result<Topic, Error> {
     let target = route.remote();
-    let new = NewTopic {
-        name: name.into(),
-        partitions: count,
-        replication_factor: route.settings().replication_factor,
-        configs: Vec::new(),
-    };
-    match target.create_topic(&new).await {
-        Err(error) if error.code() == Some(ErrorCode::TOPIC_ALREADY_EXISTS) => {}
-        other => other?,
-    }
+    let replication_factor = route.settings().replication_factor;
+    target
+        .ensure_topic(&NewTopic { replication_factor, ..NewTopic::new(name, count, &[]) })
+        .await?;
     log::info!("mirror {}: created topic {name}", route.settings().name);
     // The new topic may take a moment to appear in the brokers' metadata.
-    target.retry(Broker::Leader(name, 0), async || target.topic(name).await).await
+    target.await_topic(Broker::Leader(name, 0), name).await
 }
 
 /// The number of partitions that a lane's shared topic needs, and the number to create it with.
