@@ -35,7 +35,6 @@ use serde::{Deserialize, Serialize};
 use weir_client::{Acks, Client, Error, ErrorKind, NewTopic, OwnedRecord, Result};
 use weir_net::runtime::{self, wall_ms};
 use weir_protocol::batch::Builder;
-use weir_protocol::error::ErrorCode;
 use weir_protocol::types::TopicId;
 
 use crate::floor::Floor;
@@ -214,11 +213,8 @@ impl RouteStore {
     /// Reads the records written since the last call. Creates the topic if it is missing.
     pub async fn refresh(&self) -> Result<()> {
         let client = &self.0.client;
-        if let Err(error) = client.topic(TOPIC).await {
-            if error.code() != Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) {
-                return Err(error);
-            }
-            create(client).await?;
+        if client.find_topic(TOPIC).await?.is_none() {
+            client.ensure_topic(&NewTopic::compacted(TOPIC)).await?;
         }
         let offset = self.0.state.borrow().offset;
         let take = |record| self.take(&record);
@@ -408,19 +404,6 @@ pub(super) fn site_prefix(site: &str) -> String {
 /// Whether two topic ids are known and differ.
 pub(super) fn is_another(before: TopicId, now: TopicId) -> bool {
     before != TopicId::NONE && now != TopicId::NONE && before != now
-}
-
-async fn create(client: &Client) -> Result<()> {
-    let topic = NewTopic {
-        name: TOPIC.into(),
-        partitions: 1,
-        replication_factor: -1,
-        configs: vec![("cleanup.policy".into(), "compact".into())],
-    };
-    match client.create_topic(&topic).await {
-        Err(error) if error.code() == Some(ErrorCode::TOPIC_ALREADY_EXISTS) => Ok(()),
-        created => created,
-    }
 }
 
 fn encode(record: &impl Serialize) -> Vec<u8> {
