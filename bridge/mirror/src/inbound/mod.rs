@@ -27,6 +27,7 @@ mod positions;
 mod response;
 mod session;
 mod state;
+mod topics;
 mod upward;
 mod writer;
 

@@ -17,6 +17,7 @@ use weir_client::{Client, Error, ErrorKind, NewTopic, OwnedRecord, Result, Topic
 use weir_protocol::error::ErrorCode;
 use weir_protocol::types::TopicId;
 
+use super::topics::create_or_grow;
 use crate::store::is_another;
 
 pub(super) use weir_client::reserved::DOWNWARD_POSITIONS as TOPIC;
@@ -61,13 +62,7 @@ impl Progress {
 impl Positions {
     /// Reads the committed state. The route's earlier producers must have been fenced.
     pub async fn read(local: &Client, route: &str) -> Result<Positions> {
-        let topic = NewTopic {
-            name: TOPIC.into(),
-            partitions: 1,
-            replication_factor: -1,
-            configs: vec![("cleanup.policy".into(), "compact".into())],
-        };
-        super::writer::ensure_topic(local, &topic).await?;
+        create_or_grow(local, &NewTopic::compacted(TOPIC)).await?;
         let end = local.log_end(TOPIC, 0).await?;
         let (mut positions, mut is_readable) = (Positions::default(), true);
         let each = |record| is_readable &= positions.apply(route, &record).is_some();

@@ -4,14 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use weir_client::{
-    Broker, Client, ErrorKind, NewTopic, ProduceTimes, Result, ToPartition, Topic, Transaction,
-    TransactionalId,
+    Client, NewTopic, ProduceTimes, Result, ToPartition, Topic, Transaction, TransactionalId,
 };
 use weir_net::runtime::wall_ms;
 use weir_protocol::batch::Builder;
-use weir_protocol::error::ErrorCode;
 
 use super::positions::{self, Positions};
+use super::topics::create_or_grow;
 use crate::settings::Route;
 
 /// Maximum time that a transaction left open by a crash blocks consumers, if nothing fences it.
@@ -102,13 +101,9 @@ impl Writer {
         if let Some(limits) = self.limits.get(name).filter(|it| it.partitions >= partitions) {
             return Ok(*limits);
         }
-        let topic = NewTopic {
-            name: name.into(),
-            partitions: partitions as i32,
-            replication_factor: self.replication_factor,
-            configs: Vec::new(),
-        };
-        ensure_topic(&self.local, &topic).await?;
+        let topic = NewTopic::new(name, partitions as i32, &[]);
+        let topic = NewTopic { replication_factor: self.replication_factor, ..topic };
+        create_or_grow(&self.local, &topic).await?;
         let config = async |key| self.local.topic_config(name, key).await;
         let number = |value: Option<String>| value.and_then(|it| it.parse::<i64>().ok());
         let batch_bytes = number(config("max.message.bytes").await?).unwrap_or(i32::MAX.into());
@@ -193,23 +188,4 @@ impl Writer {
 /// The same on all gateways of the site.
 pub(crate) fn transactional_id(route: &Route) -> String {
     format!("weir.down.{}", route.name)
-}
-
-/// Creates a topic, or adds the partitions that it lacks.
-pub(super) async fn ensure_topic(local: &Client, topic: &NewTopic) -> Result<()> {
-    let name = topic.name.as_str();
-    let found = match local.topic(name).await {
-        Err(error) if error.kind == ErrorKind::Code(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => {
-            match local.create_topic(topic).await {
-                Err(error) if error.code() == Some(ErrorCode::TOPIC_ALREADY_EXISTS) => {}
-                created => created?,
-            }
-            local.retry(Broker::Leader(name, 0), async || local.topic(name).await).await?
-        }
-        found => found?,
-    };
-    if found.partitions.len() < topic.partitions as usize {
-        local.create_partitions(name, topic.partitions).await?;
-    }
-    Ok(())
 }
