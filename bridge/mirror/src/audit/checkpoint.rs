@@ -11,7 +11,6 @@
 use weir_client::{Acks, Client, NewTopic, Result};
 use weir_net::runtime::wall_ms;
 use weir_protocol::batch::Builder;
-use weir_protocol::error::ErrorCode;
 
 use super::report::OffsetPair;
 use crate::settings::Route;
@@ -33,18 +32,8 @@ pub(super) async fn write(
 ) -> Result<()> {
     let name = topic(route);
     if centre.topic(&name).await.is_err() {
-        let topic = NewTopic {
-            name: name.clone(),
-            partitions: 1,
-            replication_factor: route.replication_factor,
-            configs: vec![("cleanup.policy".into(), "compact".into())],
-        };
-        match centre.create_topic(&topic).await {
-            Err(error) if error.code() != Some(ErrorCode::TOPIC_ALREADY_EXISTS) => {
-                return Err(error);
-            }
-            _ => {}
-        }
+        let replication_factor = route.replication_factor;
+        centre.ensure_topic(&NewTopic { replication_factor, ..NewTopic::compacted(&name) }).await?;
     }
     let now = wall_ms();
     let mut builder = Builder::new();
