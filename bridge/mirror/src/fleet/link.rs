@@ -63,11 +63,8 @@ impl Link {
     /// which would leave it uncompacted.
     pub async fn prepare(&mut self) -> Result<(), Failure> {
         if !self.has_topic {
-            match self.client.topic(TOPIC).await {
-                Err(error) if error.code() == Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => {
-                    self.create().await?;
-                }
-                found => drop(found.map_err(failure)?),
+            if self.client.find_topic(TOPIC).await.map_err(failure)?.is_none() {
+                self.create().await?;
             }
             self.has_topic = true;
         }
@@ -107,22 +104,18 @@ impl Link {
     }
 
     async fn create(&self) -> Result<(), Failure> {
-        let mut topic = NewTopic {
-            name: TOPIC.into(),
-            partitions: 1,
-            replication_factor: self.replication_factor,
-            configs: TOPIC_CONFIGS.map(|(name, value)| (name.into(), value.into())).into(),
-        };
-        let mut created = self.client.create_topic(&topic).await;
+        let mut topic = NewTopic::new(TOPIC, 1, &TOPIC_CONFIGS);
+        topic.replication_factor = self.replication_factor;
+        let mut created = self.client.ensure_topic(&topic).await;
         let code = created.as_ref().err().and_then(Error::code);
         if matches!(code, Some(ErrorCode::POLICY_VIOLATION | ErrorCode::INVALID_CONFIG)) {
             // A managed cluster may restrict this config, which only makes reading faster.
             topic.configs.retain(|(name, _)| name != "segment.ms");
-            created = self.client.create_topic(&topic).await;
+            created = self.client.ensure_topic(&topic).await;
         }
         match created {
-            Ok(()) => log::info!("fleet: created the topic {TOPIC} at the centre"),
-            Err(error) if error.code() == Some(ErrorCode::TOPIC_ALREADY_EXISTS) => {}
+            Ok(true) => log::info!("fleet: created the topic {TOPIC} at the centre"),
+            Ok(false) => {}
             Err(error) if error.code().is_none() || error.is_retriable() => {
                 return Err(failure(error));
             }
