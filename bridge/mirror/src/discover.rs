@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use weir_client::{Client, LATEST, Partition, Topic};
+use weir_client::{Client, LATEST, Partition, Role, Standby, Topic};
 use weir_net::runtime;
 use weir_protocol::error::ErrorCode;
 use weir_protocol::types::TopicId;
@@ -29,6 +29,9 @@ use crate::settings::LinkKind;
 use crate::store::{TopicRecord, is_another};
 use crate::topics::{TargetTopic, concerns_topic, ensure_target};
 use crate::writer::Written;
+
+/// The check whether this gateway runs upward routes. Its response also lists the source's topics.
+pub(crate) const STANDBY: Standby = Standby { topics: None, interval: Duration::from_secs(1) };
 
 /// Interval between checks of the source for new topics and partitions.
 const DISCOVER_INTERVAL: Duration = Duration::from_secs(10);
@@ -87,8 +90,9 @@ impl Discovery {
     ) -> Result<Discovered, Ended> {
         self.due = runtime::now() + DISCOVER_INTERVAL;
         pipeline.reader.is_outdated = false;
-        let cluster = pipeline.route.local().cluster(None).await.map_err(Ended::Source)?;
-        if !cluster.is_first(&pipeline.route.local().settings().bootstrap) {
+        let Role { is_first, cluster } =
+            STANDBY.check(pipeline.route.local()).await.map_err(Ended::Source)?;
+        if !is_first {
             return Ok(Discovered::Outdated);
         }
         // The route may have been paused through another gateway of the site.

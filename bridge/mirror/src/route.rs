@@ -19,12 +19,13 @@ use std::rc::Rc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures_lite::FutureExt;
-use weir_client::{Cluster, EARLIEST, Error, ErrorKind, LATEST, StartAt, Topic, TopicFilter};
+use weir_client::{Cluster, EARLIEST, Error, ErrorKind, LATEST, Role, StartAt, Topic, TopicFilter};
 use weir_net::{Backoff, runtime};
 use weir_protocol::error::ErrorCode;
 
 use crate::backlog::{Backlog, offsets, wanted};
 use crate::context::RouteContext;
+use crate::discover::STANDBY;
 use crate::ended::Ended;
 use crate::identity::Identity;
 use crate::refusal::Rejections;
@@ -36,9 +37,6 @@ use crate::{backoff, login};
 /// Retry delays for the source. They are short because the source is this gateway or close to it.
 const SOURCE_WAIT: Duration = Duration::from_millis(200);
 const SOURCE_WAIT_MAX: Duration = Duration::from_secs(5);
-
-/// Interval at which a standby gateway checks whether it has become the first of its site.
-const STANDBY_WAIT: Duration = Duration::from_secs(1);
 
 /// Interval at which a paused route checks whether it was resumed through another gateway.
 const PAUSED_WAIT: Duration = Duration::from_secs(10);
@@ -146,7 +144,7 @@ impl Running {
                     status.partitions.clear();
                     status.sum_up();
                 });
-                runtime::sleep(STANDBY_WAIT).await;
+                STANDBY.wait().await;
             }
             Ended::Source(error) => self.source_failed(error).await,
             Ended::Target(error) => self.target_failed(error).await,
@@ -156,13 +154,14 @@ impl Running {
     /// Loads the saved state and measures the backlog. Uses only the source, because the link may
     /// be down for days.
     async fn open(&mut self) -> Result<(), Ended> {
-        let cluster = self.route.local().cluster(None).await.map_err(Ended::Source)?;
+        let Role { is_first, cluster } =
+            STANDBY.check(self.route.local()).await.map_err(Ended::Source)?;
         self.retry.source_seen = true;
         if let Some(paused) = self.route.handle().asked() {
             // Save it on a standby gateway too: the gateway that runs the route reads it.
             self.save_paused(paused).await;
         }
-        if !cluster.is_first(&self.route.local().settings().bootstrap) {
+        if !is_first {
             return Err(Ended::NotFirst);
         }
         self.identity.set_cluster(cluster.cluster_id.clone().unwrap_or_else(|| "unknown".into()));
