@@ -42,14 +42,13 @@ use weir_client::{DownlinkGate, ErrorKind};
 use weir_net::runtime;
 
 use self::session::Session;
-use self::state::{Ended, Inbound};
+use self::state::{Ended, Inbound, STANDBY};
 use self::writer::Writer;
 use crate::context::RouteContext;
 use crate::login;
 use crate::status::State;
 
-/// Intervals for checking whether this gateway has become the first, and whether a pause has ended.
-const STANDBY_WAIT: Duration = Duration::from_secs(1);
+/// Interval at which a paused route checks whether it was resumed through another gateway.
 const PAUSED_WAIT: Duration = Duration::from_secs(5);
 
 /// Retry interval while the local node starts.
@@ -108,7 +107,7 @@ async fn wait(inbound: &mut Inbound, ended: Ended) {
                 status.refused.clear();
                 status.sum_up();
             });
-            sleep(inbound, STANDBY_WAIT).await;
+            STANDBY.wait().or(inbound.route().handle().woken()).await;
         }
         Ended::OverBudget => inbound.route().account().wait().await,
         Ended::Local(_) if inbound.site().is_empty() => sleep(inbound, STARTING_WAIT).await,

@@ -4,13 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
 
-use weir_client::{DownlinkGate, Error};
+use weir_client::{DownlinkGate, Error, Role, Standby};
 use weir_net::{Backoff, runtime};
 
 use super::upward::Upward;
 use crate::backoff;
 use crate::context::RouteContext;
 use crate::settings::LinkKind;
+
+/// The check whether this gateway runs downward routes.
+pub(super) const STANDBY: Standby = Standby { topics: Some(&[]), interval: Duration::from_secs(1) };
 
 const BACKOFF_MAX: Duration = Duration::from_secs(25);
 
@@ -117,8 +120,8 @@ impl Inbound {
 
     /// Checks that this gateway should run the route, and saves a pause that was requested here.
     pub async fn check_site(&mut self) -> Result<(), Ended> {
-        let cluster = self.route.local().cluster(Some(&[])).await.map_err(Ended::Local)?;
-        let is_first = cluster.is_first(&self.route.local().settings().bootstrap);
+        let Role { is_first, cluster } =
+            STANDBY.check(self.route.local()).await.map_err(Ended::Local)?;
         self.site = cluster.cluster_id.unwrap_or_else(|| "unknown".into());
         if is_first || self.route.handle().asked().is_some() {
             self.route.store().refresh().await.map_err(Ended::Local)?;
