@@ -32,7 +32,7 @@ use std::time::{Duration, Instant};
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use weir_client::{Acks, Client, Error, ErrorKind, NewTopic, OwnedRecord, Result};
+use weir_client::{Acks, Client, Error, ErrorKind, NewTopic, OwnedRecord, Result, StateTopic};
 use weir_net::runtime::{self, wall_ms};
 use weir_protocol::batch::Builder;
 use weir_protocol::types::TopicId;
@@ -216,11 +216,10 @@ impl RouteStore {
         if client.find_topic(TOPIC).await?.is_none() {
             client.ensure_topic(&NewTopic::compacted(TOPIC)).await?;
         }
-        let offset = self.0.state.borrow().offset;
-        let take = |record| self.take(&record);
-        let next = client.read_to_end(TOPIC, 0, Some(offset), take).await?;
+        let mut topic = StateTopic::new(TOPIC, 0).at(self.0.state.borrow().offset);
+        topic.catch_up(client, &mut |record| self.take(&record)).await?;
         let mut state = self.0.state.borrow_mut();
-        (state.offset, state.is_read) = (next, true);
+        (state.offset, state.is_read) = (topic.offset(), true);
         Ok(())
     }
 
