@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant, SystemTime};
 
 use smol::lock::Mutex;
-use weir_client::{Acks, Client, Meter, OwnedRecord, Result};
+use weir_client::{Acks, Client, Meter, Result, StateTopic};
 use weir_net::runtime::{self, wall_ms};
 use weir_protocol::batch::Builder;
 
@@ -40,9 +40,9 @@ struct Inner {
     ledger: RefCell<Ledger>,
     /// The running time up to which the ledger has been advanced.
     advanced: Cell<Instant>,
-    /// The next offset to read; `None` before the first read. It is locked for reads and writes,
+    /// The read position in `__mirrors`. It is locked for reads and writes,
     /// so that an older record never lands after a newer one.
-    offset: Mutex<Option<i64>>,
+    topic: Mutex<StateTopic<'static>>,
     failed_at: Cell<Option<Instant>>,
 }
 
@@ -85,7 +85,7 @@ impl Usage {
             routes: routes.iter().enumerate().map(metered).collect(),
             ledger: RefCell::new(ledger),
             advanced: Cell::new(runtime::now()),
-            offset: Mutex::new(None),
+            topic: Mutex::new(StateTopic::new(TOPIC, 0)),
             failed_at: Cell::new(None),
         }))
     }
@@ -176,10 +176,10 @@ impl Usage {
         &self,
         write: impl AsyncFnOnce(Option<(String, Vec<u8>)>) -> Result<()>,
     ) -> Result<()> {
-        let mut offset = self.0.offset.lock().await;
+        let mut topic = self.0.topic.lock().await;
         let has_unsaved = self.update().has_unsaved();
-        if !has_unsaved || self.read(&mut offset).await.is_err() {
-            drop(offset);
+        if !has_unsaved || self.read(&mut topic).await.is_err() {
+            drop(topic);
             return write(None).await;
         }
         let snapshot = self.update().snapshot();
@@ -206,7 +206,7 @@ impl Usage {
     }
 
     async fn refresh(&self) -> Result<()> {
-        self.read(&mut *self.0.offset.lock().await).await
+        self.read(&mut *self.0.topic.lock().await).await
     }
 
     async fn save_if(
@@ -214,12 +214,12 @@ impl Usage {
         is_due: impl Fn(&Ledger) -> bool,
         snapshot: fn(&Ledger) -> Snapshot,
     ) -> Result<()> {
-        let mut offset = self.0.offset.lock().await;
+        let mut topic = self.0.topic.lock().await;
         if !is_due(&self.update()) {
             return Ok(());
         }
         // Another gateway may have taken over without this one noticing.
-        self.read(&mut offset).await?;
+        self.read(&mut topic).await?;
         if !is_due(&self.update()) {
             return Ok(());
         }
@@ -231,15 +231,8 @@ impl Usage {
         Ok(())
     }
 
-    async fn read(&self, offset: &mut Option<i64>) -> Result<()> {
-        let mut latest = None;
-        let take = |record: OwnedRecord| {
-            if record.key.as_deref() == Some(KEY.as_bytes()) {
-                latest = record.value;
-            }
-        };
-        *offset = Some(self.0.client.read_to_end(TOPIC, 0, *offset, take).await?);
-        if let Some(value) = latest {
+    async fn read(&self, topic: &mut StateTopic<'_>) -> Result<()> {
+        if let Some(value) = topic.latest(&self.0.client, KEY.as_bytes()).await? {
             self.update().adopt(&value);
         }
         Ok(())
