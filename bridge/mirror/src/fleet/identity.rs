@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use ring::rand::SystemRandom;
 use serde::{Deserialize, Serialize};
-use weir_client::{Acks, Bootstrap, Client, OwnedRecord, Settings};
+use weir_client::{Acks, Bootstrap, Client, Settings, StateTopic};
 use weir_net::runtime::{self, wall_ms};
 use weir_protocol::batch::Builder;
 
@@ -36,7 +36,7 @@ pub(super) struct Identity {
 pub(super) struct IdentityStore {
     client: Client,
     key: String,
-    offset: Option<i64>,
+    topic: StateTopic<'static>,
     current: Option<Identity>,
     has_unsaved: bool,
 }
@@ -45,7 +45,13 @@ impl IdentityStore {
     pub fn new(local: Bootstrap, site: &str) -> IdentityStore {
         let settings = Settings { retry_for: TIMEOUT, ..Settings::new(local, "weir-fleet") };
         let (client, key) = (Client::new(settings), format!("fleet {site}"));
-        IdentityStore { client, key, offset: None, current: None, has_unsaved: false }
+        IdentityStore {
+            client,
+            key,
+            topic: StateTopic::new(STORE_TOPIC, 0),
+            current: None,
+            has_unsaved: false,
+        }
     }
 
     pub fn current(&self) -> Option<Identity> {
@@ -54,20 +60,15 @@ impl IdentityStore {
 
     /// Reads any identity that another gateway has written.
     pub async fn refresh(&mut self) -> Result<(), String> {
-        let mut latest = None;
-        let take = |record: OwnedRecord| {
-            if record.key.as_deref() == Some(self.key.as_bytes()) {
-                latest = record.value;
-            }
-        };
-        let read = self.client.read_to_end(STORE_TOPIC, 0, self.offset, take);
-        let offset = within_timeout(read).await?;
+        // A value that cannot be decoded must be read again, so advance a copy.
+        let mut topic = self.topic;
+        let latest = within_timeout(topic.latest(&self.client, self.key.as_bytes())).await?;
         if let Some(value) = latest {
             let identity = value.strip_prefix(&[VERSION]).map(postcard::from_bytes);
             let identity = identity.and_then(Result::ok).ok_or("a newer release has written it")?;
             (self.current, self.has_unsaved) = (Some(identity), false);
         }
-        self.offset = Some(offset);
+        self.topic = topic;
         Ok(())
     }
 
