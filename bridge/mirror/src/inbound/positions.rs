@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use weir_client::{Client, Error, ErrorKind, NewTopic, OwnedRecord, Result, Topic};
+use weir_client::{Client, Error, ErrorKind, NewTopic, OwnedRecord, Result, StateTopic, Topic};
 use weir_protocol::error::ErrorCode;
 use weir_protocol::types::TopicId;
 
@@ -65,9 +65,11 @@ impl Positions {
         create_or_grow(local, &NewTopic::compacted(TOPIC)).await?;
         let end = local.log_end(TOPIC, 0).await?;
         let (mut positions, mut is_readable) = (Positions::default(), true);
-        let each = |record| is_readable &= positions.apply(route, &record).is_some();
+        let mut apply = |record| is_readable &= positions.apply(route, &record).is_some();
+        let mut topic = StateTopic::new(TOPIC, 0);
+        topic.catch_up(local, &mut apply).await?;
         // Resuming from a partial state would repeat commands.
-        if local.read_to_end(TOPIC, 0, None, each).await? < end {
+        if topic.offset() < end {
             let code = ErrorKind::Code(ErrorCode::OFFSET_NOT_AVAILABLE);
             return Err(Error::new(code, format!("reading {TOPIC} to its end")));
         }
