@@ -4,14 +4,8 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::Duration;
 
-use bytes::Bytes;
-use weir_client::compress::SECTION_BYTES_MAX;
-use weir_client::{
-    Batch, Batches, Broker, EARLIEST, Error, FetchFrom, FetchLimits, Fetched, LATEST, open_section,
-};
+use weir_client::{EARLIEST, Error, FetchFrom, FetchLimits, LATEST, RecordBatch, RecordCursor};
 use weir_net::runtime;
-use weir_protocol::batch::{self, Header};
-use weir_protocol::error::ErrorCode;
 
 use super::entry::{Decoder, Entry};
 use super::request::Result;
@@ -49,8 +43,8 @@ pub(super) struct Cursor<'a> {
     decoded: i64,
     is_after_hole: bool,
     entries: VecDeque<Entry>,
-    unfinished: Option<(Header, Bytes)>,
-    batches: Option<Batches>,
+    unfinished: Option<RecordBatch>,
+    batches: Option<RecordCursor>,
     fetch_bytes: i32,
 }
 
@@ -83,10 +77,10 @@ impl<'a> Cursor<'a> {
     /// Extends the cursor over the transactions that are open now. Returns false if one stays open.
     pub async fn wait_until_stable(&mut self) -> Result<bool> {
         let (started, mut fetched) = (runtime::now(), self.fetch(self.offsets.end).await?);
-        let written = fetched.high_watermark;
+        let written = fetched.response().high_watermark;
         // Brokers without transactions report no last stable offset.
-        while (0..written).contains(&fetched.last_stable_offset) {
-            self.offsets.end = self.offsets.end.max(fetched.last_stable_offset);
+        while (0..written).contains(&fetched.response().last_stable_offset) {
+            self.offsets.end = self.offsets.end.max(fetched.response().last_stable_offset);
             if runtime::elapsed(started) >= STABLE_WITHIN {
                 return Ok(false);
             }
@@ -159,75 +153,56 @@ impl<'a> Cursor<'a> {
     async fn refill(&mut self) -> Result<()> {
         // The comparison shares its thread with the timer that cancels it.
         smol::future::yield_now().await;
-        let fetched = self.fetch(self.decoded).await?;
+        let mut fetched = self.fetch(self.decoded).await?;
         self.fetch_bytes = (self.fetch_bytes * 2).min(FETCH_BYTES_MAX);
-        if fetched.error_code == ErrorCode::OFFSET_OUT_OF_RANGE {
+        if fetched.is_out_of_range() {
             // Retention has overtaken the cursor.
-            let start = self.offset_at(EARLIEST).await?;
-            self.skip_to(start);
+            let start = fetched.skip_deleted(&self.side.client).await;
+            self.skip_to(start.map_err(|error| self.side.explain(&error))?);
             return Ok(());
         }
-        self.batches = Some(Batches::new(&fetched));
+        self.batches = Some(fetched);
         while self.entries.is_empty() && self.decode_next().map_err(|e| self.side.explain(&e))? {}
         Ok(())
     }
 
-    async fn fetch(&self, offset: i64) -> Result<Fetched> {
-        let (client, partition) = (&self.side.client, self.partition);
-        let from = [FetchFrom { topic: self.topic.clone(), partition, offset }];
+    async fn fetch(&self, offset: i64) -> Result<RecordCursor> {
+        let from = FetchFrom::new(&self.topic, self.partition, offset);
         let limits = FetchLimits {
             max_wait: Duration::ZERO,
             partition_max_bytes: self.fetch_bytes,
             ..FetchLimits::default()
         };
-        let context = || format!("reading {}-{partition}", self.topic);
-        let attempt = async || {
-            let fetched = client.fetch(&from, limits).await?.pop();
-            let missing = || Error::new(weir_client::ErrorKind::Malformed, context());
-            let fetched = fetched.ok_or_else(missing)?;
-            if fetched.error_code != ErrorCode::OFFSET_OUT_OF_RANGE {
-                Error::check(fetched.error_code, context)?;
-            }
-            Ok(fetched)
-        };
-        let fetched = client.retry(Broker::Leader(&self.topic, partition), attempt).await;
+        let fetched = RecordCursor::fetch_with_retries(&self.side.client, from, limits).await;
         let fetched = fetched.map_err(|error| self.side.explain(&error))?;
-        self.side.count(fetched.records.len());
+        self.side.count(fetched.response().records.len());
         Ok(fetched)
     }
 
     /// Decodes the next batch that was fetched. Returns false if there is none.
     fn decode_next(&mut self) -> weir_client::Result<bool> {
-        let unfinished = self.unfinished.take().map(|(header, bytes)| Batch::Data(header, bytes));
-        let next = unfinished.map(Ok).or_else(|| self.batches.as_mut()?.next());
-        let header = match next.transpose()? {
-            None => return Ok(false),
-            Some(Batch::Skipped(header)) => {
-                self.skip_to(header.base_offset.0);
-                self.decoded = self.decoded.max(header.last_offset().0 + 1);
-                header
-            }
-            Some(Batch::Data(header, bytes)) => {
-                if !self.decode_records(&header, &bytes)? {
-                    self.unfinished = Some((header, bytes));
-                    return Ok(true);
-                }
-                header
-            }
-        };
-        self.skip_to(header.last_offset().0 + 1);
+        let next = self.unfinished.take().map(Ok).or_else(|| self.batches.as_mut()?.next());
+        let Some(batch) = next.transpose()? else { return Ok(false) };
+        if !batch.is_data() {
+            self.skip_to(batch.header().base_offset.0);
+            self.decoded = self.decoded.max(batch.end_offset());
+        } else if !self.decode_records(&batch)? {
+            self.unfinished = Some(batch);
+            return Ok(true);
+        }
+        self.skip_to(batch.end_offset());
         Ok(true)
     }
 
     /// Returns whether it reached the end of the batch.
-    fn decode_records(&mut self, header: &Header, bytes: &Bytes) -> weir_client::Result<bool> {
-        let section = open_section(header, bytes, SECTION_BYTES_MAX)?;
-        for record in batch::records(&section, header.records_count) {
+    fn decode_records(&mut self, batch: &RecordBatch) -> weir_client::Result<bool> {
+        let (header, open) = (batch.header(), batch.open()?);
+        for record in open.records() {
             let record = record.map_err(|_| {
                 let context = format!("reading {} at offset {}", self.topic, header.base_offset);
                 Error::new(weir_client::ErrorKind::Malformed, context)
             })?;
-            let offset = header.base_offset.0 + i64::from(record.offset_delta);
+            let offset = record.offset;
             if offset < self.decoded {
                 continue;
             }
@@ -235,8 +210,8 @@ impl<'a> Cursor<'a> {
                 return Ok(false);
             }
             let entry = match self.side.is_centre {
-                true => self.decoder.at_centre(header, &record),
-                false => Some(self.decoder.at_gateway(header, &record)),
+                true => self.decoder.at_centre(header, &record.data),
+                false => Some(self.decoder.at_gateway(header, &record.data)),
             };
             self.skip_to(offset);
             self.decoded = offset + 1;
