@@ -12,8 +12,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use weir_client::{
-    Batch, Batches, Client, EARLIEST, Error, ErrorKind, FetchFrom, FetchLimits, LATEST,
-    OwnedRecord, Result, decode_records,
+    Client, EARLIEST, Error, ErrorKind, FetchFrom, FetchLimits, LATEST, OwnedRecord, RecordCursor,
+    Result,
 };
 use weir_net::runtime;
 
@@ -165,23 +165,16 @@ async fn scan(
 ) -> Result<()> {
     let mut offset = offsets.start;
     while offset < offsets.end {
-        let at = [FetchFrom { topic: topic.into(), partition, offset }];
+        let from = FetchFrom::new(topic, partition, offset);
         let limits = FetchLimits { max_wait: Duration::ZERO, ..FetchLimits::default() };
-        let before = offset;
-        for fetched in target.fetch(&at, limits).await? {
-            for batch in Batches::new(&fetched) {
-                offset = match batch? {
-                    Batch::Data(header, batch) => {
-                        decode_records(&header, &batch, offset)?.iter().for_each(&mut visit);
-                        header.last_offset().0 + 1
-                    }
-                    Batch::Skipped(header) => header.last_offset().0 + 1,
-                };
-            }
+        let Some(mut cursor) = RecordCursor::fetch(target, from, limits).await? else { break };
+        for batch in cursor.by_ref() {
+            batch?.open()?.decode(offset)?.iter().for_each(&mut visit);
         }
-        if offset == before {
+        if cursor.offset() == offset {
             break;
         }
+        offset = cursor.offset();
     }
     Ok(())
 }
