@@ -28,9 +28,7 @@ mod plan;
 
 use std::time::{Duration, Instant};
 
-use weir_client::{
-    Batch, Batches, Client, CoverageLookup, FetchFrom, FetchLimits, Result, decode_records,
-};
+use weir_client::{Client, CoverageLookup, FetchFrom, FetchLimits, RecordCursor, Result};
 use weir_net::runtime;
 
 use self::plan::{Plan, Planner, Skip, save_floor};
@@ -248,24 +246,14 @@ async fn skip_markers(
 /// if the log has dropped that start.
 async fn times(source: &Client, key: &Key, offsets: std::ops::Range<i64>) -> Result<Vec<i64>> {
     const BYTES: i32 = 64 << 10;
-    let from = [FetchFrom { topic: key.0.to_string(), partition: key.1, offset: offsets.start }];
-    let limits = FetchLimits {
-        max_wait: Duration::ZERO,
-        min_bytes: 0,
-        max_bytes: BYTES,
-        partition_max_bytes: BYTES,
-    };
+    let from = FetchFrom::new(&key.0, key.1, offsets.start);
+    let cursor = RecordCursor::fetch(source, from, FetchLimits::immediate(BYTES)).await?;
+    let batches = cursor.into_iter().flatten().map_while(Result::ok);
     let mut times = Vec::new();
-    for fetched in source.fetch(&from, limits).await? {
-        for batch in Batches::new(&fetched).map_while(Result::ok) {
-            let Batch::Data(header, batch) = batch else { continue };
-            if header.base_offset.0 >= offsets.end {
-                break;
-            }
-            let records = decode_records(&header, &batch, offsets.start).unwrap_or_default();
-            let records = records.iter().filter(|record| record.offset < offsets.end);
-            times.extend(records.map(|record| record.timestamp));
-        }
+    for batch in batches.take_while(|batch| batch.header().base_offset.0 < offsets.end) {
+        let records = batch.open().and_then(|open| open.decode(offsets.start)).unwrap_or_default();
+        let records = records.iter().filter(|record| record.offset < offsets.end);
+        times.extend(records.map(|record| record.timestamp));
     }
     Ok(times)
 }
