@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use weir_client::{
-    Batch, Batches, Broker, Client, Cluster, EARLIEST, FetchFrom, FetchLimits, LATEST, Result,
-    Topic, TopicFilter,
+    Broker, Client, Cluster, EARLIEST, FetchFrom, FetchLimits, LATEST, RecordBatch, RecordCursor,
+    Result, Topic, TopicFilter,
 };
 use weir_net::runtime::{self, wall_ms};
 use weir_protocol::wire::list_offsets::{
@@ -209,19 +209,10 @@ impl Backlog {
 
     /// Returns the base timestamp of the first batch at or after an offset.
     async fn time_at(&self, key: &Key, offset: i64) -> Result<Option<i64>> {
-        let from = [FetchFrom { topic: key.0.clone(), partition: key.1, offset }];
-        let limits = FetchLimits {
-            max_wait: Duration::ZERO,
-            min_bytes: 0,
-            max_bytes: 1,
-            partition_max_bytes: 1,
-        };
-        let fetched = self.source.fetch(&from, limits).await?;
-        let first = fetched.first().and_then(|fetched| Batches::new(fetched).next());
-        Ok(match first {
-            Some(Ok(Batch::Data(header, _))) => Some(header.base_timestamp),
-            _ => None,
-        })
+        let from = FetchFrom::new(&key.0, key.1, offset);
+        let cursor = RecordCursor::fetch(&self.source, from, FetchLimits::immediate(1)).await?;
+        let first = cursor.and_then(|mut cursor| cursor.next()?.ok());
+        Ok(first.filter(RecordBatch::is_data).map(|batch| batch.header().base_timestamp))
     }
 }
 
