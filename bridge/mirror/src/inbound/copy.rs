@@ -7,13 +7,9 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use weir_client::compress::SECTION_BYTES_MAX;
-use weir_client::{
-    Batch, Batches, Fetched, Result, Topic, headers, open_section, record_timestamp,
-};
+use weir_client::{Fetched, RecordBatch, RecordCursor, RecordRef, Result, Topic, headers};
 use weir_net::runtime::wall_ms;
-use weir_protocol::batch::{self, Header, Record};
+use weir_protocol::batch::{Header, Record};
 
 use super::expiry::{Clocks, Timing, lifetime};
 use super::writer::{NewRecord, Writer};
@@ -64,19 +60,16 @@ impl Copier<'_> {
     pub async fn copy(&self, writer: &mut Writer, fetched: &Fetched) -> Result<Copied> {
         let position = writer.committed().offset(self.source, self.partition);
         let mut copied = Copied { position, ..Copied::default() };
-        for batch in Batches::new(fetched) {
-            let header = match batch {
-                Ok(Batch::Data(header, bytes)) => {
-                    self.batch(writer, (&header, &bytes), &mut copied).await?;
-                    header
-                }
-                Ok(Batch::Skipped(header)) => header,
+        for batch in RecordCursor::new(fetched.clone(), position) {
+            let batch = match batch {
+                Ok(batch) => batch,
                 Err(error) => {
                     copied.error = Some(error.to_string());
                     break;
                 }
             };
-            copied.position = copied.position.max(header.last_offset().0.saturating_add(1));
+            self.batch(writer, &batch, &mut copied).await?;
+            copied.position = copied.position.max(batch.end_offset());
         }
         writer.flush((self.local_topic, self.partition)).await?;
         Ok(copied)
@@ -85,27 +78,23 @@ impl Copier<'_> {
     async fn batch(
         &self,
         writer: &mut Writer,
-        (header, bytes): (&Header, &Bytes),
+        batch: &RecordBatch,
         copied: &mut Copied,
     ) -> Result<()> {
-        let section = match open_section(header, bytes, SECTION_BYTES_MAX) {
-            Ok(section) => section,
+        let header = batch.header();
+        let open = match batch.open() {
+            Ok(open) => open,
             Err(error) => {
                 copied.note_gap(|| format!("skipped {}", error.context));
                 return Ok(());
             }
         };
-        for record in batch::records(&section, header.records_count) {
-            let Ok(record) = record else {
+        for record in open.unread() {
+            let Ok(RecordRef { offset, timestamp, data: record }) = record else {
                 let offset = header.base_offset;
                 copied.note_gap(|| format!("the batch at offset {offset} is damaged"));
                 break;
             };
-            let offset = header.base_offset.0.saturating_add(record.offset_delta.into());
-            if offset < copied.position {
-                continue;
-            }
-            let timestamp = record_timestamp(header, record.timestamp_delta);
             let timing = self.clocks.timing(timestamp, lifetime(&record, self.expire_after));
             if self.is_own(header, &record) {
                 copied.loops += 1;

@@ -2,12 +2,10 @@
 
 use std::time::Duration;
 
-use weir_client::compress::SECTION_BYTES_MAX;
 use weir_client::{
-    Batch, Batches, EARLIEST, Error, FetchFrom, FetchLimits, Fetched, LATEST, Topic, open_section,
+    EARLIEST, Error, FetchFrom, FetchLimits, Fetched, LATEST, RecordBatch, RecordCursor, Topic,
 };
 use weir_net::runtime::{self, wall_ms};
-use weir_protocol::batch;
 use weir_protocol::error::ErrorCode;
 use weir_protocol::types::TopicId;
 
@@ -202,14 +200,13 @@ impl Session<'_> {
     }
 
     fn can_expire(&self, fetched: &Fetched) -> bool {
-        let has_expiry = |batch| {
-            let Batch::Data(header, bytes) = batch else { return false };
-            let section = open_section(&header, &bytes, SECTION_BYTES_MAX).unwrap_or_default();
-            let mut records = batch::records(&section, header.records_count).map_while(Result::ok);
-            records.any(|record| lifetime(&record, None).is_some())
+        let has_expiry = |batch: RecordBatch| {
+            let Ok(open) = batch.open() else { return false };
+            open.records()
+                .map_while(Result::ok)
+                .any(|record| lifetime(&record.data, None).is_some())
         };
-        self.inbound.route().settings().expire_after.is_some()
-            || Batches::new(fetched).flatten().any(has_expiry)
+        self.inbound.route().settings().expire_after.is_some() || batches(fetched).any(has_expiry)
     }
 
     /// The highest timestamp in a response, or at the end of the backlog after it. That end is
@@ -224,11 +221,11 @@ impl Session<'_> {
         if let Some((_, timestamp)) = self.tails.get(&key).filter(|(end, _)| *end > next) {
             return Ok(newest.max(*timestamp));
         }
-        let from = FetchFrom { topic: key.0.clone(), partition: key.1, offset: offset - 1 };
-        let max_wait = Duration::ZERO;
-        let limits = FetchLimits { max_wait, min_bytes: 0, max_bytes: 1, partition_max_bytes: 1 };
-        let tail = self.inbound.route().remote().fetch(&[from], limits).await?;
-        let timestamp = tail.first().map_or(-1, |tail| extent(tail).1);
+        let from = FetchFrom::new(&key.0, key.1, offset - 1);
+        let tail =
+            RecordCursor::fetch(self.inbound.route().remote(), from, FetchLimits::immediate(1))
+                .await?;
+        let timestamp = tail.map_or(-1, |tail| extent(tail.response()).1);
         self.tails.insert(key, (offset, timestamp));
         Ok(newest.max(timestamp))
     }
@@ -236,8 +233,12 @@ impl Session<'_> {
 
 /// The offset after the last complete batch of a response, and the highest timestamp in it.
 fn extent(fetched: &Fetched) -> (i64, i64) {
-    Batches::new(fetched).flatten().fold((0, -1), |(_, newest), batch| {
-        let (Batch::Data(header, _) | Batch::Skipped(header)) = batch;
-        (header.last_offset().0.saturating_add(1), newest.max(header.max_timestamp))
+    batches(fetched).fold((0, -1), |(_, newest), batch| {
+        (batch.end_offset(), newest.max(batch.header().max_timestamp))
     })
+}
+
+/// The batches of a response, up to the first corrupt one.
+fn batches(fetched: &Fetched) -> impl Iterator<Item = RecordBatch> {
+    RecordCursor::new(fetched.clone(), 0).flatten()
 }
