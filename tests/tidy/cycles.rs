@@ -17,7 +17,7 @@ struct Layered {
 const LOG: Layered = Layered {
     folder: "core/log/src",
     path: "crate::",
-    layers: &[&["api", "faults", "policy", "stats"], &["store"], &["upkeep"], &[""]],
+    layers: &[&["api", "faults", "policy", "stats"], &["store"], &["maintenance"], &[""]],
     files_min: 40,
 };
 
@@ -25,9 +25,9 @@ const MQTT: Layered = Layered {
     folder: "bridge/mqtt/src",
     path: "crate::",
     layers: &[
-        &["rare", "slab"],
+        &["lazy_box", "slab"],
         &["ingest"],
-        &["clock", "devices", "guard", "packet", "status"],
+        &["clock", "devices", "packet", "safeguard", "status"],
         &["history", "rules", "websocket"],
         &["connection", "encoding"],
         &["delivery"],
@@ -39,8 +39,47 @@ const MQTT: Layered = Layered {
     files_min: 60,
 };
 
-const MIRROR: Layered =
-    Layered { folder: "bridge/mirror/src", path: "crate::", layers: &[], files_min: 50 };
+/// Settings, store, reader and writer, session, route.
+const MIRROR: Layered = Layered {
+    folder: "bridge/mirror/src",
+    path: "crate::",
+    layers: &[
+        &[
+            "backoff",
+            "floor",
+            "gap",
+            "login",
+            "origin",
+            "pattern",
+            "placement",
+            "progress",
+            "scheduler",
+            "session_end",
+            "settings",
+            "shutdown",
+            "status",
+            "target",
+        ],
+        &["acls", "backlog", "context", "hold", "position", "resume", "store", "usage"],
+        &["batch_set", "link", "reader", "rebatch", "rejection", "writer"],
+        &[
+            "backfill",
+            "discover",
+            "feature_level",
+            "identity",
+            "partitioning",
+            "pipeline",
+            "recover",
+            "rollback",
+            "session",
+            "statistics",
+            "thin",
+            "topics",
+        ],
+        &["audit", "fleet", "inbound", "route"],
+    ],
+    files_min: 50,
+};
 
 /// The node's files extend `Node`, which `mod.rs` defines.
 const NODE: Layered =
@@ -69,7 +108,8 @@ impl Layered {
         }
     }
 
-    /// Returns a file's imports from the same directory, as module paths below it.
+    /// Returns a file's imports from the same directory, as module paths below it. A module may
+    /// import its own children, so relative paths to them do not count.
     fn imports(&self, module: &str, text: &str) -> Vec<String> {
         let code = text.lines().map(|line| line.split("//").next().unwrap_or(""));
         let code = code.collect::<Vec<&str>>().join("\n");
@@ -118,6 +158,11 @@ impl Layered {
             files.insert(module.to_string(), text);
         }
         assert!(files.len() > self.files_min, "{} has {} files only", self.folder, files.len());
+        // A renamed module would otherwise move above all layers unnoticed.
+        let listed = self.layers.iter().flat_map(|layer| layer.iter());
+        let missing = listed.filter(|name| !files.contains_key(**name));
+        let missing = missing.map(|name| format!("{name} does not exist"));
+        report(&format!("layers of {}", self.folder), missing.collect());
         let module_of = |import: &str| {
             let ends = import.match_indices("::").map(|(at, _)| at).chain([import.len()]);
             let known = ends.map(|end| &import[..end]).filter(|path| files.contains_key(*path));
@@ -161,8 +206,8 @@ fn the_rule_for_folders_finds_circles_and_imports_that_run_up() {
         }
         LOG.breaches(imports).len()
     };
-    assert_eq!(of(&[("upkeep::a", "store::b"), ("store::b", "api")]), 0);
-    assert_eq!(of(&[("store::b", "upkeep::a")]), 1);
+    assert_eq!(of(&[("maintenance::a", "store::b"), ("store::b", "api")]), 0);
+    assert_eq!(of(&[("store::b", "maintenance::a")]), 1);
     assert_eq!(of(&[("store::a", "store::b"), ("store::b", "store::a"), ("store::b", "api")]), 2);
     let text = "//! x\nuse crate::store::{\n    a::B, c,\n};\nuse super::d::E;\nfn f() {}\n";
     assert_eq!(LOG.imports("store::x", text), ["store::a::B", "store::c", "store::d::E"]);
