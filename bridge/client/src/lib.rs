@@ -44,7 +44,6 @@ mod oauth;
 mod open_batch;
 mod produce;
 mod proxy;
-pub mod read;
 mod records;
 pub mod reserved;
 mod routing;

@@ -11,7 +11,7 @@ use weir_protocol::wire::metadata::{
 
 use super::error::{Error, ErrorKind, Result};
 use super::handling::Asked;
-use super::{Bootstrap, Broker, Client};
+use super::{Broker, Client};
 use weir_net::runtime;
 
 /// The most topics in the cache, which is cleared when it overflows.
@@ -219,17 +219,6 @@ impl Client {
     async fn request_any(&self, request: &MetadataRequest) -> Result<MetadataResponse> {
         let connection = self.any_connection().await?;
         connection.request(request).await
-    }
-}
-
-impl Cluster {
-    /// Whether the local node is the serving broker with the lowest id. Always true for a client
-    /// without a local node.
-    pub fn is_first(&self, bootstrap: &Bootstrap) -> bool {
-        match bootstrap {
-            Bootstrap::Local(local) => self.brokers.keys().next() == Some(&local.node().0),
-            Bootstrap::Tcp(_) => true,
-        }
     }
 }
 

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use super::error::Result;
-use super::{Client, Cluster};
+use super::{Bootstrap, Client, Cluster};
 use weir_net::runtime;
 
 /// The settings with which a job checks whether this gateway should run it.
@@ -30,7 +30,11 @@ pub struct Role {
 impl Standby {
     pub async fn check(&self, client: &Client) -> Result<Role> {
         let cluster = client.cluster(self.topics).await?;
-        Ok(Role { is_first: cluster.is_first(&client.settings().bootstrap), cluster })
+        let is_first = match &client.settings().bootstrap {
+            Bootstrap::Local(local) => cluster.brokers.keys().next() == Some(&local.node().0),
+            Bootstrap::Tcp(_) => true,
+        };
+        Ok(Role { is_first, cluster })
     }
 
     /// Waits until the next check is due.
