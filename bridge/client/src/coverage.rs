@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::pin::Pin;
 use weir_protocol::types::TopicId;
 
-/// How far the final results of a windowed table cover its input, as of its last commit.
+/// The part of its input that a windowed table's final results cover, as of its last commit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Coverage {
     pub input: String,

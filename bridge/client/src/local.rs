@@ -9,9 +9,8 @@ use weir_protocol::holds::Outlook;
 use weir_protocol::types::NodeId;
 use weir_protocol::wire::Frame;
 
-/// A connection to the node in the same process, or one whose socket somebody else serves. Frames
-/// are whole: no size bytes in front of requests; replies carry theirs as [`Frame`] says. Dropping
-/// it closes it.
+/// A connection to the local node, or to a peer whose socket another thread serves. Requests have
+/// no size prefix; responses have one, as [`Frame`] describes. Dropping it closes the connection.
 #[derive(Debug)]
 pub struct MemoryConnection {
     pub requests: Sender<Bytes>,
@@ -25,15 +24,15 @@ pub struct Outlooks {
     pub routes: BTreeMap<String, Outlook>,
 }
 
-/// Opens connections to the node in the same process, and by it to the others of its cluster.
+/// Opens connections to the node in this process, and through it to the other gateways.
 pub trait LocalNode: Send + Sync {
     fn connect(&self) -> MemoryConnection;
 
-    /// A connection to another gateway, whose Kafka listener is at `kafka` (`host:port`). One that
-    /// does not come about is seen as closed.
+    /// Connects to another gateway, whose Kafka listener is at `kafka` (`host:port`). A failure to
+    /// connect appears as a closed connection.
     fn connect_to(&self, node: NodeId, kafka: String) -> MemoryConnection;
 
-    /// The node's id, so that what it leads is asked over memory alone.
+    /// The node's id. Requests for this node use an in-memory connection.
     fn node(&self) -> NodeId;
 
     /// Whether the node runs without a listener for peers, so that no other gateway can join it.

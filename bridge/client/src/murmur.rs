@@ -23,7 +23,7 @@ pub fn murmur2(data: &[u8]) -> u32 {
     hash ^ (hash >> 15)
 }
 
-/// The partition of a key, of `count` partitions.
+/// Returns the partition for a key in a topic with `count` partitions.
 pub fn partition_of_key(key: &[u8], count: u32) -> u32 {
     (murmur2(key) & 0x7fff_ffff) % count
 }

@@ -16,7 +16,7 @@ pub enum StartAt {
 pub struct TopicFilter(Vec<Regex>);
 
 impl TopicFilter {
-    /// An error names the pattern that is no regular expression.
+    /// Compiles the patterns. An error names the one that is not a valid regular expression.
     pub fn new(patterns: &[String]) -> Result<TopicFilter, String> {
         let compile = |pattern: &String| {
             Regex::new(&format!("^(?:{pattern})$"))
@@ -25,8 +25,9 @@ impl TopicFilter {
         patterns.iter().map(compile).collect::<Result<_, _>>().map(TopicFilter)
     }
 
-    /// Whether a topic is selected. Internal topics never are: they mean something to their own
-    /// cluster only. The registry's topic holds every user's schemas, so it must be named exactly.
+    /// Whether a topic is selected. Internal topics never are, because they are meaningful only in
+    /// their own cluster. The registry's topic holds every user's schemas, so it must be named
+    /// exactly.
     pub fn matches(&self, topic: &str) -> bool {
         if is_reserved(topic) {
             let exact = format!("^(?:{SCHEMAS})$");

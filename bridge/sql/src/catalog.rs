@@ -10,8 +10,8 @@
 //! A query is planned anew from its SQL at every start, and its state depends on the order of the
 //! slots in that plan. A change to that order is a change of this format.
 //!
-//! Why positions are not a consumer group's offsets: offsets expire after seven days, cannot hold a
-//! partition's time, and would cost two more requests in every transaction.
+//! Why not store positions as a consumer group's offsets: offsets expire after seven days, cannot
+//! hold a partition's time, and would cost two more requests in every transaction.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

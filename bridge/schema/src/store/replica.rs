@@ -176,7 +176,7 @@ impl Fold {
         self.topic == Some(topic) && (is_recent || topic == TopicId::NONE)
     }
 
-    /// Applies the records of a response that are beyond the offset. Returns whether there were any.
+    /// Applies a response's records beyond the offset. Returns whether there were any.
     fn apply(&mut self, cursor: &mut RecordCursor) -> bool {
         let Snapshot { state, generation } = &mut self.snapshot;
         let (before, from) = (*generation, cursor.offset());

@@ -3,9 +3,9 @@
 //! `protox` parses the text and `prost-reflect` resolves names and options. A parsed schema keeps
 //! only its printed forms and a table of the types that its messages use.
 //!
-//! Why records are encoded and decoded here and not by `prost-reflect`: its descriptor pool holds
-//! several copies of each imported file, its errors do not name the field, and it follows nested
-//! `Any` values without a depth limit.
+//! Why not `prost-reflect` for encoding and decoding records: its descriptor pool holds several
+//! copies of each imported file, its errors do not name the field, and it follows nested `Any`
+//! values without a depth limit.
 
 mod builtin;
 mod compatibility;
