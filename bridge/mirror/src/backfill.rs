@@ -12,15 +12,15 @@ use std::time::{Duration, Instant};
 use weir_client::{EARLIEST, LATEST, Topic};
 use weir_net::runtime;
 
-use crate::backlog::{offsets, sizes, wanted};
-use crate::batch_set::Load;
-use crate::ended::Ended;
-use crate::partitioning::has_room_for_ranges;
+use crate::backlog::{mirrored_topics, offsets, sizes};
+use crate::batch_set::BatchSet;
+use crate::partitioning::ranges_fit;
 use crate::pipeline::Pipeline;
 use crate::position::Format;
 use crate::progress::{Key, Lane, Progress};
-use crate::reader::{Pace, ReadPartition, Reader};
+use crate::reader::{ReadLimits, ReadPartition, Reader};
 use crate::recover::recover_position;
+use crate::session_end::SessionEnd;
 use crate::settings::{Order, TRANSACTION_BYTES_MIN};
 use crate::topics::{concerns_topic, ensure_target};
 
@@ -35,7 +35,7 @@ const NEWEST_BYTES: i64 = 32 << 10;
 const RECORD_BYTES: i64 = 100;
 
 /// Size of a lane's first batch set, while the link's speed is unknown.
-const FIRST_LOAD_BYTES: usize = 64 << 10;
+const FIRST_BATCH_SET_BYTES: usize = 64 << 10;
 
 /// Target duration of a transaction in either lane.
 const TRANSACTION_TIME: Duration = Duration::from_millis(1_500);
@@ -59,31 +59,35 @@ impl Backfilling {
     pub fn new(live: &Reader) -> Backfilling {
         Backfilling {
             reader: live.for_backfill(),
-            live_bytes: FIRST_LOAD_BYTES,
-            backfill_bytes: FIRST_LOAD_BYTES,
+            live_bytes: FIRST_BATCH_SET_BYTES,
+            backfill_bytes: FIRST_BATCH_SET_BYTES,
             quickest: Duration::MAX,
             behind_since: None,
         }
     }
 
     /// Adjusts a lane's size limit after one of its batch sets was committed.
-    pub fn arrived(&mut self, load: &Load, took: Duration, bytes_max: usize) {
+    pub fn arrived(&mut self, batch_set: &BatchSet, took: Duration, bytes_max: usize) {
         self.quickest = self.quickest.min(took);
         let wanted = TRANSACTION_TIME.max(self.quickest * 2);
-        let factor = match load.is_full {
+        let factor = match batch_set.is_full {
             true => wanted.div_duration_f64(took.max(Duration::from_millis(1))).clamp(0.25, 2.0),
             // The link may have become slower since it was last busy.
             false => 0.75,
         };
-        let bytes = match load.lane {
+        let bytes = match batch_set.lane {
             Lane::Live => &mut self.live_bytes,
             Lane::Backfill => &mut self.backfill_bytes,
         };
-        let least = if load.is_full { TRANSACTION_BYTES_MIN } else { FIRST_LOAD_BYTES.min(*bytes) };
+        let least = if batch_set.is_full {
+            TRANSACTION_BYTES_MIN
+        } else {
+            FIRST_BATCH_SET_BYTES.min(*bytes)
+        };
         *bytes = ((*bytes as f64 * factor) as usize).max(least).min(bytes_max);
-        if load.lane == Lane::Live {
+        if batch_set.lane == Lane::Live {
             let since = self.behind_since.unwrap_or_else(|| runtime::now() - took);
-            self.behind_since = load.is_full.then_some(since);
+            self.behind_since = batch_set.is_full.then_some(since);
         }
     }
 
@@ -96,14 +100,14 @@ impl Backfilling {
     }
 
     /// Reads the next batch set of the backfill lane, without waiting.
-    pub async fn read(&mut self, pipeline: &mut Pipeline<'_>) -> Result<Load, Ended> {
+    pub async fn read(&mut self, pipeline: &mut Pipeline<'_>) -> Result<BatchSet, SessionEnd> {
         let bytes_max = pipeline.route.settings().transaction_bytes;
         let (reader, written) = (&mut self.reader, &pipeline.writer.written);
         let oldest = |key: &Key| written.get(key)?.position.progress.backlog.first().cloned();
         for live in pipeline.reader.partitions.iter().filter(|live| oldest(&live.key).is_some()) {
             if reader.partitions.iter().all(|known| known.key != live.key) {
-                let refused = pipeline.rejections.get(Lane::Backfill, &live.key);
-                reader.partitions.push(ReadPartition { refused, gap: None, ..live.clone() });
+                let workarounds = pipeline.rejections.get(Lane::Backfill, &live.key);
+                reader.partitions.push(ReadPartition { workarounds, gap: None, ..live.clone() });
             }
         }
         reader.partitions.retain_mut(|partition| {
@@ -113,9 +117,11 @@ impl Backfilling {
                 .is_some()
         });
         let (bytes, idle) = (self.backfill_bytes.min(bytes_max), Duration::ZERO);
-        let load = reader.next_load(Pace { bytes, idle, linger: idle, is_hurried: &|| true }).await;
+        let batch_set = reader
+            .next_batch_set(ReadLimits { bytes, idle, linger: idle, is_hurried: &|| true })
+            .await;
         pipeline.reader.is_outdated |= std::mem::take(&mut reader.is_outdated);
-        load.map_err(Ended::Source)
+        batch_set.map_err(SessionEnd::Source)
     }
 
     /// Whether the live lane has lagged for long enough to jump again.
@@ -134,14 +140,16 @@ impl Backfilling {
 
     /// Moves the live lane to the newest records, if the backlog is large. Call it between batch
     /// sets.
-    pub async fn overtake(&mut self, pipeline: &mut Pipeline<'_>) -> Result<(), Ended> {
+    pub async fn overtake(&mut self, pipeline: &mut Pipeline<'_>) -> Result<(), SessionEnd> {
         self.behind_since = None;
         if !may_overtake(pipeline) {
             return Ok(());
         }
         let source = pipeline.route.local().clone();
-        let topics =
-            wanted(pipeline.route.filter(), source.cluster(None).await.map_err(Ended::Source)?);
+        let topics = mirrored_topics(
+            pipeline.route.filter(),
+            source.cluster(None).await.map_err(SessionEnd::Source)?,
+        );
         let ends = offsets(&source, &topics, LATEST).await;
         let (starts, sizes) =
             (offsets(&source, &topics, EARLIEST).await, sizes(&source, &topics).await);
@@ -170,7 +178,7 @@ impl Backfilling {
             });
             let jumps: Vec<(Key, i64)> = jumps.collect();
             let is_free = topics.iter().all(|other| other.name != backfill)
-                && has_room_for_ranges(pipeline, topic, jumps.len());
+                && ranges_fit(pipeline, topic, jumps.len());
             if !jumps.is_empty() && is_free && ensure_backfill(pipeline, topic).await? {
                 jump(pipeline, topic, jumps).await?;
             }
@@ -189,16 +197,16 @@ async fn jump(
     pipeline: &mut Pipeline<'_>,
     topic: &Topic,
     jumps: Vec<(Key, i64)>,
-) -> Result<(), Ended> {
+) -> Result<(), SessionEnd> {
     let Some(before) = pipeline.route.store().topic(&topic.name) else { return Ok(()) };
     let name = Lane::Backfill.topic(&pipeline.route.target_name(&topic.name));
-    let ask = |(key, _): &(Key, i64)| (name.clone(), before.placement.partition(key.1), LATEST);
-    let mut asked: Vec<_> = jumps.iter().map(ask).collect();
+    let query = |(key, _): &(Key, i64)| (name.clone(), before.placement.partition(key.1), LATEST);
+    let mut queries: Vec<_> = jumps.iter().map(query).collect();
     // In a shared topic, all of them go to the same partition.
-    asked.dedup();
-    let target_ends = match pipeline.route.remote().list_offsets(&asked).await {
+    queries.dedup();
+    let target_ends = match pipeline.route.remote().list_offsets(&queries).await {
         Err(error) if concerns_topic(&error) => return Ok(()),
-        found => found.map_err(Ended::Target)?,
+        found => found.map_err(SessionEnd::Target)?,
     };
     let (mut record, mut moved) = (before.clone(), Vec::new());
     for ((key, position), target_end) in jumps.into_iter().zip(target_ends.iter().cycle()) {
@@ -219,7 +227,7 @@ async fn jump(
     let route = &pipeline.route.settings().name;
     log::info!("mirror {route}: sending new records first; {count} older ones go to {name}");
     for (key, progress) in moved {
-        pipeline.reader.read_again(
+        pipeline.reader.rewind(
             &key,
             progress.position,
             pipeline.rejections.get(Lane::Live, &key),
@@ -233,7 +241,10 @@ async fn jump(
 }
 
 /// Creates a topic's backfill topic if it is missing. Returns whether the target has it.
-pub(crate) async fn ensure_backfill(pipeline: &Pipeline<'_>, topic: &Topic) -> Result<bool, Ended> {
+pub(crate) async fn ensure_backfill(
+    pipeline: &Pipeline<'_>,
+    topic: &Topic,
+) -> Result<bool, SessionEnd> {
     match ensure_target(pipeline, topic, Lane::Backfill).await {
         Ok(_) => Ok(true),
         Err(error) if concerns_topic(&error) => {
@@ -242,7 +253,7 @@ pub(crate) async fn ensure_backfill(pipeline: &Pipeline<'_>, topic: &Topic) -> R
             pipeline.route.handle().update(|status| status.last_error = Some(reason));
             Ok(false)
         }
-        Err(error) => Err(Ended::Target(error)),
+        Err(error) => Err(SessionEnd::Target(error)),
     }
 }
 
@@ -253,10 +264,10 @@ pub(crate) async fn recover_backfill(
     key: &Key,
     from: i64,
     progress: &mut Progress,
-) -> Result<(), Ended> {
+) -> Result<(), SessionEnd> {
     match recover_position(pipeline, key, Lane::Backfill, from).await {
         Ok(found) => progress.advance(Lane::Backfill, found.unwrap_or(0)),
-        Err(Ended::Target(error)) if concerns_topic(&error) => {}
+        Err(SessionEnd::Target(error)) if concerns_topic(&error) => {}
         Err(ended) => return Err(ended),
     }
     Ok(())

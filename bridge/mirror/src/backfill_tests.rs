@@ -20,12 +20,12 @@ fn arrived(target: &Centre) -> [Vec<i64>; 2] {
     ["m.t", "m.t.backfill"].map(|topic| target.values(topic, 0).iter().map(number).collect())
 }
 
-fn assert_once_and_in_order(target: &Centre, end: i64, life: &str) {
+fn assert_once_and_in_order(target: &Centre, end: i64, run: &str) {
     let lanes = arrived(target);
-    assert!(lanes.iter().all(|lane| lane.is_sorted()), "{life}");
+    assert!(lanes.iter().all(|lane| lane.is_sorted()), "{run}");
     let mut all = lanes.concat();
     all.sort_unstable();
-    assert!(all.iter().copied().eq(0..end), "{life}: {} records of {end}", all.len());
+    assert!(all.iter().copied().eq(0..end), "{run}: {} records of {end}", all.len());
 }
 
 fn clusters() -> (Centre, Centre) {
@@ -59,21 +59,21 @@ fn live(seed: u64) {
         });
         std::thread::sleep(Duration::from_millis(rng.below(20)));
     }
-    let (process, life) =
+    let (process, run) =
         (start(&source, &target, Order::LiveFirst), format!("seed {seed}, {happened:?}"));
     let has_all = || arrived(&target).concat().len() as i64 >= end;
-    wait(&life, has_all, || format!("{:#?}", process.handle.snapshot()));
+    wait(&run, has_all, || format!("{:#?}", process.handle.snapshot()));
     process.wait("no lag", |route| route.transactions > 0 && route.lag == 0);
-    assert_once_and_in_order(&target, end, &life);
+    assert_once_and_in_order(&target, end, &run);
 }
 
 #[test]
-fn both_lanes_together_carry_each_record_once() {
+fn both_lanes_together_deliver_each_record_once() {
     let runs = std::env::var("SIM_RUNS").ok().and_then(|runs| runs.parse().ok()).unwrap_or(6);
     for seeds in (0..runs).collect::<Vec<u64>>().chunks(6) {
         let lives: Vec<_> =
             seeds.iter().map(|&seed| std::thread::spawn(move || live(seed))).collect();
-        lives.into_iter().for_each(|life| life.join().unwrap());
+        lives.into_iter().for_each(|run| run.join().unwrap());
     }
 }
 

@@ -21,8 +21,8 @@ use crate::store::RouteStore;
 
 /// Minimum interval between measurements. Measuring is also limited to a twentieth of the time,
 /// which matters on a gateway with thousands of partitions.
-const LOOK_INTERVAL: Duration = Duration::from_secs(2);
-const LOOK_SHARE: u32 = 20;
+const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
+const REFRESH_SHARE: u32 = 20;
 
 /// Maximum number of partitions whose oldest record is read per measurement. The rest follow in
 /// later ones.
@@ -62,11 +62,11 @@ fn others(route: &Route, routes: &[Route]) -> Vec<Other> {
             && other.direction == route.direction
             && other.bootstrap.iter().any(|at| route.bootstrap.contains(at))
     };
-    let takes =
+    let matches_any =
         |filter: &TopicFilter, route: &Route| route.topics.iter().any(|t| filter.matches(t));
     let other = |other: &Route| {
         let (own, filter) = (route.filter().ok()?, other.filter().ok()?);
-        let overlaps = takes(&own, other) || takes(&filter, route);
+        let overlaps = matches_any(&own, other) || matches_any(&filter, route);
         Some(Other { name: other.name.clone(), filter, overlaps })
     };
     routes.iter().filter(same_target).filter_map(other).collect()
@@ -96,19 +96,19 @@ impl Backlog {
     pub async fn watch(&self) {
         loop {
             let start = runtime::now();
-            if self.handle.is_ours()
-                && let Err(error) = self.look().await
+            if self.handle.is_active()
+                && let Err(error) = self.refresh().await
             {
                 log::debug!("mirror: measuring the backlog: {error}");
             }
-            let wait = (runtime::elapsed(start) * LOOK_SHARE).max(LOOK_INTERVAL);
+            let wait = (runtime::elapsed(start) * REFRESH_SHARE).max(REFRESH_INTERVAL);
             runtime::sleep(wait).await;
         }
     }
 
     /// Updates the status of every partition.
-    pub async fn look(&self) -> Result<()> {
-        let topics = wanted(&self.filter, self.source.cluster(None).await?);
+    pub async fn refresh(&self) -> Result<()> {
+        let topics = mirrored_topics(&self.filter, self.source.cluster(None).await?);
         let ends = offsets(&self.source, &topics, LATEST).await;
         let (mut rows, mut waiting) = (Vec::new(), BTreeMap::new());
         let mut before = BTreeMap::new();
@@ -119,13 +119,14 @@ impl Backlog {
             for topic in &topics {
                 for partition in &topic.partitions {
                     let key = (topic.name.clone(), partition.index);
-                    let place = self.store.place(&topic.name, topic.id, partition.index);
+                    let stored =
+                        self.store.partition_progress(&topic.name, topic.id, partition.index);
                     let mut row = before.remove(&key).unwrap_or_default();
                     (row.topic, row.partition) = key.clone();
                     row.target_topic = format!("{}{}", self.prefix, topic.name);
                     row.source_end = ends.get(&key).copied().unwrap_or(row.source_end);
                     let progress = self.store.progress(&topic.name, topic.id, partition.index);
-                    row.moved(&progress, place.target_next);
+                    row.moved(&progress, stored.target_next);
                     if row.lag > 0 {
                         waiting.insert(key, progress.oldest_unsent());
                     }
@@ -134,13 +135,13 @@ impl Backlog {
             }
             rows.sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
             status.partitions = rows;
-            status.sum_up();
+            status.update_totals();
         });
-        self.tell_overlaps(&topics);
+        self.report_overlaps(&topics);
         self.measure(&topics, waiting).await
     }
 
-    fn tell_overlaps(&self, topics: &[Topic]) {
+    fn report_overlaps(&self, topics: &[Topic]) {
         for other in &self.others {
             let both = topics.iter().find(|topic| other.filter.matches(&topic.name));
             if both.is_none() && !other.overlaps {
@@ -198,7 +199,7 @@ impl Backlog {
                 let share = row.lag as f64 / (row.source_end - start).max(1) as f64;
                 row.bytes_waiting = (size as f64 * share.clamp(0.0, 1.0)) as u64;
             }
-            status.sum_up();
+            status.update_totals();
         });
         for (key, position) in waiting {
             oldest.entry(key).or_insert((position, None));
@@ -217,9 +218,10 @@ impl Backlog {
 }
 
 /// Selects the topics of a cluster that a route mirrors.
-pub(super) fn wanted(filter: &TopicFilter, cluster: Cluster) -> Vec<Topic> {
-    let wanted = |t: &Topic| filter.matches(&t.name) && !t.is_internal && !t.error_code.is_error();
-    cluster.topics.into_iter().filter(wanted).collect()
+pub(super) fn mirrored_topics(filter: &TopicFilter, cluster: Cluster) -> Vec<Topic> {
+    let is_mirrored =
+        |t: &Topic| filter.matches(&t.name) && !t.is_internal && !t.error_code.is_error();
+    cluster.topics.into_iter().filter(is_mirrored).collect()
 }
 
 /// Lists the log start offsets or last stable offsets of all partitions of `topics`, with one
@@ -252,8 +254,8 @@ pub(super) async fn offsets(client: &Client, topics: &[Topic], at: i64) -> BTree
             }
         };
         for topic in response.topics {
-            for answer in topic.partitions.iter().filter(|answer| !answer.error_code.is_error()) {
-                found.insert((topic.name.clone(), answer.partition_index), answer.offset);
+            for result in topic.partitions.iter().filter(|result| !result.error_code.is_error()) {
+                found.insert((topic.name.clone(), result.partition_index), result.offset);
             }
         }
     }

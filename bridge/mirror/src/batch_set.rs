@@ -3,24 +3,24 @@
 use std::ops::Range;
 
 use crate::progress::{Key, Lane};
-use crate::rebatch::Piece;
+use crate::rebatch::TargetBatch;
 
 /// The record batches of one read, from any number of partitions. They are sent in one transaction,
 /// or in several if the link is slow.
 #[derive(Debug, Default)]
-pub(super) struct Load {
+pub(super) struct BatchSet {
     pub lane: Lane,
     /// Whether the size limit was reached, so that more records are probably waiting.
     pub is_full: bool,
-    pub parts: Vec<LoadPart>,
+    pub parts: Vec<PartitionBatches>,
     /// Total size of the batches as they are sent.
     pub bytes: usize,
 }
 
 #[derive(Debug)]
-pub(super) struct LoadPart {
+pub(super) struct PartitionBatches {
     pub key: Key,
-    pub pieces: Vec<Piece>,
+    pub batches: Vec<TargetBatch>,
     /// The source position after the last batch.
     pub next: i64,
     /// The leader epoch of the batch that ends at `next`, if one does.
@@ -28,14 +28,14 @@ pub(super) struct LoadPart {
     pub loops: u64,
 }
 
-impl LoadPart {
+impl PartitionBatches {
     /// Counts the records and the gap markers before a source position.
     pub fn arrived(&self, position: i64) -> (u64, u64) {
         let (mut records, mut gaps) = (0, 0);
-        for piece in self.pieces.iter().filter(|piece| piece.last < position) {
-            match piece.is_marker {
-                true => gaps += u64::from(!piece.is_thinned),
-                false => records += piece.header.records_count as u64,
+        for batch in self.batches.iter().filter(|batch| batch.last < position) {
+            match batch.is_marker {
+                true => gaps += u64::from(!batch.is_thinned),
+                false => records += batch.header.records_count as u64,
             }
         }
         (records, gaps)
@@ -43,12 +43,12 @@ impl LoadPart {
 
     /// The offsets that were thinned, if their marker has arrived.
     pub fn thinned(&self, position: i64) -> Option<Range<i64>> {
-        let marker = self.pieces.iter().find(|piece| piece.is_thinned && piece.last < position)?;
+        let marker = self.batches.iter().find(|batch| batch.is_thinned && batch.last < position)?;
         Some(marker.first..marker.last + 1)
     }
 
     /// The source position after the batch at an index.
-    pub fn position_behind(&self, at: usize) -> i64 {
-        if at + 1 == self.pieces.len() { self.next } else { self.pieces[at].last + 1 }
+    pub fn position_after(&self, at: usize) -> i64 {
+        if at + 1 == self.batches.len() { self.next } else { self.batches[at].last + 1 }
     }
 }

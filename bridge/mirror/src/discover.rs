@@ -10,13 +10,11 @@ use weir_protocol::error::ErrorCode;
 use weir_protocol::types::TopicId;
 
 use crate::backfill::{ensure_backfill, recover_backfill};
-use crate::backlog::wanted;
-use crate::begin::{Begin, Known, begin};
+use crate::backlog::mirrored_topics;
 use crate::context::RouteContext;
-use crate::ended::Ended;
+use crate::feature_level::position_format;
 use crate::gap::Gap;
 use crate::identity::catch_up;
-use crate::level::position_format;
 use crate::partitioning::{choose_placement, move_partition};
 use crate::pipeline::Pipeline;
 use crate::placement::{Placement, differ};
@@ -24,9 +22,11 @@ use crate::position::{Format, Position, Positions};
 use crate::progress::{Key, Lane, Progress};
 use crate::reader::{ReadPartition, may_have_holes};
 use crate::recover::{before_recreation, recover_position};
+use crate::resume::{ResumeInput, ResumePoint, resume_point};
 use crate::rollback::saved_end;
+use crate::session_end::SessionEnd;
 use crate::settings::LinkKind;
-use crate::store::{TopicRecord, is_another};
+use crate::store::{TopicRecord, ids_differ};
 use crate::topics::{TargetTopic, concerns_topic, ensure_target};
 use crate::writer::Written;
 
@@ -87,11 +87,11 @@ impl Discovery {
         &mut self,
         pipeline: &mut Pipeline<'_>,
         sent_at: Instant,
-    ) -> Result<Discovered, Ended> {
+    ) -> Result<Discovered, SessionEnd> {
         self.due = runtime::now() + DISCOVER_INTERVAL;
         pipeline.reader.is_outdated = false;
         let Role { is_first, cluster } =
-            STANDBY.check(pipeline.route.local()).await.map_err(Ended::Source)?;
+            STANDBY.check(pipeline.route.local()).await.map_err(SessionEnd::Source)?;
         if !is_first {
             return Ok(Discovered::Outdated);
         }
@@ -106,19 +106,19 @@ impl Discovery {
         {
             pipeline.writer.format = Format::Two;
         }
-        let topics = wanted(pipeline.route.filter(), cluster);
+        let topics = mirrored_topics(pipeline.route.filter(), cluster);
         for partition in &pipeline.reader.partitions {
             let topic = topics.iter().find(|topic| *topic.name == *partition.key.0);
             if topic.is_none_or(|topic| topic.id != partition.topic_id) {
                 return Ok(Discovered::Outdated);
             }
         }
-        let known = |name: &str, index: i32| {
+        let is_added = |name: &str, index: i32| {
             pipeline.reader.partitions.iter().any(|p| *p.key.0 == *name && p.key.1 == index)
         };
         let grown: Vec<Topic> = topics
             .into_iter()
-            .filter(|t| t.partitions.iter().any(|p| !known(&t.name, p.index)))
+            .filter(|t| t.partitions.iter().any(|p| !is_added(&t.name, p.index)))
             .collect();
         let mut discovered = Discovered::Nothing;
         for topic in grown {
@@ -133,7 +133,7 @@ impl Discovery {
                     log::warn!("mirror {}: {error}", pipeline.route.settings().name);
                     pipeline.failed_topics.insert(topic.name.clone(), error.to_string());
                 }
-                Err(error) => return Err(Ended::Target(error)),
+                Err(error) => return Err(SessionEnd::Target(error)),
             }
         }
         if pipeline.route.store().has_unsaved() {
@@ -149,7 +149,7 @@ impl Discovery {
         &mut self,
         pipeline: &Pipeline<'_>,
         sent_at: Instant,
-    ) -> Result<bool, Ended> {
+    ) -> Result<bool, SessionEnd> {
         let since = self.target_checked.map_or(Duration::MAX, |at| runtime::elapsed(at));
         let idle = runtime::elapsed(sent_at);
         let is_due = match pipeline.route.settings().link {
@@ -164,14 +164,14 @@ impl Discovery {
         self.target_checked = Some(runtime::now());
         let names: BTreeMap<&str, &Key> =
             pipeline.writer.written.iter().map(|(key, w)| (w.target_topic.as_str(), key)).collect();
-        let asked: Vec<&str> = names.keys().copied().collect();
-        let found = pipeline.route.remote().cluster(Some(&asked)).await;
-        let found = found.map_err(Ended::Target)?;
+        let queries: Vec<&str> = names.keys().copied().collect();
+        let found = pipeline.route.remote().cluster(Some(&queries)).await;
+        let found = found.map_err(SessionEnd::Target)?;
         Ok(!found.topics.iter().any(|topic| {
             let saved =
                 names.get(topic.name.as_str()).and_then(|key| pipeline.route.store().topic(&key.0));
             topic.error_code == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
-                || saved.is_some_and(|saved| is_another(saved.target_id, topic.id))
+                || saved.is_some_and(|saved| ids_differ(saved.target_id, topic.id))
         }))
     }
 
@@ -181,7 +181,7 @@ impl Discovery {
         pipeline: &mut Pipeline<'_>,
         topic: &Topic,
         target: TargetTopic,
-    ) -> Result<(), Ended> {
+    ) -> Result<(), SessionEnd> {
         let name: Arc<str> = topic.name.as_str().into();
         let compacted = may_have_holes(pipeline.route.local(), &topic.name).await;
         let saved = pipeline.route.store().topic(&topic.name).filter(|it| it.source_id == topic.id);
@@ -197,8 +197,9 @@ impl Discovery {
             let committed = self.committed.get(&(placement.topic.clone(), key.1));
             let (is_first, has_moved) =
                 (committed.is_none(), has_moved(&record, committed, &placement));
-            let mut begin = self.begin(pipeline, topic, partition, &target).await?;
-            let mut progress = Progress { position: begin.place.position, backlog: begin.backlog };
+            let mut resume = self.find_resume_point(pipeline, topic, partition, &target).await?;
+            let mut progress =
+                Progress { position: resume.stored.position, backlog: resume.backlog };
             progress.truncate(end);
             if let Some(backfill) = record.backfills.get(&key.1).filter(|_| is_first) {
                 recover_backfill(pipeline, &key, backfill.target_start, &mut progress).await?;
@@ -206,24 +207,24 @@ impl Discovery {
             let position = progress.position;
             if is_first && record.history.unmarked.contains(&key.1) {
                 let reason = Gap::RESTORED.into();
-                begin.gap.get_or_insert(Gap { from: position, to: position, reason });
+                resume.gap.get_or_insert(Gap { from: position, to: position, reason });
             }
-            let refused = pipeline.rejections.get(Lane::Live, &key);
+            let workarounds = pipeline.rejections.get(Lane::Live, &key);
             let read =
                 ReadPartition::new(key.clone(), topic.id, partition.leader_epoch, position..end);
             pipeline.reader.partitions.push(ReadPartition {
                 compacted,
-                refused,
-                gap: begin.gap,
+                workarounds,
+                gap: resume.gap,
                 ..read
             });
-            let place = record.set_progress(key.1, &progress);
-            (place.first, place.target_next) = (begin.place.first, begin.place.target_next);
-            if has_moved && (place.target_next >= 0 || position > place.first) {
+            let stored = record.set_progress(key.1, &progress);
+            (stored.first, stored.target_next) = (resume.stored.first, resume.stored.target_next);
+            if has_moved && (stored.target_next >= 0 || position > stored.first) {
                 move_partition(pipeline, &key, &mut record, &mut placement).await?;
             }
-            let target_next = record.places[key.1 as usize].target_next;
-            let (token, epoch, shared) = (self.token, begin.epoch, placement.shared);
+            let target_next = record.partitions[key.1 as usize].target_next;
+            let (token, epoch, shared) = (self.token, resume.epoch, placement.shared);
             let position =
                 Position { topic_id: topic.id, progress, target_next, token, epoch, shared };
             let (target_topic, target_partitions) = (placement.topic.clone(), target.partitions);
@@ -235,7 +236,7 @@ impl Discovery {
         if !record.backfills.is_empty() {
             ensure_backfill(pipeline, topic).await?;
         }
-        record.places.truncate(topic.partitions.len());
+        record.partitions.truncate(topic.partitions.len());
         record.history.sending_epochs = topic.partitions.iter().map(|it| it.leader_epoch).collect();
         (record.source_id, record.target_id, record.placement) = (topic.id, target.id, placement);
         pipeline.route.store().set_topic(&name, record);
@@ -243,16 +244,16 @@ impl Discovery {
     }
 
     /// Determines the position at which a partition resumes.
-    async fn begin(
+    async fn find_resume_point(
         &mut self,
         pipeline: &Pipeline<'_>,
         topic: &Topic,
         partition: &Partition,
         target: &TargetTopic,
-    ) -> Result<Begin, Ended> {
+    ) -> Result<ResumePoint, SessionEnd> {
         let (target_topic, index) = (pipeline.route.target_name(&topic.name), partition.index);
         let committed = self.committed.remove(&(target_topic.clone(), index));
-        let place = pipeline.route.store().place(&topic.name, topic.id, index);
+        let stored = pipeline.route.store().partition_progress(&topic.name, topic.id, index);
         let mut saved = pipeline.route.store().topic(&topic.name);
         let placement = saved.as_ref().map(|it| it.placement.clone()).unwrap_or_default();
         let at = (target_topic.as_str(), placement.partition(index));
@@ -260,50 +261,51 @@ impl Discovery {
         let is_target_new = target.is_new
             || target.id == TopicId::NONE
                 && committed.is_none()
-                && (!exists || ends_before(pipeline.route.remote(), at, place.target_next).await?);
+                && (!exists
+                    || ends_before(pipeline.route.remote(), at, stored.target_next).await?);
         if let Some(saved) = saved.as_mut().filter(|_| committed.is_some())
-            && placement.is_elsewhere(&target_topic)
+            && placement.is_for_other_topic(&target_topic)
         {
             // The route has returned to an earlier prefix, and continues where it left off there.
-            saved.places.iter_mut().for_each(|place| place.target_next = -1);
+            saved.partitions.iter_mut().for_each(|stored| stored.target_next = -1);
         }
-        let is_same = saved.as_ref().is_some_and(|it| !is_another(it.source_id, topic.id));
+        let is_same = saved.as_ref().is_some_and(|it| !ids_differ(it.source_id, topic.id));
         let (is_lost, is_known) = (committed.is_none() && is_same, !placement.topic.is_empty());
         let (source_id, target_id) = (topic.id, target.id);
-        let known =
-            Known { partition: index, source_id, is_target_new, target_id, saved, committed };
-        let mut begin = begin(known);
-        if placement.shared.is_some() && is_lost && !begin.is_anew {
+        let input =
+            ResumeInput { partition: index, source_id, is_target_new, target_id, saved, committed };
+        let mut resume = resume_point(input);
+        if placement.shared.is_some() && is_lost && !resume.resends_all {
             // Even the first transaction may have arrived without its response.
-            begin.search_from.get_or_insert(0);
+            resume.search_from.get_or_insert(0);
         } else if pipeline.route.is_shared() && !is_known && has_named_identity(pipeline.route) {
             // The route has never written there, so all records are those of other sites.
-            begin.search_from = None;
+            resume.search_from = None;
         }
-        if begin.is_anew {
+        if resume.resends_all {
             log::warn!(
                 "mirror {}: {target_topic} was deleted and created again on the target: \
                  {}-{index} is sent again from offset {}",
                 pipeline.route.settings().name,
                 topic.name,
-                begin.place.position
+                resume.stored.position
             );
         }
         let key: Key = (topic.name.as_str().into(), index);
-        if begin.is_superseded && pipeline.rollback.is_some() && exists {
+        if resume.is_superseded && pipeline.rollback.is_some() && exists {
             let (target, origin) = (pipeline.route.remote(), pipeline.reader.origin(&key));
-            let found = before_recreation(target, at, &origin, place.target_next).await;
-            let found = found.map_err(Ended::Target)?;
-            begin.place.position = found.unwrap_or_default().max(begin.place.position);
-        } else if let Some(from) = begin.search_from.filter(|_| !target.is_new && exists) {
+            let found = before_recreation(target, at, &origin, stored.target_next).await;
+            let found = found.map_err(SessionEnd::Target)?;
+            resume.stored.position = found.unwrap_or_default().max(resume.stored.position);
+        } else if let Some(from) = resume.search_from.filter(|_| !target.is_new && exists) {
             let found =
                 recover_position(pipeline, &key, Lane::Live, from).await?.unwrap_or_default();
             // The target's records may be those of a history that was rolled back.
             let shared =
                 saved_end(pipeline.route, topic, partition, |it| &it.sending_epochs).await?;
-            begin.place.position = found.min(shared.unwrap_or(found)).max(begin.place.position);
+            resume.stored.position = found.min(shared.unwrap_or(found)).max(resume.stored.position);
         }
-        Ok(begin)
+        Ok(resume)
     }
 }
 
@@ -313,13 +315,13 @@ async fn ends_before(
     target: &Client,
     (topic, partition): (&str, i32),
     offset: i64,
-) -> Result<bool, Ended> {
+) -> Result<bool, SessionEnd> {
     if offset <= 0 {
         return Ok(false);
     }
-    let asked = [(topic.to_string(), partition, LATEST)];
-    let found = target.list_offsets(&asked).await;
-    let found = found.map_err(Ended::Target)?;
+    let queries = [(topic.to_string(), partition, LATEST)];
+    let found = target.list_offsets(&queries).await;
+    let found = found.map_err(SessionEnd::Target)?;
     Ok(found.first().is_some_and(|end| end.offset < offset))
 }
 
@@ -330,8 +332,8 @@ fn has_named_identity(route: &RouteContext) -> bool {
 /// Whether the saved or the committed state puts a partition's records in another partition of the
 /// same target topic.
 fn has_moved(saved: &TopicRecord, committed: Option<&Position>, now: &Placement) -> bool {
-    let is_saved = saved.places.iter().any(|place| place.target_next >= 0)
-        && !saved.placement.is_elsewhere(&now.topic);
+    let is_saved = saved.partitions.iter().any(|stored| stored.target_next >= 0)
+        && !saved.placement.is_for_other_topic(&now.topic);
     committed.is_some_and(|it| differ(it.shared, now.shared))
         || is_saved && differ(saved.placement.shared, now.shared)
 }

@@ -120,8 +120,8 @@ impl Holder {
                 }
             };
             // Waiting for the node or the site to start is no reason to slow down.
-            let is_settled = self.routes.iter().all(|route| route.forecast.has_samples());
-            let pause = if is_settled { pause } else { Duration::ZERO };
+            let has_samples = self.routes.iter().all(|route| route.forecast.has_samples());
+            let pause = if has_samples { pause } else { Duration::ZERO };
             runtime::sleep(pause.clamp(REPORT_INTERVAL, REPORT_INTERVAL_MAX)).await;
         }
     }
@@ -150,7 +150,7 @@ impl Holder {
 
 impl HeldRoute {
     async fn holds(&mut self, topics: &[Topic]) -> Result<RouteHolds> {
-        let store = if self.handle.is_ours() {
+        let store = if self.handle.is_active() {
             if self.read_at.take().is_some() {
                 self.saved.clear();
             }

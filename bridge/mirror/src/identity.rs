@@ -19,7 +19,7 @@ use std::time::SystemTime;
 use weir_protocol::error::ErrorCode;
 
 use crate::context::RouteContext;
-use crate::ended::Ended;
+use crate::session_end::SessionEnd;
 use crate::store::RouteRecord;
 
 /// The state of a group on the target.
@@ -62,7 +62,7 @@ impl Identity {
     }
 
     /// Decides whether the identity of a route without a saved token includes the site's name.
-    pub async fn choose(&mut self) -> Result<(), Ended> {
+    pub async fn choose(&mut self) -> Result<(), SessionEnd> {
         let saved = self.route.store().route().unwrap_or_default();
         if self.route.settings().site.is_none() || !saved.tokens.is_empty() {
             return Ok(());
@@ -81,9 +81,9 @@ impl Identity {
     /// Rereads the site's records after the target's positions were read, and restarts the session
     /// if the identity has changed. Another gateway of the site may have run the route until it was
     /// fenced just now, and would be mistaken for a copied card if its token were missed.
-    pub async fn confirm(&self, fenced: &str) -> Result<(), Ended> {
+    pub async fn confirm(&self, fenced: &str) -> Result<(), SessionEnd> {
         catch_up(&self.route).await;
-        if self.transactional_id() == fenced { Ok(()) } else { Err(Ended::Again) }
+        if self.transactional_id() == fenced { Ok(()) } else { Err(SessionEnd::Again) }
     }
 
     /// Returns the token of this process, which is saved before its first use. `None` if it cannot
@@ -131,7 +131,7 @@ impl Identity {
         record
     }
 
-    async fn group(&self, record: &RouteRecord) -> Result<Group, Ended> {
+    async fn group(&self, record: &RouteRecord) -> Result<Group, SessionEnd> {
         let group = record.identity(&self.cluster, &self.route.settings().name);
         // Do not require stable offsets: a transaction that an earlier process left open ends only
         // when its identity is fenced.
@@ -141,7 +141,7 @@ impl Identity {
             Err(error) if error.code() == Some(ErrorCode::GROUP_AUTHORIZATION_FAILED) => {
                 Ok(Group::Denied)
             }
-            Err(error) => Err(Ended::Target(error)),
+            Err(error) => Err(SessionEnd::Target(error)),
         }
     }
 }

@@ -25,7 +25,7 @@
 //! a mark unknown to its site takes a new identity and resumes at its own positions.
 //!
 //! Topics are identified by their ids on both sides. A topic that was deleted and recreated is a
-//! different topic, and is read or written from its start ([`begin`]).
+//! different topic, and is read or written from its start ([`resume`]).
 //!
 //! Why one transactional id per route, not per partition: each transaction costs several round
 //! trips and coordinator writes regardless of its size, so on a metered link all partitions share
@@ -45,6 +45,7 @@
 //!
 //! Topic configs are not mirrored.
 
+mod acls;
 pub mod audit;
 mod backfill;
 #[cfg(test)]
@@ -52,17 +53,15 @@ mod backfill_tests;
 mod backlog;
 mod backoff;
 mod batch_set;
-mod begin;
 mod context;
 mod discover;
-mod ended;
+mod feature_level;
 pub mod fleet;
 mod floor;
 mod gap;
 mod hold;
 mod identity;
 mod inbound;
-mod level;
 mod link;
 mod login;
 mod origin;
@@ -75,13 +74,15 @@ mod progress;
 mod reader;
 mod rebatch;
 mod recover;
-mod refusal;
-mod rights;
+mod rejection;
+mod resume;
 mod rollback;
 mod route;
 #[cfg(test)]
 mod route_tests;
+mod scheduler;
 mod session;
+mod session_end;
 mod settings;
 #[cfg(test)]
 mod shared_tests;
@@ -94,12 +95,12 @@ mod target;
 mod tests;
 mod thin;
 mod topics;
-mod turns;
 mod usage;
 mod writer;
 #[cfg(test)]
 mod writer_tests;
 
+pub use acls::{Right, rights, site_rights, site_rights_warning};
 pub use gap::GAP;
 pub use hold::initial_holds;
 pub use inbound::check_downward;
@@ -107,7 +108,6 @@ pub use origin::{
     HEADER_CLUSTER, HEADER_OFFSET, HEADER_PARTITION, HEADER_SITE, HEADER_TIMESTAMP, HEADER_TOPIC,
     original_key,
 };
-pub use rights::{Right, rights, site_rights, site_rights_warning};
 pub use settings::{Direction, LinkKind, Order, Partitioning, Route, Thin, Uplink};
 pub use status::{
     Handle, MonthStatus, PartitionStatus, RefusedTopic, RouteStatus, State, Status, UnknownRoute,
@@ -124,12 +124,12 @@ use weir_protocol::client_ids::MIRROR_CLIENT_ID;
 use crate::backlog::Backlog;
 use crate::context::RouteContext;
 use crate::inbound::Upward;
-use crate::route::Running;
+use crate::route::Outbound;
+use crate::scheduler::{Scheduler, Turn};
 use crate::session::SessionState;
 use crate::shutdown::{STOP_WITHIN, Shutdown};
 use crate::status::RouteHandle;
 use crate::store::RouteStore;
-use crate::turns::{Turn, Turns};
 use crate::usage::{Account, Usage};
 
 /// The mirror's connections to other features of the gateway.
@@ -151,7 +151,7 @@ pub async fn run(
     handle: Handle,
     stop: Receiver<()>,
 ) -> Result<(), String> {
-    let (turns, shutdown) = (Turns::default(), Shutdown::default());
+    let (scheduler, shutdown) = (Scheduler::default(), Shutdown::default());
     let (mut running, mut downward, mut saving) = (Vec::new(), Vec::new(), Vec::new());
     let client = || {
         Client::new(Settings {
@@ -187,11 +187,11 @@ pub async fn run(
             continue;
         }
         let backlog = Backlog::new(client(), settings, &routes, store.clone(), handle.clone());
-        let turn = Turn::new(&turns, settings.priority);
+        let turn = Turn::new(&scheduler, settings.priority);
         let state = SessionState::new(settings, turn, shutdown.clone(), gateway.coverages);
         let settings = inbound::recognisable(settings, &routes);
         let route = RouteContext::new(settings, filter, client(), store, handle, account);
-        running.push(Running::new(route, backlog, state));
+        running.push(Outbound::new(route, backlog, state));
     }
     let routes = async {
         let upward = join_all(running.into_iter().map(|it| Box::pin(it.run())));
@@ -238,7 +238,7 @@ fn initial_status(settings: &Route) -> RouteStatus {
 
 /// Saves a route's pending pause request and unsaved positions at shutdown.
 async fn save_last(store: &RouteStore, handle: &RouteHandle) {
-    if let Some(paused) = handle.asked()
+    if let Some(paused) = handle.requested_pause()
         && let Err(error) = store.save_paused(paused).await
     {
         log::warn!("mirror: cannot save the paused state: {error}");

@@ -88,7 +88,7 @@ struct State {
     transaction_bytes: usize,
     /// Batch size limits of the target topics that have rejected a batch as too large.
     batch_bytes: BTreeMap<String, usize>,
-    codecs_refused: Vec<Codec>,
+    unsupported_codecs: Vec<Codec>,
     /// Whether the route writes to shared topics.
     is_shared: bool,
     /// Whether the last transaction timed out.
@@ -125,7 +125,7 @@ impl Link {
             transaction_timeout,
             transaction_bytes: usize::MAX,
             batch_bytes: BTreeMap::new(),
-            codecs_refused: Vec::new(),
+            unsupported_codecs: Vec::new(),
             is_shared,
             has_timed_out: false,
             indivisible_bytes: 0,
@@ -144,7 +144,7 @@ impl Link {
     }
 
     /// Lowers [`Link::batch_bytes_max`] to `bytes`.
-    pub fn rule_out(&self, bytes: usize) {
+    pub fn lower_batch_bytes_max(&self, bytes: usize) {
         let mut state = self.state();
         state.batch_bytes_max = state.batch_bytes_max.min(bytes);
     }
@@ -167,8 +167,8 @@ impl Link {
     pub fn transaction_bytes(&self) -> usize {
         let state = self.state();
         let time = if state.is_shared { SHARED_TRANSACTION_TIME } else { TRANSACTION_TIME };
-        let carried = state.rate.unwrap_or(0.0) * time.as_secs_f64();
-        (carried as usize).max(state.request_bytes).min(state.transaction_bytes)
+        let transferable = state.rate.unwrap_or(0.0) * time.as_secs_f64();
+        (transferable as usize).max(state.request_bytes).min(state.transaction_bytes)
     }
 
     /// Whether a transaction that has been open for `open_for` should commit now. Its size limit
@@ -189,7 +189,7 @@ impl Link {
         takes.unwrap_or(ALLOWANCE_MAX).min(ALLOWANCE_MAX)
     }
 
-    pub fn carried(&self, bytes: usize, took: Duration) {
+    pub fn request_succeeded(&self, bytes: usize, took: Duration) {
         let mut state = self.state();
         // A small request measures latency, not bandwidth.
         if bytes * 2 < state.request_bytes() {
@@ -256,12 +256,12 @@ impl Link {
     }
 
     /// Codecs that the target does not support.
-    pub fn codecs_refused(&self) -> Vec<Codec> {
-        self.state().codecs_refused.clone()
+    pub fn unsupported_codecs(&self) -> Vec<Codec> {
+        self.state().unsupported_codecs.clone()
     }
 
-    pub fn refuse_codec(&self, codec: Codec) {
-        self.state().codecs_refused.push(codec);
+    pub fn disable_codec(&self, codec: Codec) {
+        self.state().unsupported_codecs.push(codec);
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

@@ -13,7 +13,7 @@ use weir_net::runtime;
 use crate::settings::Route;
 
 /// Interval between checks of the credential files.
-const LOOK: Duration = Duration::from_secs(2);
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Factor by which the backoff exceeds that for a link failure, giving 10 s to 20 minutes.
 pub(super) const SLOWER: u32 = 10;
@@ -25,15 +25,15 @@ pub(super) fn is_readable(route: &Route) -> bool {
         let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
         host == "localhost" || address.is_ok_and(|address| address.is_loopback())
     };
-    let tells = matches!(route.sasl, Some(Sasl::Plain { .. }));
-    tells && route.tls.is_none() && !route.bootstrap.iter().all(is_here)
+    let is_plain = matches!(route.sasl, Some(Sasl::Plain { .. }));
+    is_plain && route.tls.is_none() && !route.bootstrap.iter().all(is_here)
 }
 
 /// Resolves when one of the route's credential files has changed.
-pub(super) async fn corrected(route: &Route) {
+pub(super) async fn credentials_changed(route: &Route) {
     let before = changed(route);
     while changed(route) == before {
-        runtime::sleep(LOOK).await;
+        runtime::sleep(CHECK_INTERVAL).await;
     }
 }
 

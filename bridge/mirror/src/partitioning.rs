@@ -10,13 +10,13 @@
 
 use weir_client::{LATEST, Topic, murmur2, partition_of_key};
 
-use crate::ended::Ended;
 use crate::pipeline::Pipeline;
 use crate::placement::{Placement, SitePartition, differ};
 use crate::position::Positions;
 use crate::position::shared::fits;
 use crate::progress::{Key, Lane};
-use crate::store::{TopicRecord, is_another};
+use crate::session_end::SessionEnd;
+use crate::store::{TopicRecord, ids_differ};
 use crate::topics::{TargetTopic, concerns_topic};
 
 /// Returns a topic's placement for this session, keeping the parts of the saved one that are
@@ -30,8 +30,8 @@ pub(crate) fn choose_placement(
     let name = pipeline.route.target_name(&topic.name);
     let mut saved = pipeline.route.store().topic(&topic.name).unwrap_or_default();
     if target.is_new
-        || is_another(saved.target_id, target.id)
-        || saved.placement.is_elsewhere(&name)
+        || ids_differ(saved.target_id, target.id)
+        || saved.placement.is_for_other_topic(&name)
     {
         saved.placement = Placement::default();
     }
@@ -55,7 +55,7 @@ pub(crate) fn choose_placement(
     if differ(saved.placement.shared, shared) {
         placement.unconfirmed = Default::default();
     }
-    if is_another(saved.source_id, topic.id) {
+    if ids_differ(saved.source_id, topic.id) {
         (placement.since, placement.unconfirmed) = Default::default();
     }
     placement
@@ -68,21 +68,21 @@ pub(crate) async fn move_partition(
     (topic, source): &Key,
     record: &mut TopicRecord,
     placement: &mut Placement,
-) -> Result<(), Ended> {
+) -> Result<(), SessionEnd> {
     let (index, partition) = (*source as usize, placement.partition(*source));
     let end = async |lane: Lane| {
-        let asked = [(lane.topic(&placement.topic), partition, LATEST)];
-        let found = pipeline.route.remote().list_offsets(&asked).await;
+        let queries = [(lane.topic(&placement.topic), partition, LATEST)];
+        let found = pipeline.route.remote().list_offsets(&queries).await;
         found.map(|found| found.first().map_or(0, |end| end.offset))
     };
-    record.places[index].target_next = end(Lane::Live).await.map_err(Ended::Target)?;
+    record.partitions[index].target_next = end(Lane::Live).await.map_err(SessionEnd::Target)?;
     if let Some(backfill) = record.backfills.get_mut(source) {
         backfill.target_start = match end(Lane::Backfill).await {
             Err(error) if concerns_topic(&error) => 0,
-            found => found.map_err(Ended::Target)?,
+            found => found.map_err(SessionEnd::Target)?,
         };
     }
-    let position = record.places[index].position;
+    let position = record.partitions[index].position;
     placement.since.resize(placement.since.len().max(index + 1), 0);
     placement.since[index] = position;
     log::warn!(
@@ -96,7 +96,7 @@ pub(crate) async fn move_partition(
 }
 
 /// Whether a topic's positions would still fit the commit metadata with `more` backlog ranges.
-pub(crate) fn has_room_for_ranges(pipeline: &Pipeline<'_>, topic: &Topic, more: usize) -> bool {
+pub(crate) fn ranges_fit(pipeline: &Pipeline<'_>, topic: &Topic, more: usize) -> bool {
     let (mut ranges, mut shared_partitions) = (more, None);
     for (_, written) in pipeline.writer.written.iter().filter(|(key, _)| *key.0 == *topic.name) {
         ranges += written.position.progress.backlog.len();

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::context::RouteContext;
 use crate::reader::Reader;
-use crate::refusal::Rejections;
+use crate::rejection::Rejections;
 use crate::rollback::Rollback;
 use crate::writer::Writer;
 

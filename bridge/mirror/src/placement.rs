@@ -37,7 +37,7 @@ impl Placement {
     }
 
     /// Whether the route wrote to a topic with another name, as before a change of its prefix.
-    pub fn is_elsewhere(&self, target_topic: &str) -> bool {
+    pub fn is_for_other_topic(&self, target_topic: &str) -> bool {
         !self.topic.is_empty() && self.topic != target_topic
     }
 }

@@ -13,7 +13,7 @@
 //! The offset is the target's because lag monitors subtract it from the target's log end. Commit
 //! markers use up offsets there, so a source position would lag further with every transaction. An
 //! earlier release would read that offset as a source position and skip records, so format 2 is
-//! written only when no earlier release can run any more ([`super::level`]).
+//! written only when no earlier release can run any more ([`super::feature_level`]).
 //!
 //! Each process that runs a route generates a token and saves it at its site before committing
 //! anything with it ([`super::store`]). A token on the target that the site does not know belongs

@@ -13,13 +13,13 @@ use weir_net::runtime;
 use weir_protocol::error::ErrorCode;
 use weir_protocol::types::TopicId;
 
-use crate::batch_set::{Load, LoadPart};
+use crate::batch_set::{BatchSet, PartitionBatches};
 use crate::context::RouteContext;
 use crate::gap::{Gap, Thinned};
 use crate::link::Link;
 use crate::origin::Origin;
 use crate::progress::{Key, Lane};
-use crate::rebatch::{Piece, Rebatcher, Refused, Rules};
+use crate::rebatch::{Rebatcher, Rules, TargetBatch, Workarounds};
 
 /// Maximum time that one fetch waits for new records.
 pub(super) const IDLE_WAIT: Duration = Duration::from_secs(2);
@@ -43,11 +43,11 @@ pub(super) struct ReadPartition {
     pub topic_id: TopicId,
     /// Whether the source compacts the topic, so that missing offsets do not indicate loss.
     pub compacted: bool,
-    pub refused: Refused,
+    pub workarounds: Workarounds,
     pub blocked_until: Option<Instant>,
     pub error: Option<String>,
     /// Whether `error` comes from the target.
-    pub is_refused: bool,
+    pub is_rejected: bool,
     /// A gap to report before the first record, caused by a recreated topic or a restore.
     pub gap: Option<Gap>,
     /// The leader's epoch when the partition was added to the session.
@@ -60,7 +60,7 @@ pub(super) struct ReadPartition {
 
 /// The size limit of a batch set, and the times to wait for its records.
 #[derive(Clone, Copy)]
-pub(super) struct Pace<'a> {
+pub(super) struct ReadLimits<'a> {
     /// Bytes of source batches.
     pub bytes: usize,
     /// The wait for the first record.
@@ -123,38 +123,38 @@ impl Reader {
 
     /// Reads the next batch set, which is empty if no record came in time. Cancel safe: positions
     /// move only when it returns.
-    pub async fn next_load(&mut self, pace: Pace<'_>) -> Result<Load> {
+    pub async fn next_batch_set(&mut self, limits: ReadLimits<'_>) -> Result<BatchSet> {
         let mut open: BTreeMap<Key, Rebatcher> = BTreeMap::new();
         self.take_found_gaps(&mut open);
         let mut read = 0;
         let mut deadline: Option<Instant> = None;
-        while read < pace.bytes {
+        while read < limits.bytes {
             let wait = match deadline {
-                None if open.is_empty() => pace.idle,
-                Some(deadline) if !(pace.is_hurried)() => {
+                None if open.is_empty() => limits.idle,
+                Some(deadline) if !(limits.is_hurried)() => {
                     deadline.saturating_duration_since(runtime::now()).min(IDLE_WAIT)
                 }
                 _ => Duration::ZERO,
             };
-            let left = pace.bytes - read;
-            let company = if deadline.is_some() { left } else { 1 };
-            let taken = self.fetch_into(&mut open, left, company, wait).await?;
+            let left = limits.bytes - read;
+            let min_bytes = if deadline.is_some() { left } else { 1 };
+            let taken = self.fetch_into(&mut open, left, min_bytes, wait).await?;
             read += taken;
             // Stop by the deadline, because under a steady stream no fetch is ever empty.
             if taken == 0 && deadline.is_none() || deadline.is_some() && wait.is_zero() {
                 break;
             }
             // Records that the target rejected have waited already.
-            let again = self.partitions.iter().any(|p| p.refused.is_pending(p.position));
-            let linger = if again { Duration::ZERO } else { pace.linger };
+            let again = self.partitions.iter().any(|p| p.workarounds.is_pending(p.position));
+            let linger = if again { Duration::ZERO } else { limits.linger };
             deadline.get_or_insert(runtime::now() + linger);
         }
         // A fetch returns only complete batches, so it falls a little short of the limit.
-        Ok(Load { is_full: read >= pace.bytes / 4 * 3, ..self.seal(open) })
+        Ok(BatchSet { is_full: read >= limits.bytes / 4 * 3, ..self.seal(open) })
     }
 
     /// Builds a batch set of gap markers, and moves the positions past their gaps.
-    pub fn load_of_markers(&mut self, markers: Vec<Marker>) -> Load {
+    pub fn marker_batch_set(&mut self, markers: Vec<Marker>) -> BatchSet {
         let mut open = BTreeMap::new();
         self.take_found_gaps(&mut open);
         for Marker { key, gap, thinned } in markers {
@@ -173,17 +173,17 @@ impl Reader {
         &mut self,
         open: &mut BTreeMap<Key, Rebatcher>,
         bytes: usize,
-        company: usize,
+        min_bytes: usize,
         max_wait: Duration,
     ) -> Result<usize> {
-        let from = self.wanted(open);
+        let from = self.fetch_offsets(open);
         if from.is_empty() {
             runtime::sleep(max_wait.min(Duration::from_secs(1))).await;
             return Ok(0);
         }
         let limits = FetchLimits {
             max_wait,
-            min_bytes: company.min(i32::MAX as usize) as i32,
+            min_bytes: min_bytes.min(i32::MAX as usize) as i32,
             max_bytes: bytes as i32,
             partition_max_bytes: bytes as i32,
         };
@@ -192,7 +192,7 @@ impl Reader {
         let ids = self.partitions.iter().map(|p| (p.key.0.to_string(), p.topic_id)).collect();
         for fetched in self.source.fetch_by_id(&ids, &from, limits).await? {
             read += fetched.records.len();
-            self.take(open, fetched).await?;
+            self.handle_response(open, fetched).await?;
         }
         if !self.partitions.is_empty() {
             self.partitions.rotate_left(1);
@@ -200,7 +200,7 @@ impl Reader {
         Ok(read)
     }
 
-    fn wanted(&mut self, open: &BTreeMap<Key, Rebatcher>) -> Vec<FetchFrom> {
+    fn fetch_offsets(&mut self, open: &BTreeMap<Key, Rebatcher>) -> Vec<FetchFrom> {
         let now = runtime::now();
         let free = |p: &&ReadPartition| {
             p.blocked_until.is_none_or(|until| until <= now) && self.held.as_ref() != Some(&p.key.0)
@@ -213,7 +213,11 @@ impl Reader {
         self.partitions.iter().filter(free).filter_map(from).collect()
     }
 
-    async fn take(&mut self, open: &mut BTreeMap<Key, Rebatcher>, fetched: Fetched) -> Result<()> {
+    async fn handle_response(
+        &mut self,
+        open: &mut BTreeMap<Key, Rebatcher>,
+        fetched: Fetched,
+    ) -> Result<()> {
         let is_it = |p: &ReadPartition| *p.key.0 == *fetched.topic && p.key.1 == fetched.partition;
         let Some(index) = self.partitions.iter().position(is_it) else { return Ok(()) };
         match fetched.error_code {
@@ -235,7 +239,7 @@ impl Reader {
             }
         }
         let partition = &mut self.partitions[index];
-        (partition.error, partition.is_refused) = (None, false);
+        (partition.error, partition.is_rejected) = (None, false);
         if fetched.records.is_empty() {
             return Ok(());
         }
@@ -307,19 +311,19 @@ impl Reader {
     }
 
     /// Rewinds a partition to `position`. With `wait`, also blocks it for that reason and duration.
-    pub fn read_again(
+    pub fn rewind(
         &mut self,
         key: &Key,
         position: i64,
-        refused: Refused,
+        workarounds: Workarounds,
         wait: Option<(String, Duration)>,
     ) {
         let partition = self.partitions.iter_mut().find(|partition| partition.key == *key);
         let Some(partition) = partition else { return };
-        (partition.position, partition.refused) = (position, refused);
+        (partition.position, partition.workarounds) = (position, workarounds);
         if let Some((reason, time)) = wait {
             partition.blocked_until = Some(runtime::now() + time);
-            (partition.error, partition.is_refused) = (Some(reason), true);
+            (partition.error, partition.is_rejected) = (Some(reason), true);
         }
     }
 
@@ -335,8 +339,8 @@ impl Reader {
 
     /// Log start offset and last stable offset.
     pub async fn range(&self, topic: &Arc<str>, partition: i32) -> Result<(i64, i64)> {
-        let ask = |at| (topic.to_string(), partition, at);
-        let found = self.source.list_offsets(&[ask(EARLIEST), ask(LATEST)]).await?;
+        let query = |at| (topic.to_string(), partition, at);
+        let found = self.source.list_offsets(&[query(EARLIEST), query(LATEST)]).await?;
         Ok((found[0].offset, found[1].offset))
     }
 
@@ -357,9 +361,9 @@ impl Reader {
                 pass_through_bytes: self.pass_through_bytes,
                 batch_bytes: self.link.batch_bytes(&target_topic),
                 end: partition.end,
-                codecs_refused: self.link.codecs_refused(),
+                unsupported_codecs: self.link.unsupported_codecs(),
                 dense: !partition.compacted,
-                refused: partition.refused.clone(),
+                workarounds: partition.workarounds.clone(),
             };
             Rebatcher::new(self.origin(&partition.key), rules, partition.position)
         })
@@ -377,24 +381,24 @@ impl Reader {
     }
 
     /// Closes the open batches, and moves the positions past them.
-    fn seal(&mut self, open: BTreeMap<Key, Rebatcher>) -> Load {
-        let mut load = Load { lane: self.lane, ..Load::default() };
+    fn seal(&mut self, open: BTreeMap<Key, Rebatcher>) -> BatchSet {
+        let mut batch_set = BatchSet { lane: self.lane, ..BatchSet::default() };
         for (key, mut rebatcher) in open {
             rebatcher.close();
             let partition = self.partitions.iter_mut().find(|p| p.key == key);
             let Some(partition) = partition else { continue };
             (partition.position, partition.gap) = (rebatcher.position, None);
-            load.bytes += rebatcher.pieces.iter().map(Piece::link_bytes).sum::<usize>();
+            batch_set.bytes += rebatcher.batches.iter().map(TargetBatch::link_bytes).sum::<usize>();
             let last_batch = partition.last_batch.filter(|(_, end)| *end == rebatcher.position);
-            load.parts.push(LoadPart {
+            batch_set.parts.push(PartitionBatches {
                 key,
                 next: rebatcher.position,
                 epoch: last_batch.map(|(epoch, _)| epoch),
                 loops: rebatcher.loops,
-                pieces: rebatcher.pieces,
+                batches: rebatcher.batches,
             });
         }
-        load
+        batch_set
     }
 }
 
@@ -424,10 +428,10 @@ impl ReadPartition {
             position: offsets.start,
             topic_id,
             compacted: false,
-            refused: Refused::default(),
+            workarounds: Workarounds::default(),
             blocked_until: None,
             error: None,
-            is_refused: false,
+            is_rejected: false,
             gap: None,
             leader_epoch,
             last_batch: None,
@@ -436,11 +440,11 @@ impl ReadPartition {
     }
 
     pub fn is_stuck(&self) -> bool {
-        self.is_refused && self.blocked_until.is_some_and(|until| until > runtime::now())
+        self.is_rejected && self.blocked_until.is_some_and(|until| until > runtime::now())
     }
 
     fn block(&mut self, reason: &str, time: Duration) {
         self.blocked_until = Some(runtime::now() + time);
-        (self.error, self.is_refused) = (Some(format!("cannot be read: {reason}")), false);
+        (self.error, self.is_rejected) = (Some(format!("cannot be read: {reason}")), false);
     }
 }

@@ -20,7 +20,7 @@ use weir_net::runtime::wall_ms;
 use weir_protocol::batch::{self, Builder, Codec, HEADER_BYTES, Header, Record};
 use weir_protocol::types::Offset;
 
-use self::loops::Verdict;
+use self::loops::LoopAction;
 use crate::gap::{Gap, Thinned};
 use crate::origin::{
     HEADER_CLUSTER, HEADER_OFFSET, HEADER_PARTITION, HEADER_TIMESTAMP, HEADER_TOPIC, Origin,
@@ -45,17 +45,17 @@ pub(super) struct Rules {
     /// Uncompressed size at which a batch is closed.
     pub batch_bytes: usize,
     /// Codecs that the target does not support.
-    pub codecs_refused: Vec<Codec>,
+    pub unsupported_codecs: Vec<Codec>,
     /// Whether offsets are expected to be contiguous. False for compacted topics.
     pub dense: bool,
-    pub refused: Refused,
+    pub workarounds: Workarounds,
     /// Records from this offset on are omitted.
     pub end: i64,
 }
 
 /// Workarounds for the batches of one partition that the target has rejected, by source offset.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Refused {
+pub(super) struct Workarounds {
     /// Up to this offset nothing passes through.
     pub unpack_until: i64,
     /// Up to this offset nothing is compressed.
@@ -64,35 +64,35 @@ pub(super) struct Refused {
     pub split_until: i64,
     pub split_records: i32,
     /// Up to this offset all timestamps are removed, since the target did not name the bad records.
-    pub timeless_until: i64,
+    pub untimed_until: i64,
     /// Records whose timestamps are removed. The others of their batch keep theirs.
-    pub timeless: BTreeSet<i64>,
+    pub untimed: BTreeSet<i64>,
     /// Timestamps that are at least this far ahead of the clock are removed.
     pub ahead_ms: Option<i64>,
     /// Records that fit the target without provenance headers only.
-    pub bare: BTreeSet<i64>,
+    pub headerless: BTreeSet<i64>,
     /// Records that the target has rejected for good, with its reason. Each becomes a gap.
     pub records: Vec<(i64, String)>,
 }
 
-impl Refused {
-    fn is_timeless(&self, offset: i64, timestamp: i64) -> bool {
+impl Workarounds {
+    fn is_untimed(&self, offset: i64, timestamp: i64) -> bool {
         let is_ahead = |by: i64| timestamp.saturating_sub(wall_ms()) >= by;
-        offset < self.timeless_until
-            || self.timeless.contains(&offset)
+        offset < self.untimed_until
+            || self.untimed.contains(&offset)
             || self.ahead_ms.is_some_and(is_ahead)
     }
 
     /// Notes that the target has rejected the timestamps of `records`. Later timestamps that are as
     /// far ahead are removed too, or each batch of a device with a wrong clock would be sent twice.
-    pub fn refuse_timestamps(&mut self, piece: &Piece, records: impl Iterator<Item = i64>) {
-        let before = self.timeless.len();
-        self.timeless = self.timeless.split_off(&piece.first);
-        self.timeless.extend(records);
-        if self.timeless.len() == before && before == 0 {
-            self.timeless_until = piece.last + 1;
+    pub fn remove_timestamps(&mut self, batch: &TargetBatch, records: impl Iterator<Item = i64>) {
+        let before = self.untimed.len();
+        self.untimed = self.untimed.split_off(&batch.first);
+        self.untimed.extend(records);
+        if self.untimed.len() == before && before == 0 {
+            self.untimed_until = batch.last + 1;
         }
-        let ahead = piece.header.max_timestamp.saturating_sub(wall_ms());
+        let ahead = batch.header.max_timestamp.saturating_sub(wall_ms());
         if ahead > 0 {
             let by = ahead - (ahead / 8).min(AHEAD_SLACK_MS);
             self.ahead_ms = Some(self.ahead_ms.map_or(by, |before| before.min(by)));
@@ -100,22 +100,22 @@ impl Refused {
     }
 
     /// Whether no workaround applies from `position` on.
-    pub fn is_behind(&self, position: i64) -> bool {
+    pub fn is_obsolete(&self, position: i64) -> bool {
         self.ahead_ms.is_none() && !self.is_pending(position)
     }
 
     /// Whether any record from `position` on has been rejected before.
     pub fn is_pending(&self, position: i64) -> bool {
-        let ends = [self.unpack_until, self.plain_until, self.split_until, self.timeless_until];
+        let ends = [self.unpack_until, self.plain_until, self.split_until, self.untimed_until];
         ends.iter().any(|end| *end > position)
-            || [&self.timeless, &self.bare].iter().any(|set| set.last() >= Some(&position))
+            || [&self.untimed, &self.headerless].iter().any(|set| set.last() >= Some(&position))
             || self.records.iter().any(|(offset, _)| *offset >= position)
     }
 }
 
 /// A record batch for the target, complete but for the producer id, epoch and sequence.
 #[derive(Clone, Debug)]
-pub(super) struct Piece {
+pub(super) struct TargetBatch {
     pub header: Header,
     pub codec: Codec,
     pub section: Bytes,
@@ -129,7 +129,7 @@ pub(super) struct Piece {
     pub is_thinned: bool,
 }
 
-impl Piece {
+impl TargetBatch {
     /// The size of the encoded batch.
     pub fn link_bytes(&self) -> usize {
         HEADER_BYTES + self.section.len()
@@ -147,7 +147,7 @@ pub(super) struct Rebatcher {
     last: i64,
     /// Consecutive records that have looped back to this site, and still need their gap marker.
     returned: Option<Gap>,
-    pub pieces: Vec<Piece>,
+    pub batches: Vec<TargetBatch>,
     pub loops: u64,
     /// The next source offset.
     pub position: i64,
@@ -162,7 +162,7 @@ impl Rebatcher {
             first: position,
             last: position,
             returned: None,
-            pieces: Vec::new(),
+            batches: Vec::new(),
             loops: 0,
             position,
         }
@@ -176,27 +176,29 @@ impl Rebatcher {
         }
         self.look_for_a_hole(base);
         // A produced batch must have contiguous offsets, which a compacted one may lack.
-        let whole = base >= self.position
+        let is_complete = base >= self.position
             && next <= self.rules.end
             && i64::from(header.records_count) == i64::from(header.last_offset_delta) + 1;
         let large = self.rules.pass_through_bytes > 0
             && (self.rules.pass_through_bytes..=self.rules.batch_bytes).contains(&batch.len())
-            && base >= self.rules.refused.unpack_until;
-        let refused = &self.rules.codecs_refused;
-        let plain = header.codec().is_none_or(|c| c == Codec::None || refused.contains(&c));
+            && base >= self.rules.workarounds.unpack_until;
+        let unsupported = &self.rules.unsupported_codecs;
+        let plain = header.codec().is_none_or(|c| c == Codec::None || unsupported.contains(&c));
         let is_named = self.origin.site.is_some();
-        let may_pass = whole && large && !plain && !header.is_log_append_time() && !is_named;
+        let may_pass = is_complete && large && !plain && !header.is_log_append_time() && !is_named;
         // In a shared topic, keys without the site's name could replace another site's records.
-        let may_pass_whole =
-            whole && !plain && base >= self.rules.refused.unpack_until && !self.origin.is_shared;
+        let can_pass_through = is_complete
+            && !plain
+            && base >= self.rules.workarounds.unpack_until
+            && !self.origin.is_shared;
         // Limit the memory for unpacking only if the batch can pass through instead.
         let bytes_max =
-            if may_pass_whole && !is_named { UNPACKED_BYTES_MAX } else { SECTION_BYTES_MAX };
+            if can_pass_through && !is_named { UNPACKED_BYTES_MAX } else { SECTION_BYTES_MAX };
         let next = next.min(self.rules.end);
         if may_pass && !self.names_this_site(header, batch) {
             self.pass_through(header, batch);
         } else if let Err(reason) = self.unpack(header, batch, bytes_max) {
-            if may_pass_whole {
+            if can_pass_through {
                 self.pass_through(header, batch);
             } else {
                 let from = self.position.max(base);
@@ -247,7 +249,7 @@ impl Rebatcher {
         let mut builder = Builder::new();
         gap.write(&mut builder, &self.origin, thinned);
         let (header, section) = builder.into_section();
-        self.pieces.push(Piece {
+        self.batches.push(TargetBatch {
             header,
             codec: Codec::None,
             section: section.into(),
@@ -274,8 +276,8 @@ impl Rebatcher {
         }
         let (header, section) = std::mem::take(&mut self.builder).into_section();
         let known = |codec: &Codec| {
-            !self.rules.codecs_refused.contains(codec)
-                && self.first >= self.rules.refused.plain_until
+            !self.rules.unsupported_codecs.contains(codec)
+                && self.first >= self.rules.workarounds.plain_until
         };
         let codec = [Codec::Zstd, Codec::Gzip].into_iter().find(known).unwrap_or(Codec::None);
         let packed = compress::compress(codec, &section).unwrap_or_default();
@@ -284,7 +286,7 @@ impl Rebatcher {
         } else {
             (codec, packed)
         };
-        self.pieces.push(Piece {
+        self.batches.push(TargetBatch {
             header,
             codec,
             section: section.into(),
@@ -307,7 +309,7 @@ impl Rebatcher {
             base_sequence: -1,
             ..*header
         };
-        self.pieces.push(Piece {
+        self.batches.push(TargetBatch {
             header,
             codec: header.codec().unwrap_or(Codec::None),
             section: batch.slice(HEADER_BYTES..),
@@ -337,24 +339,24 @@ impl Rebatcher {
     }
 
     fn record(&mut self, header: &Header, offset: i64, record: &Record<'_>) {
-        match loops::judge(record, &self.origin) {
-            Verdict::Send if self.returned.is_some() => self.close(),
-            Verdict::Send => {}
-            Verdict::Skip => return self.loops += 1,
-            Verdict::Mark => return self.mark_returned(offset),
+        match loops::classify(record, &self.origin) {
+            LoopAction::Send if self.returned.is_some() => self.close(),
+            LoopAction::Send => {}
+            LoopAction::Skip => return self.loops += 1,
+            LoopAction::Mark => return self.mark_returned(offset),
         }
-        let refused = &self.rules.refused;
-        if let Some((_, reason)) = refused.records.iter().find(|(refused, _)| *refused == offset) {
+        let workarounds = &self.rules.workarounds;
+        if let Some((_, reason)) = workarounds.records.iter().find(|(at, _)| *at == offset) {
             let gap = Gap { from: offset, to: offset + 1, reason: reason.clone() };
             return self.gap(&gap);
         }
-        let is_bare = refused.bare.contains(&offset);
+        let is_headerless = workarounds.headerless.contains(&offset);
         let records_max =
-            if offset < refused.split_until { refused.split_records } else { i32::MAX };
+            if offset < workarounds.split_until { workarounds.split_records } else { i32::MAX };
         let value_bytes = record.value.map_or(0, <[u8]>::len);
         if self.builder.records_count() >= records_max
             || self.open_bytes() + value_bytes > self.rules.batch_bytes
-            || is_bare
+            || is_headerless
         {
             self.close();
         }
@@ -363,7 +365,7 @@ impl Rebatcher {
         }
         self.last = offset;
         self.push(header, offset, record);
-        if is_bare {
+        if is_headerless {
             self.close();
         }
     }
@@ -380,13 +382,13 @@ impl Rebatcher {
             (HEADER_PARTITION, Some(partition.as_bytes())),
             (HEADER_OFFSET, Some(offset_text.as_bytes())),
         ]);
-        let timeless = self.rules.refused.is_timeless(offset, timestamp);
-        if self.rules.refused.bare.contains(&offset) {
+        let untimed = self.rules.workarounds.is_untimed(offset, timestamp);
+        if self.rules.workarounds.headerless.contains(&offset) {
             headers.clear();
-        } else if timeless {
+        } else if untimed {
             headers.push((HEADER_TIMESTAMP, Some(timestamp_text.as_bytes())));
         }
-        let timestamp = if timeless { NO_TIMESTAMP } else { timestamp };
+        let timestamp = if untimed { NO_TIMESTAMP } else { timestamp };
         self.origin.push(&mut self.builder, (timestamp, record), &headers);
     }
 
@@ -413,5 +415,5 @@ impl Rebatcher {
 
 /// Whether a record is omitted, or replaced by a gap marker, to break a loop.
 pub(super) fn is_loop(record: &Record<'_>, origin: &Origin) -> bool {
-    loops::judge(record, origin) != Verdict::Send
+    loops::classify(record, origin) != LoopAction::Send
 }

@@ -17,11 +17,11 @@ use weir_client::{
 };
 use weir_net::runtime;
 
-use crate::ended::Ended;
 use crate::gap::{GAP, Gap, is_marker_key};
 use crate::origin::{HEADER_CLUSTER, HEADER_OFFSET, HEADER_PARTITION, HEADER_TOPIC, Origin};
 use crate::pipeline::Pipeline;
 use crate::progress::{Key, Lane};
+use crate::session_end::SessionEnd;
 
 /// A partition is searched backwards from its end, in at most `STEPS` steps of `STEP_OFFSETS`.
 const STEPS: i64 = 20;
@@ -40,13 +40,13 @@ pub(crate) async fn recover_position(
     key: &Key,
     lane: Lane,
     from: i64,
-) -> std::result::Result<Option<i64>, Ended> {
+) -> std::result::Result<Option<i64>, SessionEnd> {
     let (target, origin) = (pipeline.route.remote(), pipeline.reader.origin(key));
     let placement = pipeline.route.store().topic(&key.0).unwrap_or_default().placement;
     let topic = lane.topic(&pipeline.route.target_name(&key.0));
     let at = (topic.as_str(), placement.partition(key.1));
     if placement.shared.is_none() {
-        return last_mirrored(target, at, &origin, from).await.map_err(Ended::Target);
+        return last_mirrored(target, at, &origin, from).await.map_err(SessionEnd::Target);
     }
     let mut within = placement.unconfirmed[lane as usize].clone();
     within.start = within.start.max(from);
@@ -54,7 +54,7 @@ pub(crate) async fn recover_position(
         // The range is as old as the backup, and later records follow it.
         within.end += SEARCH_OFFSETS;
     }
-    last_mirrored_within(target, at, &origin, within).await.map_err(Ended::Target)
+    last_mirrored_within(target, at, &origin, within).await.map_err(SessionEnd::Target)
 }
 
 /// Returns the source position after the last target record with this origin, searching the
@@ -99,8 +99,8 @@ async fn last_mirrored_within(
 
 /// Returns the range from the log start offset to the last stable offset.
 async fn offsets(target: &Client, (topic, partition): Partition<'_>) -> Result<Range<i64>> {
-    let ask = |at| (topic.to_string(), partition, at);
-    let found = target.list_offsets(&[ask(EARLIEST), ask(LATEST)]).await?;
+    let query = |at| (topic.to_string(), partition, at);
+    let found = target.list_offsets(&[query(EARLIEST), query(LATEST)]).await?;
     Ok(found[0].offset..found[1].offset)
 }
 
@@ -113,7 +113,7 @@ async fn search(
     while start < end {
         let from = (end - STEP_OFFSETS).max(start);
         let mut found = None;
-        let visit = |record: &OwnedRecord| found = told(record, origin).max(found);
+        let visit = |record: &OwnedRecord| found = source_position_after(record, origin).max(found);
         scan(target, at, from..end, visit).await?;
         if let Some(position) = found {
             log::warn!(
@@ -145,7 +145,9 @@ pub(super) async fn before_recreation(
     }
     let (mut found, mut is_over) = (None, false);
     let visit = |record: &OwnedRecord| {
-        let Some(position) = told(record, origin).filter(|_| !is_over) else { return };
+        let Some(position) = source_position_after(record, origin).filter(|_| !is_over) else {
+            return;
+        };
         let is_reason = |value: &[u8]| value == Gap::RECREATED.as_bytes();
         is_over =
             record.headers.iter().any(|it| it.0 == GAP && it.1.as_deref().is_some_and(is_reason));
@@ -180,7 +182,7 @@ async fn scan(
 }
 
 /// Returns the source position after a record, if the record has this origin.
-fn told(record: &OwnedRecord, origin: &Origin) -> Option<i64> {
+fn source_position_after(record: &OwnedRecord, origin: &Origin) -> Option<i64> {
     // Use the last header of each name, because every hop appends its own.
     let header = |name: &str| {
         let found = record.headers.iter().rev().find(|(key, _)| key == name)?;

@@ -19,14 +19,14 @@ use std::collections::BTreeMap;
 use weir_client::{EARLIEST, EpochEnd, ErrorKind, Partition, Topic};
 use weir_protocol::types::TopicId;
 
-use crate::backlog::wanted;
+use crate::backlog::mirrored_topics;
 use crate::context::RouteContext;
-use crate::ended::Ended;
 use crate::identity::Identity;
 use crate::placement::{SitePartition, differ};
 use crate::position::{Position, Positions};
 use crate::progress::{Key, Progress};
-use crate::store::{PartitionProgress, TopicHistory, TopicRecord, is_another};
+use crate::session_end::SessionEnd;
+use crate::store::{PartitionProgress, TopicHistory, TopicRecord, ids_differ};
 
 /// The differences between the source's history and the one that was mirrored to the target.
 #[derive(Debug, Default)]
@@ -43,7 +43,7 @@ struct Fork {
     offset: i64,
     /// The progress of the route, limited to the shared history.
     progress: Progress,
-    place: PartitionProgress,
+    stored: PartitionProgress,
     /// Whether the source is known to have lost records here. A clone has lost none.
     is_loss: bool,
     /// The site's partition according to the target. The site may have been restored to a time
@@ -75,9 +75,9 @@ impl Rollback {
     pub async fn detect(
         route: &RouteContext,
         committed: &Positions,
-    ) -> Result<Option<Rollback>, Ended> {
-        let cluster = route.local().cluster(None).await.map_err(Ended::Source)?;
-        let topics = wanted(route.filter(), cluster);
+    ) -> Result<Option<Rollback>, SessionEnd> {
+        let cluster = route.local().cluster(None).await.map_err(SessionEnd::Source)?;
+        let topics = mirrored_topics(route.filter(), cluster);
         let (positions, has_lost_partitions) = positions(route, &topics, committed).await?;
         let record = route.store().route().unwrap_or_default();
         let is_foreign = match record.tokens.is_empty() {
@@ -110,7 +110,8 @@ impl Rollback {
                     None => Some(i64::MAX),
                 };
                 let shared = unless_trimmed(route, &key, shared).await?;
-                let saved = route.store().place(&topic.name, topic.id, partition.index);
+                let saved =
+                    route.store().partition_progress(&topic.name, topic.id, partition.index);
                 let progress = route.store().progress(&topic.name, topic.id, partition.index);
                 let is_behind = !is_foreign && position.is_some_and(Found::is_beyond_its_epoch);
                 let is_loss = restore_epoch.is_some() || is_behind;
@@ -139,12 +140,12 @@ impl Rollback {
                 Some((partition.index, self.forks.get(&key)?))
             });
             let mut record = match route.store().topic(&topic.name) {
-                Some(saved) if !is_another(saved.source_id, topic.id) => saved,
+                Some(saved) if !ids_differ(saved.source_id, topic.id) => saved,
                 // Nothing has been sent of this recreated topic, so its own marker is still due.
                 Some(_) if forks.clone().all(|(_, fork)| fork.progress.position == 0) => continue,
                 _ => TopicRecord { source_id: topic.id, ..TopicRecord::default() },
             };
-            record.places = forks.clone().map(|(_, fork)| fork.place).collect();
+            record.partitions = forks.clone().map(|(_, fork)| fork.stored).collect();
             record.backfills.retain(|index, _| (*index as usize) < topic.partitions.len());
             for (index, fork) in forks.clone() {
                 record.set_progress(index, &fork.progress);
@@ -153,9 +154,13 @@ impl Rollback {
                 if differ(record.placement.shared, Some(chosen))
                     && record.target_id != TopicId::NONE
                 {
-                    record.placement.since = record.places.iter().map(|it| it.position).collect();
+                    record.placement.since =
+                        record.partitions.iter().map(|it| it.position).collect();
                     // The saved offsets are those of other partitions.
-                    record.places.iter_mut().for_each(|it| it.target_next = it.target_next.min(0));
+                    record
+                        .partitions
+                        .iter_mut()
+                        .for_each(|it| it.target_next = it.target_next.min(0));
                 }
                 record.placement.shared = Some(chosen);
             }
@@ -178,7 +183,7 @@ impl Fork {
     /// `shared` is the offset up to which the histories are known to be the same, if any.
     fn new(
         shared: Option<i64>,
-        (mut place, mut progress): (PartitionProgress, Progress),
+        (mut stored, mut progress): (PartitionProgress, Progress),
         found: Option<&Found>,
         is_loss: bool,
     ) -> Fork {
@@ -188,14 +193,14 @@ impl Fork {
             let mut confirmed = position.progress.clone();
             confirmed.truncate(offset);
             progress = progress.union(&confirmed);
-            place.target_next = place.target_next.max(position.target_next);
+            stored.target_next = stored.target_next.max(position.target_next);
         }
         if let Some(end) = own_end.filter(|_| shared == Some(i64::MAX)) {
             // An unclean election can truncate even records that this site has saved as confirmed.
             progress.truncate(end.offset);
         }
         let site_partition = found.and_then(|it| it.position.shared);
-        Fork { offset, progress, place, is_loss, site_partition }
+        Fork { offset, progress, stored, is_loss, site_partition }
     }
 }
 
@@ -205,10 +210,10 @@ async fn unless_trimmed(
     route: &RouteContext,
     key: &Key,
     fork: Option<i64>,
-) -> Result<Option<i64>, Ended> {
+) -> Result<Option<i64>, SessionEnd> {
     let Some(offset) = fork.filter(|it| *it > 0 && *it < i64::MAX) else { return Ok(fork) };
     let start = route.local().list_offsets(&[(key.0.to_string(), key.1, EARLIEST)]).await;
-    let start = start.map_err(Ended::Source)?;
+    let start = start.map_err(SessionEnd::Source)?;
     Ok(fork.filter(|_| start.iter().all(|start| start.offset < offset)))
 }
 
@@ -218,13 +223,13 @@ async fn positions(
     route: &RouteContext,
     topics: &[Topic],
     committed: &Positions,
-) -> Result<(BTreeMap<Key, Found>, bool), Ended> {
+) -> Result<(BTreeMap<Key, Found>, bool), SessionEnd> {
     let topics: BTreeMap<&str, &Topic> = topics.iter().map(|it| (it.name.as_str(), it)).collect();
     let (mut positions, mut has_lost_partitions) = (BTreeMap::new(), false);
     for ((target_topic, index), position) in committed {
         let name = target_topic.strip_prefix(&route.settings().prefix);
         let Some(topic) = name.and_then(|name| topics.get(name)) else { continue };
-        if is_another(position.topic_id, topic.id) {
+        if ids_differ(position.topic_id, topic.id) {
             continue;
         }
         let Some(partition) = topic.partitions.get(*index as usize) else {
@@ -249,8 +254,8 @@ pub(super) async fn saved_end(
     topic: &Topic,
     partition: &Partition,
     epochs: fn(&TopicHistory) -> &Vec<i32>,
-) -> Result<Option<i64>, Ended> {
-    let saved = route.store().topic(&topic.name).filter(|it| !is_another(it.source_id, topic.id));
+) -> Result<Option<i64>, SessionEnd> {
+    let saved = route.store().topic(&topic.name).filter(|it| !ids_differ(it.source_id, topic.id));
     let epoch = saved.and_then(|it| epochs(&it.history).get(partition.index as usize).copied());
     let Some(epoch) = epoch else { return Ok(None) };
     Ok(end_of(route, topic, partition, epoch).await?.map(|end| end.offset))
@@ -263,12 +268,12 @@ async fn end_of(
     topic: &Topic,
     partition: &Partition,
     epoch: i32,
-) -> Result<Option<EpochEnd>, Ended> {
+) -> Result<Option<EpochEnd>, SessionEnd> {
     if partition.leader < 0 && !route.is_starting() {
         return Ok(None);
     }
     match route.local().epoch_end(&topic.name, partition.index, epoch).await {
         Err(error) if error.kind == ErrorKind::Unsupported => Ok(None),
-        answer => answer.map_err(Ended::Source),
+        result => result.map_err(SessionEnd::Source),
     }
 }

@@ -23,13 +23,13 @@ use weir_client::{Cluster, EARLIEST, Error, ErrorKind, LATEST, Role, StartAt, To
 use weir_net::{Backoff, runtime};
 use weir_protocol::error::ErrorCode;
 
-use crate::backlog::{Backlog, offsets, wanted};
+use crate::backlog::{Backlog, mirrored_topics, offsets};
 use crate::context::RouteContext;
 use crate::discover::STANDBY;
-use crate::ended::Ended;
 use crate::identity::Identity;
-use crate::refusal::Rejections;
+use crate::rejection::Rejections;
 use crate::session::{Session, SessionState};
+use crate::session_end::SessionEnd;
 use crate::status::State;
 use crate::store::{PartitionProgress, TopicRecord};
 use crate::{backoff, login};
@@ -44,7 +44,7 @@ const PAUSED_WAIT: Duration = Duration::from_secs(10);
 /// Failed reads of the route's saved state after which the route continues without it.
 const STORE_ATTEMPTS: u32 = 6;
 
-pub(crate) struct Running {
+pub(crate) struct Outbound {
     route: Rc<RouteContext>,
     backlog: Rc<Backlog>,
     identity: Identity,
@@ -62,11 +62,11 @@ struct RetryState {
     login_backoff: Backoff,
 }
 
-impl Running {
-    pub fn new(route: RouteContext, backlog: Backlog, state: SessionState) -> Running {
+impl Outbound {
+    pub fn new(route: RouteContext, backlog: Backlog, state: SessionState) -> Outbound {
         let seed = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |t| t.as_nanos() as u64);
         let route = Rc::new(route);
-        Running {
+        Outbound {
             identity: Identity::new(route.clone()),
             route,
             backlog: Rc::new(backlog),
@@ -88,19 +88,19 @@ impl Running {
         let sessions = async {
             loop {
                 let ended = match self.open().await {
-                    Ok(()) if self.route.handle().paused() => Ended::Paused,
+                    Ok(()) if self.route.handle().paused() => SessionEnd::Paused,
                     Ok(()) => self.session().await,
                     Err(ended) => ended,
                 };
-                self.ended(ended).await;
+                self.wait_after(ended).await;
             }
         };
         sessions.or(backlog.watch()).await;
     }
 
-    async fn session(&mut self) -> Ended {
+    async fn session(&mut self) -> SessionEnd {
         // The route may have been resumed while its pause was being saved.
-        if let Some(paused) = self.route.handle().asked() {
+        if let Some(paused) = self.route.handle().requested_pause() {
             self.save_paused(paused).await;
         }
         let route = &*self.route;
@@ -113,7 +113,7 @@ impl Running {
                 Err(ended) => ended,
             }
         };
-        let ended = route.account().run(session).await.unwrap_or(Ended::OverBudget);
+        let ended = route.account().run(session).await.unwrap_or(SessionEnd::OverBudget);
         if self.state.end_session() {
             self.retry.backoff.reset();
             self.retry.login_backoff.reset();
@@ -125,51 +125,51 @@ impl Running {
         ended
     }
 
-    async fn ended(&mut self, ended: Ended) {
+    async fn wait_after(&mut self, ended: SessionEnd) {
         match ended {
-            Ended::Again => {}
-            Ended::OverBudget => self.route.account().wait().await,
-            Ended::Paused => {
+            SessionEnd::Again => {}
+            SessionEnd::OverBudget => self.route.account().wait().await,
+            SessionEnd::Paused => {
                 self.route.handle().update(|status| status.state = State::Paused);
                 runtime::sleep(PAUSED_WAIT).or(self.route.handle().woken()).await;
             }
-            Ended::NotFirst => {
-                if self.route.handle().is_ours() {
-                    self.route.handle().set_ours(false);
+            SessionEnd::NotFirst => {
+                if self.route.handle().is_active() {
+                    self.route.handle().set_active(false);
                     self.route.store().clear();
                 }
                 self.route.handle().update(|status| {
                     status.state = State::Standby;
                     // Only the gateway that runs the route reports its backlog.
                     status.partitions.clear();
-                    status.sum_up();
+                    status.update_totals();
                 });
                 STANDBY.wait().await;
             }
-            Ended::Source(error) => self.source_failed(error).await,
-            Ended::Target(error) => self.target_failed(error).await,
+            SessionEnd::Source(error) => self.source_failed(error).await,
+            SessionEnd::Target(error) => self.target_failed(error).await,
         }
     }
 
     /// Loads the saved state and measures the backlog. Uses only the source, because the link may
     /// be down for days.
-    async fn open(&mut self) -> Result<(), Ended> {
+    async fn open(&mut self) -> Result<(), SessionEnd> {
         let Role { is_first, cluster } =
-            STANDBY.check(self.route.local()).await.map_err(Ended::Source)?;
+            STANDBY.check(self.route.local()).await.map_err(SessionEnd::Source)?;
         self.retry.source_seen = true;
-        if let Some(paused) = self.route.handle().asked() {
+        if let Some(paused) = self.route.handle().requested_pause() {
             // Save it on a standby gateway too: the gateway that runs the route reads it.
             self.save_paused(paused).await;
         }
         if !is_first {
-            return Err(Ended::NotFirst);
+            return Err(SessionEnd::NotFirst);
         }
         self.identity.set_cluster(cluster.cluster_id.clone().unwrap_or_else(|| "unknown".into()));
         match self.route.store().refresh().await {
             Ok(()) => self.retry.store_failures = 0,
             Err(error) if self.retry.store_failures < STORE_ATTEMPTS => {
                 self.retry.store_failures += 1;
-                return Err(Ended::Source(error));
+                return Err(SessionEnd::Source(error));
             }
             Err(error) => log::warn!(
                 "mirror {}: the saved state of this route cannot be read: {error}; resuming at \
@@ -182,20 +182,20 @@ impl Running {
             .handle()
             .update(|status| status.transactional_id = self.identity.transactional_id());
         self.note_restore(&cluster).await?;
-        self.note(&wanted(self.route.filter(), cluster)).await?;
-        self.route.handle().set_ours(true);
-        if let Err(error) = self.backlog.look().await {
+        self.note_start_offsets(&mirrored_topics(self.route.filter(), cluster)).await?;
+        self.route.handle().set_active(true);
+        if let Err(error) = self.backlog.refresh().await {
             log::debug!("mirror {}: {error}", self.route.settings().name);
         }
         Ok(())
     }
 
     /// Records the site's restores that the route has not seen yet.
-    async fn note_restore(&mut self, cluster: &Cluster) -> Result<(), Ended> {
+    async fn note_restore(&mut self, cluster: &Cluster) -> Result<(), SessionEnd> {
         let Some(gateway) = cluster.brokers.keys().next() else { return Ok(()) };
         let mut epochs = match self.route.local().restore_epochs(*gateway).await {
-            Err(error) if error.handling(None).repeats() => return Err(Ended::Source(error)),
-            answer => answer.unwrap_or_default(),
+            Err(error) if error.handling(None).repeats() => return Err(SessionEnd::Source(error)),
+            result => result.unwrap_or_default(),
         };
         let mut record = self.route.store().route().unwrap_or_default();
         epochs.retain(|epoch| *epoch > record.history.last_restore);
@@ -210,7 +210,7 @@ impl Running {
 
     /// Records the start offsets of topics that predate the route's patterns. Later topics are
     /// mirrored from offset 0, even if the link is down for their entire lifetime.
-    async fn note(&mut self, topics: &[Topic]) -> Result<(), Ended> {
+    async fn note_start_offsets(&mut self, topics: &[Topic]) -> Result<(), SessionEnd> {
         let mut record = self.route.store().route().unwrap_or_default();
         if record.patterns == self.route.settings().topics {
             return Ok(());
@@ -229,18 +229,22 @@ impl Running {
         let count: usize = topics.iter().map(|topic| topic.partitions.len()).sum();
         if found.len() < count && self.route.is_starting() {
             let code = ErrorKind::Code(ErrorCode::LEADER_NOT_AVAILABLE);
-            return Err(Ended::Source(Error::new(code, "listing the start offsets of the topics")));
+            return Err(SessionEnd::Source(Error::new(
+                code,
+                "listing the start offsets of the topics",
+            )));
         }
         for topic in topics {
-            let place = |index: i32| {
+            let stored = |index: i32| {
                 let first = found.get(&(topic.name.clone(), index)).copied().unwrap_or(0);
                 PartitionProgress { position: first, first, ..PartitionProgress::default() }
             };
-            let places = topic.partitions.iter().map(|partition| place(partition.index)).collect();
+            let partitions =
+                topic.partitions.iter().map(|partition| stored(partition.index)).collect();
             let record = TopicRecord {
                 source_id: topic.id,
-                is_older: true,
-                places,
+                predates_route: true,
+                partitions,
                 ..TopicRecord::default()
             };
             self.route.store().set_topic(&topic.name, record);
@@ -315,12 +319,12 @@ impl Running {
         let timer = async {
             runtime::sleep(wait).await;
         };
-        let corrected = async {
+        let credentials_changed = async {
             match is_login {
-                true => login::corrected(self.route.settings()).await,
+                true => login::credentials_changed(self.route.settings()).await,
                 false => std::future::pending().await,
             }
         };
-        timer.or(self.route.handle().woken()).or(corrected).await;
+        timer.or(self.route.handle().woken()).or(credentials_changed).await;
     }
 }

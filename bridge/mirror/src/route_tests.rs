@@ -75,7 +75,7 @@ impl Process {
     }
 
     /// Makes the route discover topics immediately.
-    pub fn look(&self) {
+    pub fn rediscover(&self) {
         self.wait("the route", |_| true);
         self.handle.pause("r").unwrap();
         self.wait("the pause", |route| route.state == State::Paused);
@@ -94,10 +94,10 @@ impl Drop for Process {
     }
 }
 
-pub(super) fn wait(what: &str, mut holds: impl FnMut() -> bool, said: impl Fn() -> String) {
+pub(super) fn wait(what: &str, mut holds: impl FnMut() -> bool, describe: impl Fn() -> String) {
     let start = Instant::now();
     while !holds() {
-        assert!(start.elapsed() < Duration::from_secs(240), "waited for {what}: {}", said());
+        assert!(start.elapsed() < Duration::from_secs(240), "waited for {what}: {}", describe());
         std::thread::sleep(Duration::from_millis(10));
     }
 }
@@ -160,12 +160,12 @@ fn live(seed: u64) {
     let (source, target) = (Centre::named("site", 1), Centre::named("centre", 1));
     let mut rng = Rng::new(seed);
     let mut process = Process::start(&source, &target, StartAt::Earliest);
-    let (mut arrived, mut life, mut end, mut is_up) = (Arrived::default(), 0, 0, true);
+    let (mut arrived, mut run, mut end, mut is_up) = (Arrived::default(), 0, 0, true);
     source.create("t", 1);
     let mut happened = Vec::new();
     for _ in 0..10 {
         let count = 1 + rng.below(20) as i64;
-        produce(&source, "t", &life.to_string(), end..end + count);
+        produce(&source, "t", &run.to_string(), end..end + count);
         end += count;
         std::thread::sleep(Duration::from_millis(rng.below(300)));
         let event = rng.below(7);
@@ -190,7 +190,7 @@ fn live(seed: u64) {
                 }
             }
             4 => {
-                (life, end) = (life + 1, 0);
+                (run, end) = (run + 1, 0);
                 source.create("t", 1);
             }
             5 if is_up => {
@@ -204,22 +204,22 @@ fn live(seed: u64) {
     if !is_up {
         target.start_node(1);
     }
-    process.look();
-    let tag = life.to_string();
-    let life = format!("seed {seed}, events {happened:?}");
+    process.rediscover();
+    let tag = run.to_string();
+    let run = format!("seed {seed}, events {happened:?}");
     let has_come = || {
         arrived.read(&target);
         let found = arrived.check(&tag);
-        found.unwrap_or_else(|error| panic!("UpstreamExactlyOnce: {life}: {error}")) == end
+        found.unwrap_or_else(|error| panic!("UpstreamExactlyOnce: {run}: {error}")) == end
     };
-    let said = || format!("{:#?}", process.handle.snapshot());
-    wait(&format!("{end} records, NoSilentGap: {life}"), has_come, said);
+    let describe = || format!("{:#?}", process.handle.snapshot());
+    wait(&format!("{end} records, NoSilentGap: {run}"), has_come, describe);
     // A restart must not resend anything.
     let process = restarted(process, &source, &target);
     process.wait("the next start", |route| route.state == State::Streaming);
     std::thread::sleep(Duration::from_millis(300));
     arrived.read(&target);
-    assert_eq!(arrived.check(&tag), Ok(end), "{life}");
+    assert_eq!(arrived.check(&tag), Ok(end), "{run}");
 }
 
 fn restarted(process: Process, source: &Centre, target: &Centre) -> Process {
@@ -236,18 +236,18 @@ impl CoverageLookup for NoQueries {
 }
 
 #[test]
-fn each_record_arrives_once_or_its_gap_is_told() {
+fn each_record_arrives_once_or_is_covered_by_a_gap_marker() {
     let runs = std::env::var("SIM_RUNS").ok().and_then(|runs| runs.parse().ok()).unwrap_or(8);
     let seeds: Vec<u64> = (0..runs).collect();
     for seeds in seeds.chunks(8) {
         let lives: Vec<_> =
             seeds.iter().copied().map(|s| std::thread::spawn(move || live(s))).collect();
-        lives.into_iter().for_each(|life| life.join().unwrap());
+        lives.into_iter().for_each(|run| run.join().unwrap());
     }
 }
 
 #[test]
-fn two_gateways_from_one_card_are_told_apart() {
+fn two_gateways_from_one_card_get_different_identities() {
     let (first, target) = (Centre::named("site", 1), Centre::named("centre", 1));
     first.create("t", 1);
     produce(&first, "t", "both", 0..10);
@@ -273,7 +273,7 @@ fn two_gateways_from_one_card_are_told_apart() {
 
 /// After a site has restarted, two of its gateways may each believe for a moment that it is first.
 #[test]
-fn two_gateways_of_one_site_are_not_taken_for_copies() {
+fn two_gateways_of_one_site_are_not_mistaken_for_copies() {
     let (site, target) = (Centre::named("site", 1), Centre::named("centre", 1));
     site.create("t", 1);
     let check = || {
@@ -294,7 +294,7 @@ fn two_gateways_of_one_site_are_not_taken_for_copies() {
 }
 
 #[test]
-fn a_route_goes_on_where_the_first_release_stopped() {
+fn a_route_resumes_where_the_first_release_stopped() {
     let (source, target) = (Centre::named("site", 1), Centre::named("centre", 1));
     source.create("t", 1);
     produce(&source, "t", "x", 0..30);
@@ -315,7 +315,7 @@ fn a_route_goes_on_where_the_first_release_stopped() {
 }
 
 #[test]
-fn what_is_younger_than_the_route_is_carried_from_its_start() {
+fn a_topic_newer_than_the_route_is_mirrored_from_its_start() {
     let (source, target) = (Centre::named("site", 1), Centre::named("centre", 1));
     source.create("told", 1);
     produce(&source, "told", "old", 0..5);

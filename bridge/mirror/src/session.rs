@@ -7,23 +7,23 @@ use weir_client::{CoverageLookup, ErrorKind, TransactionalId};
 use weir_net::runtime;
 
 use crate::backfill::{Backfilling, may_overtake};
-use crate::batch_set::Load;
+use crate::batch_set::BatchSet;
 use crate::context::RouteContext;
 use crate::discover::{Discovered, Discovery};
-use crate::ended::Ended;
 use crate::identity::Identity;
 use crate::link::Link;
 use crate::pipeline::Pipeline;
 use crate::progress::{Key, Lane};
-use crate::reader::{IDLE_WAIT, Pace, Reader};
-use crate::refusal::Rejections;
+use crate::reader::{IDLE_WAIT, ReadLimits, Reader};
+use crate::rejection::Rejections;
 use crate::rollback::Rollback;
+use crate::scheduler::{Turn, YIELD_MAX};
+use crate::session_end::SessionEnd;
 use crate::settings::{Route, TRANSACTION_BYTES_MIN};
 use crate::shutdown::Shutdown;
 use crate::statistics::{Throughput, count_delivered};
 use crate::status::{RefusedTopic, State};
 use crate::thin::{Thinning, forget_floor};
-use crate::turns::{Turn, YIELD_MAX};
 use crate::writer::{Outcome, Writer};
 
 /// Interval at which unchanged positions are committed again. Kafka expires them after seven days.
@@ -35,7 +35,7 @@ const QUICK: Duration = Duration::from_secs(2);
 const SLOW: Duration = Duration::from_secs(8);
 
 /// Size of the first batch set. It is small because the link's speed is still unknown.
-const FIRST_LOAD_BYTES: usize = 64 << 10;
+const FIRST_BATCH_SET_BYTES: usize = 64 << 10;
 
 /// The state that each session of a route leaves for the next one.
 pub(crate) struct SessionState {
@@ -45,7 +45,7 @@ pub(crate) struct SessionState {
     coverages: fn() -> Box<dyn CoverageLookup>,
     throughput: Throughput,
     /// Size limit of the next batch set, which follows the speed of the link.
-    load_bytes: usize,
+    batch_set_bytes: usize,
     /// Whether the records from before a restore have been sent, as far as the target accepts them.
     is_drained: bool,
     /// Whether no earlier release has run this route.
@@ -81,7 +81,7 @@ impl SessionState {
             shutdown,
             coverages,
             throughput: Throughput::starting_now(),
-            load_bytes: FIRST_LOAD_BYTES.min(settings.transaction_bytes),
+            batch_set_bytes: FIRST_BATCH_SET_BYTES.min(settings.transaction_bytes),
             is_drained: false,
             is_new: false,
             has_delivered: false,
@@ -96,18 +96,19 @@ impl SessionState {
 
     /// Shrinks the next batch set after a request has timed out.
     pub fn note_timeout(&mut self) {
-        self.load_bytes = (self.load_bytes / 4).max(TRANSACTION_BYTES_MIN);
+        self.batch_set_bytes = (self.batch_set_bytes / 4).max(TRANSACTION_BYTES_MIN);
     }
 
-    fn note_delivered(&mut self, route: &RouteContext, load: &Load, took: Duration) {
+    fn note_delivered(&mut self, route: &RouteContext, batch_set: &BatchSet, took: Duration) {
         self.has_delivered = true;
-        if load.lane != Lane::Live || !load.is_full {
+        if batch_set.lane != Lane::Live || !batch_set.is_full {
             return;
         }
         if took < QUICK {
-            self.load_bytes = (self.load_bytes * 2).min(route.settings().transaction_bytes);
+            self.batch_set_bytes =
+                (self.batch_set_bytes * 2).min(route.settings().transaction_bytes);
         } else if took > SLOW {
-            self.load_bytes = (self.load_bytes / 2).max(TRANSACTION_BYTES_MIN);
+            self.batch_set_bytes = (self.batch_set_bytes / 2).max(TRANSACTION_BYTES_MIN);
         }
     }
 }
@@ -119,16 +120,17 @@ impl<'a> Session<'a> {
         identity: &mut Identity,
         rejections: &'a mut Rejections,
         state: &'a mut SessionState,
-    ) -> Result<Session<'a>, Ended> {
+    ) -> Result<Session<'a>, SessionEnd> {
         let target = route.remote().clone();
-        let target_cluster = target.cluster(Some(&[])).await.map_err(Ended::Target)?.cluster_id;
+        let target_cluster =
+            target.cluster(Some(&[])).await.map_err(SessionEnd::Target)?.cluster_id;
         identity.choose().await?;
         let id = identity.transactional_id();
         let transactional =
             TransactionalId { id: id.clone(), timeout: state.link.transaction_timeout() };
         let transactional = route.settings().transactional.then_some(&transactional);
         let started = Writer::start(target, transactional, id.clone(), state.link.clone()).await;
-        let (mut writer, committed) = started.map_err(Ended::Target)?;
+        let (mut writer, committed) = started.map_err(SessionEnd::Target)?;
         identity.confirm(&id).await?;
         writer.attach(route.account().clone(), route.store().clone());
         route.handle().update(|status| {
@@ -141,7 +143,7 @@ impl<'a> Session<'a> {
             Some(rollback) if state.is_drained || !rollback.has_backlog() => {
                 state.is_drained = false;
                 rollback.resume(route, identity).await;
-                return Err(Ended::Again);
+                return Err(SessionEnd::Again);
             }
             rollback => rollback,
         };
@@ -163,12 +165,12 @@ impl<'a> Session<'a> {
     }
 
     /// Streams until something fails or the route is paused.
-    pub async fn run(&mut self) -> Ended {
+    pub async fn run(&mut self) -> SessionEnd {
         match self.stream().await {
-            Ok(()) if self.pipeline.route.handle().paused() => Ended::Paused,
-            Ok(()) => Ended::Again,
+            Ok(()) if self.pipeline.route.handle().paused() => SessionEnd::Paused,
+            Ok(()) => SessionEnd::Again,
             Err(ended) => {
-                if let Ended::Target(error) = &ended
+                if let SessionEnd::Target(error) = &ended
                     && matches!(error.kind, ErrorKind::Code(_))
                 {
                     self.pipeline.writer.abort().await;
@@ -178,11 +180,11 @@ impl<'a> Session<'a> {
         }
     }
 
-    async fn stream(&mut self) -> Result<(), Ended> {
+    async fn stream(&mut self) -> Result<(), SessionEnd> {
         self.discover().await?;
         forget_floor(&self.pipeline).await;
         self.backfilling.overtake(&mut self.pipeline).await?;
-        let mut load = self.read(Lane::Live).await?;
+        let mut batch_set = self.read(Lane::Live).await?;
         loop {
             let due = self.discovery.is_due() || self.pipeline.reader.is_outdated;
             if due && !self.discover().await? {
@@ -193,36 +195,39 @@ impl<'a> Session<'a> {
             if self.pipeline.writer.has_outdated_timeout() {
                 return Ok(());
             }
-            if self.pipeline.rollback.is_some() && load.parts.is_empty() && self.is_at_end() {
+            if self.pipeline.rollback.is_some() && batch_set.parts.is_empty() && self.is_at_end() {
                 self.state.is_drained = true;
                 return Ok(());
             }
             let all = self.is_refresh_due();
-            if !self.turn(&load).await {
+            if !self.turn(&batch_set).await {
                 return Ok(());
             }
             if self.pipeline.route.store().is_due() {
                 self.pipeline.route.save().await;
             }
             // A lagging live lane keeps the link.
-            let lane =
-                if load.lane == Lane::Live && !load.is_full { Lane::Backfill } else { Lane::Live };
-            let ahead = match load.parts.is_empty() && !all {
+            let lane = if batch_set.lane == Lane::Live && !batch_set.is_full {
+                Lane::Backfill
+            } else {
+                Lane::Live
+            };
+            let ahead = match batch_set.parts.is_empty() && !all {
                 true => {
-                    self.thinning.note_load(&self.pipeline, false);
+                    self.thinning.note_batch_set(&self.pipeline, false);
                     None
                 }
-                false => self.send(load, all).await?,
+                false => self.send(batch_set, all).await?,
             };
-            load = match ahead {
-                Some(load) => load,
+            batch_set = match ahead {
+                Some(batch_set) => batch_set,
                 None => self.read(lane).await?,
             };
         }
     }
 
     /// Runs a round of discovery. Returns false if the session must restart.
-    async fn discover(&mut self) -> Result<bool, Ended> {
+    async fn discover(&mut self) -> Result<bool, SessionEnd> {
         let format = self.pipeline.writer.format;
         let discovered = self.discovery.run(&mut self.pipeline, self.sent_at).await?;
         if self.pipeline.writer.format != format {
@@ -233,7 +238,7 @@ impl<'a> Session<'a> {
     }
 
     /// Reads the next batch set, from the preferred lane if that has records.
-    async fn read(&mut self, preferred: Lane) -> Result<Load, Ended> {
+    async fn read(&mut self, preferred: Lane) -> Result<BatchSet, SessionEnd> {
         let markers = Box::pin(self.thinning.next_markers(&mut self.pipeline)).await;
         // Records that wait for the table's rows or for a marker must not linger as well.
         self.is_late |= markers.is_some() || self.pipeline.reader.held.is_some();
@@ -245,9 +250,9 @@ impl<'a> Session<'a> {
             self.backfilling.overtake(&mut self.pipeline).await?;
         }
         if self.pipeline.writer.has_backlog() && preferred == Lane::Backfill {
-            let load = self.backfilling.read(&mut self.pipeline).await?;
-            if !load.parts.is_empty() {
-                return Ok(load);
+            let batch_set = self.backfilling.read(&mut self.pipeline).await?;
+            if !batch_set.parts.is_empty() {
+                return Ok(batch_set);
             }
         } else if self.pipeline.writer.has_backlog() {
             (idle, self.is_late) = (Duration::ZERO, true);
@@ -256,9 +261,10 @@ impl<'a> Session<'a> {
         }
         let (handle, linger) = (self.pipeline.route.handle().clone(), self.linger());
         let is_hurried = || handle.was_woken() || handle.paused();
-        let bytes = self.backfilling.live_bytes(&self.pipeline).unwrap_or(self.state.load_bytes);
-        let pace = Pace { bytes, idle, linger, is_hurried: &is_hurried };
-        self.pipeline.reader.next_load(pace).await.map_err(Ended::Source)
+        let bytes =
+            self.backfilling.live_bytes(&self.pipeline).unwrap_or(self.state.batch_set_bytes);
+        let limits = ReadLimits { bytes, idle, linger, is_hurried: &is_hurried };
+        self.pipeline.reader.next_batch_set(limits).await.map_err(SessionEnd::Source)
     }
 
     fn linger(&mut self) -> Duration {
@@ -270,59 +276,66 @@ impl<'a> Session<'a> {
     }
 
     /// Sends a batch set. Returns the next one if it was read ahead meanwhile.
-    async fn send(&mut self, load: Load, all: bool) -> Result<Option<Load>, Ended> {
-        self.thinning.note_lost_rows(&self.pipeline, &load).await;
-        let thins_next = self.thinning.note_load(&self.pipeline, load.is_full);
+    async fn send(
+        &mut self,
+        batch_set: BatchSet,
+        all: bool,
+    ) -> Result<Option<BatchSet>, SessionEnd> {
+        self.thinning.note_lost_rows(&self.pipeline, &batch_set).await;
+        let thins_next = self.thinning.note_batch_set(&self.pipeline, batch_set.is_full);
         // Only a backlog in strict order is read ahead: new records would go stale.
-        let reads_ahead = load.is_full
+        let reads_ahead = batch_set.is_full
             && !thins_next
             && !self.pipeline.writer.has_backlog()
             && !may_overtake(&self.pipeline);
-        let (bytes, start) = (self.state.load_bytes, runtime::now());
+        let (bytes, start) = (self.state.batch_set_bytes, runtime::now());
         let Pipeline { route, reader, writer, rejections, .. } = &mut self.pipeline;
         let commit = async {
             self.state.shutdown.start_commit();
-            let committed = route.account().until_stopped(writer.commit(&load, all)).await;
+            let committed = route.account().until_stopped(writer.commit(&batch_set, all)).await;
             self.state.shutdown.end_commit();
             let is_complete = matches!(committed, Some(Ok(_)));
             if is_complete {
-                self.state.note_delivered(route, &load, runtime::elapsed(start));
+                self.state.note_delivered(route, &batch_set, runtime::elapsed(start));
             }
-            confirm_positions(route, &load, writer, rejections);
-            count_delivered(route, &load, writer, is_complete);
+            confirm_positions(route, &batch_set, writer, rejections);
+            count_delivered(route, &batch_set, writer, is_complete);
             committed
         };
         let ahead = async {
             let (idle, linger) = (Duration::ZERO, Duration::ZERO);
             match reads_ahead {
-                true => {
-                    Some(reader.next_load(Pace { bytes, idle, linger, is_hurried: &|| true }).await)
-                }
+                true => Some(
+                    reader
+                        .next_batch_set(ReadLimits { bytes, idle, linger, is_hurried: &|| true })
+                        .await,
+                ),
                 false => None,
             }
         };
         let (committed, ahead) = futures_lite::future::zip(commit, ahead).await;
-        let committed = committed.ok_or(Ended::OverBudget)?;
+        let committed = committed.ok_or(SessionEnd::OverBudget)?;
         (self.sent_at, self.took) = (runtime::now(), runtime::elapsed(start));
-        self.is_late |= load.is_full && self.took >= QUICK;
+        self.is_late |= batch_set.is_full && self.took >= QUICK;
         // Pass-through records have no origin headers, so only the saved position shows their
         // progress.
-        let passed = load.parts.iter().flat_map(|part| &part.pieces).any(|piece| piece.passed);
-        if committed.as_ref().is_ok_and(|it| self.confirm_epochs(&load, it, all)) || passed {
+        let passed =
+            batch_set.parts.iter().flat_map(|part| &part.batches).any(|batch| batch.passed);
+        if committed.as_ref().is_ok_and(|it| self.confirm_epochs(&batch_set, it, all)) || passed {
             self.pipeline.route.save().await;
         }
-        let outcomes = committed.map_err(Ended::Target)?;
+        let outcomes = committed.map_err(SessionEnd::Target)?;
         if all {
             self.refresh_due = runtime::now() + REFRESH_INTERVAL;
         }
         self.backfilling.arrived(
-            &load,
+            &batch_set,
             self.took,
             self.pipeline.route.settings().transaction_bytes,
         );
-        let mut ahead = ahead.transpose().map_err(Ended::Source)?;
-        for (part, outcome) in load.parts.into_iter().zip(outcomes) {
-            self.settle((load.lane, part.key), outcome, ahead.as_mut());
+        let mut ahead = ahead.transpose().map_err(SessionEnd::Source)?;
+        for (part, outcome) in batch_set.parts.into_iter().zip(outcomes) {
+            self.handle_outcome((batch_set.lane, part.key), outcome, ahead.as_mut());
         }
         Ok(ahead)
     }
@@ -342,37 +355,42 @@ impl<'a> Session<'a> {
 
     /// Records the leader epochs of the partitions whose positions were committed with a batch set.
     /// Returns whether the store must be saved.
-    fn confirm_epochs(&self, load: &Load, outcomes: &[Outcome], all: bool) -> bool {
-        let arrived = load.parts.iter().zip(outcomes);
+    fn confirm_epochs(&self, batch_set: &BatchSet, outcomes: &[Outcome], all: bool) -> bool {
+        let arrived = batch_set.parts.iter().zip(outcomes);
         let arrived = arrived.filter(|(_, outcome)| matches!(outcome, Outcome::Committed));
         let arrived: BTreeSet<&Key> = arrived.map(|(part, _)| &part.key).collect();
-        let mut is_news = false;
+        let mut has_changed = false;
         for read in
             self.pipeline.reader.partitions.iter().filter(|_| self.pipeline.rollback.is_none())
         {
-            let has_arrived = load.lane == Lane::Live && arrived.contains(&read.key);
+            let has_arrived = batch_set.lane == Lane::Live && arrived.contains(&read.key);
             if all || has_arrived {
-                is_news |= self.pipeline.route.store().confirm_epoch(
+                has_changed |= self.pipeline.route.store().confirm_epoch(
                     &read.key,
                     read.leader_epoch,
                     has_arrived,
                 );
             }
         }
-        is_news
+        has_changed
     }
 
     /// Rewinds a partition whose records were not committed, and discards its read-ahead to keep
     /// the order.
-    fn settle(&mut self, (lane, key): (Lane, Key), outcome: Outcome, ahead: Option<&mut Load>) {
+    fn handle_outcome(
+        &mut self,
+        (lane, key): (Lane, Key),
+        outcome: Outcome,
+        ahead: Option<&mut BatchSet>,
+    ) {
         let wait = match outcome {
             Outcome::Committed => return,
-            Outcome::Refused(refusal) if refusal.piece.is_thinned => {
-                self.thinning.marker_refused(&self.pipeline, refusal.error.to_string());
+            Outcome::Rejected(rejection) if rejection.batch.is_thinned => {
+                self.thinning.marker_rejected(&self.pipeline, rejection.error.to_string());
                 None
             }
-            Outcome::Refused(refusal) => {
-                self.pipeline.rejections.add(self.pipeline.route, (lane, key.clone()), refusal);
+            Outcome::Rejected(rejection) => {
+                self.pipeline.rejections.add(self.pipeline.route, (lane, key.clone()), rejection);
                 None
             }
             Outcome::Later { error, wait } => {
@@ -401,15 +419,15 @@ impl<'a> Session<'a> {
         };
         if let Some(written) = self.pipeline.writer.written.get(&key) {
             let position = written.position.progress.reached(lane);
-            reader.read_again(&key, position, self.pipeline.rejections.get(lane, &key), wait);
+            reader.rewind(&key, position, self.pipeline.rejections.get(lane, &key), wait);
         }
     }
 
     /// Waits while routes with a higher priority use the link. Returns false if the route was
     /// paused.
-    async fn turn(&mut self, load: &Load) -> bool {
+    async fn turn(&mut self, batch_set: &BatchSet) -> bool {
         let (turn, start) = (&self.state.turn, runtime::now());
-        turn.set_waiting(!load.parts.is_empty() || self.pipeline.writer.has_backlog());
+        turn.set_waiting(!batch_set.parts.is_empty() || self.pipeline.writer.has_backlog());
         loop {
             if self.pipeline.route.handle().paused() {
                 return false;
@@ -417,10 +435,10 @@ impl<'a> Session<'a> {
             if self.state.shutdown.is_requested() {
                 std::future::pending::<()>().await;
             }
-            let has_yielded =
-                load.parts.is_empty() || !load.is_full && runtime::elapsed(start) >= YIELD_MAX;
+            let has_yielded = batch_set.parts.is_empty()
+                || !batch_set.is_full && runtime::elapsed(start) >= YIELD_MAX;
             if has_yielded || turn.may_send(runtime::now()) {
-                turn.sent(load.bytes);
+                turn.sent(batch_set.bytes);
                 return true;
             }
             runtime::sleep(Duration::from_millis(20)).await;
@@ -434,7 +452,7 @@ impl<'a> Session<'a> {
         let mut refused = self.pipeline.failed_topics.clone();
         let both =
             self.pipeline.reader.partitions.iter().chain(&self.backfilling.reader().partitions);
-        for read in both.filter(|read| read.is_refused) {
+        for read in both.filter(|read| read.is_rejected) {
             refused.insert(read.key.0.to_string(), read.error.clone().unwrap_or_default());
         }
         let refused = refused.into_iter().map(|(topic, reason)| RefusedTopic { topic, reason });
@@ -463,13 +481,17 @@ impl<'a> Session<'a> {
 /// that they have passed.
 fn confirm_positions(
     route: &RouteContext,
-    load: &Load,
+    batch_set: &BatchSet,
     writer: &Writer,
     rejections: &mut Rejections,
 ) {
-    for part in &load.parts {
+    for part in &batch_set.parts {
         let Some(written) = writer.written.get(&part.key) else { continue };
-        rejections.expire(load.lane, &part.key, written.position.progress.reached(load.lane));
+        rejections.expire(
+            batch_set.lane,
+            &part.key,
+            written.position.progress.reached(batch_set.lane),
+        );
         route.store().confirm(&part.key, &written.position);
     }
 }

@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn patterns_match_whole_names_and_never_internal_topics() {
+    fn patterns_match_entire_names_and_never_internal_topics() {
         let filter = route(&["sensors", "plant-.*|mill", ".*_offsets"]).filter().unwrap();
         for topic in ["sensors", "plant-", "plant-7", "mill", "my_offsets"] {
             assert!(filter.matches(topic), "{topic}");
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_section_is_refused_with_the_name_of_the_key() {
+    fn an_invalid_section_is_rejected_with_the_name_of_the_key() {
         let wrong = |change: fn(&mut Route), key: &str| {
             let mut route = route(&["sensors"]);
             assert_eq!(route.check(), Ok(()));
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn a_password_that_is_told_needs_tls_on_its_way() {
+    fn a_plain_password_needs_tls_to_a_remote_broker() {
         use crate::login::is_readable;
         use weir_client::Secret;
         let mut route = route(&["sensors"]);

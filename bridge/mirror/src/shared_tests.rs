@@ -70,7 +70,7 @@ impl Site {
 
     /// Waits until each record is at the target once, and in order within each partition there.
     /// Returns the numbers of the partitions that have any.
-    fn check(&self, target: &Centre, process: &Process, life: &str) -> Vec<usize> {
+    fn check(&self, target: &Centre, process: &Process, run: &str) -> Vec<usize> {
         let mut used = Vec::new();
         let has_all = || {
             // Reading everything is expensive, so it is done less often than `wait` would.
@@ -84,16 +84,16 @@ impl Site {
                         value.strip_prefix(&tag)?.parse::<i64>().ok()
                     };
                     let numbers: Vec<i64> = records.iter().filter_map(number).collect();
-                    assert!(numbers.is_sorted(), "OrderKept: {tag} {life}");
+                    assert!(numbers.is_sorted(), "OrderKept: {tag} {run}");
                     used.extend(numbers.first().map(|_| index));
                     all.extend(numbers);
                 }
                 all.sort_unstable();
-                assert!(all.is_sorted_by(|a, b| a < b), "UpstreamExactlyOnce: {tag} {life}");
+                assert!(all.is_sorted_by(|a, b| a < b), "UpstreamExactlyOnce: {tag} {run}");
                 all.len() as i64 == *end
             })
         };
-        wait(life, has_all, || format!("{:#?}", process.handle.snapshot()));
+        wait(run, has_all, || format!("{:#?}", process.handle.snapshot()));
         used.sort_unstable();
         used.dedup();
         used
@@ -151,10 +151,10 @@ fn live(seed: u64) {
         site.write_all(300);
         process = Process::with(&site.source, &target, settings.clone());
     }
-    let life = format!("seed {seed}, events {happened:?}");
-    let used = site.check(&target, &process, &life);
-    assert!(seed % 2 == 1 || used == home, "the site has moved to {used:?}: {life}");
-    assert_eq!(other.check(&target, &neighbour, &life).len(), 1, "{life}");
+    let run = format!("seed {seed}, events {happened:?}");
+    let used = site.check(&target, &process, &run);
+    assert!(seed % 2 == 1 || used == home, "the site has moved to {used:?}: {run}");
+    assert_eq!(other.check(&target, &neighbour, &run).len(), 1, "{run}");
 }
 
 #[test]
@@ -163,7 +163,7 @@ fn each_site_s_records_arrive_once_and_in_order_in_a_shared_topic() {
     for seeds in (0..runs).collect::<Vec<u64>>().chunks(4) {
         let lives: Vec<_> =
             seeds.iter().map(|&seed| std::thread::spawn(move || live(seed))).collect();
-        lives.into_iter().for_each(|life| life.join().unwrap());
+        lives.into_iter().for_each(|run| run.join().unwrap());
     }
 }
 
@@ -305,6 +305,6 @@ fn a_shared_topic_that_cannot_hold_the_positions_is_reported_and_left_alone() {
     process.wait("the reason", |it| it.refused.iter().any(|it| it.reason.contains("needs 2")));
     assert_eq!((partitions(&target, "m.t").len(), count(&target)), (1, 0));
     smol::block_on(target.client().create_partitions("m.t", 2)).unwrap();
-    process.look();
+    process.rediscover();
     process.wait("the record", |route| route.records == 1);
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use weir_net::runtime;
 
-use crate::batch_set::Load;
+use crate::batch_set::BatchSet;
 use crate::context::RouteContext;
 use crate::status::RouteHandle;
 use crate::writer::Writer;
@@ -44,18 +44,18 @@ impl Throughput {
 /// is false if sending failed part way.
 pub(crate) fn count_delivered(
     route: &RouteContext,
-    load: &Load,
+    batch_set: &BatchSet,
     writer: &Writer,
     is_complete: bool,
 ) {
     route.handle().update(|status| {
-        status.bytes += if is_complete { load.bytes as u64 } else { 0 };
+        status.bytes += if is_complete { batch_set.bytes as u64 } else { 0 };
         status.transactions += u64::from(is_complete);
-        for part in &load.parts {
+        for part in &batch_set.parts {
             let Some(written) = writer.written.get(&part.key) else { continue };
             let (topic, partition) = &part.key;
             let position = &written.position;
-            let reached = position.progress.reached(load.lane);
+            let reached = position.progress.reached(batch_set.lane);
             let (records, gaps) = part.arrived(reached);
             if gaps > 0 {
                 log::warn!("mirror {}: a gap in {topic}-{partition}", route.settings().name);
@@ -79,6 +79,6 @@ pub(crate) fn count_delivered(
                 row.gaps += gaps;
             }
         }
-        status.sum_up();
+        status.update_totals();
     });
 }

@@ -137,7 +137,7 @@ pub struct PartitionStatus {
 
 impl RouteStatus {
     /// Recomputes the route's totals from its partitions.
-    pub(crate) fn sum_up(&mut self) {
+    pub(crate) fn update_totals(&mut self) {
         self.lag = self.partitions.iter().map(|row| row.lag).sum();
         self.backfill_lag = self.partitions.iter().map(|row| row.backfill_lag).sum();
         self.bytes_waiting = self.partitions.iter().map(|row| row.bytes_waiting).sum();
@@ -171,9 +171,9 @@ struct Shared {
 struct Control {
     paused: bool,
     /// Whether a pause or resume was requested on this gateway and has not been saved yet.
-    is_asked: bool,
+    is_requested: bool,
     /// Whether this gateway runs the route.
-    is_ours: bool,
+    is_active: bool,
     meter: Option<Meter>,
     /// Wakes the route from a wait after a pause or resume. Holds at most one message.
     wake: (async_channel::Sender<()>, async_channel::Receiver<()>),
@@ -213,7 +213,7 @@ impl Handle {
         let mut shared = self.lock();
         let index = shared.routes.iter().position(|r| r.name == route).ok_or(UnknownRoute)?;
         let control = &mut shared.controls[index];
-        (control.paused, control.is_asked) = (paused, true);
+        (control.paused, control.is_requested) = (paused, true);
         let _ = control.wake.0.try_send(());
         Ok(())
     }
@@ -225,8 +225,8 @@ impl Handle {
         shared.routes.push(status);
         shared.controls.push(Control {
             paused: false,
-            is_asked: false,
-            is_ours: false,
+            is_requested: false,
+            is_active: false,
             meter: None,
             wake,
         });
@@ -264,17 +264,17 @@ impl RouteHandle {
     }
 
     /// The pause state that was requested on this gateway, if it has not been saved yet.
-    pub fn asked(&self) -> Option<bool> {
+    pub fn requested_pause(&self) -> Option<bool> {
         let control = &self.handle.lock().controls[self.index];
-        control.is_asked.then_some(control.paused)
+        control.is_requested.then_some(control.paused)
     }
 
     /// Applies the saved pause state, unless a request for the opposite is still unsaved.
     pub fn saved(&self, paused: bool) {
         let control = &mut self.handle.lock().controls[self.index];
         if control.paused == paused {
-            control.is_asked = false;
-        } else if !control.is_asked {
+            control.is_requested = false;
+        } else if !control.is_requested {
             control.paused = paused;
         }
     }
@@ -283,12 +283,12 @@ impl RouteHandle {
         self.handle.lock().controls[self.index].meter = Some(meter);
     }
 
-    pub fn set_ours(&self, is_ours: bool) {
-        self.handle.lock().controls[self.index].is_ours = is_ours;
+    pub fn set_active(&self, is_active: bool) {
+        self.handle.lock().controls[self.index].is_active = is_active;
     }
 
-    pub fn is_ours(&self) -> bool {
-        self.handle.lock().controls[self.index].is_ours
+    pub fn is_active(&self) -> bool {
+        self.handle.lock().controls[self.index].is_active
     }
 
     /// Whether pause or resume was called since the last time.

@@ -118,9 +118,9 @@ pub(super) struct TopicRecord {
     pub target_id: TopicId,
     /// Whether the topic predates the route's saved state, so that an earlier release may have
     /// mirrored some of it.
-    pub is_older: bool,
+    pub predates_route: bool,
     /// By partition. A missing partition starts at offset 0.
-    pub places: Vec<PartitionProgress>,
+    pub partitions: Vec<PartitionProgress>,
     #[serde(skip)]
     pub history: TopicHistory,
     /// By partition. Only partitions whose backlog was overtaken have an entry.
@@ -140,7 +140,7 @@ pub(super) struct Backfill {
 
 impl TopicRecord {
     pub fn progress(&self, partition: i32) -> Progress {
-        let position = self.places.get(partition as usize).map_or(0, |place| place.position);
+        let position = self.partitions.get(partition as usize).map_or(0, |stored| stored.position);
         let backlog = self.backfills.get(&partition).map(|it| it.backlog.clone());
         Progress { position, backlog: backlog.unwrap_or_default() }
     }
@@ -153,11 +153,11 @@ impl TopicRecord {
             self.backfills.entry(partition).or_default().backlog.clone_from(&progress.backlog);
         }
         let index = partition as usize;
-        if self.places.len() <= index {
-            self.places.resize(index + 1, PartitionProgress::default());
+        if self.partitions.len() <= index {
+            self.partitions.resize(index + 1, PartitionProgress::default());
         }
-        self.places[index].position = progress.position;
-        &mut self.places[index]
+        self.partitions[index].position = progress.position;
+        &mut self.partitions[index]
     }
 }
 
@@ -217,7 +217,7 @@ impl RouteStore {
             client.ensure_topic(&NewTopic::compacted(TOPIC)).await?;
         }
         let mut topic = StateTopic::new(TOPIC, 0).at(self.0.state.borrow().offset);
-        topic.catch_up(client, &mut |record| self.take(&record)).await?;
+        topic.catch_up(client, &mut |record| self.apply(&record)).await?;
         let mut state = self.0.state.borrow_mut();
         (state.offset, state.is_read) = (topic.offset(), true);
         Ok(())
@@ -241,17 +241,22 @@ impl RouteStore {
     }
 
     /// The confirmed position of a partition of the topic with this id.
-    pub fn place(&self, topic: &str, id: TopicId, partition: i32) -> PartitionProgress {
+    pub fn partition_progress(
+        &self,
+        topic: &str,
+        id: TopicId,
+        partition: i32,
+    ) -> PartitionProgress {
         let state = self.0.state.borrow();
-        let topic = state.topics.get(topic).filter(|topic| !is_another(topic.source_id, id));
-        let place = topic.and_then(|topic| topic.places.get(partition as usize));
-        place.copied().unwrap_or_default()
+        let topic = state.topics.get(topic).filter(|topic| !ids_differ(topic.source_id, id));
+        let stored = topic.and_then(|topic| topic.partitions.get(partition as usize));
+        stored.copied().unwrap_or_default()
     }
 
     /// The offsets that the target has of a partition of the topic with this id.
     pub fn progress(&self, topic: &str, id: TopicId, partition: i32) -> Progress {
         let state = self.0.state.borrow();
-        let topic = state.topics.get(topic).filter(|topic| !is_another(topic.source_id, id));
+        let topic = state.topics.get(topic).filter(|topic| !ids_differ(topic.source_id, id));
         topic.map(|topic| topic.progress(partition)).unwrap_or_default()
     }
 
@@ -278,20 +283,20 @@ impl RouteStore {
         if history.epochs.len() <= index {
             history.epochs.resize(index + 1, -1);
         }
-        let is_news = std::mem::replace(&mut history.epochs[index], epoch) != epoch;
-        let is_news = is_marked && history.unmarked.remove(partition) || is_news;
-        if is_news {
+        let has_changed = std::mem::replace(&mut history.epochs[index], epoch) != epoch;
+        let has_changed = is_marked && history.unmarked.remove(partition) || has_changed;
+        if has_changed {
             state.unsaved.insert(topic.to_string());
         }
-        is_news
+        has_changed
     }
 
     /// Records a position that the target has committed.
     pub fn confirm(&self, (topic, partition): &Key, position: &Position) {
         let mut state = self.0.state.borrow_mut();
         let Some(record) = state.topics.get_mut(&**topic) else { return };
-        let place = record.set_progress(*partition, &position.progress);
-        place.target_next = place.target_next.max(position.target_next);
+        let stored = record.set_progress(*partition, &position.progress);
+        stored.target_next = stored.target_next.max(position.target_next);
         state.unsaved.insert(topic.to_string());
     }
 
@@ -367,7 +372,7 @@ impl RouteStore {
         self.0.client.produce(TOPIC, 0, builder.build(None).into(), Acks::All).await.map(|_| ())
     }
 
-    fn take(&self, record: &OwnedRecord) {
+    fn apply(&self, record: &OwnedRecord) {
         let key = record.key.as_deref().and_then(|key| std::str::from_utf8(key).ok());
         let mut words = key.unwrap_or("").splitn(3, ' ');
         let (kind, route, topic) = (words.next(), words.next(), words.next());
@@ -401,7 +406,7 @@ pub(super) fn site_prefix(site: &str) -> String {
 }
 
 /// Whether two topic ids are known and differ.
-pub(super) fn is_another(before: TopicId, now: TopicId) -> bool {
+pub(super) fn ids_differ(before: TopicId, now: TopicId) -> bool {
     before != TopicId::NONE && now != TopicId::NONE && before != now
 }
 
@@ -451,7 +456,7 @@ mod tests {
 
         let earlier = [&[1][..], &[3; 32], b"\x00\x01\x0a\x00\x0c\x00\x00\x00\x00"].concat();
         let topic = decode_topic(&earlier).unwrap();
-        assert_eq!((topic.places[0].position, topic.placement), (5, Placement::default()));
+        assert_eq!((topic.partitions[0].position, topic.placement), (5, Placement::default()));
         let shared = [&earlier[..], b"\x01t\x01\x09\x04\x01\x06\x02\x08\x00\x00"].concat();
         let placement = decode_topic(&shared).unwrap().placement;
         assert_eq!((&*placement.topic, placement.partition(0), placement.since(0)), ("t", 2, 3));

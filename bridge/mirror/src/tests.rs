@@ -13,7 +13,7 @@ use weir_protocol::types::Offset;
 
 use crate::gap::Gap;
 use crate::origin::{HEADER_CLUSTER, HEADER_OFFSET, HEADER_TIMESTAMP, Origin};
-use crate::rebatch::{Rebatcher, Refused, Rules};
+use crate::rebatch::{Rebatcher, Rules, Workarounds};
 
 fn rebatcher(change: impl FnOnce(&mut Rules)) -> Rebatcher {
     let origin = Origin {
@@ -27,9 +27,9 @@ fn rebatcher(change: impl FnOnce(&mut Rules)) -> Rebatcher {
     let mut rules = Rules {
         pass_through_bytes: 2_000,
         batch_bytes: 10_000,
-        codecs_refused: Vec::new(),
+        unsupported_codecs: Vec::new(),
         dense: false,
-        refused: Refused::default(),
+        workarounds: Workarounds::default(),
         end: i64::MAX,
     };
     change(&mut rules);
@@ -56,25 +56,25 @@ fn take(rebatcher: &mut Rebatcher, batch: (Header, Bytes)) {
 
 /// Mirrored records, without gap markers.
 fn records(rebatcher: &Rebatcher) -> i32 {
-    let pieces = rebatcher.pieces.iter().filter(|piece| !piece.is_marker);
-    pieces.map(|piece| piece.header.records_count).sum()
+    let batches = rebatcher.batches.iter().filter(|batch| !batch.is_marker);
+    batches.map(|batch| batch.header.records_count).sum()
 }
 
 fn gaps(rebatcher: &Rebatcher) -> usize {
-    rebatcher.pieces.iter().filter(|piece| piece.is_marker).count()
+    rebatcher.batches.iter().filter(|batch| batch.is_marker).count()
 }
 
 /// The records of every batch, as the target's consumers see them.
 fn arrived(rebatcher: &mut Rebatcher) -> Vec<Vec<OwnedRecord>> {
     rebatcher.close();
-    let decode = |piece: &super::rebatch::Piece| {
-        let sealed = seal(piece.header, piece.codec, &piece.section, None);
+    let decode = |batch: &super::rebatch::TargetBatch| {
+        let sealed = seal(batch.header, batch.codec, &batch.section, None);
         let (header, batch) = next_batch(&mut Bytes::from(sealed)).unwrap().unwrap();
         assert_eq!((header.base_offset.0, header.producer_id), (0, -1));
         assert_eq!(header.records_count, header.last_offset_delta + 1);
         decode_records(&header, &batch, 0).unwrap()
     };
-    rebatcher.pieces.iter().map(decode).collect()
+    rebatcher.batches.iter().map(decode).collect()
 }
 
 fn header(record: &OwnedRecord, name: &str) -> Option<String> {
@@ -103,12 +103,12 @@ fn small_batches_become_one_with_provenance_whatever_their_codec() {
     assert_eq!(values(&arrived[0]), ["a", "b", "c", "d"]);
     let offsets: Vec<_> = arrived[0].iter().filter_map(|r| header(r, HEADER_OFFSET)).collect();
     assert_eq!(offsets, ["100", "101", "102", "110"]);
-    assert_eq!((rebatcher.pieces[0].first, rebatcher.pieces[0].last), (100, 110));
+    assert_eq!((rebatcher.batches[0].first, rebatcher.batches[0].last), (100, 110));
     assert_eq!((rebatcher.position, records(&rebatcher)), (111, 4));
 }
 
 #[test]
-fn a_position_inside_a_batch_leaves_out_what_was_mirrored() {
+fn a_position_inside_a_batch_skips_the_mirrored_records() {
     let mut rebatcher = rebatcher(|_| ());
     take(&mut rebatcher, source(98, &["x", "y", "a"], Codec::Zstd, &[]));
     take(&mut rebatcher, source(95, &["x"], Codec::None, &[]));
@@ -117,7 +117,7 @@ fn a_position_inside_a_batch_leaves_out_what_was_mirrored() {
 }
 
 #[test]
-fn a_large_compressed_batch_passes_through_and_keeps_its_place() {
+fn a_large_compressed_batch_passes_through_in_order() {
     let large = noise(3_000);
     let mut rebatcher = rebatcher(|_| ());
     take(&mut rebatcher, source(100, &["a"], Codec::None, &[]));
@@ -126,8 +126,8 @@ fn a_large_compressed_batch_passes_through_and_keeps_its_place() {
     let arrived = arrived(&mut rebatcher);
     let found: Vec<_> = arrived.iter().map(|records| values(records)).collect();
     assert_eq!(found, [vec!["a".to_string()], vec![large.clone(), "b".into()], vec!["c".into()]]);
-    let piece = &rebatcher.pieces[1];
-    assert!(piece.passed && piece.codec == Codec::Gzip && (piece.first, piece.last) == (101, 102));
+    let batch = &rebatcher.batches[1];
+    assert!(batch.passed && batch.codec == Codec::Gzip && (batch.first, batch.last) == (101, 102));
     assert_eq!(arrived[1][0].headers, []);
     // Not where names are kept, not when it was refused, and not with the leader's time in it.
     let unpacked = |change: fn(&mut Rules), append_time: bool| {
@@ -140,11 +140,11 @@ fn a_large_compressed_batch_passes_through_and_keeps_its_place() {
         let (header, batch) = next_batch(&mut Bytes::from(batch)).unwrap().unwrap();
         rebatcher.batch(&header, &batch);
         let arrived = self::arrived(&mut rebatcher);
-        assert!(!rebatcher.pieces[0].passed);
+        assert!(!rebatcher.batches[0].passed);
         arrived[0][0].timestamp
     };
     assert_eq!(unpacked(|rules| rules.pass_through_bytes = 0, false), 1_000);
-    assert_eq!(unpacked(|rules| rules.refused.unpack_until = 101, false), 1_000);
+    assert_eq!(unpacked(|rules| rules.workarounds.unpack_until = 101, false), 1_000);
     assert_eq!(unpacked(|_| (), true), 5_000);
 }
 
@@ -169,19 +169,19 @@ fn mirrored(records: &[(&str, Vec<(&str, &str)>)], value: &str) -> (Vec<String>,
     let mut rebatcher = rebatcher(|rules| rules.batch_bytes = 100_000);
     take(&mut rebatcher, next_batch(&mut Bytes::from(sealed)).unwrap().unwrap());
     let arrived = arrived(&mut rebatcher);
-    let name = |(piece, records): (&super::rebatch::Piece, &Vec<OwnedRecord>)| {
+    let name = |(batch, records): (&super::rebatch::TargetBatch, &Vec<OwnedRecord>)| {
         let key = |one: &OwnedRecord| String::from_utf8_lossy(one.key.as_ref().unwrap()).into();
-        match piece.is_marker {
-            true => vec![format!("{}-{}", piece.first, piece.last)],
+        match batch.is_marker {
+            true => vec![format!("{}-{}", batch.first, batch.last)],
             false => records.iter().map(key).collect(),
         }
     };
     assert_eq!(rebatcher.position, 100 + records.len() as i64);
-    (rebatcher.pieces.iter().zip(&arrived).flat_map(name).collect(), rebatcher.loops)
+    (rebatcher.batches.iter().zip(&arrived).flat_map(name).collect(), rebatcher.loops)
 }
 
 #[test]
-fn records_that_routes_bring_back_do_not_go_round() {
+fn records_that_routes_bring_back_do_not_loop() {
     let records = [
         ("ring", [route("gateway", "t"), route("elsewhere", "t")].concat()),
         ("onwards", route("elsewhere", "t")),
@@ -212,12 +212,12 @@ fn headers_of_a_client_hide_no_record() {
 }
 
 #[test]
-fn what_is_refused_comes_in_smaller_batches_without_its_time_and_as_a_gap_at_last() {
+fn rejected_records_are_split_then_lose_their_timestamp_then_become_a_gap() {
     let mut rebatcher = rebatcher(|rules| {
-        rules.refused.split_until = 104;
-        rules.refused.split_records = 2;
-        rules.refused.timeless_until = 101;
-        rules.refused.records = vec![(102, "too large".into())];
+        rules.workarounds.split_until = 104;
+        rules.workarounds.split_records = 2;
+        rules.workarounds.untimed_until = 101;
+        rules.workarounds.records = vec![(102, "too large".into())];
     });
     take(&mut rebatcher, source(100, &["a", "b", "c", "d", "e", "f", "g"], Codec::None, &[]));
     let arrived = arrived(&mut rebatcher);
@@ -231,7 +231,7 @@ fn what_is_refused_comes_in_smaller_batches_without_its_time_and_as_a_gap_at_las
 }
 
 #[test]
-fn a_clock_that_is_ahead_costs_no_other_record_its_time() {
+fn only_timestamps_that_are_ahead_are_removed() {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as i64;
     let day = 86_400_000;
     let batch = |at: i64| {
@@ -246,9 +246,9 @@ fn a_clock_that_is_ahead_costs_no_other_record_its_time() {
     let mut first = rebatcher(|_| ());
     take(&mut first, batch(100));
     first.close();
-    let mut refused = Refused::default();
-    refused.refuse_timestamps(&first.pieces[0], [101].into_iter());
-    let mut rebatcher = rebatcher(|rules| rules.refused = refused);
+    let mut workarounds = Workarounds::default();
+    workarounds.remove_timestamps(&first.batches[0], [101].into_iter());
+    let mut rebatcher = rebatcher(|rules| rules.workarounds = workarounds);
     take(&mut rebatcher, batch(100));
     // The device's next batch is corrected without another rejection.
     take(&mut rebatcher, batch(103));
@@ -257,8 +257,8 @@ fn a_clock_that_is_ahead_costs_no_other_record_its_time() {
 }
 
 #[test]
-fn a_record_that_just_fits_goes_alone_and_without_headers() {
-    let mut rebatcher = rebatcher(|rules| rules.refused.bare = [101].into());
+fn a_record_that_just_fits_is_sent_separately_without_headers() {
+    let mut rebatcher = rebatcher(|rules| rules.workarounds.headerless = [101].into());
     take(&mut rebatcher, source(100, &["a", "b", "c"], Codec::None, &[]));
     let arrived = arrived(&mut rebatcher);
     let headers: Vec<_> = arrived.iter().map(|records| records[0].headers.len()).collect();
@@ -288,12 +288,12 @@ fn damaged_records_leave_a_gap_and_a_batch_that_cannot_be_unpacked_passes_throug
     let (header, _) = source(102, &["c"], Codec::Zstd, &[]);
     let garbage = seal(header, Codec::Zstd, b"no zstd at all", None);
     rebatcher.batch(&Header { base_offset: Offset(102), ..header }, &Bytes::from(garbage));
-    assert_eq!((gaps(&rebatcher), rebatcher.position, rebatcher.pieces.len()), (1, 103, 2));
-    assert!(rebatcher.pieces[1].passed);
+    assert_eq!((gaps(&rebatcher), rebatcher.position, rebatcher.batches.len()), (1, 103, 2));
+    assert!(rebatcher.batches[1].passed);
 }
 
 #[test]
-fn a_gap_keeps_its_place_between_records() {
+fn a_gap_marker_stays_in_order_between_records() {
     let mut rebatcher = rebatcher(|_| ());
     take(&mut rebatcher, source(100, &["a"], Codec::None, &[]));
     rebatcher.gap(&Gap { from: 101, to: 200, reason: "a \"quoted\" reason".into() });

@@ -11,11 +11,11 @@ use weir_protocol::error::ErrorCode;
 use weir_protocol::types::TopicId;
 use weir_protocol::wire::ApiKey;
 
-use crate::batch_set::{Load, LoadPart};
+use crate::batch_set::{BatchSet, PartitionBatches};
 use crate::link::Link;
 use crate::position::Position;
 use crate::progress::{Key, Progress};
-use crate::rebatch::Piece;
+use crate::rebatch::TargetBatch;
 use crate::settings::Route;
 use crate::writer::{Outcome, Writer, Written};
 
@@ -50,9 +50,9 @@ fn key(topic: &str) -> Key {
 
 /// The records from the writer's position up to `to`, in batches of `per_batch`. Each value is the
 /// record's offset, padded to `bytes`.
-fn part(writer: &Writer, topic: &str, to: i64, per_batch: usize, bytes: usize) -> LoadPart {
+fn part(writer: &Writer, topic: &str, to: i64, per_batch: usize, bytes: usize) -> PartitionBatches {
     let offsets: Vec<i64> = (writer.written[&key(topic)].position.progress.position..to).collect();
-    let pieces = offsets.chunks(per_batch).map(|offsets| {
+    let batches = offsets.chunks(per_batch).map(|offsets| {
         let mut builder = Builder::new();
         for offset in offsets {
             builder.push(1_000, None, Some(format!("{offset:<bytes$}").as_bytes()), &[]);
@@ -60,7 +60,7 @@ fn part(writer: &Writer, topic: &str, to: i64, per_batch: usize, bytes: usize) -
         let (header, section) = builder.into_section();
         let (first, last) = (offsets[0], offsets[offsets.len() - 1]);
         let (section, codec) = (section.into(), Codec::None);
-        Piece {
+        TargetBatch {
             header,
             codec,
             section,
@@ -71,19 +71,25 @@ fn part(writer: &Writer, topic: &str, to: i64, per_batch: usize, bytes: usize) -
             is_thinned: false,
         }
     });
-    LoadPart { key: key(topic), pieces: pieces.collect(), next: to, loops: 0, epoch: None }
+    PartitionBatches {
+        key: key(topic),
+        batches: batches.collect(),
+        next: to,
+        loops: 0,
+        epoch: None,
+    }
 }
 
-fn load(parts: Vec<LoadPart>) -> Load {
-    Load { parts, ..Load::default() }
+fn batch_set(parts: Vec<PartitionBatches>) -> BatchSet {
+    BatchSet { parts, ..BatchSet::default() }
 }
 
 /// Commits the parts, and describes the outcome of each.
-async fn commit(writer: &mut Writer, parts: Vec<LoadPart>) -> Vec<String> {
-    let outcomes = writer.commit(&load(parts), false).await.unwrap();
+async fn commit(writer: &mut Writer, parts: Vec<PartitionBatches>) -> Vec<String> {
+    let outcomes = writer.commit(&batch_set(parts), false).await.unwrap();
     let word = |outcome| match outcome {
         Outcome::Committed => "committed".to_string(),
-        Outcome::Refused(refusal) => format!("refused {:?}", refusal.records),
+        Outcome::Rejected(rejection) => format!("refused {:?}", rejection.records),
         Outcome::Later { error, .. } => error.code().map_or("silent", ErrorCode::name).to_string(),
     };
     outcomes.into_iter().map(word).collect()
@@ -120,7 +126,7 @@ fn one_topic_waits(forbid: fn(&Centre), allow: fn(&Centre), code: ErrorCode, old
 }
 
 #[test]
-fn a_topic_that_is_refused_stops_no_other() {
+fn a_rejected_topic_stops_no_other() {
     let forbid = |centre: &Centre| {
         centre.script(|s| {
             s.denied.insert("bad".into());
@@ -152,15 +158,15 @@ fn records_that_the_target_names_are_named_by_their_source_offsets() {
     smol::block_on(async {
         let mut writer = writer(&centre, &["t"], Duration::from_secs(2)).await;
         let parts = vec![part(&writer, "t", 10, 5, 0)];
-        let refused = r#"refused [(7, "not a record for this topic")]"#;
-        assert_eq!(commit(&mut writer, parts).await, [refused]);
+        let rejected = r#"refused [(7, "not a record for this topic")]"#;
+        assert_eq!(commit(&mut writer, parts).await, [rejected]);
         assert_eq!(writer.written[&key("t")].position.progress.position, 0);
     });
 }
 
 /// 400 KB over a link that needs two seconds for it, with a timeout of half a second.
 #[test]
-fn a_load_crosses_a_slow_link_in_pieces_and_once() {
+fn a_batch_set_crosses_a_slow_link_in_parts_and_once() {
     let centre = Centre::start(1);
     centre.script(|script| script.link_bytes_per_second = Some(200_000));
     smol::block_on(async {
@@ -173,7 +179,7 @@ fn a_load_crosses_a_slow_link_in_pieces_and_once() {
 }
 
 #[test]
-fn after_a_transaction_that_took_too_long_the_next_one_carries_less() {
+fn a_transaction_timeout_shrinks_the_next_transaction() {
     let centre = Centre::start(1);
     centre.script(|script| script.transaction_bytes_max = Some(20_000));
     let link = link(Duration::from_secs(2));
@@ -187,8 +193,8 @@ fn after_a_transaction_that_took_too_long_the_next_one_carries_less() {
                 centre.create("t", 1);
             }
             writer.written.insert(key("t"), written("t", position));
-            let load = load(vec![part(&writer, "t", 100, 1, 1_000)]);
-            if writer.commit(&load, false).await.is_ok() {
+            let batch_set = batch_set(vec![part(&writer, "t", 100, 1, 1_000)]);
+            if writer.commit(&batch_set, false).await.is_ok() {
                 return;
             }
         }
@@ -199,14 +205,14 @@ fn after_a_transaction_that_took_too_long_the_next_one_carries_less() {
 
 /// As when a topic is compacted at the target and its records have no keys.
 #[test]
-fn a_batch_that_is_refused_costs_no_new_producer() {
+fn a_rejected_batch_needs_no_new_producer() {
     let centre = Centre::start(1);
     centre.script(|script| script.invalid = Some("7"));
     smol::block_on(async {
         let mut writer = writer(&centre, &["t", "other"], Duration::from_secs(2)).await;
         let parts = vec![part(&writer, "t", 10, 5, 0), part(&writer, "other", 5, 5, 0)];
-        let refused = r#"refused [(7, "not a record for this topic")]"#;
-        assert_eq!(commit(&mut writer, parts).await, [refused, "committed"]);
+        let rejected = r#"refused [(7, "not a record for this topic")]"#;
+        assert_eq!(commit(&mut writer, parts).await, [rejected, "committed"]);
         centre.script(|script| script.invalid = None);
         let parts = vec![part(&writer, "t", 10, 5, 0), part(&writer, "other", 9, 2, 0)];
         assert_eq!(commit(&mut writer, parts).await, ["committed", "committed"]);

@@ -39,7 +39,7 @@ pub(super) struct Aligner<'a, 'b> {
     target: &'b mut Cursor<'a>,
     /// The source offset after the highest match.
     next: i64,
-    carried: Vec<Entry>,
+    unmatched_tail: Vec<Entry>,
     chunk_entries: usize,
     has_scanned_to_end: bool,
 }
@@ -60,7 +60,7 @@ impl<'a, 'b> Aligner<'a, 'b> {
             source,
             target,
             next: source_offset,
-            carried: Vec::new(),
+            unmatched_tail: Vec::new(),
             chunk_entries: CHUNK_ENTRIES_MIN,
             has_scanned_to_end: false,
         }
@@ -73,7 +73,7 @@ impl<'a, 'b> Aligner<'a, 'b> {
 
     /// Returns the next records in the centre's order, or none at the end.
     pub async fn next_chunk(&mut self) -> Result<Vec<(Entry, Match)>> {
-        let mut chunk = std::mem::take(&mut self.carried);
+        let mut chunk = std::mem::take(&mut self.unmatched_tail);
         while chunk.len() < self.chunk_entries && chunk.last().and_then(restart).is_none() {
             let Some(entry) = self.target.next().await? else { break };
             chunk.push(entry);
@@ -81,7 +81,7 @@ impl<'a, 'b> Aligner<'a, 'b> {
         self.chunk_entries = (self.chunk_entries * 2).min(CHUNK_ENTRIES_MAX);
         let matches = self.join(&chunk).await?;
         if let Some(last) = matches.iter().rposition(|it| matches!(it, Match::Copy { .. })) {
-            self.carried = chunk.split_off(last + 1);
+            self.unmatched_tail = chunk.split_off(last + 1);
         }
         if let Some(offset) = chunk.last().and_then(restart) {
             self.next = offset;

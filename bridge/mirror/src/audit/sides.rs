@@ -17,7 +17,7 @@ use crate::placement::differ;
 use crate::position::group::decode_all;
 use crate::progress::BACKFILL_SUFFIX;
 use crate::settings::{Direction, Route};
-use crate::store::{RouteStore, is_another};
+use crate::store::{RouteStore, ids_differ};
 use crate::target;
 
 pub(super) struct Sides {
@@ -112,11 +112,11 @@ impl Sides {
             }
             let saved = self.store.topic(&topic.name).unwrap_or_default();
             let is_replaced =
-                found[0].is_none_or(|it| is_absent(it) || is_another(saved.target_id, it.id));
+                found[0].is_none_or(|it| is_absent(it) || ids_differ(saved.target_id, it.id));
             for partition in topic.partitions.iter().map(|partition| partition.index) {
                 // The centre forgets a position after a week; the site has saved it too.
                 let position = positions.get(&(lanes[0].clone(), partition));
-                let position = position.filter(|it| !is_another(it.topic_id, topic.id));
+                let position = position.filter(|it| !ids_differ(it.topic_id, topic.id));
                 let confirmed = || self.store.progress(&topic.name, topic.id, partition);
                 let progress = position.map_or_else(confirmed, |it| it.progress.clone());
                 let placement = &saved.placement;
@@ -130,7 +130,7 @@ impl Sides {
                 };
                 let target_partition = placement.partition(partition);
                 let has_partition = |it: &Topic| it.partitions.len() > target_partition as usize;
-                let first = self.store.place(&topic.name, topic.id, partition).first;
+                let first = self.store.partition_progress(&topic.name, topic.id, partition).first;
                 let since = match position.is_some_and(|it| differ(it.shared, placement.shared)) {
                     true => progress.position,
                     false => placement.since(partition),

@@ -377,8 +377,8 @@ fn is_word(text: &str, bytes_max: usize) -> bool {
 
 fn clipped(text: &str, bytes_max: usize) -> String {
     let is_cut = text.len() > bytes_max;
-    let room = if is_cut { bytes_max - '…'.len_utf8() } else { bytes_max };
-    let end = (0..=room).rfind(|end| text.is_char_boundary(*end)).unwrap_or(0);
+    let capacity = if is_cut { bytes_max - '…'.len_utf8() } else { bytes_max };
+    let end = (0..=capacity).rfind(|end| text.is_char_boundary(*end)).unwrap_or(0);
     let mut kept = replace_controls(&text[..end], is_control_bidi_or_separator, Replacement::SPACE);
     kept.extend(is_cut.then_some('…'));
     kept

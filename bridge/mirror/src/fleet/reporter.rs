@@ -26,7 +26,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const STANDBY_READ_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Mirrors that have just started show an unused budget until they have read the saved counts.
-const BUDGET_SETTLES: Duration = Duration::from_secs(5);
+const BUDGET_READ_WITHIN: Duration = Duration::from_secs(5);
 
 /// Maximum attempts to deliver the last report of a month.
 const LAST_ATTEMPTS: u32 = 5;
@@ -150,7 +150,7 @@ impl Reporter {
         } else {
             run.attempts_over_budget = 0;
             run.within_budget_since.take_if(|_| is_starting);
-            is_announced && now < *run.within_budget_since.get_or_insert(now) + BUDGET_SETTLES
+            is_announced && now < *run.within_budget_since.get_or_insert(now) + BUDGET_READ_WITHIN
         };
         if is_silenced {
             self.link.close();

@@ -14,7 +14,7 @@ use crate::status::State;
 
 /// A route is lagging once a record has waited this much longer than the route's linger. The margin
 /// covers a slow transaction, and the age of the positions on a standby gateway.
-const PATIENCE: Duration = Duration::from_secs(30);
+const LAG_MARGIN: Duration = Duration::from_secs(30);
 
 /// The longest period over which the rate is averaged, and the interval between its samples.
 const WINDOW: Duration = Duration::from_secs(3_600);
@@ -39,7 +39,7 @@ pub(super) struct Forecast {
 
 impl Forecast {
     pub fn new(route: &Route) -> Forecast {
-        let usual_wait = route.linger() + PATIENCE;
+        let usual_wait = route.linger() + LAG_MARGIN;
         Forecast { route: route.name.clone(), usual_wait, samples: VecDeque::new(), warned: 0 }
     }
 
@@ -58,12 +58,13 @@ impl Forecast {
             self.warned = 0;
             return None;
         }
-        let by_room = match outlook.room_bytes {
+        let by_space = match outlook.room_bytes {
             0 => Some(Duration::ZERO),
-            room => Duration::try_from_secs_f64(room as f64 / rate).ok(),
+            free => Duration::try_from_secs_f64(free as f64 / rate).ok(),
         };
         let by_retention = outlook.expires_in_ms.map(Duration::from_millis);
-        let loss = by_room.into_iter().chain(by_retention).min().filter(|loss| *loss <= HORIZON)?;
+        let loss =
+            by_space.into_iter().chain(by_retention).min().filter(|loss| *loss <= HORIZON)?;
         // A single failed attempt is not worth a warning, unless little time is left.
         if is_late || loss < WARNINGS[2] {
             self.warn(loss, by_retention == Some(loss));
@@ -101,13 +102,13 @@ impl Forecast {
             seconds @ ..7_200 => format!("in about {} minutes", seconds / 60),
             seconds => format!("in about {} hours", seconds / 3_600),
         };
-        let (cause, remedy) = match is_by_retention {
+        let (cause, advice) = match is_by_retention {
             true => ("retention", "set retention_waits = true"),
             false => ("the full log", "raise flash.bytes"),
         };
         log::warn!(
             "mirror {}: the route is behind, and unsent records will be lost to {cause} {when}. \
-             Check the link with `weir mirror status`, or {remedy}",
+             Check the link with `weir mirror status`, or {advice}",
             self.route
         );
     }
@@ -138,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_growing_backlog_is_lost_when_the_room_is_used_up() {
+    fn a_growing_backlog_is_lost_when_the_space_is_used_up() {
         let backlog = |second: u64| (second.saturating_sub(100) * 10_000, 0);
         let losses = check(&State::Paused, 11_000, backlog);
         assert_eq!(losses[100], None);

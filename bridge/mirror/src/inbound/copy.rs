@@ -12,7 +12,7 @@ use weir_net::runtime::wall_ms;
 use weir_protocol::batch::{Header, Record};
 
 use super::expiry::{Clocks, Timing, lifetime};
-use super::writer::{NewRecord, Writer};
+use super::writer::{LocalWriter, NewRecord};
 use crate::origin::{
     HEADER_CLUSTER, HEADER_OFFSET, HEADER_PARTITION, HEADER_TIMESTAMP, HEADER_TOPIC,
 };
@@ -57,7 +57,7 @@ impl Copied {
 }
 
 impl Copier<'_> {
-    pub async fn copy(&self, writer: &mut Writer, fetched: &Fetched) -> Result<Copied> {
+    pub async fn copy(&self, writer: &mut LocalWriter, fetched: &Fetched) -> Result<Copied> {
         let position = writer.committed().offset(self.source, self.partition);
         let mut copied = Copied { position, ..Copied::default() };
         for batch in RecordCursor::new(fetched.clone(), position) {
@@ -77,7 +77,7 @@ impl Copier<'_> {
 
     async fn batch(
         &self,
-        writer: &mut Writer,
+        writer: &mut LocalWriter,
         batch: &RecordBatch,
         copied: &mut Copied,
     ) -> Result<()> {
@@ -122,7 +122,7 @@ impl Copier<'_> {
     /// Returns why the record cannot be stored, if so.
     async fn record(
         &self,
-        writer: &mut Writer,
+        writer: &mut LocalWriter,
         record: &Record<'_>,
         (offset, timestamp): (i64, i64),
         mut timing: Timing,

@@ -7,9 +7,9 @@ use weir_client::{Cluster, EARLIEST, LATEST, StartAt, Topic, TopicFilter};
 use weir_net::runtime;
 use weir_protocol::error::ErrorCode;
 
-use super::positions::{Positions, Progress, Subscription};
-use super::session::Session;
-use super::state::Ended;
+use super::positions::{InboundPositions, Subscription, TopicOffsets};
+use super::session::InboundSession;
+use super::state::InboundEnd;
 use crate::pattern::literal;
 
 /// The approximate size of a topic and of a partition in a Metadata response.
@@ -19,20 +19,20 @@ const PARTITION_BYTES: usize = 50;
 /// New topics are found within this time, however large the centre is.
 const LIST_ALL_WITHIN: Duration = Duration::from_secs(3_600);
 
-impl Session<'_> {
+impl InboundSession<'_> {
     /// Updates the topics and their leaders. No fetch may be in flight, because a broker handles
     /// the requests of a connection in order.
-    pub async fn discover(&mut self) -> Result<(), Ended> {
+    pub async fn discover(&mut self) -> Result<(), InboundEnd> {
         let cluster = self.list().await?;
         self.centre = cluster.cluster_id.unwrap_or_else(|| "unknown".into());
         if self.centre == self.inbound.site() {
-            return Err(Ended::Misconfigured("bootstrap names this site itself".into()));
+            return Err(InboundEnd::Misconfigured("bootstrap names this site itself".into()));
         }
         self.inbound
             .route()
             .handle()
             .update(|status| status.target_cluster = Some(self.centre.clone()));
-        let (mut topics, mut changes) = (Vec::new(), Positions::default());
+        let (mut topics, mut changes) = (Vec::new(), InboundPositions::default());
         self.unusable.clear();
         for topic in cluster.topics {
             if topic.is_internal || !self.inbound.route().filter().matches(&topic.name) {
@@ -48,7 +48,7 @@ impl Session<'_> {
             }
         }
         self.apply_start(&topics, &mut changes).await?;
-        self.writer.commit(changes).await.map_err(Ended::Local)?;
+        self.writer.commit(changes).await.map_err(InboundEnd::Local)?;
         self.topics = topics.into_iter().map(|topic| (topic.name.clone(), topic)).collect();
         self.create_local_topics().await;
         self.publish_status();
@@ -57,7 +57,7 @@ impl Session<'_> {
 
     /// Requests all topics only if a pattern needs that, and less often on a centre with many
     /// topics.
-    async fn list(&mut self) -> Result<Cluster, Ended> {
+    async fn list(&mut self) -> Result<Cluster, InboundEnd> {
         let patterns = &self.inbound.route().settings().topics;
         let exact = |it: &String| literal(it).filter(|_| !it.replace("\\.", "").contains('.'));
         let mut names: Option<Vec<String>> = patterns.iter().map(exact).collect();
@@ -65,13 +65,18 @@ impl Session<'_> {
             names = Some(self.topics.keys().cloned().collect());
         }
         let names: Option<Vec<&str>> = names.as_ref().map(|it| it.iter().map(|it| &**it).collect());
-        let cluster =
-            self.inbound.route().remote().cluster(names.as_deref()).await.map_err(Ended::Centre)?;
+        let cluster = self
+            .inbound
+            .route()
+            .remote()
+            .cluster(names.as_deref())
+            .await
+            .map_err(InboundEnd::Centre)?;
         if names.is_none() {
             let others =
                 cluster.topics.iter().filter(|it| !self.inbound.route().filter().matches(&it.name));
             let bytes: usize = others.map(listed_bytes).sum();
-            let seconds = bytes / self.inbound.pace().listing_bytes_per_second;
+            let seconds = bytes / self.inbound.intervals().listing_bytes_per_second;
             let wait = Duration::from_secs(seconds as u64).min(LIST_ALL_WITHIN);
             self.list_all_at = runtime::now() + wait;
         }
@@ -81,7 +86,11 @@ impl Session<'_> {
     /// Whether the topic is the copy of a local one under this site's prefix. Such a topic is not
     /// fetched, or all readings would cross the link a second time only to be dropped. A topic
     /// that the route names exactly, or has already copied from, is filtered by record instead.
-    async fn is_own(&self, topic: &Topic, changes: &mut Positions) -> Result<bool, Ended> {
+    async fn is_own(
+        &self,
+        topic: &Topic,
+        changes: &mut InboundPositions,
+    ) -> Result<bool, InboundEnd> {
         let sources = self.inbound.upward().sources(&topic.name, &self.centre);
         let is_named = |pattern: &String| literal(pattern).as_ref() == Some(&topic.name);
         if sources.is_empty() || self.inbound.route().settings().topics.iter().any(is_named) {
@@ -90,8 +99,13 @@ impl Session<'_> {
         if let Some(progress) = self.writer.committed().of(topic) {
             return Ok(progress.is_own);
         }
-        let found =
-            self.inbound.route().local().cluster(Some(&sources)).await.map_err(Ended::Local)?;
+        let found = self
+            .inbound
+            .route()
+            .local()
+            .cluster(Some(&sources))
+            .await
+            .map_err(InboundEnd::Local)?;
         let Some(source) = found.topics.iter().find(|it| !it.error_code.is_error()) else {
             return Ok(false);
         };
@@ -102,14 +116,18 @@ impl Session<'_> {
             topic.name,
             source.name
         );
-        let progress = Progress { id: topic.id, offsets: Vec::new(), is_own: true };
+        let progress = TopicOffsets { id: topic.id, offsets: Vec::new(), is_own: true };
         changes.topics.insert(topic.name.clone(), progress);
         Ok(true)
     }
 
     /// Applies `start` to the topics that exist when the route first sees the centre with a pattern
     /// that matches them. Later topics and partitions are copied from offset 0.
-    async fn apply_start(&self, topics: &[Topic], changes: &mut Positions) -> Result<(), Ended> {
+    async fn apply_start(
+        &self,
+        topics: &[Topic],
+        changes: &mut InboundPositions,
+    ) -> Result<(), InboundEnd> {
         let (route, committed) = (self.inbound.route().settings(), self.writer.committed());
         let current = Subscription { cluster: self.centre.clone(), patterns: route.topics.clone() };
         if committed.subscription.as_ref() == Some(&current) {
@@ -121,11 +139,16 @@ impl Session<'_> {
         let is_new = |it: &&Topic| committed.of(it).is_none() && !before.matches(&it.name);
         for topic in topics.iter().filter(is_new) {
             let partitions = topic.partitions.iter();
-            let wanted: Vec<_> = partitions.map(|it| (topic.name.clone(), it.index, at)).collect();
-            let found =
-                self.inbound.route().remote().list_offsets(&wanted).await.map_err(Ended::Centre)?;
+            let queries: Vec<_> = partitions.map(|it| (topic.name.clone(), it.index, at)).collect();
+            let found = self
+                .inbound
+                .route()
+                .remote()
+                .list_offsets(&queries)
+                .await
+                .map_err(InboundEnd::Centre)?;
             let offsets = found.iter().map(|found| found.offset.max(0)).collect();
-            let progress = Progress { id: topic.id, offsets, is_own: false };
+            let progress = TopicOffsets { id: topic.id, offsets, is_own: false };
             changes.topics.insert(topic.name.clone(), progress);
         }
         changes.subscription = Some(current);

@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_record_stands_in_for_a_clock_that_is_not_set() {
+    fn the_newest_record_replaces_a_clock_that_is_not_set() {
         let clocks = Clocks::new(5_000, NOW);
         assert_eq!(check(clocks, NOW - 86_400_000), None);
         assert_eq!(check(clocks, NOW - 20_000), Some((5_000, Some(40))));

@@ -41,9 +41,9 @@ use futures_lite::FutureExt;
 use weir_client::{DownlinkGate, ErrorKind};
 use weir_net::runtime;
 
-use self::session::Session;
-use self::state::{Ended, Inbound, STANDBY};
-use self::writer::Writer;
+use self::session::InboundSession;
+use self::state::{Inbound, InboundEnd, STANDBY};
+use self::writer::LocalWriter;
 use crate::context::RouteContext;
 use crate::login;
 use crate::status::State;
@@ -62,7 +62,7 @@ pub(crate) async fn run(route: RouteContext, upward: Upward, downlinks: Downlink
     loop {
         let Err(ended) = session(&mut inbound, &mut writer).await;
         inbound.route().remote().reset();
-        let is_stale = matches!(ended, Ended::Local(_) | Ended::NotFirst);
+        let is_stale = matches!(ended, InboundEnd::Local(_) | InboundEnd::NotFirst);
         writer.take_if(|writer| is_stale || writer.is_in_transaction());
         inbound
             .route()
@@ -74,46 +74,47 @@ pub(crate) async fn run(route: RouteContext, upward: Upward, downlinks: Downlink
 
 async fn session(
     inbound: &mut Inbound,
-    writer: &mut Option<Writer>,
-) -> Result<std::convert::Infallible, Ended> {
+    writer: &mut Option<LocalWriter>,
+) -> Result<std::convert::Infallible, InboundEnd> {
     inbound.check_site().await?;
-    inbound.route().handle().set_ours(true);
+    inbound.route().handle().set_active(true);
     let writer = match writer {
         Some(writer) => writer,
         None => {
-            let opened = Writer::open(inbound.route().local(), inbound.route().settings()).await;
-            writer.insert(opened.map_err(Ended::Local)?)
+            let opened =
+                LocalWriter::open(inbound.route().local(), inbound.route().settings()).await;
+            writer.insert(opened.map_err(InboundEnd::Local)?)
         }
     };
     let account = inbound.route().account().clone();
     let session = async {
         inbound.route().handle().update(|status| status.state = State::Connecting);
-        Session::new(inbound, writer).run().await
+        InboundSession::new(inbound, writer).run().await
     };
-    account.run(session).await.unwrap_or(Err(Ended::OverBudget))
+    account.run(session).await.unwrap_or(Err(InboundEnd::OverBudget))
 }
 
-async fn wait(inbound: &mut Inbound, ended: Ended) {
+async fn wait(inbound: &mut Inbound, ended: InboundEnd) {
     match ended {
-        Ended::Paused => {
+        InboundEnd::Paused => {
             inbound.route().handle().update(|status| status.state = State::Paused);
             sleep(inbound, PAUSED_WAIT).await;
         }
-        Ended::NotFirst => {
-            inbound.route().handle().set_ours(false);
+        InboundEnd::NotFirst => {
+            inbound.route().handle().set_active(false);
             inbound.route().handle().update(|status| {
                 status.state = State::Standby;
                 status.partitions.clear();
                 status.refused.clear();
-                status.sum_up();
+                status.update_totals();
             });
             STANDBY.wait().or(inbound.route().handle().woken()).await;
         }
-        Ended::OverBudget => inbound.route().account().wait().await,
-        Ended::Local(_) if inbound.site().is_empty() => sleep(inbound, STARTING_WAIT).await,
-        Ended::Local(error) => back_off(inbound, format!("the gateway: {error}"), false).await,
-        Ended::Misconfigured(reason) => back_off(inbound, reason, false).await,
-        Ended::Centre(error) => {
+        InboundEnd::OverBudget => inbound.route().account().wait().await,
+        InboundEnd::Local(_) if inbound.site().is_empty() => sleep(inbound, STARTING_WAIT).await,
+        InboundEnd::Local(error) => back_off(inbound, format!("the gateway: {error}"), false).await,
+        InboundEnd::Misconfigured(reason) => back_off(inbound, reason, false).await,
+        InboundEnd::Centre(error) => {
             back_off(inbound, error.to_string(), error.kind == ErrorKind::Login).await;
         }
     }
@@ -128,7 +129,9 @@ async fn back_off(inbound: &mut Inbound, reason: String, is_login: bool) {
         status.state = State::BackingOff { reason, retry_ms: wait.as_millis() as u64 };
     });
     match is_login {
-        true => sleep(inbound, wait).or(login::corrected(inbound.route().settings())).await,
+        true => {
+            sleep(inbound, wait).or(login::credentials_changed(inbound.route().settings())).await
+        }
         false => sleep(inbound, wait).await,
     }
 }

@@ -18,7 +18,7 @@ use weir_protocol::error::ErrorCode;
 use weir_protocol::types::TopicId;
 
 use super::topics::create_or_grow;
-use crate::store::is_another;
+use crate::store::ids_differ;
 
 pub(super) use weir_client::reserved::DOWNWARD_POSITIONS as TOPIC;
 
@@ -32,7 +32,7 @@ pub(super) struct Subscription {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Progress {
+pub(super) struct TopicOffsets {
     pub id: TopicId,
     /// By partition. A missing partition starts at offset 0.
     pub offsets: Vec<i64>,
@@ -42,12 +42,12 @@ pub(super) struct Progress {
 
 /// A route's stored state, or the changes that one transaction makes to it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Positions {
+pub(super) struct InboundPositions {
     pub subscription: Option<Subscription>,
-    pub topics: BTreeMap<String, Progress>,
+    pub topics: BTreeMap<String, TopicOffsets>,
 }
 
-impl Progress {
+impl TopicOffsets {
     pub fn offset(&self, partition: i32) -> i64 {
         self.offsets.get(partition as usize).copied().unwrap_or(0)
     }
@@ -59,12 +59,12 @@ impl Progress {
     }
 }
 
-impl Positions {
+impl InboundPositions {
     /// Reads the committed state. The route's earlier producers must have been fenced.
-    pub async fn read(local: &Client, route: &str) -> Result<Positions> {
+    pub async fn read(local: &Client, route: &str) -> Result<InboundPositions> {
         create_or_grow(local, &NewTopic::compacted(TOPIC)).await?;
         let end = local.log_end(TOPIC, 0).await?;
-        let (mut positions, mut is_readable) = (Positions::default(), true);
+        let (mut positions, mut is_readable) = (InboundPositions::default(), true);
         let mut apply = |record| is_readable &= positions.apply(route, &record).is_some();
         let mut topic = StateTopic::new(TOPIC, 0);
         topic.catch_up(local, &mut apply).await?;
@@ -81,8 +81,8 @@ impl Positions {
     }
 
     /// The progress in a topic, unless it belongs to an earlier topic of the same name.
-    pub fn of(&self, topic: &Topic) -> Option<&Progress> {
-        self.topics.get(&topic.name).filter(|progress| !is_another(progress.id, topic.id))
+    pub fn of(&self, topic: &Topic) -> Option<&TopicOffsets> {
+        self.topics.get(&topic.name).filter(|progress| !ids_differ(progress.id, topic.id))
     }
 
     pub fn offset(&self, topic: &Topic, partition: i32) -> i64 {
@@ -93,7 +93,7 @@ impl Positions {
         self.subscription.is_none() && self.topics.is_empty()
     }
 
-    pub fn merge(&mut self, changes: Positions) {
+    pub fn merge(&mut self, changes: InboundPositions) {
         self.subscription = changes.subscription.or(self.subscription.take());
         self.topics.extend(changes.topics);
     }
@@ -136,7 +136,7 @@ mod tests {
 
     #[test]
     fn version_1_keeps_its_bytes() {
-        let progress = Progress { id: TopicId([7; 16]), offsets: vec![0, 300], is_own: false };
+        let progress = TopicOffsets { id: TopicId([7; 16]), offsets: vec![0, 300], is_own: false };
         let bytes = [&[1][..], &[7; 16], &[2, 0, 0xd8, 4, 0]].concat();
         assert_eq!((encode(&progress), decode(&bytes)), (bytes.clone(), Some(progress)));
         let subscription = Subscription { cluster: "c".into(), patterns: vec!["p".into()] };

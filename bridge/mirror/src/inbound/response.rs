@@ -11,19 +11,19 @@ use weir_protocol::types::TopicId;
 
 use super::copy::{Copied, Copier};
 use super::expiry::{Clocks, lifetime};
-use super::positions::{Positions, Progress};
-use super::session::Session;
-use super::state::{Ended, Key};
-use super::writer::Writer;
+use super::positions::{InboundPositions, TopicOffsets};
+use super::session::InboundSession;
+use super::state::{InboundEnd, Key};
+use super::writer::LocalWriter;
 
 /// Time after connecting for which the route waits for a clock that is evidently behind to be set.
 /// NTP usually reaches its servers at the same time as the route reaches the centre.
 const CLOCK_SET_WITHIN: Duration = Duration::from_secs(20);
 const CLOCK_POLL: Duration = Duration::from_millis(500);
 
-impl Session<'_> {
+impl InboundSession<'_> {
     /// Returns whether any position has moved.
-    pub async fn store(&mut self, response: Vec<Fetched>) -> Result<bool, Ended> {
+    pub async fn store(&mut self, response: Vec<Fetched>) -> Result<bool, InboundEnd> {
         let (mut results, mut with_records) = (Vec::new(), Vec::new());
         for fetched in response {
             let key = (fetched.topic.clone(), fetched.partition);
@@ -40,7 +40,7 @@ impl Session<'_> {
                     with_records.push(fetched);
                 }
                 ErrorCode::OFFSET_OUT_OF_RANGE => {
-                    let copied = self.reposition(topic, key.1).await.map_err(Ended::Centre)?;
+                    let copied = self.reposition(topic, key.1).await.map_err(InboundEnd::Centre)?;
                     results.push((key, copied));
                 }
                 ErrorCode::TOPIC_AUTHORIZATION_FAILED => {
@@ -78,37 +78,37 @@ impl Session<'_> {
     }
 
     /// Aborts the transaction, and lets the other partitions continue without the one that failed.
-    async fn rejected(&mut self, key: Key, error: Error) -> Result<(), Ended> {
+    async fn rejected(&mut self, key: Key, error: Error) -> Result<(), InboundEnd> {
         match error.code() {
             None | Some(ErrorCode::PRODUCER_FENCED | ErrorCode::INVALID_PRODUCER_EPOCH) => {
-                return Err(Ended::Local(error));
+                return Err(InboundEnd::Local(error));
             }
             Some(ErrorCode::INVALID_TIMESTAMP) => {
                 self.inbound.note_rejected_timestamp(&key.0);
             }
             Some(_) => {}
         }
-        self.inbound.check_site().await.map_err(|_| Ended::Local(error.clone()))?;
+        self.inbound.check_site().await.map_err(|_| InboundEnd::Local(error.clone()))?;
         let writer =
-            Writer::open(self.inbound.route().local(), self.inbound.route().settings()).await;
-        *self.writer = writer.map_err(Ended::Local)?;
+            LocalWriter::open(self.inbound.route().local(), self.inbound.route().settings()).await;
+        *self.writer = writer.map_err(InboundEnd::Local)?;
         self.block(key, format!("the gateway: {error}"), false);
         Ok(())
     }
 
-    async fn commit(&mut self, results: Vec<(Key, Copied)>) -> Result<bool, Ended> {
-        let (mut changes, committed) = (Positions::default(), self.writer.committed());
+    async fn commit(&mut self, results: Vec<(Key, Copied)>) -> Result<bool, InboundEnd> {
+        let (mut changes, committed) = (InboundPositions::default(), self.writer.committed());
         for ((name, partition), copied) in &results {
             let topic = &self.topics[name];
             if copied.position != committed.offset(topic, *partition) {
                 let offsets = committed.of(topic).map(|it| it.offsets.clone()).unwrap_or_default();
-                let progress = Progress { id: topic.id, offsets, is_own: false };
+                let progress = TopicOffsets { id: topic.id, offsets, is_own: false };
                 let progress = changes.topics.entry(name.clone()).or_insert(progress);
                 progress.advance(*partition, copied.position);
             }
         }
         let has_moved = !changes.is_empty();
-        self.writer.commit(changes).await.map_err(Ended::Local)?;
+        self.writer.commit(changes).await.map_err(InboundEnd::Local)?;
         self.inbound.route().handle().update(|status| status.transactions += u64::from(has_moved));
         for (key, copied) in results {
             self.report(&key, &copied);
@@ -150,8 +150,8 @@ impl Session<'_> {
     /// Finds the position at which to resume when the centre no longer has the current one.
     async fn reposition(&self, topic: &Topic, partition: i32) -> Result<Copied, Error> {
         let from = self.writer.committed().offset(topic, partition);
-        let wanted = [EARLIEST, LATEST].map(|at| (topic.name.clone(), partition, at));
-        let found = self.inbound.route().remote().list_offsets(&wanted).await?;
+        let queries = [EARLIEST, LATEST].map(|at| (topic.name.clone(), partition, at));
+        let found = self.inbound.route().remote().list_offsets(&queries).await?;
         let (start, end) = (found[0].offset, found[1].offset);
         let mut copied = Copied { position: from, ..Copied::default() };
         if from < start {
@@ -172,11 +172,12 @@ impl Session<'_> {
     }
 
     /// Compares the gateway's clock with the newest records, if any of these can expire.
-    async fn clocks(&mut self, response: &[Fetched]) -> Result<Clocks, Ended> {
+    async fn clocks(&mut self, response: &[Fetched]) -> Result<Clocks, InboundEnd> {
         let mut newest = -1;
         if response.iter().any(|fetched| self.can_expire(fetched)) {
             for fetched in response {
-                newest = newest.max(self.newest_timestamp(fetched).await.map_err(Ended::Centre)?);
+                newest =
+                    newest.max(self.newest_timestamp(fetched).await.map_err(InboundEnd::Centre)?);
             }
         }
         loop {

@@ -13,8 +13,8 @@ use weir_client::{ErrorKind, FetchFrom, FetchLimits, Fetched, Result as ClientRe
 use weir_net::{Backoff, runtime};
 use weir_protocol::types::TopicId;
 
-use super::state::{Ended, Inbound, Key};
-use super::writer::Writer;
+use super::state::{Inbound, InboundEnd, Key};
+use super::writer::LocalWriter;
 use crate::status::{PartitionStatus, RefusedTopic, State};
 
 /// Interval between checks that this gateway should still run the route.
@@ -26,9 +26,9 @@ const ROUND_MIN: Duration = Duration::from_millis(200);
 /// The first delay for a partition that fails. It doubles with each failure.
 const BLOCKED_FIRST: Duration = Duration::from_millis(500);
 
-pub(super) struct Session<'a> {
+pub(super) struct InboundSession<'a> {
     pub inbound: &'a mut Inbound,
-    pub writer: &'a mut Writer,
+    pub writer: &'a mut LocalWriter,
     /// The centre's cluster id.
     pub centre: String,
     pub topics: BTreeMap<String, Topic>,
@@ -64,10 +64,10 @@ struct Pending {
     sent: Instant,
 }
 
-impl<'a> Session<'a> {
-    pub fn new(inbound: &'a mut Inbound, writer: &'a mut Writer) -> Session<'a> {
+impl<'a> InboundSession<'a> {
+    pub fn new(inbound: &'a mut Inbound, writer: &'a mut LocalWriter) -> InboundSession<'a> {
         let now = runtime::now();
-        Session {
+        InboundSession {
             inbound,
             writer,
             centre: String::new(),
@@ -87,7 +87,7 @@ impl<'a> Session<'a> {
         }
     }
 
-    pub async fn run(&mut self) -> Result<std::convert::Infallible, Ended> {
+    pub async fn run(&mut self) -> Result<std::convert::Infallible, InboundEnd> {
         let mut check_at = runtime::now() + CHECK_EVERY;
         loop {
             if self.is_outdated && !self.pending.is_empty() {
@@ -124,7 +124,7 @@ impl<'a> Session<'a> {
     /// Excludes a partition from fetches for a while. `is_outdated` requests new metadata.
     pub fn block(&mut self, key: Key, reason: String, is_outdated: bool) {
         let before = self.blocked.get(&key);
-        let first = || Backoff::new(BLOCKED_FIRST, self.inbound.pace().blocked_max);
+        let first = || Backoff::new(BLOCKED_FIRST, self.inbound.intervals().blocked_max);
         let mut backoff = before.map_or_else(first, |it| it.backoff.clone());
         if before.is_none_or(|before| before.reason != reason) {
             let message = format!("{}-{}: {reason}", key.0, key.1);
@@ -167,12 +167,12 @@ impl<'a> Session<'a> {
         self.inbound.route().handle().update(|status| {
             (status.state, status.refused) = (State::Streaming, refused.collect());
             status.partitions = rows;
-            status.sum_up();
+            status.update_totals();
         });
     }
 
-    async fn start_round(&mut self) -> Result<(), Ended> {
-        let pace = self.inbound.pace();
+    async fn start_round(&mut self) -> Result<(), InboundEnd> {
+        let intervals = self.inbound.intervals();
         if self.is_outdated || runtime::now() + ROUND_MIN >= self.list_at {
             let before = self.topics.clone();
             self.discover().await?;
@@ -192,7 +192,7 @@ impl<'a> Session<'a> {
         }
         let now = runtime::now();
         let retries = self.blocked.values().map(|it| it.until).filter(|until| *until > now);
-        self.round_ends = retries.fold(self.list_at.min(now + pace.hold), Instant::min);
+        self.round_ends = retries.fold(self.list_at.min(now + intervals.hold), Instant::min);
         Ok(())
     }
 
@@ -252,7 +252,7 @@ impl<'a> Session<'a> {
         &mut self,
         pending: Pending,
         response: ClientResult<Vec<Fetched>>,
-    ) -> Result<(), Ended> {
+    ) -> Result<(), InboundEnd> {
         let took = runtime::elapsed(pending.sent);
         let fetched = match response {
             Ok(fetched) => fetched,
@@ -261,7 +261,7 @@ impl<'a> Session<'a> {
                     self.inbound.note_timeout();
                 }
                 if self.pending.is_empty() || error.kind == ErrorKind::Login {
-                    return Err(Ended::Centre(error));
+                    return Err(InboundEnd::Centre(error));
                 }
                 // Other leaders may be reachable. If not, the metadata request ends the session.
                 for key in pending.partitions {

@@ -28,7 +28,7 @@ const QUICK: Duration = Duration::from_secs(2);
 
 /// The polling intervals of an idle route.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Pace {
+pub(super) struct Intervals {
     /// The longest time that a broker holds a fetch. Metadata is requested after every second one.
     pub hold: Duration,
     /// The interval between metadata requests after a start or a change.
@@ -39,7 +39,7 @@ pub(super) struct Pace {
     pub blocked_max: Duration,
 }
 
-const UNMETERED: Pace = Pace {
+const UNMETERED: Intervals = Intervals {
     hold: Duration::from_secs(25),
     list_first: Duration::from_secs(1),
     listing_bytes_per_second: 500,
@@ -47,7 +47,7 @@ const UNMETERED: Pace = Pace {
 };
 
 /// Azure Event Hubs closes a connection after 240 s of silence.
-const METERED: Pace = Pace {
+const METERED: Intervals = Intervals {
     hold: Duration::from_secs(140),
     list_first: Duration::from_secs(5),
     listing_bytes_per_second: 2,
@@ -59,7 +59,7 @@ pub(super) type Key = (String, i32);
 
 /// Why a session ended, or did not start.
 #[derive(Debug)]
-pub(super) enum Ended {
+pub(super) enum InboundEnd {
     Paused,
     NotFirst,
     OverBudget,
@@ -119,20 +119,20 @@ impl Inbound {
     }
 
     /// Checks that this gateway should run the route, and saves a pause that was requested here.
-    pub async fn check_site(&mut self) -> Result<(), Ended> {
+    pub async fn check_site(&mut self) -> Result<(), InboundEnd> {
         let Role { is_first, cluster } =
-            STANDBY.check(self.route.local()).await.map_err(Ended::Local)?;
+            STANDBY.check(self.route.local()).await.map_err(InboundEnd::Local)?;
         self.site = cluster.cluster_id.unwrap_or_else(|| "unknown".into());
-        if is_first || self.route.handle().asked().is_some() {
-            self.route.store().refresh().await.map_err(Ended::Local)?;
-            if let Some(is_paused) = self.route.handle().asked() {
-                self.route.store().save_paused(is_paused).await.map_err(Ended::Local)?;
+        if is_first || self.route.handle().requested_pause().is_some() {
+            self.route.store().refresh().await.map_err(InboundEnd::Local)?;
+            if let Some(is_paused) = self.route.handle().requested_pause() {
+                self.route.store().save_paused(is_paused).await.map_err(InboundEnd::Local)?;
             }
             self.route.handle().saved(self.route.store().is_paused());
         }
         match (is_first, self.route.handle().paused()) {
-            (false, _) => Err(Ended::NotFirst),
-            (true, true) => Err(Ended::Paused),
+            (false, _) => Err(InboundEnd::NotFirst),
+            (true, true) => Err(InboundEnd::Paused),
             (true, false) => Ok(()),
         }
     }
@@ -153,10 +153,10 @@ impl Inbound {
             0 => usize::MAX,
             rate => usize::try_from(rate.saturating_mul(FETCH_SECONDS)).unwrap_or(usize::MAX),
         };
-        self.fetch_bytes.min(by_rate).min(self.route.account().room()).max(1)
+        self.fetch_bytes.min(by_rate).min(self.route.account().transfer_bytes()).max(1)
     }
 
-    pub fn pace(&self) -> Pace {
+    pub fn intervals(&self) -> Intervals {
         if self.route.settings().link == LinkKind::Metered { METERED } else { UNMETERED }
     }
 
@@ -170,15 +170,15 @@ impl Inbound {
     pub fn note_timeout(&mut self) {
         self.fetch_bytes = FETCH_BYTES_MIN;
         // A longer hold also leaves more time for a large batch on a slow link.
-        self.list_every = self.pace().hold;
+        self.list_every = self.intervals().hold;
     }
 
     /// Returns the time until the next metadata request. It doubles while nothing changes, and is
     /// short after a change, because one often follows another.
     pub fn next_list_interval(&mut self, has_changed: bool) -> Duration {
-        let pace = self.pace();
+        let intervals = self.intervals();
         let every = if has_changed { Duration::ZERO } else { self.list_every * 2 };
-        self.list_every = every.clamp(pace.list_first, pace.hold * 2);
+        self.list_every = every.clamp(intervals.list_first, intervals.hold * 2);
         self.list_every
     }
 

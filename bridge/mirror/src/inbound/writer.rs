@@ -9,7 +9,7 @@ use weir_client::{
 use weir_net::runtime::wall_ms;
 use weir_protocol::batch::Builder;
 
-use super::positions::{self, Positions};
+use super::positions::{self, InboundPositions};
 use super::topics::create_or_grow;
 use crate::settings::Route;
 
@@ -36,7 +36,7 @@ pub(super) struct NewRecord<'a> {
 
 /// The limits of a local topic.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Limits {
+pub(super) struct TopicLimits {
     partitions: usize,
     batch_bytes: usize,
     needs_keys: bool,
@@ -46,21 +46,21 @@ pub(super) struct Limits {
 
 /// A fenced producer and the positions that it has committed. Drop it after any error: the next one
 /// aborts its transaction and reads back what was committed.
-pub(super) struct Writer {
+pub(super) struct LocalWriter {
     local: Client,
     route: String,
     replication_factor: i16,
     id: String,
     transaction: Transaction,
-    committed: Positions,
-    limits: BTreeMap<String, Limits>,
+    committed: InboundPositions,
+    limits: BTreeMap<String, TopicLimits>,
     /// The partitions in the open transaction.
     added: BTreeSet<(String, i32)>,
     /// Records of one partition that have not been written yet.
     batch: Builder,
 }
 
-impl Limits {
+impl TopicLimits {
     /// Half the topic's range leaves time for the batch to be written.
     pub fn accepts_timestamp(&self, timestamp: i64, now_ms: i64) -> bool {
         let ahead = timestamp.saturating_sub(now_ms);
@@ -68,14 +68,14 @@ impl Limits {
     }
 }
 
-impl Writer {
+impl LocalWriter {
     /// Fences the route's earlier producers, on whichever gateway they run.
-    pub async fn open(local: &Client, route: &Route) -> Result<Writer> {
+    pub async fn open(local: &Client, route: &Route) -> Result<LocalWriter> {
         let id = transactional_id(route);
         let transactional = TransactionalId { id: id.clone(), timeout: TRANSACTION_TIMEOUT };
         let transaction = Transaction::start(local.clone(), &transactional).await?;
-        Ok(Writer {
-            committed: Positions::read(local, &route.name).await?,
+        Ok(LocalWriter {
+            committed: InboundPositions::read(local, &route.name).await?,
             local: local.clone(),
             route: route.name.clone(),
             replication_factor: route.replication_factor,
@@ -87,7 +87,7 @@ impl Writer {
         })
     }
 
-    pub fn committed(&self) -> &Positions {
+    pub fn committed(&self) -> &InboundPositions {
         &self.committed
     }
 
@@ -96,7 +96,7 @@ impl Writer {
     }
 
     /// Makes sure that a local topic has at least as many partitions as its source.
-    pub async fn prepare(&mut self, name: &str, source: &Topic) -> Result<Limits> {
+    pub async fn prepare(&mut self, name: &str, source: &Topic) -> Result<TopicLimits> {
         let partitions = source.partitions.len();
         if let Some(limits) = self.limits.get(name).filter(|it| it.partitions >= partitions) {
             return Ok(*limits);
@@ -107,7 +107,7 @@ impl Writer {
         let config = async |key| self.local.topic_config(name, key).await;
         let number = |value: Option<String>| value.and_then(|it| it.parse::<i64>().ok());
         let batch_bytes = number(config("max.message.bytes").await?).unwrap_or(i32::MAX.into());
-        let limits = Limits {
+        let limits = TopicLimits {
             partitions,
             batch_bytes: batch_bytes as usize,
             needs_keys: config("cleanup.policy").await?.is_some_and(|it| it.contains("compact")),
@@ -119,11 +119,11 @@ impl Writer {
     }
 
     /// Adds a record to the transaction, or returns why the topic cannot store it. Call
-    /// [`Writer::flush`] before turning to another partition.
+    /// [`LocalWriter::flush`] before turning to another partition.
     pub async fn append(
         &mut self,
         to: (&str, i32),
-        limits: Limits,
+        limits: TopicLimits,
         record: NewRecord<'_>,
     ) -> Result<Option<&'static str>> {
         let NewRecord { timestamp, key, value, headers } = record;
@@ -167,7 +167,7 @@ impl Writer {
     }
 
     /// Commits the records together with the positions after them.
-    pub async fn commit(&mut self, changes: Positions) -> Result<()> {
+    pub async fn commit(&mut self, changes: InboundPositions) -> Result<()> {
         if changes.is_empty() {
             return Ok(());
         }

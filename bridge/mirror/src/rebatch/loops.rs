@@ -38,25 +38,25 @@ pub(super) const RETURNED: &str = "its weir.cluster header says that it was mirr
 const VISITS_MAX: usize = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum LoopAction {
     Send,
     Skip,
     /// Replace the record with a gap marker.
     Mark,
 }
 
-pub(super) fn judge(record: &Record<'_>, origin: &Origin) -> Verdict {
+pub(super) fn classify(record: &Record<'_>, origin: &Origin) -> LoopAction {
     let visits_here = visits(record, &origin.cluster);
     if visits_here == 0 && visits(record, &origin.target_cluster) == 0 {
-        return Verdict::Send;
+        return LoopAction::Send;
     }
-    let verdict = match delivered_by(record, (&origin.topic, origin.partition)) {
-        Some(cluster) if !is_same_site(cluster, &origin.cluster) => Verdict::Skip,
-        Some(_) => Verdict::Mark,
-        None if visits_here >= VISITS_MAX => Verdict::Mark,
-        None => Verdict::Send,
+    let action = match delivered_by(record, (&origin.topic, origin.partition)) {
+        Some(cluster) if !is_same_site(cluster, &origin.cluster) => LoopAction::Skip,
+        Some(_) => LoopAction::Mark,
+        None if visits_here >= VISITS_MAX => LoopAction::Mark,
+        None => LoopAction::Send,
     };
-    if verdict == Verdict::Mark && is_marker(record) { Verdict::Skip } else { verdict }
+    if action == LoopAction::Mark && is_marker(record) { LoopAction::Skip } else { action }
 }
 
 /// Whether the record's last headers are those of a route of this site that writes to this

@@ -32,7 +32,7 @@ use weir_client::{Client, CoverageLookup, FetchFrom, FetchLimits, RecordCursor, 
 use weir_net::runtime;
 
 use self::plan::{Plan, Planner, Skip, save_floor};
-use crate::batch_set::Load;
+use crate::batch_set::BatchSet;
 use crate::floor::Floor;
 use crate::gap::{Gap, Thinned};
 use crate::pipeline::Pipeline;
@@ -63,7 +63,7 @@ pub(super) struct Thinning {
     is_behind: bool,
     has_problem: bool,
     /// Whether the target has rejected a marker, so that the rest of the session sends everything.
-    is_refused: bool,
+    is_rejected: bool,
 }
 
 impl Thinning {
@@ -74,7 +74,7 @@ impl Thinning {
             planned_at: None,
             is_behind: false,
             has_problem: false,
-            is_refused: false,
+            is_rejected: false,
         }
     }
 
@@ -82,27 +82,27 @@ impl Thinning {
         let is_urgent = self.is_behind || self.has_problem;
         let interval = if is_urgent { PLAN_INTERVAL } else { CHECK_INTERVAL };
         let is_sending_rows = self.plan.as_ref().is_some_and(|plan| plan.rows_left > 0);
-        !self.is_refused
+        !self.is_rejected
             && !is_sending_rows
             && self.planned_at.is_none_or(|at| runtime::elapsed(at) >= interval)
     }
 
     /// Notes whether the last batch set was full. Returns whether [`Thinning::next_markers`] has
     /// work to do before the next one is read.
-    pub fn note_load(&mut self, pipeline: &Pipeline<'_>, is_full: bool) -> bool {
+    pub fn note_batch_set(&mut self, pipeline: &Pipeline<'_>, is_full: bool) -> bool {
         self.is_behind = is_full;
         may_thin(pipeline) && (self.plan.is_some() || self.is_due())
     }
 
     /// Advances the plan, and returns a batch set of markers if any are due. No batch set may be in
     /// flight. After any error here, the raw records are sent.
-    pub async fn next_markers(&mut self, pipeline: &mut Pipeline<'_>) -> Option<Load> {
+    pub async fn next_markers(&mut self, pipeline: &mut Pipeline<'_>) -> Option<BatchSet> {
         pipeline.reader.held = None;
         if !may_thin(pipeline) {
             return None;
         }
         match self.step(pipeline).await {
-            Ok(load) => load,
+            Ok(batch_set) => batch_set,
             Err(problem) => {
                 self.plan = None;
                 self.report(pipeline, Some(problem));
@@ -113,25 +113,25 @@ impl Thinning {
 
     /// Call this before a batch set is sent: the loss of rows must be saved before their gap marker
     /// moves the table's position past them.
-    pub async fn note_lost_rows(&mut self, pipeline: &Pipeline<'_>, load: &Load) {
+    pub async fn note_lost_rows(&mut self, pipeline: &Pipeline<'_>, batch_set: &BatchSet) {
         let Some(thin) = &pipeline.route.settings().thin else { return };
-        let parts = load.parts.iter().filter(|part| *part.key.0 == *thin.table);
-        if parts.flat_map(|part| &part.pieces).any(|piece| piece.is_marker) {
+        let parts = batch_set.parts.iter().filter(|part| *part.key.0 == *thin.table);
+        if parts.flat_map(|part| &part.batches).any(|batch| batch.is_marker) {
             // The next plan raises the floor. After an outage, that would include its backlog.
             (self.plan, self.planned_at) = (None, None);
             save_floor(pipeline.route, Floor::after_loss(&thin.table)).await;
         }
     }
 
-    pub fn marker_refused(&mut self, pipeline: &Pipeline<'_>, problem: String) {
-        (self.plan, self.is_refused) = (None, true);
+    pub fn marker_rejected(&mut self, pipeline: &Pipeline<'_>, problem: String) {
+        (self.plan, self.is_rejected) = (None, true);
         self.report(pipeline, Some(problem));
     }
 
     async fn step(
         &mut self,
         pipeline: &mut Pipeline<'_>,
-    ) -> std::result::Result<Option<Load>, String> {
+    ) -> std::result::Result<Option<BatchSet>, String> {
         if self.is_due() {
             let is_first = self.planned_at.replace(runtime::now()).is_none();
             self.plan =
@@ -161,7 +161,7 @@ impl Thinning {
         }
         self.plan = (!plan.skips.is_empty()).then_some(plan);
 
-        Ok((!markers.is_empty()).then(|| pipeline.reader.load_of_markers(markers)))
+        Ok((!markers.is_empty()).then(|| pipeline.reader.marker_batch_set(markers)))
     }
 
     /// Publishes the reason why the table cannot be used, and logs it when it changes.
@@ -201,7 +201,7 @@ fn rows_left(pipeline: &Pipeline<'_>, plan: &Plan) -> std::result::Result<i64, S
             return Err(format!("partition {} of the table is not being mirrored", key.1));
         };
         let unsent = (end - written.position.progress.oldest_unsent()).max(0);
-        if let Some(error) = read.error.as_ref().filter(|_| read.is_refused && unsent > 0) {
+        if let Some(error) = read.error.as_ref().filter(|_| read.is_rejected && unsent > 0) {
             return Err(error.clone());
         }
         left += unsent;

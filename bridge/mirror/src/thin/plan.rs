@@ -140,8 +140,12 @@ impl<'a> Planner<'a> {
             // Rows that were deleted before now may not have reached the target.
             floor = Floor { table: table.name.clone(), ..Floor::default() };
             for partition in &table.partitions {
-                let first =
-                    self.pipeline.route.store().place(&table.name, table.id, partition.index).first;
+                let first = self
+                    .pipeline
+                    .route
+                    .store()
+                    .partition_progress(&table.name, table.id, partition.index)
+                    .first;
                 floor.is_outdated |=
                     first > 0 || source.log_start(&table.name, partition.index).await? > 0;
             }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::calendar::{Calendar, Change};
-use super::limits::{Limits, Used};
+use super::limits::{Budgets, Used};
 use crate::settings::{Route, Uplink};
 use crate::status::MonthStatus;
 
@@ -33,9 +33,9 @@ const RESERVE_BYTES_MIN: u64 = 2 << 10;
 const RESERVE_BYTES_MAX: u64 = 4 << 20;
 
 /// A transfer is at most this fraction of the budget, because a crash counts all of it.
-const LOADS_MIN: u64 = 250;
-const LOAD_BYTES_SMALL: u64 = 16 << 10;
-const LOAD_BYTES_MIN: u64 = 1 << 10;
+const TRANSFERS_MIN: u64 = 250;
+const TRANSFER_BYTES_SMALL: u64 = 16 << 10;
+const TRANSFER_BYTES_MIN: u64 = 1 << 10;
 
 /// Smaller batches compress badly.
 const BATCH_BYTES_MIN: u64 = 4 << 10;
@@ -69,13 +69,13 @@ struct Count {
     /// The count before the clock jumped ahead, in case it comes back.
     before_jump: u64,
     /// The limits under which a transfer did not fit. The route stays stopped while they apply.
-    stopped_by: Option<Limits>,
+    stopped_by: Option<Budgets>,
 }
 
 /// A configured route.
 struct Entry {
     name: String,
-    limits: Limits,
+    limits: Budgets,
     /// The bytes of a budget that the route must leave unused.
     spare: u64,
     /// The count that a restart would find.
@@ -94,7 +94,7 @@ pub(super) enum Stage {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum Admission {
     Send,
     /// The transfer may start once a snapshot has been saved.
     SaveFirst,
@@ -110,15 +110,15 @@ pub(super) struct Snapshot {
 }
 
 /// Estimates the traffic for a payload. Packet headers, acknowledgements and TLS add about 6 %.
-pub(super) fn cost(load_bytes: u64) -> u64 {
-    load_bytes.saturating_add(load_bytes / 12 + TRANSACTION_BYTES)
+pub(super) fn cost(payload_bytes: u64) -> u64 {
+    payload_bytes.saturating_add(payload_bytes / 12 + TRANSACTION_BYTES)
 }
 
 /// The largest batch for a route. A batch cannot be divided, so this is about the most that a
 /// stopped route leaves of its budget.
 pub(crate) fn batch_bytes(route: &Route) -> usize {
-    let budget = Limits::of(route, &[]).smallest().unwrap_or(u64::MAX);
-    usize::try_from((budget / LOADS_MIN).max(BATCH_BYTES_MIN)).unwrap_or(usize::MAX)
+    let budget = Budgets::of(route, &[]).smallest().unwrap_or(u64::MAX);
+    usize::try_from((budget / TRANSFERS_MIN).max(BATCH_BYTES_MIN)).unwrap_or(usize::MAX)
 }
 
 impl Ledger {
@@ -126,7 +126,7 @@ impl Ledger {
     pub fn new(routes: &[Route], writer: u64) -> Ledger {
         let entry = |route: &Route| Entry {
             name: route.name.clone(),
-            limits: Limits::of(route, routes),
+            limits: Budgets::of(route, routes),
             spare: CLOSE_BYTES + route.site.as_ref().map_or(0, |_| LAST_REPORT_BYTES),
             saved: 0,
             claimed: 0,
@@ -190,20 +190,24 @@ impl Ledger {
 
     /// Decides on traffic of about `cost` bytes. Unless it must wait or stop, the route claims them
     /// until [`Ledger::release`].
-    pub fn admit(&mut self, route: usize, cost: u64) -> Verdict {
+    pub fn admit(&mut self, route: usize, cost: u64) -> Admission {
         let (used, limits) = (self.used(route), self.routes[route].limits);
         let needed = cost.saturating_add(self.routes[route].spare);
         if self.stage(route) == Stage::Stopped || limits.left(used) < needed {
             let before = self.count_mut(route).stopped_by.replace(limits);
             self.has_unsaved_stop |= before != Some(limits);
-            return Verdict::Stop;
+            return Admission::Stop;
         }
         self.release(route);
         if limits.left(self.used_or_claimed(route)) < needed {
-            return Verdict::Wait;
+            return Admission::Wait;
         }
         self.routes[route].claimed = used.route.saturating_add(cost);
-        if self.needs_reservation(&self.routes[route]) { Verdict::SaveFirst } else { Verdict::Send }
+        if self.needs_reservation(&self.routes[route]) {
+            Admission::SaveFirst
+        } else {
+            Admission::Send
+        }
     }
 
     pub fn release(&mut self, route: usize) {
@@ -216,12 +220,12 @@ impl Ledger {
     }
 
     /// Size limit of the next transfer. It leaves enough budget for a resend.
-    pub fn room(&self, route: usize) -> u64 {
+    pub fn transfer_bytes(&self, route: usize) -> u64 {
         let limits = self.routes[route].limits;
         let Some(budget) = limits.smallest() else { return u64::MAX };
         let left = limits.left(self.used_or_claimed(route));
         let left = left.saturating_sub(self.routes[route].spare - CLOSE_BYTES);
-        (left / 5 * 2).clamp(LOAD_BYTES_MIN, (budget / LOADS_MIN).max(LOAD_BYTES_SMALL))
+        (left / 5 * 2).clamp(TRANSFER_BYTES_MIN, (budget / TRANSFERS_MIN).max(TRANSFER_BYTES_SMALL))
     }
 
     pub fn stage(&self, route: usize) -> Stage {
@@ -235,7 +239,7 @@ impl Ledger {
         }
     }
 
-    pub fn limits(&self, route: usize) -> Limits {
+    pub fn limits(&self, route: usize) -> Budgets {
         self.routes[route].limits
     }
 
@@ -258,7 +262,7 @@ impl Ledger {
     }
 
     /// Whether the saved counts are exact, so that a clean stop need not write.
-    pub fn is_settled(&self) -> bool {
+    pub fn is_saved_exactly(&self) -> bool {
         let is_exact = |entry: &Entry| self.record.count(&entry.name).bytes == entry.saved;
         self.routes.iter().all(is_exact) && !self.has_unsaved_stop
     }
@@ -303,7 +307,7 @@ impl Ledger {
 
     /// A route without a budget of its own shows the point at which it stops for the uplink's.
     pub fn route_status(&self, route: usize) -> MonthStatus {
-        let Limits { own, shared, .. } = self.routes[route].limits;
+        let Budgets { own, shared, .. } = self.routes[route].limits;
         self.status(self.used(route).route, own.into_iter().chain(shared).min())
     }
 

@@ -10,7 +10,7 @@ use crate::settings::Route;
 const SAVING_PERCENT: u64 = 80;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Limits {
+pub(super) struct Budgets {
     /// The limit on the route's own bytes.
     pub own: Option<u64>,
     /// The bytes of all routes together at which this one stops.
@@ -19,8 +19,8 @@ pub(super) struct Limits {
     pub uplink: Option<u64>,
 }
 
-impl Limits {
-    pub fn of(route: &Route, routes: &[Route]) -> Limits {
+impl Budgets {
+    pub fn of(route: &Route, routes: &[Route]) -> Budgets {
         let uplink = Some(route.uplink.bytes_per_month).filter(|bytes| *bytes > 0);
         let priorities: BTreeSet<i32> = routes.iter().map(|route| route.priority).collect();
         let higher = priorities.iter().filter(|priority| **priority > route.priority).count();
@@ -29,7 +29,7 @@ impl Limits {
             let held_back = u128::from(bytes - saving_from(bytes)) * higher as u128 / steps as u128;
             bytes - held_back as u64
         };
-        Limits {
+        Budgets {
             own: Some(route.bytes_per_month).filter(|bytes| *bytes > 0),
             shared: uplink.filter(|_| !route.ignore_budget).map(share),
             uplink,

@@ -2,14 +2,14 @@
 //!
 //! ```text
 //! Calendar   decides when a month ends, whatever the clock does
-//! Limits     the budgets that apply to one route
+//! Budgets    the budgets that apply to one route
 //! Ledger     the counts, the reservations and the decisions; pure, like the two above
 //! Usage      connects the ledger to the meters, the clocks and `__mirrors`
 //! Account    one route's view of all this
 //! ```
 //!
 //! A route gives [`Account::meter`] to its clients and runs each session inside [`Account::run`].
-//! It sizes each transfer by [`Account::room`], and calls [`Account::admit`] before it.
+//! It sizes each transfer by [`Account::transfer_bytes`], and calls [`Account::admit`] before it.
 //!
 //! Bytes are reserved in advance, because a count that is saved after sending loses its tail in
 //! every crash, so a gateway in a crash loop would never reach its budget. The saved count is
@@ -39,7 +39,7 @@ use futures_lite::FutureExt;
 use weir_client::{Meter, Result};
 use weir_net::runtime;
 
-use self::ledger::{Stage, Verdict};
+use self::ledger::{Admission, Stage};
 use crate::status::State;
 
 /// Minimum traffic for opening a session.
@@ -124,11 +124,11 @@ impl Account {
     }
 
     /// Size limit of the next transfer; `usize::MAX` without a budget.
-    pub fn room(&self) -> usize {
+    pub fn transfer_bytes(&self) -> usize {
         if !self.usage.route(self.index).has_budget {
             return usize::MAX;
         }
-        usize::try_from(self.usage.update().room(self.index)).unwrap_or(usize::MAX)
+        usize::try_from(self.usage.update().transfer_bytes(self.index)).unwrap_or(usize::MAX)
     }
 
     /// The time that a batch set waits for more records. From 80 % of a budget on, a route that is
@@ -164,14 +164,14 @@ impl Account {
     async fn claim(&self, cost: u64) -> Permit {
         let permit = Permit(self.clone());
         while self.usage.route(self.index).has_budget {
-            let verdict = self.usage.update().admit(self.index, cost);
-            match verdict {
-                Verdict::Send => break,
-                Verdict::SaveFirst => {
+            let admission = self.usage.update().admit(self.index, cost);
+            match admission {
+                Admission::Send => break,
+                Admission::SaveFirst => {
                     Box::pin(self.usage.save()).await;
                     break;
                 }
-                Verdict::Wait | Verdict::Stop => runtime::sleep(CONTENDED_WAIT).await,
+                Admission::Wait | Admission::Stop => runtime::sleep(CONTENDED_WAIT).await,
             }
         }
         permit

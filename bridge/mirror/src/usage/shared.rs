@@ -95,12 +95,12 @@ impl Usage {
         let mut read_at: Option<Instant> = None;
         loop {
             let is_stale =
-                |at: Instant| !self.is_ours() && runtime::elapsed(at) >= STANDBY_READ_INTERVAL;
+                |at: Instant| !self.is_active() && runtime::elapsed(at) >= STANDBY_READ_INTERVAL;
             if read_at.is_none_or(is_stale) && self.refresh().await.is_ok() {
                 read_at = Some(runtime::now());
             }
             self.publish();
-            if self.is_ours() {
+            if self.is_active() {
                 self.save().await;
             }
             runtime::sleep(TICK).await;
@@ -109,8 +109,8 @@ impl Usage {
 
     /// Saves the exact counts. Call it after the routes have been dropped.
     pub async fn close(&self) {
-        let needs_time = self.is_ours() && self.update().depends_on_running_time();
-        let is_due = |ledger: &Ledger| needs_time || !ledger.is_settled();
+        let needs_time = self.is_active() && self.update().depends_on_running_time();
+        let is_due = |ledger: &Ledger| needs_time || !ledger.is_saved_exactly();
         if let Err(error) = self.save_if(is_due, Ledger::exact_snapshot).await {
             log::warn!("mirror: cannot save this month's traffic: {error}");
         }
@@ -195,14 +195,14 @@ impl Usage {
         for (index, route) in self.0.routes.iter().enumerate() {
             route.handle.update(|status| status.month = ledger.route_status(index));
             let stage = ledger.stage(index);
-            if route.handle.is_ours() && route.logged.replace(stage) != stage {
+            if route.handle.is_active() && route.logged.replace(stage) != stage {
                 route.log(stage, &describe(&ledger, index));
             }
         }
     }
 
-    fn is_ours(&self) -> bool {
-        self.0.routes.iter().any(|route| route.handle.is_ours())
+    fn is_active(&self) -> bool {
+        self.0.routes.iter().any(|route| route.handle.is_active())
     }
 
     async fn refresh(&self) -> Result<()> {

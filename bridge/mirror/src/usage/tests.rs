@@ -4,8 +4,8 @@ use weir_protocol::rng::Rng;
 
 use super::CONNECT_BYTES;
 use super::calendar::{MONTH_MS_MAX, month_of, start_of};
-use super::ledger::{Ledger, Stage, Verdict, cost};
-use super::limits::Limits;
+use super::ledger::{Admission, Ledger, Stage, cost};
+use super::limits::Budgets;
 use crate::settings::{Route, Uplink};
 
 const DAY: i64 = 86_400;
@@ -63,22 +63,22 @@ impl World {
     /// Requests `estimate` bytes and then uses `bytes`. Returns whether that was allowed.
     fn transfer(&mut self, route: usize, estimate: u64, bytes: u64) -> bool {
         self.ledger.set_connected(route, true);
-        let verdict = self.ledger.admit(route, estimate);
-        assert_ne!(verdict, Verdict::Wait);
-        self.ledger.set_connected(route, verdict != Verdict::Stop);
-        if verdict != Verdict::Send {
+        let admission = self.ledger.admit(route, estimate);
+        assert_ne!(admission, Admission::Wait);
+        self.ledger.set_connected(route, admission != Admission::Stop);
+        if admission != Admission::Send {
             self.tick(self.now_s, 0);
         }
-        if verdict != Verdict::Stop {
+        if admission != Admission::Stop {
             self.ledger.add(route, bytes);
             self.modem[route] += bytes;
             self.ledger.release(route);
         }
-        verdict != Verdict::Stop
+        admission != Admission::Stop
     }
 
-    fn send(&mut self, route: usize, wanted: u64) -> bool {
-        let load = wanted.min(self.ledger.room(route));
+    fn send(&mut self, route: usize, requested: u64) -> bool {
+        let load = requested.min(self.ledger.transfer_bytes(route));
         self.transfer(route, cost(load), load + load / 17 + 1_500)
     }
 
@@ -126,10 +126,10 @@ fn budgets_hold_within_one_percent_over_100_months_with_restarts() {
                     if rng.percent(5) {
                         world.transfer(route, CONNECT_BYTES, rng.below(CONNECT_BYTES));
                     }
-                    let wanted = rng.below(budget / 400);
-                    let is_sent = world.send(route, wanted);
+                    let requested = rng.below(budget / 400);
+                    let is_sent = world.send(route, requested);
                     if rng.percent(5) {
-                        world.send(route, wanted);
+                        world.send(route, requested);
                     }
                     assert!(!is_sent || route > 0 || before < budget / 10 * 8, "seed {seed}");
                 }
@@ -164,7 +164,7 @@ fn a_crash_loop_cannot_exceed_the_budget() {
 fn the_uplink_budget_gives_way_by_priority() {
     let mut routes: Vec<Route> = [-5, 0, 0, 70].map(|priority| route("r", priority, 1_000)).into();
     let stops = |routes: &[Route]| -> Vec<_> {
-        routes.iter().map(|route| Limits::of(route, routes).shared).collect()
+        routes.iter().map(|route| Budgets::of(route, routes).shared).collect()
     };
     assert_eq!(stops(&routes), [800, 900, 900, 1_000].map(Some));
     assert_eq!(stops(&routes[1..3]), [Some(1_000); 2]);
@@ -190,12 +190,12 @@ fn a_route_batches_then_stops_until_its_budget_is_raised() {
 #[test]
 fn two_routes_cannot_both_claim_the_rest_and_a_renamed_one_still_counts() {
     let mut world = World::new(vec![route("a", 0, MB), route("b", 0, MB)], day(0, 1));
-    assert_eq!(world.ledger.admit(0, 600_000), Verdict::SaveFirst);
-    assert_eq!(world.ledger.admit(1, 600_000), Verdict::Wait);
+    assert_eq!(world.ledger.admit(0, 600_000), Admission::SaveFirst);
+    assert_eq!(world.ledger.admit(1, 600_000), Admission::Wait);
     world.ledger.add(0, 600_000);
     world.routes[0].name = "c".into();
     world.restart();
-    assert_eq!(world.ledger.admit(0, 600_000), Verdict::Stop);
+    assert_eq!(world.ledger.admit(0, 600_000), Admission::Stop);
 }
 
 #[test]

@@ -7,7 +7,7 @@
 //! ```text
 //! outcome of a part   meaning                                       next
 //! Committed           it arrived, with its source position
-//! Refused             the target will never accept this batch       read again and rebuilt
+//! Rejected            the target will never accept this batch       read again and rebuilt
 //! Later               the partition is temporarily unavailable      read again after a backoff
 //! a general error     the link, the producer or the group failed    a new session
 //! ```
@@ -31,12 +31,12 @@ use weir_protocol::error::ErrorCode;
 
 use self::slice::Slice;
 use crate::backoff;
-use crate::batch_set::{Load, LoadPart};
+use crate::batch_set::{BatchSet, PartitionBatches};
 use crate::link::Link;
 use crate::position::group::decode_all;
 use crate::position::{Format, Position, Positions};
 use crate::progress::{Key, Lane};
-use crate::refusal::{Refusal, concerns_codec, concerns_size};
+use crate::rejection::{BatchRejection, concerns_codec, concerns_size};
 use crate::store::RouteStore;
 use crate::usage::Account;
 
@@ -60,7 +60,7 @@ impl Written {
 #[derive(Debug)]
 pub(super) enum Outcome {
     Committed,
-    Refused(Refusal),
+    Rejected(BatchRejection),
     /// The partition is temporarily unavailable on the target.
     Later {
         error: Error,
@@ -71,8 +71,8 @@ pub(super) enum Outcome {
 /// Time for which a produce request is retried while a partition's leader moves or its replicas are
 /// offline. A partition that has failed before gets only the time that the previous transaction
 /// needs to complete.
-const PATIENCE: Duration = Duration::from_secs(1);
-const PATIENCE_FAILING: Duration = Duration::from_millis(200);
+const RETRY_FOR: Duration = Duration::from_secs(1);
+const RETRY_FOR_FAILING: Duration = Duration::from_millis(200);
 
 pub(super) struct Writer {
     target: Client,
@@ -105,7 +105,7 @@ pub(super) struct Writer {
 /// The reason why a partition's records were not committed.
 #[derive(Debug)]
 enum Reason {
-    Batch { topic: String, refusal: Refusal },
+    Batch { topic: String, rejection: BatchRejection },
     Partition(Error),
 }
 
@@ -148,28 +148,30 @@ impl Writer {
     /// Sends a batch set, and returns the outcome of each part in order. With `all`, unchanged
     /// positions are committed too, because a target expires offsets that are never renewed. After
     /// an error, the session must restart.
-    pub async fn commit(&mut self, load: &Load, all: bool) -> Result<Vec<Outcome>> {
-        self.lane = load.lane;
-        self.check_shared_topics(load).await?;
-        let (failing, sound): (Vec<&LoadPart>, Vec<&LoadPart>) =
-            load.parts.iter().partition(|part| self.is_failing(&part.key));
+    pub async fn commit(&mut self, batch_set: &BatchSet, all: bool) -> Result<Vec<Outcome>> {
+        self.lane = batch_set.lane;
+        self.check_shared_topics(batch_set).await?;
+        let (failing, healthy): (Vec<&PartitionBatches>, Vec<&PartitionBatches>) =
+            batch_set.parts.iter().partition(|part| self.is_failing(&part.key));
         let mut renewed: Vec<Key> = match all {
             true => self.written.keys().cloned().collect(),
             false => Vec::new(),
         };
-        renewed.retain(|key| !load.parts.iter().any(|part| part.key == *key));
-        let mut refused = Reasons::new();
-        for (parts, patience) in [(sound, PATIENCE), (failing, PATIENCE_FAILING)] {
+        renewed.retain(|key| !batch_set.parts.iter().any(|part| part.key == *key));
+        let mut rejected = Reasons::new();
+        for (parts, retry_for) in [(healthy, RETRY_FOR), (failing, RETRY_FOR_FAILING)] {
             let mut left: Vec<Slice<'_>> = parts.into_iter().map(Slice::start).collect();
             while !left.is_empty() || !renewed.is_empty() {
-                let room = self.account.as_ref().map_or(usize::MAX, Account::room);
-                let bytes = Slice::fill(&mut left, self.link.transaction_bytes().min(room));
+                let transfer_bytes =
+                    self.account.as_ref().map_or(usize::MAX, Account::transfer_bytes);
+                let bytes =
+                    Slice::fill(&mut left, self.link.transaction_bytes().min(transfer_bytes));
                 let _permit = match &self.account {
                     Some(account) => Some(account.admit(bytes).await),
                     None => None,
                 };
                 let (mut reasons, opened) = (Reasons::new(), runtime::now());
-                let attempt = self.attempt(&mut left, &renewed, patience, &mut reasons).await;
+                let attempt = self.attempt(&mut left, &renewed, retry_for, &mut reasons).await;
                 let committed = attempt.inspect_err(|error| self.learn(error, bytes))?;
                 if committed && self.transaction.is_some() {
                     self.link.transaction_arrived(bytes, runtime::elapsed(opened));
@@ -178,13 +180,13 @@ impl Writer {
                     !(reasons.contains_key(&slice.part.key) || committed && slice.is_done())
                 });
                 renewed.retain(|key| !committed && !reasons.contains_key(key));
-                refused.extend(reasons);
+                rejected.extend(reasons);
             }
         }
         let outcomes =
-            load.parts.iter().map(|part| self.outcome(&part.key, refused.remove(&part.key)));
+            batch_set.parts.iter().map(|part| self.outcome(&part.key, rejected.remove(&part.key)));
         let outcomes = outcomes.collect();
-        for (key, reason) in refused.into_iter().filter(|_| all) {
+        for (key, reason) in rejected.into_iter().filter(|_| all) {
             if let Reason::Partition(error) = reason {
                 log::warn!("mirror: cannot renew the position of {}-{}: {error}", key.0, key.1);
             }
@@ -231,18 +233,18 @@ impl Writer {
     /// Adapts later batches to a rejection of their codec or size. For the size, uses the topic's
     /// limit, or half of the rejected batch if the target does not report one.
     async fn learn_batch(&self, reason: &Reason) {
-        let Reason::Batch { topic, refusal } = reason else { return };
-        let bytes = refusal.piece.link_bytes();
-        if concerns_codec(&refusal.error) {
-            self.link.refuse_codec(refusal.piece.codec);
+        let Reason::Batch { topic, rejection } = reason else { return };
+        let bytes = rejection.batch.link_bytes();
+        if concerns_codec(&rejection.error) {
+            self.link.disable_codec(rejection.batch.codec);
         }
-        if !concerns_size(&refusal.error) {
+        if !concerns_size(&rejection.error) {
             return;
         }
-        let told = self.message_bytes_max(topic).await.ok().flatten();
-        if let Some(bytes_max) = told.filter(|bytes_max| *bytes_max < bytes) {
+        let reported = self.message_bytes_max(topic).await.ok().flatten();
+        if let Some(bytes_max) = reported.filter(|bytes_max| *bytes_max < bytes) {
             self.link.limit_batches(topic, bytes_max);
-        } else if refusal.piece.header.records_count > 1 {
+        } else if rejection.batch.header.records_count > 1 {
             self.link.limit_batches(topic, bytes / 2);
         }
     }
@@ -251,7 +253,7 @@ impl Writer {
     async fn message_bytes_max(&self, topic: &str) -> Result<Option<usize>> {
         match self.target.topic_config(topic, "max.message.bytes").await {
             Err(error) if error.is_retriable() => Err(error),
-            told => Ok(told.ok().flatten().and_then(|bytes| bytes.parse().ok())),
+            reported => Ok(reported.ok().flatten().and_then(|bytes| bytes.parse().ok())),
         }
     }
 
@@ -265,7 +267,7 @@ impl Writer {
         let backoff =
             self.failing.entry(entry).or_insert_with(|| backoff::for_rejection(key.1 as u64));
         match reason {
-            Reason::Batch { refusal, .. } => Outcome::Refused(refusal),
+            Reason::Batch { rejection, .. } => Outcome::Rejected(rejection),
             Reason::Partition(error) => Outcome::Later { error, wait: backoff.next_delay() },
         }
     }
@@ -276,8 +278,8 @@ impl Writer {
         &mut self,
         slices: &mut [Slice<'_>],
         renewed: &[Key],
-        patience: Duration,
-        refused: &mut Reasons,
+        retry_for: Duration,
+        rejected: &mut Reasons,
     ) -> Result<bool> {
         self.appended.clear();
         if let Some(transaction) = &self.transaction {
@@ -285,16 +287,16 @@ impl Writer {
             let mut partitions: Vec<_> = keys.map(|key| self.partition(key)).collect();
             partitions.dedup();
             let unwritten = transaction.add(&partitions, &self.group).await?;
-            self.blame(unwritten, refused);
+            self.blame(unwritten, rejected);
         }
         let mut next = BTreeMap::new();
-        let failed = self.produce(slices, refused, &mut next, patience).await?;
+        let failed = self.produce(slices, rejected, &mut next, retry_for).await?;
         for reason in failed.values() {
             self.learn_batch(reason).await;
         }
         let known = failed.values().all(|reason| matches!(reason, Reason::Batch { .. }));
         let aborts = !failed.is_empty() && self.transaction.is_some();
-        refused.extend(failed);
+        rejected.extend(failed);
         if !aborts {
             self.save_unconfirmed().await;
             let changes = self.changes(&next, renewed);
@@ -311,7 +313,7 @@ impl Writer {
                 self.stored.extend(changes);
                 return Ok(true);
             }
-            self.blame(uncommitted, refused);
+            self.blame(uncommitted, rejected);
         }
         match &self.transaction {
             // The outcome of every batch is known, so the producer needs no new epoch.
@@ -323,13 +325,13 @@ impl Writer {
 
     /// Finds the source partitions that the target's errors concern. In a shared topic, that is
     /// all partitions of the topic.
-    fn blame(&self, errors: Vec<PartitionError>, refused: &mut Reasons) {
+    fn blame(&self, errors: Vec<PartitionError>, rejected: &mut Reasons) {
         for PartitionError { topic, partition, error } in errors {
             let is_named = |name: &String| *name == topic || self.lane.topic(name) == topic;
             for (key, written) in &self.written {
                 let is_concerned = key.1 == partition || written.position.shared.is_some();
                 if is_concerned && is_named(&written.target_topic) {
-                    refused.insert(key.clone(), Reason::Partition(error.clone()));
+                    rejected.insert(key.clone(), Reason::Partition(error.clone()));
                 }
             }
         }

@@ -6,7 +6,7 @@ use weir_client::{CommittedOffset, Error, ErrorKind, Result};
 use weir_protocol::error::ErrorCode;
 
 use super::{Writer, Written};
-use crate::batch_set::Load;
+use crate::batch_set::BatchSet;
 use crate::position::{Position, Positions, shared};
 use crate::progress::Key;
 
@@ -62,23 +62,23 @@ impl Writer {
     /// Fails if the target has lost the positions of a shared topic in a batch set, as it does when
     /// the topic is recreated. The offsets of the records cannot show that: other sites may already
     /// have filled the new partition beyond this site's last record.
-    pub(super) async fn check_shared_topics(&self, load: &Load) -> Result<()> {
-        let written = load.parts.iter().filter_map(|part| self.written.get(&part.key));
-        let mut asked: Vec<_> = written
+    pub(super) async fn check_shared_topics(&self, batch_set: &BatchSet) -> Result<()> {
+        let written = batch_set.parts.iter().filter_map(|part| self.written.get(&part.key));
+        let mut queries: Vec<_> = written
             .filter(|it| it.position.shared.is_some())
             .map(|it| (it.target_topic.clone(), 0))
             .filter(|first| self.stored.contains_key(first))
             .collect();
-        asked.dedup();
+        queries.dedup();
         // The first commit may not be visible yet, but waiting for every commit would be slow.
         for require_stable in [false, true] {
-            if !asked.is_empty() {
+            if !queries.is_empty() {
                 let found =
-                    self.target.committed(&self.group, Some(&asked), require_stable).await?;
-                asked.retain(|(topic, _)| found.iter().all(|it| it.topic != *topic));
+                    self.target.committed(&self.group, Some(&queries), require_stable).await?;
+                queries.retain(|(topic, _)| found.iter().all(|it| it.topic != *topic));
             }
         }
-        let Some((topic, _)) = asked.first() else { return Ok(()) };
+        let Some((topic, _)) = queries.first() else { return Ok(()) };
         let context = format!("the target no longer has the position in {topic}");
         Err(Error::new(ErrorKind::Code(ErrorCode::UNKNOWN_TOPIC_ID), context))
     }
@@ -86,7 +86,7 @@ impl Writer {
     /// Saves the offsets of the open transaction's records in shared topics, unless the saved range
     /// covers them. Call it before the commit, whose response may be lost.
     pub(super) async fn save_unconfirmed(&mut self) {
-        let (Some(store), mut is_news) = (&self.store, false) else { return };
+        let (Some(store), mut has_changed) = (&self.store, false) else { return };
         for (topic, offsets) in std::mem::take(&mut self.appended) {
             let Some(mut record) = store.topic(&topic) else { continue };
             let range = &mut record.placement.unconfirmed[self.lane as usize];
@@ -99,9 +99,9 @@ impl Writer {
             for (key, written) in self.written.range((topic.clone(), 0)..(topic, i32::MAX)) {
                 store.confirm(key, &written.position);
             }
-            is_news = true;
+            has_changed = true;
         }
-        if is_news && let Err(error) = store.save().await {
+        if has_changed && let Err(error) = store.save().await {
             log::warn!("mirror: cannot save the positions: {error}");
         }
     }

@@ -12,10 +12,10 @@ use weir_protocol::error::ErrorCode;
 
 use super::slice::Slice;
 use super::{Reason, Reasons, Writer, Written};
-use crate::batch_set::LoadPart;
+use crate::batch_set::PartitionBatches;
 use crate::progress::{Key, Lane};
-use crate::rebatch::Piece;
-use crate::refusal::{Refusal, concerns_codec};
+use crate::rebatch::TargetBatch;
+use crate::rejection::{BatchRejection, concerns_codec};
 
 /// No target closes a connection for the size of a smaller request.
 const SUSPECT_BYTES_MIN: usize = 16 << 10;
@@ -28,7 +28,7 @@ const EVENT_HUBS_BYTES_MAX: usize = 1_046_528 - 1_024;
 const CLOSES_MIN: u32 = 3;
 
 /// A batch, identified by its part and its index there.
-type Sent<'a> = (&'a LoadPart, usize);
+type Sent<'a> = (&'a PartitionBatches, usize);
 
 impl Writer {
     /// Sends the slices. `next` gets the positions to commit, and the failures are returned. If the
@@ -36,13 +36,13 @@ impl Writer {
     pub(super) async fn produce(
         &mut self,
         all: &mut [Slice<'_>],
-        refused: &Reasons,
+        rejected: &Reasons,
         next: &mut BTreeMap<Key, Written>,
-        patience: Duration,
+        retry_for: Duration,
     ) -> Result<Reasons> {
         let (mut failed, start) = (Reasons::new(), runtime::now());
         let mut slices = all.to_vec();
-        slices.retain(|slice| slice.goes() && !refused.contains_key(&slice.part.key));
+        slices.retain(|slice| slice.is_included() && !rejected.contains_key(&slice.part.key));
         for Slice { part, from, to } in &slices {
             let Some(mut written) = self.written.get(&part.key).cloned() else { continue };
             if self.lane == Lane::Live {
@@ -66,17 +66,17 @@ impl Writer {
                 break;
             }
             let sent = self.next_request(&mut slices, &mut failed);
-            for ((part, at), answer) in sent.iter().zip(self.send(&sent, patience).await?) {
-                let (piece, (topic, partition)) = (&part.pieces[*at], self.partition(&part.key));
-                match (answer, next.get_mut(&part.key)) {
+            for ((part, at), result) in sent.iter().zip(self.send(&sent, retry_for).await?) {
+                let (batch, (topic, partition)) = (&part.batches[*at], self.partition(&part.key));
+                match (result, next.get_mut(&part.key)) {
                     (Ok(produced), Some(written)) => {
                         self.appended((part, *at), produced, written)?
                     }
                     (Ok(_), None) => {}
                     (Err(error), _) => {
-                        let reason = failure(error, topic.clone(), piece)?;
+                        let reason = failure(error, topic.clone(), batch)?;
                         if let (Reason::Batch { .. }, Some(it)) = (&reason, &mut self.transaction) {
-                            it.take_back(&topic, partition, piece.header.records_count);
+                            it.take_back(&topic, partition, batch.header.records_count);
                         }
                         failed.insert(part.key.clone(), reason);
                     }
@@ -90,14 +90,14 @@ impl Writer {
     fn next_request<'a>(&self, slices: &mut [Slice<'a>], failed: &mut Reasons) -> Vec<Sent<'a>> {
         let (mut sent, mut bytes, bytes_max) = (Vec::new(), 0, self.link.request_bytes());
         for slice in slices {
-            let (key, piece) = (&slice.part.key, &slice.part.pieces[slice.from]);
-            if piece.link_bytes() > self.link.batch_bytes_max() {
+            let (key, batch) = (&slice.part.key, &slice.part.batches[slice.from]);
+            if batch.link_bytes() > self.link.batch_bytes_max() {
                 let topic = self.topic(key);
-                let context = format!("{} bytes for {topic} exceed a request", piece.link_bytes());
+                let context = format!("{} bytes for {topic} exceed a request", batch.link_bytes());
                 let error = Error::new(ErrorKind::Code(ErrorCode::MESSAGE_TOO_LARGE), context);
                 failed.insert(
                     key.clone(),
-                    Reason::Batch { topic, refusal: Refusal::new(piece, error) },
+                    Reason::Batch { topic, rejection: BatchRejection::new(batch, error) },
                 );
                 continue;
             }
@@ -106,11 +106,11 @@ impl Writer {
                 continue;
             }
             // Send a record that may be skipped next on its own, so that no other can be the cause.
-            let is_suspect = piece.header.records_count == 1 && self.is_failing(key);
-            if sent.is_empty() || !is_suspect && bytes + piece.link_bytes() <= bytes_max {
+            let is_suspect = batch.header.records_count == 1 && self.is_failing(key);
+            if sent.is_empty() || !is_suspect && bytes + batch.link_bytes() <= bytes_max {
                 sent.push((slice.part, slice.from));
                 slice.from += 1;
-                bytes += piece.link_bytes();
+                bytes += batch.link_bytes();
                 if is_suspect {
                     break;
                 }
@@ -125,7 +125,7 @@ impl Writer {
         produced: Produced,
         written: &mut Written,
     ) -> Result<()> {
-        let end = produced.base_offset + i64::from(part.pieces[at].header.records_count);
+        let end = produced.base_offset + i64::from(part.batches[at].header.records_count);
         let before = self.ends.insert((self.lane, part.key.clone()), end).unwrap_or(0);
         if (0..before).contains(&produced.base_offset) {
             // The next session detects this by the topic's id, and resends the missing records.
@@ -139,7 +139,7 @@ impl Writer {
                 None => self.appended.push((part.key.0.clone(), produced.base_offset..end)),
             }
         }
-        written.position.progress.advance(self.lane, part.position_behind(at));
+        written.position.progress.advance(self.lane, part.position_after(at));
         if self.lane == Lane::Live {
             written.position.target_next = end;
         }
@@ -150,51 +150,51 @@ impl Writer {
     /// link has failed.
     async fn send(
         &mut self,
-        pieces: &[Sent<'_>],
-        patience: Duration,
+        batches: &[Sent<'_>],
+        retry_for: Duration,
     ) -> Result<Vec<Result<Produced>>> {
-        let (mut batches, mut bytes) = (Vec::new(), 0);
-        for (part, at) in pieces {
-            let (piece, (topic, partition)) = (&part.pieces[*at], self.partition(&part.key));
-            let count = piece.header.records_count;
+        let (mut request, mut bytes) = (Vec::new(), 0);
+        for (part, at) in batches {
+            let (batch, (topic, partition)) = (&part.batches[*at], self.partition(&part.key));
+            let count = batch.header.records_count;
             let stamp = self.transaction.as_mut().map(|it| it.stamp(&topic, partition, count));
-            let batch = seal(piece.header, piece.codec, &piece.section, stamp).into();
-            batches.push(ToPartition { topic, partition, batch });
-            bytes += piece.link_bytes();
+            let sealed = seal(batch.header, batch.codec, &batch.section, stamp).into();
+            request.push(ToPartition { topic, partition, batch: sealed });
+            bytes += batch.link_bytes();
         }
-        let repeat_for = if bytes > EVENT_HUBS_BYTES_MAX { Duration::ZERO } else { patience };
+        let repeat_for = if bytes > EVENT_HUBS_BYTES_MAX { Duration::ZERO } else { retry_for };
         let times = ProduceTimes { repeat_for, carry: self.link.allowance(bytes) };
         let start = runtime::now();
-        let answers = match &self.transaction {
-            Some(transaction) => transaction.produce(&batches, times).await,
-            None => self.target.produce_many(None, &batches, times).await,
+        let results = match &self.transaction {
+            Some(transaction) => transaction.produce(&request, times).await,
+            None => self.target.produce_many(None, &request, times).await,
         };
         // If only some brokers do not respond, only their partitions fail; if none responds, the
         // link has failed. After a broken connection, the next request to the coordinator shows
         // which.
-        let silent = answers.iter().all(|a| a.as_ref().is_err_and(|e| e.code().is_none()));
-        let errors = || answers.iter().filter_map(|answer| answer.as_ref().err());
+        let silent = results.iter().all(|a| a.as_ref().is_err_and(|e| e.code().is_none()));
+        let errors = || results.iter().filter_map(|result| result.as_ref().err());
         let hangs = errors().find(|error| error.kind == ErrorKind::TimedOut);
         if hangs.is_some() {
             self.link.timed_out(bytes, runtime::elapsed(start));
         }
-        let is_lost = |answer: &&Result<Produced>| {
-            answer.as_ref().is_err_and(|e| e.kind == ErrorKind::Network)
+        let is_lost = |result: &&Result<Produced>| {
+            result.as_ref().is_err_and(|e| e.kind == ErrorKind::Network)
         };
-        let lost = pieces.iter().zip(&answers).filter(|(_, answer)| is_lost(answer));
-        let lost: Vec<Sent<'_>> = lost.map(|(piece, _)| *piece).collect();
+        let lost = batches.iter().zip(&results).filter(|(_, result)| is_lost(result));
+        let lost: Vec<Sent<'_>> = lost.map(|(batch, _)| *batch).collect();
         if hangs.is_none() && self.was_too_large(&lost).await? {
-            return Ok(answers);
+            return Ok(results);
         }
         let without_coordinator = errors().next().filter(|_| self.transaction.is_none());
         if let Some(error) = hangs.or(without_coordinator).filter(|_| silent) {
             return Err(error.clone());
         }
-        if answers.iter().all(Result::is_ok) {
+        if results.iter().all(Result::is_ok) {
             // A delay that a quota imposes counts as a slow link.
-            self.link.carried(bytes, runtime::elapsed(start) + self.target.silent_for());
+            self.link.request_succeeded(bytes, runtime::elapsed(start) + self.target.silent_for());
         }
-        Ok(answers)
+        Ok(results)
     }
 
     /// Whether a connection may have been closed for the size of its request, because its broker
@@ -203,24 +203,28 @@ impl Writer {
     /// A bad link looks the same, so a single record is skipped only on more evidence: it fails
     /// repeatedly, and it exceeds the topic's limit or, if that is unknown, that of Event Hubs.
     async fn was_too_large(&mut self, lost: &[Sent<'_>]) -> Result<bool> {
-        let bytes: usize = lost.iter().map(|(part, at)| part.pieces[*at].link_bytes()).sum();
+        let bytes: usize = lost.iter().map(|(part, at)| part.batches[*at].link_bytes()).sum();
         let Some((part, at)) = lost.first().filter(|_| bytes >= SUSPECT_BYTES_MIN) else {
             return Ok(false);
         };
-        let (piece, (topic, partition)) = (&part.pieces[*at], self.partition(&part.key));
+        let (batch, (topic, partition)) = (&part.batches[*at], self.partition(&part.key));
         if self.target.list_offsets(&[(topic.clone(), partition, LATEST)]).await.is_err() {
             return Ok(false);
         }
         self.link.closed(bytes);
-        if lost.len() > 1 || piece.header.records_count > 1 && !piece.passed {
+        if lost.len() > 1 || batch.header.records_count > 1 && !batch.passed {
             return Ok(true);
         }
         let closed = self.closed_on.entry(part.key.clone()).or_default();
-        *closed = (piece.first, if closed.0 == piece.first { closed.1 + 1 } else { 1 });
+        *closed = (batch.first, if closed.0 == batch.first { closed.1 + 1 } else { 1 });
         if closed.1 >= CLOSES_MIN {
             match self.message_bytes_max(&topic).await? {
-                Some(bytes_max) if bytes > bytes_max => self.link.rule_out(bytes - 1_024),
-                None if bytes > EVENT_HUBS_BYTES_MAX => self.link.rule_out(bytes - 1_024),
+                Some(bytes_max) if bytes > bytes_max => {
+                    self.link.lower_batch_bytes_max(bytes - 1_024)
+                }
+                None if bytes > EVENT_HUBS_BYTES_MAX => {
+                    self.link.lower_batch_bytes_max(bytes - 1_024)
+                }
                 _ => log::warn!(
                     "mirror: the connection closes whenever {bytes} bytes are sent to {topic}. If \
                      the target limits the size of requests, set request_bytes_max"
@@ -233,13 +237,15 @@ impl Writer {
 
 /// Classifies a produce error as the batch's or the partition's. An error of the producer is
 /// returned as `Err`.
-fn failure(error: Error, topic: String, piece: &Piece) -> Result<Reason> {
+fn failure(error: Error, topic: String, batch: &TargetBatch) -> Result<Reason> {
     // The target requires another message format, which is no fault of these records.
-    if concerns_codec(&error) && piece.codec == Codec::None {
+    if concerns_codec(&error) && batch.codec == Codec::None {
         return Ok(Reason::Partition(error));
     }
     match error.handling(Some(Asked::Produce)) {
-        Handling::Records => Ok(Reason::Batch { topic, refusal: Refusal::new(piece, error) }),
+        Handling::Records => {
+            Ok(Reason::Batch { topic, rejection: BatchRejection::new(batch, error) })
+        }
         Handling::Retry | Handling::Refresh | Handling::Partition => Ok(Reason::Partition(error)),
         Handling::Abort | Handling::Restart | Handling::Fatal => Err(error),
     }

@@ -1,18 +1,18 @@
 //! Divides a batch set into transactions that are sized for the link.
 
-use crate::batch_set::LoadPart;
-use crate::rebatch::Piece;
+use crate::batch_set::PartitionBatches;
+use crate::rebatch::TargetBatch;
 
 /// The range of a part's batches that belongs to one transaction.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Slice<'a> {
-    pub part: &'a LoadPart,
+    pub part: &'a PartitionBatches,
     pub from: usize,
     pub to: usize,
 }
 
 impl<'a> Slice<'a> {
-    pub fn start(part: &'a LoadPart) -> Slice<'a> {
+    pub fn start(part: &'a PartitionBatches) -> Slice<'a> {
         Slice { part, from: 0, to: 0 }
     }
 
@@ -23,9 +23,9 @@ impl<'a> Slice<'a> {
         loop {
             let before = bytes;
             for slice in &mut *slices {
-                let piece = slice.part.pieces.get(slice.to).map(Piece::link_bytes);
-                if let Some(piece) = piece.filter(|p| bytes == 0 || bytes + p <= bytes_max) {
-                    bytes += piece;
+                let batch = slice.part.batches.get(slice.to).map(TargetBatch::link_bytes);
+                if let Some(batch) = batch.filter(|p| bytes == 0 || bytes + p <= bytes_max) {
+                    bytes += batch;
                     slice.to += 1;
                 }
             }
@@ -37,13 +37,13 @@ impl<'a> Slice<'a> {
 
     /// Whether the slice is in the next transaction. A part without batches only moves its
     /// position.
-    pub fn goes(&self) -> bool {
-        self.from < self.to || self.part.pieces.is_empty()
+    pub fn is_included(&self) -> bool {
+        self.from < self.to || self.part.batches.is_empty()
     }
 
     /// Moves past the committed batches. Returns true at the end of the part.
     pub fn is_done(&mut self) -> bool {
         self.from = self.to;
-        self.to == self.part.pieces.len()
+        self.to == self.part.batches.len()
     }
 }

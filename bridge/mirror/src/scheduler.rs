@@ -17,7 +17,7 @@ pub(super) const YIELD_MAX: Duration = Duration::from_secs(1);
 
 /// The link's scheduler, shared by all routes.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Turns(Arc<Mutex<Vec<Share>>>);
+pub(super) struct Scheduler(Arc<Mutex<Vec<Share>>>);
 
 #[derive(Debug)]
 struct Share {
@@ -31,30 +31,30 @@ struct Share {
 
 /// One route's access to the scheduler.
 pub(crate) struct Turn {
-    turns: Turns,
+    scheduler: Scheduler,
     route: usize,
 }
 
 impl Turn {
     /// Adds a route to the scheduler.
-    pub fn new(turns: &Turns, priority: i32) -> Turn {
-        Turn { turns: turns.clone(), route: turns.register(priority) }
+    pub fn new(scheduler: &Scheduler, priority: i32) -> Turn {
+        Turn { scheduler: scheduler.clone(), route: scheduler.register(priority) }
     }
 
     pub fn set_waiting(&self, waiting: bool) {
-        self.turns.set_waiting(self.route, waiting);
+        self.scheduler.set_waiting(self.route, waiting);
     }
 
     pub fn may_send(&self, now: Instant) -> bool {
-        self.turns.may_send(self.route, now)
+        self.scheduler.may_send(self.route, now)
     }
 
     pub fn sent(&self, bytes: usize) {
-        self.turns.sent(self.route, bytes);
+        self.scheduler.sent(self.route, bytes);
     }
 }
 
-impl Turns {
+impl Scheduler {
     /// Adds a route, and returns its index.
     fn register(&self, priority: i32) -> usize {
         let mut shares = self.lock();
@@ -107,24 +107,24 @@ mod tests {
 
     #[test]
     fn the_less_important_route_keeps_a_tenth() {
-        let turns = Turns::default();
-        let (low, high) = (turns.register(0), turns.register(5));
-        turns.set_waiting(low, true);
-        turns.set_waiting(high, true);
+        let scheduler = Scheduler::default();
+        let (low, high) = (scheduler.register(0), scheduler.register(5));
+        scheduler.set_waiting(low, true);
+        scheduler.set_waiting(high, true);
         let start = Instant::now();
         let mut sent = [0; 2];
         for step in 0..10_000 {
             let now = start + Duration::from_millis(step);
             for route in [low, high] {
-                if turns.may_send(route, now) {
-                    turns.sent(route, 1_000);
+                if scheduler.may_send(route, now) {
+                    scheduler.sent(route, 1_000);
                     sent[route] += 1;
                 }
             }
         }
         assert_eq!(sent[high], 10_000);
         assert!((900..1_300).contains(&sent[low]), "{sent:?}");
-        turns.set_waiting(high, false);
-        assert!(turns.may_send(low, start + Duration::from_secs(11)));
+        scheduler.set_waiting(high, false);
+        assert!(scheduler.may_send(low, start + Duration::from_secs(11)));
     }
 }

@@ -8,8 +8,8 @@ use weir_client::{Bootstrap, Broker};
 use weir_protocol::wire::features::{FeatureUpdateKey, UpdateFeaturesRequest};
 
 use crate::context::RouteContext;
-use crate::ended::Ended;
 use crate::position::Format;
+use crate::session_end::SessionEnd;
 use crate::settings::{LinkKind, Order};
 
 const FEATURE: &str = "weir.level";
@@ -20,14 +20,17 @@ const UPGRADE: i8 = 1;
 
 /// Returns the newest format that all gateways which may run the route can read.
 /// `is_new` is true if no earlier release has run the route.
-pub(crate) async fn position_format(route: &RouteContext, is_new: bool) -> Result<Format, Ended> {
+pub(crate) async fn position_format(
+    route: &RouteContext,
+    is_new: bool,
+) -> Result<Format, SessionEnd> {
     let is_gateway = matches!(route.local().settings().bootstrap, Bootstrap::Local(_));
     if !is_gateway || has_level(route).await? {
         return Ok(Format::Two);
     }
     let (order, link) = (route.settings().order, route.settings().link);
     if is_new || order == Order::LiveFirst || link == LinkKind::Metered {
-        ask_for_level(route).await;
+        request_level(route).await;
         if has_level(route).await? {
             return Ok(Format::Two);
         }
@@ -35,15 +38,15 @@ pub(crate) async fn position_format(route: &RouteContext, is_new: bool) -> Resul
     Ok(Format::One)
 }
 
-async fn has_level(route: &RouteContext) -> Result<bool, Ended> {
+async fn has_level(route: &RouteContext) -> Result<bool, SessionEnd> {
     // A connection caches the feature level from the time it was opened.
     route.local().disconnect();
-    Ok(route.local().feature(FEATURE).await.map_err(Ended::Source)? >= Some(FORMAT_2_LEVEL))
+    Ok(route.local().feature(FEATURE).await.map_err(SessionEnd::Source)? >= Some(FORMAT_2_LEVEL))
 }
 
 /// Requests the feature level. The controller rejects this while a gateway is offline or runs
 /// an earlier release.
-async fn ask_for_level(route: &RouteContext) {
+async fn request_level(route: &RouteContext) {
     let update = FeatureUpdateKey {
         feature: FEATURE.into(),
         max_version_level: FORMAT_2_LEVEL,

@@ -10,24 +10,24 @@ use weir_protocol::error::ErrorCode;
 use crate::context::RouteContext;
 use crate::origin::HEADER_OFFSET;
 use crate::progress::{Key, Lane};
-use crate::rebatch::{Piece, Refused};
+use crate::rebatch::{TargetBatch, Workarounds};
 
 #[derive(Clone, Debug)]
-pub(super) struct Refusal {
-    pub piece: Piece,
+pub(super) struct BatchRejection {
+    pub batch: TargetBatch,
     pub error: Error,
     /// The records that the target names, by source offset, each with its reason. Empty if the
     /// error concerns the entire batch, such as its size, or if an old broker names none.
     pub records: Vec<(i64, String)>,
 }
 
-impl Refusal {
-    pub fn new(piece: &Piece, error: Error) -> Refusal {
-        let offsets = if error.records.is_empty() { Vec::new() } else { source_offsets(piece) };
+impl BatchRejection {
+    pub fn new(batch: &TargetBatch, error: Error) -> BatchRejection {
+        let offsets = if error.records.is_empty() { Vec::new() } else { source_offsets(batch) };
         let offset = |index: i32| offsets.get(usize::try_from(index).ok()?).copied();
         let records = error.records.iter();
         let records = records.filter_map(|r| Some((offset(r.index)?, r.message.clone())));
-        Refusal { piece: piece.clone(), records: records.collect(), error }
+        BatchRejection { batch: batch.clone(), records: records.collect(), error }
     }
 }
 
@@ -44,13 +44,13 @@ pub(super) fn concerns_size(error: &Error) -> bool {
 }
 
 /// Returns the source offset of each record in a batch, or nothing if any of them is unknown.
-fn source_offsets(piece: &Piece) -> Vec<i64> {
-    let count = piece.header.records_count;
-    if i64::from(count) == piece.last - piece.first + 1 {
-        return (piece.first..=piece.last).collect();
+fn source_offsets(batch: &TargetBatch) -> Vec<i64> {
+    let count = batch.header.records_count;
+    if i64::from(count) == batch.last - batch.first + 1 {
+        return (batch.first..=batch.last).collect();
     }
     // Compaction and loop prevention leave holes, so read the offsets from the headers.
-    let section = decompress(piece.codec, &piece.section, SECTION_BYTES_MAX).unwrap_or_default();
+    let section = decompress(batch.codec, &batch.section, SECTION_BYTES_MAX).unwrap_or_default();
     let offsets = batch::records(&section, count).map(|record| {
         let headers = record.ok()?.headers;
         let (_, offset) = headers.iter().filter(|(key, _)| *key == HEADER_OFFSET).last()?;
@@ -61,18 +61,18 @@ fn source_offsets(piece: &Piece) -> Vec<i64> {
 
 /// The workarounds for all partitions of a route. They outlive its sessions.
 #[derive(Default)]
-pub(crate) struct Rejections(BTreeMap<(Lane, Key), Refused>);
+pub(crate) struct Rejections(BTreeMap<(Lane, Key), Workarounds>);
 
 impl Rejections {
     /// Returns the workarounds for one partition.
-    pub fn get(&self, lane: Lane, key: &Key) -> Refused {
+    pub fn get(&self, lane: Lane, key: &Key) -> Workarounds {
         self.0.get(&(lane, key.clone())).cloned().unwrap_or_default()
     }
 
     /// Drops a partition's workarounds if none of them applies from `position` on.
     pub fn expire(&mut self, lane: Lane, key: &Key, position: i64) {
         let entry = (lane, key.clone());
-        if self.0.get(&entry).is_some_and(|refused| refused.is_behind(position)) {
+        if self.0.get(&entry).is_some_and(|workarounds| workarounds.is_obsolete(position)) {
             self.0.remove(&entry);
         }
     }
@@ -80,39 +80,39 @@ impl Rejections {
     /// Chooses the next workaround for a rejected batch. In order: unpack it, send it uncompressed,
     /// split it, drop the provenance headers, and finally replace a single record with a gap
     /// marker.
-    pub fn add(&mut self, route: &RouteContext, key: (Lane, Key), refusal: Refusal) {
-        let Refusal { piece, error, records } = refusal;
+    pub fn add(&mut self, route: &RouteContext, key: (Lane, Key), rejection: BatchRejection) {
+        let BatchRejection { batch, error, records } = rejection;
         log::warn!("mirror {}: {error}", route.settings().name);
         route.handle().update(|status| status.last_error = Some(error.to_string()));
-        let refused = self.0.entry(key).or_default();
-        let until = piece.last + 1;
+        let workarounds = self.0.entry(key).or_default();
+        let until = batch.last + 1;
         if error.code() == Some(ErrorCode::INVALID_RECORD) && !records.is_empty() {
             let reason = |message| format!("refused by the target: {message}");
-            refused.records.extend(records.into_iter().map(|(at, why)| (at, reason(why))));
+            workarounds.records.extend(records.into_iter().map(|(at, why)| (at, reason(why))));
         } else if concerns_codec(&error) {
             // The writer has disabled the codec, so the records are resent with another one.
-        } else if piece.passed {
-            refused.unpack_until = refused.unpack_until.max(until);
+        } else if batch.passed {
+            workarounds.unpack_until = workarounds.unpack_until.max(until);
         } else if error.code() == Some(ErrorCode::INVALID_TIMESTAMP)
-            && refused.timeless_until < until
+            && workarounds.untimed_until < until
         {
-            refused.refuse_timestamps(&piece, records.into_iter().map(|(offset, _)| offset));
-        } else if piece.codec != Codec::None && !concerns_size(&error) {
-            refused.plain_until = refused.plain_until.max(until);
-        } else if piece.header.records_count > 1 {
-            let half = piece.header.records_count / 2;
+            workarounds.remove_timestamps(&batch, records.into_iter().map(|(offset, _)| offset));
+        } else if batch.codec != Codec::None && !concerns_size(&error) {
+            workarounds.plain_until = workarounds.plain_until.max(until);
+        } else if batch.header.records_count > 1 {
+            let half = batch.header.records_count / 2;
             // Only ever shrink, or the rejections of two batches would undo each other.
-            refused.split_records = match refused.split_records {
+            workarounds.split_records = match workarounds.split_records {
                 0 => half,
                 before => before.min(half),
             };
-            refused.split_until = refused.split_until.max(until);
-        } else if concerns_size(&error) && refused.bare.insert(piece.first) {
+            workarounds.split_until = workarounds.split_until.max(until);
+        } else if concerns_size(&error) && workarounds.headerless.insert(batch.first) {
             // The record may fit without the provenance headers.
         } else {
-            let (name, at) = (&route.settings().name, piece.first);
+            let (name, at) = (&route.settings().name, batch.first);
             log::warn!("mirror {name}: skipped the record at source offset {at}: {error}");
-            refused.records.push((at, format!("refused by the target: {error}")));
+            workarounds.records.push((at, format!("refused by the target: {error}")));
         }
     }
 }

@@ -3,7 +3,7 @@
 use weir_client::Error;
 
 /// Why a session ended.
-pub(super) enum Ended {
+pub(super) enum SessionEnd {
     /// A topic was recreated or the route's identity has changed. Start a new session immediately.
     Again,
     Paused,

@@ -159,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_route_needs_rights_to_what_it_may_write_only() {
+    fn a_route_needs_acls_only_for_the_topics_it_may_write() {
         let route = |topics: &[&str], prefix: &str| RouteStatus {
             topics: topics.iter().map(|topic| topic.to_string()).collect(),
             prefix: prefix.into(),
