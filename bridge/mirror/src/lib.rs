@@ -1,14 +1,21 @@
 //! Mirrors topics of this cluster to a central Kafka, exactly once and in order.
 //!
+//! The modules form five layers. Imports point down only, and never run in a circle.
+//!
 //! ```text
-//! Reader      the source side: fetches, detects gaps, repacks batches (Rebatcher)
-//! Writer      the target side: writes records and their positions in one transaction
-//! Session     both sides, from fencing to the first error
-//! Running     a route: one session after another, with a backoff in between
-//! Backfilling the second lane of a live-first route, for the backlog that new records overtook
-//! Thinning    skips a backlog that the rows of a windowed table summarise
-//! RouteStore  the state that the site saves for a route: positions, pause, identity
-//! Backlog     the records waiting to be mirrored, measured even while the link is down
+//! route            Outbound      runs an upward route: one session after another, with backoffs
+//!                  inbound       runs a downward route
+//!                  audit, fleet  verify a route, and report a site's state through one
+//! session          Session       both sides, from fencing to the first error
+//!                  Discovery     adds topics and partitions at their resume positions
+//!                  Backfilling   sends the backlog that new records have overtaken
+//!                  Thinning      skips a backlog that the rows of a windowed table summarise
+//! reader, writer   Reader        fetches, detects gaps, and repacks records into a BatchSet
+//!                  Writer        commits a BatchSet together with its source positions
+//! store            RouteStore    the state that the site saves: positions, pause, identity
+//!                  RouteContext  a route's settings, clients, store, status and budget
+//!                  Backlog       measures the unsent records, even while the link is down
+//! settings         Route         the settings; beside them, the status and other plain values
 //! ```
 //!
 //! A gateway only makes outbound connections, also for downward routes ([`inbound`]). The rest of
@@ -27,7 +34,7 @@
 //! Topics are identified by their ids on both sides. A topic that was deleted and recreated is a
 //! different topic, and is read or written from its start ([`resume`]).
 //!
-//! Why one transactional id per route, not per partition: each transaction costs several round
+//! A route has one transactional id, not one per partition. Each transaction costs several round
 //! trips and coordinator writes regardless of its size, so on a metered link all partitions share
 //! one. The id does not name the gateway, so whichever gateway runs the route fences its
 //! predecessor. That prevents duplicates when a route moves.
@@ -41,7 +48,7 @@
 //! Positions are stored under the *target's* topic names, because Kafka 4 rejects offsets for
 //! topics that it does not have (UNKNOWN_TOPIC_OR_PARTITION). The partition number is the same on
 //! both sides, and the name is the prefix followed by the source's name. A topic that many sites
-//! share has one partition for each site instead ([`placement`]), and its own position format.
+//! share has one partition for each site instead ([`partitioning`]), and its own position format.
 //!
 //! Topic configs are not mirrored.
 
@@ -170,19 +177,17 @@ pub async fn run(
         }
         let statuses = handle.clone();
         let handle = handle.register(initial_status(settings));
-        handle.set_meter(Account::new(&usage, index).meter());
+        let account = Account::new(&usage, index);
+        handle.set_meter(account.meter());
         let store = RouteStore::new(client(), &settings.name);
         holder.add(settings, &store, &handle);
         saving.push((store.clone(), handle.clone()));
-        let account = Account::new(&usage, index);
         // Each part gets its own connection, because a long-polling fetch blocks later requests.
         if settings.direction == Direction::Down {
+            handle.update(|status| status.transactional_id = inbound::transactional_id(settings));
             let route =
                 RouteContext::new(settings.clone(), filter, client(), store, handle, account);
             let upward = Upward::new(settings, &routes, statuses);
-            route
-                .handle()
-                .update(|status| status.transactional_id = inbound::transactional_id(settings));
             downward.push((route, upward));
             continue;
         }

@@ -44,6 +44,7 @@ const PAUSED_WAIT: Duration = Duration::from_secs(10);
 /// Failed reads of the route's saved state after which the route continues without it.
 const STORE_ATTEMPTS: u32 = 6;
 
+/// An upward route, and the state that outlives its sessions.
 pub(crate) struct Outbound {
     route: Rc<RouteContext>,
     backlog: Rc<Backlog>,

@@ -304,14 +304,8 @@ impl<'a> Session<'a> {
         };
         let ahead = async {
             let (idle, linger) = (Duration::ZERO, Duration::ZERO);
-            match reads_ahead {
-                true => Some(
-                    reader
-                        .next_batch_set(ReadLimits { bytes, idle, linger, is_hurried: &|| true })
-                        .await,
-                ),
-                false => None,
-            }
+            let limits = ReadLimits { bytes, idle, linger, is_hurried: &|| true };
+            if reads_ahead { Some(reader.next_batch_set(limits).await) } else { None }
         };
         let (committed, ahead) = futures_lite::future::zip(commit, ahead).await;
         let committed = committed.ok_or(SessionEnd::OverBudget)?;
@@ -328,11 +322,8 @@ impl<'a> Session<'a> {
         if all {
             self.refresh_due = runtime::now() + REFRESH_INTERVAL;
         }
-        self.backfilling.arrived(
-            &batch_set,
-            self.took,
-            self.pipeline.route.settings().transaction_bytes,
-        );
+        let bytes_max = self.pipeline.route.settings().transaction_bytes;
+        self.backfilling.arrived(&batch_set, self.took, bytes_max);
         let mut ahead = ahead.transpose().map_err(SessionEnd::Source)?;
         for (part, outcome) in batch_set.parts.into_iter().zip(outcomes) {
             self.handle_outcome((batch_set.lane, part.key), outcome, ahead.as_mut());
@@ -360,16 +351,12 @@ impl<'a> Session<'a> {
         let arrived = arrived.filter(|(_, outcome)| matches!(outcome, Outcome::Committed));
         let arrived: BTreeSet<&Key> = arrived.map(|(part, _)| &part.key).collect();
         let mut has_changed = false;
-        for read in
-            self.pipeline.reader.partitions.iter().filter(|_| self.pipeline.rollback.is_none())
-        {
+        let Pipeline { route, reader, rollback, .. } = &self.pipeline;
+        for read in reader.partitions.iter().filter(|_| rollback.is_none()) {
             let has_arrived = batch_set.lane == Lane::Live && arrived.contains(&read.key);
             if all || has_arrived {
-                has_changed |= self.pipeline.route.store().confirm_epoch(
-                    &read.key,
-                    read.leader_epoch,
-                    has_arrived,
-                );
+                has_changed |=
+                    route.store().confirm_epoch(&read.key, read.leader_epoch, has_arrived);
             }
         }
         has_changed
@@ -400,10 +387,8 @@ impl<'a> Session<'a> {
                     key.0,
                     key.1
                 );
-                self.pipeline
-                    .route
-                    .handle()
-                    .update(|status| status.last_error = Some(error.to_string()));
+                let handle = self.pipeline.route.handle();
+                handle.update(|status| status.last_error = Some(error.to_string()));
                 // The topic may have been deleted.
                 self.discovery.force_target_check();
                 Some((error.to_string(), wait))
@@ -487,11 +472,8 @@ fn confirm_positions(
 ) {
     for part in &batch_set.parts {
         let Some(written) = writer.written.get(&part.key) else { continue };
-        rejections.expire(
-            batch_set.lane,
-            &part.key,
-            written.position.progress.reached(batch_set.lane),
-        );
+        let reached = written.position.progress.reached(batch_set.lane);
+        rejections.expire(batch_set.lane, &part.key, reached);
         route.store().confirm(&part.key, &written.position);
     }
 }

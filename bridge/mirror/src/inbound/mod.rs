@@ -1,11 +1,11 @@
 //! Downward routes: copy topics of a central Kafka to this site, exactly once and in order.
 //!
 //! ```text
-//! run        a route: one session after another, with pauses, standby and backoff in between
-//! Inbound    the state that outlives a session: backoff, fetch size and counters
-//! Session    the centre's side: finds topics, holds fetches, stores their responses
-//! Copier     decides for each record whether it is copied, expired or the site's own
-//! Writer     the gateway's side: records and positions in one local transaction
+//! run              a route: one session after another, with pauses, standby and backoff in between
+//! Inbound          the state that outlives a session: backoff, fetch size and counters
+//! InboundSession   the centre's side: finds topics, holds fetches, stores their responses
+//! Copier           decides for each record whether it is copied, expired or the site's own
+//! LocalWriter      the gateway's side: records and positions in one local transaction
 //! ```
 //!
 //! The centre sees a plain `read_committed` consumer without a group, so all state is at the site.
@@ -64,10 +64,8 @@ pub(crate) async fn run(route: RouteContext, upward: Upward, downlinks: Downlink
         inbound.route().remote().reset();
         let is_stale = matches!(ended, InboundEnd::Local(_) | InboundEnd::NotFirst);
         writer.take_if(|writer| is_stale || writer.is_in_transaction());
-        inbound
-            .route()
-            .handle()
-            .update(|it| (it.records_per_second, it.bytes_per_second) = (0.0, 0.0));
+        let handle = inbound.route().handle();
+        handle.update(|it| (it.records_per_second, it.bytes_per_second) = (0.0, 0.0));
         wait(&mut inbound, ended).await;
     }
 }

@@ -160,7 +160,6 @@ impl Thinning {
             }
         }
         self.plan = (!plan.skips.is_empty()).then_some(plan);
-
         Ok((!markers.is_empty()).then(|| pipeline.reader.marker_batch_set(markers)))
     }
 
