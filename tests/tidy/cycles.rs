@@ -115,7 +115,9 @@ impl Layered {
         let code = code.collect::<Vec<&str>>().join("\n");
         let mut found = Vec::new();
         for import in code.split("\nuse ").skip(1) {
-            let import = import.split(';').next().unwrap_or("").replace(char::is_whitespace, "");
+            // An alias becomes a last segment, which leaves the module unchanged.
+            let import = import.split(';').next().unwrap_or("").replace(" as ", "::");
+            let import = import.replace(char::is_whitespace, "");
             let Some(import) = self.inside(module, &import) else { continue };
             match import.split_once('{') {
                 Some((path, names)) => {
@@ -212,4 +214,5 @@ fn the_rule_for_folders_finds_circles_and_imports_that_run_up() {
     let text = "//! x\nuse crate::store::{\n    a::B, c,\n};\nuse super::d::E;\nfn f() {}\n";
     assert_eq!(LOG.imports("store::x", text), ["store::a::B", "store::c", "store::d::E"]);
     assert_eq!(LOG.imports("policy", "//! x\nuse super::api::A;\n"), ["api::A"]);
+    assert_eq!(LOG.imports("policy", "//! x\nuse crate::api as b;\n"), ["api::b"]);
 }
