@@ -188,7 +188,7 @@ pub fn waiting(device: &Device) -> String {
 }
 
 /// An event as one sentence.
-pub fn sentence(event: &Event) -> String {
+pub fn describe(event: &Event) -> String {
     let mut text = event.message.clone();
     if let Some(topic) = &event.topic {
         text += &format!(": {}", printable(topic, NAME_CHARS_MAX));

@@ -205,8 +205,8 @@ fn print_summary(args: &BackupArgs, backup: &Backup, copied: u64, findings: &Fin
             findings.text()
         )),
         false => print_folded(&format!(
-            "all checksums are valid. To restore it: weir restore {directory} --data NEW\nweir.toml \
-             and certificates are not in the backup: copy them separately\n"
+            "all checksums are valid. To restore it: weir restore {directory} --data NEW\n\
+             weir.toml and certificates are not in the backup: copy them separately\n"
         )),
     }
 }

@@ -75,7 +75,7 @@ fn list(target: &HttpTarget, search: &str, state: Option<&str>) -> Outcome {
             printable(device.user.as_deref().unwrap_or("-"), NAME_CHARS_MAX),
             device.address.clone().unwrap_or("-".into()),
             devices::waiting(device),
-            problem.map_or("-".into(), devices::sentence),
+            problem.map_or("-".into(), devices::describe),
         ]);
     }
     table.print()
@@ -116,7 +116,7 @@ fn show(DeviceArgs { client_id, target }: &DeviceArgs) -> Outcome {
         let mut table = Table::new(&["AGO", "ADDRESS", "EVENT"]);
         for event in &details.events {
             let address = event.address.clone().unwrap_or("-".into());
-            table.row([age(event.age_seconds), address, devices::sentence(event)]);
+            table.row([age(event.age_seconds), address, devices::describe(event)]);
         }
         text += &format!("\n{}", table.render(false));
     }

@@ -162,7 +162,7 @@ async fn read(client: &Client, args: &LastArgs) -> weir_admin::Result<Readings> 
         return Err(weir_admin::Error::Failed(message));
     }
     if args.since.is_none() {
-        readings.look_further();
+        readings.read_further_back();
         let until = args.silent.is_none().then(|| Instant::now() + LOOK_BACK_TIME);
         read_until(&mut readings, topics, until, &mut progress).await?;
     }

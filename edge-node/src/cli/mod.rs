@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn options_for_every_command_stand_before_it_or_behind() {
+    fn global_options_may_precede_or_follow_the_command() {
         for line in ["weir -v group list", "weir group -v list", "weir topic list -v"] {
             assert!(parsed(line).is_ok(), "{line}");
         }

@@ -206,7 +206,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_of_numbers_are_aligned_to_the_right_and_control_characters_are_gone() {
+    fn numeric_columns_are_right_aligned_and_control_characters_are_replaced() {
         let mut table = Table::new(&["TOPIC", "BYTES"]);
         table.row(["a".into(), "7".into()]);
         table.row(["long\x1b[31m".into(), "1,000".into()]);

@@ -214,7 +214,7 @@ impl Site {
 
     /// The figures for a table: the age of the report and of the backlog, the time until data is
     /// lost, the card's lifetime, the clock's skew, and the version.
-    pub fn figures(&self) -> [String; 6] {
+    pub fn statistics(&self) -> [String; 6] {
         let report = self.report.as_deref();
         let version = |it: &Report| it.version.chars().take_while(|c| *c != ' ').take(12).collect();
         [

@@ -81,7 +81,7 @@ impl Table {
         let Some(Key { site, fingerprint }) = Key::parse(content.key) else {
             return self.apply_stray(content, record.at_ms);
         };
-        if content.value.is_some() && !self.has_room_for(site) {
+        if content.value.is_some() && !self.has_capacity_for(site) {
             self.is_incomplete = true;
             return;
         }
@@ -120,7 +120,7 @@ impl Table {
 
     /// When memory runs out, drops invalid records so that they cannot crowd out real sites. Known
     /// sites keep their place, unless their records grow far beyond the budget.
-    fn has_room_for(&mut self, site: &str) -> bool {
+    fn has_capacity_for(&mut self, site: &str) -> bool {
         if self.bytes >= BYTES_MAX && self.bytes_since_sweep >= BYTES_MAX / 16 {
             let mut dropped = 0;
             self.names.retain(|site, name| {

@@ -15,7 +15,7 @@ pub struct Prefilter {
     name: String,
     /// Records without a name belong to the sensor that is named after their Kafka topic.
     is_topic: bool,
-    whole: Finder<'static>,
+    full_name: Finder<'static>,
     /// In a shared topic, a record may store the site and the rest of the name separately.
     last_level: Finder<'static>,
     site_header: Finder<'static>,
@@ -42,7 +42,7 @@ impl Prefilter {
         Prefilter {
             name: name.into(),
             is_topic,
-            whole: finder(name),
+            full_name: finder(name),
             last_level: finder(last_level),
             site_header: Finder::new(HEADER_SITE),
         }
@@ -51,7 +51,7 @@ impl Prefilter {
     /// Returns the sensor's records in a batch.
     pub fn matches(&self, batch: OpenBatch) -> Matches<'_> {
         let is_shared = self.site_header.find(batch.section()).is_some();
-        let finder = if is_shared { &self.last_level } else { &self.whole };
+        let finder = if is_shared { &self.last_level } else { &self.full_name };
         Matches { filter: self, finder, batch, position: 0 }
     }
 

@@ -48,7 +48,7 @@ pub struct Readings {
 }
 
 /// A source and a partition.
-type Place = (usize, usize);
+type PartitionId = (usize, usize);
 
 impl Readings {
     /// `filters` are MQTT topic filters; none means all sensors.
@@ -77,7 +77,7 @@ impl Readings {
     }
 
     /// Lifts the limit that [`Readings::since`] has set.
-    pub fn look_further(&mut self) {
+    pub fn read_further_back(&mut self) {
         self.since = None;
         let cursors = self.topics.iter_mut().flatten().flat_map(|topic| &mut topic.cursors);
         cursors.for_each(|cursor| cursor.older.set_floor(cursor.log_start));
@@ -88,15 +88,15 @@ impl Readings {
         self.follow(topics).await?;
         // The time spent listing the offsets of many partitions must not use up the time to read.
         let until = Instant::now() + time;
-        let places = self.places();
-        let (mut behind, mut idle, mut left) = (places.clone(), 0, time);
-        while !left.is_zero() && (!behind.is_empty() || idle < places.len()) {
+        let partitions = self.partitions();
+        let (mut behind, mut idle, mut left) = (partitions.clone(), 0, time);
+        while !left.is_zero() && (!behind.is_empty() || idle < partitions.len()) {
             // New records come first, but a flood of them must not stop the look back.
-            if !behind.is_empty() && (idle == places.len() || left > time / 4) {
+            if !behind.is_empty() && (idle == partitions.len() || left > time / 4) {
                 behind = self.read_new(&behind).await?;
             } else {
-                self.turn = (self.turn + 1) % places.len();
-                idle = if self.read_old(places[self.turn]).await? { 0 } else { idle + 1 };
+                self.turn = (self.turn + 1) % partitions.len();
+                idle = if self.read_old(partitions[self.turn]).await? { 0 } else { idle + 1 };
             }
             left = until.saturating_duration_since(Instant::now());
         }
@@ -218,54 +218,55 @@ impl Readings {
         self.table.retain(&|entry| entry.source as usize != source);
     }
 
-    fn places(&self) -> Vec<Place> {
-        let mut places = Vec::new();
+    fn partitions(&self) -> Vec<PartitionId> {
+        let mut partitions = Vec::new();
         for (source, topic) in self.topics.iter().enumerate() {
             let cursors = topic.iter().flat_map(|topic| topic.cursors.iter().enumerate());
-            places.extend(cursors.filter(|(_, it)| it.is_available).map(|(at, _)| (source, at)));
+            partitions
+                .extend(cursors.filter(|(_, it)| it.is_available).map(|(at, _)| (source, at)));
         }
-        places
+        partitions
     }
 
-    fn cursor(&mut self, (source, partition): Place) -> Option<&mut Cursor> {
+    fn cursor(&mut self, (source, partition): PartitionId) -> Option<&mut Cursor> {
         self.topics.get_mut(source)?.as_mut()?.cursors.get_mut(partition)
     }
 
-    fn fetch_from(&self, (source, partition): Place, offset: i64) -> FetchFrom {
+    fn fetch_from(&self, (source, partition): PartitionId, offset: i64) -> FetchFrom {
         let topic = self.table.sources[source].name.clone();
         FetchFrom { topic, partition: partition as i32, offset }
     }
 
     /// Fetches new records once. Returns the partitions that have more, starting with any that got
     /// none.
-    async fn read_new(&mut self, places: &[Place]) -> Result<Vec<Place>> {
+    async fn read_new(&mut self, partitions: &[PartitionId]) -> Result<Vec<PartitionId>> {
         let mut positions = Vec::new();
-        for place in places {
-            let next = self.cursor(*place).map(|cursor| cursor.next);
-            positions.extend(next.map(|next| self.fetch_from(*place, next)));
+        for partition_id in partitions {
+            let next = self.cursor(*partition_id).map(|cursor| cursor.next);
+            positions.extend(next.map(|next| self.fetch_from(*partition_id, next)));
         }
         let sources = self.sources_by_name();
         let (mut waiting, mut served, mut has_progress) = (Vec::new(), Vec::new(), false);
         for mut fetched in self.fetch(&positions).await? {
             let Some(source) = sources.get(&fetched.response().topic) else { continue };
-            let place = (*source, fetched.response().partition as usize);
-            if !self.check(place, &mut fetched).await? {
+            let partition_id = (*source, fetched.response().partition as usize);
+            if !self.check(partition_id, &mut fetched).await? {
                 continue;
             }
-            let Some(cursor) = self.cursor(place) else { continue };
+            let Some(cursor) = self.cursor(partition_id) else { continue };
             let from = cursor.next;
-            let (read, _) = self.add(place, &mut fetched, from..i64::MAX).await;
-            let Some(cursor) = self.cursor(place) else { continue };
+            let (read, _) = self.add(partition_id, &mut fetched, from..i64::MAX).await;
+            let Some(cursor) = self.cursor(partition_id) else { continue };
             (cursor.next, cursor.end) = (read.end, fetched.response().last_stable_offset);
             has_progress |= read.end > from;
             if cursor.next < cursor.end {
-                if read.end > from { served.push(place) } else { waiting.push(place) }
+                if read.end > from { served.push(partition_id) } else { waiting.push(partition_id) }
             }
         }
         if !has_progress {
             // Compaction or damage has left nothing up to the end.
-            for place in waiting.drain(..) {
-                self.cursor(place).into_iter().for_each(|cursor| cursor.next = cursor.end);
+            for partition_id in waiting.drain(..) {
+                self.cursor(partition_id).into_iter().for_each(|cursor| cursor.next = cursor.end);
             }
         }
         waiting.append(&mut served);
@@ -273,16 +274,20 @@ impl Readings {
     }
 
     /// Fetches older records once. Returns whether there were any to fetch.
-    async fn read_old(&mut self, place: Place) -> Result<bool> {
-        let cursor = self.cursor(place).filter(|it| it.is_available && !it.older.is_finished());
+    async fn read_old(&mut self, partition_id: PartitionId) -> Result<bool> {
+        let cursor =
+            self.cursor(partition_id).filter(|it| it.is_available && !it.older.is_finished());
         let Some(cursor) = cursor else { return Ok(false) };
         let (from, wanted) = cursor.next_window();
-        let Some(mut fetched) = self.fetch(&[self.fetch_from(place, from)]).await?.pop() else {
+        let Some(mut fetched) = self.fetch(&[self.fetch_from(partition_id, from)]).await?.pop()
+        else {
             return Ok(false);
         };
-        if self.check(place, &mut fetched).await? {
-            let (read, bytes) = self.add(place, &mut fetched, wanted).await;
-            self.cursor(place).into_iter().for_each(|cursor| cursor.advance_window(&read, bytes));
+        if self.check(partition_id, &mut fetched).await? {
+            let (read, bytes) = self.add(partition_id, &mut fetched, wanted).await;
+            self.cursor(partition_id)
+                .into_iter()
+                .for_each(|cursor| cursor.advance_window(&read, bytes));
         }
         Ok(true)
     }
@@ -295,16 +300,24 @@ impl Readings {
         }
         let sources = self.sources_by_name();
         for at in positions {
-            let place = sources.get(&at.topic).map(|source| (*source, at.partition as usize));
-            place.and_then(|it| self.cursor(it)).into_iter().for_each(|it| it.is_available = false);
+            let partition_id =
+                sources.get(&at.topic).map(|source| (*source, at.partition as usize));
+            partition_id
+                .and_then(|it| self.cursor(it))
+                .into_iter()
+                .for_each(|it| it.is_available = false);
         }
         Ok(Vec::new())
     }
 
     /// Applies deletions and errors that a response shows. Returns whether it has usable records.
-    async fn check(&mut self, place: Place, fetched: &mut RecordCursor) -> Result<bool> {
+    async fn check(
+        &mut self,
+        partition_id: PartitionId,
+        fetched: &mut RecordCursor,
+    ) -> Result<bool> {
         let (code, client) = (fetched.response().error_code, self.client.clone());
-        let Some(cursor) = self.cursor(place) else { return Ok(false) };
+        let Some(cursor) = self.cursor(partition_id) else { return Ok(false) };
         let log_start = match code {
             ErrorCode::NONE => fetched.response().log_start_offset,
             ErrorCode::OFFSET_OUT_OF_RANGE => {
@@ -330,7 +343,7 @@ impl Readings {
             (cursor.log_start, cursor.next) = (log_start, cursor.next.max(log_start));
             cursor.older.raise_floor(log_start);
             self.table.retain(&|entry| {
-                (entry.source as usize, entry.partition as usize) != place
+                (entry.source as usize, entry.partition as usize) != partition_id
                     || entry.offset >= log_start
             });
         }
@@ -341,7 +354,7 @@ impl Readings {
     /// them, and the size of their batches.
     async fn add(
         &mut self,
-        place: Place,
+        partition_id: PartitionId,
         fetched: &mut RecordCursor,
         wanted: Range<i64>,
     ) -> (Range<i64>, i64) {
@@ -359,13 +372,18 @@ impl Readings {
             read.end = read.end.max(batch.end_offset());
             if let Ok(open) = batch.open() {
                 bytes += open.section().len() as i64;
-                self.add_batch(place, &open, &wanted).await;
+                self.add_batch(partition_id, &open, &wanted).await;
             }
         }
         (read, bytes)
     }
 
-    async fn add_batch(&mut self, place: Place, batch: &OpenBatch, wanted: &Range<i64>) {
+    async fn add_batch(
+        &mut self,
+        partition_id: PartitionId,
+        batch: &OpenBatch,
+        wanted: &Range<i64>,
+    ) {
         let (now, filters) = (Moment::now().0, &self.filters);
         let is_wanted =
             |name: &str| filters.is_empty() || filters.iter().any(|it| matches(it, name));
@@ -385,8 +403,8 @@ impl Readings {
             }
             let value = decoded.as_ref().map_or(record.value, |it| it.record.value.as_deref());
             let arrival = Arrival {
-                source: place.0 as u32,
-                partition: place.1 as i32,
+                source: partition_id.0 as u32,
+                partition: partition_id.1 as i32,
                 offset,
                 timestamp,
                 is_external,

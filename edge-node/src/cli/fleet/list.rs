@@ -65,7 +65,7 @@ fn write_text(out: &mut dyn Write, listing: &Listing) -> io::Result<()> {
 /// Fits the table to the terminal: a name that is too long gets a line of its own, and columns are
 /// omitted from the right.
 fn write_table(out: &mut dyn Write, sites: &[&Site]) -> io::Result<()> {
-    let cells = |site: &Site| [site.state.to_string()].into_iter().chain(site.figures());
+    let cells = |site: &Site| [site.state.to_string()].into_iter().chain(site.statistics());
     let mut widths = HEADS.map(str::len);
     for site in sites {
         for (width, cell) in widths[1..].iter_mut().zip(cells(site)) {

@@ -159,7 +159,7 @@ fn list(listing: &Listing, query: &Query) -> Markup {
 }
 
 fn row(site: &Site) -> Markup {
-    let [figures @ .., version] = site.figures();
+    let [figures @ .., version] = site.statistics();
     html! {
         tr {
             td.site { a href=(format!("site?name={}", escaped(&site.name))) { (site.name) } }

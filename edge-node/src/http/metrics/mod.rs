@@ -463,7 +463,7 @@ mod tests {
     }
 
     #[test]
-    fn write_amplification_is_over_the_life_and_jumps_of_the_clock_are_counted() {
+    fn write_amplification_covers_the_lifetime_and_clock_steps_are_counted() {
         let mut log = Stats { written_bytes: 900, payload_bytes: 100, ..Stats::default() };
         log.life.written_bytes = 3_000;
         (log.write_amplification, log.clock_jumps) = (1.5, 2);

@@ -108,7 +108,7 @@ fn writes_are_rare_however_often_an_alarm_changes() {
 }
 
 #[test]
-fn a_file_of_format_1_is_read_whole() {
+fn a_file_of_format_1_is_read_completely() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/status/alarms/version-1.json");
     let alarms = super::read(path.as_ref()).unwrap().unwrap();
     let written: Value = serde_json::from_str(include_str!("version-1.json")).unwrap();

@@ -66,7 +66,7 @@ fn mirrors_and_the_groups_that_lag_most_are_kept_at_the_limit() {
 }
 
 #[test]
-fn a_figure_that_this_gateway_cannot_know_is_no_zero() {
+fn an_unknown_statistic_is_not_zero() {
     let offsets = |topic: &str| json!([{ "topic": topic, "lag": 3 }]);
     let route = |direction: &str, state: &str| {
         let state = json!({ "state": state });

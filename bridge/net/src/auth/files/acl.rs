@@ -56,10 +56,12 @@ pub fn read(text: &str) -> Result<Contents, Vec<String>> {
             Err(why) => errors.push(format!("line {number}: {why}")),
             // Only `pattern` lines substitute these. Keeping the rule would grant access to a
             // user's topics.
-            Ok(rule) if rule.principal.is_some() && has_placeholder(&rule.filter) => remarks.push(format!(
-                "line {number} has no effect: %u and %c are only substituted in lines that start \
-                 with \"pattern\""
-            )),
+            Ok(rule) if rule.principal.is_some() && has_placeholder(&rule.filter) => {
+                remarks.push(format!(
+                    "line {number} has no effect: %u and %c are only substituted in lines that \
+                     start with \"pattern\""
+                ));
+            }
             Ok(rule) => rules.push(rule),
         }
     }

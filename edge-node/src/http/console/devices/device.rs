@@ -85,7 +85,7 @@ fn events(details: &Details) -> Markup {
                 ul.device-events {
                     @for event in &details.events {
                         li {
-                            span.device-problem[event.is_problem] { (devices::sentence(event)) }
+                            span.device-problem[event.is_problem] { (devices::describe(event)) }
                             span.soft {
                                 (age(event.age_seconds)) " ago, " (time(event.timestamp))
                                 @if let Some(address) = &event.address { ", from " (address) }

@@ -118,7 +118,7 @@ fn row(device: &Device) -> Markup {
             td.device-event {
                 @match (event.filter(|event| event.kind != "connected"), device.silent_seconds) {
                     (Some(event), _) => span.device-problem[event.is_problem] {
-                        (devices::sentence(event))
+                        (devices::describe(event))
                     },
                     (None, Some(silent)) => span.soft { "Last packet " (age(silent)) " ago" },
                     (None, None) => {},
