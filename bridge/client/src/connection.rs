@@ -32,6 +32,7 @@ use super::tokens::Tokens;
 use super::versions::Versions;
 use crate::{LocalNode, MemoryConnection};
 use weir_net::runtime;
+use weir_net::runtime::Boxed;
 use weir_net::runtime::tcp::Dialer;
 
 /// The way to reach a broker.
@@ -111,24 +112,30 @@ pub(super) struct RawResponse {
 
 impl Connection {
     /// Connects, negotiates API versions, and authenticates.
-    pub async fn open(address: &Address, settings: &ConnectionSettings) -> Result<Connection> {
-        let mut connection = match address {
-            Address::Local(node) => {
-                let transport = Transport::Memory(node.connect());
-                let connection = Connection::start("the local node", transport, settings).await?;
-                // The local node requires no login.
-                connection.has_responded.store(true, Ordering::Relaxed);
-                connection
-            }
-            Address::Peer(local, node, kafka) => {
-                let transport = Transport::Memory(local.connect_to(*node, kafka.clone()));
-                Connection::start(kafka, transport, settings).await?
-            }
-            Address::Tcp(address) => Connection::dial(address, settings).await?,
-        };
-        let session = connection.log_in().await?;
-        connection.session = RwLock::new(session);
-        Ok(connection)
+    pub fn open<'a>(
+        address: &'a Address,
+        settings: &'a ConnectionSettings,
+    ) -> Boxed<'a, Result<Connection>> {
+        Box::pin(async move {
+            let mut connection = match address {
+                Address::Local(node) => {
+                    let transport = Transport::Memory(node.connect());
+                    let connection =
+                        Connection::start("the local node", transport, settings).await?;
+                    // The local node requires no login.
+                    connection.has_responded.store(true, Ordering::Relaxed);
+                    connection
+                }
+                Address::Peer(local, node, kafka) => {
+                    let transport = Transport::Memory(local.connect_to(*node, kafka.clone()));
+                    Connection::start(kafka, transport, settings).await?
+                }
+                Address::Tcp(address) => Connection::dial(address, settings).await?,
+            };
+            let session = connection.log_in().await?;
+            connection.session = RwLock::new(session);
+            Ok(connection)
+        })
     }
 
     /// Tries the addresses of a name until one responds to ApiVersions.

@@ -13,6 +13,7 @@ use super::error::{Error, ErrorKind, Result};
 use super::handling::Asked;
 use super::{Broker, Client};
 use weir_net::runtime;
+use weir_net::runtime::Boxed;
 
 /// The most topics in the cache, which is cleared when it overflows.
 const TOPICS_MAX: usize = 10_000;
@@ -99,21 +100,23 @@ impl MetadataCache {
 impl Client {
     /// Requests metadata for some topics or for all, without creating any. Each topic has its own
     /// error code.
-    pub async fn cluster(&self, topics: Option<&[&str]>) -> Result<Cluster> {
-        let named = |name: &&str| MetadataRequestTopic {
-            name: Some(name.to_string()),
-            ..Default::default()
-        };
-        let request = MetadataRequest {
-            topics: topics.map(|topics| topics.iter().map(named).collect()),
-            allow_auto_topic_creation: false,
-            ..Default::default()
-        };
-        let response = self.request_any(&request).await?;
-        Error::check(response.error_code, || "requesting metadata".to_string())?;
-        let cluster = Cluster::from(response);
-        self.state().metadata.update(&cluster);
-        Ok(cluster)
+    pub fn cluster<'a>(&'a self, topics: Option<&'a [&'a str]>) -> Boxed<'a, Result<Cluster>> {
+        Box::pin(async move {
+            let named = |name: &&str| MetadataRequestTopic {
+                name: Some(name.to_string()),
+                ..Default::default()
+            };
+            let request = MetadataRequest {
+                topics: topics.map(|topics| topics.iter().map(named).collect()),
+                allow_auto_topic_creation: false,
+                ..Default::default()
+            };
+            let response = self.request_any(&request).await?;
+            Error::check(response.error_code, || "requesting metadata".to_string())?;
+            let cluster = Cluster::from(response);
+            self.state().metadata.update(&cluster);
+            Ok(cluster)
+        })
     }
 
     /// Requests one topic's metadata, and fails if it has an error code.

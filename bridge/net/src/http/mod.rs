@@ -31,6 +31,7 @@ use hyper::client::conn::http1;
 use smol_hyper::rt::FuturesIo;
 use std::time::Duration;
 
+use crate::runtime::Boxed;
 use crate::runtime::tcp::Dialer;
 use crate::tls::client::{ClientTls, Trust};
 
@@ -154,20 +155,15 @@ impl Client {
     }
 
     /// Sends a request with the meter and proxy of `dialer`.
-    pub async fn send_with(
-        &self,
-        dialer: &Dialer,
+    pub fn send_with<'a>(
+        &'a self,
+        dialer: &'a Dialer,
         request: Request,
         limits: Limits,
-    ) -> Result<Response, Error> {
+    ) -> Boxed<'a, Result<Response, Error>> {
         // Boxed, because a TLS session would add kilobytes to the future of every caller.
-        within(
-            dialer,
-            limits.timeout,
-            "complete response",
-            Box::pin(self.exchange(dialer, request, limits)),
-        )
-        .await
+        let exchange = Box::pin(self.exchange(dialer, request, limits));
+        Box::pin(within(dialer, limits.timeout, "complete response", exchange))
     }
 
     async fn exchange(

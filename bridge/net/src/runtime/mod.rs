@@ -12,8 +12,13 @@ mod tcp_info;
 pub mod tunnel;
 
 use smol::Task;
+use std::pin::Pin;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+/// A future whose type is erased. Every crate that awaits an `async fn` compiles its own copy of
+/// it, so large ones that run seldom return this instead.
+pub type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// Reads the monotonic clock.
 pub fn now() -> Instant {
