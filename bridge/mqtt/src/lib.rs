@@ -212,7 +212,7 @@ impl Mqtt {
     }
 
     /// Returns the address of the TCP listener, if there is one.
-    pub fn note_subscription(&self) -> Option<SocketAddr> {
+    pub fn listens(&self) -> Option<SocketAddr> {
         self.address(Transport::Tcp)
     }
 
