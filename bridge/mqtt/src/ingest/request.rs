@@ -131,7 +131,7 @@ mod tests {
     fn large_and_small_batches_arrive_intact_and_can_be_sent_again() {
         let (large, small) = (&b"large".repeat(50_000)[..], &b"small"[..]);
         for values in [&[large][..], &[large, small], &[small, large], &[large, large, small]] {
-            let now = Instant::now();
+            let now = weir_net::runtime::now();
             let mut ingest = with_values(values, now);
             for _ in 0..2 {
                 assert!(values_of(&ingest.request(LOCAL, now).unwrap()) == values);
@@ -143,7 +143,7 @@ mod tests {
 
     #[test]
     fn a_large_batch_is_not_copied_into_its_request() {
-        let mut ingest = with_values(&[&vec![1; 1 << 20]], Instant::now());
+        let mut ingest = with_values(&[&vec![1; 1 << 20]], weir_net::runtime::now());
         let batch = ingest.partitions[0].send();
         let (address, len) = (batch.as_ptr(), batch.len());
         assert!(ingest.encode(&[0], len, false).as_ptr_range().contains(&address));
