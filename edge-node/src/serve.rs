@@ -29,7 +29,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use weir_client::LocalNode;
 use weir_core::node::{Release, Settings};
-use weir_log::{ScrubPlan, Upkeep};
+use weir_log::{MaintenanceSettings, ScrubPlan};
 use weir_protocol::auth::Local;
 use weir_protocol::auth::scram::Nonces;
 use weir_protocol::types::{Nanos, NodeId};
@@ -281,14 +281,14 @@ fn settings(
     Ok((settings, flushes))
 }
 
-fn upkeep(config: &Config, store: &Store) -> Upkeep {
+fn upkeep(config: &Config, store: &Store) -> MaintenanceSettings {
     let pass = |pass: Duration| Nanos(u64::try_from(pass.as_nanos()).unwrap_or(u64::MAX));
     let scrub = config.flash.scrub.map(|time| ScrubPlan {
         pass: pass(time),
         slot: store.counters.scrub_slot,
         quarantine_unreadable: false,
     });
-    Upkeep { card: config.flash.card, life: store.counters.life, scrub }
+    MaintenanceSettings { card: config.flash.card, life: store.counters.life, scrub }
 }
 
 /// Raises the limit on open files. The usual soft limit of 1,024 is below the gateway's connection

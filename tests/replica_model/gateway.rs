@@ -1,7 +1,9 @@
 //! One gateway in the model: its log, the part of it that is on flash, and its role in the
 //! partition.
 
-use weir_core::replica::{Answer, Content, Fetch, Follower, Leader, LogState, Step, Verdict};
+use weir_core::replica::{
+    Content, Fetch, FetchAction, FetchReply, Follower, Leader, LogState, Step,
+};
 use weir_protocol::types::{LeaderEpoch, NodeId, Offset, Time};
 
 pub const REPLICAS: usize = 3;
@@ -125,23 +127,23 @@ impl Gateway {
 
     /// Returns the leader's response to a fetch and its records, or `None` if the follower could
     /// not use it.
-    pub fn serve(&mut self, from: usize, fetch: Fetch) -> Option<(Answer, Vec<Entry>)> {
+    pub fn serve(&mut self, from: usize, fetch: Fetch) -> Option<(FetchReply, Vec<Entry>)> {
         let Role::Leads(leader, heard) = &mut self.role else { return None };
         let log = &self.log;
         let verdict = leader.fetched(NOW, node(from), &fetch, |epoch| epoch_end(log, epoch));
         let (content, entries) = match verdict {
-            Verdict::Serve { from } => {
+            FetchAction::Serve { from } => {
                 let entries = log[from.0 as usize..].to_vec();
                 (Content::Batches { from, bytes: entries.len() as u64 }, entries)
             }
-            Verdict::Ignore | Verdict::Say(Content::Refused(_)) => return None,
-            Verdict::Say(content) => (content, Vec::new()),
+            FetchAction::Ignore | FetchAction::Respond(Content::Refused(_)) => return None,
+            FetchAction::Respond(content) => (content, Vec::new()),
         };
         heard.fetched[from] = fetch.broker_epoch;
         Some((leader.answer(fetch.sequence, content), entries))
     }
 
-    pub fn take(&mut self, answer: &Answer, entries: &[Entry], mutation: Option<Mutation>) {
+    pub fn take(&mut self, answer: &FetchReply, entries: &[Entry], mutation: Option<Mutation>) {
         let state = self.state(mutation);
         let Role::Follows(_, follower) = &mut self.role else { return };
         let log = &self.log;

@@ -55,8 +55,8 @@ fn a_backup_has_all_that_was_acknowledged_before_it_began() {
         smol::block_on(async {
             let client = client(&bootstrap);
             // A log that gets full takes none of them.
-            let for_ever = [("retention.ms", "-1")];
-            create_with(&client, "numbers", PARTITIONS, &for_ever).await;
+            let forever = [("retention.ms", "-1")];
+            create_with(&client, "numbers", PARTITIONS, &forever).await;
             produce(&client, "numbers", PARTITIONS, 20_000, Duration::from_millis(20)).await;
         });
     });

@@ -18,7 +18,7 @@ use super::assignor;
 use super::error::{Error, ErrorKind, Result};
 use super::fetch::{EARLIEST, FetchFrom, FetchLimits, LATEST};
 use super::group::{CommittedOffset, GroupTimeouts, Membership};
-use super::handling::{Asked, Handling};
+use super::handling::{Handling, RequestKind};
 use super::records::OwnedRecord;
 use super::{Broker, Client, RecordCursor};
 use weir_net::runtime;
@@ -216,7 +216,7 @@ impl Consumer {
                 position.offset = reset(&self.client, position, self.settings.reset_to).await?;
                 return Ok(None);
             }
-            code if Handling::of(Asked::Fetch, code).repeats() => {
+            code if Handling::of(RequestKind::Fetch, code).repeats() => {
                 runtime::sleep(Duration::from_millis(100)).await;
                 return Ok(None);
             }
@@ -254,7 +254,7 @@ impl Consumer {
             match self.client.heartbeat(&group.member).await {
                 Ok(()) => return Ok(true),
                 Err(error) if error.is_retriable() => return Ok(true),
-                Err(error) => forgive(&mut group.member, error)?,
+                Err(error) => prepare_rejoin(&mut group.member, error)?,
             }
         }
         group.joined = false;
@@ -275,7 +275,7 @@ impl Consumer {
                 loop {
                     match join_once(&client, group, settings).await {
                         Ok(assigned) => return Ok(assigned),
-                        Err(error) => forgive(&mut group.member, error)?,
+                        Err(error) => prepare_rejoin(&mut group.member, error)?,
                     }
                 }
             })
@@ -404,7 +404,7 @@ fn counts_topics(counts: &BTreeMap<String, i32>, subscribed: &[String]) -> Vec<S
 }
 
 /// Prepares the member to rejoin after a rebalance or an eviction. Returns any other error.
-pub fn forgive(member: &mut Membership, error: Error) -> Result<()> {
+pub fn prepare_rejoin(member: &mut Membership, error: Error) -> Result<()> {
     match error.code() {
         Some(ErrorCode::REBALANCE_IN_PROGRESS) => Ok(()),
         Some(ErrorCode::UNKNOWN_MEMBER_ID | ErrorCode::ILLEGAL_GENERATION) => {

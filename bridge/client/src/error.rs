@@ -4,7 +4,7 @@ use std::fmt;
 
 use weir_protocol::error::ErrorCode;
 
-use super::handling::{Asked, Handling};
+use super::handling::{Handling, RequestKind};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Error {
@@ -64,7 +64,7 @@ impl Error {
     }
 
     /// Classifies the error. Without a request kind, only Kafka's retriable flag counts.
-    pub fn handling(&self, request_kind: Option<Asked>) -> Handling {
+    pub fn handling(&self, request_kind: Option<RequestKind>) -> Handling {
         match (self.kind, request_kind) {
             (ErrorKind::Code(code), Some(request_kind)) => Handling::of(request_kind, code),
             _ if self.is_retriable() => Handling::Refresh,

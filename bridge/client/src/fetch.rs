@@ -15,7 +15,7 @@ use weir_protocol::wire::list_offsets::{
 };
 
 use super::error::{Error, ErrorKind, Result};
-use super::handling::{Asked, Handling};
+use super::handling::{Handling, RequestKind};
 use super::{Broker, Client};
 
 /// The special timestamp that selects the log start offset.
@@ -158,7 +158,7 @@ impl Client {
                     topic.topic = named.map_or(String::new(), |want| want.topic.clone());
                 }
                 for partition in topic.partitions {
-                    if Handling::of(Asked::Fetch, partition.error_code) == Handling::Refresh {
+                    if Handling::of(RequestKind::Fetch, partition.error_code) == Handling::Refresh {
                         self.forget(Broker::Leader(&topic.topic, partition.partition_index));
                     }
                     fetched.push(Fetched::new(topic.topic.clone(), partition));

@@ -9,7 +9,7 @@ use weir_protocol::error::ErrorCode;
 
 /// The kind of request, on which the meaning of an error code depends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Asked {
+pub enum RequestKind {
     Produce,
     /// InitProducerId, AddPartitionsToTxn, AddOffsetsToTxn, TxnOffsetCommit, EndTxn.
     Transaction,
@@ -42,13 +42,13 @@ pub enum Handling {
 use Handling::{Abort, Fatal, Partition, Records, Refresh, Restart, Retry};
 
 impl Handling {
-    pub fn of(request_kind: Asked, code: ErrorCode) -> Handling {
+    pub fn of(request_kind: RequestKind, code: ErrorCode) -> Handling {
         let row = TABLE.iter().find(|(known, _)| *known == code);
         let column = match request_kind {
-            Asked::Produce => 0,
-            Asked::Transaction => 1,
-            Asked::Fetch => 2,
-            Asked::Group => 3,
+            RequestKind::Produce => 0,
+            RequestKind::Transaction => 1,
+            RequestKind::Fetch => 2,
+            RequestKind::Group => 3,
         };
         match row {
             Some((_, row)) => row[column],

@@ -62,7 +62,7 @@ mod versions;
 
 pub use admin::NewTopic;
 pub use aws::{Aws, region_of};
-pub use consumer::forgive;
+pub use consumer::prepare_rejoin;
 pub use consumer::{Consumer, ConsumerSettings, Polled};
 pub use coverage::{Coverage, CoverageLookup, PendingCoverage};
 pub use cursor::{OutOfRange, RecordCursor};
@@ -74,7 +74,7 @@ pub use frames::without_size;
 pub use gate::{DownlinkGate, DownlinksStarting};
 pub use group::CommittedOffset;
 pub use group::{GroupTimeouts, Membership};
-pub use handling::{Asked, Handling};
+pub use handling::{Handling, RequestKind};
 pub use local::{LocalNode, MemoryConnection, Outlooks};
 pub use login::Sasl;
 pub use metadata::{Cluster, Partition, Topic};
@@ -104,7 +104,7 @@ use weir_protocol::wire::Request;
 use connection::{AnyRequest, Connection, RawResponse, framed};
 use metadata::MetadataCache;
 use tokens::Tokens;
-use weir_net::tls::client::{ClientTls, Trust};
+use weir_net::tls::client::{ClientConfigCache, ClientTls};
 use weir_net::{Backoff, runtime};
 
 /// The initial contact with a cluster.
@@ -184,7 +184,7 @@ pub struct Client {
 
 struct Inner {
     settings: Settings,
-    trust: Option<Trust>,
+    trust: Option<ClientConfigCache>,
     tokens: Tokens,
     state: Mutex<State>,
 }
@@ -214,7 +214,7 @@ const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration:
 
 impl Client {
     pub fn new(settings: Settings) -> Client {
-        let trust = settings.tls.clone().map(Trust::new);
+        let trust = settings.tls.clone().map(ClientConfigCache::new);
         let (tokens, state) = (Tokens::default(), Mutex::default());
         Client { inner: Arc::new(Inner { settings, trust, tokens, state }) }
     }
@@ -295,7 +295,7 @@ impl Client {
 
     async fn retry_as<T>(
         &self,
-        request_kind: Option<Asked>,
+        request_kind: Option<RequestKind>,
         to: Broker<'_>,
         mut attempt: impl AsyncFnMut() -> Result<T>,
     ) -> Result<T> {
@@ -312,7 +312,7 @@ impl Client {
     async fn pause(
         &self,
         error: Error,
-        request_kind: Option<Asked>,
+        request_kind: Option<RequestKind>,
         to: Broker<'_>,
         start: Instant,
         backoff: &mut Backoff,
@@ -346,7 +346,7 @@ impl Client {
     }
 
     /// The time until no broker throttles this client any more.
-    pub fn silent_for(&self) -> Duration {
+    pub fn throttled_for(&self) -> Duration {
         let slots: Vec<Arc<Slot>> = self.state().slots.values().cloned().collect();
         let open = slots.iter().filter_map(|slot| slot.try_lock()?.clone());
         let until = open.map(|connection| connection.throttled_until());

@@ -10,7 +10,7 @@ use weir_protocol::wire::metadata::{
 };
 
 use super::error::{Error, ErrorKind, Result};
-use super::handling::Asked;
+use super::handling::RequestKind;
 use super::{Broker, Client};
 use weir_net::runtime;
 use weir_net::runtime::Boxed;
@@ -227,11 +227,11 @@ impl Client {
 
 impl Broker<'_> {
     /// The kind of request that goes to this destination, if it affects how errors are handled.
-    pub(super) fn request_kind(&self) -> Option<Asked> {
+    pub(super) fn request_kind(&self) -> Option<RequestKind> {
         match self {
-            Broker::Leader(..) => Some(Asked::Fetch),
-            Broker::Group(_) => Some(Asked::Group),
-            Broker::Transaction(_) => Some(Asked::Transaction),
+            Broker::Leader(..) => Some(RequestKind::Fetch),
+            Broker::Group(_) => Some(RequestKind::Group),
+            Broker::Transaction(_) => Some(RequestKind::Transaction),
             Broker::Any | Broker::Controller | Broker::Node(_) => None,
         }
     }

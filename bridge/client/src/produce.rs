@@ -12,7 +12,7 @@ use weir_protocol::wire::produce::{
 
 use super::error::{Error, ErrorKind, RecordError, Result};
 use super::fetch::join_all;
-use super::handling::{Asked, Handling};
+use super::handling::{Handling, RequestKind};
 use super::{Broker, Client, RETRY_BACKOFF};
 use weir_net::runtime;
 
@@ -66,7 +66,7 @@ impl Client {
         acks: Acks,
     ) -> Result<Produced> {
         let to = Broker::Leader(topic, partition);
-        self.retry_as(Some(Asked::Produce), to, async || {
+        self.retry_as(Some(RequestKind::Produce), to, async || {
             self.produce_once(None, topic, partition, batch.clone(), acks).await
         })
         .await
@@ -206,7 +206,7 @@ impl Client {
         let answer = answers.find(|answer| answer.index == partition).ok_or_else(|| {
             Error::new(ErrorKind::Malformed, format!("producing to {topic}-{partition}"))
         })?;
-        if Handling::of(Asked::Produce, answer.error_code) == Handling::Refresh {
+        if Handling::of(RequestKind::Produce, answer.error_code) == Handling::Refresh {
             self.forget(Broker::Leader(topic, partition));
         }
         Error::check(answer.error_code, || describe_rejection(topic, answer)).map_err(|error| {
@@ -225,7 +225,7 @@ impl Client {
 
 /// Whether a retry of the same batch may succeed.
 fn may_retry(error: &Error) -> bool {
-    error.kind != ErrorKind::TimedOut && error.handling(Some(Asked::Produce)).repeats()
+    error.kind != ErrorKind::TimedOut && error.handling(Some(RequestKind::Produce)).repeats()
 }
 
 /// Describes a rejected batch, with the broker's error message if there is one.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use weir_net::runtime::tcp::Dialer;
-use weir_net::tls::client::Trust;
+use weir_net::tls::client::ClientConfigCache;
 use weir_protocol::types::NodeId;
 use weir_protocol::wire::ApiKey;
 use weir_protocol::wire::group::FindCoordinatorRequest;
@@ -103,7 +103,7 @@ impl Client {
 
     fn connection_settings(&self) -> Result<ConnectionSettings> {
         let settings = &self.inner.settings;
-        let tls = self.inner.trust.as_ref().map(Trust::config).transpose();
+        let tls = self.inner.trust.as_ref().map(ClientConfigCache::config).transpose();
         let tunnel = settings.proxy.as_ref().map(Proxy::tunnel).transpose()?;
         Ok(ConnectionSettings {
             dialer: Dialer::new(settings.meter.clone(), tunnel),

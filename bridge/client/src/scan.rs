@@ -11,8 +11,8 @@ use weir_net::runtime;
 use weir_protocol::error::ErrorCode;
 
 use super::{
-    Asked, Client, EARLIEST, Error, ErrorKind, FetchFrom, FetchLimits, Handling, LATEST,
-    OwnedRecord, RecordCursor, Result,
+    Client, EARLIEST, Error, ErrorKind, FetchFrom, FetchLimits, Handling, LATEST, OwnedRecord,
+    RecordCursor, RequestKind, Result,
 };
 
 /// The time to wait for records, and after a retriable error.
@@ -48,7 +48,7 @@ impl Client {
                     }
                 }
                 ErrorCode::OFFSET_OUT_OF_RANGE => at.offset = self.nearest_offset(at).await?,
-                code if Handling::of(Asked::Fetch, code).repeats() => has_to_pause = true,
+                code if Handling::of(RequestKind::Fetch, code).repeats() => has_to_pause = true,
                 code => {
                     let context = format!("fetching {}-{}", at.topic, at.partition);
                     return Err(Error::new(ErrorKind::Code(code), context));

@@ -13,7 +13,7 @@ use std::time::Duration;
 use super::error::{Error, ErrorKind, Result};
 use weir_net::runtime::socket::Socket;
 use weir_net::runtime::tcp::Dialer;
-use weir_net::runtime::tunnel::ProxyRefusal;
+use weir_net::runtime::tunnel::ProxyRejection;
 use weir_net::tls::client::{advice, server_name};
 
 /// Clones share the connection, so that reading and writing can run concurrently.
@@ -61,7 +61,7 @@ pub(super) fn unreachable(address: &str, error: io::Error) -> Error {
         return Error::new(ErrorKind::TimedOut, format!("connecting to {address}"));
     }
     rejection(address, &error).unwrap_or_else(|| {
-        let is_refusal = ProxyRefusal::is_cause_of(&error);
+        let is_refusal = ProxyRejection::is_cause_of(&error);
         let kind = if is_refusal { ErrorKind::Login } else { ErrorKind::Network };
         Error::new(kind, format!("no connection to {address}: {error}"))
     })

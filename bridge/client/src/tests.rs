@@ -11,8 +11,8 @@ use weir_protocol::wire::ApiKey;
 
 use super::handling::TABLE;
 use super::{
-    Acks, Asked, Client, CommittedOffset, EARLIEST, FetchFrom, FetchLimits, Handling, ProduceTimes,
-    ToPartition, Transaction, TransactionalId,
+    Acks, Client, CommittedOffset, EARLIEST, FetchFrom, FetchLimits, Handling, ProduceTimes,
+    RequestKind, ToPartition, Transaction, TransactionalId,
 };
 use crate::centre::Centre;
 
@@ -36,18 +36,22 @@ fn each_error_code_is_handled_as_in_the_table() {
     smol::block_on(async {
         for (code, _) in TABLE {
             for (asked, key) in [
-                (Asked::Produce, ApiKey::Produce),
-                (Asked::Fetch, ApiKey::ListOffsets),
-                (Asked::Group, ApiKey::OffsetFetch),
-                (Asked::Transaction, ApiKey::InitProducerId),
+                (RequestKind::Produce, ApiKey::Produce),
+                (RequestKind::Fetch, ApiKey::ListOffsets),
+                (RequestKind::Group, ApiKey::OffsetFetch),
+                (RequestKind::Transaction, ApiKey::InitProducerId),
             ] {
                 centre.script(|script| script.errors.push_back((key, *code)));
                 let before = centre.requests(key);
                 let answer = match asked {
-                    Asked::Produce => client.produce("t", 0, batch("x"), Acks::All).await.err(),
-                    Asked::Fetch => client.list_offsets(&[("t".into(), 0, EARLIEST)]).await.err(),
-                    Asked::Group => client.committed("g", None, true).await.err(),
-                    Asked::Transaction => {
+                    RequestKind::Produce => {
+                        client.produce("t", 0, batch("x"), Acks::All).await.err()
+                    }
+                    RequestKind::Fetch => {
+                        client.list_offsets(&[("t".into(), 0, EARLIEST)]).await.err()
+                    }
+                    RequestKind::Group => client.committed("g", None, true).await.err(),
+                    RequestKind::Transaction => {
                         let id = TransactionalId { id: "t".into(), timeout: Duration::ZERO };
                         client.init_producer_id(Some(&id)).await.err()
                     }

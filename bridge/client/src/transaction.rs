@@ -42,7 +42,7 @@ use weir_protocol::wire::{ApiKey, Request, encode_request};
 use super::connection::AnyRequest;
 use super::error::{Error, ErrorKind, Result};
 use super::group::{CommittedOffset, by_topic, offsets_requests};
-use super::handling::{Asked, Handling};
+use super::handling::{Handling, RequestKind};
 use super::produce::{InTransaction, ProduceTimes, Produced, ToPartition};
 use super::{Broker, Client};
 use producer::{Producer, Protocol};
@@ -169,7 +169,7 @@ impl Transaction {
     /// Rewinds a partition's sequence after the broker has rejected the last batch for its content,
     /// so that the next batch reuses it. Kafka's `TransactionManager` adjusts the sequences of
     /// failed batches in the same way.
-    pub fn take_back(&mut self, topic: &str, partition: i32, records_count: i32) {
+    pub fn rewind_sequence(&mut self, topic: &str, partition: i32, records_count: i32) {
         self.producer().stamp(topic, partition, -records_count);
     }
 
@@ -279,7 +279,7 @@ impl Transaction {
             context = permission_needed(operation, topic, partition);
         }
         let error = Error::new(ErrorKind::Code(code), context);
-        match error.handling(Some(Asked::Transaction)) {
+        match error.handling(Some(RequestKind::Transaction)) {
             Handling::Partition => {
                 Ok(Some(PartitionError { topic: topic.to_string(), partition, error }))
             }

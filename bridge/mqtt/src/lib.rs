@@ -46,8 +46,10 @@ pub use hub::sys::is_read_only;
 pub use net::devices::Devices;
 pub use packet::sparkplug::birth_of;
 pub use rules::{KafkaTopics, settings};
-pub use status::{Behind, ClientStatus, Histogram, Missed, SourceStatus, Status, SubjectStatus};
-pub use websocket::{Guard, Visitor};
+pub use status::{
+    ClientStatus, Histogram, Missed, SourceStatus, Status, SubjectStatus, SubscriberLag,
+};
+pub use websocket::{OriginCheck, OriginHeaders};
 pub use wiring::Wiring;
 
 use crate::ingest::{Ingest, QUEUED_BYTES_MAX};
@@ -127,7 +129,7 @@ struct Setup {
     registry: Option<Registry>,
     sources: Vec<Source>,
     listeners: Vec<(Transport, TcpListener)>,
-    origin_check: Guard,
+    origin_check: OriginCheck,
     local: Arc<dyn LocalNode>,
     authority: Arc<Authority>,
     acceptor: Option<Arc<Acceptor>>,
@@ -146,7 +148,7 @@ impl Mqtt {
     /// `registry`.
     pub fn start(
         settings: &settings::Mqtt,
-        origin_check: Guard,
+        origin_check: OriginCheck,
         local: Arc<dyn LocalNode>,
         authority: Arc<Authority>,
         acceptor: Option<Arc<Acceptor>>,

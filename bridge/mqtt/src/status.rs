@@ -55,7 +55,7 @@ pub struct Status {
     pub overtaken: u64,
     /// The ten subscribers with the highest lag, in descending order, as of the last
     /// [`super::Mqtt::look`].
-    pub behind: Vec<Behind>,
+    pub behind: Vec<SubscriberLag>,
     /// The ten sessions that have lost most messages, in descending order, as of the same time.
     pub missed: Vec<Missed>,
     /// Records of `[[mqtt.downlink]]` that have no valid MQTT topic, since the start.
@@ -91,7 +91,7 @@ pub struct ClientStatus {
 /// A subscriber with undelivered messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Behind {
+pub struct SubscriberLag {
     pub client_id: String,
     /// Whether it lags because it is slow, rather than offline.
     pub connected: bool,
@@ -195,7 +195,7 @@ pub(crate) struct Counters {
     durable_sum_micros: AtomicU64,
     pub sources: Mutex<Vec<SourceStatus>>,
     pub subjects: Mutex<Vec<SubjectStatus>>,
-    pub behind: Mutex<Vec<Behind>>,
+    pub behind: Mutex<Vec<SubscriberLag>>,
     pub missed: Mutex<Vec<Missed>>,
 }
 

@@ -7,14 +7,14 @@
 //! | [`Listener::admit`] | [`PENDING_LOGINS_MAX`] connections per address |
 //! | TLS, which may identify the client ([`MaybeTls::principal`]) | 10 s ([`PATIENCE`]) |
 //! | the protocol's own login | the same 10 s and 16 KiB ([`BEFORE_LOGIN_BYTES_MAX`]) |
-//! | the response | a delay after each failure ([`Failures`]) |
+//! | the response | a delay after each failure ([`LoginThrottle`]) |
 //!
 //! Other gateways are also accepted here, and authenticate with their own handshake.
 //!
 //! [`PENDING_LOGINS_MAX`]: weir_protocol::limits::PENDING_LOGINS_MAX
 //! [`BEFORE_LOGIN_BYTES_MAX`]: weir_protocol::limits::BEFORE_LOGIN_BYTES_MAX
 //! [`PATIENCE`]: crate::auth::pending::PATIENCE
-//! [`Failures`]: weir_protocol::auth::Failures
+//! [`LoginThrottle`]: weir_protocol::auth::Failures
 
 use crate::auth::Authority;
 use crate::auth::pending::Permit;

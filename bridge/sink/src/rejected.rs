@@ -1,7 +1,7 @@
 //! Writes the records that a sink cannot deliver to the topic `NAME.rejected`.
 
 use bytes::Bytes;
-use weir_protocol::auth::{self, ANY_HOST, Operation, Principal, ResourceType, Rights};
+use weir_protocol::auth::{self, ANY_HOST, Authorizer, Operation, Principal, ResourceType};
 use weir_protocol::batch::Builder;
 use weir_protocol::error::ErrorCode;
 
@@ -23,7 +23,7 @@ pub(super) struct Rejection {
 /// Appends the rejections to `topic`, which is created if necessary.
 pub(super) async fn write(
     client: &Client,
-    rights: &Rights,
+    rights: &Authorizer,
     topic: &str,
     mut rejections: &[Rejection],
 ) -> Result<()> {
@@ -117,7 +117,7 @@ impl Rejection {
 ///
 /// ACLs distinguish clients only by the users and hosts that they name, so it is enough to try
 /// those, the site's users, and one client that is none of them.
-fn would_reveal(rights: &Rights, source: &str, copy: &str) -> bool {
+fn would_reveal(rights: &Authorizer, source: &str, copy: &str) -> bool {
     let access = rights.access();
     let mut users: Vec<&str> = access.users.keys().map(String::as_str).chain(["\0"]).collect();
     let mut hosts = vec![ANY_HOST, ""];

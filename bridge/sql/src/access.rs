@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use weir_protocol::auth::{CLUSTER, Client, Operation, Principal, ResourceType, Rights};
+use weir_protocol::auth::{Authorizer, CLUSTER, Client, Operation, Principal, ResourceType};
 
 use weir_net::auth::User;
 use weir_schema::rest;
@@ -24,14 +24,14 @@ pub struct Owner {
 /// An owner's permissions at one moment.
 #[derive(Clone)]
 pub struct Access {
-    rights: Arc<Rights>,
+    rights: Arc<Authorizer>,
     principal: Principal,
     host: String,
     is_removed: bool,
 }
 
 impl Owner {
-    pub fn of(user: &User, rights: &Rights) -> Owner {
+    pub fn of(user: &User, rights: &Authorizer) -> Owner {
         let name = match &user.principal {
             Principal::User(name) => Some(name.to_string()),
             _ => None,
@@ -44,7 +44,7 @@ impl Owner {
         self.user.as_deref().unwrap_or(Principal::Anonymous.name())
     }
 
-    pub fn access(&self, rights: Arc<Rights>) -> Access {
+    pub fn access(&self, rights: Arc<Authorizer>) -> Access {
         let name = self.user.as_deref();
         Access {
             principal: name.map_or(Principal::Anonymous, |name| Principal::User(name.into())),

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use async_channel::{Receiver, Sender};
-use weir_protocol::auth::Rights;
+use weir_protocol::auth::Authorizer;
 
 use super::Settings;
 use super::access::{Access, Owner};
@@ -111,7 +111,7 @@ impl Shared {
         &self.progress
     }
 
-    pub fn rights(&self) -> Arc<Rights> {
+    pub fn rights(&self) -> Arc<Authorizer> {
         self.authority.rights()
     }
 

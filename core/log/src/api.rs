@@ -1,6 +1,6 @@
 //! The log's interface: settings, requests and events.
 
-use crate::stats::{Card, Damage, Life, ScrubPlan};
+use crate::stats::{Card, Damage, LifetimeCounters, ScrubPlan};
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -107,10 +107,10 @@ pub struct FlushCap {
 
 /// Maintenance settings for the device, and its wear so far.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Upkeep {
+pub struct MaintenanceSettings {
     /// Lets the wear governor set the flush cap.
     pub card: Option<Card>,
-    pub life: Life,
+    pub life: LifetimeCounters,
     pub scrub: Option<ScrubPlan>,
 }
 
@@ -170,13 +170,13 @@ pub struct FetchSpec {
 
 /// Identifies a request whose result is delivered later, in an [`Event`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Ticket(pub u64);
+pub struct RequestId(pub u64);
 
 /// An immediate result, or the id of the [`Event`] that will deliver it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer<T> {
+pub enum ReadOutcome<T> {
     Now(T),
-    Later(Ticket),
+    Later(RequestId),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -213,12 +213,12 @@ pub enum Event {
     /// A commit is durable and has advanced these partitions' durable ends.
     Durable { partitions: Vec<PartitionNumber> },
     /// The result of a fetch that needed the disk.
-    Fetched { ticket: Ticket, result: Result<Batches, FetchError> },
+    Fetched { request_id: RequestId, result: Result<Batches, FetchError> },
     /// The result of a timestamp search that needed the disk.
-    Found { ticket: Ticket, result: Result<Option<TimestampHit>, FetchError> },
+    Found { request_id: RequestId, result: Result<Option<TimestampHit>, FetchError> },
     /// The result of [`super::Log::unpack`]: the uncompressed batch, or `None` if it is invalid or
     /// too large.
-    Unpacked { ticket: Ticket, batch: Option<Bytes> },
+    Unpacked { request_id: RequestId, batch: Option<Bytes> },
     /// The replacements passed to [`super::Log::replace`] are durable, or were truncated.
     Replaced { partition: PartitionNumber },
     /// The extent of damage in a partition is known: see [`super::Log::probe`].
@@ -252,7 +252,7 @@ pub enum OpenError {
     },
     SuperblocksDiffer,
     /// The log refers to slots beyond the end of the device.
-    MediumTooShort {
+    DeviceTooShort {
         bytes: u64,
         needed: u64,
     },

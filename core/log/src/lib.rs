@@ -238,10 +238,10 @@ impl Log {
         now: Time,
         number: PartitionNumber,
         replacements: Vec<Replacement>,
-    ) -> Result<Ticket, ReplaceError> {
-        let ticket = self.store.replace(now, number, replacements, RewriteReason::Repair)?;
+    ) -> Result<RequestId, ReplaceError> {
+        let request_id = self.store.replace(now, number, replacements, RewriteReason::Repair)?;
         self.jobs.rewritten(&self.store, number);
-        Ok(ticket)
+        Ok(request_id)
     }
 
     /// Drops the partitions of deleted topics. Unknown numbers are ignored.
@@ -261,7 +261,7 @@ impl Log {
     }
 
     /// Reads record batches; see [`FetchSpec`].
-    pub fn fetch(&mut self, spec: FetchSpec) -> Result<Answer<Batches>, FetchError> {
+    pub fn fetch(&mut self, spec: FetchSpec) -> Result<ReadOutcome<Batches>, FetchError> {
         self.store.fetch(spec)
     }
 
@@ -270,7 +270,7 @@ impl Log {
         &mut self,
         number: PartitionNumber,
         timestamp: i64,
-    ) -> Result<Answer<Option<TimestampHit>>, FetchError> {
+    ) -> Result<ReadOutcome<Option<TimestampHit>>, FetchError> {
         self.store.find_timestamp(number, timestamp)
     }
 
@@ -285,7 +285,7 @@ impl Log {
 
     /// Has the driver decompress a batch that has not been appended yet. [`Event::Unpacked`]
     /// delivers the result. Requests are queued.
-    pub fn unpack(&mut self, batch: Bytes, bytes_max: usize) -> Ticket {
+    pub fn unpack(&mut self, batch: Bytes, bytes_max: usize) -> RequestId {
         self.store.unpack(batch, bytes_max)
     }
 
@@ -314,7 +314,7 @@ impl Log {
 
     /// Sets the scrub plan, and the card's endurance and wear so far. Until this is called, the
     /// wear governor does not limit flushes.
-    pub fn set_upkeep(&mut self, now: Time, maintenance: Upkeep) {
+    pub fn set_maintenance(&mut self, now: Time, maintenance: MaintenanceSettings) {
         self.set_scrub(now, maintenance.scrub);
         self.jobs.set_card(now, &mut self.store, maintenance.card, maintenance.life);
     }

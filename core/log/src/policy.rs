@@ -71,7 +71,7 @@ pub struct Retention {
 }
 
 impl Retention {
-    pub const FOR_EVER: Retention = Retention { ms: -1, bytes: -1, yields_to_pressure: false };
+    pub const FOREVER: Retention = Retention { ms: -1, bytes: -1, yields_to_pressure: false };
 }
 
 /// Keeps the records from `from` onwards beyond their retention, while the disk budget allows.
@@ -141,8 +141,8 @@ impl Policy {
 
     /// The policy of the node's own partitions, and of a partition found during recovery until its
     /// policy is known: nothing expires.
-    pub const fn for_ever(lane: RetentionClass) -> Policy {
+    pub const fn forever(lane: RetentionClass) -> Policy {
         let cleanup = Cleanup { delete: false, compact: None };
-        Policy { lane, retention: Retention::FOR_EVER, cleanup, keeps_tail: false }
+        Policy { lane, retention: Retention::FOREVER, cleanup, keeps_tail: false }
     }
 }

@@ -73,7 +73,7 @@ pub struct Stats {
     pub programmed_bytes_per_second: u64,
     /// The current limit on the average flush rate.
     pub cap_per_second: Option<u32>,
-    pub life: Life,
+    pub life: LifetimeCounters,
     pub card: Option<Card>,
     /// The card's predicted total lifetime at the current write rate.
     pub forecast_days: Option<u64>,
@@ -236,7 +236,7 @@ pub struct Card {
 /// Counters over the device's lifetime. The log's owner persists them across restarts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(default)]
-pub struct Life {
+pub struct LifetimeCounters {
     /// Time that the log was open.
     pub seconds: u64,
     /// Bytes of flash pages programmed by all writes and zeroing.
@@ -247,7 +247,7 @@ pub struct Life {
     pub flushes: u64,
 }
 
-impl Life {
+impl LifetimeCounters {
     /// Bytes written per byte of record batches, excluding zeroing.
     pub fn write_amplification(&self) -> f64 {
         self.written_bytes as f64 / self.payload_bytes.max(1) as f64

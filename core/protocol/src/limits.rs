@@ -81,7 +81,7 @@ pub const ABORTED_TRANSACTIONS_MAX: usize = 200_000;
 
 /// Clients whose quota usage is tracked, about 150 bytes each. At the limit, the client with the
 /// least debt is evicted. Kafka evicts after an idle hour and has no limit.
-pub const QUOTA_PAYERS_MAX: usize = 2_000;
+pub const QUOTA_CLIENTS_MAX: usize = 2_000;
 
 /// Entities that have client quotas: all of them are in the metadata and in its snapshots.
 pub const QUOTA_ENTITIES_MAX: usize = 1_000;
@@ -120,7 +120,7 @@ pub const BROKERS_MAX: usize = 32;
 
 /// Partitions moved back to their preferred leaders in one round: Kafka's
 /// `MAX_ELECTIONS_PER_IMBALANCE`.
-pub const GIVEN_BACK_MAX: usize = 1_000;
+pub const PREFERRED_ELECTIONS_MAX: usize = 1_000;
 
 /// Replicas of one partition: a site has three to nine gateways.
 pub const REPLICAS_MAX: usize = 9;
@@ -237,7 +237,7 @@ impl Default for ReplicaLimits {
 /// Concurrent disk reads for repair requests from other replicas, each of up to
 /// [`weir_log::MOVE_BYTES_MAX`] or one batch. A replica requests one range of a partition at a
 /// time.
-pub const RANGES_LENT_MAX: usize = 16;
+pub const REPAIR_READS_MAX: usize = 16;
 
 /// Bytes of one payload of the metadata log: it goes into one batch of the flash log.
 pub const QUORUM_PAYLOAD_BYTES_MAX: usize = 1 << 20;

@@ -22,7 +22,7 @@ mod clock;
 mod outbox;
 
 pub use clock::Clock;
-pub use outbox::{AppendToken, InFlight, Outbox, Output, Record, Ticket, append_error_code};
+pub use outbox::{AppendToken, InFlight, Outbox, Output, Record, RequestToken, append_error_code};
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -65,7 +65,7 @@ pub trait Machine: Sized {
     fn set_wall_clock(&mut self, now: Time, wall: Option<WallTime>);
 
     /// Stops coordinating, and returns the responses for all waiting clients.
-    fn resign(self, now: Time) -> Vec<(Ticket, AnyResponse)>;
+    fn resign(self, now: Time) -> Vec<(RequestToken, AnyResponse)>;
 }
 
 /// | state | event | next state |
@@ -212,7 +212,7 @@ impl<M: Machine> Coordinator<M> {
     }
 
     /// Stops coordinating, and returns the responses for all waiting clients.
-    pub fn resign(self, now: Time) -> Vec<(Ticket, AnyResponse)> {
+    pub fn resign(self, now: Time) -> Vec<(RequestToken, AnyResponse)> {
         self.machine.resign(now)
     }
 }

@@ -12,7 +12,7 @@ use weir_protocol::wire::AnyResponse;
 
 /// Identifies a request whose response is sent later. The node assigns the number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Ticket(pub u64);
+pub struct RequestToken(pub u64);
 
 /// Identifies a batch to append. Tokens increase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -43,8 +43,8 @@ pub enum Output {
         /// The producer whose transaction the records belong to, if any.
         producer: Option<ProducerStamp>,
     },
-    Answer {
-        ticket: Ticket,
+    Respond {
+        reply_to: RequestToken,
         response: AnyResponse,
     },
 }
@@ -72,8 +72,8 @@ pub struct Outbox<T> {
 }
 
 impl<T: Default> Outbox<T> {
-    pub fn respond(&mut self, ticket: Ticket, response: AnyResponse) {
-        self.outputs.push_back(Output::Answer { ticket, response });
+    pub fn respond(&mut self, reply_to: RequestToken, response: AnyResponse) {
+        self.outputs.push_back(Output::Respond { reply_to, response });
     }
 
     /// Appends records, split into batches if necessary. `on_durable` is attached to the last
@@ -175,9 +175,9 @@ impl<T: Default> Outbox<T> {
 
     /// Consumes the outbox. Returns the unsent responses, and the `on_durable` of each batch in
     /// flight.
-    pub fn resign(self) -> (Vec<(Ticket, AnyResponse)>, Vec<T>) {
+    pub fn resign(self) -> (Vec<(RequestToken, AnyResponse)>, Vec<T>) {
         let decided = self.outputs.into_iter().filter_map(|output| match output {
-            Output::Answer { ticket, response } => Some((ticket, response)),
+            Output::Respond { reply_to, response } => Some((reply_to, response)),
             Output::Append { .. } => None,
         });
         let waiting = self.in_flight.into_iter().map(|entry| entry.on_durable);

@@ -72,7 +72,7 @@ impl Groups {
     }
 
     /// Sets the usage of the groups in other partitions, which share the limits.
-    pub fn set_elsewhere(&mut self, usage: Usage) {
+    pub fn set_other_usage(&mut self, usage: Usage) {
         self.other_usage = usage;
     }
 

@@ -31,7 +31,7 @@ pub fn refusal(api_version: i16, request: AnyRequest, code: ErrorCode) -> Option
         }
         AnyRequest::TxnOffsetCommit(request) => transactions::refused(request, code),
         AnyRequest::OffsetFetch(request) => {
-            AnyResponse::OffsetFetch(unfetched(api_version, request, code))
+            AnyResponse::OffsetFetch(offset_fetch_error(api_version, request, code))
         }
         AnyRequest::ConsumerGroupHeartbeat(_) => {
             let response =
@@ -82,7 +82,7 @@ fn uncommitted(request: OffsetCommitRequest) -> OffsetCommitResponse {
 
 /// The error response to OffsetFetch. Version 1 has only per-partition errors, versions up to 7
 /// have a top-level error, and later versions have one per group.
-pub fn unfetched(
+pub fn offset_fetch_error(
     api_version: i16,
     request: OffsetFetchRequest,
     code: ErrorCode,

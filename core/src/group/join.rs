@@ -2,7 +2,7 @@
 
 use super::outbox::{Context, OnDurable};
 use super::state::{Group, InitialDelay, Member, State, join_error};
-use super::{Caller, Ticket, records};
+use super::{Caller, RequestToken, records};
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -30,7 +30,7 @@ const SKIP_ASSIGNMENT_FROM: i16 = 9;
 pub(super) struct Join<'a> {
     pub caller: &'a Caller,
     pub request: JoinGroupRequest,
-    pub ticket: Ticket,
+    pub reply_to: RequestToken,
     /// The id for a new member.
     pub new_id: String,
 }
@@ -52,7 +52,7 @@ impl Join<'_> {
     }
 
     fn respond(&self, cx: &mut Context<'_>, response: JoinGroupResponse) {
-        cx.outbox.respond(self.ticket, AnyResponse::JoinGroup(response));
+        cx.outbox.respond(self.reply_to, AnyResponse::JoinGroup(response));
     }
 
     fn reject(&self, cx: &mut Context<'_>, code: ErrorCode) {
@@ -131,7 +131,7 @@ impl Group {
             session_timeout_ms: join.request.session_timeout_ms,
             protocols: join.protocols(),
             assignment: Bytes::new(),
-            awaiting_join: Some(join.ticket),
+            awaiting_join: Some(join.reply_to),
             awaiting_sync: None,
             is_new: true,
             synced: false,
@@ -165,9 +165,9 @@ impl Group {
         member.rebalance_timeout_ms = join.request.rebalance_timeout_ms;
         member.session_timeout_ms = join.request.session_timeout_ms;
         // The client has retried, and its earlier request still needs a response.
-        if let Some(ticket) = member.awaiting_join.replace(join.ticket) {
+        if let Some(reply_to) = member.awaiting_join.replace(join.reply_to) {
             let response = join_error(id, ErrorCode::REBALANCE_IN_PROGRESS);
-            cx.outbox.respond(ticket, AnyResponse::JoinGroup(response));
+            cx.outbox.respond(reply_to, AnyResponse::JoinGroup(response));
         }
     }
 
@@ -213,7 +213,7 @@ impl Group {
             group: self.id.clone(),
             generation: self.generation,
             member: join.new_id.clone(),
-            ticket: join.ticket,
+            reply_to: join.reply_to,
             // An old client that saw itself as leader would compute a new assignment, so it gets
             // the previous leader id.
             leader: if can_skip { self.leader.clone() } else { leader_before },
@@ -226,10 +226,10 @@ impl Group {
         &mut self,
         cx: &mut Context<'_>,
         id: &str,
-        ticket: Ticket,
+        reply_to: RequestToken,
         leader: String,
     ) {
-        let waits = self.members.get(id).is_some_and(|m| m.awaiting_join == Some(ticket));
+        let waits = self.members.get(id).is_some_and(|m| m.awaiting_join == Some(reply_to));
         if !waits || self.state != State::Stable {
             return;
         }

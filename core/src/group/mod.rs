@@ -10,8 +10,8 @@
 //!
 //! - When the gateway becomes the partition's leader, a [`Coordinator`] loads the groups through
 //!   [`Machine`]. Call [`Groups::forget_deleted_topics`] before handling requests.
-//! - Each request is one call. Some calls return the response. The others take a [`Ticket`] and
-//!   respond through [`Output::Answer`], which may take minutes (a join waits for other members).
+//! - Each request is one call. Some calls return the response. The others take a [`RequestToken`] and
+//!   respond through [`Output::Respond`], which may take minutes (a join waits for other members).
 //! - Call [`Groups::expire_offsets`] periodically, and [`Groups::forget_deleted_topics`] after
 //!   topics are deleted. Both write tombstones, and compaction keeps the topic small.
 //!
@@ -38,7 +38,7 @@ mod tests;
 mod topics;
 mod transactions;
 
-use crate::coordinator::{self, AppendToken, Clock, Ended, Machine, Output, Record, Ticket};
+use crate::coordinator::{self, AppendToken, Clock, Ended, Machine, Output, Record, RequestToken};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -57,7 +57,7 @@ use weir_protocol::wire::AnyResponse;
 pub use admin::{ALL_OPERATIONS, GROUPS_FROM, GroupView, MemberView};
 pub use capacity::Usage;
 pub use configs::{GroupConfigs, ShareConfigs, StreamsConfigs};
-pub use errors::{refusal, unfetched};
+pub use errors::{offset_fetch_error, refusal};
 pub use state::State;
 pub use streams::topics_of;
 pub use topics::{KnownTopic, Topics};
@@ -338,7 +338,7 @@ impl Machine for Groups {
         self.clock.set(now, wall);
     }
 
-    fn resign(mut self, now: Time) -> Vec<(Ticket, AnyResponse)> {
+    fn resign(mut self, now: Time) -> Vec<(RequestToken, AnyResponse)> {
         let (code, wall_ms) = (ErrorCode::NOT_COORDINATOR, self.wall_ms(now));
         let (settings, outbox) = (&self.settings, &mut self.outbox);
         let mut cx = Context { now, wall_ms, settings, outbox };
@@ -348,13 +348,13 @@ impl Machine for Groups {
         let (mut responses, waiting) = self.outbox.resign();
         // Waiting members of the classic protocol were answered above.
         let replies = waiting.into_iter().flat_map(|on_durable| match on_durable {
-            OnDurable::Respond { ticket, response } => Vec::from([(ticket, response)]),
+            OnDurable::Respond { reply_to, response } => Vec::from([(reply_to, response)]),
             OnDurable::Consumers { replies, .. } => replies,
             OnDurable::Nothing | OnDurable::Assign { .. } | OnDurable::Rejoin { .. } => Vec::new(),
         });
-        responses.extend(replies.map(|(ticket, mut response)| {
+        responses.extend(replies.map(|(reply_to, mut response)| {
             outbox::fail(&mut response, code);
-            (ticket, response)
+            (reply_to, response)
         }));
         responses
     }
@@ -383,10 +383,10 @@ impl Machine for Groups {
         }
         match batch.on_durable {
             OnDurable::Nothing => {}
-            OnDurable::Respond { ticket, response } => self.outbox.respond(ticket, response),
+            OnDurable::Respond { reply_to, response } => self.outbox.respond(reply_to, response),
             OnDurable::Consumers { group, replies } => {
-                for (ticket, response) in replies {
-                    self.outbox.respond(ticket, response);
+                for (reply_to, response) in replies {
+                    self.outbox.respond(reply_to, response);
                 }
                 self.remove_if_unused(&group);
             }
@@ -397,10 +397,10 @@ impl Machine for Groups {
                     }
                 });
             }
-            OnDurable::Rejoin { group, generation, member, ticket, leader } => {
+            OnDurable::Rejoin { group, generation, member, reply_to, leader } => {
                 self.with_group(now, &group, |group, cx| {
                     if group.generation == generation {
-                        group.on_static_durable(cx, &member, ticket, leader.unwrap_or_default());
+                        group.on_static_durable(cx, &member, reply_to, leader.unwrap_or_default());
                     }
                 });
             }
@@ -413,9 +413,9 @@ impl Machine for Groups {
         let code = coordinator::append_error_code(code);
         match batch.on_durable {
             OnDurable::Nothing => {}
-            OnDurable::Respond { ticket, mut response } => {
+            OnDurable::Respond { reply_to, mut response } => {
                 outbox::fail(&mut response, code);
-                self.outbox.respond(ticket, response);
+                self.outbox.respond(reply_to, response);
             }
             OnDurable::Consumers { replies, .. } => {
                 self.undo(now, token, code);
@@ -428,10 +428,10 @@ impl Machine for Groups {
                     }
                 });
             }
-            OnDurable::Rejoin { group, member, ticket, .. } => {
+            OnDurable::Rejoin { group, member, reply_to, .. } => {
                 self.with_group(now, &group, |group, cx| {
                     let waiting = group.members.get(&member).map(|m| m.awaiting_join);
-                    if waiting == Some(Some(ticket)) {
+                    if waiting == Some(Some(reply_to)) {
                         group.respond_to_join(cx, &member, join_error("", code));
                     }
                 });

@@ -1,7 +1,7 @@
 //! The context of a group's state machine, and the actions to run once a batch is durable.
 
 use super::state::{join_error, sync_error};
-use super::{Settings, Ticket};
+use super::{RequestToken, Settings};
 use crate::coordinator;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -39,7 +39,7 @@ pub(super) enum OnDurable {
     #[default]
     Nothing,
     Respond {
-        ticket: Ticket,
+        reply_to: RequestToken,
         response: AnyResponse,
     },
     /// Send the leader's assignment to the members.
@@ -53,13 +53,13 @@ pub(super) enum OnDurable {
         group: String,
         generation: i32,
         member: String,
-        ticket: Ticket,
+        reply_to: RequestToken,
         leader: Option<String>,
     },
     /// Send the responses that depend on this change of a consumer group.
     Consumers {
         group: String,
-        replies: Vec<(Ticket, AnyResponse)>,
+        replies: Vec<(RequestToken, AnyResponse)>,
     },
 }
 

@@ -5,7 +5,7 @@ use super::consumer::Commit;
 use super::offsets::{GROUP_ID_NOT_FOUND_FROM, decide_commit};
 use super::outbox::OnDurable;
 use super::state::{Group, Member, State, join_error, sync_error};
-use super::{Caller, Groups, Record, Ticket, Topics, join};
+use super::{Caller, Groups, Record, RequestToken, Topics, join};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -25,7 +25,7 @@ impl Groups {
         caller: &Caller,
         mut request: JoinGroupRequest,
         topics: &impl Topics,
-        ticket: Ticket,
+        reply_to: RequestToken,
     ) {
         // Version 0 has one timeout for both.
         if request.rebalance_timeout_ms < 0 {
@@ -33,20 +33,20 @@ impl Groups {
         }
         if let Err(code) = self.check_join(caller, &request) {
             let response = join_error(&request.member_id, code);
-            return self.outbox.respond(ticket, AnyResponse::JoinGroup(response));
+            return self.outbox.respond(reply_to, AnyResponse::JoinGroup(response));
         }
         let new_id = self.new_member_id(caller, &request);
         let group_id = request.group_id.clone();
         if let Some(consumer) = self.groups.get(&group_id).and_then(|it| it.consumer.as_ref()) {
             if !consumer.members.is_empty() {
-                return self.join_consumer_group(now, caller, request, new_id, topics, ticket);
+                return self.join_consumer_group(now, caller, request, new_id, topics, reply_to);
             }
             // The consumer group is empty, so convert it and keep its offsets.
             let records = consumer.tombstones(&group_id);
             self.change_consumer_group(&group_id, None, records, None);
         }
         self.group_or_new(&group_id);
-        let join = join::Join { caller, request, ticket, new_id };
+        let join = join::Join { caller, request, reply_to, new_id };
         self.with_group(now, &group_id, |group, cx| {
             group.join(cx, join);
             group.measure();
@@ -103,15 +103,16 @@ impl Groups {
         now: Time,
         request: SyncGroupRequest,
         topics: &impl Topics,
-        ticket: Ticket,
+        reply_to: RequestToken,
     ) {
         let group_id = request.group_id.clone();
         if self.consumers_of(&group_id).is_some() {
-            return self.sync_with_consumer_group(now, &request, topics, ticket);
+            return self.sync_with_consumer_group(now, &request, topics, reply_to);
         }
-        if self.with_group(now, &group_id, |group, cx| group.sync(cx, request, ticket)).is_none() {
+        if self.with_group(now, &group_id, |group, cx| group.sync(cx, request, reply_to)).is_none()
+        {
             let response = sync_error(unknown_group(&group_id));
-            self.outbox.respond(ticket, AnyResponse::SyncGroup(response));
+            self.outbox.respond(reply_to, AnyResponse::SyncGroup(response));
         }
     }
 
@@ -173,7 +174,7 @@ impl Groups {
         api_version: i16,
         request: OffsetCommitRequest,
         topics: &impl Topics,
-        ticket: Ticket,
+        reply_to: RequestToken,
     ) {
         let checked = match self.groups.get(&request.group_id) {
             Some(Group { consumer: Some(consumer), .. }) => {
@@ -190,13 +191,13 @@ impl Groups {
         let mut response = AnyResponse::OffsetCommit(response);
         if let Err(code) = checked {
             super::outbox::fail(&mut response, code);
-            return self.outbox.respond(ticket, response);
+            return self.outbox.respond(reply_to, response);
         }
         self.with_group(now, &request.group_id, |group, cx| {
             group.committed_by(cx, &request.member_id);
         });
         let records = if self.repeats(&request, &records) { Vec::new() } else { records };
-        self.append_then_respond(records, ticket, response);
+        self.append_then_respond(records, reply_to, response);
     }
 
     /// Whether a member's commit repeats the stored offsets, and can be skipped. Idle Java
@@ -235,7 +236,7 @@ impl Groups {
         &mut self,
         request: &OffsetDeleteRequest,
         topics: &impl Topics,
-        ticket: Ticket,
+        reply_to: RequestToken,
     ) {
         let group = self.groups.get(&request.group_id);
         let error_code = match group {
@@ -255,10 +256,10 @@ impl Groups {
                 .map(|topic| decide_delete(group, topic, topics, &mut records))
                 .collect();
         }
-        self.append_then_respond(records, ticket, AnyResponse::OffsetDelete(response));
+        self.append_then_respond(records, reply_to, AnyResponse::OffsetDelete(response));
     }
 
-    pub fn delete(&mut self, request: &DeleteGroupsRequest, ticket: Ticket) {
+    pub fn delete(&mut self, request: &DeleteGroupsRequest, reply_to: RequestToken) {
         let mut records = Vec::new();
         let mut results = Vec::new();
         let mut consumers = Vec::new();
@@ -288,16 +289,21 @@ impl Groups {
         let last = if records.is_empty() { consumers.pop() } else { None };
         consumers.into_iter().for_each(|id| self.delete_consumer_group(id, None));
         match last {
-            Some(id) => self.delete_consumer_group(id, Some((ticket, response))),
-            None => self.append_then_respond(records, ticket, response),
+            Some(id) => self.delete_consumer_group(id, Some((reply_to, response))),
+            None => self.append_then_respond(records, reply_to, response),
         }
     }
 
-    fn append_then_respond(&mut self, records: Vec<Record>, ticket: Ticket, response: AnyResponse) {
+    fn append_then_respond(
+        &mut self,
+        records: Vec<Record>,
+        reply_to: RequestToken,
+        response: AnyResponse,
+    ) {
         if records.is_empty() {
-            self.outbox.respond(ticket, response);
+            self.outbox.respond(reply_to, response);
         } else {
-            self.outbox.append(records, OnDurable::Respond { ticket, response });
+            self.outbox.append(records, OnDurable::Respond { reply_to, response });
         }
     }
 }

@@ -3,7 +3,7 @@
 use super::consumer::ConsumerGroup;
 use super::offsets::Committed;
 use super::outbox::Context;
-use super::{Settings, Ticket};
+use super::{RequestToken, Settings};
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -106,8 +106,8 @@ pub(super) struct Member {
     /// Protocol names and metadata, in order of preference.
     pub protocols: Vec<(String, Bytes)>,
     pub assignment: Bytes,
-    pub awaiting_join: Option<Ticket>,
-    pub awaiting_sync: Option<Ticket>,
+    pub awaiting_join: Option<RequestToken>,
+    pub awaiting_sync: Option<RequestToken>,
     /// Whether it still waits for its first JoinGroup response, and so cannot send heartbeats.
     pub is_new: bool,
     /// Whether it has synced in this generation.
@@ -321,8 +321,8 @@ impl Group {
     /// Responds to a member's pending JoinGroup, if any, and starts its session.
     pub fn respond_to_join(&mut self, cx: &mut Context<'_>, id: &str, response: JoinGroupResponse) {
         let Some(member) = self.members.get_mut(id) else { return };
-        if let Some(ticket) = member.awaiting_join.take() {
-            cx.outbox.respond(ticket, AnyResponse::JoinGroup(response));
+        if let Some(reply_to) = member.awaiting_join.take() {
+            cx.outbox.respond(reply_to, AnyResponse::JoinGroup(response));
         }
         member.renew_session(cx);
     }
@@ -332,7 +332,7 @@ impl Group {
         let unless_error =
             |name: &Option<String>| if code.is_error() { None } else { name.clone() };
         for member in self.members.values_mut() {
-            let Some(ticket) = member.awaiting_sync.take() else { continue };
+            let Some(reply_to) = member.awaiting_sync.take() else { continue };
             let response = SyncGroupResponse {
                 error_code: code,
                 protocol_type: unless_error(&self.protocol_type),
@@ -340,7 +340,7 @@ impl Group {
                 assignment: member.assignment.clone(),
                 ..SyncGroupResponse::default()
             };
-            cx.outbox.respond(ticket, AnyResponse::SyncGroup(response));
+            cx.outbox.respond(reply_to, AnyResponse::SyncGroup(response));
             member.renew_session(cx);
         }
     }
@@ -354,11 +354,11 @@ impl Member {
 
     /// Fails the member's pending requests.
     pub fn fail_waiting(&self, cx: &mut Context<'_>, id: &str, code: ErrorCode) {
-        if let Some(ticket) = self.awaiting_join {
-            cx.outbox.respond(ticket, AnyResponse::JoinGroup(join_error(id, code)));
+        if let Some(reply_to) = self.awaiting_join {
+            cx.outbox.respond(reply_to, AnyResponse::JoinGroup(join_error(id, code)));
         }
-        if let Some(ticket) = self.awaiting_sync {
-            cx.outbox.respond(ticket, AnyResponse::SyncGroup(sync_error(code)));
+        if let Some(reply_to) = self.awaiting_sync {
+            cx.outbox.respond(reply_to, AnyResponse::SyncGroup(sync_error(code)));
         }
     }
 }

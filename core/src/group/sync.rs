@@ -2,7 +2,7 @@
 
 use super::outbox::{Context, OnDurable};
 use super::state::{Group, State, sync_error};
-use super::{Ticket, records};
+use super::{RequestToken, records};
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -16,10 +16,15 @@ use weir_protocol::wire::group::{
 };
 
 impl Group {
-    pub fn sync(&mut self, cx: &mut Context<'_>, request: SyncGroupRequest, ticket: Ticket) {
+    pub fn sync(
+        &mut self,
+        cx: &mut Context<'_>,
+        request: SyncGroupRequest,
+        reply_to: RequestToken,
+    ) {
         let checked = self.check_sync(&request);
         if let Err(code) = checked {
-            return cx.outbox.respond(ticket, AnyResponse::SyncGroup(sync_error(code)));
+            return cx.outbox.respond(reply_to, AnyResponse::SyncGroup(sync_error(code)));
         }
         let is_leader = self.is_leader(&request.member_id);
         let member = self.members.get_mut(&request.member_id).expect("check_sync found it");
@@ -31,10 +36,10 @@ impl Group {
                 assignment: member.assignment.clone(),
                 ..SyncGroupResponse::default()
             };
-            cx.outbox.respond(ticket, AnyResponse::SyncGroup(response));
+            cx.outbox.respond(reply_to, AnyResponse::SyncGroup(response));
         } else {
             // The member has retried, and its earlier request still needs a response.
-            if let Some(old) = member.awaiting_sync.replace(ticket) {
+            if let Some(old) = member.awaiting_sync.replace(reply_to) {
                 let response = sync_error(ErrorCode::REBALANCE_IN_PROGRESS);
                 cx.outbox.respond(old, AnyResponse::SyncGroup(response));
             }

@@ -16,7 +16,7 @@ use super::outbox::{self, OnDurable};
 use super::records;
 use super::state::Group;
 use super::{Groups, Topics};
-use crate::coordinator::{Ended, Ticket};
+use crate::coordinator::{Ended, RequestToken};
 use alloc::string::String;
 use alloc::vec::Vec;
 use weir_protocol::batch::ProducerStamp;
@@ -37,7 +37,7 @@ impl Groups {
         now: Time,
         request: TxnOffsetCommitRequest,
         topics: &impl Topics,
-        ticket: Ticket,
+        reply_to: RequestToken,
     ) {
         let producer = ProducerStamp {
             producer_id: request.producer_id,
@@ -66,15 +66,15 @@ impl Groups {
         let mut response = AnyResponse::TxnOffsetCommit(as_transactional(response));
         if let Err(code) = checked {
             outbox::fail(&mut response, code);
-            return self.outbox.respond(ticket, response);
+            return self.outbox.respond(reply_to, response);
         }
         self.with_group(now, &request.group_id, |group, cx| {
             group.committed_by(cx, &request.member_id);
         });
         if records.is_empty() {
-            return self.outbox.respond(ticket, response);
+            return self.outbox.respond(reply_to, response);
         }
-        self.outbox.append_for(Some(producer), records, OnDurable::Respond { ticket, response });
+        self.outbox.append_for(Some(producer), records, OnDurable::Respond { reply_to, response });
     }
 
     pub(super) fn apply_uncommitted(

@@ -182,7 +182,7 @@ pub fn validate(name: &str, value: &str) -> Result<(), String> {
 
 /// Checks that a valid value is within the gateway's own limits. The error is a message for the
 /// user.
-pub fn check_held(name: &str, value: &str) -> Result<(), String> {
+pub fn check_limits(name: &str, value: &str) -> Result<(), String> {
     let max = limits::MESSAGE_BYTES_MAX;
     match name == MAX_MESSAGE_BYTES && value.trim().parse::<i32>().is_ok_and(|it| it > max) {
         true => Err(format!(
@@ -328,7 +328,8 @@ const MESSAGE_BYTES_CAP: &str = "4177920";
 /// The effective value of a config: the topic's own, else the node's default, else Kafka's.
 pub fn effective<'a>(name: &str, configs: &'a Configs, defaults: &'a Configs) -> &'a str {
     let set = configs.get(name).or_else(|| defaults.get(name)).map(|value| value.trim());
-    let capped = set.map(|set| if check_held(name, set).is_ok() { set } else { MESSAGE_BYTES_CAP });
+    let capped =
+        set.map(|set| if check_limits(name, set).is_ok() { set } else { MESSAGE_BYTES_CAP });
     capped.unwrap_or_else(|| definition(name).map_or("", |definition| definition.default))
 }
 

@@ -3,7 +3,7 @@
 
 use super::configs::Configs;
 use super::plan::{Change, ConfigOperation};
-use super::{Image, Plan, Record, Refusal};
+use super::{Image, MetadataError, Plan, Record};
 use alloc::format;
 use alloc::string::{String, ToString};
 use weir_protocol::error::ErrorCode;
@@ -213,14 +213,14 @@ impl Image {
 
 impl Plan<'_> {
     /// Changes individual configs of a group, atomically.
-    pub fn alter_group(&mut self, group: &str, changes: &[Change]) -> Result<(), Refusal> {
+    pub fn alter_group(&mut self, group: &str, changes: &[Change]) -> Result<(), MetadataError> {
         let image = self.image();
-        let invalid = |why| Err(Refusal::new(ErrorCode::INVALID_CONFIG, why));
+        let invalid = |why| Err(MetadataError::new(ErrorCode::INVALID_CONFIG, why));
         if group.is_empty() || group.len() > TOPIC_NAME_BYTES_MAX {
             let why = format!(
                 "To have configs, a group must have a name of 1 to {TOPIC_NAME_BYTES_MAX} bytes."
             );
-            return Err(Refusal::new(ErrorCode::INVALID_REQUEST, why));
+            return Err(MetadataError::new(ErrorCode::INVALID_REQUEST, why));
         }
         let is_new = !image.group_configs.contains_key(group);
         if is_new && image.group_configs.len() >= GROUP_CONFIGS_MAX {

@@ -21,7 +21,7 @@ mod restore;
 pub use brokers::Broker;
 pub use partition::PartitionState;
 pub use plan::{
-    Change, ConfigOperation, CreatedTopic, NewTopic, Plan, Refusal, TopicDefaults, check_name,
+    Change, ConfigOperation, CreatedTopic, MetadataError, NewTopic, Plan, TopicDefaults, check_name,
 };
 pub use record::{LEVEL_FIRST, Record};
 pub use restore::{RestorePoint, epoch_by_clock};

@@ -6,7 +6,7 @@
 //! rebuilt later should not stay empty. Ties are broken randomly, so that a failed gateway's
 //! partitions move to different gateways.
 
-use super::{Image, PartitionState, Refusal};
+use super::{Image, MetadataError, PartitionState};
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
@@ -70,7 +70,7 @@ impl Placement {
         self.brokers.len()
     }
 
-    pub fn check_factor(&self, factor: usize) -> Result<(), Refusal> {
+    pub fn check_factor(&self, factor: usize) -> Result<(), MetadataError> {
         let gateways = self.gateways();
         let why = match self.brokers.iter().any(|broker| broker.alive) {
             true if factor <= gateways && factor <= limits::REPLICAS_MAX => return Ok(()),
@@ -84,7 +84,7 @@ impl Placement {
                  fenced."
             ),
         };
-        Err(Refusal::new(ErrorCode::INVALID_REPLICATION_FACTOR, why))
+        Err(MetadataError::new(ErrorCode::INVALID_REPLICATION_FACTOR, why))
     }
 
     /// Places one partition. The replication factor must already be validated.
@@ -112,8 +112,9 @@ impl Placement {
     }
 
     /// Validates a manual replica assignment.
-    pub fn check_replicas(&self, replicas: &[i32]) -> Result<Vec<NodeId>, Refusal> {
-        let reject = |why: String| Err(Refusal::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, why));
+    pub fn check_replicas(&self, replicas: &[i32]) -> Result<Vec<NodeId>, MetadataError> {
+        let reject =
+            |why: String| Err(MetadataError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, why));
         if replicas.is_empty() {
             return reject(
                 "The manual partition assignment includes an empty replica list.".into(),

@@ -83,7 +83,7 @@ impl QuotaKey {
 
 /// The clients that share one quota: its key, user (or address) and client id. See the module's
 /// table.
-pub type Payer = (QuotaKey, Option<String>, Option<String>);
+pub type QuotaBucket = (QuotaKey, Option<String>, Option<String>);
 
 /// All quotas of the cluster.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -130,7 +130,12 @@ impl Quotas {
     }
 
     /// The quota that applies to a client, and the clients that share it.
-    pub fn of_client(&self, key: QuotaKey, user: &str, client_id: &str) -> Option<(f64, Payer)> {
+    pub fn of_client(
+        &self,
+        key: QuotaKey,
+        user: &str,
+        client_id: &str,
+    ) -> Option<(f64, QuotaBucket)> {
         use EntityKind::{ClientId, User};
         if self.0.is_empty() {
             return None;
@@ -156,7 +161,7 @@ impl Quotas {
     }
 
     /// The number of connections per second that an address may open.
-    pub fn of_address(&self, address: &str) -> Option<(f64, Payer)> {
+    pub fn of_address(&self, address: &str) -> Option<(f64, QuotaBucket)> {
         let key = QuotaKey::ConnectionCreationRate;
         let of = |name: Option<String>| self.get(&Entity::from([(EntityKind::Ip, name)]), key);
         let quota = of(Some(address.into())).or_else(|| of(None))?;

@@ -2,8 +2,8 @@
 //! time.
 
 use super::connections::Caller;
-use crate::metadata::controller::{Heartbeat, IsrChange, Registration, Standing};
-use crate::metadata::{Record, Refusal};
+use crate::metadata::controller::{Heartbeat, HeartbeatReply, IsrChange, Registration};
+use crate::metadata::{MetadataError, Record};
 use crate::quorum::Position;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -138,7 +138,7 @@ pub(super) enum ControllerResponse {
     /// The change is in the metadata log, at or before this index.
     Done(u64),
     Registered(Result<(), String>),
-    Standing(Result<Standing, ErrorCode>),
+    HeartbeatReply(Result<HeartbeatReply, ErrorCode>),
     Altered(Result<Vec<Result<(), ErrorCode>>, ErrorCode>),
     ProducerIds(Result<Range<i64>, ErrorCode>),
 }
@@ -243,7 +243,7 @@ impl Changes {
 }
 
 /// Converts a result into a response's error code and message.
-pub(super) fn error_fields(outcome: Result<(), Refusal>) -> (ErrorCode, Option<String>) {
+pub(super) fn error_fields(outcome: Result<(), MetadataError>) -> (ErrorCode, Option<String>) {
     match outcome {
         Ok(()) => (ErrorCode::NONE, None),
         Err(rejection) => (rejection.code, Some(rejection.message)),

@@ -6,7 +6,7 @@ use super::connections::{Caller, Completion, Connection, Connections};
 use super::identity::Permissions;
 use super::status::Counts;
 use alloc::collections::VecDeque;
-use weir_protocol::auth::Rights;
+use weir_protocol::auth::Authorizer;
 use weir_protocol::error::ErrorCode;
 use weir_protocol::types::ConnId;
 use weir_protocol::wire::{ApiKey, Frame, Message};
@@ -14,7 +14,7 @@ use weir_protocol::wire::{ApiKey, Frame, Message};
 /// Authorizes requests and sends their responses, for handlers that have no access to the node.
 pub(super) struct Clients<'a> {
     connections: &'a mut Connections,
-    rights: &'a Rights,
+    rights: &'a Authorizer,
     counts: &'a mut Counts,
     outputs: &'a mut VecDeque<Output>,
 }
@@ -22,7 +22,7 @@ pub(super) struct Clients<'a> {
 impl<'a> Clients<'a> {
     pub fn new(
         connections: &'a mut Connections,
-        rights: &'a Rights,
+        rights: &'a Authorizer,
         counts: &'a mut Counts,
         outputs: &'a mut VecDeque<Output>,
     ) -> Clients<'a> {
@@ -37,7 +37,7 @@ impl<'a> Clients<'a> {
         self.connections.get_mut(conn)
     }
 
-    pub fn rights(&self) -> &'a Rights {
+    pub fn rights(&self) -> &'a Authorizer {
         self.rights
     }
 

@@ -11,7 +11,7 @@ use super::list_offsets::Searches;
 use super::logins::Logins;
 use super::read_context::ReadContext;
 use super::shares::Shares;
-use weir_log::{Batches, FetchError, Ticket};
+use weir_log::{Batches, FetchError, RequestId};
 use weir_protocol::rng::Rng;
 use weir_protocol::types::{ConnId, PartitionNumber, Time};
 use weir_protocol::wire::fetch::FetchRequest;
@@ -81,19 +81,19 @@ impl Node {
     pub(super) fn on_read(
         &mut self,
         now: Time,
-        ticket: Ticket,
+        request_id: RequestId,
         result: Result<Batches, FetchError>,
     ) {
-        if self.start.awaits(ticket) {
+        if self.start.awaits(request_id) {
             self.on_replay_read(now, result);
-        } else if self.repair_server.awaits(ticket) {
-            self.outputs.extend(self.repair_server.on_read(&mut self.replicas, ticket, result));
-        } else if self.shares.awaits(ticket) {
-            self.with_shares(now, |shares, cx| shares.on_read(cx, now, ticket, &result));
-        } else if !self.on_replica_read(ticket, &result)
-            && !self.on_coordinator_read(now, ticket, &result)
+        } else if self.repair_server.awaits(request_id) {
+            self.outputs.extend(self.repair_server.on_read(&mut self.replicas, request_id, result));
+        } else if self.shares.awaits(request_id) {
+            self.with_shares(now, |shares, cx| shares.on_read(cx, now, request_id, &result));
+        } else if !self.on_replica_read(request_id, &result)
+            && !self.on_coordinator_read(now, request_id, &result)
         {
-            self.with_fetches(|fetches, cx| fetches.on_read(cx, ticket, result));
+            self.with_fetches(|fetches, cx| fetches.on_read(cx, request_id, result));
         }
     }
 

@@ -13,7 +13,7 @@ use super::site::{GROUPS_LEVEL, TOOLS_LEVEL};
 use crate::metadata::configs::{self, Configs, DEFINITIONS, Definition};
 use crate::metadata::controller::Controller;
 use crate::metadata::{
-    Change, ConfigOperation, Image, Plan, Record, Refusal, Topic, WAS_COMPACTED,
+    Change, ConfigOperation, Image, MetadataError, Plan, Record, Topic, WAS_COMPACTED,
 };
 use alloc::format;
 use alloc::string::String;
@@ -81,7 +81,7 @@ fn check_access(
     operation: Operation,
     kind: i8,
     name: &str,
-) -> Result<(), Refusal> {
+) -> Result<(), MetadataError> {
     let (may, code, what) = match kind {
         TOPIC => {
             let may = permissions.may_topic(operation, name);
@@ -95,7 +95,8 @@ fn check_access(
             (permissions.may_cluster(operation), ErrorCode::CLUSTER_AUTHORIZATION_FAILED, "Cluster")
         }
     };
-    may.then_some(()).ok_or_else(|| Refusal::new(code, format!("{what} authorization failed.")))
+    may.then_some(())
+        .ok_or_else(|| MetadataError::new(code, format!("{what} authorization failed.")))
 }
 
 pub(super) fn incremental_alter(
@@ -123,10 +124,10 @@ pub(super) fn incremental_alter(
         }
         let changes = resource.configs.into_iter().map(|config| {
             let operation = ConfigOperation::from_code(config.config_operation);
-            let unknown = || Refusal::new(ErrorCode::INVALID_REQUEST, "Unknown operation.");
+            let unknown = || MetadataError::new(ErrorCode::INVALID_REQUEST, "Unknown operation.");
             Ok((config.name, operation.ok_or_else(unknown)?, config.value))
         });
-        let changes: Result<Vec<Change>, Refusal> = changes.collect();
+        let changes: Result<Vec<Change>, MetadataError> = changes.collect();
         let planned = changes.and_then(|changes| match is_of_cluster {
             true => plan.alter_defaults(&of_topics(image, changes)?),
             false if kind == GROUP && image.level() < GROUPS_LEVEL => Err(too_early()),
@@ -162,7 +163,7 @@ pub(super) fn alter(
 }
 
 /// Translates changes to cluster-wide defaults from broker config names to topic config names.
-fn of_topics(image: &Image, changes: Vec<Change>) -> Result<Vec<Change>, Refusal> {
+fn of_topics(image: &Image, changes: Vec<Change>) -> Result<Vec<Change>, MetadataError> {
     if image.level() < TOOLS_LEVEL {
         return Err(too_early());
     }
@@ -177,7 +178,7 @@ fn of_topics(image: &Image, changes: Vec<Change>) -> Result<Vec<Change>, Refusal
                     "{name} is set in weir.toml. Only topic defaults, such as log.retention.ms, \
                      can be altered for all gateways."
                 );
-                return Err(Refusal::new(ErrorCode::INVALID_REQUEST, why));
+                return Err(MetadataError::new(ErrorCode::INVALID_REQUEST, why));
             }
         }
     }
@@ -186,7 +187,7 @@ fn of_topics(image: &Image, changes: Vec<Change>) -> Result<Vec<Change>, Refusal
 
 /// Returns the topic whose configs are to be altered. Other resource types are rejected; gateways
 /// and groups are handled separately.
-fn alterable<'a>(image: &'a Image, kind: i8, name: &str) -> Result<&'a Topic, Refusal> {
+fn alterable<'a>(image: &'a Image, kind: i8, name: &str) -> Result<&'a Topic, MetadataError> {
     let why = match kind {
         TOPIC => return image.topic(name).ok_or_else(|| unknown_topic(name)),
         BROKER => "Use IncrementalAlterConfigs to alter broker configs.",
@@ -195,18 +196,18 @@ fn alterable<'a>(image: &'a Image, kind: i8, name: &str) -> Result<&'a Topic, Re
         GROUP => "Use IncrementalAlterConfigs to alter group configs.",
         _ => "This resource type has no configs.",
     };
-    Err(Refusal::new(ErrorCode::INVALID_REQUEST, why))
+    Err(MetadataError::new(ErrorCode::INVALID_REQUEST, why))
 }
 
-fn unknown_topic(name: &str) -> Refusal {
+fn unknown_topic(name: &str) -> MetadataError {
     let message = format!("The topic '{name}' does not exist.");
-    Refusal::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, message)
+    MetadataError::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, message)
 }
 
 fn altered(
     resource_type: i8,
     resource_name: String,
-    outcome: Result<(), Refusal>,
+    outcome: Result<(), MetadataError>,
 ) -> AlterConfigsResourceResponse {
     let (error_code, error_message) = error_fields(outcome);
     AlterConfigsResourceResponse { error_code, error_message, resource_type, resource_name }
@@ -252,7 +253,7 @@ impl Node {
     fn topic_configs(
         &self,
         resource: &DescribeConfigsResource,
-    ) -> Result<Vec<DescribeConfigsResourceResult>, Refusal> {
+    ) -> Result<Vec<DescribeConfigsResourceResult>, MetadataError> {
         let name = &resource.resource_name;
         let topic = self.image.topic(name).ok_or_else(|| unknown_topic(name))?;
         let wanted =

@@ -12,7 +12,7 @@ use crate::metadata::Broker;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::String;
-use weir_protocol::auth::{Principal, Rights};
+use weir_protocol::auth::{Authorizer, Principal};
 use weir_protocol::client_ids::MQTT_CLIENT_ID;
 use weir_protocol::types::ConnId;
 use weir_protocol::wire::ApiKey;
@@ -203,7 +203,7 @@ impl Connections {
     }
 
     /// Applies changed users and ACLs to all connections, and closes those of deleted users.
-    pub fn reauthorize(&mut self, rights: &Rights, outputs: &mut VecDeque<Output>) {
+    pub fn reauthorize(&mut self, rights: &Authorizer, outputs: &mut VecDeque<Output>) {
         for (conn, connection) in &mut self.by_id {
             connection.identity.reauthorize(rights);
             let is_gone = match &connection.identity.principal {
@@ -231,7 +231,7 @@ impl Connections {
     }
 
     /// Returns the permissions of a request's client.
-    pub fn permissions<'a>(&'a self, caller: Caller, rights: &'a Rights) -> Permissions<'a> {
+    pub fn permissions<'a>(&'a self, caller: Caller, rights: &'a Authorizer) -> Permissions<'a> {
         Permissions::new(self.identity(caller), rights)
     }
 

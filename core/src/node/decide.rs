@@ -124,7 +124,7 @@ impl Node {
             }
             ControllerRequest::Heartbeat(heard) => {
                 let decided = controller.heartbeat(now, image, &heard);
-                (decided.records, ControllerResponse::Standing(decided.answer))
+                (decided.records, ControllerResponse::HeartbeatReply(decided.answer))
             }
             ControllerRequest::AlterPartitions { node, epoch, alter_partitions } => {
                 let decided =

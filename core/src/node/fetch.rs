@@ -26,7 +26,7 @@ use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::string::String;
 use alloc::vec::Vec;
 use read::{code_of, read_one};
-use weir_log::{Answer, Batches, FetchError, FetchSpec, Log, PartitionView, Ticket};
+use weir_log::{Batches, FetchError, FetchSpec, Log, PartitionView, ReadOutcome, RequestId};
 use weir_protocol::auth::Operation;
 use weir_protocol::batch::Header;
 use weir_protocol::error::ErrorCode;
@@ -57,7 +57,7 @@ pub(super) struct Fetches {
     by_partition: BTreeMap<PartitionNumber, BTreeMap<Key, usize>>,
     deadlines: BTreeSet<(Time, Key)>,
     reading: BTreeMap<Key, Reading>,
-    tickets: BTreeMap<Ticket, (Key, usize)>,
+    request_ids: BTreeMap<RequestId, (Key, usize)>,
     /// Fetches that are due, and are waiting for response memory.
     queue: VecDeque<Fetch>,
 }
@@ -230,7 +230,7 @@ impl Target {
             at_least_one: true,
         };
         // Records that are no longer cached are old, so treat them as enough.
-        let Ok(Answer::Now(batches)) = log.fetch(spec) else { return true };
+        let Ok(ReadOutcome::Now(batches)) = log.fetch(spec) else { return true };
         let bytes: usize = batches.iter().map(|batch| batch.len()).sum();
         let last = batches.last().and_then(|batch| Header::parse(batch).ok());
         self.counted = last.map_or(end, |header| header.last_offset().plus(1));
@@ -354,17 +354,17 @@ impl Fetches {
                 read_one(cx.log, cx.replicas, target, from, bytes_max, at_least_one);
             let one = PartitionResult { nearby, ..one };
             match answer {
-                Answer::Now(records) => {
+                ReadOutcome::Now(records) => {
                     any |= !records.is_empty();
                     let bytes = records.iter().map(|batch| batch.len()).sum();
                     bytes_left = bytes_left.saturating_sub(bytes);
                     found.push(PartitionResult { records, ..one });
                 }
-                Answer::Later(ticket) => {
+                ReadOutcome::Later(request_id) => {
                     any = true;
                     bytes_left -= bytes_max;
                     outstanding += 1;
-                    self.tickets.insert(ticket, (key, at));
+                    self.request_ids.insert(request_id, (key, at));
                     found.push(one);
                 }
             }
@@ -382,10 +382,10 @@ impl Fetches {
     pub fn on_read(
         &mut self,
         cx: &mut ReadContext<'_>,
-        ticket: Ticket,
+        request_id: RequestId,
         result: Result<Batches, FetchError>,
     ) {
-        let Some((key, at)) = self.tickets.remove(&ticket) else { return };
+        let Some((key, at)) = self.request_ids.remove(&request_id) else { return };
         let Some(reading) = self.reading.get_mut(&key) else { return };
         let Some(target) = reading.fetch.targets.get(at) else { return };
         let from = Offset(target.requested.from);
@@ -396,12 +396,12 @@ impl Fetches {
             {
                 let bytes_max = usize::try_from(target.requested.bytes_max).unwrap_or(0);
                 match read_one(cx.log, cx.replicas, target, until, bytes_max, true) {
-                    (_, Answer::Later(ticket)) => {
-                        self.tickets.insert(ticket, (key, at));
+                    (_, ReadOutcome::Later(request_id)) => {
+                        self.request_ids.insert(request_id, (key, at));
                         return;
                     }
-                    (one, Answer::Now(_)) if one.error_code.is_error() => Err(one.error_code),
-                    (_, Answer::Now(batches)) => Ok(batches),
+                    (one, ReadOutcome::Now(_)) if one.error_code.is_error() => Err(one.error_code),
+                    (_, ReadOutcome::Now(batches)) => Ok(batches),
                 }
             }
             Err(error) => {

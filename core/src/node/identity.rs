@@ -2,7 +2,7 @@
 
 use crate::metadata::{Image, Topic};
 use alloc::string::String;
-use weir_protocol::auth::{CLUSTER, Client, Operation, Principal, ResourceType, Rights};
+use weir_protocol::auth::{Authorizer, CLUSTER, Client, Operation, Principal, ResourceType};
 use weir_protocol::error::ErrorCode;
 use weir_protocol::types::TopicId;
 
@@ -40,14 +40,19 @@ impl Default for Identity {
 }
 
 impl Identity {
-    pub fn new(principal: Principal, host: String, encrypted: bool, rights: &Rights) -> Identity {
+    pub fn new(
+        principal: Principal,
+        host: String,
+        encrypted: bool,
+        rights: &Authorizer,
+    ) -> Identity {
         let mut identity = Identity { principal, host, encrypted, ..Identity::default() };
         identity.reauthorize(rights);
         identity
     }
 
     /// Returns the identity used for a client that has disconnected or is unknown.
-    pub fn unknown(rights: &Rights) -> Identity {
+    pub fn unknown(rights: &Authorizer) -> Identity {
         Identity::new(Principal::Anonymous, String::new(), false, rights)
     }
 
@@ -56,9 +61,9 @@ impl Identity {
     }
 
     /// Recomputes the access level from the given users and ACLs.
-    pub fn reauthorize(&mut self, rights: &Rights) {
+    pub fn reauthorize(&mut self, rights: &Authorizer) {
         let client = self.client();
-        self.access_level = match rights.lets_in(&client) {
+        self.access_level = match rights.admits(&client) {
             _ if rights.is_administrator(&client) => AccessLevel::Administrator,
             true => AccessLevel::Client,
             false => AccessLevel::Unauthenticated,
@@ -71,13 +76,13 @@ impl Identity {
 pub(super) struct Permissions<'a> {
     client: Client<'a>,
     access_level: AccessLevel,
-    rights: &'a Rights,
+    rights: &'a Authorizer,
 }
 
 static ANONYMOUS: Principal = Principal::Anonymous;
 
 impl<'a> Permissions<'a> {
-    pub fn new(identity: Option<&'a Identity>, rights: &'a Rights) -> Permissions<'a> {
+    pub fn new(identity: Option<&'a Identity>, rights: &'a Authorizer) -> Permissions<'a> {
         let (client, access_level) = match identity {
             Some(identity) => (identity.client(), identity.access_level),
             None => {
@@ -157,7 +162,7 @@ impl<'a> Permissions<'a> {
         self.may(operation, ResourceType::Cluster, CLUSTER)
     }
 
-    /// See [`Rights::allows_listing`].
+    /// See [`Authorizer::allows_listing`].
     pub fn may_list(self, operation: Operation) -> bool {
         self.is_administrator()
             || self.may_cluster(operation) && self.rights.allows_listing(&self.client, operation)

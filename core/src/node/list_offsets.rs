@@ -4,7 +4,7 @@
 use super::connections::Caller;
 use super::read_context::ReadContext;
 use alloc::collections::{BTreeMap, BTreeSet};
-use weir_log::{Answer, FetchError, Ticket, TimestampHit};
+use weir_log::{FetchError, ReadOutcome, RequestId, TimestampHit};
 use weir_protocol::auth::Operation;
 use weir_protocol::error::ErrorCode;
 use weir_protocol::types::{LeaderEpoch, Offset, PartitionNumber};
@@ -46,7 +46,7 @@ enum UpTo {
 pub(super) struct Searches {
     next_id: u64,
     waiting: BTreeMap<u64, Waiting>,
-    tickets: BTreeMap<Ticket, PendingPartition>,
+    request_ids: BTreeMap<RequestId, PendingPartition>,
 }
 
 #[derive(Debug)]
@@ -70,7 +70,7 @@ struct PendingPartition {
 enum Listed {
     Found(Option<TimestampHit>),
     Searched {
-        ticket: Ticket,
+        request_id: RequestId,
         /// The readable end offset at the time of the request.
         end: Offset,
     },
@@ -109,11 +109,11 @@ impl Searches {
                 };
                 match answer {
                     Ok(Listed::Found(hit)) => fill(&mut one, hit),
-                    Ok(Listed::Searched { ticket, end }) => {
+                    Ok(Listed::Searched { request_id, end }) => {
                         outstanding += 1;
                         let position =
                             PendingPartition { search, topic: topic_at, partition: at, end };
-                        self.tickets.insert(ticket, position);
+                        self.request_ids.insert(request_id, position);
                     }
                     Err(code) => {
                         cx.clients.count_error(ApiKey::ListOffsets, code);
@@ -133,10 +133,10 @@ impl Searches {
     pub(super) fn on_found(
         &mut self,
         cx: &mut ReadContext<'_>,
-        ticket: Ticket,
+        request_id: RequestId,
         result: Result<Option<TimestampHit>, FetchError>,
     ) {
-        let Some(position) = self.tickets.remove(&ticket) else { return };
+        let Some(position) = self.request_ids.remove(&request_id) else { return };
         let Some(waiting) = self.waiting.get_mut(&position.search) else { return };
         let topic = waiting.response.topics.get_mut(position.topic);
         if let Some(one) = topic.and_then(|topic| topic.partitions.get_mut(position.partition)) {
@@ -194,8 +194,8 @@ fn list_offset(
         return nowhere;
     }
     match cx.log.find_timestamp(number, timestamp) {
-        Ok(Answer::Now(hit)) => Ok(Listed::Found(hit.filter(|hit| hit.offset < end))),
-        Ok(Answer::Later(ticket)) => Ok(Listed::Searched { ticket, end }),
+        Ok(ReadOutcome::Now(hit)) => Ok(Listed::Found(hit.filter(|hit| hit.offset < end))),
+        Ok(ReadOutcome::Later(request_id)) => Ok(Listed::Searched { request_id, end }),
         Err(_) => Err(ErrorCode::KAFKA_STORAGE_ERROR),
     }
 }

@@ -9,7 +9,7 @@
 //! | checking | [`super::Input::PasswordChecked`] | delaying |
 //! | delaying | the delay has passed | none: the client is logged in, or is disconnected |
 //!
-//! [`Failures`] determines the delay.
+//! [`LoginThrottle`] determines the delay.
 //!
 //! PLAIN is offered only on encrypted and local connections, where the password cannot be
 //! intercepted. Sessions do not expire, so clients never need to re-authenticate; a client that
@@ -25,7 +25,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use weir_protocol::auth::scram::{self, Exchange, Failed, Nonces};
-use weir_protocol::auth::{Failures, Principal, is_loopback};
+use weir_protocol::auth::{LoginThrottle, Principal, is_loopback};
 use weir_protocol::error::ErrorCode;
 use weir_protocol::limits::BEFORE_LOGIN_BYTES_MAX;
 use weir_protocol::types::{ConnId, Nanos, Time};
@@ -80,7 +80,7 @@ pub(super) struct Logins {
     steps: BTreeMap<ConnId, Step>,
     /// Delayed login responses, by due time.
     due: BTreeSet<(Time, ConnId)>,
-    failures: Failures,
+    failures: LoginThrottle,
     /// The earliest time at which each warning may be logged again.
     log_at: [Time; 3],
 }
@@ -288,7 +288,7 @@ impl Logins {
             );
         }
         let address = host.parse().ok();
-        let at = now + self.failures.judged(now, address, user, outcome.is_ok());
+        let at = now + self.failures.record_attempt(now, address, user, outcome.is_ok());
         self.steps.insert(caller.conn, Step::Delaying(at, caller, mechanism, outcome));
         self.due.insert((at, caller.conn));
         self.finish_due(clients, now);

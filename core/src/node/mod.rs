@@ -73,7 +73,7 @@ use clock::Clock;
 use connections::Caller;
 use identity::Identity;
 use weir_log::{Event, Io, IoResult, Log, OpenError};
-use weir_protocol::auth::{Local, Principal, Rights};
+use weir_protocol::auth::{Authorizer, Local, Principal};
 use weir_protocol::holds::Holds;
 use weir_protocol::rng::Rng;
 use weir_protocol::types::{ConnId, Nanos, NodeId, OpId, PartitionNumber, Time, WallTime};
@@ -104,7 +104,7 @@ pub enum Input {
     LocalAccess(Arc<Local>),
     /// The time that the driver's thread spent on a request. Needed only while
     /// [`Node::meters_time`] is true.
-    Worked {
+    RequestTime {
         conn: ConnId,
         time: Nanos,
     },
@@ -146,7 +146,7 @@ pub enum Input {
     },
     /// The memory still available for responses, after subtracting unread responses.
     /// Optional: without it, there is no limit on the total size of responses.
-    ReplyRoom {
+    ResponseMemory {
         bytes: usize,
     },
     /// Whether other programs have filled the disk that holds the log. While it is full, user data
@@ -180,7 +180,7 @@ pub enum Output {
     },
     /// The users and ACLs to enforce from now on, subject to [`Node::access_state`]. Emitted before
     /// the response that confirms the change, and never before the log has been replayed.
-    Rights(Arc<Rights>),
+    Authorizer(Arc<Authorizer>),
     /// Pause or resume reading from a connection, to enforce a quota.
     Mute {
         conn: ConnId,
@@ -221,7 +221,7 @@ pub struct Node {
     clock: Clock,
     log: Log,
     image: Image,
-    rights: Arc<Rights>,
+    rights: Arc<Authorizer>,
     outputs: VecDeque<Output>,
     connections: connections::Connections,
     counts: status::Counts,
@@ -263,16 +263,16 @@ impl Node {
             },
             settings.unguarded.log,
         );
-        log.set_upkeep(now, settings.upkeep);
+        log.set_maintenance(now, settings.upkeep);
         for (name, value) in &settings.topic_defaults {
-            if let Err(why) = metadata::configs::check_held(name, value) {
+            if let Err(why) = metadata::configs::check_limits(name, value) {
                 log::warn!("[topic_defaults] in weir.toml: {why}; using that limit instead");
             }
         }
         let mut rng = Rng::new(settings.seed);
         let site = site::Site::new(settings.node, rng.uuid());
         let image = Image::new(settings.topic_defaults.clone());
-        let rights = Rights::new(image.access().clone(), settings.local_access.clone());
+        let rights = Authorizer::new(image.access().clone(), settings.local_access.clone());
         let rights = Arc::new(rights);
         Node {
             phase: Phase::Opening,
@@ -323,7 +323,7 @@ impl Node {
                 });
             }
             Input::LocalAccess(local) => self.set_local_access(local),
-            Input::Worked { conn, time } => {
+            Input::RequestTime { conn, time } => {
                 self.meters.charge_time(now, self.image.quotas(), self.connections.get(conn), time);
             }
             Input::Request { conn, frame } => self.on_request(now, conn, &frame, None),
@@ -343,7 +343,7 @@ impl Node {
                 self.clock.update(now, reading, trusted);
                 self.set_coordinators_clock(now);
             }
-            Input::ReplyRoom { bytes } => {
+            Input::ResponseMemory { bytes } => {
                 self.response_memory.set(bytes);
                 self.with_fetches(|fetches, cx| fetches.read_queued(cx));
             }
@@ -414,11 +414,13 @@ impl Node {
                     self.outputs.push_back(Output::Refused(error));
                 }
                 Event::Durable { partitions } => self.on_durable(now, &partitions),
-                Event::Fetched { ticket, result } => self.on_read(now, ticket, result),
-                Event::Found { ticket, result } => {
-                    self.with_searches(|searches, cx| searches.on_found(cx, ticket, result));
+                Event::Fetched { request_id, result } => self.on_read(now, request_id, result),
+                Event::Found { request_id, result } => {
+                    self.with_searches(|searches, cx| searches.on_found(cx, request_id, result));
                 }
-                Event::Unpacked { ticket, batch } => self.on_unpacked(now, ticket, batch.as_ref()),
+                Event::Unpacked { request_id, batch } => {
+                    self.on_unpacked(now, request_id, batch.as_ref())
+                }
                 Event::Replaced { partition } | Event::Probed { partition } => {
                     self.advance_repair(now, partition);
                     self.moved(now, partition);

@@ -16,15 +16,15 @@
 
 use super::connections::Connection;
 use super::{Node, Output};
-use crate::metadata::quotas::{Payer, QuotaKey, Quotas, Usage, WINDOW_SECONDS};
+use crate::metadata::quotas::{QuotaBucket, QuotaKey, Quotas, Usage, WINDOW_SECONDS};
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
-use weir_protocol::limits::QUOTA_PAYERS_MAX;
+use weir_protocol::limits::QUOTA_CLIENTS_MAX;
 use weir_protocol::types::{ConnId, Nanos, Time};
 
 /// The quota usage of this gateway's clients.
 #[derive(Debug, Default)]
 pub(super) struct Meters {
-    used: BTreeMap<Payer, (f64, Usage)>,
+    used: BTreeMap<QuotaBucket, (f64, Usage)>,
     /// Muted connections, and when each is unmuted.
     muted: BTreeMap<ConnId, Time>,
     ends: BTreeSet<(Time, ConnId)>,
@@ -144,10 +144,10 @@ impl Meters {
         self.ends.insert((end, conn));
     }
 
-    fn add(&mut self, now: Time, (rate, payer): (f64, Payer), amount: f64) -> u64 {
-        if !self.used.contains_key(&payer) && self.used.len() >= QUOTA_PAYERS_MAX {
+    fn add(&mut self, now: Time, (rate, payer): (f64, QuotaBucket), amount: f64) -> u64 {
+        if !self.used.contains_key(&payer) && self.used.len() >= QUOTA_CLIENTS_MAX {
             weir_protocol::limit_reached!(
-                "the limit of {QUOTA_PAYERS_MAX} clients with an active quota has been reached: \
+                "the limit of {QUOTA_CLIENTS_MAX} clients with an active quota has been reached: \
                  usage is reset for the least active clients"
             );
             self.evict(now);
@@ -161,7 +161,7 @@ impl Meters {
     /// first.
     fn evict(&mut self, now: Time) {
         self.used.retain(|_, (rate, usage)| usage.left(now, *rate) > 0.0);
-        if self.used.len() < QUOTA_PAYERS_MAX {
+        if self.used.len() < QUOTA_CLIENTS_MAX {
             return;
         }
         let time_left = |(rate, usage): &(f64, Usage)| usage.left(now, *rate) / rate;
@@ -173,14 +173,14 @@ impl Meters {
 }
 
 impl Node {
-    /// Whether the driver must report request handling times ([`super::Input::Worked`]).
+    /// Whether the driver must report request handling times ([`super::Input::RequestTime`]).
     pub fn meters_time(&self) -> bool {
         self.image.quotas().has(QuotaKey::RequestPercentage)
     }
 }
 
 /// Returns the rate of a connection's quota, and the entity that it is charged to.
-fn quota_of(quotas: &Quotas, connection: &Connection, key: QuotaKey) -> Option<(f64, Payer)> {
+fn quota_of(quotas: &Quotas, connection: &Connection, key: QuotaKey) -> Option<(f64, QuotaBucket)> {
     if connection.identity.host.is_empty() {
         return None;
     }

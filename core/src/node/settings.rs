@@ -6,7 +6,7 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use weir_log::{FlushCap, Start, Upkeep};
+use weir_log::{FlushCap, MaintenanceSettings, Start};
 use weir_protocol::auth::Local;
 use weir_protocol::auth::scram::Nonces;
 use weir_protocol::limits::ReplicaLimits;
@@ -29,7 +29,7 @@ pub struct Settings {
     /// The maximum time that records without an acknowledgement stay in memory. Zero disables lazy
     /// flushing.
     pub flush_interval: Nanos,
-    pub upkeep: Upkeep,
+    pub upkeep: MaintenanceSettings,
     pub checkpoint_bytes: u64,
     pub tail_cache_bytes: usize,
     pub footer_cache_bytes: usize,

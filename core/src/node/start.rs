@@ -16,7 +16,7 @@ use super::{Node, Output, Phase, site};
 use crate::metadata;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
-use weir_log::{Answer, Batches, FetchError, FetchSpec, Policy, RetentionClass, Ticket};
+use weir_log::{Batches, FetchError, FetchSpec, Policy, ReadOutcome, RequestId, RetentionClass};
 use weir_protocol::types::{MQTT_DELIVERY, Offset, PartitionNumber, Time, TopicId};
 
 /// The size of one read during replay.
@@ -27,7 +27,7 @@ const READ_RETRIES_MAX: u32 = 3;
 
 /// Internal partitions never expire. The metadata log is replaced by snapshots, internal topics are
 /// compacted.
-const INTERNAL: Policy = Policy::for_ever(RetentionClass::Meta);
+const INTERNAL: Policy = Policy::forever(RetentionClass::Meta);
 
 #[derive(Debug, Default)]
 pub(super) struct Start {
@@ -55,7 +55,7 @@ struct Reading {
     partition: PartitionNumber,
     from: Offset,
     end: Offset,
-    ticket: Option<Ticket>,
+    request_id: Option<RequestId>,
     failures: u32,
 }
 
@@ -65,8 +65,8 @@ impl Start {
         self.stage == Stage::Over
     }
 
-    pub fn awaits(&self, ticket: Ticket) -> bool {
-        self.reading.is_some_and(|reading| reading.ticket == Some(ticket))
+    pub fn awaits(&self, request_id: RequestId) -> bool {
+        self.reading.is_some_and(|reading| reading.request_id == Some(request_id))
     }
 }
 
@@ -84,7 +84,7 @@ impl Node {
 
     pub(super) fn on_replay_read(&mut self, now: Time, result: Result<Batches, FetchError>) {
         if let Some(reading) = &mut self.start.reading {
-            reading.ticket = None;
+            reading.request_id = None;
         }
         self.on_replayed(result);
         self.replay(now);
@@ -108,11 +108,11 @@ impl Node {
                 at_least_one: true,
             };
             match self.log.fetch(spec) {
-                Ok(Answer::Later(ticket)) => {
-                    self.start.reading = Some(Reading { ticket: Some(ticket), ..reading });
+                Ok(ReadOutcome::Later(request_id)) => {
+                    self.start.reading = Some(Reading { request_id: Some(request_id), ..reading });
                     return;
                 }
-                Ok(Answer::Now(batches)) => self.on_replayed(Ok(batches)),
+                Ok(ReadOutcome::Now(batches)) => self.on_replayed(Ok(batches)),
                 Err(error) => self.on_replayed(Err(error)),
             }
         }
@@ -124,7 +124,7 @@ impl Node {
         let Some(partition) = self.start.next.pop_front() else { return false };
         let ends = self.log.partition(partition).map(|view| (view.log_start, view.durable_end));
         let (from, end) = ends.unwrap_or_default();
-        self.start.reading = Some(Reading { partition, from, end, ticket: None, failures: 0 });
+        self.start.reading = Some(Reading { partition, from, end, request_id: None, failures: 0 });
         true
     }
 

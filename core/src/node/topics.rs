@@ -10,7 +10,7 @@ use super::connections::Caller;
 use super::identity::Permissions;
 use super::{Node, Settings};
 use crate::metadata::configs::{Configs, DEFINITIONS};
-use crate::metadata::{Image, NewTopic, PartitionOf, Plan, Record, Refusal, Topic};
+use crate::metadata::{Image, MetadataError, NewTopic, PartitionOf, Plan, Record, Topic};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use weir_protocol::auth::Operation;
@@ -46,7 +46,7 @@ fn create_topics(
             Some(1) => create_topic(&mut plan, unused, settings, caller.version, topic),
             _ => {
                 let message = "Duplicate topic name.";
-                Err(Refusal::new(ErrorCode::INVALID_REQUEST, message))
+                Err(MetadataError::new(ErrorCode::INVALID_REQUEST, message))
             }
         };
         let name = topic.name.clone();
@@ -78,13 +78,13 @@ fn create_topic(
     settings: &Settings,
     version: i16,
     topic: &CreatableTopic,
-) -> Result<CreatableTopicResult, Refusal> {
+) -> Result<CreatableTopicResult, MetadataError> {
     // Before version 4, a client cannot request the broker's defaults.
     let chosen = topic.assignments.is_empty();
     if version < 4 && chosen && (topic.num_partitions == -1 || topic.replication_factor == -1) {
         let message = "The default partition count and replication factor require CreateTopics \
                        version 4 or later.";
-        return Err(Refusal::new(ErrorCode::INVALID_PARTITIONS, message));
+        return Err(MetadataError::new(ErrorCode::INVALID_PARTITIONS, message));
     }
     let mut new = NewTopic {
         name: topic.name.clone(),
@@ -159,7 +159,7 @@ fn delete_topic<'a>(
     permissions: Permissions<'_>,
     requested: &DeleteTopicState,
     seen: &mut Vec<TopicId>,
-) -> Result<&'a Topic, Refusal> {
+) -> Result<&'a Topic, MetadataError> {
     let may_delete = |name: &str| {
         permissions.may_cluster(Operation::Delete) || permissions.may_topic(Operation::Delete, name)
     };
@@ -173,19 +173,19 @@ fn delete_topic<'a>(
         }
         None if requested.topic_id != TopicId::NONE => {
             let unknown =
-                || Refusal::new(ErrorCode::UNKNOWN_TOPIC_ID, "The topic id does not exist.");
+                || MetadataError::new(ErrorCode::UNKNOWN_TOPIC_ID, "The topic id does not exist.");
             image.topic_by_id(requested.topic_id).ok_or_else(unknown)?
         }
         _ => {
             let message = "Specify a topic either by name or by id.";
-            return Err(Refusal::new(ErrorCode::INVALID_REQUEST, message));
+            return Err(MetadataError::new(ErrorCode::INVALID_REQUEST, message));
         }
     };
     if !may_delete(&topic.name) {
         return Err(forbidden());
     }
     if seen.contains(&topic.id) {
-        return Err(Refusal::new(ErrorCode::INVALID_REQUEST, "Duplicate topic name."));
+        return Err(MetadataError::new(ErrorCode::INVALID_REQUEST, "Duplicate topic name."));
     }
     seen.push(topic.id);
     plan.delete_topic(topic)?;
@@ -208,7 +208,7 @@ pub(super) fn create_partitions(
             requested.assignments.as_ref().map(|all| all.iter().map(replicas).collect());
         let planned = match image.topic(&requested.name) {
             _ if seen.contains(&requested.name.as_str()) => {
-                Err(Refusal::new(ErrorCode::INVALID_REQUEST, "Duplicate topic name."))
+                Err(MetadataError::new(ErrorCode::INVALID_REQUEST, "Duplicate topic name."))
             }
             _ if !permissions.may_topic(Operation::Alter, &requested.name) => Err(forbidden()),
             None => Err(unknown()),
@@ -223,13 +223,13 @@ pub(super) fn create_partitions(
     (records, OnApplied::reply(caller, &response))
 }
 
-fn unknown() -> Refusal {
+fn unknown() -> MetadataError {
     let message = "This server does not host this topic-partition.";
-    Refusal::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, message)
+    MetadataError::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, message)
 }
 
-fn forbidden() -> Refusal {
-    Refusal::new(ErrorCode::TOPIC_AUTHORIZATION_FAILED, "Authorization failed.")
+fn forbidden() -> MetadataError {
+    MetadataError::new(ErrorCode::TOPIC_AUTHORIZATION_FAILED, "Authorization failed.")
 }
 
 impl Node {

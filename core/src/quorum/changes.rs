@@ -8,40 +8,40 @@
 use super::Quorum;
 use super::message::{config, id};
 use super::replication::Source;
-use super::types::{Member, Members, Position, Refused};
+use super::types::{Member, Members, Position, ProposalError};
 use alloc::vec::Vec;
 use weir_protocol::limits::{OBSERVERS_MAX, VOTERS_MAX};
 use weir_protocol::types::{NodeId, Time};
 
 impl Quorum {
     /// Adds an observer, which receives the log but does not vote.
-    pub fn add_observer(&mut self, now: Time, observer: Member) -> Result<Position, Refused> {
+    pub fn add_observer(&mut self, now: Time, observer: Member) -> Result<Position, ProposalError> {
         let mut members = self.changeable()?;
         if members.directory(observer.node).is_some() {
-            return Err(Refused::AlreadyMember);
+            return Err(ProposalError::AlreadyMember);
         }
         if members.observers.len() >= OBSERVERS_MAX || observer.node.0 < 0 {
-            return Err(Refused::TooMany);
+            return Err(ProposalError::TooMany);
         }
         insert(&mut members.observers, observer);
         Ok(self.change(now, members))
     }
 
     /// Promotes an observer that has caught up to a voter.
-    pub fn add_voter(&mut self, now: Time, voter: Member) -> Result<Position, Refused> {
+    pub fn add_voter(&mut self, now: Time, voter: Member) -> Result<Position, ProposalError> {
         let mut members = self.changeable()?;
         if members.is_voter(&voter) {
-            return Err(Refused::AlreadyMember);
+            return Err(ProposalError::AlreadyMember);
         }
         if !members.observers.contains(&voter) {
-            return Err(Refused::UnknownMember);
+            return Err(ProposalError::UnknownMember);
         }
         if members.voters.len() >= VOTERS_MAX {
-            return Err(Refused::TooMany);
+            return Err(ProposalError::TooMany);
         }
         let end = self.raft.follower_match_index(id(voter.node)).map_or(0, |index| index.get());
         if end < self.committed() {
-            return Err(Refused::NotCaughtUp);
+            return Err(ProposalError::NotCaughtUp);
         }
         members.new_voters = members.voters.clone();
         insert(&mut members.new_voters, voter);
@@ -50,13 +50,13 @@ impl Quorum {
     }
 
     /// Demotes a voter to an observer.
-    pub fn demote_voter(&mut self, now: Time, node: NodeId) -> Result<Position, Refused> {
+    pub fn demote_voter(&mut self, now: Time, node: NodeId) -> Result<Position, ProposalError> {
         self.remove_voter(now, node, true)
     }
 
     /// Removes a voter or an observer. A leader that removes itself leads until the change is
     /// committed.
-    pub fn remove(&mut self, now: Time, node: NodeId) -> Result<Position, Refused> {
+    pub fn remove(&mut self, now: Time, node: NodeId) -> Result<Position, ProposalError> {
         let mut members = self.changeable()?;
         if !members.observers.iter().any(|observer| observer.node == node) {
             return self.remove_voter(now, node, false);
@@ -86,13 +86,13 @@ impl Quorum {
         now: Time,
         node: NodeId,
         observes: bool,
-    ) -> Result<Position, Refused> {
+    ) -> Result<Position, ProposalError> {
         let mut members = self.changeable()?;
         let Some(voter) = members.voters.iter().copied().find(|voter| voter.node == node) else {
-            return Err(Refused::UnknownMember);
+            return Err(ProposalError::UnknownMember);
         };
         if members.voters.len() == 1 {
-            return Err(Refused::LastVoter);
+            return Err(ProposalError::LastVoter);
         }
         members.new_voters = members.voters.clone();
         members.new_voters.retain(|voter| voter.node != node);
@@ -104,13 +104,13 @@ impl Quorum {
 
     /// The current members, if a change is allowed: the previous change and an entry of this
     /// leader's term must both be committed.
-    fn changeable(&self) -> Result<Members, Refused> {
+    fn changeable(&self) -> Result<Members, ProposalError> {
         if !self.leads {
-            return Err(Refused::NotLeader);
+            return Err(ProposalError::NotLeader);
         }
         let members = self.members();
         if members.is_changing() || self.journal.latest_members_index() > self.committed() {
-            return Err(Refused::ChangeInProgress);
+            return Err(ProposalError::ChangeInProgress);
         }
         Ok(members.clone())
     }

@@ -61,8 +61,8 @@ pub use forming::Obstacle;
 pub use message::Message;
 pub use status::{Replica, Stage, Status};
 pub use types::{
-    ClusterId, Content, Directory, ElectionState, Entry, Error, Formation, Found, Member, Members,
-    Persist, Position, Refused, Snapshot, Token,
+    ClusterId, Content, Directory, ElectionState, Entry, Error, Formation, Member, Members,
+    Persist, Position, ProposalError, Snapshot, StoredState, Token,
 };
 
 #[derive(Clone, Debug)]
@@ -149,7 +149,7 @@ pub struct Quorum {
     raft: noraft::Node,
     journal: Journal,
     snapshot: Option<Snapshot>,
-    /// See [`Found::confirmed`].
+    /// See [`StoredState::confirmed`].
     confirmed: u64,
     stopped: Option<Error>,
 
@@ -188,7 +188,7 @@ pub struct Quorum {
 
 impl Quorum {
     /// Starts a node from the contents of its store.
-    pub fn start(now: Time, settings: Settings, found: Found) -> Result<Quorum, Error> {
+    pub fn start(now: Time, settings: Settings, found: StoredState) -> Result<Quorum, Error> {
         let me = Member { node: settings.me, directory: found.directory };
         let election_state = found.election_state.clone();
         let start = found.snapshot.as_ref().map_or(Position::default(), |it| it.position);
@@ -441,7 +441,7 @@ impl Quorum {
 
 /// The stored entries after the snapshot. `None` if the log must restart at the snapshot, because a
 /// crash may have come between writing the snapshot and restarting the log.
-fn entries_after(start: Position, found: &Found) -> Result<Option<Vec<Entry>>, Error> {
+fn entries_after(start: Position, found: &StoredState) -> Result<Option<Vec<Entry>>, Error> {
     let first = found.first_index.max(1);
     if first > start.index + 1 {
         return Err(Error::EntriesMissing);

@@ -2,7 +2,7 @@
 //! committed.
 
 use super::message::{Body, Mark, config, id, node, outline};
-use super::types::{Content, Entry, Error, Members, Persist, Position, Refused, Token};
+use super::types::{Content, Entry, Error, Members, Persist, Position, ProposalError, Token};
 use super::{Message, Output, Quorum};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -70,17 +70,17 @@ pub(super) struct Follower {
 impl Quorum {
     /// Proposes a payload; [`Output::Committed`] with this position says that it is committed. If
     /// another payload is committed at the index, this one never will be.
-    pub fn propose(&mut self, now: Time, payload: Bytes) -> Result<Position, Refused> {
+    pub fn propose(&mut self, now: Time, payload: Bytes) -> Result<Position, ProposalError> {
         if !self.leads {
-            return Err(Refused::NotLeader);
+            return Err(ProposalError::NotLeader);
         }
         if payload.len() > QUORUM_PAYLOAD_BYTES_MAX {
-            return Err(Refused::TooLarge);
+            return Err(ProposalError::TooLarge);
         }
         let uncommitted = self.committed() + 1..=self.journal.last_index();
         let bytes = uncommitted.filter_map(|index| self.journal.get(index)).map(Entry::size);
         if bytes.sum::<usize>() as u64 > QUORUM_UNCOMMITTED_BYTES_MAX {
-            return Err(Refused::Busy);
+            return Err(ProposalError::Busy);
         }
         let position = self.raft.propose_command().into();
         self.perform(now, Source::Payload(payload));

@@ -16,8 +16,8 @@ fn member(node: i32) -> Member {
     Member { node: NodeId(node), directory: directory(node) }
 }
 
-fn found() -> Found {
-    Found { directory: directory(ME.0), first_index: 1, ..Found::default() }
+fn found() -> StoredState {
+    StoredState { directory: directory(ME.0), first_index: 1, ..StoredState::default() }
 }
 
 fn payload(text: &'static str) -> Entry {
@@ -29,7 +29,7 @@ fn formation(voters: &[i32]) -> Formation {
     Formation { cluster: ClusterId([9; 16]), voters, founder: None }
 }
 
-fn start(voters: &[i32], found: Found) -> Result<Quorum, Error> {
+fn start(voters: &[i32], found: StoredState) -> Result<Quorum, Error> {
     let voters = voters.iter().map(|node| NodeId(*node)).collect();
     Quorum::start(Time(1_000), Settings::new(ME, voters, 7), found)
 }
@@ -76,7 +76,7 @@ fn a_single_voter_leads_immediately_and_commits_durable_entries() {
 #[test]
 fn a_gateway_of_a_time_without_quorum_keeps_its_entries() {
     let entries = [payload("a"), payload("b")].to_vec();
-    let mut quorum = start(&[1], Found { entries, ..found() }).unwrap();
+    let mut quorum = start(&[1], StoredState { entries, ..found() }).unwrap();
     let outputs = run(&mut quorum, 2);
     let expected = [(1, Bytes::from_static(b"a")), (2, Bytes::from_static(b"b"))];
     assert_eq!(committed(&outputs), expected);
@@ -88,19 +88,22 @@ fn an_inconsistent_store_is_rejected_with_a_specific_error() {
     let election_state =
         |term| Some(ElectionState { term, vote: None, formation: formation(&[1]) });
     let leader = |term| Entry { term, content: Content::Leader };
-    let check = |found: Found, error: Error| {
+    let check = |found: StoredState, error: Error| {
         assert_eq!(start(&[1], found).map(|_| ()), Err(error));
     };
     let entries = [leader(3)].to_vec();
-    check(Found { entries: entries.clone(), ..found() }, Error::ElectionStateMissing);
+    check(StoredState { entries: entries.clone(), ..found() }, Error::ElectionStateMissing);
     check(
-        Found { entries, election_state: election_state(2), ..found() },
+        StoredState { entries, election_state: election_state(2), ..found() },
         Error::ElectionStateMissing,
     );
     let entries = [leader(3), leader(2)].to_vec();
-    check(Found { entries, election_state: election_state(3), ..found() }, Error::EntriesMissing);
     check(
-        Found { first_index: 2, election_state: election_state(3), ..found() },
+        StoredState { entries, election_state: election_state(3), ..found() },
+        Error::EntriesMissing,
+    );
+    check(
+        StoredState { first_index: 2, election_state: election_state(3), ..found() },
         Error::EntriesMissing,
     );
 }
@@ -109,7 +112,7 @@ fn an_inconsistent_store_is_rejected_with_a_specific_error() {
 fn a_vote_leaves_when_it_is_durable() {
     let election_state = ElectionState { term: 4, vote: None, formation: formation(&[1, 2, 3]) };
     let mut quorum =
-        start(&[1, 2, 3], Found { election_state: Some(election_state), ..found() }).unwrap();
+        start(&[1, 2, 3], StoredState { election_state: Some(election_state), ..found() }).unwrap();
     let body = Body::Vote { term: 5, last: Position { index: 1, term: 4 } };
     let message = Message { mark: ClusterId([9; 16]).into(), body };
     // A node starts as if it had just heard from the leader.
@@ -140,7 +143,7 @@ fn two_of_three_voters(seed: u64) -> BTreeMap<NodeId, Quorum> {
     let election_state = ElectionState { term: 4, vote: None, formation: formation(&[1, 2, 3]) };
     let voter = |node: i32| {
         let election_state = Some(election_state.clone());
-        let found = Found { directory: directory(node), election_state, ..found() };
+        let found = StoredState { directory: directory(node), election_state, ..found() };
         let settings = Settings::new(NodeId(node), Vec::new(), seed * 2 + node as u64);
         (NodeId(node), Quorum::start(Time(0), settings, found).unwrap())
     };
@@ -198,7 +201,7 @@ fn the_last_voter_is_elected_after_a_leader_was_interrupted_in_giving_up_its_vot
     let voter = |node: i32, entries: &[Entry]| {
         let state = ElectionState { term: 4, vote: Some(ME), formation: formation(&[1, 2]) };
         let (election_state, entries) = (Some(state), entries.to_vec());
-        let found = Found { directory: directory(node), election_state, entries, ..found() };
+        let found = StoredState { directory: directory(node), election_state, entries, ..found() };
         let settings = Settings::new(NodeId(node), Vec::new(), node as u64);
         (NodeId(node), Quorum::start(Time(0), settings, found).unwrap())
     };
@@ -252,7 +255,7 @@ fn a_store_that_was_removed_while_offline_requests_to_join() {
     // Its own log still names it as a voter.
     let election_state = ElectionState { term: 4, vote: None, formation: formation(&[1, 2, 3]) };
     let mut quorum =
-        start(&[1, 2, 3], Found { election_state: Some(election_state), ..found() }).unwrap();
+        start(&[1, 2, 3], StoredState { election_state: Some(election_state), ..found() }).unwrap();
     let mut asked = BTreeSet::new();
     for output in run(&mut quorum, 20) {
         if let Output::Send { to, message: Message { body: Body::Hello(_), .. } } = output {
@@ -287,7 +290,7 @@ fn a_cleared_store_speaks_to_a_leader_that_is_not_configured() {
 #[test]
 fn two_stores_with_entries_of_their_own_form_nothing() {
     let entries = [payload("a")].to_vec();
-    let mut quorum = start(&[1, 2], Found { entries, ..found() }).unwrap();
+    let mut quorum = start(&[1, 2], StoredState { entries, ..found() }).unwrap();
     for old in [true, false] {
         let hello = Hello {
             directory: directory(2),
@@ -358,7 +361,7 @@ fn no_message_makes_a_node_panic() {
     let election_state = ElectionState { term: 2, vote: None, formation: formation(&[1, 2, 3]) };
     let mut rng = Rng::new(3);
     for _ in 0..300 {
-        let founds = Found { election_state: Some(election_state.clone()), ..found() };
+        let founds = StoredState { election_state: Some(election_state.clone()), ..found() };
         let mut quorum = start(&[1, 2, 3], founds).unwrap();
         for step in 0..60 {
             let all = messages();

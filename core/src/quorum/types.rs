@@ -181,7 +181,7 @@ pub struct Snapshot {
 /// | none | of later terms | rejected: a store that lost its election state must not vote |
 /// | some | any | a member, or was one |
 #[derive(Clone, Debug, Default)]
-pub struct Found {
+pub struct StoredState {
     pub directory: Directory,
     /// The newest election state.
     pub election_state: Option<ElectionState>,
@@ -245,7 +245,7 @@ impl fmt::Display for Error {
 
 /// The reason why a proposal or a membership change was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refused {
+pub enum ProposalError {
     NotLeader,
     /// The payload does not fit in a message.
     TooLarge,

@@ -1,7 +1,7 @@
 //! A follower in one leader epoch: fetches, truncates its log to match the leader's, and reports
 //! its durable end offset.
 
-use super::{Answer, Content, Fetch, LogState, Starts};
+use super::{Content, Fetch, FetchReply, LogState, Starts};
 use alloc::vec::Vec;
 use weir_protocol::types::{LeaderEpoch, Nanos, Offset, Time};
 
@@ -177,7 +177,7 @@ impl Follower {
     pub fn answered(
         &mut self,
         now: Time,
-        answer: &Answer,
+        answer: &FetchReply,
         log: &LogState,
         epoch_end: impl Fn(LeaderEpoch) -> Option<(LeaderEpoch, Offset)>,
     ) -> Vec<Step> {
@@ -214,7 +214,7 @@ impl Follower {
     }
 
     /// Handles a response that continues our log, with or without batches.
-    fn accept_batches(&mut self, now: Time, answer: &Answer, bytes: u64) -> Vec<Step> {
+    fn accept_batches(&mut self, now: Time, answer: &FetchReply, bytes: u64) -> Vec<Step> {
         self.matched = true;
         self.failures = 0;
         let mut steps = Vec::new();

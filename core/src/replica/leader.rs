@@ -2,7 +2,7 @@
 //! watermark.
 
 use super::remote::Remote;
-use super::{AlterPartition, Answer, Content, Fetch, IsrMember, LogState};
+use super::{AlterPartition, Content, Fetch, FetchReply, IsrMember, LogState};
 use crate::metadata::PartitionState;
 use alloc::vec::Vec;
 use weir_protocol::error::ErrorCode;
@@ -34,11 +34,11 @@ impl Default for LeaderSettings {
 
 /// The result of validating a fetch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Verdict {
+pub enum FetchAction {
     /// Send batches from this offset as soon as [`Leader::has_news`].
     Serve { from: Offset },
     /// Send this response immediately.
-    Say(Content),
+    Respond(Content),
     /// Drop the fetch: a later one from this follower has already arrived.
     Ignore,
 }
@@ -233,8 +233,8 @@ impl Leader {
         from: NodeId,
         fetch: &Fetch,
         epoch_end: impl Fn(LeaderEpoch) -> Option<(LeaderEpoch, Offset)>,
-    ) -> Verdict {
-        let reject = |code| Verdict::Say(Content::refused(code));
+    ) -> FetchAction {
+        let reject = |code| FetchAction::Respond(Content::refused(code));
         let Some(at) = self.remotes.iter().position(|remote| remote.node == from) else {
             return reject(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         };
@@ -249,20 +249,20 @@ impl Leader {
             return reject(ErrorCode::STALE_BROKER_EPOCH);
         }
         if (fetch.broker_epoch, fetch.sequence) <= (remote.broker_epoch, remote.sequence) {
-            return Verdict::Ignore;
+            return FetchAction::Ignore;
         }
         if fetch.broker_epoch > remote.broker_epoch {
             remote.falls_behind(now, self.log.end);
         }
         (remote.broker_epoch, remote.sequence) = (fetch.broker_epoch, fetch.sequence);
         if let Some(content) = divergence(&self.log, fetch, epoch_end) {
-            return Verdict::Say(content);
+            return FetchAction::Respond(content);
         }
         let in_sync = self.isr.contains(&from);
         let required = if in_sync { self.high_watermark } else { Offset::ZERO };
         remote.confirm(now, fetch, &self.log, required);
         self.raise_high_watermark(now);
-        Verdict::Serve { from: fetch.fetch_offset }
+        FetchAction::Serve { from: fetch.fetch_offset }
     }
 
     /// Whether there are new records or a new high watermark for this follower.
@@ -273,8 +273,8 @@ impl Leader {
         })
     }
 
-    pub fn answer(&self, sequence: u64, content: Content) -> Answer {
-        Answer {
+    pub fn answer(&self, sequence: u64, content: Content) -> FetchReply {
+        FetchReply {
             leader_epoch: self.epoch,
             sequence,
             log_start: self.log.start,

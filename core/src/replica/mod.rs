@@ -7,8 +7,8 @@
 //!
 //! | from | message | to | response |
 //! |---|---|---|---|
-//! | follower | [`Fetch`]: log end, durable end, last epoch | leader | [`Answer`] |
-//! | damaged replica | [`RangeFetch`]: the lost offsets | any other replica | [`RangeAnswer`] |
+//! | follower | [`Fetch`]: log end, durable end, last epoch | leader | [`FetchReply`] |
+//! | damaged replica | [`RangeFetch`]: the lost offsets | any other replica | [`RangeReply`] |
 //! | leader | [`AlterPartition`]: the new in-sync set | controller | the new state, or an error |
 //! | controller | [`PartitionState`](crate::metadata::PartitionState) | all | |
 //!
@@ -40,8 +40,8 @@ mod remote;
 mod repair;
 
 pub use follower::{Follower, FollowerSettings, Step};
-pub use leader::{Decided, FollowerStatus, Leader, LeaderSettings, Verdict};
-pub use repair::{Mender, Next, Unfit, check_range};
+pub use leader::{Decided, FetchAction, FollowerStatus, Leader, LeaderSettings};
+pub use repair::{InvalidRange, RepairPlanner, RepairStep, check_range};
 
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
@@ -118,7 +118,7 @@ impl Fetch {
 
 /// A leader's response to a [`Fetch`]. The batches are sent alongside it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Answer {
+pub struct FetchReply {
     pub leader_epoch: LeaderEpoch,
     /// The sequence number of the fetch.
     pub sequence: u64,
@@ -154,7 +154,7 @@ pub struct RangeFetch {
 
 /// Another replica's response to a [`RangeFetch`]. The batches are sent alongside it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct RangeAnswer {
+pub struct RangeReply {
     pub leader_epoch: LeaderEpoch,
     pub sequence: u64,
     pub content: RangeContent,

@@ -29,7 +29,7 @@ type Range = (Offset, Offset);
 ///
 /// Information about a source is valid for one leader epoch.
 #[derive(Clone, Debug)]
-pub struct Mender {
+pub struct RepairPlanner {
     epoch: LeaderEpoch,
     pending: Option<PendingFetch>,
     /// The sources that cannot supply a range, by the range's first offset.
@@ -60,23 +60,23 @@ struct Unavailable {
 
 /// The next step of a repair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Next {
+pub enum RepairStep {
     /// Wait until this time.
     Wait(Time),
-    Ask(NodeId, RangeFetch),
+    Fetch(NodeId, RangeFetch),
     /// No source has this range. `unfit` is set if one of them sent invalid batches.
-    Nobody {
+    Unrecoverable {
         from: Offset,
         until: Offset,
         unfit: bool,
     },
     /// No untried source is reachable.
-    Nowhere,
+    NoSourceReachable,
 }
 
-impl Mender {
-    pub fn new(epoch: LeaderEpoch) -> Mender {
-        Mender {
+impl RepairPlanner {
+    pub fn new(epoch: LeaderEpoch) -> RepairPlanner {
+        RepairPlanner {
             epoch,
             pending: None,
             unavailable: BTreeMap::new(),
@@ -100,17 +100,17 @@ impl Mender {
         lost: &[Range],
         sources: &[(NodeId, bool)],
         sequence: u64,
-    ) -> Next {
+    ) -> RepairStep {
         self.unavailable
             .retain(|from, _| lost.iter().any(|(begin, end)| begin <= from && from < end));
         if let Some(request) = self.pending {
             if now < request.until {
-                return Next::Wait(request.until);
+                return RepairStep::Wait(request.until);
             }
             self.failed(now, request.node, &request.fetch);
         }
         if now < self.not_before {
-            return Next::Wait(self.not_before);
+            return RepairStep::Wait(self.not_before);
         }
         let mut unrecoverable = None;
         let (last, first): (Vec<Range>, Vec<Range>) =
@@ -126,16 +126,17 @@ impl Mender {
                 Some(&(node, _)) => {
                     let fetch = RangeFetch { leader_epoch: self.epoch, sequence, from, until };
                     self.pending = Some(PendingFetch { node, fetch, until: now + TIMEOUT });
-                    return Next::Ask(node, fetch);
+                    return RepairStep::Fetch(node, fetch);
                 }
                 None if left.next().is_none() => {
                     let unfit = unavailable.is_some_and(|unavailable| unavailable.unfit);
-                    unrecoverable = unrecoverable.or(Some(Next::Nobody { from, until, unfit }));
+                    unrecoverable =
+                        unrecoverable.or(Some(RepairStep::Unrecoverable { from, until, unfit }));
                 }
                 None => {}
             }
         }
-        unrecoverable.unwrap_or(Next::Nowhere)
+        unrecoverable.unwrap_or(RepairStep::NoSourceReachable)
     }
 
     /// The time at which the request in flight times out.
@@ -169,7 +170,7 @@ impl Mender {
     }
 
     /// Resets the backoff after part of a range was repaired.
-    pub fn got_on(&mut self) {
+    pub fn made_progress(&mut self) {
         (self.failures, self.failed_last, self.failed_at) = (0, None, None);
     }
 
@@ -195,7 +196,7 @@ impl Mender {
     }
 
     /// Whether `node` has reported that it also lacks our lost range below `until`.
-    pub fn is_known_without(&self, node: NodeId, until: Offset) -> bool {
+    pub fn is_known_to_lack(&self, node: NodeId, until: Offset) -> bool {
         let below = self.unavailable.range(..until).next_back();
         below.is_some_and(|(_, unavailable)| {
             until <= unavailable.until && unavailable.nodes.contains(&node)
@@ -205,7 +206,7 @@ impl Mender {
 
 /// The reason why received batches cannot replace a lost range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unfit {
+pub enum InvalidRange {
     /// The response claims to end at this offset, which is outside the requested range.
     Covers(Offset),
     Malformed(BatchError),
@@ -217,16 +218,16 @@ pub enum Unfit {
     Epoch(Offset, LeaderEpoch),
 }
 
-impl core::fmt::Display for Unfit {
+impl core::fmt::Display for InvalidRange {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         match self {
-            Unfit::Covers(until) => write!(f, "the range claims to end at {until}"),
-            Unfit::Malformed(error) => write!(f, "a batch is malformed: {error:?}"),
-            Unfit::Misplaced(base, end) => {
+            InvalidRange::Covers(until) => write!(f, "the range claims to end at {until}"),
+            InvalidRange::Malformed(error) => write!(f, "a batch is malformed: {error:?}"),
+            InvalidRange::Misplaced(base, end) => {
                 write!(f, "the batch from {base} to {end} is out of order or out of range")
             }
-            Unfit::Large(bytes) => write!(f, "a batch of {bytes} bytes is too large"),
-            Unfit::Epoch(base, epoch) => {
+            InvalidRange::Large(bytes) => write!(f, "a batch of {bytes} bytes is too large"),
+            InvalidRange::Epoch(base, epoch) => {
                 write!(f, "the batch at {base} has an unexpected leader epoch, {}", epoch.0)
             }
         }
@@ -239,24 +240,24 @@ pub fn check_range(
     request: &RangeFetch,
     until: Offset,
     mut records: Bytes,
-) -> Result<Vec<(Header, Bytes)>, Unfit> {
+) -> Result<Vec<(Header, Bytes)>, InvalidRange> {
     if until <= request.from || until > request.until {
-        return Err(Unfit::Covers(until));
+        return Err(InvalidRange::Covers(until));
     }
     let (mut next, mut epoch) = (request.from, LeaderEpoch(0));
     let mut batches = Vec::new();
     while let Some(found) = batch::next_batch(&mut records) {
-        let (header, batch) = found.map_err(Unfit::Malformed)?;
+        let (header, batch) = found.map_err(InvalidRange::Malformed)?;
         let (base, end) = (header.base_offset, header.last_offset().plus(1));
         if base < next || end > until {
-            return Err(Unfit::Misplaced(base, end));
+            return Err(InvalidRange::Misplaced(base, end));
         }
         if header.batch_bytes > MESSAGE_BYTES_MAX as u32 {
-            return Err(Unfit::Large(header.batch_bytes));
+            return Err(InvalidRange::Large(header.batch_bytes));
         }
         let its_epoch = LeaderEpoch(header.partition_leader_epoch);
         if its_epoch < epoch || its_epoch > request.leader_epoch {
-            return Err(Unfit::Epoch(base, its_epoch));
+            return Err(InvalidRange::Epoch(base, its_epoch));
         }
         (next, epoch) = (end, its_epoch);
         batches.push((header, batch));
@@ -275,20 +276,20 @@ mod tests {
     const OTHER: NodeId = NodeId(2);
     const LOST: [Range; 1] = [(Offset(10), Offset(20))];
 
-    fn request(next: Next) -> (NodeId, RangeFetch) {
+    fn request(next: RepairStep) -> (NodeId, RangeFetch) {
         match next {
-            Next::Ask(node, fetch) => (node, fetch),
+            RepairStep::Fetch(node, fetch) => (node, fetch),
             other => panic!("{other:?}"),
         }
     }
 
     #[test]
     fn a_range_is_unrecoverable_once_every_source_was_tried() {
-        let (mut repair, now) = (Mender::new(EPOCH), Time(1));
+        let (mut repair, now) = (RepairPlanner::new(EPOCH), Time(1));
         let sources = [(LEADER, true), (OTHER, true)];
         let (node, fetch) = request(repair.next(now, &LOST, &sources, 1));
         assert_eq!((node, fetch.from, fetch.until), (LEADER, Offset(10), Offset(20)));
-        assert!(matches!(repair.next(now, &LOST, &sources, 2), Next::Wait(_)));
+        assert!(matches!(repair.next(now, &LOST, &sources, 2), RepairStep::Wait(_)));
         assert_eq!(repair.answered(OTHER, 1), None, "it was not asked");
         let fetch = repair.answered(LEADER, 1).unwrap();
         repair.lost_too(LEADER, &fetch, Offset(15));
@@ -296,24 +297,25 @@ mod tests {
         assert_eq!((node, fetch.until), (OTHER, Offset(15)));
         repair.answered(OTHER, 2).unwrap();
         repair.lost_too(OTHER, &fetch, Offset(40));
-        let unrecoverable = Next::Nobody { from: Offset(10), until: Offset(15), unfit: false };
+        let unrecoverable =
+            RepairStep::Unrecoverable { from: Offset(10), until: Offset(15), unfit: false };
         assert_eq!(repair.next(now, &LOST, &sources, 3), unrecoverable);
-        assert!(repair.is_known_without(OTHER, Offset(15)));
-        assert!(!repair.is_known_without(OTHER, Offset(20)));
+        assert!(repair.is_known_to_lack(OTHER, Offset(15)));
+        assert!(!repair.is_known_to_lack(OTHER, Offset(20)));
         // An unreachable source may still have it.
         let offline = [sources[0], sources[1], (NodeId(3), false)];
-        assert_eq!(repair.next(now, &LOST, &offline, 4), Next::Nowhere);
+        assert_eq!(repair.next(now, &LOST, &offline, 4), RepairStep::NoSourceReachable);
     }
 
     #[test]
     fn a_failed_source_is_retried_last_and_after_a_backoff() {
-        let (mut repair, mut now) = (Mender::new(EPOCH), Time(1));
+        let (mut repair, mut now) = (RepairPlanner::new(EPOCH), Time(1));
         let sources = [(LEADER, true), (OTHER, true)];
         request(repair.next(now, &LOST, &sources, 1));
         let fetch = repair.answered(LEADER, 1).unwrap();
         repair.failed(now, LEADER, &fetch);
         for node in [OTHER, LEADER] {
-            let Next::Wait(until) = repair.next(now, &LOST, &sources, 2) else { panic!() };
+            let RepairStep::Wait(until) = repair.next(now, &LOST, &sources, 2) else { panic!() };
             now = until;
             assert_eq!(request(repair.next(now, &LOST, &sources, 2)).0, node);
             // It never answers.
@@ -321,7 +323,7 @@ mod tests {
         }
         // Other lost ranges do not wait for this one.
         let two = [LOST[0], (Offset(30), Offset(40))];
-        let Next::Wait(until) = repair.next(now, &two, &sources, 3) else { panic!() };
+        let RepairStep::Wait(until) = repair.next(now, &two, &sources, 3) else { panic!() };
         assert_eq!(request(repair.next(until, &two, &sources, 3)).1.from, Offset(30));
     }
 
@@ -342,23 +344,23 @@ mod tests {
         };
         assert_eq!(check(20, &[batch(10, 2, 3), batch(14, 6, 4)]), Ok(2));
         assert_eq!(check(20, &[]), Ok(0));
-        assert_eq!(check(10, &[]), Err(Unfit::Covers(Offset(10))));
-        assert_eq!(check(21, &[]), Err(Unfit::Covers(Offset(21))));
-        let misplaced = |base, end| Err(Unfit::Misplaced(Offset(base), Offset(end)));
+        assert_eq!(check(10, &[]), Err(InvalidRange::Covers(Offset(10))));
+        assert_eq!(check(21, &[]), Err(InvalidRange::Covers(Offset(21))));
+        let misplaced = |base, end| Err(InvalidRange::Misplaced(Offset(base), Offset(end)));
         assert_eq!(check(20, &[batch(9, 2, 4)]), misplaced(9, 11));
         assert_eq!(check(20, &[batch(18, 3, 4)]), misplaced(18, 21));
         assert_eq!(check(15, &[batch(14, 2, 4)]), misplaced(14, 16));
         assert_eq!(check(20, &[batch(12, 2, 4), batch(10, 2, 4)]), misplaced(10, 12));
-        let epoch = |base, epoch| Err(Unfit::Epoch(Offset(base), LeaderEpoch(epoch)));
+        let epoch = |base, epoch| Err(InvalidRange::Epoch(Offset(base), LeaderEpoch(epoch)));
         assert_eq!(check(20, &[batch(12, 2, 5)]), epoch(12, 5));
         assert_eq!(check(20, &[batch(12, 2, 4), batch(14, 2, 3)]), epoch(14, 3));
         let mut large = Builder::new();
         large.push(0, None, Some(&[7; MESSAGE_BYTES_MAX as usize]), &[]);
         let mut large = large.build(None);
         batch::stamp(&mut large, Offset(12), 4);
-        assert!(matches!(check(20, &[large]), Err(Unfit::Large(_))));
+        assert!(matches!(check(20, &[large]), Err(InvalidRange::Large(_))));
         let mut bad = batch(12, 2, 4);
         bad[70] ^= 1;
-        assert_eq!(check(20, &[bad]), Err(Unfit::Malformed(BatchError::Checksum)));
+        assert_eq!(check(20, &[bad]), Err(InvalidRange::Malformed(BatchError::Checksum)));
     }
 }

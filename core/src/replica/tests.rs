@@ -78,7 +78,7 @@ impl Site {
         }
     }
 
-    fn says(&mut self, now: Time, node: i32, fetch: Fetch) -> Verdict {
+    fn says(&mut self, now: Time, node: i32, fetch: Fetch) -> FetchAction {
         let fetch = Fetch { broker_epoch: fetch.broker_epoch + i64::from(100 + node), ..fetch };
         self.leader.fetched(now, NodeId(node), &fetch, epochs(&[(4, 0), (5, 10)], 1_000))
     }
@@ -86,7 +86,7 @@ impl Site {
     /// Sends a fetch that must match, and returns the resulting high watermark.
     fn confirms(&mut self, now: Time, node: i32, end: i64, durable: i64) -> i64 {
         let fetch = self.fetch(end, durable, if end > 10 { 5 } else { 4 });
-        assert_eq!(self.says(now, node, fetch), Verdict::Serve { from: Offset(end) });
+        assert_eq!(self.says(now, node, fetch), FetchAction::Serve { from: Offset(end) });
         self.leader.high_watermark().0
     }
 
@@ -116,35 +116,35 @@ fn a_fetch_of_another_epoch_or_incarnation_is_refused() {
     for (epoch, code) in [(4, ErrorCode::FENCED_LEADER_EPOCH), (6, ErrorCode::UNKNOWN_LEADER_EPOCH)]
     {
         let fetch = Fetch { leader_epoch: LeaderEpoch(epoch), ..fetch };
-        assert_eq!(site.says(NOW, 2, fetch), Verdict::Say(Content::refused(code)));
+        assert_eq!(site.says(NOW, 2, fetch), FetchAction::Respond(Content::refused(code)));
     }
     let old = Fetch { broker_epoch: -1, ..fetch };
-    let stale = Verdict::Say(Content::refused(ErrorCode::STALE_BROKER_EPOCH));
+    let stale = FetchAction::Respond(Content::refused(ErrorCode::STALE_BROKER_EPOCH));
     assert_eq!(site.says(NOW, 2, old), stale);
-    let stranger = Verdict::Say(Content::refused(ErrorCode::NOT_LEADER_OR_FOLLOWER));
+    let stranger = FetchAction::Respond(Content::refused(ErrorCode::NOT_LEADER_OR_FOLLOWER));
     assert_eq!(site.says(NOW, 9, fetch), stranger);
-    assert_eq!(site.says(NOW, 2, fetch), Verdict::Serve { from: Offset(10) });
-    assert_eq!(site.says(NOW, 2, fetch), Verdict::Ignore, "the same again");
+    assert_eq!(site.says(NOW, 2, fetch), FetchAction::Serve { from: Offset(10) });
+    assert_eq!(site.says(NOW, 2, fetch), FetchAction::Ignore, "the same again");
 }
 
 #[test]
 fn a_leader_reports_where_a_followers_log_diverges() {
     let mut site = Site::new(&[1, 2, 3]);
     site.grows(20, 20);
-    let mut check = |end, last_epoch, says: Verdict| {
+    let mut check = |end, last_epoch, says: FetchAction| {
         let fetch = site.fetch(end, end, last_epoch);
         assert_eq!(site.says(NOW, 2, fetch), says, "{end} {last_epoch}");
     };
     let diverging = |epoch, end| {
-        Verdict::Say(Content::Diverging { epoch: LeaderEpoch(epoch), end: Offset(end) })
+        FetchAction::Respond(Content::Diverging { epoch: LeaderEpoch(epoch), end: Offset(end) })
     };
     check(12, 4, diverging(4, 10));
     check(25, 6, diverging(5, 1_000));
     // Epoch 3 may have existed and been trimmed.
-    check(3, 2, Verdict::Say(Content::OutOfRange));
-    check(30, -1, Verdict::Say(Content::OutOfRange));
-    check(0, -1, Verdict::Serve { from: Offset(0) });
-    check(12, 5, Verdict::Serve { from: Offset(12) });
+    check(3, 2, FetchAction::Respond(Content::OutOfRange));
+    check(30, -1, FetchAction::Respond(Content::OutOfRange));
+    check(0, -1, FetchAction::Serve { from: Offset(0) });
+    check(12, 5, FetchAction::Serve { from: Offset(12) });
 }
 
 #[test]
@@ -234,7 +234,7 @@ fn a_follower_that_lost_confirmed_records_is_out_of_sync_until_it_refetches_them
     assert_eq!(site.confirms(NOW, 2, 20, 18), 18);
     let shorter = Fetch { broker_epoch: 50, ..site.fetch(12, 12, 5) };
     site.leader.registered(NOW, [(NodeId(2), 152), (NodeId(3), 103)].into_iter());
-    assert_eq!(site.says(NOW, 2, shorter), Verdict::Serve { from: Offset(12) });
+    assert_eq!(site.says(NOW, 2, shorter), FetchAction::Serve { from: Offset(12) });
     assert_eq!(site.leader.high_watermark(), Offset(18), "never goes back");
     assert_eq!(site.leader.followers().map(|follower| follower.lies).sum::<u32>(), 1);
     assert_eq!(site.requests(NOW), Some(vec![1, 3]));
@@ -290,7 +290,7 @@ impl Replica {
     }
 
     fn hears(&mut self, sequence: u64, content: Content) -> Vec<Step> {
-        let answer = Answer {
+        let answer = FetchReply {
             leader_epoch: LeaderEpoch(5),
             sequence,
             log_start: Offset::ZERO,
@@ -329,7 +329,7 @@ fn a_follower_truncates_to_the_common_epoch() {
 fn a_follower_restarts_at_the_leaders_log_start_offset() {
     let mut replica = Replica::new(&[(1, 0)], 12);
     let sequence = replica.fetch().sequence;
-    let answer = Answer {
+    let answer = FetchReply {
         leader_epoch: LeaderEpoch(5),
         sequence,
         log_start: Offset(50),
@@ -432,7 +432,7 @@ fn a_deletion_completes_when_it_is_durable_on_the_in_sync_set() {
 #[test]
 fn a_follower_trims_deleted_records_once_they_are_on_flash() {
     let mut replica = Replica::new(&[(1, 0)], 12);
-    let answer = Answer {
+    let answer = FetchReply {
         leader_epoch: LeaderEpoch(5),
         sequence: replica.fetch().sequence,
         log_start: Offset(14),

@@ -72,7 +72,7 @@ pub struct Acquired {
 
 /// The number of records that a member requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Want {
+pub struct AcquireLimit {
     pub records: usize,
     /// Whether to acquire only entire batches, so that no batch is read twice.
     pub whole_batches: bool,
@@ -189,7 +189,7 @@ impl SharePartition {
         now: Time,
         holder: Holder,
         (read, batches): (Span, &[Span]),
-        want: Want,
+        want: AcquireLimit,
         limits: Limits,
     ) -> Vec<Acquired> {
         let mut acquired = Vec::new();

@@ -13,7 +13,7 @@ use alloc::vec;
 use weir_protocol::rng::Rng;
 
 const LIMITS: Limits = Limits { open_max: 60, deliveries_max: 5, lock: Nanos(30_000_000_000) };
-const ALL: Want = Want { records: 500, whole_batches: true };
+const ALL: AcquireLimit = AcquireLimit { records: 500, whole_batches: true };
 const ANN: Holder = Holder(1);
 const BOB: Holder = Holder(2);
 
@@ -178,8 +178,10 @@ impl Simulation {
         let read = Span { first: from, last: Offset(self.log_end - 1) };
         let is_short = self.mutation == Mutation::ShortRead;
         let batch = Span { first: from.plus(is_short.into()), last: read.last };
-        let want =
-            Want { records: 1 + self.rng.below(30) as usize, whole_batches: self.rng.percent(50) };
+        let want = AcquireLimit {
+            records: 1 + self.rng.below(30) as usize,
+            whole_batches: self.rng.percent(50),
+        };
         let acquired = self.partition.acquire(self.now, who, (read, &[batch]), want, limits);
         for run in acquired {
             for offset in run.span.first.0..=run.span.last.0 {

@@ -111,7 +111,9 @@ impl Transactions {
         match next.state {
             State::Ongoing if batch.on_durable.is_local => {
                 let reply = batch.on_durable.reply.take();
-                reply.into_iter().for_each(|(ticket, reply)| self.outbox.respond(ticket, reply));
+                reply
+                    .into_iter()
+                    .for_each(|(reply_to, reply)| self.outbox.respond(reply_to, reply));
             }
             State::PrepareCommit | State::PrepareAbort => {
                 let Some(txn) = self.by_id.get_mut(&id) else { return false };

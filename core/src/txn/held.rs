@@ -2,8 +2,8 @@
 //! instead returns CONCURRENT_TRANSACTIONS immediately, and clients retry.
 
 use super::requests::init_error;
-use super::{Enrolment, Transactions};
-use crate::coordinator::Ticket;
+use super::{PartitionAddition, Transactions};
+use crate::coordinator::RequestToken;
 use alloc::boxed::Box;
 use weir_protocol::error::ErrorCode;
 use weir_protocol::types::Time;
@@ -20,7 +20,7 @@ const HELD_MAX: usize = 16;
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Held {
     pub until: Time,
-    ticket: Ticket,
+    reply_to: RequestToken,
     request: HeldRequest,
 }
 
@@ -28,28 +28,34 @@ pub(super) struct Held {
 pub(super) enum HeldRequest {
     /// InitProducerId, with a new producer id if one is needed.
     InitProducerId(InitProducerIdRequest, Option<i64>),
-    AddPartitions(Box<Enrolment>),
+    AddPartitions(Box<PartitionAddition>),
 }
 
 impl Held {
-    pub fn refused(self, code: ErrorCode) -> (Ticket, AnyResponse) {
+    pub fn refused(self, code: ErrorCode) -> (RequestToken, AnyResponse) {
         let response = match self.request {
             HeldRequest::InitProducerId(..) => init_error(code),
             HeldRequest::AddPartitions(addition) => addition.refused(code),
         };
-        (self.ticket, response)
+        (self.reply_to, response)
     }
 }
 
 impl Transactions {
     /// Queues a request after the others for the same id.
-    pub(super) fn hold(&mut self, now: Time, id: &str, ticket: Ticket, request: HeldRequest) {
+    pub(super) fn hold(
+        &mut self,
+        now: Time,
+        id: &str,
+        reply_to: RequestToken,
+        request: HeldRequest,
+    ) {
         let until = now.plus_ms(HELD_MS);
-        let held = Held { until, ticket, request };
+        let held = Held { until, reply_to, request };
         let all = self.held.entry(id.into()).or_default();
         if all.len() >= HELD_MAX {
-            let (ticket, response) = held.refused(ErrorCode::CONCURRENT_TRANSACTIONS);
-            return self.outbox.respond(ticket, response);
+            let (reply_to, response) = held.refused(ErrorCode::CONCURRENT_TRANSACTIONS);
+            return self.outbox.respond(reply_to, response);
         }
         all.push_back(held);
         self.outbox.wake_at(until);
@@ -65,14 +71,14 @@ impl Transactions {
             }
             match next {
                 Some(Held {
-                    ticket,
+                    reply_to,
                     request: HeldRequest::InitProducerId(request, new_id),
                     ..
                 }) => {
-                    self.init_producer_id(now, request, new_id, ticket);
+                    self.init_producer_id(now, request, new_id, reply_to);
                 }
-                Some(Held { ticket, request: HeldRequest::AddPartitions(addition), .. }) => {
-                    self.enrol(now, *addition, ticket);
+                Some(Held { reply_to, request: HeldRequest::AddPartitions(addition), .. }) => {
+                    self.add_partitions(now, *addition, reply_to);
                 }
                 None => {}
             }
@@ -85,8 +91,8 @@ impl Transactions {
             while all.front().is_some_and(|held| held.until <= now)
                 && let Some(held) = all.pop_front()
             {
-                let (ticket, response) = held.refused(ErrorCode::CONCURRENT_TRANSACTIONS);
-                outbox.respond(ticket, response);
+                let (reply_to, response) = held.refused(ErrorCode::CONCURRENT_TRANSACTIONS);
+                outbox.respond(reply_to, response);
             }
             !all.is_empty()
         });

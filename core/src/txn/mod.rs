@@ -56,7 +56,7 @@ mod state;
 mod tests;
 
 use crate::coordinator::{
-    AppendToken, Clock, Ended, Machine, Outbox, Output, Record, Ticket, append_error_code,
+    AppendToken, Clock, Ended, Machine, Outbox, Output, Record, RequestToken, append_error_code,
 };
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::String;
@@ -71,7 +71,7 @@ use weir_protocol::wire::AnyResponse;
 
 pub use admin::Filter;
 pub use ending::Markers;
-pub use requests::{Enrolment, refusal};
+pub use requests::{PartitionAddition, refusal};
 pub use state::{Partitions, Protocol, State};
 
 /// The minimum interval between repeats of a warning.
@@ -105,14 +105,14 @@ impl Default for Settings {
 /// The response to send once a batch is durable.
 #[derive(Clone, Debug, Default)]
 struct OnDurable {
-    reply: Option<(Ticket, AnyResponse)>,
+    reply: Option<(RequestToken, AnyResponse)>,
     /// Whether the request came from this gateway itself: see [`Transactions::appended`].
     is_local: bool,
 }
 
 impl OnDurable {
-    fn respond(ticket: Ticket, response: AnyResponse) -> OnDurable {
-        OnDurable { reply: Some((ticket, response)), is_local: false }
+    fn respond(reply_to: RequestToken, response: AnyResponse) -> OnDurable {
+        OnDurable { reply: Some((reply_to, response)), is_local: false }
     }
 }
 
@@ -167,7 +167,7 @@ impl Transactions {
     }
 
     /// Sets the number of ids in this gateway's other coordinators, which share the limit.
-    pub fn set_elsewhere(&mut self, ids: usize) {
+    pub fn set_other_usage(&mut self, ids: usize) {
         self.other_ids = ids;
     }
 
@@ -277,8 +277,8 @@ impl Machine for Transactions {
             self.act_on_state(now, &id);
             self.resume(now, &id);
         }
-        if let Some((ticket, response)) = batch.on_durable.reply {
-            self.outbox.respond(ticket, response);
+        if let Some((reply_to, response)) = batch.on_durable.reply {
+            self.outbox.respond(reply_to, response);
         }
     }
 
@@ -289,9 +289,9 @@ impl Machine for Transactions {
                 self.on_rejected(now, &id, token);
             }
         }
-        if let Some((ticket, mut response)) = batch.on_durable.reply {
+        if let Some((reply_to, mut response)) = batch.on_durable.reply {
             requests::fail(&mut response, append_error_code(code));
-            self.outbox.respond(ticket, response);
+            self.outbox.respond(reply_to, response);
         }
     }
 
@@ -310,15 +310,15 @@ impl Machine for Transactions {
         self.clock.set(now, wall);
     }
 
-    fn resign(self, _: Time) -> Vec<(Ticket, AnyResponse)> {
+    fn resign(self, _: Time) -> Vec<(RequestToken, AnyResponse)> {
         let code = ErrorCode::NOT_COORDINATOR;
         let (mut responses, waiting) = self.outbox.resign();
         let held = self.held.into_values().flatten();
         responses.extend(held.map(|held| held.refused(code)));
         let waiting = waiting.into_iter().filter_map(|on_durable| on_durable.reply);
-        responses.extend(waiting.map(|(ticket, mut response)| {
+        responses.extend(waiting.map(|(reply_to, mut response)| {
             requests::fail(&mut response, code);
-            (ticket, response)
+            (reply_to, response)
         }));
         responses
     }

@@ -8,8 +8,8 @@
 
 use super::requests::fail;
 use super::state::{NO_PRODUCER, Protocol, State, Transaction};
-use super::{Enrolment, OnDurable, Transactions};
-use crate::coordinator::Ticket;
+use super::{OnDurable, PartitionAddition, Transactions};
+use crate::coordinator::RequestToken;
 use weir_protocol::error::ErrorCode;
 use weir_protocol::types::Time;
 use weir_protocol::wire::AnyResponse;
@@ -29,7 +29,7 @@ impl Transactions {
         now: Time,
         request: &EndTxnRequest,
         new_id: Option<i64>,
-        ticket: Ticket,
+        reply_to: RequestToken,
     ) {
         let id = &request.transactional_id;
         let producer = (request.producer_id, request.producer_epoch);
@@ -45,18 +45,19 @@ impl Transactions {
         match decided {
             Ok(Ok(next)) => {
                 let response = ended(ErrorCode::NONE, next.successor());
-                self.write(id, &next, OnDurable::respond(ticket, response));
+                self.write(id, &next, OnDurable::respond(reply_to, response));
             }
-            Ok(Err(producer)) => self.outbox.respond(ticket, ended(ErrorCode::NONE, producer)),
-            Err(code) => self.outbox.respond(ticket, ended(code, NO_PRODUCER)),
+            Ok(Err(producer)) => self.outbox.respond(reply_to, ended(ErrorCode::NONE, producer)),
+            Err(code) => self.outbox.respond(reply_to, ended(code, NO_PRODUCER)),
         }
     }
 
     /// Verifies that partitions are in a producer's transaction. Records that are not durable yet
     /// can be ignored, because the partition's leader notices a marker that arrives meanwhile.
-    pub fn verify(&self, addition: Enrolment) -> AnyResponse {
-        let Enrolment { transactional_id, producer_id, producer_epoch, mut response, .. } =
-            addition;
+    pub fn verify(&self, addition: PartitionAddition) -> AnyResponse {
+        let PartitionAddition {
+            transactional_id, producer_id, producer_epoch, mut response, ..
+        } = addition;
         let txn = self.by_id.get(&transactional_id).filter(|txn| txn.producer_id == producer_id);
         let refused = match txn {
             None => Some(ErrorCode::INVALID_PRODUCER_ID_MAPPING),

@@ -3,7 +3,7 @@
 use super::held::HeldRequest;
 use super::state::{NO_PRODUCER, Partitions, Protocol, State, Transaction};
 use super::{OnDurable, Transactions};
-use crate::coordinator::Ticket;
+use crate::coordinator::RequestToken;
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -16,7 +16,7 @@ use weir_protocol::wire::{AnyRequest, AnyResponse};
 
 /// Partitions to add to a producer's transaction.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Enrolment {
+pub struct PartitionAddition {
     pub transactional_id: String,
     pub producer_id: i64,
     pub producer_epoch: i16,
@@ -43,7 +43,7 @@ impl Transactions {
         now: Time,
         request: InitProducerIdRequest,
         new_id: Option<i64>,
-        ticket: Ticket,
+        reply_to: RequestToken,
     ) {
         let id = request.transactional_id.clone().unwrap_or_default();
         let producer = (request.producer_id, request.producer_epoch);
@@ -60,21 +60,21 @@ impl Transactions {
             None
         };
         if let Some(code) = refused {
-            return self.outbox.respond(ticket, init_error(code));
+            return self.outbox.respond(reply_to, init_error(code));
         }
         let new = Transaction::default();
         let txn = self.by_id.get(&id).unwrap_or(&new);
         if txn.is_busy() {
-            return self.hold(now, &id, ticket, HeldRequest::InitProducerId(request, new_id));
+            return self.hold(now, &id, reply_to, HeldRequest::InitProducerId(request, new_id));
         }
         let wall_ms = self.clock.wall_ms(now);
         match txn.initialised(producer, new_id) {
-            Err(code) => self.outbox.respond(ticket, init_error(code)),
+            Err(code) => self.outbox.respond(reply_to, init_error(code)),
             // The client retries, and gets the epoch after the one that the abort takes.
             Ok(_) if txn.state == State::Ongoing => {
                 let aborted = txn.aborted(producer, wall_ms);
                 let response = init_error(ErrorCode::CONCURRENT_TRANSACTIONS);
-                self.write(&id, &aborted, OnDurable::respond(ticket, response));
+                self.write(&id, &aborted, OnDurable::respond(reply_to, response));
             }
             Ok((producer_id, producer_epoch)) => {
                 let mut next = txn.next(State::Empty, wall_ms);
@@ -85,23 +85,28 @@ impl Transactions {
                 let response =
                     InitProducerIdResponse { producer_id, producer_epoch, ..Default::default() };
                 let response = AnyResponse::InitProducerId(response);
-                self.write(&id, &next, OnDurable::respond(ticket, response));
+                self.write(&id, &next, OnDurable::respond(reply_to, response));
             }
         }
     }
 
     /// Adds partitions to a producer's transaction, and starts the transaction if necessary.
-    pub fn enrol(&mut self, now: Time, addition: Enrolment, ticket: Ticket) {
-        let Enrolment { transactional_id: id, producer_id, producer_epoch, .. } = &addition;
+    pub fn add_partitions(
+        &mut self,
+        now: Time,
+        addition: PartitionAddition,
+        reply_to: RequestToken,
+    ) {
+        let PartitionAddition { transactional_id: id, producer_id, producer_epoch, .. } = &addition;
         // The producer may have the id and epoch of a record that is not on flash yet.
         if self.by_id.get(id).is_some_and(Transaction::is_busy) {
             let id = id.clone();
-            return self.hold(now, &id, ticket, HeldRequest::AddPartitions(Box::new(addition)));
+            return self.hold(now, &id, reply_to, HeldRequest::AddPartitions(Box::new(addition)));
         }
         let checked = self.check_producer(id, (*producer_id, *producer_epoch));
         let txn = match checked {
             Ok(txn) => txn,
-            Err(code) => return self.outbox.respond(ticket, addition.refused(code)),
+            Err(code) => return self.outbox.respond(reply_to, addition.refused(code)),
         };
         let wall_ms = self.clock.wall_ms(now);
         let mut next = txn.next(State::Ongoing, wall_ms);
@@ -114,7 +119,7 @@ impl Transactions {
         }
         let added = next.partitions_count() - txn.partitions_count();
         if txn.state == State::Ongoing && added == 0 {
-            return self.outbox.respond(ticket, addition.response);
+            return self.outbox.respond(reply_to, addition.response);
         }
         if self.partitions_count + added > TRANSACTION_PARTITIONS_MAX {
             weir_protocol::limit_reached!(
@@ -122,15 +127,15 @@ impl Transactions {
                  partitions: producers wait until other transactions end"
             );
             let code = ErrorCode::COORDINATOR_NOT_AVAILABLE;
-            return self.outbox.respond(ticket, addition.refused(code));
+            return self.outbox.respond(reply_to, addition.refused(code));
         }
-        let reply = Some((ticket, addition.response.clone()));
+        let reply = Some((reply_to, addition.response.clone()));
         self.write(id, &next, OnDurable { reply, is_local: addition.is_local });
     }
 
     /// Handles EndTxn of protocol version 1. It may end a transaction that started with version 2,
     /// as Apache Flink does.
-    pub fn end(&mut self, now: Time, request: &EndTxnRequest, ticket: Ticket) {
+    pub fn end(&mut self, now: Time, request: &EndTxnRequest, reply_to: RequestToken) {
         let id = &request.transactional_id;
         let producer = (request.producer_id, request.producer_epoch);
         let decided = self.check_producer(id, producer).and_then(|txn| {
@@ -154,10 +159,10 @@ impl Transactions {
         };
         match decided {
             Ok(Some(next)) => {
-                self.write(id, &next, OnDurable::respond(ticket, reply(ErrorCode::NONE)));
+                self.write(id, &next, OnDurable::respond(reply_to, reply(ErrorCode::NONE)));
             }
-            Ok(None) => self.outbox.respond(ticket, reply(ErrorCode::NONE)),
-            Err(code) => self.outbox.respond(ticket, reply(code)),
+            Ok(None) => self.outbox.respond(reply_to, reply(ErrorCode::NONE)),
+            Err(code) => self.outbox.respond(reply_to, reply(code)),
         }
     }
 
@@ -275,9 +280,9 @@ fn partitions_of(topics: &[AddPartitionsToTxnTopic]) -> Partitions {
     partitions
 }
 
-impl Enrolment {
-    pub fn of_partitions(request: &AddPartitionsToTxnRequest) -> Enrolment {
-        Enrolment {
+impl PartitionAddition {
+    pub fn of_partitions(request: &AddPartitionsToTxnRequest) -> PartitionAddition {
+        PartitionAddition {
             transactional_id: request.v3_and_below_transactional_id.clone(),
             producer_id: request.v3_and_below_producer_id,
             producer_epoch: request.v3_and_below_producer_epoch,
@@ -289,12 +294,15 @@ impl Enrolment {
     }
 
     /// Converts AddPartitionsToTxn version 4 or later, which gateways send on behalf of producers.
-    pub fn of_transaction(request: AddPartitionsToTxnTransaction, is_local: bool) -> Enrolment {
+    pub fn of_transaction(
+        request: AddPartitionsToTxnTransaction,
+        is_local: bool,
+    ) -> PartitionAddition {
         let result = AddPartitionsToTxnResult {
             transactional_id: request.transactional_id.clone(),
             topic_results: all_added(&request.topics),
         };
-        Enrolment {
+        PartitionAddition {
             transactional_id: request.transactional_id,
             producer_id: request.producer_id,
             producer_epoch: request.producer_epoch,
@@ -314,8 +322,12 @@ impl Enrolment {
     }
 
     /// Converts AddOffsetsToTxn. `topic` and `index` name the partition with the group's offsets.
-    pub fn of_offsets(request: AddOffsetsToTxnRequest, topic: &str, index: i32) -> Enrolment {
-        Enrolment {
+    pub fn of_offsets(
+        request: AddOffsetsToTxnRequest,
+        topic: &str,
+        index: i32,
+    ) -> PartitionAddition {
+        PartitionAddition {
             transactional_id: request.transactional_id,
             producer_id: request.producer_id,
             producer_epoch: request.producer_epoch,

@@ -5,7 +5,7 @@ use crate::checks::{Verdict, Violation};
 use crate::history::{Audit, Found};
 use crate::log_run::LogRun;
 use crate::plan::Bug;
-use weir_log::{Answer, Batches, FetchError, FetchSpec, Ticket};
+use weir_log::{Batches, FetchError, FetchSpec, ReadOutcome, RequestId};
 use weir_protocol::types::{Offset, PartitionNumber};
 
 type Read = Result<Batches, FetchError>;
@@ -149,21 +149,21 @@ impl LogRun {
         let spec = FetchSpec { partition, from, end, bytes_max, at_least_one: true };
         let Some(log) = self.log.as_mut() else { return Ok(None) };
         match log.fetch(spec) {
-            Ok(Answer::Now(batches)) => Ok(Some(Ok(batches))),
+            Ok(ReadOutcome::Now(batches)) => Ok(Some(Ok(batches))),
             Err(error) => Ok(Some(Err(error))),
-            Ok(Answer::Later(ticket)) => self.wait_for(ticket),
+            Ok(ReadOutcome::Later(request_id)) => self.wait_for(request_id),
         }
     }
 
     /// Runs the simulation until the log has responded.
-    fn wait_for(&mut self, ticket: Ticket) -> Result<Option<Read>, Violation> {
+    fn wait_for(&mut self, request_id: RequestId) -> Result<Option<Read>, Violation> {
         self.pump()?;
         self.waiting = true;
-        while !self.crash_due && !self.answers.contains_key(&ticket) {
+        while !self.crash_due && !self.answers.contains_key(&request_id) {
             self.step()?;
         }
         self.waiting = false;
-        Ok(self.answers.remove(&ticket))
+        Ok(self.answers.remove(&request_id))
     }
 
     fn recognise(

@@ -147,7 +147,7 @@ fn damaged(seed: u64, faults: Faults) -> Result<Tally, Violation> {
         while numbers.len() < 12 {
             let classes = [RetentionClass::Short, RetentionClass::Long, RetentionClass::Compacted];
             let class = classes[rng.below(3) as usize];
-            run.log.set_partition(PartitionNumber(next), Policy::for_ever(class));
+            run.log.set_partition(PartitionNumber(next), Policy::forever(class));
             numbers.push(PartitionNumber(next));
             next += 1;
         }

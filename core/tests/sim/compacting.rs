@@ -11,8 +11,8 @@ use crate::runner::{Tally, must_find, seeds};
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use weir_log::{
-    Answer, Append, AppendError, Batches, Cleanup, Compaction, Event, FLUSH_WINDOW, FetchError,
-    FetchSpec, IoResult, Log, Policy, Retention, Settings, Start, Ticket,
+    Append, AppendError, Batches, Cleanup, Compaction, Event, FLUSH_WINDOW, FetchError, FetchSpec,
+    IoResult, Log, Policy, ReadOutcome, RequestId, Retention, Settings, Start,
 };
 use weir_protocol::batch::{self, Builder, Codec, HEADER_BYTES, Header};
 use weir_protocol::rng::Rng;
@@ -36,7 +36,7 @@ struct Run {
     appended: Vec<Appended>,
     acked: i64,
     keys: u64,
-    answers: BTreeMap<Ticket, Result<Batches, FetchError>>,
+    answers: BTreeMap<RequestId, Result<Batches, FetchError>>,
     ready: bool,
     fenced: bool,
     compactions: u64,
@@ -184,7 +184,7 @@ impl Run {
             codec: [None, Some(Codec::Zstd)][self.rng.below(2) as usize],
         };
         let cleanup = Cleanup { delete: false, compact: Some(compaction) };
-        self.log.set_partition(PARTITION, Policy::new(Retention::FOR_EVER, cleanup));
+        self.log.set_partition(PARTITION, Policy::new(Retention::FOREVER, cleanup));
         let end = self.log.partition(PARTITION).map_or(0, |view| view.log_end.0);
         if end < self.acked {
             let acked = self.acked;
@@ -301,14 +301,14 @@ impl Run {
     }
 
     fn fetch(&mut self, spec: FetchSpec) -> Result<Result<Batches, FetchError>, Violation> {
-        let ticket = match self.log.fetch(spec) {
-            Ok(Answer::Now(batches)) => return Ok(Ok(batches)),
-            Ok(Answer::Later(ticket)) => ticket,
+        let request_id = match self.log.fetch(spec) {
+            Ok(ReadOutcome::Now(batches)) => return Ok(Ok(batches)),
+            Ok(ReadOutcome::Later(request_id)) => request_id,
             Err(error) => return Ok(Err(error)),
         };
         self.pump();
         loop {
-            if let Some(answer) = self.answers.remove(&ticket) {
+            if let Some(answer) = self.answers.remove(&request_id) {
                 return Ok(answer);
             }
             self.step()?;
@@ -363,7 +363,9 @@ impl Run {
                     let view = self.log.partition(PARTITION);
                     self.acked = view.map_or(self.acked, |view| view.durable_end.0);
                 }
-                Event::Fetched { ticket, result } => drop(self.answers.insert(ticket, result)),
+                Event::Fetched { request_id, result } => {
+                    drop(self.answers.insert(request_id, result))
+                }
                 Event::Fenced => self.fenced = true,
                 _ => {}
             }

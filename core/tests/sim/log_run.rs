@@ -20,7 +20,7 @@ use crate::world::World;
 use std::collections::{BTreeMap, VecDeque};
 use weir_log::{
     Batches, Damage, Event as LogEvent, FLUSH_WINDOW, FetchError, FetchSpec, Log, OpenError,
-    Policy, Settings, Start, Ticket,
+    Policy, RequestId, Settings, Start,
 };
 use weir_protocol::types::{Nanos, NodeId, Offset, OpId, PartitionNumber, Time};
 
@@ -70,12 +70,12 @@ pub struct LogRun {
     /// Whether this is the last boot, which has no crashes.
     last: bool,
     /// The results of fetches, by ticket.
-    pub answers: BTreeMap<Ticket, Result<Batches, FetchError>>,
+    pub answers: BTreeMap<RequestId, Result<Batches, FetchError>>,
     /// Whether an audit is waiting for a result, which pauses the clients.
     pub waiting: bool,
     /// The clients' reads and searches in flight.
-    pub reads: BTreeMap<Ticket, FetchSpec>,
-    pub searches: BTreeMap<Ticket, (PartitionNumber, i64, i64)>,
+    pub reads: BTreeMap<RequestId, FetchSpec>,
+    pub searches: BTreeMap<RequestId, (PartitionNumber, i64, i64)>,
     /// The replacement in progress.
     pub replacing: Option<Replacing>,
     pub tick_at: Option<Time>,
@@ -394,12 +394,12 @@ impl LogRun {
                     self.acknowledge(number)?;
                 }
             }
-            LogEvent::Fetched { ticket, result } => match self.reads.remove(&ticket) {
+            LogEvent::Fetched { request_id, result } => match self.reads.remove(&request_id) {
                 Some(spec) => return self.served(spec, result),
-                None => drop(self.answers.insert(ticket, result)),
+                None => drop(self.answers.insert(request_id, result)),
             },
-            LogEvent::Found { ticket, result } => {
-                let search = self.searches.remove(&ticket);
+            LogEvent::Found { request_id, result } => {
+                let search = self.searches.remove(&request_id);
                 let (number, wanted, end) = search.expect("only searches are answered so");
                 match result {
                     Ok(hit) => return self.found(number, wanted, end, hit),

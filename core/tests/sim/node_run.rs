@@ -348,7 +348,7 @@ impl NodeRun {
                 Output::Reply { conn, frame } => self.send_back(conn, Some(unframed(&frame))),
                 Output::NoReply { conn } => self.send_back(conn, None),
                 // No client of the simulation has a quota.
-                Output::Mute { .. } | Output::Rights(_) | Output::CheckPassword { .. } => {}
+                Output::Mute { .. } | Output::Authorizer(_) | Output::CheckPassword { .. } => {}
                 Output::Close { conn } => {
                     let at = self.links.get(&conn).map_or(now, |link| link.to_client);
                     self.world.at(at, Event::HangUp { conn });

@@ -284,7 +284,7 @@ fn torn_reuse(seed: u64, bug: Bug) -> Result<Tally, Violation> {
     for (number, lane, bytes) in
         [(old, RetentionClass::Short, -1), (new, RetentionClass::Long, 20_000)]
     {
-        let retention = Retention { bytes, ..Retention::FOR_EVER };
+        let retention = Retention { bytes, ..Retention::FOREVER };
         let policy = Policy { lane, ..Policy::new(retention, Cleanup::DELETE) };
         run.partitions.get_mut(&number).expect("it is known").policy = policy;
     }

@@ -6,7 +6,7 @@ use crate::log_run::{LogRun, Partition};
 use crate::plan::{Bug, Plan};
 use std::collections::VecDeque;
 use weir_log::{
-    Answer, Append, AppendError, Cleanup, FetchSpec, Policy, Retention, RetentionClass,
+    Append, AppendError, Cleanup, FetchSpec, Policy, ReadOutcome, Retention, RetentionClass,
     TimestampHit,
 };
 use weir_protocol::batch::{Header, Sequence};
@@ -203,9 +203,9 @@ impl LogRun {
             at_least_one: true,
         };
         match self.log.as_mut().expect("it is open").fetch(spec) {
-            Ok(Answer::Now(batches)) => self.served(spec, Ok(batches)),
-            Ok(Answer::Later(ticket)) => {
-                self.reads.insert(ticket, spec);
+            Ok(ReadOutcome::Now(batches)) => self.served(spec, Ok(batches)),
+            Ok(ReadOutcome::Later(request_id)) => {
+                self.reads.insert(request_id, spec);
                 self.pump()
             }
             Err(error) => self.served(spec, Err(error)),
@@ -232,9 +232,9 @@ impl LogRun {
         let found = self.log.as_mut().expect("it is open").find_timestamp(number, wanted);
         log::trace!("find {wanted} in {number:?} of {:?}: {found:?}", self.bounds(number));
         match found {
-            Ok(Answer::Now(hit)) => self.found(number, wanted, end, hit),
-            Ok(Answer::Later(ticket)) => {
-                self.searches.insert(ticket, (number, wanted, end));
+            Ok(ReadOutcome::Now(hit)) => self.found(number, wanted, end, hit),
+            Ok(ReadOutcome::Later(request_id)) => {
+                self.searches.insert(request_id, (number, wanted, end));
                 self.pump()
             }
             Err(error) => CommittedStays::fails(format!("{number:?} at {wanted}: {error:?}")),

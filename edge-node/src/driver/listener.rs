@@ -33,7 +33,7 @@ pub async fn accept(
         }
         let host = peer.ip().to_string();
         let client = Client { principal: &Principal::Anonymous, host: &host };
-        let has_to_log_in = !shared.authority.rights().lets_in(&client);
+        let has_to_log_in = !shared.authority.rights().admits(&client);
         let admitted = listener.admit((&stream, peer), has_to_log_in, &shared.authority);
         let Some(admitted) = admitted else { continue };
         let stream = match Stream::new(stream, admitted.tls) {

@@ -205,7 +205,7 @@ impl Driver {
         let mut end = None;
         self.port.holds.deliver(now, &mut node);
         if let Some(bytes) = self.shared.capacity_update() {
-            node.handle(now, Input::ReplyRoom { bytes });
+            node.handle(now, Input::ResponseMemory { bytes });
         }
         // The node must learn of a clock step before it handles records stamped after the step.
         if let Some((wall, trusted)) = self.wall_clock.poll_update(now) {
@@ -228,7 +228,7 @@ impl Driver {
             node.handle(now, input);
             if let (Some(conn), Some(begun)) = (requester, begun) {
                 let time = Nanos(begun.elapsed().as_nanos() as u64);
-                node.handle(now, Input::Worked { conn, time });
+                node.handle(now, Input::RequestTime { conn, time });
             }
         }
         if let Some(peers) = &self.peers {
@@ -256,7 +256,7 @@ impl Driver {
                 Output::NoReply { conn } => {
                     self.shared.complete_request(conn, None);
                 }
-                Output::Rights(rights) => self.authority.set_rights(rights),
+                Output::Authorizer(rights) => self.authority.set_rights(rights),
                 Output::CheckPassword { conn, user, password } => {
                     self.check_password(conn, user, password);
                 }

@@ -151,7 +151,7 @@ impl Socket {
 
     fn is_late(&self, now: u32) -> bool {
         let since = self.awaits_login_since.get();
-        let timeout = pending::PATIENCE.as_secs() as u32;
+        let timeout = pending::LOGIN_TIMEOUT.as_secs() as u32;
         since.is_some_and(|since| now.saturating_sub(since) > timeout)
     }
 
@@ -217,7 +217,7 @@ impl Socket {
             debug!("{}: authenticated by certificate as {}", self.peer, principal.name());
         }
         let client = Client { principal: &principal, host: &host };
-        if shared.authority.rights().lets_in(&client) {
+        if shared.authority.rights().admits(&client) {
             self.logged_in();
         }
         let (encrypted, dialed_host) = (self.stream.is_encrypted(), self.stream.dialed_host());

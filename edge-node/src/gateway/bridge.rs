@@ -50,7 +50,7 @@ impl Bridge {
     pub fn start(
         config: &Config,
         store: &Store,
-        guard: weir_mqtt::Guard,
+        guard: weir_mqtt::OriginCheck,
         port: Arc<dyn LocalNode>,
         authority: Arc<Authority>,
         acceptor: Option<Arc<Acceptor>>,
@@ -89,7 +89,7 @@ impl Bridge {
     fn start_mqtt(
         &self,
         settings: &settings::Mqtt,
-        guard: weir_mqtt::Guard,
+        guard: weir_mqtt::OriginCheck,
     ) -> Result<Mqtt, String> {
         let (port, authority) = (self.port.clone(), self.authority.clone());
         let memory = Memory::new(crate::machine::memory::available());
@@ -136,7 +136,7 @@ impl Bridge {
         &self,
         before: &settings::Mqtt,
         wanted: &settings::Mqtt,
-        guard: impl Fn() -> weir_mqtt::Guard,
+        guard: impl Fn() -> weir_mqtt::OriginCheck,
     ) -> Result<(), String> {
         let _lock = lock(&self.restart_lock);
         let Some(running) = lock(&self.mqtt).take() else { return Ok(()) };

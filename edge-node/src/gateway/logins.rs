@@ -6,7 +6,7 @@ use crate::storage;
 use std::sync::Arc;
 use weir_net::auth::Authority;
 use weir_net::auth::files::{Files, Settings};
-use weir_protocol::auth::{Permission, Rights};
+use weir_protocol::auth::{Authorizer, Permission};
 
 /// Loads the password and ACL files. The error is a message for the operator.
 pub fn open(config: &Config) -> Result<Arc<Files>, String> {
@@ -26,7 +26,7 @@ pub fn open(config: &Config) -> Result<Arc<Files>, String> {
 pub fn authority(files: &Arc<Files>) -> Result<Arc<Authority>, String> {
     let key = storage::random().map_err(|error| format!("cannot read random numbers: {error}"))?;
     let authority = Authority::new(&key);
-    authority.set_rights(Arc::new(Rights::new(Arc::default(), files.local())));
+    authority.set_rights(Arc::new(Authorizer::new(Arc::default(), files.local())));
     authority.set_files(files.clone());
     Ok(authority)
 }

@@ -101,7 +101,7 @@ impl OriginGuard {
     }
 
     /// The same check for MQTT over WebSocket.
-    pub fn websocket(self: &Arc<OriginGuard>) -> weir_mqtt::Guard {
+    pub fn websocket(self: &Arc<OriginGuard>) -> weir_mqtt::OriginCheck {
         let guard = self.clone();
         Box::new(move |visitor| {
             let sender = Sender {

@@ -153,7 +153,7 @@ impl Connection {
     /// The time allowed for the client's next bytes.
     pub fn read_timeout(&self) -> Duration {
         if self.permit.borrow().is_some() {
-            pending::PATIENCE
+            pending::LOGIN_TIMEOUT
         } else {
             self.server.service.idle_timeout()
         }

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use weir_mqtt::ClientStatus;
 use weir_net::auth::Authority;
-use weir_protocol::auth::{Client, Operation, Principal, ResourceType, Rights};
+use weir_protocol::auth::{Authorizer, Client, Operation, Principal, ResourceType};
 
 /// The lifetime of a browser's session.
 const SESSION: Duration = Duration::from_secs(7 * 24 * 3_600);
@@ -50,11 +50,11 @@ impl ClientInfo {
     }
 
     /// The client's address as ACLs see it: empty behind a proxy, where it is unknown.
-    async fn host(&self, head: &Head, rights: &Rights, principal: &Principal) -> String {
+    async fn host(&self, head: &Head, rights: &Authorizer, principal: &Principal) -> String {
         let (ends, address) = (self.ends, self.ends.client.ip().to_string());
         let standing = |host| {
             let client = Client { principal, host };
-            (rights.lets_in(&client), rights.is_administrator(&client))
+            (rights.admits(&client), rights.is_administrator(&client))
         };
         // Monitoring agents are services, too, and may read the metrics.
         let replaces_login = ends.is_loopback()
@@ -70,7 +70,7 @@ impl ClientInfo {
 /// The permissions of a request.
 #[derive(Clone)]
 pub struct Access {
-    rights: Arc<Rights>,
+    rights: Arc<Authorizer>,
     principal: Principal,
     host: String,
     /// Whether a password in the request is safe from eavesdropping.
@@ -186,7 +186,8 @@ impl Credentials {
     pub async fn are_right(&self, authority: &Arc<Authority>, client_info: &ClientInfo) -> bool {
         let (user, address) = (&self.user, client_info.ends.client.ip());
         let is_right = authority.check(user, &self.password).await;
-        let pause = authority.pending().judged(Some(address), user, is_right, Instant::now());
+        let pause =
+            authority.pending().record_attempt(Some(address), user, is_right, Instant::now());
         if !pause.is_zero() {
             Timer::after(pause).await;
         }
@@ -234,7 +235,7 @@ pub async fn check(
         principal = Principal::User(credentials.user.into());
     }
     let host = client_info.host(head, &rights, &principal).await;
-    if !rights.lets_in(&Client { principal: &principal, host: &host }) {
+    if !rights.admits(&Client { principal: &principal, host: &host }) {
         return Err(auth_config.challenge(head, is_private, ""));
     }
     Ok(Access { rights, principal, host, is_private, is_from_login_page })

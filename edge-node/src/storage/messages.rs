@@ -37,14 +37,14 @@ pub fn explain_open_error(error: &OpenError, path: &Path) -> String {
              restore it from a copy, or start with an empty log in another directory with --data \
              DIR"
         ),
-        OpenError::MediumTooShort { bytes, needed } if device => format!(
+        OpenError::DeviceTooShort { bytes, needed } if device => format!(
             "{path} has {}, but its superblock expects {}: it is a copy of a larger device, or \
              its partition was shrunk. It was left untouched; enlarge the partition, or copy the \
              log to a device that can hold all of it",
             format_bytes(*bytes),
             format_bytes(*needed)
         ),
-        OpenError::MediumTooShort { bytes, needed } => format!(
+        OpenError::DeviceTooShort { bytes, needed } => format!(
             "{path} is truncated: it has {} and needs {}. It was left untouched; restore it from \
              a copy. If copying only dropped zeros at its end, run: truncate -s {needed} {path}",
             format_bytes(*bytes),

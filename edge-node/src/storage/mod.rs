@@ -284,7 +284,7 @@ fn check(
     let device = device::is_block_device(path);
     let needed = if device { known.bytes() } else { counters.medium_bytes };
     if bytes < needed {
-        return Err(explain_open_error(&OpenError::MediumTooShort { bytes, needed }, path));
+        return Err(explain_open_error(&OpenError::DeviceTooShort { bytes, needed }, path));
     }
     // Older releases did not count the superblocks: their logs are two slots larger than
     // configured.

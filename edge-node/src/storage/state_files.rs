@@ -14,7 +14,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
-use weir_log::{Life, Stats};
+use weir_log::{LifetimeCounters, Stats};
 use weir_net::text;
 
 pub const IDENTITY: &str = "identity.toml";
@@ -78,7 +78,7 @@ pub fn clear_restored(directory: &Path) -> Result<(), String> {
 /// Counters of the log from earlier runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StoredCounters {
-    pub life: Life,
+    pub life: LifetimeCounters,
     /// Length of the log when it was last known to be on flash.
     pub medium_bytes: u64,
     /// The slot that the scrub reads next.
@@ -99,7 +99,7 @@ impl StoredCounters {
         let of = |name| number(name).unwrap_or(0);
         let same = table.get("store").and_then(|store| store.as_str()) == Some(store);
         StoredCounters {
-            life: Life {
+            life: LifetimeCounters {
                 seconds: of("seconds"),
                 programmed_bytes: of("programmed_bytes"),
                 payload_bytes: of("payload_bytes"),
@@ -121,8 +121,8 @@ impl StoredCounters {
     }
 
     pub fn write(&self, directory: &Path, store: &str) -> io::Result<()> {
-        let Life { seconds, programmed_bytes, payload_bytes, .. } = self.life;
-        let Life { written_bytes, zeroed_bytes, flushes, .. } = self.life;
+        let LifetimeCounters { seconds, programmed_bytes, payload_bytes, .. } = self.life;
+        let LifetimeCounters { written_bytes, zeroed_bytes, flushes, .. } = self.life;
         let text = format!(
             "# What the flash log has cost its medium so far; weir writes this each hour.\n\
              store = \"{store}\"\nseconds = {seconds}\nprogrammed_bytes = {programmed_bytes}\n\
@@ -168,7 +168,12 @@ mod tests {
         fs::write(directory.join(IDENTITY), "store = 7").unwrap();
         assert!(identity(&directory).unwrap_err().contains("delete that file"));
 
-        let life = Life { seconds: 7, programmed_bytes: 1 << 40, flushes: 9, ..Life::default() };
+        let life = LifetimeCounters {
+            seconds: 7,
+            programmed_bytes: 1 << 40,
+            flushes: 9,
+            ..LifetimeCounters::default()
+        };
         let counters =
             StoredCounters { life, medium_bytes: 5 << 20, scrub_slot: 17, durable_group: 40 };
         counters.write(&directory, "one").unwrap();

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use weir_client::{
-    Asked, Error, ErrorKind, Handling, LATEST, ProduceTimes, Produced, Result, ToPartition,
+    Error, ErrorKind, Handling, LATEST, ProduceTimes, Produced, RequestKind, Result, ToPartition,
 };
 use weir_net::runtime;
 use weir_protocol::batch::{Codec, seal};
@@ -76,7 +76,7 @@ impl Writer {
                     (Err(error), _) => {
                         let reason = failure(error, topic.clone(), batch)?;
                         if let (Reason::Batch { .. }, Some(it)) = (&reason, &mut self.transaction) {
-                            it.take_back(&topic, partition, batch.header.records_count);
+                            it.rewind_sequence(&topic, partition, batch.header.records_count);
                         }
                         failed.insert(part.key.clone(), reason);
                     }
@@ -192,7 +192,8 @@ impl Writer {
         }
         if results.iter().all(Result::is_ok) {
             // A delay that a quota imposes counts as a slow link.
-            self.link.request_succeeded(bytes, runtime::elapsed(start) + self.target.silent_for());
+            self.link
+                .request_succeeded(bytes, runtime::elapsed(start) + self.target.throttled_for());
         }
         Ok(results)
     }
@@ -242,7 +243,7 @@ fn failure(error: Error, topic: String, batch: &TargetBatch) -> Result<Reason> {
     if concerns_codec(&error) && batch.codec == Codec::None {
         return Ok(Reason::Partition(error));
     }
-    match error.handling(Some(Asked::Produce)) {
+    match error.handling(Some(RequestKind::Produce)) {
         Handling::Records => {
             Ok(Reason::Batch { topic, rejection: BatchRejection::new(batch, error) })
         }

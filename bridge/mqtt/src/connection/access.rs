@@ -4,7 +4,7 @@
 //! topic and connection until the permissions change.
 //!
 //! A message is also a record in a Kafka topic, so an ACL that denies that topic applies here too:
-//! see [`Rights::topic_denial`]. A Sparkplug certificate is authorized as its birth.
+//! see [`Authorizer::topic_denial`]. A Sparkplug certificate is authorized as its birth.
 
 use super::login::Peer;
 use super::{Connection, Connections};
@@ -20,7 +20,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use weir_net::auth::Authority;
 use weir_net::auth::User;
-use weir_protocol::auth::{ANY_HOST, Client, Decision, MqttAction, Operation, Principal, Rights};
+use weir_protocol::auth::{
+    ANY_HOST, Authorizer, Client, Decision, MqttAction, Operation, Principal,
+};
 
 /// Maximum number of cached decisions. Each needs about 100 bytes, including its topic.
 const CACHED_MAX: usize = 50_000;
@@ -35,7 +37,7 @@ pub(crate) struct Owner {
 
 pub(crate) struct Access {
     authority: Arc<Authority>,
-    rights: Arc<Rights>,
+    rights: Arc<Authorizer>,
     version: u64,
     /// The version that [`Access::has_changed`] last reported.
     reported_version: u64,
@@ -74,7 +76,7 @@ impl Owner {
     }
 
     /// Whether the user still exists.
-    pub fn exists(&self, rights: &Rights) -> bool {
+    pub fn exists(&self, rights: &Authorizer) -> bool {
         self.has_certificate || rights.has_user(&self.user)
     }
 }
@@ -110,7 +112,7 @@ impl Access {
     }
 
     /// Returns the current permissions.
-    pub fn rights(&mut self) -> Arc<Rights> {
+    pub fn rights(&mut self) -> Arc<Authorizer> {
         self.refresh();
         self.rights.clone()
     }

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use weir_net::auth::pending::Permit;
 use weir_protocol::auth::scram::{Exchange, Mechanism};
-use weir_protocol::auth::{Client, Principal, Rights};
+use weir_protocol::auth::{Authorizer, Client, Principal};
 use weir_protocol::limits::BEFORE_LOGIN_BYTES_MAX;
 
 /// The part of the pre-login memory limit that is reserved for a password or an AUTH packet.
@@ -102,11 +102,11 @@ impl Peer {
     }
 
     /// Whether the client may stay connected under these permissions.
-    pub fn is_allowed_in(&self, rights: &Rights) -> bool {
+    pub fn is_allowed_in(&self, rights: &Authorizer) -> bool {
         match &self.principal {
             Principal::User(name) if !self.has_certificate => rights.has_user(name),
             // As in [`Hub::requires_login`](crate::hub::Hub::requires_login).
-            principal => rights.lets_in(&Client { principal, host: "" }),
+            principal => rights.admits(&Client { principal, host: "" }),
         }
     }
 }

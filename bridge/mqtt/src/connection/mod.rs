@@ -39,7 +39,7 @@ use crate::lazy_box::LazyBox;
 use crate::slab::Key;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
-use weir_net::auth::pending::PATIENCE;
+use weir_net::auth::pending::LOGIN_TIMEOUT;
 use weir_protocol::auth::Principal;
 
 /// Limit on a connection's unsent output. Above it, the client's packets are not read either.
@@ -286,12 +286,12 @@ impl Connection {
         match self.phase {
             // It is woken when its login completes.
             Phase::New(_) if self.peer.is_waiting() => None,
-            Phase::New(_) if self.peer.awaits_login() => Some(self.since + PATIENCE),
+            Phase::New(_) if self.peer.awaits_login() => Some(self.since + LOGIN_TIMEOUT),
             // Its session is being fetched, which may need to outlast a leader election.
             Phase::New(_) if self.blocked == Some(Blocked::RemoteSession) => {
                 Some(self.last_seen + STALL_MAX)
             }
-            Phase::New(_) | Phase::Ended => Some(self.last_seen + PATIENCE),
+            Phase::New(_) | Phase::Ended => Some(self.last_seen + LOGIN_TIMEOUT),
             Phase::Connecting(_) => None,
             // A connection that is not being read cannot time out.
             Phase::Open if self.blocked.is_some_and(|why| why != Blocked::Output) => None,

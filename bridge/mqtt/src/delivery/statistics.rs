@@ -8,7 +8,7 @@ use super::queue::Terms;
 use super::{Delivery, Outputs};
 use crate::packet::is_sys;
 use crate::slab::Key;
-use crate::status::{Behind, Missed};
+use crate::status::{Missed, SubscriberLag};
 
 /// Number of subscribers that the status lists.
 const LAGGING_MAX: usize = 10;
@@ -38,11 +38,11 @@ impl Delivery {
     }
 
     /// The subscribers with the longest queues, the longest first.
-    pub fn lagging(&self) -> Vec<Behind> {
+    pub fn lagging(&self) -> Vec<SubscriberLag> {
         let all = self.subscribers.iter().map(|(_, one)| (one.queue.totals().count, one));
         let mut all: Vec<_> = all.filter(|(lag, _)| *lag > 0).collect();
         all.sort_by_key(|(lag, _)| std::cmp::Reverse(*lag));
-        let named = all.into_iter().take(LAGGING_MAX).map(|(lag, one)| Behind {
+        let named = all.into_iter().take(LAGGING_MAX).map(|(lag, one)| SubscriberLag {
             client_id: one.client_id.replace('\0', ""),
             connected: one.online.is_some(),
             lag,

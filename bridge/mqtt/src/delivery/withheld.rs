@@ -7,7 +7,7 @@
 use crate::connection::access::Access;
 use std::sync::Arc;
 use std::time::Instant;
-use weir_protocol::auth::Rights;
+use weir_protocol::auth::Authorizer;
 
 /// The number of withheld messages, about 25 bytes each, at which a group stops reading.
 const COUNT_MAX: usize = 10_000;
@@ -16,7 +16,7 @@ const COUNT_MAX: usize = 10_000;
 pub(super) struct Withheld {
     count: usize,
     /// Time at which the first message was withheld, and the permissions then.
-    first: Option<(Instant, Arc<Rights>)>,
+    first: Option<(Instant, Arc<Authorizer>)>,
     /// Whether the warning about withheld messages has been logged.
     is_logged: bool,
 }
@@ -27,7 +27,7 @@ impl Withheld {
     }
 
     /// Counts a message of the group `name`.
-    pub fn add(&mut self, name: &str, topic: &str, rights: Arc<Rights>, now: Instant) {
+    pub fn add(&mut self, name: &str, topic: &str, rights: Arc<Authorizer>, now: Instant) {
         self.first.get_or_insert((now, rights));
         self.count += 1;
         if !std::mem::replace(&mut self.is_logged, true) {

@@ -87,7 +87,7 @@ impl Hub {
     /// through a local proxy.
     pub fn requires_login(&self) -> bool {
         let rights = self.auth.authority().rights();
-        !rights.lets_in(&Client { principal: &Principal::Anonymous, host: "" })
+        !rights.admits(&Client { principal: &Principal::Anonymous, host: "" })
     }
 
     /// Stores the address and TLS state of a new connection.
@@ -186,7 +186,7 @@ impl Hub {
     ) -> bool {
         let pending = self.auth.authority().pending();
         let Some(connection) = self.connections.get_mut(key) else { return false };
-        let pause = pending.judged(connection.peer().address, user, is_right, now);
+        let pause = pending.record_attempt(connection.peer().address, user, is_right, now);
         if is_right {
             connection.peer_mut().log_in(user.into());
             if pause.is_zero() {

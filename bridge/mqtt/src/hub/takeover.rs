@@ -38,7 +38,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Instant;
 use weir_client::headers;
-use weir_protocol::auth::Rights;
+use weir_protocol::auth::Authorizer;
 use weir_protocol::types::NodeId;
 
 /// Sessions that move to this gateway.
@@ -244,7 +244,7 @@ impl Hub {
         Some((key, self.sessions.get(key)?))
     }
 
-    fn outranks(&self, entry: &Entry, session: &Session, rights: &Rights) -> bool {
+    fn outranks(&self, entry: &Entry, session: &Session, rights: &Authorizer) -> bool {
         let is_other_user = |own| entry.owner.as_ref() != Some(own);
         // Another user may have taken the identifier there before that gateway knew of this one.
         if let Some(own) = session.owner.as_ref().filter(|own| is_other_user(*own))

@@ -12,7 +12,9 @@ use crate::delivery::LOG;
 use crate::delivery::stripes::{Stripes, merge};
 use bytes::Bytes;
 use std::time::{Duration, Instant};
-use weir_client::{Broker, Client, CommittedOffset, Error, GroupTimeouts, Membership, forgive};
+use weir_client::{
+    Broker, Client, CommittedOffset, Error, GroupTimeouts, Membership, prepare_rejoin,
+};
 use weir_net::runtime;
 use weir_protocol::error::ErrorCode;
 use weir_protocol::wire::consumer_protocol::{
@@ -74,7 +76,7 @@ impl Member {
             match self.client.heartbeat(&self.membership).await {
                 Ok(()) => return Ok(true),
                 Err(error) if error.is_retriable() => return Ok(true),
-                Err(error) => forgive(&mut self.membership, error)?,
+                Err(error) => prepare_rejoin(&mut self.membership, error)?,
             }
         }
         self.joined = None;
@@ -94,7 +96,7 @@ impl Member {
             loop {
                 match self.join_once(user_data.clone()).await {
                     Ok(assignment) => return Ok(assignment),
-                    Err(error) => forgive(&mut self.membership, error)?,
+                    Err(error) => prepare_rejoin(&mut self.membership, error)?,
                 }
             }
         };

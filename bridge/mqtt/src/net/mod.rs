@@ -51,7 +51,7 @@ use self::reactor::{Reactor, Ready, TRANSPORTS};
 use self::signal::Signal;
 use super::clock::Clock;
 use super::hub::Hub;
-use super::websocket::Guard;
+use super::websocket::OriginCheck;
 use crate::ingest::LOCAL;
 use crate::slab::Key;
 use async_channel::Receiver;
@@ -82,7 +82,7 @@ pub(crate) struct Net {
     acceptor: Option<Arc<Acceptor>>,
     read_buffer: RefCell<Vec<u8>>,
     /// Validates WebSocket upgrade requests.
-    origin_check: Guard,
+    origin_check: OriginCheck,
     /// One signal per broker of the ingest, set when there may be a request to send.
     brokers: RefCell<Vec<Rc<Signal>>>,
     /// One signal per transport, set when there may be a connection to accept.
@@ -97,7 +97,7 @@ impl Net {
         context: Rc<Context>,
         reactor: Reactor,
         acceptor: Option<Arc<Acceptor>>,
-        origin_check: Guard,
+        origin_check: OriginCheck,
     ) -> Rc<Net> {
         Rc::new(Net {
             hub: context.shared_hub(),

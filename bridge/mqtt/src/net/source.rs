@@ -23,7 +23,7 @@ use std::os::unix::net::UnixStream;
 use std::rc::Rc;
 use std::time::Duration;
 use weir_client::{Error, Standby, StateTopic};
-use weir_net::tls::client::{Trust, advice, server_name};
+use weir_net::tls::client::{ClientConfigCache, advice, server_name};
 use weir_net::{Backoff, runtime};
 
 /// The pause between connections doubles up to the maximum, until a connection is stable.
@@ -197,7 +197,7 @@ async fn within<T>(limit: Duration, task: impl Future<Output = T>) -> Option<T> 
 /// Runs TLS behind a socket pair, so that the hub sees a plain socket.
 async fn tunnel(
     host: &str,
-    trust: &Trust,
+    trust: &ClientConfigCache,
     socket: Async<TcpStream>,
 ) -> io::Result<(TcpStream, Task<io::Result<()>>)> {
     let config = trust.config().map_err(io::Error::other)?;

@@ -8,7 +8,7 @@ use crate::packet::put_length;
 use std::sync::Arc;
 use weir_net::auth::salted;
 use weir_protocol::auth::scram::{Credential, ITERATIONS_MIN, Login, Mechanism};
-use weir_protocol::auth::{Access, Local, Rights};
+use weir_protocol::auth::{Access, Authorizer, Local};
 
 const AUTH: u8 = 0xf0;
 
@@ -24,7 +24,7 @@ fn world() -> World {
     }
     let local = Local { anonymous: false, ..Local::default() };
     let world = World::new();
-    world.authority.set_rights(Arc::new(Rights::new(access.into(), local.into())));
+    world.authority.set_rights(Arc::new(Authorizer::new(access.into(), local.into())));
     world
 }
 

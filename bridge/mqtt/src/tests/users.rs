@@ -6,7 +6,7 @@ use std::sync::Arc;
 use weir_net::auth::salted;
 use weir_protocol::auth::scram::{Credential, Mechanism};
 use weir_protocol::auth::{
-    Access, Acl, Local, Operation, PatternType, Permission, ResourceType, Rights,
+    Access, Acl, Authorizer, Local, Operation, PatternType, Permission, ResourceType,
 };
 
 /// The users and permissions of a site.
@@ -29,7 +29,7 @@ impl World {
 }
 
 impl Site<'_> {
-    pub fn rights(&self) -> Arc<Rights> {
+    pub fn rights(&self) -> Arc<Authorizer> {
         let mut access = Access::default();
         for user in self.users {
             let (mechanism, salt) = (Mechanism::Sha256, user.as_bytes());
@@ -38,7 +38,7 @@ impl Site<'_> {
         }
         access.acls = self.acls.iter().map(|text| acl(text)).collect();
         let local = Local { anonymous: self.anonymous, ..Local::default() };
-        Arc::new(Rights::new(access.into(), local.into()))
+        Arc::new(Authorizer::new(access.into(), local.into()))
     }
 }
 

@@ -3,7 +3,7 @@
 //! The path is ignored, as in Mosquitto: MQTT gives it no meaning, and clients differ in their
 //! defaults (`/mqtt` in Paho, `/` in MQTT.js).
 
-use super::{Guard, Visitor};
+use super::{OriginCheck, OriginHeaders};
 use base64ct::{Base64, Encoding};
 use sha1::{Digest, Sha1};
 
@@ -26,7 +26,7 @@ pub(crate) struct UpgradeResponse {
 }
 
 /// Responds to an upgrade request. Returns `None` while it is incomplete.
-pub(crate) fn respond(request: &[u8], origin_check: &Guard) -> Option<UpgradeResponse> {
+pub(crate) fn respond(request: &[u8], origin_check: &OriginCheck) -> Option<UpgradeResponse> {
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut parsed = httparse::Request::new(&mut headers);
     let accepted = match parsed.parse(request) {
@@ -49,11 +49,11 @@ pub(crate) fn respond(request: &[u8], origin_check: &Guard) -> Option<UpgradeRes
     })
 }
 
-fn accept(request: &httparse::Request, origin_check: &Guard) -> Result<Vec<u8>, Vec<u8>> {
+fn accept(request: &httparse::Request, origin_check: &OriginCheck) -> Result<Vec<u8>, Vec<u8>> {
     if request.method != Some("GET") {
         return Err(error_response(405, "a WebSocket handshake must use GET"));
     }
-    let visitor = Visitor {
+    let visitor = OriginHeaders {
         host: header(request, "host"),
         origin: page_origin(request),
         forwarded_host: header(request, "x-forwarded-host"),
@@ -151,7 +151,7 @@ mod tests {
                        Sec-WebSocket-Version: 13\r\n\r\n";
         assert!(request.contains(from), "{from}");
         let request = request.replacen(from, to, 1);
-        let origin_check: Guard = Box::new(|visitor| {
+        let origin_check: OriginCheck = Box::new(|visitor| {
             assert_eq!(visitor.host, "server.example.com");
             (visitor.origin != "http://example.com").then(|| (403, "not you\n".into()))
         });
@@ -163,7 +163,7 @@ mod tests {
                 "{len} bytes are no request"
             );
         }
-        let open: Guard = Box::new(|_| None);
+        let open: OriginCheck = Box::new(|_| None);
         for bit in 0..head * 8 {
             let mut flipped = request.as_bytes()[..head].to_vec();
             flipped[bit / 8] ^= 1 << (bit % 8);
@@ -207,7 +207,7 @@ mod tests {
             assert!(head.contains(&format!("Content-Length: {}\r\n", body.len())), "{response}");
         }
         let endless = [b"GET /mqtt HTTP/1.1\r\nX: ".to_vec(), vec![b'x'; 9_000]].concat();
-        let origin_check: Guard = Box::new(|_| None);
+        let origin_check: OriginCheck = Box::new(|_| None);
         let response = respond(&endless, &origin_check).expect("so much is refused");
         assert!(response.bytes.starts_with(b"HTTP/1.1 431 "));
     }

@@ -11,11 +11,11 @@ pub(crate) use frames::{Closed, Frames};
 
 /// The headers that identify the origin of an upgrade request. Absent ones are empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Visitor<'a> {
+pub struct OriginHeaders<'a> {
     pub host: &'a str,
     pub origin: &'a str,
     pub forwarded_host: &'a str,
 }
 
 /// Rejects cross-origin requests, by returning an HTTP status code and an error message.
-pub type Guard = Box<dyn Fn(&Visitor) -> Option<(u16, String)> + Send>;
+pub type OriginCheck = Box<dyn Fn(&OriginHeaders) -> Option<(u16, String)> + Send>;

@@ -1,4 +1,4 @@
-//! Authentication and authorization for all listeners: the current [`Rights`] and password checks.
+//! Authentication and authorization for all listeners: the current [`Authorizer`] and password checks.
 //!
 //! Checking a password deliberately takes milliseconds (4,096 rounds of HMAC), so checks run on
 //! background threads, a few at a time. Each user's last correct password is cached as a MAC with a
@@ -26,7 +26,7 @@ use smol::lock::Semaphore;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
-use weir_protocol::auth::Rights;
+use weir_protocol::auth::Authorizer;
 use weir_protocol::auth::scram::{Credential, Exchange, Failed, ITERATIONS_MIN, Mechanism};
 
 /// The most users whose last password is cached. An entry takes about 100 bytes.
@@ -37,7 +37,7 @@ const PRIORITY_LEAST: i32 = 19;
 
 /// The users, permissions and password checks that all listeners share.
 pub struct Authority {
-    rights: RwLock<Arc<Rights>>,
+    rights: RwLock<Arc<Authorizer>>,
     /// Incremented whenever `rights` is replaced.
     version: AtomicU64,
     /// Holds a message while there is a change that `changed` has not reported.
@@ -76,17 +76,17 @@ impl Authority {
         })
     }
 
-    /// Sets the source of the password file's hashes, which [`Rights`] may lack. Only the first
+    /// Sets the source of the password file's hashes, which [`Authorizer`] may lack. Only the first
     /// call has an effect.
     pub fn set_files(&self, files: Arc<Files>) {
         let _ = self.files.set(files);
     }
 
-    pub fn rights(&self) -> Arc<Rights> {
+    pub fn rights(&self) -> Arc<Authorizer> {
         self.rights.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub fn set_rights(&self, rights: Arc<Rights>) {
+    pub fn set_rights(&self, rights: Arc<Authorizer>) {
         *self.rights.write().unwrap_or_else(PoisonError::into_inner) = rights;
         self.version.fetch_add(1, Ordering::Release);
         let _ = self.changes.0.try_send(());

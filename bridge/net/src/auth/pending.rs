@@ -8,12 +8,12 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
-use weir_protocol::auth::{Failures, network};
+use weir_protocol::auth::{LoginThrottle, network};
 use weir_protocol::limits::PENDING_LOGINS_MAX;
 use weir_protocol::types::Time;
 
 /// The time allowed for a login, including the TLS handshake.
-pub const PATIENCE: Duration = Duration::from_secs(10);
+pub const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Counts unauthenticated connections and failed logins.
 #[derive(Debug)]
@@ -21,7 +21,7 @@ pub struct PendingLogins {
     /// Connections that have not logged in, by address.
     counts: Mutex<HashMap<IpAddr, u32>>,
     /// Failed MQTT and HTTP logins. The node counts Kafka's separately, with its own clock.
-    failures: Mutex<Failures>,
+    failures: Mutex<LoginThrottle>,
     started: Instant,
 }
 
@@ -55,7 +55,7 @@ impl PendingLogins {
     }
 
     /// Records a login attempt, and returns how long to delay the response.
-    pub fn judged(
+    pub fn record_attempt(
         &self,
         address: Option<IpAddr>,
         user: &str,
@@ -65,7 +65,7 @@ impl PendingLogins {
         let now = now.saturating_duration_since(self.started).as_nanos();
         let now = Time(u64::try_from(now).unwrap_or(u64::MAX));
         let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
-        Duration::from_nanos(failures.judged(now, address, user, is_right).0)
+        Duration::from_nanos(failures.record_attempt(now, address, user, is_right).0)
     }
 
     fn counts(&self) -> MutexGuard<'_, HashMap<IpAddr, u32>> {

@@ -49,7 +49,7 @@ mod tests {
     use super::*;
     use std::sync::Arc;
     use weir_protocol::auth::scram::{Credential, Mechanism};
-    use weir_protocol::auth::{Access, Local, Rights};
+    use weir_protocol::auth::{Access, Authorizer, Local};
 
     fn with_password(authority: &Authority, password: &str) {
         let mechanism = Mechanism::Sha256;
@@ -57,7 +57,8 @@ mod tests {
         let credential = Credential::new(mechanism, b"salt", 1, &salted);
         let mut access = Access::default();
         access.set_credential("ann", credential);
-        authority.set_rights(Arc::new(Rights::new(Arc::new(access), Arc::new(Local::default()))));
+        authority
+            .set_rights(Arc::new(Authorizer::new(Arc::new(access), Arc::new(Local::default()))));
     }
 
     #[test]

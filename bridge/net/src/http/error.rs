@@ -5,7 +5,7 @@ use rustls::CertificateError::{BadSignature, UnknownIssuer};
 use std::error::Error as _;
 use std::{fmt, io};
 
-use crate::runtime::tunnel::ProxyRefusal;
+use crate::runtime::tunnel::ProxyRejection;
 use crate::tls::client::advice;
 
 /// A request that got no usable response.
@@ -103,7 +103,7 @@ impl From<io::Error> for Error {
         let kind = match error.kind() {
             io::ErrorKind::ConnectionRefused => ErrorKind::Refused,
             io::ErrorKind::TimedOut => ErrorKind::TimedOut,
-            _ if ProxyRefusal::is_cause_of(&error) => ErrorKind::Proxy,
+            _ if ProxyRejection::is_cause_of(&error) => ErrorKind::Proxy,
             _ => ErrorKind::Network,
         };
         Error::of_tls(&error).unwrap_or_else(|| Error::new(kind, error.to_string()))

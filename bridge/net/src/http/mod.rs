@@ -33,7 +33,7 @@ use std::time::Duration;
 
 use crate::runtime::Boxed;
 use crate::runtime::tcp::Dialer;
-use crate::tls::client::{ClientTls, Trust};
+use crate::tls::client::{ClientConfigCache, ClientTls};
 
 /// The content type of an HTML form.
 pub const FORM: &str = "application/x-www-form-urlencoded";
@@ -48,7 +48,7 @@ const HEAD_BYTES_MAX: usize = 128 << 10;
 #[derive(Debug)]
 pub struct Client {
     base: Url,
-    trust: Trust,
+    trust: ClientConfigCache,
 }
 
 /// An open connection.
@@ -142,7 +142,7 @@ impl Request {
 impl Client {
     /// Creates a client. `tls` is used only if the URL starts with `https://`.
     pub fn new(base: Url, tls: ClientTls) -> Client {
-        Client { base, trust: Trust::new(tls) }
+        Client { base, trust: ClientConfigCache::new(tls) }
     }
 
     pub fn url(&self) -> &Url {

@@ -15,7 +15,7 @@ use super::error::{Error, ErrorKind};
 use super::url::Url;
 use crate::runtime::socket::Socket;
 use crate::runtime::tcp::{self, Dialer};
-use crate::tls::client::{Trust, server_name};
+use crate::tls::client::{ClientConfigCache, server_name};
 
 /// The head start of a URL's preferred port. It outlasts one lost SYN, which is resent after 1 s.
 const PORT_DELAY: Duration = Duration::from_secs(2);
@@ -28,7 +28,7 @@ impl Stream for Tls {}
 /// Returns the connection and the port that accepted it.
 pub(super) async fn connect(
     url: &Url,
-    trust: &Trust,
+    trust: &ClientConfigCache,
     dialer: &Dialer,
 ) -> Result<(Box<dyn Stream>, u16), Error> {
     let config = url.is_https().then(|| trust.config()).transpose().map_err(unusable)?;

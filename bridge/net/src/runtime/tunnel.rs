@@ -18,7 +18,7 @@ pub struct Tunnel {
 
 /// A rejection by the proxy that only an operator can fix. It is the payload of an [`io::Error`].
 #[derive(Debug)]
-pub struct ProxyRefusal(String);
+pub struct ProxyRejection(String);
 
 impl Tunnel {
     /// Asks the proxy to connect `socket` to `target`, a `host:port` that the proxy resolves.
@@ -75,7 +75,7 @@ impl Tunnel {
             Some(status) => format!("rejected the CONNECT request ({status}): see proxy"),
             None => "did not respond with HTTP: see proxy".into(),
         };
-        io::Error::other(ProxyRefusal(format!("{proxy} {advice}")))
+        io::Error::other(ProxyRejection(format!("{proxy} {advice}")))
     }
 }
 
@@ -102,19 +102,19 @@ fn status(head: &str) -> Option<u16> {
     head.strip_prefix("HTTP/1.")?.split_ascii_whitespace().nth(1)?.parse().ok()
 }
 
-impl ProxyRefusal {
+impl ProxyRejection {
     pub fn is_cause_of(error: &io::Error) -> bool {
-        error.get_ref().is_some_and(|cause| cause.is::<ProxyRefusal>())
+        error.get_ref().is_some_and(|cause| cause.is::<ProxyRejection>())
     }
 }
 
-impl fmt::Display for ProxyRefusal {
+impl fmt::Display for ProxyRejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-impl std::error::Error for ProxyRefusal {}
+impl std::error::Error for ProxyRejection {}
 
 impl fmt::Debug for Tunnel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

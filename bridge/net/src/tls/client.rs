@@ -96,14 +96,14 @@ pub type Changed = [Option<SystemTime>; 3];
 /// can be replaced. While they are unchanged, sessions are resumed, which saves most of a
 /// handshake.
 #[derive(Debug)]
-pub struct Trust {
+pub struct ClientConfigCache {
     settings: ClientTls,
     read: Mutex<Option<(Changed, Arc<ClientConfig>)>>,
 }
 
-impl Trust {
-    pub fn new(settings: ClientTls) -> Trust {
-        Trust { settings, read: Mutex::default() }
+impl ClientConfigCache {
+    pub fn new(settings: ClientTls) -> ClientConfigCache {
+        ClientConfigCache { settings, read: Mutex::default() }
     }
 
     /// Returns the current configuration. An error message names the setting and the file.

@@ -37,7 +37,7 @@ mod transactions;
 mod verify;
 mod wear;
 
-use crate::api::{Event, Ticket};
+use crate::api::{Event, RequestId};
 use crate::faults::Fault;
 use crate::maintenance::cleaner::Cleaner;
 use crate::maintenance::compaction::{Compactor, Urgency};
@@ -50,7 +50,7 @@ use crate::maintenance::rewrite::{Response, Worker};
 use crate::maintenance::scrub::Scrub;
 use crate::maintenance::transactions::TransactionReader;
 use crate::maintenance::wear::Wear;
-use crate::stats::{Card, Life, Pressure, Stats};
+use crate::stats::{Card, LifetimeCounters, Pressure, Stats};
 use crate::store::replace::Copies;
 use crate::store::{Committed, Notice, Store};
 use weir_protocol::types::{Offset, PartitionNumber, Time, WallTime};
@@ -137,18 +137,18 @@ impl Jobs {
             Notice::Verified { bytes, unreadable } => {
                 self.scrub.read(now, store, bytes, unreadable)
             }
-            Notice::Fetched { ticket, result, unreadable_until } => {
-                if !self.prober.handle(store, ticket, &result, unreadable_until)
-                    && !self.transactions.handle(store, ticket, &result)
+            Notice::Fetched { request_id, result, unreadable_until } => {
+                if !self.prober.handle(store, request_id, &result, unreadable_until)
+                    && !self.transactions.handle(store, request_id, &result)
                 {
-                    return self.deliver(now, store, ticket, Response::Batches(result));
+                    return self.deliver(now, store, request_id, Response::Batches(result));
                 }
             }
-            Notice::Repacked { ticket, batch } => {
-                return self.deliver(now, store, ticket, Response::Repacked(batch));
+            Notice::Repacked { request_id, batch } => {
+                return self.deliver(now, store, request_id, Response::Repacked(batch));
             }
-            Notice::Replaced { ticket, partition } => {
-                return self.deliver(now, store, ticket, Response::Replaced(Ok(partition)));
+            Notice::Replaced { request_id, partition } => {
+                return self.deliver(now, store, request_id, Response::Replaced(Ok(partition)));
             }
         }
         None
@@ -160,14 +160,14 @@ impl Jobs {
         &mut self,
         now: Time,
         store: &mut Store,
-        ticket: Ticket,
+        request_id: RequestId,
         response: Response,
     ) -> Option<Event> {
-        let response = self.measurer.handle(now, store, ticket, response)?;
-        let response = self.compactor.handle(now, store, ticket, response)?;
-        match self.defragmenter.handle(now, store, ticket, response)? {
-            Response::Batches(result) => Some(Event::Fetched { ticket, result }),
-            Response::Repacked(batch) => Some(Event::Unpacked { ticket, batch }),
+        let response = self.measurer.handle(now, store, request_id, response)?;
+        let response = self.compactor.handle(now, store, request_id, response)?;
+        match self.defragmenter.handle(now, store, request_id, response)? {
+            Response::Batches(result) => Some(Event::Fetched { request_id, result }),
+            Response::Repacked(batch) => Some(Event::Unpacked { request_id, batch }),
             Response::Replaced(replaced) => {
                 replaced.ok().map(|partition| Event::Replaced { partition })
             }
@@ -349,7 +349,13 @@ impl Jobs {
         }
     }
 
-    pub fn set_card(&mut self, now: Time, store: &mut Store, card: Option<Card>, life: Life) {
+    pub fn set_card(
+        &mut self,
+        now: Time,
+        store: &mut Store,
+        card: Option<Card>,
+        life: LifetimeCounters,
+    ) {
         self.wear = Wear::new(now, card, life);
         self.wear.set_cap(store);
     }

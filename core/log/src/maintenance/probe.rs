@@ -15,7 +15,7 @@
 //! The owner of the log should probe only partitions that another gateway also has: a card may be
 //! able to read the bytes later, and a quarantine is permanent.
 
-use crate::api::{Answer, Batches, Event, FetchError, FetchSpec, Ticket};
+use crate::api::{Batches, Event, FetchError, FetchSpec, ReadOutcome, RequestId};
 use crate::store::Store;
 use crate::store::reader::requests::READ_BYTES_MAX;
 use alloc::collections::BTreeMap;
@@ -31,7 +31,7 @@ pub struct Prober {
 
 #[derive(Clone, Copy, Debug)]
 struct Probe {
-    ticket: Option<Ticket>,
+    request_id: Option<RequestId>,
     suspect: Offset,
     /// The offset of the next read: the start of an extent or a batch.
     from: Offset,
@@ -50,7 +50,7 @@ impl Prober {
         // If the footer is not cached, start at the beginning of the run.
         let from = extent_base(store, number, suspect);
         let from = from.or_else(|| Some(run_of(store, number, suspect)?.0)).unwrap_or(suspect);
-        self.advance(store, number, Probe { ticket: None, suspect, from, bytes: 0 });
+        self.advance(store, number, Probe { request_id: None, suspect, from, bytes: 0 });
     }
 
     /// Keeps reading until it must wait for the disk, or the probe ends.
@@ -69,12 +69,12 @@ impl Prober {
                 at_least_one: true,
             };
             let result = match store.fetch(spec) {
-                Ok(Answer::Later(ticket)) => {
-                    probe.ticket = Some(ticket);
+                Ok(ReadOutcome::Later(request_id)) => {
+                    probe.request_id = Some(request_id);
                     self.by_number.insert(number, probe);
                     return;
                 }
-                Ok(Answer::Now(batches)) => Ok(batches),
+                Ok(ReadOutcome::Now(batches)) => Ok(batches),
                 Err(error) => Err(error),
             };
             match handle_read(store, number, probe, result, None) {
@@ -89,12 +89,12 @@ impl Prober {
     pub fn handle(
         &mut self,
         store: &mut Store,
-        ticket: Ticket,
+        request_id: RequestId,
         result: &Result<Batches, FetchError>,
         until: Option<Offset>,
     ) -> bool {
         let mut probes = self.by_number.iter();
-        let awaits = probes.find(|(_, probe)| probe.ticket == Some(ticket));
+        let awaits = probes.find(|(_, probe)| probe.request_id == Some(request_id));
         let Some((&number, _)) = awaits else { return false };
         if let Some(probe) = self.by_number.remove(&number) {
             match handle_read(store, number, probe, result.clone(), until) {
@@ -114,7 +114,7 @@ fn handle_read(
     result: Result<Batches, FetchError>,
     unreadable_until: Option<Offset>,
 ) -> Option<Probe> {
-    let on = Probe { ticket: None, ..probe };
+    let on = Probe { request_id: None, ..probe };
     let next = match result {
         Ok(batches) => {
             let last = BatchHeader::parse(batches.last()?).ok()?;

@@ -4,7 +4,9 @@
 //! [`Worker`] performs the request and passes back the result. All background writes take this
 //! path, so no job depends on another.
 
-use crate::api::{Answer, Batches, FetchError, FetchSpec, ReplaceError, Replacement, Ticket};
+use crate::api::{
+    Batches, FetchError, FetchSpec, ReadOutcome, ReplaceError, Replacement, RequestId,
+};
 use crate::store::Store;
 use crate::store::writer::moves::RewriteReason;
 use crate::store::writer::pending::Pending;
@@ -66,7 +68,7 @@ enum WaitState {
     #[default]
     Nothing,
     Turn(Time),
-    Response(Ticket),
+    Response(RequestId),
     Index,
     Slot,
 }
@@ -120,10 +122,10 @@ impl<T: Task> Worker<T> {
         &mut self,
         now: Time,
         store: &mut Store,
-        ticket: Ticket,
+        request_id: RequestId,
         response: Response,
     ) -> Option<Response> {
-        if self.waits != WaitState::Response(ticket) {
+        if self.waits != WaitState::Response(request_id) {
             return Some(response);
         }
         self.deliver(now, store, response);
@@ -179,13 +181,15 @@ impl<T: Task> Worker<T> {
                     return self.waits = WaitState::Response(store.pack(batch, codec));
                 }
                 Request::Read(spec) => match store.fetch(spec) {
-                    Ok(Answer::Later(ticket)) => return self.waits = WaitState::Response(ticket),
-                    Ok(Answer::Now(batches)) => Response::Batches(Ok(batches)),
+                    Ok(ReadOutcome::Later(request_id)) => {
+                        return self.waits = WaitState::Response(request_id);
+                    }
+                    Ok(ReadOutcome::Now(batches)) => Response::Batches(Ok(batches)),
                     Err(error) => Response::Batches(Err(error)),
                 },
                 Request::Replace(number, replacements) => {
                     match store.replace(now, number, replacements, RewriteReason::Compaction) {
-                        Ok(ticket) => return self.waits = WaitState::Response(ticket),
+                        Ok(request_id) => return self.waits = WaitState::Response(request_id),
                         Err(error) => Response::Replaced(Err(error)),
                     }
                 }

@@ -5,7 +5,7 @@
 //! It handles one partition and one read at a time. `read_committed` consumers are waiting for the
 //! result, so there is no pause between reads.
 
-use crate::api::{Answer, Batches, FetchError, FetchSpec, Ticket};
+use crate::api::{Batches, FetchError, FetchSpec, ReadOutcome, RequestId};
 use crate::store::Store;
 use weir_protocol::batch::Header;
 use weir_protocol::types::PartitionNumber;
@@ -16,7 +16,7 @@ const READ_AGAIN_MAX: u32 = 3;
 
 #[derive(Debug, Default)]
 pub struct TransactionReader {
-    reading: Option<(Ticket, PartitionNumber)>,
+    reading: Option<(RequestId, PartitionNumber)>,
     failures: u32,
 }
 
@@ -29,8 +29,8 @@ impl TransactionReader {
             let (from, end, bytes_max) = (offsets.start, offsets.end, BYTES_MAX);
             let spec = FetchSpec { partition, from, end, bytes_max, at_least_one: true };
             match store.fetch(spec) {
-                Ok(Answer::Later(ticket)) => self.reading = Some((ticket, partition)),
-                Ok(Answer::Now(batches)) => self.apply_read(store, partition, &Ok(batches)),
+                Ok(ReadOutcome::Later(request_id)) => self.reading = Some((request_id, partition)),
+                Ok(ReadOutcome::Now(batches)) => self.apply_read(store, partition, &Ok(batches)),
                 Err(error) => self.apply_read(store, partition, &Err(error)),
             }
         }
@@ -40,10 +40,10 @@ impl TransactionReader {
     pub fn handle(
         &mut self,
         store: &mut Store,
-        ticket: Ticket,
+        request_id: RequestId,
         result: &Result<Batches, FetchError>,
     ) -> bool {
-        let awaited = self.reading.take_if(|(awaited, _)| *awaited == ticket);
+        let awaited = self.reading.take_if(|(awaited, _)| *awaited == request_id);
         awaited.into_iter().for_each(|(_, number)| self.apply_read(store, number, result));
         awaited.is_some()
     }

@@ -14,7 +14,7 @@
 //! for workloads like this one.
 
 use crate::api::FlushCap;
-use crate::stats::{Card, Life, Stats};
+use crate::stats::{Card, LifetimeCounters, Stats};
 use crate::store::Store;
 use crate::store::disk::PAGE_BYTES;
 use weir_protocol::types::{Nanos, Time};
@@ -34,7 +34,7 @@ const PER_SECOND_MAX: u64 = 100_000;
 
 impl Card {
     /// The flush cap for a card that also stores this many payload bytes per second.
-    pub fn flushes_per_second(&self, life: &Life, payload_per_second: u64) -> u32 {
+    pub fn flushes_per_second(&self, life: &LifetimeCounters, payload_per_second: u64) -> u32 {
         let left = self.endurance_bytes.saturating_sub(life.programmed_bytes);
         let rest = self.wanted_seconds.saturating_sub(life.seconds).max(REST_SECONDS_MIN);
         let even = self.endurance_bytes / self.wanted_seconds.max(1);
@@ -44,7 +44,7 @@ impl Card {
     }
 
     /// The card's total lifetime if it continues to be programmed at this rate.
-    fn forecast_seconds(&self, life: &Life, programmed_per_second: u64) -> u64 {
+    fn forecast_seconds(&self, life: &LifetimeCounters, programmed_per_second: u64) -> u64 {
         let left = self.endurance_bytes.saturating_sub(life.programmed_bytes);
         life.seconds.saturating_add(left / programmed_per_second.max(1))
     }
@@ -73,7 +73,7 @@ impl Rate {
 pub struct Wear {
     card: Option<Card>,
     /// The lifetime counters as of this restart.
-    before: Life,
+    before: LifetimeCounters,
     since: Time,
     sampled_at: Time,
     payload: Rate,
@@ -81,7 +81,7 @@ pub struct Wear {
 }
 
 impl Wear {
-    pub fn new(now: Time, card: Option<Card>, life: Life) -> Wear {
+    pub fn new(now: Time, card: Option<Card>, life: LifetimeCounters) -> Wear {
         Wear { card, before: life, since: now, sampled_at: now, ..Wear::default() }
     }
 
@@ -106,9 +106,9 @@ impl Wear {
         }
     }
 
-    fn life(&self, store: &Store) -> Life {
+    fn life(&self, store: &Store) -> LifetimeCounters {
         let (before, written) = (&self.before, store.written());
-        Life {
+        LifetimeCounters {
             seconds: before.seconds + self.sampled_at.since(self.since).0 / 1_000_000_000,
             programmed_bytes: before.programmed_bytes + written.programmed_bytes,
             payload_bytes: before.payload_bytes + written.payload_bytes,
@@ -142,8 +142,8 @@ mod tests {
 
     /// Simulates a card's target lifetime a day at a time, committing as often as the cap allows,
     /// and returns its counters.
-    fn live(card: Card, payload_per_second: impl Fn(u64) -> u64) -> Life {
-        let mut life = Life::default();
+    fn live(card: Card, payload_per_second: impl Fn(u64) -> u64) -> LifetimeCounters {
+        let mut life = LifetimeCounters::default();
         let mut payload = Rate::default();
         while life.seconds < card.wanted_seconds {
             let day = life.seconds / DAY_SECONDS;
@@ -159,8 +159,8 @@ mod tests {
 
     #[test]
     fn a_card_of_30_terabytes_that_should_last_10_years_allows_5_commits_a_second() {
-        assert_eq!(card(30, 10).flushes_per_second(&Life::default(), 0), 5);
-        assert_eq!(card(300, 10).flushes_per_second(&Life::default(), 0), 58);
+        assert_eq!(card(30, 10).flushes_per_second(&LifetimeCounters::default(), 0), 5);
+        assert_eq!(card(300, 10).flushes_per_second(&LifetimeCounters::default(), 0), 58);
     }
 
     #[test]
@@ -179,10 +179,11 @@ mod tests {
     #[test]
     fn an_excessive_load_is_not_stopped_but_shortens_the_forecast() {
         let card = card(30, 10);
-        assert_eq!(card.flushes_per_second(&Life::default(), 1_000_000), 1);
-        let worn = Life { programmed_bytes: 31 * TERABYTE, ..Life::default() };
+        assert_eq!(card.flushes_per_second(&LifetimeCounters::default(), 1_000_000), 1);
+        let worn =
+            LifetimeCounters { programmed_bytes: 31 * TERABYTE, ..LifetimeCounters::default() };
         assert_eq!(card.flushes_per_second(&worn, 0), 1);
-        let years = card.forecast_seconds(&Life::default(), 1_000_000) / YEAR_SECONDS;
+        let years = card.forecast_seconds(&LifetimeCounters::default(), 1_000_000) / YEAR_SECONDS;
         assert_eq!(years, 0);
         assert_eq!(card.forecast_seconds(&worn, 1), 0);
     }

@@ -43,11 +43,11 @@ impl Store {
         &mut self,
         is_named: impl Fn(PartitionNumber) -> bool,
     ) -> Vec<PartitionNumber> {
-        let retention = Retention { yields_to_pressure: true, ..Retention::FOR_EVER };
+        let retention = Retention { yields_to_pressure: true, ..Retention::FOREVER };
         let mut unnamed = Vec::new();
         for (&number, partition) in &mut self.partitions {
             if !is_named(number) && partition.log_end > partition.log_start {
-                partition.policy = Policy { retention, ..Policy::for_ever(partition.lane) };
+                partition.policy = Policy { retention, ..Policy::forever(partition.lane) };
                 unnamed.push(number);
             }
         }

@@ -4,7 +4,7 @@
 //! sector loses only one block. The cleaner does not need this: it skips any slot that it cannot
 //! read completely.
 
-use crate::api::{Io, IoResult, Ticket};
+use crate::api::{Io, IoResult, RequestId};
 use crate::store::layout::BLOCK;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
@@ -24,7 +24,7 @@ pub enum Purpose {
     /// Zeroing a slot, in the background or right before it is used.
     Zero,
     /// A read for a fetch or a timestamp search.
-    Data(Ticket),
+    Data(RequestId),
     /// A read of a slot's raw bytes, for maintenance.
     Slot,
     /// A read for the scrub, which bypasses the page cache.
@@ -32,9 +32,9 @@ pub enum Purpose {
     /// A read of a slot's footer, or of its groups if the footer is invalid.
     Footer(u32),
     /// Decompression for a timestamp search.
-    Unpacked(Ticket),
+    Unpacked(RequestId),
     /// Decompression or compression for maintenance or the log's owner.
-    Repacked(Ticket),
+    Repacked(RequestId),
 }
 
 /// Attempts per read. Unlike a write or flush, a read is safe to retry, and cards sometimes fail
@@ -309,7 +309,7 @@ mod tests {
     #[test]
     fn unneeded_blocks_are_not_read_again() {
         let parts = [0..1, 2 * BLOCK - 1..2 * BLOCK, 4 * BLOCK..5 * BLOCK];
-        let (completion, count) = read(Purpose::Data(Ticket(1)), 0, 6 * BLOCK, &parts, &[1]);
+        let (completion, count) = read(Purpose::Data(RequestId(1)), 0, 6 * BLOCK, &parts, &[1]);
         let IoResult::Read(bytes) = completion.result else { panic!("{completion:?}") };
         let block = BLOCK as usize;
         let firsts: Vec<u8> = bytes.chunks(block).map(|block| block[0]).collect();

@@ -13,7 +13,7 @@
 //! need to buffer data for the other readers; the page cache already does that, and releases the
 //! memory under pressure.
 
-use crate::api::{Answer, Batches, Event, FetchError, FetchSpec, IoResult, Ticket};
+use crate::api::{Batches, Event, FetchError, FetchSpec, IoResult, ReadOutcome, RequestId};
 use crate::store::disk::Purpose;
 use crate::store::index::runs::Run;
 use crate::store::layout::frame_seed;
@@ -38,100 +38,102 @@ enum NextStep {
 }
 
 impl Store {
-    pub fn fetch(&mut self, spec: FetchSpec) -> Result<Answer<Batches>, FetchError> {
+    pub fn fetch(&mut self, spec: FetchSpec) -> Result<ReadOutcome<Batches>, FetchError> {
         match self.submit_read(ReadRequest::Fetch(spec))? {
-            Answer::Now(found) => Ok(Answer::Now(found.into_batches())),
-            Answer::Later(ticket) => Ok(Answer::Later(ticket)),
+            ReadOutcome::Now(found) => Ok(ReadOutcome::Now(found.into_batches())),
+            ReadOutcome::Later(request_id) => Ok(ReadOutcome::Later(request_id)),
         }
     }
 
     pub(super) fn submit_read(
         &mut self,
         mut request: ReadRequest,
-    ) -> Result<Answer<ReadResult>, FetchError> {
+    ) -> Result<ReadOutcome<ReadResult>, FetchError> {
         if matches!(self.phase, Phase::Starting(_) | Phase::Failed) {
             return Err(FetchError::UnknownPartition);
         }
         loop {
             let step = self.evaluate(&request)?;
             match step {
-                NextStep::Done(found) => return Ok(Answer::Now(found)),
+                NextStep::Done(found) => return Ok(ReadOutcome::Now(found)),
                 NextStep::SkipTo(next) => request.advance(next),
                 NextStep::Footer(_) | NextStep::Read(_) | NextStep::Unpack(_) => {
-                    let ticket = self.reads.next_ticket();
-                    self.enqueue(ticket, request, step);
-                    return Ok(Answer::Later(ticket));
+                    let request_id = self.reads.next_ticket();
+                    self.enqueue(request_id, request, step);
+                    return Ok(ReadOutcome::Later(request_id));
                 }
             }
         }
     }
 
     /// Queues a read until its data arrives. Only a few searches run concurrently.
-    fn enqueue(&mut self, ticket: Ticket, request: ReadRequest, step: NextStep) {
-        if matches!(request, ReadRequest::Find { .. }) && !self.reads.searches.begin(ticket) {
-            self.reads.open.insert(ticket, PendingRead::new(request));
+    fn enqueue(&mut self, request_id: RequestId, request: ReadRequest, step: NextStep) {
+        if matches!(request, ReadRequest::Find { .. }) && !self.reads.searches.begin(request_id) {
+            self.reads.open.insert(request_id, PendingRead::new(request));
             return;
         }
-        self.wait_for(ticket, request, step);
+        self.wait_for(request_id, request, step);
     }
 
-    fn wait_for(&mut self, ticket: Ticket, request: ReadRequest, step: NextStep) {
+    fn wait_for(&mut self, request_id: RequestId, request: ReadRequest, step: NextStep) {
         let mut job = PendingRead::new(request);
         match step {
-            NextStep::Footer(slot) => self.load_footer(slot, ticket),
+            NextStep::Footer(slot) => self.load_footer(slot, request_id),
             NextStep::Read(span) => {
                 let (at, len) = span.bounds();
                 let at = self.geometry.position(span.slot, at);
-                self.disk.read_parts(Purpose::Data(ticket), at, len, span.parts());
+                self.disk.read_parts(Purpose::Data(request_id), at, len, span.parts());
                 job.span = Some(span);
             }
             NextStep::Unpack(batch) => {
                 job.unpacking = BatchHeader::parse(&batch).ok();
-                self.disk.unpack(Purpose::Unpacked(ticket), batch, UNPACKED_BYTES_MAX);
+                self.disk.unpack(Purpose::Unpacked(request_id), batch, UNPACKED_BYTES_MAX);
             }
             NextStep::Done(_) | NextStep::SkipTo(_) => unreachable!("an answer is not waited for"),
         }
-        self.reads.open.insert(ticket, job);
+        self.reads.open.insert(request_id, job);
     }
 
     /// Re-evaluates a pending read after its data has arrived.
-    pub(super) fn resume(&mut self, ticket: Ticket) {
-        if ticket == INDEX {
+    pub(super) fn resume(&mut self, request_id: RequestId) {
+        if request_id == INDEX {
             return self.notices.push_back(Notice::Index);
         }
-        let Some(PendingRead { mut request, .. }) = self.reads.open.remove(&ticket) else {
+        let Some(PendingRead { mut request, .. }) = self.reads.open.remove(&request_id) else {
             return;
         };
         loop {
             match self.evaluate(&request) {
-                Ok(NextStep::Done(found)) => return self.complete_read(ticket, request, Ok(found)),
+                Ok(NextStep::Done(found)) => {
+                    return self.complete_read(request_id, request, Ok(found));
+                }
                 Ok(NextStep::SkipTo(next)) => request.advance(next),
-                Ok(step) => return self.wait_for(ticket, request, step),
-                Err(error) => return self.complete_read(ticket, request, Err(error)),
+                Ok(step) => return self.wait_for(request_id, request, step),
+                Err(error) => return self.complete_read(request_id, request, Err(error)),
             }
         }
     }
 
     pub(super) fn fail_read(
         &mut self,
-        ticket: Ticket,
+        request_id: RequestId,
         error: FetchError,
         unreadable_until: Option<Offset>,
     ) {
-        if ticket == INDEX {
+        if request_id == INDEX {
             return self.notices.push_back(Notice::Index);
         }
-        if let Some(job) = self.reads.open.remove(&ticket) {
+        if let Some(job) = self.reads.open.remove(&request_id) {
             if let (ReadRequest::Fetch(spec), FetchError::Device) = (job.request, error) {
                 self.suspect(spec.partition, spec.from);
             }
             match job.request {
                 ReadRequest::Fetch(_) => self.notices.push_back(Notice::Fetched {
-                    ticket,
+                    request_id,
                     result: Err(error),
                     unreadable_until,
                 }),
-                request => self.complete_read(ticket, request, Err(error)),
+                request => self.complete_read(request_id, request, Err(error)),
             }
         }
     }
@@ -144,41 +146,41 @@ impl Store {
 
     pub(super) fn complete_read(
         &mut self,
-        ticket: Ticket,
+        request_id: RequestId,
         request: ReadRequest,
         found: Result<ReadResult, FetchError>,
     ) {
         match request {
             ReadRequest::Fetch(_) => self.notices.push_back(Notice::Fetched {
-                ticket,
+                request_id,
                 result: found.map(ReadResult::into_batches),
                 unreadable_until: None,
             }),
             ReadRequest::Find { .. } => {
                 let result = found.map(ReadResult::into_hit);
-                self.emit(Event::Found { ticket, result });
-                self.reads.searches.end(ticket);
+                self.emit(Event::Found { request_id, result });
+                self.reads.searches.end(request_id);
             }
         }
     }
 
     /// Handles the data for a pending read. If `unreadable` is set, some blocks are missing.
-    pub(super) fn data_done(&mut self, ticket: Ticket, result: IoResult, unreadable: bool) {
-        let Some(job) = self.reads.open.get_mut(&ticket) else { return };
+    pub(super) fn data_done(&mut self, request_id: RequestId, result: IoResult, unreadable: bool) {
+        let Some(job) = self.reads.open.get_mut(&request_id) else { return };
         let Some(span) = job.span.take() else { return };
         let mut request = job.request;
         let IoResult::Read(bytes) = result else {
             if let (ReadRequest::Fetch(spec), [first, _, ..]) = (&mut request, &span.extents[..]) {
                 // The unreadable block may be in a later extent or a gap, so retry the first alone.
                 spec.bytes_max = first.bytes as usize;
-                self.reads.open.insert(ticket, PendingRead::new(request));
-                return self.resume(ticket);
+                self.reads.open.insert(request_id, PendingRead::new(request));
+                return self.resume(request_id);
             }
-            return self.fail_read(ticket, FetchError::Device, Some(span.end));
+            return self.fail_read(request_id, FetchError::Device, Some(span.end));
         };
         let reused = self.space.slot(span.slot).seg_seq != span.seg_seq;
         if reused || self.bounds(&request).is_err() {
-            return self.resume(ticket);
+            return self.resume(request_id);
         }
         let (start, _) = span.bounds();
         let chunks: Vec<Option<Bytes>> = span
@@ -193,21 +195,21 @@ impl Store {
         let seed = frame_seed(&self.geometry.store, span.seg_seq);
         match self.evaluate_chunks(&request, &span, &chunks, Some(seed)) {
             Ok(NextStep::Done(found)) => {
-                self.reads.open.remove(&ticket);
-                self.complete_read(ticket, request, Ok(found));
+                self.reads.open.remove(&request_id);
+                self.complete_read(request_id, request, Ok(found));
             }
             Ok(NextStep::SkipTo(next)) => {
                 request.advance(next);
-                self.reads.open.insert(ticket, PendingRead::new(request));
-                self.resume(ticket);
+                self.reads.open.insert(request_id, PendingRead::new(request));
+                self.resume(request_id);
             }
-            Ok(step @ NextStep::Unpack(_)) => self.wait_for(ticket, request, step),
+            Ok(step @ NextStep::Unpack(_)) => self.wait_for(request_id, request, step),
             Ok(_) => unreachable!("chunks are answered, unpacked or passed over"),
             // An unreadable block may be readable next time, so do not report it as damage.
             Err(FetchError::Damaged { until }) if unreadable => {
-                self.fail_read(ticket, FetchError::Device, Some(until));
+                self.fail_read(request_id, FetchError::Device, Some(until));
             }
-            Err(error) => self.fail_read(ticket, error, None),
+            Err(error) => self.fail_read(request_id, error, None),
         }
     }
 

@@ -1,7 +1,7 @@
 //! Loads a slot's index from memory or from its footer, or rebuilds it from the slot's groups if
 //! the footer is corrupt.
 
-use crate::api::{FetchError, IoResult, Ticket};
+use crate::api::{FetchError, IoResult, RequestId};
 use crate::stats::IndexStats;
 use crate::store::Store;
 use crate::store::disk::Purpose;
@@ -61,24 +61,24 @@ impl Store {
 
     /// Has the driver decompress a batch. [`Notice::Repacked`] delivers the result. Requests are
     /// queued.
-    pub fn unpack(&mut self, batch: Bytes, bytes_max: usize) -> Ticket {
-        let ticket = self.reads.next_ticket();
+    pub fn unpack(&mut self, batch: Bytes, bytes_max: usize) -> RequestId {
+        let request_id = self.reads.next_ticket();
         let bytes_max = bytes_max.min(UNPACKED_BYTES_MAX);
-        self.disk.unpack(Purpose::Repacked(ticket), batch, bytes_max);
-        ticket
+        self.disk.unpack(Purpose::Repacked(request_id), batch, bytes_max);
+        request_id
     }
 
     /// Like [`Store::unpack`], to compress a batch.
-    pub fn pack(&mut self, batch: Bytes, codec: Codec) -> Ticket {
-        let ticket = self.reads.next_ticket();
-        self.disk.pack(Purpose::Repacked(ticket), batch, codec);
-        ticket
+    pub fn pack(&mut self, batch: Bytes, codec: Codec) -> RequestId {
+        let request_id = self.reads.next_ticket();
+        self.disk.pack(Purpose::Repacked(request_id), batch, codec);
+        request_id
     }
 
     /// Loads a slot's footer, and then resumes the given pending read.
-    pub(super) fn load_footer(&mut self, slot: u32, ticket: Ticket) {
+    pub(super) fn load_footer(&mut self, slot: u32, request_id: RequestId) {
         if let Some(load) = self.footers.loads.get_mut(&slot) {
-            load.waiting.push(ticket);
+            load.waiting.push(request_id);
             return;
         }
         let seg_seq = self.space.slot(slot).seg_seq;
@@ -86,7 +86,7 @@ impl Store {
             seg_seq,
             reader: SlotReader::new(&self.geometry, slot, Some(seg_seq)),
             found: SlotIndex::new(self.space.slot(slot).lane, seg_seq),
-            waiting: alloc::vec![ticket],
+            waiting: alloc::vec![request_id],
             unreadable: false,
         };
         self.read_on(slot, load);
@@ -101,8 +101,8 @@ impl Store {
     pub(super) fn footer_done(&mut self, slot: u32, result: IoResult, unreadable: bool) {
         let Some(mut load) = self.footers.loads.remove(&slot) else { return };
         let IoResult::Read(bytes) = result else {
-            for ticket in load.waiting {
-                self.fail_read(ticket, FetchError::Device, None);
+            for request_id in load.waiting {
+                self.fail_read(request_id, FetchError::Device, None);
             }
             return;
         };
@@ -142,8 +142,8 @@ impl Store {
         if self.space.slot(slot).seg_seq == load.seg_seq {
             self.footers.insert(slot, index);
         }
-        for ticket in load.waiting {
-            self.resume(ticket);
+        for request_id in load.waiting {
+            self.resume(request_id);
         }
         if load.unreadable {
             self.footers.forget(slot);

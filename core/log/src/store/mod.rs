@@ -47,10 +47,10 @@ mod truncate;
 mod write;
 
 use crate::api::{
-    Batches, Event, FetchError, FlushCap, Io, IoResult, PartitionView, Settings, Ticket,
+    Batches, Event, FetchError, FlushCap, Io, IoResult, PartitionView, RequestId, Settings,
 };
 use crate::faults::{Fault, Faults};
-use crate::stats::{Life, Stats};
+use crate::stats::{LifetimeCounters, Stats};
 use crate::store::disk::{Completion, Disk, Purpose};
 use crate::store::index::clock::RetentionClock;
 use crate::store::index::partition::Partition;
@@ -123,7 +123,7 @@ pub enum Notice {
     /// The result of a fetch that needed the disk. After a device error, `unreadable_until` is the
     /// end offset of the unreadable extent.
     Fetched {
-        ticket: Ticket,
+        request_id: RequestId,
         result: Result<Batches, FetchError>,
         unreadable_until: Option<Offset>,
     },
@@ -138,12 +138,12 @@ pub enum Notice {
     },
     /// A decompressed or compressed batch; `None` if that failed.
     Repacked {
-        ticket: Ticket,
+        request_id: RequestId,
         batch: Option<Bytes>,
     },
     /// The replacements passed to [`Store::replace`] are durable, or were truncated.
     Replaced {
-        ticket: Ticket,
+        request_id: RequestId,
         partition: PartitionNumber,
     },
 }
@@ -203,15 +203,15 @@ impl Store {
             Purpose::Start(step) => self.start_done(now, step, result, unreadable),
             Purpose::Commit => self.commit_done(now, result),
             Purpose::Zero => {}
-            Purpose::Data(ticket) => self.data_done(ticket, result, unreadable),
+            Purpose::Data(request_id) => self.data_done(request_id, result, unreadable),
             Purpose::Footer(slot) => self.footer_done(slot, result, unreadable),
-            Purpose::Unpacked(ticket) => self.unpacked(ticket, &result),
+            Purpose::Unpacked(request_id) => self.unpacked(request_id, &result),
             Purpose::Slot => self.notices.push_back(Notice::Slot(result.bytes())),
             Purpose::Verify => {
                 self.notices.push_back(Notice::Verified { bytes: result.bytes(), unreadable });
             }
-            Purpose::Repacked(ticket) => {
-                self.notices.push_back(Notice::Repacked { ticket, batch: result.bytes() });
+            Purpose::Repacked(request_id) => {
+                self.notices.push_back(Notice::Repacked { request_id, batch: result.bytes() });
             }
         }
     }
@@ -326,8 +326,8 @@ impl Store {
     }
 
     /// Write counters since startup. The store does not know the duration, so `seconds` is 0.
-    pub fn written(&self) -> Life {
-        Life {
+    pub fn written(&self) -> LifetimeCounters {
+        LifetimeCounters {
             seconds: 0,
             programmed_bytes: self.disk.programmed_bytes,
             payload_bytes: self.stats.payload_bytes,

@@ -26,7 +26,7 @@
 //! The cleaner may be copying the same batches. Copies that have not been written yet are dropped;
 //! written copies precede the replacement, which supersedes them.
 
-use crate::api::{ReplaceError, Replacement, Ticket};
+use crate::api::{ReplaceError, Replacement, RequestId};
 use crate::faults::Fault;
 use crate::policy::RetentionClass;
 use crate::store::index::runs::Run;
@@ -66,7 +66,7 @@ impl Store {
         number: PartitionNumber,
         replacements: Vec<Replacement>,
         reason: RewriteReason,
-    ) -> Result<Ticket, ReplaceError> {
+    ) -> Result<RequestId, ReplaceError> {
         if !matches!(self.phase, Phase::Running) {
             return Err(ReplaceError::Fenced);
         }
@@ -110,11 +110,11 @@ impl Store {
             // Consumers must not wait for a marker that is being removed.
             self.forget_markers(number, &frames);
         }
-        let ticket = self.reads.next_ticket();
-        self.moves.rewrites.insert(number, Rewrite { ticket, reason, left: frames.len() });
+        let request_id = self.reads.next_ticket();
+        self.moves.rewrites.insert(number, Rewrite { request_id, reason, left: frames.len() });
         self.moves.queue.extend(frames.into_iter().map(|frame| (RetentionClass::Compacted, frame)));
         self.writer.wake(now);
-        Ok(ticket)
+        Ok(request_id)
     }
 
     /// Queues copies of frames, which supersede the originals once they are durable.
@@ -302,9 +302,9 @@ impl Store {
         if rewrite.left > 0 {
             return;
         }
-        let ticket = rewrite.ticket;
+        let request_id = rewrite.request_id;
         self.moves.rewrites.remove(&number);
-        self.notices.push_back(Notice::Replaced { ticket, partition: number });
+        self.notices.push_back(Notice::Replaced { request_id, partition: number });
     }
 
     fn is_compacting(&self, number: PartitionNumber) -> bool {

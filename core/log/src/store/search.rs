@@ -4,7 +4,7 @@
 //! decompresses the batch for this. If it cannot, the result is the batch's first offset, so a
 //! consumer that starts there misses nothing.
 
-use crate::api::{Answer, FetchError, IoResult, Ticket, TimestampHit};
+use crate::api::{FetchError, IoResult, ReadOutcome, RequestId, TimestampHit};
 use crate::store::Store;
 use crate::store::reader::requests::{ReadRequest, ReadResult};
 use crate::store::reader::walk::Walk;
@@ -15,12 +15,14 @@ impl Store {
         &mut self,
         number: PartitionNumber,
         timestamp: i64,
-    ) -> Result<Answer<Option<TimestampHit>>, FetchError> {
+    ) -> Result<ReadOutcome<Option<TimestampHit>>, FetchError> {
         let request = ReadRequest::Find { partition: number, timestamp, from: Offset::ZERO };
         match self.submit_read(request)? {
-            Answer::Now(ReadResult::Hit(hit)) => Ok(Answer::Now(hit)),
-            Answer::Now(ReadResult::Batches(_)) => unreachable!("a search is answered with a hit"),
-            Answer::Later(ticket) => Ok(Answer::Later(ticket)),
+            ReadOutcome::Now(ReadResult::Hit(hit)) => Ok(ReadOutcome::Now(hit)),
+            ReadOutcome::Now(ReadResult::Batches(_)) => {
+                unreachable!("a search is answered with a hit")
+            }
+            ReadOutcome::Later(request_id) => Ok(ReadOutcome::Later(request_id)),
         }
     }
 
@@ -32,13 +34,13 @@ impl Store {
     }
 
     /// Continues a search once its batch has been decompressed, or that has failed.
-    pub(super) fn unpacked(&mut self, ticket: Ticket, result: &IoResult) {
-        let Some(job) = self.reads.open.get_mut(&ticket) else { return };
+    pub(super) fn unpacked(&mut self, request_id: RequestId, result: &IoResult) {
+        let Some(job) = self.reads.open.get_mut(&request_id) else { return };
         // The partition was truncated in the meantime.
-        let Some(packed) = job.unpacking.take() else { return self.resume(ticket) };
+        let Some(packed) = job.unpacking.take() else { return self.resume(request_id) };
         let mut request = job.request;
         let ReadRequest::Find { partition, timestamp, .. } = request else { return };
-        let Ok((from, end)) = self.bounds(&request) else { return self.resume(ticket) };
+        let Ok((from, end)) = self.bounds(&request) else { return self.resume(request_id) };
         let walk = Walk { partition, from, end, seed: None };
         let hit = match result {
             IoResult::Read(batch) => walk.in_batch(batch, timestamp),
@@ -50,15 +52,15 @@ impl Store {
         };
         match hit {
             Some(hit) => {
-                self.reads.open.remove(&ticket);
-                self.complete_read(ticket, request, Ok(ReadResult::Hit(Some(hit))));
+                self.reads.open.remove(&request_id);
+                self.complete_read(request_id, request, Ok(ReadResult::Hit(Some(hit))));
             }
             None => {
                 request.advance(packed.last_offset().plus(1).max(from));
-                if let Some(job) = self.reads.open.get_mut(&ticket) {
+                if let Some(job) = self.reads.open.get_mut(&request_id) {
                     job.request = request;
                 }
-                self.resume(ticket);
+                self.resume(request_id);
             }
         }
     }

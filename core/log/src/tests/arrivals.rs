@@ -23,7 +23,7 @@ impl Arriving {
     }
 
     fn set_policy(&mut self) {
-        let retention = Retention { ms: RETENTION_MS as i64, ..Retention::FOR_EVER };
+        let retention = Retention { ms: RETENTION_MS as i64, ..Retention::FOREVER };
         self.world.log.set_partition(self.number, Policy::new(retention, Cleanup::DELETE));
     }
 

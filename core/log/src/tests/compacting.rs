@@ -15,7 +15,7 @@ fn compacted(codec: Option<Codec>) -> Policy {
         delete_retention_ms: 50_000,
         codec,
     };
-    Policy::new(Retention::FOR_EVER, Cleanup { delete: false, compact: Some(compaction) })
+    Policy::new(Retention::FOREVER, Cleanup { delete: false, compact: Some(compaction) })
 }
 
 /// Reads the entire partition. Returns the newest value of each key, and the number of records.

@@ -309,7 +309,7 @@ fn swapped_slots_and_a_short_device_are_rejected_but_one_misdirected_header_is_n
     assert!(untouched);
 
     let (event, untouched) = begin(whole[..slot(1)].to_vec());
-    assert!(matches!(event, Event::Refused(OpenError::MediumTooShort { .. })), "{event:?}");
+    assert!(matches!(event, Event::Refused(OpenError::DeviceTooShort { .. })), "{event:?}");
     assert!(untouched);
 
     world.flash.copy_within(slot(0)..slot(0) + 4096, slot(1));

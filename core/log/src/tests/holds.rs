@@ -5,7 +5,7 @@ use crate::store::index::space::SlotState;
 use alloc::collections::BTreeMap;
 
 const RECORD_BYTES: usize = 2_000;
-const UNLIMITED: Retention = Retention { yields_to_pressure: true, ..Retention::FOR_EVER };
+const UNLIMITED: Retention = Retention { yields_to_pressure: true, ..Retention::FOREVER };
 
 fn add(world: &mut World, number: u32, retention: Retention, holds: &[Hold]) -> PartitionNumber {
     let number = PartitionNumber(number);

@@ -185,7 +185,7 @@ impl World {
 
     fn add(&mut self, partition: u32, lane: RetentionClass) -> PartitionNumber {
         let number = PartitionNumber(partition);
-        self.log.set_partition(number, Policy::for_ever(lane));
+        self.log.set_partition(number, Policy::forever(lane));
         number
     }
 
@@ -262,13 +262,13 @@ impl World {
     }
 
     fn fetch(&mut self, spec: FetchSpec) -> Result<Batches, FetchError> {
-        let ticket = match self.log.fetch(spec)? {
-            Answer::Now(batches) => return Ok(batches),
-            Answer::Later(ticket) => ticket,
+        let request_id = match self.log.fetch(spec)? {
+            ReadOutcome::Now(batches) => return Ok(batches),
+            ReadOutcome::Later(request_id) => request_id,
         };
         self.run();
         let fetched = self.events.iter().rev().find_map(|event| match event {
-            Event::Fetched { ticket: answered, result } if *answered == ticket => {
+            Event::Fetched { request_id: answered, result } if *answered == request_id => {
                 Some(result.clone())
             }
             _ => None,
@@ -277,13 +277,15 @@ impl World {
     }
 
     fn search(&mut self, partition: PartitionNumber, timestamp: i64) -> Option<TimestampHit> {
-        let ticket = match self.log.find_timestamp(partition, timestamp).unwrap() {
-            Answer::Now(hit) => return hit,
-            Answer::Later(ticket) => ticket,
+        let request_id = match self.log.find_timestamp(partition, timestamp).unwrap() {
+            ReadOutcome::Now(hit) => return hit,
+            ReadOutcome::Later(request_id) => request_id,
         };
         self.run();
         let found = self.events.iter().rev().find_map(|event| match event {
-            Event::Found { ticket: answered, result } if *answered == ticket => Some(*result),
+            Event::Found { request_id: answered, result } if *answered == request_id => {
+                Some(*result)
+            }
             _ => None,
         });
         found.expect("a search is answered").unwrap()

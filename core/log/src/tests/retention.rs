@@ -115,7 +115,7 @@ fn a_full_log_rejects_user_data_only_and_expires_records_early() {
     world.restart();
     assert_eq!(world.values(meta, 0), ["offsets go on"]);
 
-    let yields = Retention { yields_to_pressure: true, ..Retention::FOR_EVER };
+    let yields = Retention { yields_to_pressure: true, ..Retention::FOREVER };
     world.log.set_partition(a, Policy::new(yields, Cleanup::DELETE));
     world.log.expire(world.now, None);
     for _ in 0..20 {
@@ -134,7 +134,7 @@ fn a_full_log_rejects_user_data_only_and_expires_records_early() {
 fn a_full_log_reclaims_space_without_new_writes() {
     let mut world = World::with(u64::MAX, 0);
     let a = PartitionNumber(1);
-    let yields = Retention { yields_to_pressure: true, ..Retention::FOR_EVER };
+    let yields = Retention { yields_to_pressure: true, ..Retention::FOREVER };
     world.log.set_partition(a, Policy::new(yields, Cleanup::DELETE));
     // Everything is in flight together, as on a follower, so early expiry cannot intervene.
     let value = "f".repeat(3000);
@@ -155,7 +155,7 @@ fn a_full_log_reclaims_space_without_new_writes() {
 fn a_full_log_keeps_the_tail_of_a_partition_and_nothing_more() {
     for (slots, every) in [(14, 1), (14, 200), (64, 3), (64, 200)] {
         let mut world = World::shaped(SLOT_BYTES, slots, 64 << 10, 0);
-        let yields = Retention { yields_to_pressure: true, ..Retention::FOR_EVER };
+        let yields = Retention { yields_to_pressure: true, ..Retention::FOREVER };
         let (queue, bulk) = (PartitionNumber(1), PartitionNumber(2));
         let policy = Policy::new(yields, Cleanup::DELETE);
         world.log.set_partition(queue, Policy { keeps_tail: true, ..policy });
@@ -186,7 +186,7 @@ fn a_small_log_keeps_working_beside_records_that_never_expire() {
     for every in [2, 5, 10, 50] {
         let mut world = World::shaped(SLOT_BYTES, 14, 64 << 10, 0);
         let kept = world.add(1, RetentionClass::Long);
-        let yields = Retention { yields_to_pressure: true, ..Retention::FOR_EVER };
+        let yields = Retention { yields_to_pressure: true, ..Retention::FOREVER };
         let others = [2, 3].map(PartitionNumber);
         for number in others {
             world.log.set_partition(number, Policy::new(yields, Cleanup::DELETE));
@@ -241,7 +241,7 @@ fn concurrent_searches_are_queued_and_all_complete() {
     world.run();
     for at in 0..50 {
         let asked = world.log.find_timestamp(a, at * 1000).unwrap();
-        assert!(matches!(asked, Answer::Later(_)));
+        assert!(matches!(asked, ReadOutcome::Later(_)));
     }
     world.run();
     let found = world.events.iter().filter_map(|event| match event {
@@ -275,7 +275,7 @@ fn a_removed_batch_is_not_served_and_searches_skip_its_hole() {
 fn a_log_that_fills_quickly_keeps_retention_bytes() {
     let mut world = World::with(64 << 10, 0);
     let a = world.add(1, RetentionClass::Long);
-    let retention = Retention { bytes: 256 << 10, ..Retention::FOR_EVER };
+    let retention = Retention { bytes: 256 << 10, ..Retention::FOREVER };
     world.log.set_partition(a, Policy::new(retention, Cleanup::DELETE));
     let value = "r".repeat(3000);
     for number in 0..4000 {
@@ -308,8 +308,12 @@ fn a_new_log_is_zeroed_for_small_commits_and_not_for_large_ones() {
 fn write_amplification_covers_the_devices_lifetime() {
     let mut world = World::new();
     let a = world.add(1, RetentionClass::Short);
-    let life = Life { written_bytes: 3 << 20, payload_bytes: 1 << 20, ..Life::default() };
-    world.log.set_upkeep(world.now, Upkeep { card: None, life, scrub: None });
+    let life = LifetimeCounters {
+        written_bytes: 3 << 20,
+        payload_bytes: 1 << 20,
+        ..LifetimeCounters::default()
+    };
+    world.log.set_maintenance(world.now, MaintenanceSettings { card: None, life, scrub: None });
     fill(&mut world, a, 10);
     let Stats { written_bytes, payload_bytes, life, write_amplification, .. } = world.log.stats();
     assert!(written_bytes > payload_bytes && payload_bytes > 30_000);

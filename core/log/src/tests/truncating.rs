@@ -222,7 +222,7 @@ fn moved_batches_leave_no_run_behind_while_others_are_pending() {
     let replacements = batches.into_iter().map(Replacement::Batch).collect();
     world.log.replace(world.now, a, replacements).unwrap();
     let rest = world.begin_commit(1);
-    world.log.set_partition(a, Policy::for_ever(RetentionClass::Long));
+    world.log.set_partition(a, Policy::forever(RetentionClass::Long));
     world.append(a, &["c"]).unwrap();
     rest.into_iter().for_each(|io| world.perform(io));
     world.run();
@@ -242,7 +242,7 @@ fn a_partition_that_changes_its_lane_is_truncated_in_the_order_of_the_log() {
     {
         world.append(a, &["stale", "and gone"]).unwrap();
         world.truncate(a, 2);
-        world.log.set_partition(a, Policy::for_ever(lane));
+        world.log.set_partition(a, Policy::forever(lane));
         world.append_in(a, epoch, &["x"]);
         world.run();
         world.append_in(a, epoch, &["y"]);
@@ -307,11 +307,13 @@ fn a_waiting_reader_does_not_get_truncated_records() {
     let (mut world, a) = world_with(&["a", "b", "c", "d"]);
     world.restart();
     for (epoch, answer) in [(4, "fetch"), (5, "search")] {
-        let ticket = match answer {
-            "fetch" => world.log.fetch(spec(a, Offset(1))).map(|a| matches!(a, Answer::Later(_))),
-            _ => world.log.find_timestamp(a, 1_000).map(|a| matches!(a, Answer::Later(_))),
+        let request_id = match answer {
+            "fetch" => {
+                world.log.fetch(spec(a, Offset(1))).map(|a| matches!(a, ReadOutcome::Later(_)))
+            }
+            _ => world.log.find_timestamp(a, 1_000).map(|a| matches!(a, ReadOutcome::Later(_))),
         };
-        assert_eq!(ticket, Ok(true), "it has to be read");
+        assert_eq!(request_id, Ok(true), "it has to be read");
         // Footer first, then the bytes.
         let mut reads: Vec<Io> = core::iter::from_fn(|| world.log.poll_io(world.now)).collect();
         world.truncate(a, 1);

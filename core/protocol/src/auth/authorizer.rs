@@ -26,27 +26,27 @@ pub struct Client<'a> {
 
 /// The authorizer; see the module docs. It is immutable, and creating one copies no ACLs.
 #[derive(Clone, Debug)]
-pub struct Rights {
+pub struct Authorizer {
     access: Arc<Access>,
     local: Arc<Local>,
     /// The cluster id; zero until the cluster has formed.
     cluster: [u8; 16],
 }
 
-impl Default for Rights {
-    fn default() -> Rights {
-        Rights::new(Arc::default(), Arc::default())
+impl Default for Authorizer {
+    fn default() -> Authorizer {
+        Authorizer::new(Arc::default(), Arc::default())
     }
 }
 
-impl Rights {
-    pub fn new(access: Arc<Access>, local: Arc<Local>) -> Rights {
-        Rights { access, local, cluster: [0; 16] }
+impl Authorizer {
+    pub fn new(access: Arc<Access>, local: Arc<Local>) -> Authorizer {
+        Authorizer { access, local, cluster: [0; 16] }
     }
 
     /// Sets the cluster id.
-    pub fn of_cluster(self, cluster: [u8; 16]) -> Rights {
-        Rights { cluster, ..self }
+    pub fn of_cluster(self, cluster: [u8; 16]) -> Authorizer {
+        Authorizer { cluster, ..self }
     }
 
     pub fn cluster(&self) -> [u8; 16] {
@@ -92,7 +92,7 @@ impl Rights {
     }
 
     /// Whether a client is admitted: it has logged in, or does not need to.
-    pub fn lets_in(&self, client: &Client) -> bool {
+    pub fn admits(&self, client: &Client) -> bool {
         *client.principal != Principal::Anonymous
             || self.local.anonymous
             || !self.has_administrator() && is_loopback(client.host)
@@ -114,7 +114,7 @@ impl Rights {
         self.decide(client, operation, resource, name).is_allowed()
     }
 
-    /// Like [`Rights::allows`], but returns the reason.
+    /// Like [`Authorizer::allows`], but returns the reason.
     pub fn decide(
         &self,
         client: &Client,
@@ -124,12 +124,12 @@ impl Rights {
     ) -> Decision<'_> {
         match self.as_administrator(client) {
             Some(decision) => decision,
-            None if !self.lets_in(client) => Decision::NotLoggedIn,
+            None if !self.admits(client) => Decision::NotLoggedIn,
             None => self.decide_by_acls(client, operation, resource, name),
         }
     }
 
-    /// Like [`Rights::decide`], for an admitted client that is not an administrator.
+    /// Like [`Authorizer::decide`], for an admitted client that is not an administrator.
     pub fn decide_by_acls(
         &self,
         client: &Client,
@@ -206,7 +206,7 @@ impl Rights {
     }
 
     /// Whether a device may publish to a topic or receive what is published there. See also
-    /// [`Rights::topic_denial`].
+    /// [`Authorizer::topic_denial`].
     pub fn allows_mqtt(
         &self,
         client: &Client,
@@ -217,7 +217,7 @@ impl Rights {
         self.decide_mqtt(client, client_id, action, topic).is_allowed()
     }
 
-    /// Like [`Rights::allows_mqtt`], but returns the reason.
+    /// Like [`Authorizer::allows_mqtt`], but returns the reason.
     pub fn decide_mqtt(
         &self,
         client: &Client,
@@ -251,7 +251,7 @@ impl Rights {
         }
     }
 
-    /// Whether [`Rights::topic_denial`] can find anything.
+    /// Whether [`Authorizer::topic_denial`] can find anything.
     pub fn has_topic_denials(&self) -> bool {
         self.access.acls.has_topic_denials()
     }
@@ -293,7 +293,7 @@ impl Rights {
     /// Decides for clients to which MQTT rules do not apply. Those rules hold even while there is
     /// no administrator, and a local client is not exempt from logging in: it may be a proxy.
     fn before_mqtt_rules(&self, client: &Client) -> Option<Decision<'_>> {
-        match self.lets_in(&Client { host: "", ..*client }) {
+        match self.admits(&Client { host: "", ..*client }) {
             true => self.as_administrator(client).filter(|it| *it != Decision::NoAdministrator),
             false => Some(Decision::NotLoggedIn),
         }

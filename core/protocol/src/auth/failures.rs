@@ -21,7 +21,7 @@ const FORGET: Nanos = Nanos(300_000_000_000);
 
 /// The number of failed logins and the time of the last one, by address and by username.
 #[derive(Debug, Default)]
-pub struct Failures(BTreeMap<Source, (u32, Time)>);
+pub struct LoginThrottle(BTreeMap<Source, (u32, Time)>);
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Source {
@@ -38,10 +38,10 @@ impl Source {
     }
 }
 
-impl Failures {
+impl LoginThrottle {
     /// Records a login attempt and returns how long to delay the response. `address` is `None` if
     /// it is unknown.
-    pub fn judged(
+    pub fn record_attempt(
         &mut self,
         now: Time,
         address: Option<IpAddr>,
@@ -92,14 +92,14 @@ mod tests {
     use super::*;
     use alloc::format;
 
-    fn pause_ms(failures: &mut Failures, address: &str, user: &str, succeeded: bool) -> u64 {
+    fn pause_ms(failures: &mut LoginThrottle, address: &str, user: &str, succeeded: bool) -> u64 {
         let address = Some(address.parse().expect("an address"));
-        failures.judged(Time(1), address, user, succeeded).0 / 1_000_000
+        failures.record_attempt(Time(1), address, user, succeeded).0 / 1_000_000
     }
 
     #[test]
     fn an_address_waits_longer_each_time_and_its_neighbours_do_not() {
-        let mut failures = Failures::default();
+        let mut failures = LoginThrottle::default();
         let mut fails = |address: &str, user: &str| pause_ms(&mut failures, address, user, false);
         let pauses: Vec<u64> = (0..7).map(|n| fails("10.0.0.9", &format!("d{n}"))).collect();
         assert_eq!(pauses, [100, 200, 400, 800, 1600, 3200, 3200]);
@@ -110,7 +110,7 @@ mod tests {
 
     #[test]
     fn one_client_cannot_lock_out_others_for_long() {
-        let mut failures = Failures::default();
+        let mut failures = LoginThrottle::default();
         for host in 1..200 {
             pause_ms(&mut failures, &format!("10.0.0.{host}"), "ann", false);
             pause_ms(&mut failures, "127.0.0.1", &format!("d{host}"), false);

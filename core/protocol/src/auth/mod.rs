@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`Access`] | the site's users and ACLs, from the metadata |
 //! | [`Local`] | this gateway's `[auth]` settings and Mosquitto files |
-//! | [`Rights`] | both; immutable, so a change creates a new value |
+//! | [`Authorizer`] | both; immutable, so a change creates a new value |
 //!
 //! The first row that applies decides:
 //!
@@ -43,9 +43,9 @@ mod tests;
 pub use acl::{Acl, Operation, PLACEHOLDER, PatternType, Permission, ResourceType};
 pub use acls::Acls;
 pub use authorizer::is_loopback;
-pub use authorizer::{ANY_HOST, Client, Rights};
+pub use authorizer::{ANY_HOST, Authorizer, Client};
 pub use decision::Decision;
-pub use failures::{Failures, network};
+pub use failures::{LoginThrottle, network};
 pub use local::{AclFile, LOCAL_SETTINGS, Local, Mapping};
 pub use mqtt::{MqttAction, MqttRule, matches};
 

@@ -90,14 +90,14 @@ fn a_server_rejects_a_different_nonce_or_authorization_id() {
 
 use base64ct::{Base64, Encoding};
 
-fn rights(anonymous: bool, acls: &[&str]) -> Rights {
+fn rights(anonymous: bool, acls: &[&str]) -> Authorizer {
     let access = Access { acls: acls.iter().map(|text| acl(text)).collect(), ..Access::default() };
-    Rights::new(access.into(), Local { anonymous, ..Local::default() }.into())
+    Authorizer::new(access.into(), Local { anonymous, ..Local::default() }.into())
 }
 
 const ADMINISTRATOR: &str = "allow root all cluster kafka-cluster";
 
-fn check(rights: &Rights, user: &str, host: &str, request: &str) -> bool {
+fn check(rights: &Authorizer, user: &str, host: &str, request: &str) -> bool {
     let principal =
         if user.is_empty() { Principal::Anonymous } else { Principal::User(user.into()) };
     let client = Client { principal: &principal, host };
@@ -166,7 +166,7 @@ fn the_first_administrator_closes_a_gateway() {
     assert!(!check(&rights(false, &[]), "ann", "10.0.0.9", create));
 }
 
-fn mqtt(rights: &Rights, user: &str, client_id: &str, action: MqttAction, topic: &str) -> bool {
+fn mqtt(rights: &Authorizer, user: &str, client_id: &str, action: MqttAction, topic: &str) -> bool {
     let principal =
         if user.is_empty() { Principal::Anonymous } else { Principal::User(user.into()) };
     rights.allows_mqtt(&Client { principal: &principal, host: "" }, client_id, action, topic)
@@ -224,7 +224,7 @@ fn an_acl_file_closes_every_topic_that_it_does_not_allow() {
     ];
     let local =
         Local { mqtt: Some(AclFile::new(rules, [].into())), anonymous: false, ..Local::default() };
-    let rights = Rights::new(Arc::default(), local.into());
+    let rights = Authorizer::new(Arc::default(), local.into());
     assert!(mqtt(&rights, "ann", "a", MqttAction::Receive, "plant/1"));
     assert!(mqtt(&rights, "ann", "a", MqttAction::Receive, "plant"));
     // As in Mosquitto, a `pattern deny` does not revoke a permission from a `topic` line.

@@ -2,7 +2,7 @@
 
 use super::draft::Env;
 use super::{Change, ConsumerGroup, Draft};
-use crate::coordinator::Ticket;
+use crate::coordinator::RequestToken;
 use crate::group::join::MEMBER_ID_REQUIRED_FROM;
 use crate::group::state::{Group, join_error, sync_error};
 use crate::group::{Caller, Groups, Topics, records};
@@ -32,7 +32,7 @@ impl Groups {
         request: JoinGroupRequest,
         new_id: String,
         topics: &impl Topics,
-        ticket: Ticket,
+        reply_to: RequestToken,
     ) {
         let group_id = &request.group_id;
         let Some(consumers) = self.groups.get(group_id).and_then(|it| it.consumer.as_ref()) else {
@@ -48,7 +48,7 @@ impl Groups {
         {
             let old_id = old_id.clone();
             self.remove_consumers(now, group_id, &[old_id]);
-            return self.join(now, caller, request, topics, ticket);
+            return self.join(now, caller, request, topics, reply_to);
         }
         let is_full = consumers.members.len() >= GROUP_MEMBERS_MAX;
         let is_known = replaced.is_some() || consumers.members.contains_key(&request.member_id);
@@ -63,9 +63,11 @@ impl Groups {
         };
         let (change, response) = match answered {
             Ok(joined) => joined,
-            Err(response) => return self.outbox.respond(ticket, AnyResponse::JoinGroup(response)),
+            Err(response) => {
+                return self.outbox.respond(reply_to, AnyResponse::JoinGroup(response));
+            }
         };
-        let reply = (ticket, AnyResponse::JoinGroup(response));
+        let reply = (reply_to, AnyResponse::JoinGroup(response));
         match change {
             Some((group, records)) => {
                 self.change_consumer_group(group_id, Some(group), records, Some(reply));
@@ -112,11 +114,11 @@ impl Groups {
         now: Time,
         request: &SyncGroupRequest,
         topics: &impl Topics,
-        ticket: Ticket,
+        reply_to: RequestToken,
     ) {
         let Some(consumers) = self.consumers_of(&request.group_id) else { return };
         let synced = consumers.classic_sync(now, request, topics).unwrap_or_else(sync_error);
-        self.respond_after_changes(&request.group_id, (ticket, AnyResponse::SyncGroup(synced)));
+        self.respond_after_changes(&request.group_id, (reply_to, AnyResponse::SyncGroup(synced)));
     }
 
     pub(in crate::group) fn leave_consumer_group(

@@ -2,7 +2,7 @@
 
 use super::draft::{Env, GroupError};
 use super::{ConsumerGroup, Delta, Draft, heartbeat};
-use crate::coordinator::{AppendToken, Record, Ticket};
+use crate::coordinator::{AppendToken, Record, RequestToken};
 use crate::group::capacity::{check_member_bytes, log_large_group};
 use crate::group::outbox::{OnDurable, fail};
 use crate::group::state::{Group, State};
@@ -45,7 +45,7 @@ impl Groups {
         caller: &Caller,
         request: &ConsumerGroupHeartbeatRequest,
         topics: &impl Topics,
-        ticket: Ticket,
+        reply_to: RequestToken,
     ) {
         let new_id = match request.member_id.is_empty() {
             true => TopicId(self.rng.uuid()).to_string(),
@@ -61,11 +61,13 @@ impl Groups {
                     error_message,
                     ..Default::default()
                 };
-                return self.outbox.respond(ticket, AnyResponse::ConsumerGroupHeartbeat(response));
+                return self
+                    .outbox
+                    .respond(reply_to, AnyResponse::ConsumerGroupHeartbeat(response));
             }
         };
         let group_id = &request.group_id;
-        let reply = (ticket, AnyResponse::ConsumerGroupHeartbeat(response));
+        let reply = (reply_to, AnyResponse::ConsumerGroupHeartbeat(response));
         let session_ms = topics.configs(group_id).session_timeout_ms;
         let stays = !heartbeat::leaves(request);
         let session = stays.then_some((new_id.as_str(), session_ms));
@@ -82,7 +84,7 @@ impl Groups {
         now: Time,
         group_id: &str,
         change: Change,
-        reply: (Ticket, AnyResponse),
+        reply: (RequestToken, AnyResponse),
         session: Option<(&str, i32)>,
     ) {
         match change {
@@ -227,7 +229,7 @@ impl Groups {
         id: &str,
         after: Option<ConsumerGroup>,
         records: Vec<Record>,
-        reply: Option<(Ticket, AnyResponse)>,
+        reply: Option<(RequestToken, AnyResponse)>,
     ) {
         let group = self.group_or_new(id);
         let before = core::mem::replace(&mut group.consumer, after.map(Box::new));
@@ -241,7 +243,7 @@ impl Groups {
 
     /// Responds once the group's earlier changes are durable, because the response may depend on
     /// them.
-    pub(super) fn respond_after_changes(&mut self, id: &str, reply: (Ticket, AnyResponse)) {
+    pub(super) fn respond_after_changes(&mut self, id: &str, reply: (RequestToken, AnyResponse)) {
         let changes =
             |it: &OnDurable| matches!(it, OnDurable::Consumers { group, .. } if group == id);
         match self.outbox.last_in_flight(changes) {
@@ -282,12 +284,12 @@ impl Groups {
 
     pub(in crate::group) fn fail_all(
         &mut self,
-        replies: Vec<(Ticket, AnyResponse)>,
+        replies: Vec<(RequestToken, AnyResponse)>,
         code: ErrorCode,
     ) {
-        for (ticket, mut response) in replies {
+        for (reply_to, mut response) in replies {
             fail(&mut response, code);
-            self.outbox.respond(ticket, response);
+            self.outbox.respond(reply_to, response);
         }
     }
 
@@ -350,7 +352,7 @@ impl Groups {
     pub(in crate::group) fn delete_consumer_group(
         &mut self,
         id: &str,
-        reply: Option<(Ticket, AnyResponse)>,
+        reply: Option<(RequestToken, AnyResponse)>,
     ) {
         let Some(records) = self.groups.get(id).map(Group::tombstones) else { return };
         self.change_consumer_group(id, None, records, reply);

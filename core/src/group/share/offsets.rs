@@ -2,7 +2,7 @@
 
 use super::state::share_key;
 use super::{Partition, ShareGroup};
-use crate::coordinator::{Record, Ticket};
+use crate::coordinator::{Record, RequestToken};
 use crate::group::{Groups, KnownTopic, Topics, records};
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -80,7 +80,7 @@ impl Groups {
         now: Time,
         request: &AlterShareGroupOffsetsRequest,
         topics: &impl Topics,
-        ticket: Ticket,
+        reply_to: RequestToken,
     ) {
         let mut response = AlterShareGroupOffsetsResponse::default();
         let mut records = Vec::new();
@@ -108,7 +108,7 @@ impl Groups {
             }
         }
         let response = AnyResponse::AlterShareGroupOffsets(response);
-        self.append_share_states(&request.group_id, records, ticket, response);
+        self.append_share_states(&request.group_id, records, reply_to, response);
     }
 
     fn decide_reset(
@@ -141,7 +141,7 @@ impl Groups {
         &mut self,
         request: &DeleteShareGroupOffsetsRequest,
         topics: &impl Topics,
-        ticket: Ticket,
+        reply_to: RequestToken,
     ) {
         let mut response = DeleteShareGroupOffsetsResponse::default();
         let mut records = Vec::new();
@@ -171,7 +171,11 @@ impl Groups {
                 });
             }
         }
-        self.append_share_records(records, ticket, AnyResponse::DeleteShareGroupOffsets(response));
+        self.append_share_records(
+            records,
+            reply_to,
+            AnyResponse::DeleteShareGroupOffsets(response),
+        );
     }
 
     /// Checks that a share group has no members. With `creates`, the group need not exist.

@@ -9,7 +9,7 @@
 //! leader retries.
 
 use super::{Partition, ShareGroup, ShareGroups};
-use crate::coordinator::{Record, Ticket};
+use crate::coordinator::{Record, RequestToken};
 use crate::group::outbox::OnDurable;
 use crate::group::{Groups, records};
 use alloc::string::String;
@@ -71,7 +71,7 @@ impl Groups {
         &mut self,
         now: Time,
         request: WriteShareGroupStateRequest,
-        ticket: Ticket,
+        reply_to: RequestToken,
     ) {
         let (mut records, mut results) = (Vec::new(), Vec::new());
         for topic in request.topics {
@@ -91,7 +91,7 @@ impl Groups {
             results.push(WriteStateResult { topic_id: topic.topic_id, partitions });
         }
         let response = AnyResponse::WriteShareGroupState(WriteShareGroupStateResponse { results });
-        self.append_share_states(&request.group_id, records, ticket, response);
+        self.append_share_states(&request.group_id, records, reply_to, response);
     }
 
     fn decide_share_write(
@@ -163,7 +163,7 @@ impl Groups {
         &mut self,
         id: &str,
         mut records: Vec<Record>,
-        ticket: Ticket,
+        reply_to: RequestToken,
         response: AnyResponse,
     ) {
         let group = self.shares.get(id);
@@ -171,18 +171,18 @@ impl Groups {
             let epoch = group.map_or(0, |group| group.epoch);
             records.insert(0, records::share_group(id, Some(epoch)));
         }
-        self.append_share_records(records, ticket, response);
+        self.append_share_records(records, reply_to, response);
     }
 
     pub(super) fn append_share_records(
         &mut self,
         records: Vec<Record>,
-        ticket: Ticket,
+        reply_to: RequestToken,
         response: AnyResponse,
     ) {
         match records.is_empty() {
-            true => self.outbox.respond(ticket, response),
-            false => drop(self.outbox.append(records, OnDurable::Respond { ticket, response })),
+            true => self.outbox.respond(reply_to, response),
+            false => drop(self.outbox.append(records, OnDurable::Respond { reply_to, response })),
         }
     }
 

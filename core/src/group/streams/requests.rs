@@ -1,7 +1,7 @@
 //! Heartbeat requests of streams groups, and their state in memory.
 
 use super::heartbeat::{self, LiveState, Outcome};
-use crate::coordinator::Ticket;
+use crate::coordinator::RequestToken;
 use crate::group::capacity::check_member_bytes;
 use crate::group::consumer::{Change, ConsumerGroup, Draft, Env, GroupError};
 use crate::group::state::{Group, State};
@@ -25,7 +25,7 @@ impl Groups {
         caller: &Caller,
         request: &StreamsGroupHeartbeatRequest,
         topics: &impl Topics,
-        ticket: Ticket,
+        reply_to: RequestToken,
     ) -> Vec<CreatableTopic> {
         let group_id = &request.group_id;
         let configs = topics.streams_configs(group_id);
@@ -40,11 +40,11 @@ impl Groups {
                     error_message: Some(why),
                     ..StreamsGroupHeartbeatResponse::default()
                 };
-                self.outbox.respond(ticket, AnyResponse::StreamsGroupHeartbeat(response));
+                self.outbox.respond(reply_to, AnyResponse::StreamsGroupHeartbeat(response));
                 return Vec::new();
             }
         };
-        let reply = (ticket, AnyResponse::StreamsGroupHeartbeat(response));
+        let reply = (reply_to, AnyResponse::StreamsGroupHeartbeat(response));
         let stays = !heartbeat::leaves(request);
         let session_ms = env.configs.session_timeout_ms;
         let session = stays.then_some((request.member_id.as_str(), session_ms));

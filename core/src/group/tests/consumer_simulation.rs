@@ -40,8 +40,8 @@ struct Client {
     /// The send time of the last heartbeat that got a response.
     heard: Time,
     /// The heartbeat in flight, and its send time.
-    beat: Option<(Ticket, Time)>,
-    commit: Option<Ticket>,
+    beat: Option<(RequestToken, Time)>,
+    commit: Option<RequestToken>,
     /// Whether it missed a response, and must send a full heartbeat.
     says_all: bool,
     /// The next offset of each partition that it has.
@@ -223,8 +223,8 @@ impl Simulation {
         }
         client.says_all = false;
         let now = self.world.now;
-        let ticket = self.ask(who, request);
-        self.clients[who].beat = Some((ticket, now));
+        let reply_to = self.ask(who, request);
+        self.clients[who].beat = Some((reply_to, now));
     }
 
     fn leave(&mut self, who: usize) {
@@ -235,7 +235,7 @@ impl Simulation {
         self.ask(who, request);
     }
 
-    fn ask(&mut self, who: usize, request: ConsumerGroupHeartbeatRequest) -> Ticket {
+    fn ask(&mut self, who: usize, request: ConsumerGroupHeartbeatRequest) -> RequestToken {
         let process = match self.mutation {
             Mutation::HideProcess => format!("{who}"),
             _ => format!("{}", who / 2),
@@ -252,11 +252,11 @@ impl Simulation {
         let committed: BTreeMap<i32, i64> =
             self.world.groups.committed(GROUP).map(|(_, index, offset)| (index, offset)).collect();
         let client = &mut self.clients[who];
-        if client.commit.is_some_and(|ticket| self.world.replies.remove(&ticket).is_some()) {
+        if client.commit.is_some_and(|reply_to| self.world.replies.remove(&reply_to).is_some()) {
             client.commit = None;
         }
-        let Some((ticket, sent)) = client.beat else { return };
-        let response = match self.world.replies.remove(&ticket) {
+        let Some((reply_to, sent)) = client.beat else { return };
+        let response = match self.world.replies.remove(&reply_to) {
             Some(AnyResponse::ConsumerGroupHeartbeat(response)) => response,
             Some(AnyResponse::StreamsGroupHeartbeat(response)) => streams::as_consumers(&response),
             _ => return,
@@ -320,11 +320,11 @@ impl Simulation {
             topics: vec![topic],
             ..OffsetCommitRequest::default()
         };
-        let ticket = self.world.ticket();
+        let reply_to = self.world.reply_to();
         let topics = self.world.topics.clone();
-        self.world.groups.commit_offsets(self.world.now, 9, request, &topics, ticket);
+        self.world.groups.commit_offsets(self.world.now, 9, request, &topics, reply_to);
         self.world.pump();
-        self.clients[who].commit = Some(ticket);
+        self.clients[who].commit = Some(reply_to);
     }
 
     fn partition_has_one_owner(&self) -> Checked {

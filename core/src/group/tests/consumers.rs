@@ -74,22 +74,25 @@ impl Consumer {
 }
 
 impl World {
-    pub(super) fn ask_consumer_beat(&mut self, request: ConsumerGroupHeartbeatRequest) -> Ticket {
-        let ticket = self.ticket();
+    pub(super) fn ask_consumer_beat(
+        &mut self,
+        request: ConsumerGroupHeartbeatRequest,
+    ) -> RequestToken {
+        let reply_to = self.reply_to();
         let caller =
             Caller { api_version: 1, client_id: "app".into(), client_host: "/10.0.0.7".into() };
         let topics = self.topics.clone();
-        self.groups.consumer_heartbeat(self.now, &caller, &request, &topics, ticket);
+        self.groups.consumer_heartbeat(self.now, &caller, &request, &topics, reply_to);
         self.pump();
-        ticket
+        reply_to
     }
 
     pub(super) fn consumer_beat(
         &mut self,
         request: ConsumerGroupHeartbeatRequest,
     ) -> ConsumerGroupHeartbeatResponse {
-        let ticket = self.ask_consumer_beat(request);
-        match self.take(ticket) {
+        let reply_to = self.ask_consumer_beat(request);
+        match self.take(reply_to) {
             AnyResponse::ConsumerGroupHeartbeat(response) => response,
             other => panic!("{other:?}"),
         }
@@ -117,10 +120,10 @@ impl World {
             topics: vec![topic],
             ..OffsetCommitRequest::default()
         };
-        let ticket = self.ticket();
+        let reply_to = self.reply_to();
         let topics = self.topics.clone();
-        self.groups.commit_offsets(self.now, version, request, &topics, ticket);
-        match self.take(ticket) {
+        self.groups.commit_offsets(self.now, version, request, &topics, reply_to);
+        match self.take(reply_to) {
             AnyResponse::OffsetCommit(response) => response.topics[0].partitions[0].error_code,
             other => panic!("{other:?}"),
         }
@@ -371,10 +374,10 @@ fn an_empty_group_is_deleted_with_its_offsets() {
     a.beat(&mut world);
     assert_eq!(world.commit_as(9, &a, 5), NONE);
     let delete = |world: &mut World| {
-        let ticket = world.ticket();
+        let reply_to = world.reply_to();
         let request = DeleteGroupsRequest { groups_names: vec![GROUP.into()] };
-        world.groups.delete(&request, ticket);
-        let AnyResponse::DeleteGroups(response) = world.take(ticket) else { panic!() };
+        world.groups.delete(&request, reply_to);
+        let AnyResponse::DeleteGroups(response) = world.take(reply_to) else { panic!() };
         response.results[0].error_code
     };
     assert_eq!(delete(&mut world), ErrorCode::NON_EMPTY_GROUP);
@@ -395,15 +398,15 @@ fn a_change_that_the_log_rejects_is_undone_with_those_that_depend_on_it() {
     let before = world.groups.groups[GROUP].consumer.clone();
     // Both changes are made before the log rejects the first.
     let topics = world.topics.clone();
-    for (id, ticket) in [("b", Ticket(91)), ("c", Ticket(92))] {
+    for (id, reply_to) in [("b", RequestToken(91)), ("c", RequestToken(92))] {
         let caller = Caller { api_version: 1, ..Caller::default() };
         let request = Consumer::new(id).request();
-        world.groups.consumer_heartbeat(world.now, &caller, &request, &topics, ticket);
+        world.groups.consumer_heartbeat(world.now, &caller, &request, &topics, reply_to);
     }
     let Some(Output::Append { token, .. }) = world.groups.poll(world.now) else { panic!() };
     world.groups.refused(world.now, token, ErrorCode::NOT_ENOUGH_REPLICAS);
-    for ticket in [Ticket(91), Ticket(92)] {
-        let AnyResponse::ConsumerGroupHeartbeat(response) = world.take(ticket) else { panic!() };
+    for reply_to in [RequestToken(91), RequestToken(92)] {
+        let AnyResponse::ConsumerGroupHeartbeat(response) = world.take(reply_to) else { panic!() };
         assert_eq!(response.error_code, ErrorCode::COORDINATOR_NOT_AVAILABLE);
     }
     assert!(world.unflushed.is_empty());

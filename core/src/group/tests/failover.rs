@@ -13,7 +13,7 @@ struct Partition {
     now: Time,
     batches: Vec<(Offset, Bytes)>,
     end: Offset,
-    replies: BTreeMap<Ticket, AnyResponse>,
+    replies: BTreeMap<RequestToken, AnyResponse>,
 }
 
 fn fresh(seed: u64) -> Groups {
@@ -40,8 +40,8 @@ impl Partition {
     fn pump(&mut self) {
         while let Some(output) = self.coordinator.poll(self.now) {
             match output {
-                Output::Answer { ticket, response } => {
-                    assert!(self.replies.insert(ticket, response).is_none(), "answered twice");
+                Output::Respond { reply_to, response } => {
+                    assert!(self.replies.insert(reply_to, response).is_none(), "answered twice");
                 }
                 Output::Append { token, records, producer } => {
                     let mut batch = batch_of(&records, 0, producer).to_vec();
@@ -64,8 +64,8 @@ impl Partition {
         let epoch = LeaderEpoch(self.coordinator.epoch().0 + 1);
         let begun = Coordinator::new(fresh(2), epoch, Offset::ZERO, self.end);
         let ended = core::mem::replace(&mut self.coordinator, begun);
-        for (ticket, response) in ended.resign(self.now) {
-            assert!(self.replies.insert(ticket, response).is_none(), "answered twice");
+        for (reply_to, response) in ended.resign(self.now) {
+            assert!(self.replies.insert(reply_to, response).is_none(), "answered twice");
         }
     }
 
@@ -76,7 +76,7 @@ impl Partition {
         }
     }
 
-    fn commit(&mut self, ticket: u64, offset: i64) {
+    fn commit(&mut self, reply_to: u64, offset: i64) {
         let partitions =
             vec![OffsetCommitRequestPartition { committed_offset: offset, ..Default::default() }];
         let topic = OffsetCommitRequestTopic {
@@ -90,11 +90,11 @@ impl Partition {
             ..OffsetCommitRequest::default()
         };
         let groups = self.coordinator.serving().unwrap();
-        groups.commit_offsets(self.now, 8, request, &self.topics, Ticket(ticket));
+        groups.commit_offsets(self.now, 8, request, &self.topics, RequestToken(reply_to));
         self.pump();
     }
 
-    fn join(&mut self, ticket: u64, member: &str) {
+    fn join(&mut self, reply_to: u64, member: &str) {
         let caller = Caller { api_version: 5, ..Caller::default() };
         let groups = self.coordinator.serving().unwrap();
         groups.join(
@@ -102,13 +102,13 @@ impl Partition {
             &caller,
             join_request(member, None),
             &Model::default(),
-            Ticket(ticket),
+            RequestToken(reply_to),
         );
         self.pump();
     }
 
-    fn joined(&mut self, ticket: u64) -> JoinGroupResponse {
-        match self.replies.remove(&Ticket(ticket)) {
+    fn joined(&mut self, reply_to: u64) -> JoinGroupResponse {
+        match self.replies.remove(&RequestToken(reply_to)) {
             Some(AnyResponse::JoinGroup(response)) => response,
             other => panic!("{other:?}"),
         }
@@ -120,8 +120,8 @@ impl Partition {
     }
 
     /// The error code of a request's response, if it has one yet.
-    fn outcome(&self, ticket: u64) -> Option<ErrorCode> {
-        self.replies.get(&Ticket(ticket)).map(|reply| match reply {
+    fn outcome(&self, reply_to: u64) -> Option<ErrorCode> {
+        self.replies.get(&RequestToken(reply_to)).map(|reply| match reply {
             AnyResponse::OffsetCommit(response) => response.topics[0].partitions[0].error_code,
             AnyResponse::JoinGroup(response) => response.error_code,
             AnyResponse::SyncGroup(response) => response.error_code,
@@ -205,7 +205,7 @@ fn an_assignment_is_not_sent_before_it_is_replicated() {
         ..SyncGroupRequest::default()
     };
     let groups = partition.coordinator.serving().unwrap();
-    groups.sync(partition.now, request.clone(), &Model::default(), Ticket(3));
+    groups.sync(partition.now, request.clone(), &Model::default(), RequestToken(3));
     partition.pump();
     assert_eq!(partition.outcome(3), None);
     partition.lead_anew();
@@ -214,7 +214,7 @@ fn an_assignment_is_not_sent_before_it_is_replicated() {
     partition.load();
     partition.replicated();
     let groups = partition.coordinator.serving().unwrap();
-    groups.sync(partition.now, request, &Model::default(), Ticket(4));
+    groups.sync(partition.now, request, &Model::default(), RequestToken(4));
     partition.pump();
     assert_eq!(partition.outcome(4), Some(ErrorCode::NONE));
 }
@@ -295,7 +295,7 @@ fn the_groups_of_all_partitions_share_the_limits() {
     let mut partition = Partition::new();
     let other_usage =
         Usage { groups: weir_protocol::limits::Memory::default().groups(), ..Usage::default() };
-    partition.coordinator.serving().unwrap().set_elsewhere(other_usage);
+    partition.coordinator.serving().unwrap().set_other_usage(other_usage);
     partition.commit(1, 5);
     partition.join(2, "");
     assert_eq!(partition.outcome(1), Some(ErrorCode::INVALID_COMMIT_OFFSET_SIZE));

@@ -5,8 +5,8 @@ use super::*;
 #[test]
 fn a_first_join_gets_a_member_id_and_old_clients_join_immediately() {
     let mut world = World::new();
-    let ticket = world.member("");
-    let response = world.joined(ticket);
+    let reply_to = world.member("");
+    let response = world.joined(reply_to);
     assert_eq!(response.error_code, ErrorCode::MEMBER_ID_REQUIRED);
     assert!(response.member_id.starts_with("app-"));
     assert_eq!(response.member_id.len(), "app-".len() + 36);
@@ -41,7 +41,7 @@ fn assignments_are_sent_only_once_they_are_on_flash() {
     let mut world = World::new();
     let requested = [world.new_member().1, world.new_member().1];
     world.pass(1_000);
-    let joined = requested.map(|ticket| world.joined(ticket));
+    let joined = requested.map(|reply_to| world.joined(reply_to));
     world.flushes_itself = false;
     let follower = world.ask_sync(&joined[1], &[]);
     let ids = [&*joined[0].member_id, &*joined[1].member_id];
@@ -59,17 +59,17 @@ fn assignments_are_sent_only_once_they_are_on_flash() {
 #[test]
 fn if_an_assignment_cannot_be_written_all_members_join_again() {
     let mut world = World::new();
-    let (_, ticket) = world.new_member();
+    let (_, reply_to) = world.new_member();
     world.pass(1_000);
-    let joined = world.joined(ticket);
+    let joined = world.joined(reply_to);
     world.flushes_itself = false;
     let sync = world.ask_sync(&joined, &[(&joined.member_id, "a")]);
     let (token, _) = world.unflushed.pop_front().unwrap();
     world.groups.refused(world.now, token, ErrorCode::KAFKA_STORAGE_ERROR);
     assert_eq!(world.synced(sync), Err(ErrorCode::NOT_COORDINATOR));
     assert_eq!(world.heartbeat(&joined, None), ErrorCode::REBALANCE_IN_PROGRESS);
-    let ticket = world.member(&joined.member_id);
-    assert_eq!(world.joined(ticket).generation_id, 2);
+    let reply_to = world.member(&joined.member_id);
+    assert_eq!(world.joined(reply_to).generation_id, 2);
 }
 
 #[test]
@@ -101,19 +101,19 @@ fn a_member_whose_session_expires_is_removed() {
     world.pass(2_000);
     assert_eq!(world.state(), State::PreparingRebalance);
     assert_eq!(world.heartbeat(&members[1], None), ErrorCode::UNKNOWN_MEMBER_ID);
-    let ticket = world.member(&members[0].member_id);
-    assert_eq!(world.joined(ticket).generation_id, 2);
+    let reply_to = world.member(&members[0].member_id);
+    assert_eq!(world.joined(reply_to).generation_id, 2);
 }
 
 #[test]
 fn an_unused_member_id_is_forgotten_and_an_otherwise_empty_group_with_it() {
     let mut world = World::new();
-    let ticket = world.member("");
-    let id = world.joined(ticket).member_id;
+    let reply_to = world.member("");
+    let id = world.joined(reply_to).member_id;
     world.pass(10_000);
     assert!(world.view().is_none());
-    let ticket = world.member(&id);
-    assert_eq!(world.joined(ticket).error_code, ErrorCode::UNKNOWN_MEMBER_ID);
+    let reply_to = world.member(&id);
+    assert_eq!(world.joined(reply_to).error_code, ErrorCode::UNKNOWN_MEMBER_ID);
     assert!(world.log.is_empty());
 }
 
@@ -122,7 +122,7 @@ fn a_member_that_does_not_sync_in_time_is_removed() {
     let mut world = World::new();
     let requested = [world.new_member().1, world.new_member().1];
     world.pass(1_000);
-    let joined = requested.map(|ticket| world.joined(ticket));
+    let joined = requested.map(|reply_to| world.joined(reply_to));
     let ids = [&*joined[0].member_id, &*joined[1].member_id];
     let sync = world.ask_sync(&joined[0], &[(ids[0], "a"), (ids[1], "b")]);
     assert_eq!(world.synced(sync), Ok("a".to_string()));
@@ -165,13 +165,13 @@ fn the_protocol_is_one_that_all_offer_and_most_prefer() {
         [ask(&["range", "sticky"]), ask(&["sticky", "range"]), ask(&["sticky", "range"])];
     let stranger = ask(&["roundrobin"]);
     let nobody = ask(&[]);
-    for ticket in [stranger, nobody] {
-        let code = world.joined(ticket).error_code;
+    for reply_to in [stranger, nobody] {
+        let code = world.joined(reply_to).error_code;
         assert_eq!(code, ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
     }
     world.pass(1_000);
-    for ticket in requested {
-        assert_eq!(world.joined(ticket).protocol_name.as_deref(), Some("sticky"));
+    for reply_to in requested {
+        assert_eq!(world.joined(reply_to).protocol_name.as_deref(), Some("sticky"));
     }
 }
 
@@ -181,8 +181,8 @@ fn refused_joins_get_kafkas_codes() {
     let mut check = |change: fn(&mut JoinGroupRequest), code: ErrorCode| {
         let mut request = join_request("", None);
         change(&mut request);
-        let ticket = world.ask_join(9, request);
-        assert_eq!(world.joined(ticket).error_code, code);
+        let reply_to = world.ask_join(9, request);
+        assert_eq!(world.joined(reply_to).error_code, code);
         assert!(world.view().is_none(), "{code} left a group");
     };
     check(|r| r.group_id.clear(), ErrorCode::INVALID_GROUP_ID);
@@ -199,18 +199,18 @@ fn a_group_has_no_more_members_than_its_limit_and_a_node_no_more_groups() {
     for _ in 0..weir_protocol::limits::GROUP_MEMBERS_MAX {
         world.ask_join(3, join_request("", None));
     }
-    let ticket = world.ask_join(3, join_request("", None));
-    assert_eq!(world.joined(ticket).error_code, ErrorCode::GROUP_MAX_SIZE_REACHED);
+    let reply_to = world.ask_join(3, join_request("", None));
+    assert_eq!(world.joined(reply_to).error_code, ErrorCode::GROUP_MAX_SIZE_REACHED);
     let mut world = World::new();
     let groups_max = world.groups.settings.memory.groups();
     for group in 0..=groups_max {
         let mut request = join_request("", None);
         request.group_id = group.to_string();
-        let ticket = world.ask_join(5, request);
+        let reply_to = world.ask_join(5, request);
         let full = group == groups_max;
         let code =
             if full { ErrorCode::GROUP_MAX_SIZE_REACHED } else { ErrorCode::MEMBER_ID_REQUIRED };
-        assert_eq!(world.joined(ticket).error_code, code);
+        assert_eq!(world.joined(reply_to).error_code, code);
     }
 }
 
@@ -223,13 +223,13 @@ fn the_memory_of_members_is_bounded_over_all_groups() {
         let mut request = join_request("", None);
         request.group_id = group.to_string();
         request.protocols[0].metadata = vec![0; 250_000].into();
-        let ticket = world.ask_join(3, request);
-        if world.is_answered(ticket) {
-            assert_eq!(world.joined(ticket).error_code, ErrorCode::GROUP_MAX_SIZE_REACHED);
+        let reply_to = world.ask_join(3, request);
+        if world.is_answered(reply_to) {
+            assert_eq!(world.joined(reply_to).error_code, ErrorCode::GROUP_MAX_SIZE_REACHED);
             full += 1;
         } else if group == 0 {
             world.pass(300);
-            id = world.joined(ticket).member_id;
+            id = world.joined(reply_to).member_id;
         }
     }
     assert_eq!(full, 80 - world.groups.settings.memory.members_bytes() / 250_400);
@@ -237,8 +237,8 @@ fn the_memory_of_members_is_bounded_over_all_groups() {
     let mut request = join_request(&id, None);
     request.group_id = "0".into();
     request.protocols[0].metadata = vec![0; 250_000].into();
-    let ticket = world.ask_join(3, request);
-    assert_eq!(world.joined(ticket).error_code, ErrorCode::NONE);
+    let reply_to = world.ask_join(3, request);
+    assert_eq!(world.joined(reply_to).error_code, ErrorCode::NONE);
     world.pass(400_000);
     assert!(world.groups.groups.values().all(|group| group.members_bytes == 0));
 }
@@ -257,12 +257,12 @@ fn the_last_member_that_leaves_leaves_an_empty_group_that_survives() {
     world.restart();
     let view = world.view().unwrap();
     assert_eq!((view.state, view.members, view.generation), ("Empty", 0, 2));
-    let ticket = world.groups.leave(
+    let reply_to = world.groups.leave(
         world.now,
         1,
         LeaveGroupRequest { group_id: GROUP.into(), member_id: ids[0].into(), members: Vec::new() },
     );
-    assert_eq!(ticket.error_code, ErrorCode::UNKNOWN_MEMBER_ID);
+    assert_eq!(reply_to.error_code, ErrorCode::UNKNOWN_MEMBER_ID);
 }
 
 #[test]

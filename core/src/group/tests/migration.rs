@@ -16,11 +16,11 @@ struct Old {
 
 impl Old {
     fn new(world: &mut World) -> Old {
-        let ticket = world.member("");
-        Old { joined: world.joined(ticket), has: vec![] }
+        let reply_to = world.member("");
+        Old { joined: world.joined(reply_to), has: vec![] }
     }
 
-    fn ask_join(&mut self, world: &mut World) -> Ticket {
+    fn ask_join(&mut self, world: &mut World) -> RequestToken {
         let subscription = ConsumerProtocolSubscription {
             topics: vec!["sensors".into()],
             ..ConsumerProtocolSubscription::default()
@@ -34,7 +34,7 @@ impl Old {
 
     /// Handles the JoinGroup response and sends SyncGroup. A leader assigns two partitions to each
     /// member.
-    fn sync(&mut self, world: &mut World, joined: Ticket) -> Ticket {
+    fn sync(&mut self, world: &mut World, joined: RequestToken) -> RequestToken {
         self.joined = world.joined(joined);
         assert_eq!(self.joined.error_code, ErrorCode::NONE);
         let assign = |(position, member): (usize, &JoinGroupResponseMember)| {
@@ -57,12 +57,12 @@ impl Old {
             assignments: self.joined.members.iter().enumerate().map(assign).collect(),
             ..SyncGroupRequest::default()
         };
-        let ticket = world.ticket();
-        world.groups.sync(world.now, request, &world.topics.clone(), ticket);
-        ticket
+        let reply_to = world.reply_to();
+        world.groups.sync(world.now, request, &world.topics.clone(), reply_to);
+        reply_to
     }
 
-    fn take(&mut self, world: &mut World, synced: Ticket) {
+    fn take(&mut self, world: &mut World, synced: RequestToken) {
         let AnyResponse::SyncGroup(response) = world.take(synced) else { panic!() };
         assert_eq!(response.error_code, ErrorCode::NONE);
         let assigned: ConsumerProtocolAssignment = decode(response.assignment).unwrap();
@@ -92,11 +92,11 @@ fn all(old: &[Old], new: &[Consumer]) -> Vec<i32> {
 /// Two clients of the classic protocol that share the topic.
 fn classic_pair(world: &mut World) -> Vec<Old> {
     let mut old = vec![Old::new(world), Old::new(world)];
-    let requested: Vec<Ticket> = old.iter_mut().map(|it| it.ask_join(world)).collect();
+    let requested: Vec<RequestToken> = old.iter_mut().map(|it| it.ask_join(world)).collect();
     world.pass(2_000);
-    let synced = old.iter_mut().zip(requested).map(|(it, ticket)| it.sync(world, ticket));
-    let synced: Vec<Ticket> = synced.collect();
-    old.iter_mut().zip(synced).for_each(|(it, ticket)| it.take(world, ticket));
+    let synced = old.iter_mut().zip(requested).map(|(it, reply_to)| it.sync(world, reply_to));
+    let synced: Vec<RequestToken> = synced.collect();
+    old.iter_mut().zip(synced).for_each(|(it, reply_to)| it.take(world, reply_to));
     assert_eq!(all(&old, &[]), [0, 1, 2, 3]);
     old
 }
@@ -164,9 +164,9 @@ impl World {
             topics: vec![topic],
             ..OffsetCommitRequest::default()
         };
-        let ticket = self.ticket();
+        let reply_to = self.reply_to();
         let topics = self.topics.clone();
-        self.groups.commit_offsets(self.now, 8, request, &topics, ticket);
-        self.take(ticket);
+        self.groups.commit_offsets(self.now, 8, request, &topics, reply_to);
+        self.take(reply_to);
     }
 }

@@ -72,7 +72,7 @@ struct World {
     unflushed: VecDeque<(AppendToken, Vec<Record>)>,
     /// Whether each append is flushed immediately.
     flushes_itself: bool,
-    replies: BTreeMap<Ticket, AnyResponse>,
+    replies: BTreeMap<RequestToken, AnyResponse>,
     next_ticket: u64,
     starts: u64,
 }
@@ -99,17 +99,17 @@ impl World {
         }
     }
 
-    fn ticket(&mut self) -> Ticket {
+    fn reply_to(&mut self) -> RequestToken {
         self.next_ticket += 1;
-        Ticket(self.next_ticket)
+        RequestToken(self.next_ticket)
     }
 
     /// Performs all pending outputs.
     fn pump(&mut self) {
         while let Some(output) = self.groups.poll(self.now) {
             match output {
-                Output::Answer { ticket, response } => {
-                    assert!(self.replies.insert(ticket, response).is_none(), "answered twice");
+                Output::Respond { reply_to, response } => {
+                    assert!(self.replies.insert(reply_to, response).is_none(), "answered twice");
                 }
                 Output::Append { token, records, .. } => self.unflushed.push_back((token, records)),
             }
@@ -161,8 +161,8 @@ impl World {
         self.starts += 1;
         let begun = Groups::new(self.settings.clone(), self.starts);
         let ended = core::mem::replace(&mut self.groups, begun);
-        for (ticket, response) in ended.resign(self.now) {
-            assert!(self.replies.insert(ticket, response).is_none(), "answered twice");
+        for (reply_to, response) in ended.resign(self.now) {
+            assert!(self.replies.insert(reply_to, response).is_none(), "answered twice");
         }
         self.groups.set_wall_clock(self.now, self.wall.map(WallTime));
         self.load();
@@ -177,37 +177,37 @@ impl World {
         self.pump();
     }
 
-    fn take(&mut self, ticket: Ticket) -> AnyResponse {
+    fn take(&mut self, reply_to: RequestToken) -> AnyResponse {
         self.pump();
-        self.replies.remove(&ticket).expect("an answer")
+        self.replies.remove(&reply_to).expect("an answer")
     }
 
-    fn is_answered(&mut self, ticket: Ticket) -> bool {
+    fn is_answered(&mut self, reply_to: RequestToken) -> bool {
         self.pump();
-        self.replies.contains_key(&ticket)
+        self.replies.contains_key(&reply_to)
     }
 
-    fn ask_join(&mut self, version: i16, request: JoinGroupRequest) -> Ticket {
-        let ticket = self.ticket();
+    fn ask_join(&mut self, version: i16, request: JoinGroupRequest) -> RequestToken {
+        let reply_to = self.reply_to();
         let caller = Caller {
             api_version: version,
             client_id: "app".into(),
             client_host: "/10.0.0.7".into(),
         };
-        self.groups.join(self.now, &caller, request, &self.topics.clone(), ticket);
+        self.groups.join(self.now, &caller, request, &self.topics.clone(), reply_to);
         self.pump();
-        ticket
+        reply_to
     }
 
-    fn joined(&mut self, ticket: Ticket) -> JoinGroupResponse {
-        match self.take(ticket) {
+    fn joined(&mut self, reply_to: RequestToken) -> JoinGroupResponse {
+        match self.take(reply_to) {
             AnyResponse::JoinGroup(response) => response,
             other => panic!("{other:?}"),
         }
     }
 
-    fn ask_sync(&mut self, joined: &JoinGroupResponse, assigned: &[(&str, &str)]) -> Ticket {
-        let ticket = self.ticket();
+    fn ask_sync(&mut self, joined: &JoinGroupResponse, assigned: &[(&str, &str)]) -> RequestToken {
+        let reply_to = self.reply_to();
         let assign = |(member, assignment): &(&str, &str)| SyncGroupRequestAssignment {
             member_id: member.to_string(),
             assignment: Bytes::copy_from_slice(assignment.as_bytes()),
@@ -219,13 +219,13 @@ impl World {
             assignments: assigned.iter().map(assign).collect(),
             ..SyncGroupRequest::default()
         };
-        self.groups.sync(self.now, request, &self.topics.clone(), ticket);
+        self.groups.sync(self.now, request, &self.topics.clone(), reply_to);
         self.pump();
-        ticket
+        reply_to
     }
 
-    fn synced(&mut self, ticket: Ticket) -> Result<String, ErrorCode> {
-        match self.take(ticket) {
+    fn synced(&mut self, reply_to: RequestToken) -> Result<String, ErrorCode> {
+        match self.take(reply_to) {
             AnyResponse::SyncGroup(response) if response.error_code.is_error() => {
                 Err(response.error_code)
             }
@@ -263,25 +263,26 @@ impl World {
     }
 
     /// Sends a dynamic member's JoinGroup, which is answered when the join phase ends.
-    fn member(&mut self, id: &str) -> Ticket {
+    fn member(&mut self, id: &str) -> RequestToken {
         self.ask_join(5, join_request(id, None))
     }
 
     /// Joins a new dynamic member as real clients do, by getting a member id first.
-    fn new_member(&mut self) -> (String, Ticket) {
-        let ticket = self.member("");
-        let response = self.joined(ticket);
+    fn new_member(&mut self) -> (String, RequestToken) {
+        let reply_to = self.member("");
+        let response = self.joined(reply_to);
         assert_eq!(response.error_code, ErrorCode::MEMBER_ID_REQUIRED);
-        let ticket = self.member(&response.member_id);
-        (response.member_id, ticket)
+        let reply_to = self.member(&response.member_id);
+        (response.member_id, reply_to)
     }
 
     /// A stable group of `count` dynamic members, the leader first. Each one's assignment is its
     /// index.
     fn stable_group(&mut self, count: usize) -> Vec<JoinGroupResponse> {
-        let requested: Vec<Ticket> = (0..count).map(|_| self.new_member().1).collect();
+        let requested: Vec<RequestToken> = (0..count).map(|_| self.new_member().1).collect();
         self.pass(2_000);
-        let mut joined: Vec<_> = requested.into_iter().map(|ticket| self.joined(ticket)).collect();
+        let mut joined: Vec<_> =
+            requested.into_iter().map(|reply_to| self.joined(reply_to)).collect();
         joined.sort_by_key(|response| response.member_id != response.leader);
         self.sync_all(&joined);
         joined

@@ -9,7 +9,7 @@ impl World {
         version: i16,
         member: Option<&JoinGroupResponse>,
         partitions: &[(i32, i64)],
-    ) -> Ticket {
+    ) -> RequestToken {
         let partition = |(index, offset): &(i32, i64)| OffsetCommitRequestPartition {
             partition_index: *index,
             committed_offset: *offset,
@@ -30,16 +30,16 @@ impl World {
         self.send_commit(version, request)
     }
 
-    fn send_commit(&mut self, version: i16, request: OffsetCommitRequest) -> Ticket {
-        let ticket = self.ticket();
+    fn send_commit(&mut self, version: i16, request: OffsetCommitRequest) -> RequestToken {
+        let reply_to = self.reply_to();
         let topics = self.topics.clone();
-        self.groups.commit_offsets(self.now, version, request, &topics, ticket);
+        self.groups.commit_offsets(self.now, version, request, &topics, reply_to);
         self.pump();
-        ticket
+        reply_to
     }
 
-    fn committed(&mut self, ticket: Ticket) -> Vec<ErrorCode> {
-        match self.take(ticket) {
+    fn committed(&mut self, reply_to: RequestToken) -> Vec<ErrorCode> {
+        match self.take(reply_to) {
             AnyResponse::OffsetCommit(response) => {
                 response.topics[0].partitions.iter().map(|p| p.error_code).collect()
             }
@@ -49,8 +49,8 @@ impl World {
 
     /// Commits as a consumer that is not a member, and returns the error codes.
     pub(super) fn commit(&mut self, partitions: &[(i32, i64)]) -> Vec<ErrorCode> {
-        let ticket = self.ask_commit(8, None, partitions);
-        self.committed(ticket)
+        let reply_to = self.ask_commit(8, None, partitions);
+        self.committed(reply_to)
     }
 
     /// All committed offsets, by partition.
@@ -65,10 +65,10 @@ const NONE: ErrorCode = ErrorCode::NONE;
 fn a_commit_is_visible_and_answered_when_it_is_durable() {
     let mut world = World::new();
     world.flushes_itself = false;
-    let ticket = world.ask_commit(8, None, &[(0, 10), (3, 30)]);
-    assert!(!world.is_answered(ticket) && world.offsets().is_empty());
+    let reply_to = world.ask_commit(8, None, &[(0, 10), (3, 30)]);
+    assert!(!world.is_answered(reply_to) && world.offsets().is_empty());
     world.flush();
-    assert_eq!(world.committed(ticket), [NONE, NONE]);
+    assert_eq!(world.committed(reply_to), [NONE, NONE]);
     assert_eq!(world.offsets(), [(0, 10), (3, 30)]);
     world.ask_commit(8, None, &[(0, 11)]);
     world.restart();
@@ -79,10 +79,10 @@ fn a_commit_is_visible_and_answered_when_it_is_durable() {
 fn a_commit_that_cannot_be_written_returns_an_error() {
     let mut world = World::new();
     world.flushes_itself = false;
-    let ticket = world.ask_commit(8, None, &[(0, 10)]);
+    let reply_to = world.ask_commit(8, None, &[(0, 10)]);
     let (token, _) = world.unflushed.pop_front().unwrap();
     world.groups.refused(world.now, token, ErrorCode::NOT_ENOUGH_REPLICAS);
-    assert_eq!(world.committed(ticket), [ErrorCode::COORDINATOR_NOT_AVAILABLE]);
+    assert_eq!(world.committed(reply_to), [ErrorCode::COORDINATOR_NOT_AVAILABLE]);
     assert!(world.offsets().is_empty());
 }
 
@@ -104,8 +104,8 @@ fn each_partition_of_a_commit_has_its_own_error_code() {
             topics: vec![topic],
             ..OffsetCommitRequest::default()
         };
-        let ticket = world.send_commit(version, request);
-        assert_eq!(world.committed(ticket), [code]);
+        let reply_to = world.send_commit(version, request);
+        assert_eq!(world.committed(reply_to), [code]);
     };
     check(9, |topic| topic.name = "gone".into(), unknown);
     check(10, |topic| topic.topic_id = TopicId([8; 16]), ErrorCode::UNKNOWN_TOPIC_ID);
@@ -120,8 +120,8 @@ fn only_members_of_the_generation_commit_to_a_group_that_has_members() {
     let mut world = World::new();
     let members = world.stable_group(2);
     let mut check = |version: i16, member: Option<&JoinGroupResponse>, code: ErrorCode| {
-        let ticket = world.ask_commit(version, member, &[(0, 5)]);
-        assert_eq!(world.committed(ticket), [code]);
+        let reply_to = world.ask_commit(version, member, &[(0, 5)]);
+        assert_eq!(world.committed(reply_to), [code]);
     };
     check(8, Some(&members[1]), NONE);
     check(8, None, ErrorCode::UNKNOWN_MEMBER_ID);
@@ -131,17 +131,17 @@ fn only_members_of_the_generation_commit_to_a_group_that_has_members() {
     check(8, Some(&stranger), ErrorCode::UNKNOWN_MEMBER_ID);
     // During a rebalance, members of the old generation may still commit.
     let leader = world.member(&members[0].member_id);
-    let ticket = world.ask_commit(8, Some(&members[1]), &[(0, 6)]);
-    assert_eq!(world.committed(ticket), [NONE]);
+    let reply_to = world.ask_commit(8, Some(&members[1]), &[(0, 6)]);
+    assert_eq!(world.committed(reply_to), [NONE]);
     let follower = world.member(&members[1].member_id);
     let joined = [world.joined(leader), world.joined(follower)];
-    let ticket = world.ask_commit(8, Some(&joined[1]), &[(0, 7)]);
-    assert_eq!(world.committed(ticket), [ErrorCode::REBALANCE_IN_PROGRESS]);
+    let reply_to = world.ask_commit(8, Some(&joined[1]), &[(0, 7)]);
+    assert_eq!(world.committed(reply_to), [ErrorCode::REBALANCE_IN_PROGRESS]);
     let mut world = World::new();
     for (version, code) in [(8, ErrorCode::ILLEGAL_GENERATION), (9, ErrorCode::GROUP_ID_NOT_FOUND)]
     {
-        let ticket = world.ask_commit(version, Some(&members[0]), &[(0, 5)]);
-        assert_eq!(world.committed(ticket), [code]);
+        let reply_to = world.ask_commit(version, Some(&members[0]), &[(0, 5)]);
+        assert_eq!(world.committed(reply_to), [code]);
     }
 }
 
@@ -152,8 +152,8 @@ fn a_member_that_repeats_its_commit_writes_once_a_day() {
     let member = world.stable_group(1).remove(0);
     let writes = |world: &mut World, offset: i64| {
         let written = world.log.len();
-        let ticket = world.ask_commit(8, Some(&member), &[(0, offset)]);
-        assert_eq!(world.committed(ticket), [NONE]);
+        let reply_to = world.ask_commit(8, Some(&member), &[(0, offset)]);
+        assert_eq!(world.committed(reply_to), [NONE]);
         world.log.len() - written
     };
     assert_eq!([5, 5, 6, 5, 5].map(|offset| writes(&mut world, offset)), [1, 0, 1, 1, 0]);
@@ -225,10 +225,10 @@ fn offsets_that_members_read_are_not_deleted_and_others_are() {
         topics: vec![topic("sensors"), topic("other"), topic("gone")],
     };
     let ask = |world: &mut World| {
-        let ticket = world.ticket();
+        let reply_to = world.reply_to();
         let topics = world.topics.clone();
-        world.groups.delete_offsets(&request, &topics, ticket);
-        let AnyResponse::OffsetDelete(response) = world.take(ticket) else { panic!() };
+        world.groups.delete_offsets(&request, &topics, reply_to);
+        let AnyResponse::OffsetDelete(response) = world.take(reply_to) else { panic!() };
         let topics = response.topics.iter();
         (response.error_code, topics.map(|t| t.partitions[0].error_code).collect::<Vec<_>>())
     };
@@ -250,10 +250,10 @@ fn a_group_is_deleted_when_it_has_no_members_and_then_nothing_of_it_is_left() {
     world.commit(&[(0, 5)]);
     let members = world.stable_group(1);
     let ask = |world: &mut World| {
-        let ticket = world.ticket();
+        let reply_to = world.reply_to();
         let request = DeleteGroupsRequest { groups_names: vec![GROUP.into()] };
-        world.groups.delete(&request, ticket);
-        let AnyResponse::DeleteGroups(response) = world.take(ticket) else { panic!() };
+        world.groups.delete(&request, reply_to);
+        let AnyResponse::DeleteGroups(response) = world.take(reply_to) else { panic!() };
         response.results[0].error_code
     };
     assert_eq!(ask(&mut world), ErrorCode::NON_EMPTY_GROUP);
@@ -316,14 +316,14 @@ fn many_records_are_appended_in_batches_that_fit() {
     world.topics.0[0].2 = 5_000;
     let all: Vec<(i32, i64)> = (0..5_000).map(|index| (index, 1)).collect();
     world.flushes_itself = false;
-    let ticket = world.ask_commit(8, None, &all);
+    let reply_to = world.ask_commit(8, None, &all);
     assert!(world.unflushed.len() > 1);
     while world.unflushed.len() > 1 {
         world.flush_one();
-        assert!(!world.is_answered(ticket));
+        assert!(!world.is_answered(reply_to));
     }
     world.flush();
-    assert_eq!(world.committed(ticket).len(), 5_000);
+    assert_eq!(world.committed(reply_to).len(), 5_000);
 }
 
 #[test]

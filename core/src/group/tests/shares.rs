@@ -42,10 +42,10 @@ fn write(world: &mut World, leader_epoch: i32, state_epoch: i32, start: i64) -> 
     };
     let topics = vec![WriteStateData { topic_id: TOPIC, partitions: vec![partition] }];
     let request = WriteShareGroupStateRequest { group_id: GROUP.into(), topics };
-    let ticket = world.ticket();
-    world.groups.write_share_state(world.now, request, ticket);
+    let reply_to = world.reply_to();
+    world.groups.write_share_state(world.now, request, reply_to);
     world.pump();
-    match world.replies.remove(&ticket) {
+    match world.replies.remove(&reply_to) {
         Some(AnyResponse::WriteShareGroupState(response)) => {
             response.results[0].partitions[0].error_code
         }
@@ -92,13 +92,13 @@ fn a_state_that_is_not_durable_is_not_returned() {
     let partition = WritePartition { leader_epoch: 1, start_offset: 20, ..Default::default() };
     let topics = vec![WriteStateData { topic_id: TOPIC, partitions: vec![partition] }];
     let request = WriteShareGroupStateRequest { group_id: GROUP.into(), topics };
-    let ticket = world.ticket();
-    world.groups.write_share_state(world.now, request, ticket);
+    let reply_to = world.reply_to();
+    world.groups.write_share_state(world.now, request, reply_to);
     world.pump();
     assert_eq!(read(&mut world, 1).error_code, ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
-    assert!(!world.replies.contains_key(&ticket));
+    assert!(!world.replies.contains_key(&reply_to));
     world.flush();
     world.pump();
     assert_eq!(read(&mut world, 1).start_offset, 20);
-    assert!(world.replies.contains_key(&ticket));
+    assert!(world.replies.contains_key(&reply_to));
 }

@@ -29,8 +29,8 @@ enum Phase {
     Off,
     /// Running, and about to join.
     Out,
-    Joining(Ticket),
-    Syncing(Ticket),
+    Joining(RequestToken),
+    Syncing(RequestToken),
     In,
 }
 
@@ -50,7 +50,7 @@ struct Simulation {
     mutation: Mutation,
     clients: Vec<Client>,
     /// The commits in flight, with the index of their client.
-    commits: BTreeMap<Ticket, usize>,
+    commits: BTreeMap<RequestToken, usize>,
     /// The client that owns each partition in each generation.
     owners: BTreeMap<(i32, i32), usize>,
     offsets_seen: BTreeMap<i32, i64>,
@@ -158,8 +158,8 @@ impl Simulation {
             self.world.fail_over(0);
         }
         for client in &self.clients {
-            if let Phase::Joining(ticket) | Phase::Syncing(ticket) = client.phase
-                && !self.world.replies.contains_key(&ticket)
+            if let Phase::Joining(reply_to) | Phase::Syncing(reply_to) = client.phase
+                && !self.world.replies.contains_key(&reply_to)
             {
                 return Err(format!("EverybodyIsAnswered: {client:?} waits for nobody"));
             }
@@ -189,15 +189,15 @@ impl Simulation {
                 }
             }
             Phase::Out => self.ask_to_join(who),
-            Phase::Joining(ticket) => {
+            Phase::Joining(reply_to) => {
                 self.world.pump();
-                if let Some(AnyResponse::JoinGroup(joined)) = self.world.replies.remove(&ticket) {
+                if let Some(AnyResponse::JoinGroup(joined)) = self.world.replies.remove(&reply_to) {
                     return self.got_joined(who, joined);
                 }
             }
-            Phase::Syncing(ticket) => {
+            Phase::Syncing(reply_to) => {
                 self.world.pump();
-                if let Some(AnyResponse::SyncGroup(synced)) = self.world.replies.remove(&ticket) {
+                if let Some(AnyResponse::SyncGroup(synced)) = self.world.replies.remove(&reply_to) {
                     return self.got_assigned(who, synced);
                 }
             }
@@ -209,7 +209,7 @@ impl Simulation {
     fn ask_to_join(&mut self, who: usize) {
         self.world.pump();
         let replies = &mut self.world.replies;
-        self.commits.retain(|ticket, _| replies.remove(ticket).is_none());
+        self.commits.retain(|reply_to, _| replies.remove(reply_to).is_none());
         // Wait for pending commits, as real consumers do. Otherwise the client would read offsets
         // from before its own commit.
         if self.commits.values().any(|committer| *committer == who) {
@@ -218,8 +218,8 @@ impl Simulation {
         let client = &self.clients[who];
         let request = join_request(&client.joined.member_id, client.instance.as_deref());
         let version = if self.rng.percent(50) { 9 } else { 5 };
-        let ticket = self.world.ask_join(version, request);
-        self.clients[who].phase = Phase::Joining(ticket);
+        let reply_to = self.world.ask_join(version, request);
+        self.clients[who].phase = Phase::Joining(reply_to);
     }
 
     fn got_joined(&mut self, who: usize, joined: JoinGroupResponse) -> Checked {
@@ -245,9 +245,9 @@ impl Simulation {
         }
         let assigned: Vec<(&str, &str)> =
             assigned.iter().map(|(id, text)| (id.as_str(), text.as_str())).collect();
-        let ticket = self.world.ask_sync(&joined, &assigned);
+        let reply_to = self.world.ask_sync(&joined, &assigned);
         self.clients[who].joined = joined;
-        self.clients[who].phase = Phase::Syncing(ticket);
+        self.clients[who].phase = Phase::Syncing(reply_to);
         Ok(())
     }
 
@@ -339,11 +339,11 @@ impl Simulation {
             topics: vec![topic],
             ..OffsetCommitRequest::default()
         };
-        let ticket = self.world.ticket();
+        let reply_to = self.world.reply_to();
         let topics = self.world.topics.clone();
-        self.world.groups.commit_offsets(self.world.now, 8, request, &topics, ticket);
+        self.world.groups.commit_offsets(self.world.now, 8, request, &topics, reply_to);
         self.world.pump();
-        self.commits.insert(ticket, who);
+        self.commits.insert(reply_to, who);
     }
 
     fn lost(&mut self, who: usize, code: ErrorCode) {

@@ -3,7 +3,7 @@
 use super::*;
 
 impl World {
-    fn static_member(&mut self, version: i16, id: &str, instance: &str) -> Ticket {
+    fn static_member(&mut self, version: i16, id: &str, instance: &str) -> RequestToken {
         self.ask_join(version, join_request(id, Some(instance)))
     }
 
@@ -11,7 +11,7 @@ impl World {
     fn stable_static_group(&mut self) -> [JoinGroupResponse; 2] {
         let requested = ["pump-1", "pump-2"].map(|instance| self.static_member(9, "", instance));
         self.pass(1_000);
-        let joined = requested.map(|ticket| self.joined(ticket));
+        let joined = requested.map(|reply_to| self.joined(reply_to));
         assert!(joined[0].member_id.starts_with("pump-1-"));
         self.sync_all(&joined);
         joined
@@ -99,7 +99,7 @@ fn a_static_member_that_comes_back_during_assignment_rebalances() {
     let members = world.stable_static_group();
     let requested = [(0, "pump-1"), (1, "pump-2")]
         .map(|(i, instance)| world.static_member(9, &members[i].member_id, instance));
-    let joined = requested.map(|ticket| world.joined(ticket));
+    let joined = requested.map(|reply_to| world.joined(reply_to));
     let sync = world.ask_sync(&joined[0], &[]);
     assert_eq!(world.state(), State::Stable);
     assert_eq!(world.synced(sync), Ok(String::new()));

@@ -153,12 +153,15 @@ impl World {
         self.topics.1 = standby_replicas;
     }
 
-    pub(super) fn ask_streams_beat(&mut self, request: StreamsGroupHeartbeatRequest) -> Ticket {
-        let ticket = self.ticket();
+    pub(super) fn ask_streams_beat(
+        &mut self,
+        request: StreamsGroupHeartbeatRequest,
+    ) -> RequestToken {
+        let reply_to = self.reply_to();
         let (caller, topics) = (Caller::default(), self.topics.clone());
-        self.groups.streams_heartbeat(self.now, &caller, &request, &topics, ticket);
+        self.groups.streams_heartbeat(self.now, &caller, &request, &topics, reply_to);
         self.pump();
-        ticket
+        reply_to
     }
 
     /// Sends a heartbeat. Returns the response and the topics to create.
@@ -166,10 +169,10 @@ impl World {
         &mut self,
         request: &StreamsGroupHeartbeatRequest,
     ) -> (StreamsGroupHeartbeatResponse, Vec<CreatableTopic>) {
-        let ticket = self.ticket();
+        let reply_to = self.reply_to();
         let (caller, topics) = (Caller::default(), self.topics.clone());
-        let missing = self.groups.streams_heartbeat(self.now, &caller, request, &topics, ticket);
-        match self.take(ticket) {
+        let missing = self.groups.streams_heartbeat(self.now, &caller, request, &topics, reply_to);
+        match self.take(reply_to) {
             AnyResponse::StreamsGroupHeartbeat(response) => (response, missing),
             other => panic!("{other:?}"),
         }
@@ -355,10 +358,10 @@ fn other_protocols_and_offsets_find_a_streams_group() {
             topics: vec![topic],
             ..OffsetCommitRequest::default()
         };
-        let ticket = world.ticket();
+        let reply_to = world.reply_to();
         let topics = world.topics.clone();
-        world.groups.commit_offsets(world.now, version, request, &topics, ticket);
-        match world.take(ticket) {
+        world.groups.commit_offsets(world.now, version, request, &topics, reply_to);
+        match world.take(reply_to) {
             AnyResponse::OffsetCommit(response) => response.topics[0].partitions[0].error_code,
             other => panic!("{other:?}"),
         }
@@ -379,9 +382,9 @@ fn other_protocols_and_offsets_find_a_streams_group() {
 
     let delete = DeleteGroupsRequest { groups_names: vec![GROUP.into()] };
     let deleted = |world: &mut World| {
-        let ticket = world.ticket();
-        world.groups.delete(&delete, ticket);
-        match world.take(ticket) {
+        let reply_to = world.reply_to();
+        world.groups.delete(&delete, reply_to);
+        match world.take(reply_to) {
             AnyResponse::DeleteGroups(response) => response.results[0].error_code,
             other => panic!("{other:?}"),
         }
@@ -418,8 +421,8 @@ fn offsets_stay_when_an_application_changes_its_protocol() {
         topics: vec![topic],
         ..OffsetCommitRequest::default()
     };
-    let (ticket, topics) = (world.ticket(), world.topics.clone());
-    world.groups.commit_offsets(world.now, 8, request, &topics, ticket);
+    let (reply_to, topics) = (world.reply_to(), world.topics.clone());
+    world.groups.commit_offsets(world.now, 8, request, &topics, reply_to);
     let mut thread = Thread::started(&mut world, "a", "p", counting());
     assert_eq!(thread.has().0, "0[0, 1, 2, 3]");
     let joining = JoinGroupRequest {
@@ -429,13 +432,13 @@ fn offsets_stay_when_an_application_changes_its_protocol() {
         protocols: vec![JoinGroupRequestProtocol { name: "range".into(), metadata: Bytes::new() }],
         ..JoinGroupRequest::default()
     };
-    let ticket = world.ask_join(3, joining.clone());
-    assert_eq!(world.joined(ticket).error_code, ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
+    let reply_to = world.ask_join(3, joining.clone());
+    assert_eq!(world.joined(reply_to).error_code, ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
     thread.request.member_epoch = -1;
     world.streams_beat(&thread.request);
-    let ticket = world.ask_join(3, joining);
+    let reply_to = world.ask_join(3, joining);
     world.pass(1_000);
-    assert_eq!(world.joined(ticket).error_code, NONE);
+    assert_eq!(world.joined(reply_to).error_code, NONE);
     assert_eq!(world.groups.committed(GROUP).collect::<Vec<_>>(), [("sensors", 0, 7)]);
     world.restart();
     assert_eq!(world.described_streams().error_code, ErrorCode::GROUP_ID_NOT_FOUND);

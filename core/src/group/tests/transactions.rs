@@ -7,7 +7,12 @@ use weir_protocol::wire::txn::*;
 const PRODUCER: i64 = 7;
 
 impl World {
-    fn ask_transactional(&mut self, producer_id: i64, offset: i64, generation: i32) -> Ticket {
+    fn ask_transactional(
+        &mut self,
+        producer_id: i64,
+        offset: i64,
+        generation: i32,
+    ) -> RequestToken {
         let partition = TxnOffsetCommitRequestPartition {
             partition_index: 0,
             committed_offset: offset,
@@ -23,16 +28,16 @@ impl World {
             topics: vec![topic],
             ..TxnOffsetCommitRequest::default()
         };
-        let ticket = self.ticket();
+        let reply_to = self.reply_to();
         let topics = self.topics.clone();
-        self.groups.commit_in_transaction(self.now, request, &topics, ticket);
+        self.groups.commit_in_transaction(self.now, request, &topics, reply_to);
         self.pump();
-        ticket
+        reply_to
     }
 
     fn transactional(&mut self, producer_id: i64, offset: i64) -> ErrorCode {
-        let ticket = self.ask_transactional(producer_id, offset, -1);
-        match self.take(ticket) {
+        let reply_to = self.ask_transactional(producer_id, offset, -1);
+        match self.take(reply_to) {
             AnyResponse::TxnOffsetCommit(response) => response.topics[0].partitions[0].error_code,
             other => panic!("{other:?}"),
         }
@@ -103,8 +108,8 @@ fn a_later_commit_outside_of_the_transaction_counts() {
         OffsetCommitRequestTopic { name, partitions: vec![partition], ..Default::default() };
     let topics = vec![topic];
     let request = OffsetCommitRequest { group_id: GROUP.into(), topics, ..Default::default() };
-    let (ticket, topics) = (world.ticket(), world.topics.clone());
-    world.groups.commit_offsets(world.now, 8, request, &topics, ticket);
+    let (reply_to, topics) = (world.reply_to(), world.topics.clone());
+    world.groups.commit_offsets(world.now, 8, request, &topics, reply_to);
     world.pump();
     assert_eq!(world.fetched(true), Ok(5));
     world.end(PRODUCER, true);
@@ -117,8 +122,8 @@ fn a_group_with_uncommitted_offsets_only_is_removed_with_them() {
     assert_eq!(world.transactional(PRODUCER, 10), NONE);
     world.end(PRODUCER, false);
     assert!(world.view().is_none());
-    let ticket = world.ask_transactional(PRODUCER, 10, 3);
-    match world.take(ticket) {
+    let reply_to = world.ask_transactional(PRODUCER, 10, 3);
+    match world.take(reply_to) {
         AnyResponse::TxnOffsetCommit(response) => {
             let code = response.topics[0].partitions[0].error_code;
             assert_eq!(code, ErrorCode::ILLEGAL_GENERATION);

@@ -1,7 +1,7 @@
 //! Registration, heartbeats, draining and removal of gateways.
 
 use super::super::configs::{TLS_HOST, TLS_PORT};
-use super::super::{Image, PartitionState, Record, Refusal};
+use super::super::{Image, MetadataError, PartitionState, Record};
 use super::draft::{Draft, LogCondition};
 use super::{Controller, Decision};
 use alloc::format;
@@ -42,7 +42,7 @@ pub struct Heartbeat {
 
 /// The response to a [`Heartbeat`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Standing {
+pub struct HeartbeatReply {
     pub fenced: bool,
     pub draining: bool,
     /// Whether the controlled shutdown is complete.
@@ -56,7 +56,7 @@ impl Controller {
         now: Time,
         image: &Image,
         request: &Registration,
-    ) -> Decision<Result<(), Refusal>> {
+    ) -> Decision<Result<(), MetadataError>> {
         self.forgive_stall(now, image);
         if let Err(refusal) = self.check_registration(now, image, request) {
             log::warn!("refused to register gateway {}: {}", request.node.0, refusal.message);
@@ -96,9 +96,9 @@ impl Controller {
         now: Time,
         image: &Image,
         request: &Registration,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), MetadataError> {
         let node = request.node.0;
-        let reject = |code, why: String| Err(Refusal::new(code, why));
+        let reject = |code, why: String| Err(MetadataError::new(code, why));
         if let (Some(theirs), Some(ours)) = (request.cluster_id, image.cluster_id())
             && theirs != ours
         {
@@ -150,7 +150,7 @@ impl Controller {
         now: Time,
         image: &Image,
         heartbeat: &Heartbeat,
-    ) -> Decision<Result<Standing, ErrorCode>> {
+    ) -> Decision<Result<HeartbeatReply, ErrorCode>> {
         self.forgive_stall(now, image);
         let broker = match check_epoch(image, heartbeat.node, heartbeat.epoch) {
             Ok(broker) => broker,
@@ -159,7 +159,7 @@ impl Controller {
         self.renew_session(now, heartbeat.node);
         let mut draft = Draft::new(image);
         let mut standing =
-            Standing { fenced: broker.fenced, draining: broker.draining, may_stop: false };
+            HeartbeatReply { fenced: broker.fenced, draining: broker.draining, may_stop: false };
         if heartbeat.stopping && broker.fenced {
             standing.may_stop = true;
         } else if heartbeat.stopping && !broker.draining {
@@ -201,7 +201,7 @@ impl Controller {
         image: &Image,
         node: NodeId,
         draining: bool,
-    ) -> Decision<Result<(), Refusal>> {
+    ) -> Decision<Result<(), MetadataError>> {
         let Some(broker) = image.broker(node) else { return Decision::only(Err(unknown(node))) };
         let mut draft = Draft::new(image);
         match draining {
@@ -213,10 +213,15 @@ impl Controller {
     }
 
     /// Unregisters a gateway that will not return.
-    pub fn remove(&self, now: Time, image: &Image, node: NodeId) -> Decision<Result<(), Refusal>> {
+    pub fn remove(
+        &self,
+        now: Time,
+        image: &Image,
+        node: NodeId,
+    ) -> Decision<Result<(), MetadataError>> {
         let Some(broker) = image.broker(node) else { return Decision::only(Err(unknown(node))) };
         let reject =
-            |why: String| Decision::only(Err(Refusal::new(ErrorCode::INVALID_REQUEST, why)));
+            |why: String| Decision::only(Err(MetadataError::new(ErrorCode::INVALID_REQUEST, why)));
         if !broker.fenced && !self.is_silent(now, node) {
             return reject(format!("Gateway {} is still running; stop it first.", node.0));
         }
@@ -269,9 +274,9 @@ pub(super) fn check_epoch(
     }
 }
 
-fn unknown(node: NodeId) -> Refusal {
+fn unknown(node: NodeId) -> MetadataError {
     let why = format!("There is no gateway {} in this cluster.", node.0);
-    Refusal::new(ErrorCode::BROKER_ID_NOT_REGISTERED, why)
+    MetadataError::new(ErrorCode::BROKER_ID_NOT_REGISTERED, why)
 }
 
 /// Whether the gateway leads a partition that another in-sync replica could lead.

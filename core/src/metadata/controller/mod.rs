@@ -24,7 +24,7 @@ mod partitions;
 mod reassign;
 mod restore;
 
-pub use brokers::{Heartbeat, Registration, Standing};
+pub use brokers::{Heartbeat, HeartbeatReply, Registration};
 pub use election::Election;
 pub use partitions::{Elected, IsrChange};
 pub use reassign::Reassignment;
@@ -199,7 +199,7 @@ fn restore_preferred_leaders(draft: &mut Draft<'_>) {
             && preferred.is_some_and(|node| state.is_in_sync(node) && image.is_active(node))
     });
     let preferred = Cause { election: Election::Preferred, ..Cause::default() };
-    for (number, _) in displaced.take(limits::GIVEN_BACK_MAX) {
+    for (number, _) in displaced.take(limits::PREFERRED_ELECTIONS_MAX) {
         draft.change(number, preferred, |_| {});
     }
     for broker in image.brokers().filter(|broker| broker.draining && !broker.fenced) {

@@ -1,6 +1,6 @@
 //! Handles in-sync set changes requested by leaders, and elections requested by operators.
 
-use super::super::{Image, PartitionState, Refusal};
+use super::super::{Image, MetadataError, PartitionState};
 use super::brokers::check_epoch;
 use super::draft::Draft;
 use super::election::{Cause, Election};
@@ -25,7 +25,7 @@ pub struct IsrChange {
 }
 
 /// The result of an operator's election: topic, partition index and outcome.
-pub type Elected = (String, i32, Result<(), Refusal>);
+pub type Elected = (String, i32, Result<(), MetadataError>);
 
 impl Controller {
     /// Handles one leader's requests, each independently. Granted changes appear in the image once
@@ -152,8 +152,8 @@ fn elect_one(
     election: Election,
     topic: &str,
     index: i32,
-) -> Result<(), Refusal> {
-    let unknown = |what: String| Refusal::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, what);
+) -> Result<(), MetadataError> {
+    let unknown = |what: String| MetadataError::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, what);
     let found = draft.image.topic(topic);
     let found = found.ok_or_else(|| unknown(format!("No such topic as {topic}")))?;
     let number = found.partition(index);
@@ -164,7 +164,7 @@ fn elect_one(
     let preferred = state.leader == state.replicas.first().copied();
     if alive && (preferred || election == Election::Unclean) {
         let why = "Leader election not needed for topic partition.";
-        return Err(Refusal::new(ErrorCode::ELECTION_NOT_NEEDED, why));
+        return Err(MetadataError::new(ErrorCode::ELECTION_NOT_NEEDED, why));
     }
     if draft.change(number, Cause { election, ..Cause::default() }, |_| {}) {
         return Ok(());
@@ -179,5 +179,5 @@ fn elect_one(
             (ErrorCode::PREFERRED_LEADER_NOT_AVAILABLE, why)
         }
     };
-    Err(Refusal::new(code, why))
+    Err(MetadataError::new(code, why))
 }

@@ -2,7 +2,7 @@
 //! (KIP-455).
 
 use super::super::placement::Placement;
-use super::super::{Image, PartitionState, Refusal, Topic};
+use super::super::{Image, MetadataError, PartitionState, Topic};
 use super::draft::Draft;
 use super::election::Cause;
 use super::{Controller, Decision};
@@ -40,7 +40,7 @@ impl Controller {
         image: &Image,
         reassignments: &[Reassignment],
         may_change_factor: bool,
-    ) -> Decision<Vec<Result<(), Refusal>>> {
+    ) -> Decision<Vec<Result<(), MetadataError>>> {
         let mut draft = Draft::new(image);
         let placement = Placement::new(image, self.settings.node);
         let one =
@@ -55,8 +55,8 @@ fn reassign_one(
     placement: &Placement,
     reassignment: &Reassignment,
     may_change_factor: bool,
-) -> Result<(), Refusal> {
-    let unknown = |what: String| Refusal::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, what);
+) -> Result<(), MetadataError> {
+    let unknown = |what: String| MetadataError::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, what);
     let topic = draft.image.topic(&reassignment.topic);
     let topic = topic
         .ok_or_else(|| unknown(format!("Unable to find a topic named {}.", reassignment.topic)))?;
@@ -75,7 +75,7 @@ fn reassign_one(
                     "The replication factor is changed from {current} to {}",
                     replicas.len()
                 );
-                return Err(Refusal::new(ErrorCode::INVALID_REPLICATION_FACTOR, why));
+                return Err(MetadataError::new(ErrorCode::INVALID_REPLICATION_FACTOR, why));
             }
             started(state, replicas)
         }
@@ -85,10 +85,14 @@ fn reassign_one(
 }
 
 /// The state after cancelling a reassignment: the replicas being added are removed immediately.
-fn cancelled(state: &PartitionState, topic: &str, index: i32) -> Result<PartitionState, Refusal> {
+fn cancelled(
+    state: &PartitionState,
+    topic: &str,
+    index: i32,
+) -> Result<PartitionState, MetadataError> {
     if !state.is_reassigned() {
         let why = "No partition reassignment is in progress.";
-        return Err(Refusal::new(ErrorCode::NO_REASSIGNMENT_IN_PROGRESS, why));
+        return Err(MetadataError::new(ErrorCode::NO_REASSIGNMENT_IN_PROGRESS, why));
     }
     let target = without(state, &state.adding);
     if target.isr.is_empty() && target.elr.is_empty() {
@@ -96,7 +100,7 @@ fn cancelled(state: &PartitionState, topic: &str, index: i32) -> Result<Partitio
             "Unable to revert partition assignment for {topic}:{index} because it would require \
              an unclean leader election."
         );
-        return Err(Refusal::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, why));
+        return Err(MetadataError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, why));
     }
     Ok(PartitionState { adding: Vec::new(), removing: Vec::new(), ..target })
 }

@@ -64,7 +64,7 @@ impl World {
         self.image.broker(NodeId(node)).unwrap().epoch
     }
 
-    fn beat(&mut self, node: i32, stopping: bool) -> Result<Standing, ErrorCode> {
+    fn beat(&mut self, node: i32, stopping: bool) -> Result<HeartbeatReply, ErrorCode> {
         let (node, epoch) = (NodeId(node), self.epoch(node));
         let heard = Heartbeat { node, epoch, applied: self.index, stopping };
         let decision = self.controller.heartbeat(self.now, &self.image, &heard);

@@ -2,7 +2,7 @@
 
 use super::super::configs::{self, Configs, Kind, Policy};
 use super::super::{PartitionState, Record, Topic};
-use super::{Plan, Refusal};
+use super::{MetadataError, Plan};
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -33,7 +33,11 @@ type Values = BTreeMap<String, Option<String>>;
 
 impl Plan<'_> {
     /// Changes individual configs of a topic, atomically.
-    pub fn alter_configs(&mut self, topic: &Topic, changes: &[Change]) -> Result<(), Refusal> {
+    pub fn alter_configs(
+        &mut self,
+        topic: &Topic,
+        changes: &[Change],
+    ) -> Result<(), MetadataError> {
         let (set, values) = self.altered(&topic.configs, changes)?;
         self.check_together(&set)?;
         let record = |(name, value)| Record::TopicConfig { topic: topic.id, name, value };
@@ -43,7 +47,7 @@ impl Plan<'_> {
     }
 
     /// Changes individual cluster-wide topic defaults, atomically.
-    pub fn alter_defaults(&mut self, changes: &[Change]) -> Result<(), Refusal> {
+    pub fn alter_defaults(&mut self, changes: &[Change]) -> Result<(), MetadataError> {
         let own = self.image.own_defaults();
         let sets = changes.iter().filter(|(_, operation, _)| *operation != ConfigOperation::Delete);
         if let Some((name, ..)) = sets.into_iter().find(|(name, ..)| own.contains_key(name)) {
@@ -51,7 +55,7 @@ impl Plan<'_> {
                 "{name} is set in [topic_defaults] in weir.toml, which takes precedence. Change it \
                  there."
             );
-            return Err(Refusal::new(ErrorCode::INVALID_CONFIG, why));
+            return Err(MetadataError::new(ErrorCode::INVALID_CONFIG, why));
         }
         let (mut defaults, values) = self.altered(self.image.cluster_defaults(), changes)?;
         defaults.extend(own.clone());
@@ -65,7 +69,11 @@ impl Plan<'_> {
     }
 
     /// Applies `changes` to `set`. Returns the resulting configs and the changed values.
-    fn altered(&self, set: &Configs, changes: &[Change]) -> Result<(Configs, Values), Refusal> {
+    fn altered(
+        &self,
+        set: &Configs,
+        changes: &[Change],
+    ) -> Result<(Configs, Values), MetadataError> {
         let (mut altered, mut values) = (set.clone(), Values::new());
         for (name, operation, value) in changes {
             let new = self.altered_one(set, name, *operation, value.as_deref())?;
@@ -75,7 +83,7 @@ impl Plan<'_> {
             };
             if values.insert(name.clone(), new).is_some() {
                 let message = format!("Error due to duplicate config keys: {name}");
-                return Err(Refusal::new(ErrorCode::INVALID_REQUEST, message));
+                return Err(MetadataError::new(ErrorCode::INVALID_REQUEST, message));
             }
         }
         Ok((altered, values))
@@ -99,9 +107,9 @@ impl Plan<'_> {
         }
     }
 
-    pub(super) fn check_together(&self, set: &Configs) -> Result<(), Refusal> {
+    pub(super) fn check_together(&self, set: &Configs) -> Result<(), MetadataError> {
         configs::validate_together(set, self.image.defaults())
-            .map_err(|why| Refusal::new(ErrorCode::INVALID_CONFIG, why))
+            .map_err(|why| MetadataError::new(ErrorCode::INVALID_CONFIG, why))
     }
 
     /// Replaces all configs of a topic, as the legacy AlterConfigs does.
@@ -109,7 +117,7 @@ impl Plan<'_> {
         &mut self,
         topic: &Topic,
         configs: &[(String, Option<String>)],
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), MetadataError> {
         self.alter_configs(topic, &replacing(&topic.configs, configs))
     }
 
@@ -119,21 +127,21 @@ impl Plan<'_> {
         name: &str,
         operation: ConfigOperation,
         value: Option<&str>,
-    ) -> Result<Option<String>, Refusal> {
+    ) -> Result<Option<String>, MetadataError> {
         let Some(definition) = configs::definition(name) else {
             let message = format!("Unknown topic config name: {name}");
-            return Err(Refusal::new(ErrorCode::INVALID_CONFIG, message));
+            return Err(MetadataError::new(ErrorCode::INVALID_CONFIG, message));
         };
         let is_list = matches!(definition.kind, Kind::ListOf(_));
         let operand = || {
             value.ok_or_else(|| {
                 let message = format!("Null value not supported for : {name}");
-                Refusal::new(ErrorCode::INVALID_REQUEST, message)
+                MetadataError::new(ErrorCode::INVALID_REQUEST, message)
             })
         };
         if matches!(operation, ConfigOperation::Append | ConfigOperation::Subtract) && !is_list {
             let message = format!("Config value append is not allowed for config key: {name}");
-            return Err(Refusal::new(ErrorCode::INVALID_CONFIG, message));
+            return Err(MetadataError::new(ErrorCode::INVALID_CONFIG, message));
         }
         let current = configs::effective(name, set, self.image.defaults());
         let mut elements: Vec<&str> = configs::elements(current).collect();
@@ -170,8 +178,8 @@ fn replacing(set: &Configs, configs: &[(String, Option<String>)]) -> Vec<Change>
     deletes.chain(sets).collect()
 }
 
-pub(super) fn check_config(name: &str, value: &str) -> Result<(), Refusal> {
+pub(super) fn check_config(name: &str, value: &str) -> Result<(), MetadataError> {
     configs::validate(name, value)
-        .and_then(|()| configs::check_held(name, value))
-        .map_err(|why| Refusal::new(ErrorCode::INVALID_CONFIG, why))
+        .and_then(|()| configs::check_limits(name, value))
+        .map_err(|why| MetadataError::new(ErrorCode::INVALID_CONFIG, why))
 }

@@ -19,14 +19,14 @@ use weir_protocol::types::{NodeId, PartitionNumber, TopicId};
 
 /// A rejected metadata request: Kafka's error code, and a message for the user.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refusal {
+pub struct MetadataError {
     pub code: ErrorCode,
     pub message: String,
 }
 
-impl Refusal {
-    pub fn new(code: ErrorCode, message: impl Into<String>) -> Refusal {
-        Refusal { code, message: message.into() }
+impl MetadataError {
+    pub fn new(code: ErrorCode, message: impl Into<String>) -> MetadataError {
+        MetadataError { code, message: message.into() }
     }
 }
 
@@ -135,7 +135,7 @@ impl<'a> Plan<'a> {
         &mut self,
         new: &NewTopic,
         defaults: TopicDefaults,
-    ) -> Result<CreatedTopic, Refusal> {
+    ) -> Result<CreatedTopic, MetadataError> {
         check_name(&new.name)?;
         self.check_collision(&new.name)?;
         let layout = self.layout(new, defaults)?;
@@ -143,7 +143,7 @@ impl<'a> Plan<'a> {
         for (name, value) in &new.configs {
             let Some(value) = value else {
                 let message = format!("Null value not supported for topic configs: {name}");
-                return Err(Refusal::new(ErrorCode::INVALID_CONFIG, message));
+                return Err(MetadataError::new(ErrorCode::INVALID_CONFIG, message));
             };
             alter::check_config(name, value)?;
             set.insert(name.clone(), value.clone());
@@ -166,7 +166,7 @@ impl<'a> Plan<'a> {
         Ok(CreatedTopic { id, partitions, replication_factor })
     }
 
-    pub fn delete_topic(&mut self, topic: &Topic) -> Result<(), Refusal> {
+    pub fn delete_topic(&mut self, topic: &Topic) -> Result<(), MetadataError> {
         check_not_internal(&topic.name)?;
         self.records.push(Record::TopicDeleted { id: topic.id });
         Ok(())
@@ -178,7 +178,7 @@ impl<'a> Plan<'a> {
         topic: &Topic,
         total: i32,
         assignments: Option<&[Vec<i32>]>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), MetadataError> {
         check_not_internal(&topic.name)?;
         let current = topic.partitions.len() as i32;
         if total <= current {
@@ -190,7 +190,7 @@ impl<'a> Plan<'a> {
                     topic.name
                 ),
             };
-            return Err(Refusal::new(ErrorCode::INVALID_PARTITIONS, message));
+            return Err(MetadataError::new(ErrorCode::INVALID_PARTITIONS, message));
         }
         let factor = self.factor_of(topic);
         let layout = match assignments {
@@ -203,7 +203,7 @@ impl<'a> Plan<'a> {
                         total - current,
                         assignments.len()
                     );
-                    return Err(Refusal::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message));
+                    return Err(MetadataError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message));
                 }
                 self.assigned(assignments.iter().map(Vec::as_slice), Some(factor))?
             }
@@ -224,19 +224,19 @@ impl<'a> Plan<'a> {
         first
     }
 
-    fn layout(&self, new: &NewTopic, defaults: TopicDefaults) -> Result<Layout, Refusal> {
+    fn layout(&self, new: &NewTopic, defaults: TopicDefaults) -> Result<Layout, MetadataError> {
         if !new.assignments.is_empty() {
             if new.partitions != -1 || new.replication_factor != -1 {
                 let message = "A manual partition assignment was specified, but numPartitions or \
                     replicationFactor was not set to -1.";
-                return Err(Refusal::new(ErrorCode::INVALID_REQUEST, message));
+                return Err(MetadataError::new(ErrorCode::INVALID_REQUEST, message));
             }
             let by_index: BTreeMap<i32, &[i32]> =
                 new.assignments.iter().map(|(index, all)| (*index, all.as_slice())).collect();
             let consecutive = by_index.keys().zip(0..).all(|(index, expected)| *index == expected);
             if by_index.len() != new.assignments.len() || !consecutive {
                 let message = "partitions should be a consecutive 0-based integer sequence";
-                return Err(Refusal::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message));
+                return Err(MetadataError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message));
             }
             return self.assigned(by_index.into_values(), None);
         }
@@ -247,7 +247,7 @@ impl<'a> Plan<'a> {
             _ => {
                 let message =
                     "Replication factor must be larger than 0, or -1 to use the default value.";
-                return Err(Refusal::new(ErrorCode::INVALID_REPLICATION_FACTOR, message));
+                return Err(MetadataError::new(ErrorCode::INVALID_REPLICATION_FACTOR, message));
             }
         };
         self.placement.check_factor(factor)?;
@@ -257,7 +257,7 @@ impl<'a> Plan<'a> {
             _ => {
                 let message =
                     "Number of partitions was set to an invalid non-positive value.".to_string();
-                Err(Refusal::new(ErrorCode::INVALID_PARTITIONS, message))
+                Err(MetadataError::new(ErrorCode::INVALID_PARTITIONS, message))
             }
         }
     }
@@ -268,7 +268,7 @@ impl<'a> Plan<'a> {
         &self,
         assignments: impl Iterator<Item = &'r [i32]>,
         mut factor: Option<usize>,
-    ) -> Result<Layout, Refusal> {
+    ) -> Result<Layout, MetadataError> {
         let mut chosen = Vec::new();
         for replicas in assignments {
             let replicas = self.placement.check_replicas(replicas)?;
@@ -280,14 +280,14 @@ impl<'a> Plan<'a> {
                      replica(s).",
                     replicas.len()
                 );
-                return Err(Refusal::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message));
+                return Err(MetadataError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message));
             }
             chosen.push(replicas);
         }
         Ok(Layout::Chosen(chosen))
     }
 
-    fn place(&mut self, layout: Layout) -> Result<Vec<PartitionState>, Refusal> {
+    fn place(&mut self, layout: Layout) -> Result<Vec<PartitionState>, MetadataError> {
         let (placement, rng) = (&mut self.placement, &mut *self.rng);
         match layout {
             Layout::Placed { partitions, factor } => {
@@ -302,7 +302,7 @@ impl<'a> Plan<'a> {
                             "All brokers specified in the manual partition assignment for \
                              partition {at} are fenced or in controlled shutdown."
                         );
-                        Refusal::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message)
+                        MetadataError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message)
                     })
                 })
                 .collect(),
@@ -333,14 +333,14 @@ impl<'a> Plan<'a> {
     }
 
     /// Kafka's rule: names that differ only in `.` and `_` would share a metric.
-    fn check_collision(&self, name: &str) -> Result<(), Refusal> {
+    fn check_collision(&self, name: &str) -> Result<(), MetadataError> {
         let existing = self.image.topic(name);
         if existing.is_some_and(|topic| self.replaced == Some(topic.id)) {
             return Ok(());
         }
         if existing.is_some() || self.new_names.contains(name) {
             let message = format!("Topic '{name}' already exists.");
-            return Err(Refusal::new(ErrorCode::TOPIC_ALREADY_EXISTS, message));
+            return Err(MetadataError::new(ErrorCode::TOPIC_ALREADY_EXISTS, message));
         }
         if !name.contains(['.', '_']) {
             return Ok(());
@@ -351,12 +351,12 @@ impl<'a> Plan<'a> {
             None => Ok(()),
             Some(other) => {
                 let message = format!("Topic '{name}' collides with existing topic: {other}");
-                Err(Refusal::new(ErrorCode::INVALID_TOPIC_EXCEPTION, message))
+                Err(MetadataError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, message))
             }
         }
     }
 
-    fn allocate_numbers(&mut self, count: i32) -> Result<Vec<PartitionNumber>, Refusal> {
+    fn allocate_numbers(&mut self, count: i32) -> Result<Vec<PartitionNumber>, MetadataError> {
         let count = usize::try_from(count).unwrap_or(0);
         if self.partitions_count.saturating_add(count) > limits::PARTITIONS_MAX {
             weir_protocol::limit_reached!(
@@ -369,7 +369,7 @@ impl<'a> Plan<'a> {
                 limits::PARTITIONS_MAX,
                 self.partitions_count
             );
-            return Err(Refusal::new(ErrorCode::POLICY_VIOLATION, message));
+            return Err(MetadataError::new(ErrorCode::POLICY_VIOLATION, message));
         }
         self.partitions_count += count;
         let first = self.next_partition;
@@ -391,8 +391,8 @@ impl<'a> Plan<'a> {
 }
 
 /// Kafka's rule for topic names (`Topic.validate`).
-pub fn check_name(name: &str) -> Result<(), Refusal> {
-    let reject = |why: String| Err(Refusal::new(ErrorCode::INVALID_TOPIC_EXCEPTION, why));
+pub fn check_name(name: &str) -> Result<(), MetadataError> {
+    let reject = |why: String| Err(MetadataError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, why));
     match name {
         "" => return reject("Topic name is invalid: the empty string is not allowed".into()),
         "." | ".." => return reject("Topic name is invalid: '.' or '..' is not allowed".into()),
@@ -411,10 +411,10 @@ pub fn check_name(name: &str) -> Result<(), Refusal> {
     ))
 }
 
-fn check_not_internal(name: &str) -> Result<(), Refusal> {
+fn check_not_internal(name: &str) -> Result<(), MetadataError> {
     if !is_internal(name) && name != weir_protocol::types::MQTT_DELIVERY {
         return Ok(());
     }
     let message = format!("Topic {name} is internal and cannot be changed by clients.");
-    Err(Refusal::new(ErrorCode::INVALID_TOPIC_EXCEPTION, message))
+    Err(MetadataError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, message))
 }

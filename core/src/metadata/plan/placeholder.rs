@@ -5,7 +5,7 @@
 //! identifies the creator: such a topic has a UUID of version 8 (RFC 9562, "custom"), all others
 //! have version 4. That survives restarts and needs no new metadata record.
 
-use super::{CreatedTopic, NewTopic, Plan, Refusal, TopicDefaults};
+use super::{CreatedTopic, MetadataError, NewTopic, Plan, TopicDefaults};
 use crate::metadata::configs::MIN_INSYNC_REPLICAS;
 use crate::metadata::{Record, Topic};
 use weir_protocol::types::{TopicId, is_reserved};
@@ -41,7 +41,7 @@ impl Plan<'_> {
         old: &Topic,
         new: &NewTopic,
         defaults: TopicDefaults,
-    ) -> Result<CreatedTopic, Refusal> {
+    ) -> Result<CreatedTopic, MetadataError> {
         let at = self.records.len();
         self.replaced = Some(old.id);
         let created = self.create_topic(new, defaults);

@@ -15,7 +15,7 @@ use super::super::connections::Caller;
 use super::super::identity::Permissions;
 use super::super::site::{ACCESS_LEVEL, fits};
 use super::too_early;
-use crate::metadata::{Image, Record, Refusal};
+use crate::metadata::{Image, MetadataError, Record};
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -38,8 +38,8 @@ const ANY: i8 = 1;
 /// `PatternType.MATCH`: all patterns that apply to a resource of that name.
 const MATCH: i8 = 2;
 
-fn invalid<T>(why: impl Into<String>) -> Result<T, Refusal> {
-    Err(Refusal::new(ErrorCode::INVALID_REQUEST, why))
+fn invalid<T>(why: impl Into<String>) -> Result<T, MetadataError> {
+    Err(MetadataError::new(ErrorCode::INVALID_REQUEST, why))
 }
 
 pub(super) fn create(
@@ -67,7 +67,7 @@ pub(super) fn create(
                 );
                 let why =
                     format!("A site can have at most {ACLS_MAX} ACLs, including placeholders.");
-                return Err(Refusal::new(ErrorCode::POLICY_VIOLATION, why));
+                return Err(MetadataError::new(ErrorCode::POLICY_VIOLATION, why));
             }
             if image.level() < ACCESS_LEVEL {
                 return Err(too_early());
@@ -103,14 +103,14 @@ fn is_grant(acl: &Acl) -> bool {
 }
 
 /// Validates a requested ACL and converts it from the wire format.
-fn acl_of(new: AclCreation) -> Result<Acl, Refusal> {
+fn acl_of(new: AclCreation) -> Result<Acl, MetadataError> {
     let unknown = |what: &str, code: i8| {
         let name = match code {
             ANY => "ANY",
             MATCH if what == "patternType" => "MATCH",
             _ => "UNKNOWN",
         };
-        Refusal::new(ErrorCode::INVALID_REQUEST, format!("Invalid {what} {name}"))
+        MetadataError::new(ErrorCode::INVALID_REQUEST, format!("Invalid {what} {name}"))
     };
     let (resource, pattern) = (new.resource_type, new.resource_pattern_type);
     let (operation, permission) = (new.operation, new.permission_type);
@@ -153,7 +153,7 @@ fn check_first_administrator(
     access: &Access,
     permissions: Permissions<'_>,
     acl: &Acl,
-) -> Result<(), Refusal> {
+) -> Result<(), MetadataError> {
     let user = acl.principal.strip_prefix("User:").unwrap_or_default();
     let is_first = acl.makes_administrator() && access.acls.administrators_count() == 0;
     if !is_first || access.users.contains_key(user) || permissions.knows(user) {
@@ -232,7 +232,7 @@ pub(super) fn check_last_administrator(
     access: &Access,
     local: &Local,
     deleting: &BTreeSet<&Acl>,
-) -> Result<(), Refusal> {
+) -> Result<(), MetadataError> {
     let removed: Vec<&&Acl> = deleting.iter().filter(|acl| acl.makes_administrator()).collect();
     if removed.is_empty() || removed.len() < access.acls.administrators_count() {
         return Ok(());
@@ -250,7 +250,7 @@ pub(super) fn check_last_administrator(
         return Ok(());
     };
     let why = format!("The last administrator cannot be removed: {why}.");
-    Err(Refusal::new(ErrorCode::POLICY_VIOLATION, why))
+    Err(MetadataError::new(ErrorCode::POLICY_VIOLATION, why))
 }
 
 fn deleted(acl: &Acl) -> DeleteAclsMatchingAcl {
@@ -278,7 +278,7 @@ struct Filter<'a> {
 }
 
 /// Decodes one field of a filter. Returns `None` for "any".
-fn part<T>(code: i8, of_code: fn(i8) -> Option<T>, what: &str) -> Result<Option<T>, Refusal> {
+fn part<T>(code: i8, of_code: fn(i8) -> Option<T>, what: &str) -> Result<Option<T>, MetadataError> {
     match of_code(code) {
         None if code != ANY => invalid(format!("Unknown {what}.")),
         known => Ok(known),
@@ -286,7 +286,7 @@ fn part<T>(code: i8, of_code: fn(i8) -> Option<T>, what: &str) -> Result<Option<
 }
 
 impl<'a> Filter<'a> {
-    fn to_describe(requested: &'a DescribeAclsRequest) -> Result<Filter<'a>, Refusal> {
+    fn to_describe(requested: &'a DescribeAclsRequest) -> Result<Filter<'a>, MetadataError> {
         Filter {
             resource: part(requested.resource_type_filter, ResourceType::of_code, "patternFilter")?,
             pattern: requested.pattern_type_filter,
@@ -299,7 +299,7 @@ impl<'a> Filter<'a> {
         .checked()
     }
 
-    fn to_delete(requested: &'a DeleteAclsFilter) -> Result<Filter<'a>, Refusal> {
+    fn to_delete(requested: &'a DeleteAclsFilter) -> Result<Filter<'a>, MetadataError> {
         Filter {
             resource: part(requested.resource_type_filter, ResourceType::of_code, "patternFilter")?,
             pattern: requested.pattern_type_filter,
@@ -312,7 +312,7 @@ impl<'a> Filter<'a> {
         .checked()
     }
 
-    fn checked(self) -> Result<Filter<'a>, Refusal> {
+    fn checked(self) -> Result<Filter<'a>, MetadataError> {
         match self.pattern {
             ANY..=4 => Ok(self),
             _ => invalid("Unknown patternFilter."),

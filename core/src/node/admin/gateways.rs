@@ -8,7 +8,7 @@ use super::super::changes::error_fields;
 use super::super::connections::Caller;
 use crate::metadata::configs::{DEFINITIONS, THROTTLES};
 use crate::metadata::controller::{Controller, Decision};
-use crate::metadata::{ConfigOperation, Image, Record, Refusal};
+use crate::metadata::{ConfigOperation, Image, MetadataError, Record};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -22,7 +22,7 @@ pub(in crate::node) const DRAINING: &str = "weir.draining";
 /// Builds the response to UnregisterBroker.
 pub(super) fn removed(
     caller: Caller,
-    decided: Result<Decision<Result<(), Refusal>>, Refusal>,
+    decided: Result<Decision<Result<(), MetadataError>>, MetadataError>,
 ) -> (Vec<Record>, OnApplied) {
     let (records, answer) = match decided {
         Ok(decided) => (decided.records, decided.answer),
@@ -33,12 +33,12 @@ pub(super) fn removed(
     (records, OnApplied::reply(caller, &response))
 }
 
-pub(super) fn is_voter(node: i32) -> Refusal {
+pub(super) fn is_voter(node: i32) -> MetadataError {
     let why = format!(
         "Gateway {node} is a voter in the metadata quorum. Remove it from the quorum first (weir \
          cluster quorum remove {node})."
     );
-    Refusal::new(ErrorCode::INVALID_REQUEST, why)
+    MetadataError::new(ErrorCode::INVALID_REQUEST, why)
 }
 
 /// Alters the configs of one broker. Only draining and throttles can be altered; the rest is in its
@@ -48,8 +48,8 @@ pub(in crate::node) fn alter_gateway(
     image: &Image,
     name: &str,
     configs: &[IncrementalAlterableConfig],
-) -> Result<Vec<Record>, Refusal> {
-    let invalid = |why: String| Refusal::new(ErrorCode::INVALID_REQUEST, why);
+) -> Result<Vec<Record>, MetadataError> {
+    let invalid = |why: String| MetadataError::new(ErrorCode::INVALID_REQUEST, why);
     let node = name.parse().map(NodeId).map_err(|_| {
         invalid(format!(
             "'{name}' is not a broker id. This config can only be altered for a single broker."
@@ -89,11 +89,11 @@ fn alter_throttle(
     image: &Image,
     node: NodeId,
     config: &IncrementalAlterableConfig,
-) -> Result<Vec<Record>, Refusal> {
+) -> Result<Vec<Record>, MetadataError> {
     let name = config.name.clone();
     if image.broker(node).is_none() {
         let why = format!("There is no gateway {} in this cluster.", node.0);
-        return Err(Refusal::new(ErrorCode::INVALID_REQUEST, why));
+        return Err(MetadataError::new(ErrorCode::INVALID_REQUEST, why));
     }
     let operation = ConfigOperation::from_code(config.config_operation);
     let value = match (operation, config.value.as_deref().map(str::parse::<u64>)) {
@@ -101,7 +101,7 @@ fn alter_throttle(
         (Some(ConfigOperation::Set), Some(Ok(rate))) if rate > 0 => Some(rate.to_string()),
         _ => {
             let why = format!("{name} must be at least 1 (bytes per second).");
-            return Err(Refusal::new(ErrorCode::INVALID_CONFIG, why));
+            return Err(MetadataError::new(ErrorCode::INVALID_CONFIG, why));
         }
     };
     Ok(Vec::from([Record::BrokerConfig { node, name, value }]))
@@ -112,14 +112,14 @@ fn alter_draining(
     image: &Image,
     node: NodeId,
     config: &IncrementalAlterableConfig,
-) -> Result<Vec<Record>, Refusal> {
+) -> Result<Vec<Record>, MetadataError> {
     let request = (ConfigOperation::from_code(config.config_operation), config.value.as_deref());
     let draining = match request {
         (Some(ConfigOperation::Set), Some("true")) => true,
         (Some(ConfigOperation::Set), Some("false")) | (Some(ConfigOperation::Delete), _) => false,
         _ => {
             let why = format!("{DRAINING} must be true or false.");
-            return Err(Refusal::new(ErrorCode::INVALID_CONFIG, why));
+            return Err(MetadataError::new(ErrorCode::INVALID_CONFIG, why));
         }
     };
     let decided = controller.drain(image, node, draining);

@@ -9,8 +9,8 @@ use super::super::Node;
 use super::super::changes::error_fields;
 use super::super::connections::Caller;
 use super::super::site::VoterChange;
-use crate::metadata::Refusal;
-use crate::quorum::{Directory, Member, Members, Quorum, Refused, Replica};
+use crate::metadata::MetadataError;
+use crate::quorum::{Directory, Member, Members, ProposalError, Quorum, Replica};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -110,9 +110,9 @@ impl Node {
         let ours = self.check_cluster(request.cluster_id.as_deref());
         let requested = ours.and_then(|()| match self.site.quorum_mut() {
             Some(quorum) => add(quorum, now, voter),
-            None => Err(rejection(Refused::NotLeader)),
+            None => Err(rejection(ProposalError::NotLeader)),
         });
-        let response = |outcome: Result<(), Refusal>| {
+        let response = |outcome: Result<(), MetadataError>| {
             let (error_code, error_message) = error_fields(outcome);
             AddRaftVoterResponse { error_code, error_message, ..Default::default() }
         };
@@ -145,12 +145,12 @@ impl Node {
             Some(quorum) if !quorum.members().is_voter(&voter) => {
                 let why =
                     format!("Gateway {} with this directory id is not a voter.", voter.node.0);
-                Err(Refusal::new(ErrorCode::VOTER_NOT_FOUND, why))
+                Err(MetadataError::new(ErrorCode::VOTER_NOT_FOUND, why))
             }
             Some(quorum) => quorum.demote_voter(now, voter.node).map_err(rejection),
-            None => Err(rejection(Refused::NotLeader)),
+            None => Err(rejection(ProposalError::NotLeader)),
         });
-        let response = |outcome: Result<(), Refusal>| {
+        let response = |outcome: Result<(), MetadataError>| {
             let (error_code, error_message) = error_fields(outcome);
             RemoveRaftVoterResponse { error_code, error_message, ..Default::default() }
         };
@@ -170,7 +170,7 @@ impl Node {
         self.poll_quorum(now);
     }
 
-    fn check_cluster(&self, requested: Option<&str>) -> Result<(), Refusal> {
+    fn check_cluster(&self, requested: Option<&str>) -> Result<(), MetadataError> {
         let ours = self.image.cluster_id().map(|id| id.to_string());
         match requested.is_none_or(|requested| ours.as_deref() == Some(requested)) {
             true => Ok(()),
@@ -179,7 +179,7 @@ impl Node {
                     "The cluster id does not match: this is cluster {}.",
                     ours.unwrap_or_default()
                 );
-                Err(Refusal::new(ErrorCode::INCONSISTENT_CLUSTER_ID, why))
+                Err(MetadataError::new(ErrorCode::INCONSISTENT_CLUSTER_ID, why))
             }
         }
     }
@@ -205,13 +205,13 @@ impl Node {
 
 /// Takes the next step towards making a store a voter. Returns the index of the entry that starts
 /// its promotion.
-fn add(quorum: &mut Quorum, now: Time, voter: Member) -> Result<u64, Refusal> {
+fn add(quorum: &mut Quorum, now: Time, voter: Member) -> Result<u64, MetadataError> {
     let node = voter.node.0;
-    let later = |why| Refusal::new(ErrorCode::REQUEST_TIMED_OUT, why);
+    let later = |why| MetadataError::new(ErrorCode::REQUEST_TIMED_OUT, why);
     match quorum.members().directory(voter.node) {
         _ if quorum.members().is_voter(&voter) => {
             let why = format!("Gateway {node} is already a voter.");
-            Err(Refusal::new(ErrorCode::DUPLICATE_VOTER, why))
+            Err(MetadataError::new(ErrorCode::DUPLICATE_VOTER, why))
         }
         Some(directory) if directory == voter.directory => {
             quorum.add_voter(now, voter).map(|begun| begun.index).map_err(rejection)
@@ -221,7 +221,7 @@ fn add(quorum: &mut Quorum, now: Time, voter: Member) -> Result<u64, Refusal> {
             Err(later(why))
         }
         None if !quorum.status(now).applicants.contains(&voter) => {
-            Err(rejection(Refused::UnknownMember))
+            Err(rejection(ProposalError::UnknownMember))
         }
         None => {
             quorum.add_observer(now, voter).map_err(rejection)?;
@@ -232,26 +232,30 @@ fn add(quorum: &mut Quorum, now: Time, voter: Member) -> Result<u64, Refusal> {
     }
 }
 
-fn rejection(refused: Refused) -> Refusal {
+fn rejection(refused: ProposalError) -> MetadataError {
     let (code, why) = match refused {
-        Refused::NotLeader => (ErrorCode::NOT_CONTROLLER, "This gateway is not the controller."),
-        Refused::ChangeInProgress => {
+        ProposalError::NotLeader => {
+            (ErrorCode::NOT_CONTROLLER, "This gateway is not the controller.")
+        }
+        ProposalError::ChangeInProgress => {
             (ErrorCode::REQUEST_TIMED_OUT, "Another quorum change is in progress; try again.")
         }
-        Refused::Busy => (ErrorCode::REQUEST_TIMED_OUT, "The quorum is busy; try again."),
-        Refused::NotCaughtUp => (
+        ProposalError::Busy => (ErrorCode::REQUEST_TIMED_OUT, "The quorum is busy; try again."),
+        ProposalError::NotCaughtUp => (
             ErrorCode::REQUEST_TIMED_OUT,
             "The gateway has not caught up with the quorum yet; try again.",
         ),
-        Refused::AlreadyMember => {
+        ProposalError::AlreadyMember => {
             (ErrorCode::DUPLICATE_VOTER, "The gateway is already a member of the quorum.")
         }
-        Refused::UnknownMember => {
+        ProposalError::UnknownMember => {
             (ErrorCode::VOTER_NOT_FOUND, "The gateway is not known to the quorum.")
         }
-        Refused::LastVoter => (ErrorCode::INVALID_REQUEST, "The last voter cannot be removed."),
-        Refused::TooMany => (ErrorCode::INVALID_REQUEST, "The quorum has too many members."),
-        Refused::TooLarge => (ErrorCode::INVALID_REQUEST, "The change is too large."),
+        ProposalError::LastVoter => {
+            (ErrorCode::INVALID_REQUEST, "The last voter cannot be removed.")
+        }
+        ProposalError::TooMany => (ErrorCode::INVALID_REQUEST, "The quorum has too many members."),
+        ProposalError::TooLarge => (ErrorCode::INVALID_REQUEST, "The change is too large."),
     };
-    Refusal::new(code, why)
+    MetadataError::new(code, why)
 }

@@ -7,7 +7,7 @@ use super::super::changes::error_fields;
 use super::super::connections::Caller;
 use super::super::site::TOOLS_LEVEL;
 use crate::metadata::quotas::{Entity, EntityKind, QuotaKey};
-use crate::metadata::{Image, Record, Refusal};
+use crate::metadata::{Image, MetadataError, Record};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
@@ -26,8 +26,8 @@ const EXACT: i8 = 0;
 const DEFAULT: i8 = 1;
 const ANY: i8 = 2;
 
-fn invalid<T>(why: impl Into<String>) -> Result<T, Refusal> {
-    Err(Refusal::new(ErrorCode::INVALID_REQUEST, why))
+fn invalid<T>(why: impl Into<String>) -> Result<T, MetadataError> {
+    Err(MetadataError::new(ErrorCode::INVALID_REQUEST, why))
 }
 
 pub(in crate::node) fn alter_quotas(
@@ -69,14 +69,18 @@ pub(in crate::node) fn alter_quotas(
 }
 
 /// Returns the error for a change whose record older gateways could not read.
-pub(in crate::node) fn too_early() -> Refusal {
+pub(in crate::node) fn too_early() -> MetadataError {
     let why = "This change requires all gateways of the site to be connected and to run a release \
                that supports it.";
-    Refusal::new(ErrorCode::UNSUPPORTED_VERSION, why)
+    MetadataError::new(ErrorCode::UNSUPPORTED_VERSION, why)
 }
 
 /// Returns the records for the changes requested for one entity.
-fn plan(image: &Image, entity: &Entity, altered: &AlteredQuotas) -> Result<Vec<Record>, Refusal> {
+fn plan(
+    image: &Image,
+    entity: &Entity,
+    altered: &AlteredQuotas,
+) -> Result<Vec<Record>, MetadataError> {
     let mut requested: BTreeMap<QuotaKey, Option<f64>> = BTreeMap::new();
     for operation in &altered.ops {
         match QuotaKey::named(&operation.key) {
@@ -105,7 +109,7 @@ fn plan(image: &Image, entity: &Entity, altered: &AlteredQuotas) -> Result<Vec<R
     Ok(changed.map(record).collect())
 }
 
-fn check(entity: &Entity, key: QuotaKey, operation: &QuotaOperation) -> Result<f64, Refusal> {
+fn check(entity: &Entity, key: QuotaKey, operation: &QuotaOperation) -> Result<f64, MetadataError> {
     let (name, value) = (&operation.key, operation.value);
     let is_of_address = entity.contains_key(&EntityKind::Ip);
     if is_of_address != (key == QuotaKey::ConnectionCreationRate) {
@@ -123,7 +127,7 @@ fn check(entity: &Entity, key: QuotaKey, operation: &QuotaOperation) -> Result<f
     Ok(value)
 }
 
-fn entity_of(parts: &[EntityData]) -> Result<Entity, Refusal> {
+fn entity_of(parts: &[EntityData]) -> Result<Entity, MetadataError> {
     let mut entity = Entity::new();
     for part in parts {
         let Some(kind) = EntityKind::named(&part.entity_type) else {
@@ -204,13 +208,13 @@ impl Filter<'_> {
     }
 }
 
-fn filters(components: &[ComponentData]) -> Result<Vec<Filter<'_>>, Refusal> {
+fn filters(components: &[ComponentData]) -> Result<Vec<Filter<'_>>, MetadataError> {
     let mut filters: Vec<Filter<'_>> = Vec::new();
     for component in components {
         let name = &component.entity_type;
         let Some(kind) = EntityKind::named(name) else {
             let why = format!("Unsupported entity type {name}");
-            return Err(Refusal::new(ErrorCode::UNSUPPORTED_VERSION, why));
+            return Err(MetadataError::new(ErrorCode::UNSUPPORTED_VERSION, why));
         };
         if filters.iter().any(|filter| filter.kind == kind) {
             return invalid(format!("Entity type {name} cannot appear more than once."));

@@ -9,7 +9,7 @@ use super::super::connections::Caller;
 use super::super::site::{ACCESS_LEVEL, fits};
 use super::acls::check_last_administrator;
 use super::too_early;
-use crate::metadata::{Image, Record, Refusal};
+use crate::metadata::{Image, MetadataError, Record};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
@@ -28,8 +28,8 @@ use weir_protocol::wire::quotas::{
 /// Kafka's `ScramControlManager.MAX_ITERATIONS`. It bounds the cost of each password check.
 const ITERATIONS_MAX: u32 = 16_384;
 
-fn unacceptable<T>(why: &str) -> Result<T, Refusal> {
-    Err(Refusal::new(ErrorCode::UNACCEPTABLE_CREDENTIAL, why))
+fn unacceptable<T>(why: &str) -> Result<T, MetadataError> {
+    Err(MetadataError::new(ErrorCode::UNACCEPTABLE_CREDENTIAL, why))
 }
 
 pub(super) fn alter(
@@ -40,11 +40,11 @@ pub(super) fn alter(
 ) -> (Vec<Record>, OnApplied) {
     let deletions = request.deletions.iter().map(|it| (&it.name, it.mechanism, delete(image, it)));
     let upsertions = request.upsertions.iter().map(|it| (&it.name, it.mechanism, upsert(it)));
-    let mut requested: BTreeMap<&String, Result<Vec<Record>, Refusal>> = BTreeMap::new();
+    let mut requested: BTreeMap<&String, Result<Vec<Record>, MetadataError>> = BTreeMap::new();
     let mut seen = BTreeSet::new();
     for (user, mechanism, one) in deletions.chain(upsertions) {
         let twice = "A user credential cannot be altered twice in the same request";
-        let twice = || Refusal::new(ErrorCode::DUPLICATE_RESOURCE, twice);
+        let twice = || MetadataError::new(ErrorCode::DUPLICATE_RESOURCE, twice);
         let one = if seen.insert((user, mechanism)) { one } else { Err(twice()) };
         let all = requested.entry(user).or_insert_with(|| Ok(Vec::new()));
         *all = match (core::mem::replace(all, Ok(Vec::new())), one) {
@@ -85,7 +85,7 @@ fn plan(
     local: &Local,
     user: &str,
     mut changes: Vec<Record>,
-) -> Result<Vec<Record>, Refusal> {
+) -> Result<Vec<Record>, MetadataError> {
     let before = after.users.get(user).cloned();
     for change in &changes {
         match change {
@@ -99,7 +99,7 @@ fn plan(
     let rejection = if after.users.len() > USERS_MAX {
         weir_protocol::limit_reached!("a new user is rejected: the limit is {USERS_MAX} users");
         let why = format!("A site can have at most {USERS_MAX} users.");
-        Refusal::new(ErrorCode::POLICY_VIOLATION, why)
+        MetadataError::new(ErrorCode::POLICY_VIOLATION, why)
     } else if after.users.contains_key(user) || !is_only_administrator(after, user) {
         return Ok(changes);
     } else {
@@ -130,17 +130,17 @@ fn is_only_administrator(access: &Access, user: &str) -> bool {
     administrators.peek().is_some() && administrators.all(is_his)
 }
 
-fn delete(image: &Image, wanted: &ScramCredentialDeletion) -> Result<Record, Refusal> {
+fn delete(image: &Image, wanted: &ScramCredentialDeletion) -> Result<Record, MetadataError> {
     let mechanism = check(&wanted.name, wanted.mechanism)?;
     let credentials = image.access().users.get(&wanted.name);
     if !credentials.into_iter().flatten().any(|one| one.mechanism == mechanism) {
         let why = "Attempt to delete a user credential that does not exist";
-        return Err(Refusal::new(ErrorCode::RESOURCE_NOT_FOUND, why));
+        return Err(MetadataError::new(ErrorCode::RESOURCE_NOT_FOUND, why));
     }
     Ok(Record::Credential { user: wanted.name.clone(), mechanism, credential: None })
 }
 
-fn upsert(wanted: &ScramCredentialUpsertion) -> Result<Record, Refusal> {
+fn upsert(wanted: &ScramCredentialUpsertion) -> Result<Record, MetadataError> {
     let mechanism = check(&wanted.name, wanted.mechanism)?;
     let iterations = u32::try_from(wanted.iterations).unwrap_or(0);
     match iterations {
@@ -161,7 +161,7 @@ fn upsert(wanted: &ScramCredentialUpsertion) -> Result<Record, Refusal> {
     Ok(Record::Credential { user: wanted.name.clone(), mechanism, credential })
 }
 
-fn check(user: &str, mechanism: i8) -> Result<Mechanism, Refusal> {
+fn check(user: &str, mechanism: i8) -> Result<Mechanism, MetadataError> {
     match user {
         "" => return unacceptable("Username must not be empty"),
         // In ACLs, these names stand for all users and for unauthenticated clients.
@@ -173,7 +173,7 @@ fn check(user: &str, mechanism: i8) -> Result<Mechanism, Refusal> {
         _ => {}
     }
     Mechanism::of_code(mechanism).ok_or_else(|| {
-        Refusal::new(ErrorCode::UNSUPPORTED_SASL_MECHANISM, "Unknown SCRAM mechanism")
+        MetadataError::new(ErrorCode::UNSUPPORTED_SASL_MECHANISM, "Unknown SCRAM mechanism")
     })
 }
 
@@ -193,7 +193,7 @@ impl Node {
         names.into_iter().for_each(|name| *counts.entry(name).or_default() += 1);
         let described = counts.into_iter().map(|(user, count)| {
             let found = match users.get(user) {
-                _ if count > 1 => Err(Refusal::new(
+                _ if count > 1 => Err(MetadataError::new(
                     ErrorCode::DUPLICATE_RESOURCE,
                     format!(
                         "Cannot describe SCRAM credentials for the same user twice in a single \
@@ -201,7 +201,7 @@ impl Node {
                     ),
                 )),
                 Some(credentials) => Ok(credentials.iter().map(info).collect()),
-                None => Err(Refusal::new(
+                None => Err(MetadataError::new(
                     ErrorCode::RESOURCE_NOT_FOUND,
                     format!("Attempt to describe a user credential that does not exist: {user}"),
                 )),

@@ -12,7 +12,7 @@ use super::{
 use crate::group;
 use crate::metadata::configs::{self, DEFINITIONS, Definition, FOLLOWER_RATE, TLS_HOST, TLS_PORT};
 use crate::metadata::group_configs::GROUP_CONFIGS;
-use crate::metadata::{Broker, Image, Refusal};
+use crate::metadata::{Broker, Image, MetadataError};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -31,7 +31,7 @@ const STRING: i8 = 2;
 const INT: i8 = 3;
 const LONG: i8 = 5;
 
-type Described = Result<Vec<DescribeConfigsResourceResult>, Refusal>;
+type Described = Result<Vec<DescribeConfigsResourceResult>, MetadataError>;
 
 impl Node {
     pub(in crate::node) fn broker_configs(&self, resource: &DescribeConfigsResource) -> Described {
@@ -49,7 +49,7 @@ impl Node {
         let own = resource.resource_name.parse() == Ok(node);
         if !own && draining.is_none() {
             let message = format!("Unexpected broker id, expected {node}.");
-            return Err(Refusal::new(ErrorCode::INVALID_REQUEST, message));
+            return Err(MetadataError::new(ErrorCode::INVALID_REQUEST, message));
         }
         let mut known = match own {
             true => own_configs(&self.settings, &self.image),
@@ -222,7 +222,7 @@ pub(in crate::node) fn other_configs(
     resource: &DescribeConfigsResource,
 ) -> Described {
     let name = &resource.resource_name;
-    let invalid = |why: &str| Err(Refusal::new(ErrorCode::INVALID_REQUEST, why));
+    let invalid = |why: &str| Err(MetadataError::new(ErrorCode::INVALID_REQUEST, why));
     match kind {
         GROUP if name.is_empty() => invalid("Group name must not be empty"),
         GROUP => {

@@ -5,7 +5,7 @@ use super::super::connections::Caller;
 use super::super::identity::Permissions;
 use super::transactions::for_version;
 use super::{CoordinatorState, Coordinators, MetadataView, Recipient, partition_for};
-use crate::coordinator::Ticket;
+use crate::coordinator::RequestToken;
 use crate::group::{self, GROUPS_FROM, Groups, Usage, refusal};
 use crate::metadata::{CONSUMER_OFFSETS, Image};
 use alloc::collections::BTreeMap;
@@ -166,8 +166,8 @@ impl Node {
             | AnyRequest::TxnOffsetCommit(_) => Some(self.coordinators.usage_elsewhere(number)),
             _ => None,
         };
-        let ticket = waits.then(|| self.coordinators.ticket(Recipient::Caller(caller)));
-        let ticket = ticket.unwrap_or(Ticket(u64::MAX));
+        let reply_to = waits.then(|| self.coordinators.reply_to(Recipient::Caller(caller)));
+        let reply_to = reply_to.unwrap_or(RequestToken(u64::MAX));
         let operation = match request {
             AnyRequest::OffsetFetch(_)
             | AnyRequest::ConsumerGroupHeartbeat(_)
@@ -178,29 +178,29 @@ impl Node {
         let known = MetadataView { image: &self.image, client, version: self.site.applied };
         let Ok(groups) = self.coordinators.serving(number) else { return };
         if let Some(usage) = elsewhere {
-            groups.set_elsewhere(usage);
+            groups.set_other_usage(usage);
             groups.delete_unused_groups();
         }
         let response = match request {
             AnyRequest::JoinGroup(request) => {
-                return groups.join(now, &who, request, &known, ticket);
+                return groups.join(now, &who, request, &known, reply_to);
             }
-            AnyRequest::SyncGroup(request) => return groups.sync(now, request, &known, ticket),
+            AnyRequest::SyncGroup(request) => return groups.sync(now, request, &known, reply_to),
             AnyRequest::ConsumerGroupHeartbeat(request) => {
-                return groups.consumer_heartbeat(now, &who, &request, &known, ticket);
+                return groups.consumer_heartbeat(now, &who, &request, &known, reply_to);
             }
             AnyRequest::StreamsGroupHeartbeat(request) => {
-                let missing = groups.streams_heartbeat(now, &who, &request, &known, ticket);
+                let missing = groups.streams_heartbeat(now, &who, &request, &known, reply_to);
                 return self.create_streams_topics(now, request.group_id, missing);
             }
             AnyRequest::OffsetCommit(request) => {
-                return groups.commit_offsets(now, caller.version, request, &known, ticket);
+                return groups.commit_offsets(now, caller.version, request, &known, reply_to);
             }
             AnyRequest::TxnOffsetCommit(request) => {
-                return groups.commit_in_transaction(now, request, &known, ticket);
+                return groups.commit_in_transaction(now, request, &known, reply_to);
             }
             AnyRequest::OffsetDelete(request) => {
-                return groups.delete_offsets(&request, &known, ticket);
+                return groups.delete_offsets(&request, &known, reply_to);
             }
             AnyRequest::Heartbeat(request) => {
                 AnyResponse::Heartbeat(groups.heartbeat(now, &request))
@@ -238,7 +238,7 @@ impl Node {
             let one = OffsetFetchRequest { groups: single, require_stable, ..Default::default() };
             let answered = match serving {
                 Ok(serving) => serving.fetch_offsets(caller.version, &one, &known),
-                Err(code) => group::unfetched(caller.version, one, code),
+                Err(code) => group::offset_fetch_error(caller.version, one, code),
             };
             groups.extend(answered.groups);
         }
@@ -317,9 +317,9 @@ impl Node {
         let id = self.coordinators.next_ticket;
         self.coordinators.deletions.insert(id, Deletion { caller, left, results });
         for (number, groups_names) in by_number {
-            let ticket = self.coordinators.ticket(Recipient::Deletion(id));
+            let reply_to = self.coordinators.reply_to(Recipient::Deletion(id));
             let Ok(groups) = self.coordinators.serving(number) else { continue };
-            groups.delete(&DeleteGroupsRequest { groups_names }, ticket);
+            groups.delete(&DeleteGroupsRequest { groups_names }, reply_to);
         }
     }
 

@@ -87,7 +87,7 @@ impl Node {
             Some(InternalRequest::Markers(pending)) => {
                 self.on_markers_response(now, pending, frame)
             }
-            Some(InternalRequest::Enrolment(pending)) => {
+            Some(InternalRequest::PartitionAddition(pending)) => {
                 self.on_verification_response(now, pending, frame)
             }
             Some(InternalRequest::Transactions) => {

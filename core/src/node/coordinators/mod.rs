@@ -26,7 +26,7 @@ mod verification;
 
 use super::Node;
 use super::connections::Caller;
-use crate::coordinator::{self, AppendToken, Ended, Machine, Record, Ticket, batch_of};
+use crate::coordinator::{self, AppendToken, Ended, Machine, Record, RequestToken, batch_of};
 use crate::group::{self, Groups};
 use crate::metadata::{CONSUMER_OFFSETS, Image, TRANSACTION_STATE};
 use crate::txn::{self, Transactions};
@@ -35,7 +35,7 @@ use alloc::string::String;
 use groups::Deletion;
 use metadata_view::MetadataView;
 use state::CoordinatorState;
-use weir_log::{Answer, Append, Batches, FetchError, FetchSpec};
+use weir_log::{Append, Batches, FetchError, FetchSpec, ReadOutcome};
 use weir_protocol::batch::{Header, ProducerStamp};
 use weir_protocol::error::ErrorCode;
 use weir_protocol::limits::Memory;
@@ -58,7 +58,7 @@ const READ_RETRIES_MAX: u32 = 3;
 #[derive(Debug)]
 enum InternalRequest {
     Markers(markers::PendingMarkers),
-    Enrolment(verification::PendingVerification),
+    PartitionAddition(verification::PendingVerification),
     /// ListTransactions, to find hanging transactions.
     Transactions,
     /// A request about a share partition, with its request id.
@@ -76,7 +76,7 @@ pub(super) struct Coordinators {
     /// with the coordinator.
     lost: BTreeMap<PartitionNumber, Offset>,
     next_ticket: u64,
-    pending: BTreeMap<Ticket, Recipient>,
+    pending: BTreeMap<RequestToken, Recipient>,
     /// DeleteGroups requests that span several coordinators.
     deletions: BTreeMap<u64, Deletion>,
     /// AddPartitionsToTxn requests for several producers, which span several coordinators.
@@ -101,7 +101,7 @@ struct Reading {
     epoch: LeaderEpoch,
     end: Offset,
     /// `None` if the read must be started or retried.
-    ticket: Option<weir_log::Ticket>,
+    reply_to: Option<weir_log::RequestId>,
     failures: u32,
 }
 
@@ -110,11 +110,11 @@ impl Coordinators {
         self.by_number.values().filter_map(|one| one.machine().deadline()).min()
     }
 
-    fn ticket(&mut self, recipient: Recipient) -> Ticket {
-        let ticket = Ticket(self.next_ticket);
+    fn reply_to(&mut self, recipient: Recipient) -> RequestToken {
+        let reply_to = RequestToken(self.next_ticket);
         self.next_ticket += 1;
-        self.pending.insert(ticket, recipient);
-        ticket
+        self.pending.insert(reply_to, recipient);
+        reply_to
     }
 
     /// Removes all pending requests and returns their callers. Used when the log becomes read-only.
@@ -178,8 +178,8 @@ impl Node {
         }
         self.coordinators.lost.remove(&number);
         if let Some(ended) = self.coordinators.by_number.remove(&number) {
-            for (ticket, response) in ended.resign(now) {
-                self.deliver_response(ticket, response);
+            for (reply_to, response) in ended.resign(now) {
+                self.deliver_response(reply_to, response);
             }
         }
         let view = self.log.partition(number);
@@ -247,8 +247,8 @@ impl Node {
                 Some(coordinator::Output::Append { token, records, producer }) => {
                     self.append_records(now, number, token, &records, producer);
                 }
-                Some(coordinator::Output::Answer { ticket, response }) => {
-                    self.deliver_response(ticket, response);
+                Some(coordinator::Output::Respond { reply_to, response }) => {
+                    self.deliver_response(reply_to, response);
                 }
                 None => {
                     let markers = match one.serving() {
@@ -266,8 +266,8 @@ impl Node {
         }
     }
 
-    fn deliver_response(&mut self, ticket: Ticket, response: AnyResponse) {
-        match self.coordinators.pending.remove(&ticket) {
+    fn deliver_response(&mut self, reply_to: RequestToken, response: AnyResponse) {
+        match self.coordinators.pending.remove(&reply_to) {
             Some(Recipient::Caller(caller)) => self.send_coordinator_response(caller, response),
             Some(Recipient::Deletion(id)) => self.deleted(id, response),
             Some(Recipient::AddPartitions(id)) => self.collect_add_partitions(id, response),
@@ -322,7 +322,7 @@ impl Node {
 
     /// Starts the next read for a coordinator that is loading. Returns whether there was one.
     fn load_coordinators(&mut self, now: Time) -> bool {
-        if self.coordinators.reading.is_some_and(|reading| reading.ticket.is_some()) {
+        if self.coordinators.reading.is_some_and(|reading| reading.reply_to.is_some()) {
             return false;
         }
         let (log, replicas, lost) = (&self.log, &self.replicas, &self.coordinators.lost);
@@ -339,14 +339,14 @@ impl Node {
         let again = self.coordinators.reading.take();
         let again = again.filter(|reading| (reading.number, reading.epoch) == (number, epoch));
         let failures = again.map_or(0, |reading| reading.failures);
-        let reading = Reading { number, epoch, end, ticket: None, failures };
+        let reading = Reading { number, epoch, end, reply_to: None, failures };
         let bytes_max = LOAD_BYTES;
         let spec = FetchSpec { partition: number, from, end, bytes_max, at_least_one: true };
         match self.log.fetch(spec) {
-            Ok(Answer::Later(ticket)) => {
-                self.coordinators.reading = Some(Reading { ticket: Some(ticket), ..reading });
+            Ok(ReadOutcome::Later(reply_to)) => {
+                self.coordinators.reading = Some(Reading { reply_to: Some(reply_to), ..reading });
             }
-            Ok(Answer::Now(batches)) => self.loaded(now, reading, &Ok(batches)),
+            Ok(ReadOutcome::Now(batches)) => self.loaded(now, reading, &Ok(batches)),
             Err(error) => self.loaded(now, reading, &Err(error)),
         }
         true
@@ -356,10 +356,10 @@ impl Node {
     pub(super) fn on_coordinator_read(
         &mut self,
         now: Time,
-        ticket: weir_log::Ticket,
+        reply_to: weir_log::RequestId,
         result: &Result<Batches, FetchError>,
     ) -> bool {
-        let pending = |reading: &mut Reading| reading.ticket == Some(ticket);
+        let pending = |reading: &mut Reading| reading.reply_to == Some(reply_to);
         let Some(reading) = self.coordinators.reading.take_if(pending) else { return false };
         self.loaded(now, reading, result);
         true
@@ -402,7 +402,7 @@ impl Node {
             }
             Err(FetchError::Device) if reading.failures < READ_RETRIES_MAX => {
                 let failures = reading.failures + 1;
-                self.coordinators.reading = Some(Reading { ticket: None, failures, ..reading });
+                self.coordinators.reading = Some(Reading { reply_to: None, failures, ..reading });
             }
             Err(error) => {
                 log::error!(

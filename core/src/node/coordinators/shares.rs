@@ -167,13 +167,13 @@ impl Node {
             request,
             AnyRequest::ShareGroupHeartbeat(_) | AnyRequest::ReadShareGroupState(_)
         );
-        let ticket = waits.then(|| self.coordinators.ticket(Recipient::Caller(caller)));
+        let reply_to = waits.then(|| self.coordinators.reply_to(Recipient::Caller(caller)));
         let permissions = self.connections.permissions(caller, &self.rights);
         let client = Some((permissions, Operation::Describe));
         let known = MetadataView { image: &self.image, client, version: self.site.applied };
         let Ok(groups) = self.coordinators.serving(number) else { return };
-        groups.set_elsewhere(elsewhere);
-        let response = match (request, ticket) {
+        groups.set_other_usage(elsewhere);
+        let response = match (request, reply_to) {
             (AnyRequest::ShareGroupHeartbeat(request), _) => {
                 let response = groups.share_heartbeat(now, &who, &request, &known);
                 AnyResponse::ShareGroupHeartbeat(response)
@@ -181,14 +181,14 @@ impl Node {
             (AnyRequest::ReadShareGroupState(request), _) => {
                 AnyResponse::ReadShareGroupState(groups.read_share_state(&request))
             }
-            (AnyRequest::WriteShareGroupState(request), Some(ticket)) => {
-                return groups.write_share_state(now, request, ticket);
+            (AnyRequest::WriteShareGroupState(request), Some(reply_to)) => {
+                return groups.write_share_state(now, request, reply_to);
             }
-            (AnyRequest::AlterShareGroupOffsets(request), Some(ticket)) => {
-                return groups.alter_share_offsets(now, &request, &known, ticket);
+            (AnyRequest::AlterShareGroupOffsets(request), Some(reply_to)) => {
+                return groups.alter_share_offsets(now, &request, &known, reply_to);
             }
-            (AnyRequest::DeleteShareGroupOffsets(request), Some(ticket)) => {
-                return groups.delete_share_offsets(&request, &known, ticket);
+            (AnyRequest::DeleteShareGroupOffsets(request), Some(reply_to)) => {
+                return groups.delete_share_offsets(&request, &known, reply_to);
             }
             (other, _) => unreachable!("{other:?} is no request about one share group"),
         };

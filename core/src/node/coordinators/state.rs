@@ -1,6 +1,6 @@
 //! The state machine of a coordinator: groups or transactions.
 
-use crate::coordinator::{AppendToken, Ended, Machine, Output, Record, Ticket};
+use crate::coordinator::{AppendToken, Ended, Machine, Output, Record, RequestToken};
 use crate::group::Groups;
 use crate::txn::Transactions;
 use alloc::vec::Vec;
@@ -58,7 +58,7 @@ impl Machine for CoordinatorState {
         each!(self, one => one.set_wall_clock(now, wall));
     }
 
-    fn resign(self, now: Time) -> Vec<(Ticket, AnyResponse)> {
+    fn resign(self, now: Time) -> Vec<(RequestToken, AnyResponse)> {
         each!(self, one => one.resign(now))
     }
 }

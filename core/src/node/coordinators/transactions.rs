@@ -7,7 +7,7 @@ use super::super::connections::Caller;
 use super::super::producer_ids::ProducerIdFor;
 use super::{CoordinatorState, Coordinators, Recipient, partition_for};
 use crate::metadata::{CONSUMER_OFFSETS, TRANSACTION_STATE, is_internal};
-use crate::txn::{Enrolment, Filter, Transactions, refusal};
+use crate::txn::{Filter, PartitionAddition, Transactions, refusal};
 use alloc::string::String;
 use alloc::vec::Vec;
 use weir_protocol::auth::{Operation, ResourceType};
@@ -79,11 +79,11 @@ impl Node {
                 return None;
             }
         };
-        let ticket = self.coordinators.ticket(Recipient::Caller(caller));
+        let reply_to = self.coordinators.reply_to(Recipient::Caller(caller));
         let elsewhere = self.coordinators.ids_elsewhere(number);
         if let Ok(transactions) = self.coordinators.transactions(number) {
-            transactions.set_elsewhere(elsewhere);
-            transactions.init_producer_id(now, request, new_id, ticket);
+            transactions.set_other_usage(elsewhere);
+            transactions.init_producer_id(now, request, new_id, reply_to);
         }
         None
     }
@@ -130,20 +130,22 @@ impl Node {
             AnyRequest::AddPartitionsToTxn(requested) => {
                 match self.partition_rejection(caller, requested) {
                     Some(refused) => return self.send_coordinator_response(caller, refused),
-                    None => Some(Enrolment::of_partitions(requested)),
+                    None => Some(PartitionAddition::of_partitions(requested)),
                 }
             }
             AnyRequest::AddOffsetsToTxn(add) => match self.offsets_of(now, caller, &add.group_id) {
-                Ok(index) => Some(Enrolment::of_offsets(add.clone(), CONSUMER_OFFSETS, index)),
+                Ok(index) => {
+                    Some(PartitionAddition::of_offsets(add.clone(), CONSUMER_OFFSETS, index))
+                }
                 Err(code) => return self.reject_transaction(caller, &request, code),
             },
             _ => None,
         };
-        let ticket = self.coordinators.ticket(Recipient::Caller(caller));
+        let reply_to = self.coordinators.reply_to(Recipient::Caller(caller));
         let Ok(transactions) = self.coordinators.transactions(number) else { return };
         match (enrolment, request) {
-            (Some(enrolment), _) => transactions.enrol(now, enrolment, ticket),
-            (None, AnyRequest::EndTxn(request)) => transactions.end(now, &request, ticket),
+            (Some(enrolment), _) => transactions.add_partitions(now, enrolment, reply_to),
+            (None, AnyRequest::EndTxn(request)) => transactions.end(now, &request, reply_to),
             (None, _) => {}
         }
     }
@@ -172,9 +174,9 @@ impl Node {
                 return self.reject_transaction(caller, &AnyRequest::EndTxn(request), code);
             }
         };
-        let ticket = self.coordinators.ticket(Recipient::Caller(caller));
+        let reply_to = self.coordinators.reply_to(Recipient::Caller(caller));
         if let Ok(transactions) = self.coordinators.transactions(number) {
-            transactions.end_and_bump(now, &request, new_id, ticket);
+            transactions.end_and_bump(now, &request, new_id, reply_to);
         }
     }
 

@@ -12,7 +12,7 @@ use super::super::site::TRANSACTIONS_V2_LEVEL;
 use super::internal_requests::decode_response_to;
 use super::{Recipient, partition_for};
 use crate::metadata::CONSUMER_OFFSETS;
-use crate::txn::Enrolment;
+use crate::txn::PartitionAddition;
 use alloc::vec::Vec;
 use weir_protocol::auth::Operation;
 use weir_protocol::error::ErrorCode;
@@ -88,7 +88,7 @@ impl Node {
         };
         let transactions = Vec::from([transaction]);
         let request = AddPartitionsToTxnRequest { transactions, ..Default::default() };
-        let pending = super::InternalRequest::Enrolment(pending);
+        let pending = super::InternalRequest::PartitionAddition(pending);
         self.send_internal_request(now, coordinator, (&request, VERSION), pending);
     }
 
@@ -136,17 +136,18 @@ impl Node {
         self.coordinators.add_partitions.insert(id, pending_add);
         for transaction in transactions {
             let verify_only = transaction.verify_only;
-            let enrolment = Enrolment::of_transaction(transaction, is_internal_conn(caller.conn));
-            let ticket = self.coordinators.ticket(Recipient::AddPartitions(id));
+            let enrolment =
+                PartitionAddition::of_transaction(transaction, is_internal_conn(caller.conn));
+            let reply_to = self.coordinators.reply_to(Recipient::AddPartitions(id));
             let response = match self.transactions_of(&enrolment.transactional_id) {
                 Ok((_, transactions)) if verify_only => transactions.verify(enrolment),
                 Ok((_, transactions)) => {
-                    transactions.enrol(now, enrolment, ticket);
+                    transactions.add_partitions(now, enrolment, reply_to);
                     continue;
                 }
                 Err(code) => enrolment.refused(code),
             };
-            self.deliver_response(ticket, response);
+            self.deliver_response(reply_to, response);
         }
     }
 

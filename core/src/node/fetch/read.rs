@@ -2,7 +2,7 @@
 
 use super::{PartitionResult, Target};
 use crate::node::replication::Replicas;
-use weir_log::{Answer, Batches, FetchError, FetchSpec, Log};
+use weir_log::{Batches, FetchError, FetchSpec, Log, ReadOutcome};
 use weir_protocol::batch::Header;
 use weir_protocol::error::ErrorCode;
 use weir_protocol::types::Offset;
@@ -18,8 +18,8 @@ pub(super) fn read_one(
     mut from: Offset,
     bytes_max: usize,
     at_least_one: bool,
-) -> (PartitionResult, Answer<Batches>) {
-    let nothing = Answer::Now(Batches::new());
+) -> (PartitionResult, ReadOutcome<Batches>) {
+    let nothing = ReadOutcome::Now(Batches::new());
     let partition = match target.partition {
         Ok(partition) => partition,
         Err(code) => return (PartitionResult::error(code), nothing),

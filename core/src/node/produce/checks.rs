@@ -18,7 +18,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use weir_log::{Log, Ticket};
+use weir_log::{Log, RequestId};
 use weir_protocol::batch::{self, Codec, HEADER_BYTES, Header};
 use weir_protocol::error::ErrorCode;
 use weir_protocol::limits::{RECORD_ERRORS_MAX, UNPACKED_RATIO_MAX};
@@ -40,7 +40,7 @@ pub(in crate::node) struct Checks {
     next_id: u64,
     /// Held requests, in arrival order.
     held: VecDeque<Held>,
-    tickets: BTreeMap<Ticket, Decompression>,
+    request_ids: BTreeMap<RequestId, Decompression>,
     /// Whether a held request is waiting only for space in the log.
     pub waits_for_log_space: bool,
 }
@@ -130,10 +130,10 @@ impl Node {
         for (position, topic, batch) in packed {
             let index = request.topic_data[position.0].partition_data[position.1].index;
             let bytes_max = topic.policy.max_message_bytes.saturating_mul(UNPACKED_RATIO_MAX);
-            let ticket = self.log.unpack(batch, bytes_max);
+            let request_id = self.log.unpack(batch, bytes_max);
             let decompression =
                 Decompression { held: id, position, topic: topic.name.clone(), index };
-            checks.tickets.insert(ticket, decompression);
+            checks.request_ids.insert(request_id, decompression);
         }
         let transactional_id = request.transactional_id.clone().filter(|_| needs_verification);
         let results = CheckResults::default();
@@ -146,11 +146,11 @@ impl Node {
     pub(in crate::node) fn on_unpacked(
         &mut self,
         now: Time,
-        ticket: Ticket,
+        request_id: RequestId,
         batch: Option<&Bytes>,
     ) {
         let checks = &mut self.produces.checks;
-        let Some(decompression) = checks.tickets.remove(&ticket) else { return };
+        let Some(decompression) = checks.request_ids.remove(&request_id) else { return };
         let Some(held) = checks.held.iter_mut().find(|held| held.id == decompression.held) else {
             return;
         };

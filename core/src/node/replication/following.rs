@@ -62,7 +62,7 @@ impl Node {
         &mut self,
         now: Time,
         from: NodeId,
-        (number, answer): (PartitionNumber, replica::Answer),
+        (number, answer): (PartitionNumber, replica::FetchReply),
         records: Bytes,
     ) {
         let Some(state) = log_state(&self.log, number) else { return };

@@ -5,10 +5,10 @@ use super::super::changes::{Continuation, ControllerRequest};
 use super::log_state;
 use crate::metadata::controller::IsrChange;
 use crate::peer::Message;
-use crate::replica::{Content, Fetch, IsrMember, Verdict};
+use crate::replica::{Content, Fetch, FetchAction, IsrMember};
 use alloc::vec::Vec;
 use bytes::Bytes;
-use weir_log::{Answer, Batches, FetchError, FetchSpec, Ticket};
+use weir_log::{Batches, FetchError, FetchSpec, ReadOutcome, RequestId};
 use weir_protocol::error::ErrorCode;
 use weir_protocol::types::{
     BrokerEpoch, LeaderEpoch, Nanos, NodeId, Offset, PartitionNumber, Time,
@@ -60,12 +60,12 @@ impl Node {
             leading.leader.note_store(from, registered.directory);
         }
         match leading.leader.fetched(now, from, &fetch, epoch_end) {
-            Verdict::Ignore => {}
-            Verdict::Say(content) => {
+            FetchAction::Ignore => {}
+            FetchAction::Respond(content) => {
                 leading.parked.remove(&from);
                 self.respond_to_follower(from, number, &fetch, content, Batches::new());
             }
-            Verdict::Serve { .. } => {
+            FetchAction::Serve { .. } => {
                 leading.parked.insert(from, fetch);
             }
         }
@@ -115,11 +115,11 @@ impl Node {
             let (partition, end) = (number, durable);
             let spec = FetchSpec { partition, from, end, bytes_max, at_least_one: true };
             match self.log.fetch(spec) {
-                Ok(Answer::Now(batches)) => {
+                Ok(ReadOutcome::Now(batches)) => {
                     return self.serve_batches(number, node, &fetch, batches);
                 }
-                Ok(Answer::Later(ticket)) => {
-                    self.replicas.reads.insert(ticket, (number, node, fetch));
+                Ok(ReadOutcome::Later(request_id)) => {
+                    self.replicas.reads.insert(request_id, (number, node, fetch));
                     return;
                 }
                 // A quarantined range cannot be sent. If no other replica has it either, the
@@ -144,10 +144,12 @@ impl Node {
     /// Handles a completed disk read. Returns false if it was not for a follower.
     pub(in crate::node) fn on_replica_read(
         &mut self,
-        ticket: Ticket,
+        request_id: RequestId,
         result: &Result<Batches, FetchError>,
     ) -> bool {
-        let Some((number, node, fetch)) = self.replicas.reads.remove(&ticket) else { return false };
+        let Some((number, node, fetch)) = self.replicas.reads.remove(&request_id) else {
+            return false;
+        };
         match result {
             Ok(batches) => self.serve_batches(number, node, &fetch, batches.clone()),
             Err(FetchError::Damaged { until })
@@ -186,7 +188,7 @@ impl Node {
                 leader.answer(fetch.sequence, content)
             }
             // The fetch has a past leader epoch, or one that this gateway does not know yet.
-            _ => crate::replica::Answer {
+            _ => crate::replica::FetchReply {
                 leader_epoch: fetch.leader_epoch,
                 sequence: fetch.sequence,
                 log_start: Offset::ZERO,

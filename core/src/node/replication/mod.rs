@@ -36,7 +36,7 @@ pub(super) use repair_server::RepairServer;
 use schedule::Schedule;
 pub use status::{ReplicaRole, ReplicaStatus};
 use unflushed::UnflushedBatches;
-use weir_log::{Log, Ticket};
+use weir_log::{Log, RequestId};
 use weir_protocol::error::ErrorCode;
 use weir_protocol::types::{LeaderEpoch, Nanos, NodeId, Offset, PartitionNumber, Time};
 
@@ -52,7 +52,7 @@ pub(super) struct Replicas {
     /// Batches that were appended to partitions with followers, and are not durable yet.
     unflushed: UnflushedBatches,
     /// Disk reads in flight for followers.
-    reads: BTreeMap<Ticket, (PartitionNumber, NodeId, Fetch)>,
+    reads: BTreeMap<RequestId, (PartitionNumber, NodeId, Fetch)>,
     /// Followed partitions that pause fetching until fewer bytes are waiting for the flush.
     held: BTreeSet<PartitionNumber>,
     /// Led partitions that may need an ISR change.
@@ -176,7 +176,7 @@ impl Replicas {
     pub fn may_be_repaired(&self, number: PartitionNumber, until: Offset) -> bool {
         let repair = self.active_repairs.get(&number);
         let waits = repair.is_none_or(|repair| !repair.gave_up);
-        let lost_it = |node| repair.is_some_and(|it| it.repairer.is_known_without(node, until));
+        let lost_it = |node| repair.is_some_and(|it| it.repairer.is_known_to_lack(node, until));
         let may_have = |it: FollowerStatus| match (it.durable, self.repairs_ranges(number)) {
             (durable, false) => it.lives && durable.is_none_or(|durable| durable >= until),
             (Some(_), true) if it.fetch_offset < until => false,

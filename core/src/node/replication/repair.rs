@@ -14,7 +14,7 @@
 //!
 //! The loss is a list of ranges. After a failed read, the log first determines the exact range
 //! ([`weir_log::Log::probe`]). Each range is requested from the leader and then from the other
-//! replicas, one part at a time ([`Mender`]), and counts as repaired once it is durable. Both sides
+//! replicas, one part at a time ([`RepairPlanner`]), and counts as repaired once it is durable. Both sides
 //! are in the same leader epoch, in which their logs are known to be prefixes of the leader's, so
 //! they agree at every offset. A range becomes a hole if the leader has no records there or every
 //! replica has lost it. Offline replicas may still have it, so the repair waits for them for a
@@ -33,7 +33,7 @@ use super::super::Node;
 use super::super::changes::{Continuation, ControllerRequest};
 use super::{DamageCheck, Role};
 use crate::peer::Message;
-use crate::replica::{Mender, Next, RangeAnswer, RangeContent, check_range};
+use crate::replica::{RangeContent, RangeReply, RepairPlanner, RepairStep, check_range};
 use alloc::vec::Vec;
 use bytes::Bytes;
 use weir_log::{PartitionView, ReplaceError, Replacement};
@@ -54,7 +54,7 @@ const OFFLINE_WAIT_MAX: Nanos = Nanos(600_000_000_000);
 /// The repair of one damaged partition.
 #[derive(Debug)]
 pub(super) struct Repair {
-    pub repairer: Mender,
+    pub repairer: RepairPlanner,
     since: Time,
     /// Whether the wait for offline or unresponsive replicas has expired.
     pub gave_up: bool,
@@ -62,7 +62,7 @@ pub(super) struct Repair {
 
 impl Repair {
     fn new(now: Time, epoch: LeaderEpoch) -> Repair {
-        Repair { repairer: Mender::new(epoch), since: now, gave_up: false }
+        Repair { repairer: RepairPlanner::new(epoch), since: now, gave_up: false }
     }
 }
 
@@ -151,19 +151,19 @@ impl Node {
         }
         let next = repair.repairer.next(now, &lost, &sources, sequence);
         let due = match next {
-            Next::Wait(until) => Some(until),
-            Next::Ask(node, fetch) => {
+            RepairStep::Wait(until) => Some(until),
+            RepairStep::Fetch(node, fetch) => {
                 let due = repair.repairer.deadline();
                 let bytes = postcard::to_allocvec(&(number, fetch));
                 let bytes = bytes.expect("a request has no type that postcard lacks");
                 self.send_to_peer(node, Message::RangeFetch(bytes.into()));
                 due
             }
-            Next::Nobody { from, until, unfit } => {
+            RepairStep::Unrecoverable { from, until, unfit } => {
                 self.on_range_unavailable(now, number, (from, until), unfit);
                 None
             }
-            Next::Nowhere => Some(now + CHECK_EVERY),
+            RepairStep::NoSourceReachable => Some(now + CHECK_EVERY),
         };
         self.replicas.repair_schedule.set(number, due);
     }
@@ -197,7 +197,7 @@ impl Node {
         &mut self,
         now: Time,
         from: NodeId,
-        (number, answer): (PartitionNumber, RangeAnswer),
+        (number, answer): (PartitionNumber, RangeReply),
         records: Bytes,
     ) {
         let epoch = self.replicas.matched_epoch(number);
@@ -266,7 +266,7 @@ impl Node {
         let placed = self.log.replace(now, number, replacements);
         if let Some(repair) = self.replicas.active_repairs.get_mut(&number) {
             match placed {
-                Ok(_) => repair.repairer.got_on(),
+                Ok(_) => repair.repairer.made_progress(),
                 Err(ReplaceError::Busy | ReplaceError::Full) => repair.repairer.pause(now),
                 Err(ReplaceError::UnknownPartition | ReplaceError::Fenced) => {}
             }

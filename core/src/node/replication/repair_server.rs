@@ -9,9 +9,9 @@ use super::super::Output;
 use super::{Replicas, Role};
 use crate::metadata::Image;
 use crate::peer::Message;
-use crate::replica::{RangeAnswer, RangeContent, RangeFetch};
+use crate::replica::{RangeContent, RangeFetch, RangeReply};
 use alloc::collections::BTreeMap;
-use weir_log::{Answer, Batches, FetchError, FetchSpec, Log, MOVE_BYTES_MAX, Ticket};
+use weir_log::{Batches, FetchError, FetchSpec, Log, MOVE_BYTES_MAX, ReadOutcome, RequestId};
 use weir_protocol::batch;
 use weir_protocol::error::ErrorCode;
 use weir_protocol::limits;
@@ -20,7 +20,7 @@ use weir_protocol::types::{LeaderEpoch, NodeId, Offset, PartitionNumber};
 #[derive(Debug, Default)]
 pub(in crate::node) struct RepairServer {
     /// The requests that are waiting for a disk read.
-    reads: BTreeMap<Ticket, RepairRequest>,
+    reads: BTreeMap<RequestId, RepairRequest>,
 }
 
 /// A repair request, and the replica that sent it.
@@ -59,9 +59,9 @@ impl RepairServer {
     ) -> Option<Output> {
         let request = RepairRequest { to, number, fetch };
         match self.read_for(image, log, replicas, &request) {
-            Ok(Answer::Now(batches)) => Some(request.complete(replicas, Ok(batches))),
-            Ok(Answer::Later(ticket)) => {
-                self.reads.insert(ticket, request);
+            Ok(ReadOutcome::Now(batches)) => Some(request.complete(replicas, Ok(batches))),
+            Ok(ReadOutcome::Later(request_id)) => {
+                self.reads.insert(request_id, request);
                 None
             }
             Err(content) => Some(request.response(content, Batches::new())),
@@ -69,18 +69,18 @@ impl RepairServer {
     }
 
     /// Whether a disk read was started for a repair request.
-    pub fn awaits(&self, ticket: Ticket) -> bool {
-        self.reads.contains_key(&ticket)
+    pub fn awaits(&self, request_id: RequestId) -> bool {
+        self.reads.contains_key(&request_id)
     }
 
     /// Handles a completed disk read, and returns the response.
     pub fn on_read(
         &mut self,
         replicas: &mut Replicas,
-        ticket: Ticket,
+        request_id: RequestId,
         result: Result<Batches, FetchError>,
     ) -> Option<Output> {
-        Some(self.reads.remove(&ticket)?.complete(replicas, result))
+        Some(self.reads.remove(&request_id)?.complete(replicas, result))
     }
 
     /// Starts reading the requested range, or returns the response to send instead.
@@ -90,7 +90,7 @@ impl RepairServer {
         log: &mut Log,
         replicas: &Replicas,
         request: &RepairRequest,
-    ) -> Result<Answer<Batches>, RangeContent> {
+    ) -> Result<ReadOutcome<Batches>, RangeContent> {
         let RepairRequest { to, number, fetch } = *request;
         let refuse = |code: ErrorCode| Err(RangeContent::Refused(code.0));
         let is_replica = image.state(number).is_some_and(|state| state.is_replica(to));
@@ -119,7 +119,7 @@ impl RepairServer {
         if fetch.until <= start {
             return Err(RangeContent::Batches { until: fetch.until });
         }
-        if self.reads.len() >= limits::RANGES_LENT_MAX {
+        if self.reads.len() >= limits::REPAIR_READS_MAX {
             return refuse(ErrorCode::THROTTLING_QUOTA_EXCEEDED);
         }
         let spec = FetchSpec {
@@ -153,7 +153,7 @@ impl RepairRequest {
 
     fn response(&self, content: RangeContent, batches: Batches) -> Output {
         let RangeFetch { leader_epoch, sequence, .. } = self.fetch;
-        let answer = RangeAnswer { leader_epoch, sequence, content };
+        let answer = RangeReply { leader_epoch, sequence, content };
         let head = postcard::to_allocvec(&(self.number, answer));
         let head = head.expect("an answer has no type that postcard lacks");
         Output::Send { to: self.to, message: Message::Range(head.into(), batches) }

@@ -4,9 +4,9 @@ use super::{Call, Demand, Read, Shares, Target};
 use crate::metadata::group_configs::SHARE_ISOLATION;
 use crate::node::coordinators::ShareKey;
 use crate::node::read_context::ReadContext;
-use crate::share::{Span, Want};
+use crate::share::{AcquireLimit, Span};
 use alloc::vec::Vec;
-use weir_log::{Answer, Batches, FetchError, FetchSpec, Ticket};
+use weir_log::{Batches, FetchError, FetchSpec, ReadOutcome, RequestId};
 use weir_protocol::auth::Operation;
 use weir_protocol::batch::Header;
 use weir_protocol::error::ErrorCode;
@@ -41,7 +41,7 @@ impl Shares {
             if !call.targets[at].is_requested || bytes == 0 || records == 0 {
                 continue;
             }
-            let want = Want { records, ..demand.want };
+            let want = AcquireLimit { records, ..demand.want };
             let left = Demand { bytes, want, ..demand };
             match self.pull_target(cx, now, id, &mut call, at, left) {
                 Ok(Acquisition::Nothing) => call.targets[at].error_code = ErrorCode::NONE,
@@ -111,15 +111,15 @@ impl Shares {
             };
             let spec = FetchSpec { partition: number, from, end, bytes_max, at_least_one: true };
             match cx.log.fetch(spec) {
-                Ok(Answer::Now(batches)) => {
+                Ok(ReadOutcome::Now(batches)) => {
                     if self.acquire(cx, now, &share, (call, at), (from, batches), demand.want) {
                         return Ok(Acquisition::Records);
                     }
                 }
-                Ok(Answer::Later(ticket)) => {
+                Ok(ReadOutcome::Later(request_id)) => {
                     cx.response_memory.begin_read(bytes_max);
                     let read = Read { call: id, target: at, share: share.clone(), from, bytes_max };
-                    self.reads.insert(ticket, read);
+                    self.reads.insert(request_id, read);
                     self.led.entry(share).and_modify(|led| led.is_reading = true);
                     return Ok(Acquisition::Reading);
                 }
@@ -190,7 +190,7 @@ impl Shares {
         share: &ShareKey,
         (call, at): (&mut Call, usize),
         (from, batches): (Offset, Batches),
-        want: Want,
+        want: AcquireLimit,
     ) -> bool {
         let headers: Vec<Header> = batches.iter().filter_map(|it| Header::parse(it).ok()).collect();
         let Some(last) = headers.last().map(Header::last_offset) else { return false };
@@ -217,10 +217,10 @@ impl Shares {
         &mut self,
         cx: &mut ReadContext<'_>,
         now: Time,
-        ticket: Ticket,
+        request_id: RequestId,
         result: &Result<Batches, FetchError>,
     ) {
-        let Some(read) = self.reads.remove(&ticket) else { return };
+        let Some(read) = self.reads.remove(&request_id) else { return };
         let Read { call: id, target: at, share, from, bytes_max } = read;
         cx.response_memory.end_read(bytes_max);
         if let Some(led) = self.led.get_mut(&share) {
@@ -232,7 +232,7 @@ impl Shares {
             match result {
                 Ok(batches) if may && cx.replicas.leader(share.number).is_ok() => {
                     let want = call.demand.map(|demand| demand.want);
-                    let want = want.unwrap_or(Want { records: 0, whole_batches: false });
+                    let want = want.unwrap_or(AcquireLimit { records: 0, whole_batches: false });
                     let found = (from, batches.clone());
                     self.acquire(cx, now, &share, (&mut call, at), found, want);
                 }

@@ -26,11 +26,11 @@ use super::connections::Caller;
 use super::coordinators::{ShareKey, ShareRequest};
 use super::read_context::ReadContext;
 use crate::metadata::{Image, group_configs as configs};
-use crate::share::{Acquired, Holder, Limits, SharePartition, Want};
+use crate::share::{AcquireLimit, Acquired, Holder, Limits, SharePartition};
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use sessions::{MemberKey, Sessions};
-use weir_log::{Batches, Ticket};
+use weir_log::{Batches, RequestId};
 use weir_protocol::error::ErrorCode;
 use weir_protocol::limits::SHARE_RECORDS_MAX;
 use weir_protocol::types::{ConnId, LeaderEpoch, Nanos, Offset, PartitionNumber, Time, TopicId};
@@ -47,7 +47,7 @@ pub(super) struct Shares {
     outbox: VecDeque<ShareRequest>,
     /// The calls that are waiting for records, by partition.
     waiting: BTreeMap<PartitionNumber, BTreeSet<u64>>,
-    reads: BTreeMap<Ticket, Read>,
+    reads: BTreeMap<RequestId, Read>,
     /// Partitions that have changed since their waiting calls were last checked.
     moved: BTreeSet<PartitionNumber>,
     /// The number of in-flight records, available or acquired, in all groups.
@@ -108,7 +108,7 @@ struct Call {
 #[derive(Clone, Copy, Debug)]
 struct Demand {
     bytes: usize,
-    want: Want,
+    want: AcquireLimit,
     deadline: Time,
 }
 
@@ -156,8 +156,8 @@ impl Shares {
     }
 
     /// Whether a disk read was started for a share fetch.
-    pub fn awaits(&self, ticket: Ticket) -> bool {
-        self.reads.contains_key(&ticket)
+    pub fn awaits(&self, request_id: RequestId) -> bool {
+        self.reads.contains_key(&request_id)
     }
 
     /// Returns the next request to send. Its outcome goes to [`Shares::on_state_response`].

@@ -9,7 +9,7 @@ use crate::node::connections::Caller;
 use crate::node::coordinators::ShareKey;
 use crate::node::read_context::ReadContext;
 use crate::node::site::SHARES_LEVEL;
-use crate::share::{Acknowledgement, Holder, Span, Want};
+use crate::share::{Acknowledgement, AcquireLimit, Holder, Span};
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -88,7 +88,7 @@ impl Shares {
         let bytes = size(request.max_bytes).min(quota_bytes);
         let demand = Demand {
             bytes: bytes.min(BYTES_MAX),
-            want: Want {
+            want: AcquireLimit {
                 records: size(request.max_records),
                 whole_batches: request.share_acquire_mode != RECORD_LIMIT,
             },

@@ -155,7 +155,7 @@ impl Node {
                 }
                 self.site.requests.refused = why;
             }
-            (ControllerResponse::Standing(Ok(standing)), _) => {
+            (ControllerResponse::HeartbeatReply(Ok(standing)), _) => {
                 self.site.requests.may_stop |= standing.may_stop && self.site.requests.stopping;
                 self.leave(now);
             }

@@ -26,7 +26,7 @@ use crate::quorum::{self, Content, Position};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use weir_protocol::auth::scram::Credential;
-use weir_protocol::auth::{Access, Acl, Local, Rights};
+use weir_protocol::auth::{Access, Acl, Authorizer, Local};
 use weir_protocol::checksum;
 use weir_protocol::types::Time;
 
@@ -131,7 +131,7 @@ impl Node {
     }
 
     /// Recovers the last known users and ACLs from the replayed log.
-    pub(super) fn read_access(&mut self, found: &quorum::Found, is_alone: bool) {
+    pub(super) fn read_access(&mut self, found: &quorum::StoredState, is_alone: bool) {
         let (me, store) = (self.settings.node, self.log.store());
         let is_damaged = self.start.metadata_damaged;
         let snapshot = found.snapshot.as_ref();
@@ -229,11 +229,11 @@ impl Node {
         if self.site.lost_administrator {
             Arc::make_mut(&mut local).anonymous = false;
         }
-        self.rights = Arc::new(Rights::new(access, local).of_cluster(self.cluster()));
+        self.rights = Arc::new(Authorizer::new(access, local).of_cluster(self.cluster()));
         // The response that confirms this change may already be queued. MQTT and HTTP run on other
         // threads, so they must have the new permissions before a client can act on that response.
-        self.outputs.retain(|output| !matches!(output, Output::Rights(_)));
-        self.outputs.push_front(Output::Rights(self.rights.clone()));
+        self.outputs.retain(|output| !matches!(output, Output::Authorizer(_)));
+        self.outputs.push_front(Output::Authorizer(self.rights.clone()));
         self.connections.reauthorize(&self.rights, &mut self.outputs);
         self.with_fetches(|fetches, cx| fetches.reauthorize(cx));
         self.shares.end_waits();

@@ -8,7 +8,7 @@ use super::super::Node;
 use super::super::changes::{Continuation, ControllerRequest, OnApplied};
 use super::super::connections::Caller;
 use super::{GROUPS_LEVEL, SHARES_LEVEL, STREAMS_LEVEL, TRANSACTIONS_V2_LEVEL};
-use crate::metadata::Refusal;
+use crate::metadata::MetadataError;
 use crate::peer;
 use alloc::format;
 use alloc::string::String;
@@ -128,10 +128,10 @@ impl Node {
         &self,
         caller: Caller,
         request: &UpdateFeaturesRequest,
-    ) -> Result<Option<u16>, Refusal> {
+    ) -> Result<Option<u16>, MetadataError> {
         if !self.permissions(caller).may_cluster(Operation::Alter) {
             let code = ErrorCode::CLUSTER_AUTHORIZATION_FAILED;
-            return Err(Refusal::new(code, "Cluster authorization failed."));
+            return Err(MetadataError::new(code, "Cluster authorization failed."));
         }
         let mut needed = None;
         for update in &request.feature_updates {
@@ -191,9 +191,9 @@ impl Node {
     }
 }
 
-fn failed(why: &str) -> Refusal {
+fn failed(why: &str) -> MetadataError {
     let message = format!(
         "The update failed for all features since the following feature had an error: {why}"
     );
-    Refusal::new(ErrorCode::INVALID_UPDATE_VERSION, message)
+    MetadataError::new(ErrorCode::INVALID_UPDATE_VERSION, message)
 }

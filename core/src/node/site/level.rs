@@ -75,13 +75,13 @@ pub struct Release {
     pub level: u16,
     /// The time for which all gateways must have supported a level before the cluster is raised to
     /// it.
-    pub settle: Nanos,
+    pub raise_delay: Nanos,
 }
 
 impl Default for Release {
     /// The wait exceeds the three minutes within which a failed update is rolled back.
     fn default() -> Release {
-        Release { level: peer::VERSION, settle: Nanos::from_ms(600_000) }
+        Release { level: peer::VERSION, raise_delay: Nanos::from_ms(600_000) }
     }
 }
 
@@ -114,7 +114,7 @@ impl Node {
         };
         let next = now.plus_ms(CHECK_EVERY_MS);
         let known = all.map(|level| (level, since));
-        let due = all.filter(|_| since + self.settings.release.settle <= now);
+        let due = all.filter(|_| since + self.settings.release.raise_delay <= now);
         self.site.level = Level { next, known, proposed: due };
         if let Some(level) = due {
             log::info!(

@@ -16,7 +16,7 @@ use super::super::Node;
 use super::super::changes::Change;
 use crate::metadata::{Image, Record};
 use crate::peer::handshake::Hello;
-use crate::quorum::{Directory, Member, Quorum, Refused, Status};
+use crate::quorum::{Directory, Member, ProposalError, Quorum, Status};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use weir_protocol::types::{NodeId, Time};
@@ -55,7 +55,7 @@ impl Node {
         if let (Some(step), Some(quorum)) = (step, &mut self.site.quorum) {
             match step.take(quorum, now) {
                 Ok(()) => log::info!("metadata quorum: {step:?}"),
-                Err(Refused::NotCaughtUp | Refused::ChangeInProgress) => {}
+                Err(ProposalError::NotCaughtUp | ProposalError::ChangeInProgress) => {}
                 Err(why) => log::warn!("metadata quorum: {step:?} failed: {why:?}"),
             }
             self.poll_quorum(now);
@@ -164,7 +164,7 @@ enum MemberStep {
 }
 
 impl MemberStep {
-    fn take(self, quorum: &mut Quorum, now: Time) -> Result<(), Refused> {
+    fn take(self, quorum: &mut Quorum, now: Time) -> Result<(), ProposalError> {
         let position = match self {
             MemberStep::Observe(store) => quorum.add_observer(now, store),
             MemberStep::Promote(store) => quorum.add_voter(now, store),

@@ -169,7 +169,7 @@ impl Replayed {
         directory: Directory,
         ends: (Offset, Offset),
         alone: Option<Formation>,
-    ) -> crate::quorum::Found {
+    ) -> crate::quorum::StoredState {
         let mut found = self;
         let (log_start, log_end) = ends;
         if found.entries.is_empty() {
@@ -202,7 +202,7 @@ impl Replayed {
                 found.election_state = Some(ElectionState { term, vote: None, formation });
             }
         }
-        crate::quorum::Found {
+        crate::quorum::StoredState {
             directory,
             election_state: found.election_state,
             snapshot: found.snapshot,

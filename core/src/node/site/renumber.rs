@@ -12,7 +12,7 @@ use crate::quorum::{
 use alloc::format;
 use alloc::string::String;
 use weir_log::inspect::{Perform, open, run_until};
-use weir_log::{Answer, Event, FetchSpec, Log, OpenError, Policy, RetentionClass};
+use weir_log::{Event, FetchSpec, Log, OpenError, Policy, ReadOutcome, RetentionClass};
 use weir_protocol::types::{NodeId, Offset, PartitionNumber, Time};
 
 /// The name prefix of the topic in which a gateway stores its MQTT clients' subscriptions.
@@ -26,7 +26,7 @@ pub fn renumber(
 ) -> Result<(), OpenError> {
     let mut now = Time::ZERO;
     let log = &mut open(medium_bytes, perform)?;
-    configure_partitions(log, Policy::for_ever(RetentionClass::Meta));
+    configure_partitions(log, Policy::forever(RetentionClass::Meta));
     let mut found = Replayed::default();
     for partition in PARTITIONS {
         read(log, &mut now, partition, perform, &mut found)?;
@@ -90,13 +90,13 @@ fn read(
     while from < end {
         let spec = FetchSpec { partition, from, end, bytes_max: 1 << 20, at_least_one: true };
         let batches = match log.fetch(spec).map_err(|_| OpenError::Device)? {
-            Answer::Now(batches) => batches,
-            Answer::Later(ticket) => {
+            ReadOutcome::Now(batches) => batches,
+            ReadOutcome::Later(request_id) => {
                 let mut answer = None;
                 run_until(log, now, perform, |log, _| {
                     while let Some(event) = log.poll_event() {
-                        if let Event::Fetched { ticket: of, result } = event
-                            && of == ticket
+                        if let Event::Fetched { request_id: of, result } = event
+                            && of == request_id
                         {
                             answer = Some(result);
                         }

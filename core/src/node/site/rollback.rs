@@ -9,7 +9,7 @@
 
 use super::super::Node;
 use super::super::changes::Change;
-use crate::quorum::Found;
+use crate::quorum::StoredState;
 use weir_protocol::types::Time;
 
 /// A restored voter skips between this many terms and twice as many. Other voters' backups may
@@ -37,7 +37,7 @@ pub(super) enum Rollback {
 
 impl Node {
     /// Compares the log with its history, before the quorum starts with `store`.
-    pub(super) fn detect_rollback(&mut self, store: &mut Found, is_alone: bool) {
+    pub(super) fn detect_rollback(&mut self, store: &mut StoredState, is_alone: bool) {
         let History { restored, durable_group } = self.settings.history;
         let is_older = self.log.stats().durable_group < durable_group;
         if restored {

@@ -51,7 +51,7 @@ impl Producer {
         (self.id, self.epoch)
     }
 
-    pub(super) fn enrol(&self, world: &mut World, partitions: &[i32]) -> ErrorCode {
+    pub(super) fn add_partitions(&self, world: &mut World, partitions: &[i32]) -> ErrorCode {
         self.enrol_in(world, "t", partitions)
     }
 
@@ -159,11 +159,11 @@ const NONE: ErrorCode = ErrorCode::NONE;
 fn consumers_see_committed_records_and_never_aborted_ones() {
     let mut world = world();
     let mut producer = begin(&mut world);
-    assert_eq!(producer.enrol(&mut world, &[7]), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
+    assert_eq!(producer.add_partitions(&mut world, &[7]), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
     let internal = producer.enrol_in(&mut world, "__consumer_offsets", &[0]);
     assert_eq!(internal, ErrorCode::TOPIC_AUTHORIZATION_FAILED);
     for (value, commits) in [("a", true), ("b", false), ("c", true)] {
-        assert_eq!(producer.enrol(&mut world, &[0]), NONE);
+        assert_eq!(producer.add_partitions(&mut world, &[0]), NONE);
         assert_eq!(producer.write(&mut world, value), NONE);
         assert!(!stable(&mut world).1.contains(&value.into()), "it is open");
         assert_eq!(producer.end(&mut world, commits), NONE);
@@ -172,7 +172,7 @@ fn consumers_see_committed_records_and_never_aborted_ones() {
     assert_eq!(stable(&mut world), (6, vec!["a".into(), "c".into()]));
     let mut world = world.restarted();
     assert_eq!(stable(&mut world).1, ["a", "c"]);
-    assert_eq!(producer.enrol(&mut world, &[0]), NONE, "the producer goes on");
+    assert_eq!(producer.add_partitions(&mut world, &[0]), NONE, "the producer goes on");
 }
 
 #[test]
@@ -198,7 +198,7 @@ fn offsets_take_effect_when_the_transaction_is_committed() {
 fn a_hanging_producer_blocks_readers_for_its_timeout_and_is_fenced() {
     let mut world = world();
     let mut producer = begin(&mut world);
-    assert_eq!(producer.enrol(&mut world, &[0]), NONE);
+    assert_eq!(producer.add_partitions(&mut world, &[0]), NONE);
     assert_eq!(producer.write(&mut world, "hung"), NONE);
     world.produce("t", batch(&["other"]));
     world.pass_ms(9_000);
@@ -209,14 +209,17 @@ fn a_hanging_producer_blocks_readers_for_its_timeout_and_is_fenced() {
     assert_eq!(producer.end(&mut world, true), ErrorCode::PRODUCER_FENCED);
     let mut next = begin(&mut world);
     assert_eq!((next.id, next.epoch), (producer.id, producer.epoch + 2));
-    assert_eq!((next.enrol(&mut world, &[0]), next.write(&mut world, "next")), (NONE, NONE));
+    assert_eq!(
+        (next.add_partitions(&mut world, &[0]), next.write(&mut world, "next")),
+        (NONE, NONE)
+    );
 }
 
 #[test]
 fn an_acknowledged_commit_survives_a_power_cut_before_its_markers() {
     let mut world = world();
     let mut producer = begin(&mut world);
-    assert_eq!(producer.enrol(&mut world, &[0]), NONE);
+    assert_eq!(producer.add_partitions(&mut world, &[0]), NONE);
     assert_eq!(producer.write(&mut world, "a"), NONE);
     assert_eq!(producer.end(&mut world, true), NONE);
     // The power cut loses everything written since.

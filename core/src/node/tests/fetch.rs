@@ -204,10 +204,10 @@ fn fetching_an_unknown_topic_does_not_keep_the_gateway_busy() {
 #[test]
 fn a_fetch_waits_while_other_clients_hold_all_response_memory() {
     let mut world = world_with(&["a"]);
-    world.input(Input::ReplyRoom { bytes: 0 });
+    world.input(Input::ResponseMemory { bytes: 0 });
     world.send(ConnId(2), 12, &fetch_request("t", 0));
     assert!(!world.has_output(ConnId(2)));
-    world.input(Input::ReplyRoom { bytes: 8 << 20 });
+    world.input(Input::ResponseMemory { bytes: 8 << 20 });
     assert!(world.has_output(ConnId(2)));
     let response = world.response::<FetchRequest>(ConnId(2), 12);
     assert_eq!(values(&response.responses[0].partitions[0]), ["a"]);

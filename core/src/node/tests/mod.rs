@@ -74,7 +74,7 @@ struct World {
     /// Pending password checks.
     checks: VecDeque<(ConnId, String, Vec<u8>)>,
     /// The users and ACLs that the driver has passed on to MQTT and HTTP.
-    published_rights: Arc<Rights>,
+    published_rights: Arc<Authorizer>,
 }
 
 impl World {
@@ -170,7 +170,7 @@ impl World {
                 Output::NoReply { conn } => {
                     self.received.entry(conn).or_default().push_back(Received::NoReply);
                 }
-                Output::Rights(rights) => self.published_rights = rights,
+                Output::Authorizer(rights) => self.published_rights = rights,
                 Output::CheckPassword { conn, user, password } => {
                     self.checks.push_back((conn, user, password));
                 }

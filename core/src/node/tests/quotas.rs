@@ -161,7 +161,7 @@ fn request_time_and_new_connections_have_quotas_too() {
     world.send(conn, 4, &metadata);
     let first = world.response::<wire::metadata::MetadataRequest>(conn, 4);
     assert_eq!(first.throttle_time_ms, 0);
-    world.input(Input::Worked { conn, time: Nanos::from_ms(200) });
+    world.input(Input::RequestTime { conn, time: Nanos::from_ms(200) });
     world.send(conn, 4, &metadata);
     let next = world.response::<wire::metadata::MetadataRequest>(conn, 4);
     assert_eq!(next.throttle_time_ms, 10_000);

@@ -73,7 +73,7 @@ fn a_confirmed_record_deletion_is_durable() {
 
 #[test]
 fn a_log_without_a_level_gets_one_that_tools_see() {
-    let mut world = World::with(|settings| settings.release.settle = Nanos(1));
+    let mut world = World::with(|settings| settings.release.raise_delay = Nanos(1));
     world.until(|world| world.node.site_status(world.now).level == peer::VERSION);
     let world = &mut world.restarted();
     let named = ApiVersionsRequest {
@@ -88,7 +88,7 @@ fn a_log_without_a_level_gets_one_that_tools_see() {
 #[test]
 #[should_panic(expected = "refused: NewerMetadata { known: 1 }")]
 fn a_release_below_the_cluster_level_cannot_open_the_log() {
-    let mut world = World::with(|settings| settings.release.settle = Nanos(1));
+    let mut world = World::with(|settings| settings.release.raise_delay = Nanos(1));
     world.until(|world| world.node.site_status(world.now).level == peer::VERSION);
     World::start(world.medium, Start::Recover, |settings| settings.release.level = 1);
 }
@@ -181,7 +181,7 @@ fn older_store() -> Vec<u8> {
     let mut log = Log::open(settings);
     world.medium.clear();
     world.run_log(&mut log);
-    log.set_partition(PartitionNumber::METADATA, Policy::for_ever(RetentionClass::Meta));
+    log.set_partition(PartitionNumber::METADATA, Policy::forever(RetentionClass::Meta));
     let (id, topic) = (TopicId([3; 16]), TopicId([4; 16]));
     let configs = vec![("retention.ms".into(), "77".into())];
     let numbers = vec![PartitionNumber(1), PartitionNumber(2)];

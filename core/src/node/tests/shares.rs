@@ -278,7 +278,7 @@ fn a_read_committed_group_gets_only_committed_records() {
     let mut producer = begin(&mut world);
     let mut ann = Member::new(&mut world, 11, "ann", topic);
     for (value, is_committed) in [("a", false), ("b", true)] {
-        assert_eq!(producer.enrol(&mut world, &[0]), ErrorCode::NONE);
+        assert_eq!(producer.add_partitions(&mut world, &[0]), ErrorCode::NONE);
         assert_eq!(producer.write(&mut world, value), ErrorCode::NONE);
         assert_eq!(ann.fetch(&mut world, &[]), [], "the transaction is open");
         assert_eq!(producer.end(&mut world, is_committed), ErrorCode::NONE);

@@ -81,7 +81,7 @@ fn a_transaction_takes_two_flushes_and_one_more_in_protocol_v1() {
     let flushes = |world: &World| world.node.log.stats().flushes;
     let before = flushes(&world);
     for value in ["a", "b"] {
-        let done = (first.enrol(&mut world, &[0]), first.write(&mut world, value));
+        let done = (first.add_partitions(&mut world, &[0]), first.write(&mut world, value));
         assert_eq!((done, first.end(&mut world, true)), ((NONE, NONE), NONE));
     }
     assert_eq!(flushes(&world) - before, 6);
@@ -101,7 +101,10 @@ fn a_transaction_takes_two_flushes_and_one_more_in_protocol_v1() {
 fn requests_that_arrive_after_their_transaction_has_ended_are_rejected() {
     let mut world = world();
     let mut producer = begin(&mut world);
-    assert_eq!((producer.enrol(&mut world, &[0]), producer.write(&mut world, "a")), (NONE, NONE));
+    assert_eq!(
+        (producer.add_partitions(&mut world, &[0]), producer.write(&mut world, "a")),
+        (NONE, NONE)
+    );
     assert_eq!(producer.end(&mut world, true), NONE);
     world.pass_ms(100);
     let late = producer.stamp();
@@ -112,7 +115,10 @@ fn requests_that_arrive_after_their_transaction_has_ended_are_rejected() {
     assert_eq!(stable(&mut world), (2, vec!["a".into()]));
     // A retry gets the same response as before.
     assert_eq!(send(&mut world, 11, late, 0), NONE);
-    assert_eq!((producer.enrol(&mut world, &[0]), producer.write(&mut world, "b")), (NONE, NONE));
+    assert_eq!(
+        (producer.add_partitions(&mut world, &[0]), producer.write(&mut world, "b")),
+        (NONE, NONE)
+    );
 }
 
 #[test]

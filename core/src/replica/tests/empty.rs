@@ -11,8 +11,8 @@ fn a_leader_that_knows_no_epoch_keeps_followers_that_are_empty_too() {
         let fetch = Fetch { broker_epoch: 102, starts, ..site.fetch(10, 10, 4) };
         site.leader.fetched(NOW, NodeId(2), &fetch, epochs(&[], 10))
     };
-    assert_eq!(ask(10), Verdict::Serve { from: Offset(10) });
-    assert_eq!(ask(3), Verdict::Say(Content::OutOfRange), "its records may be other ones");
+    assert_eq!(ask(10), FetchAction::Serve { from: Offset(10) });
+    assert_eq!(ask(3), FetchAction::Respond(Content::OutOfRange), "its records may be other ones");
 }
 
 #[test]
@@ -23,7 +23,7 @@ fn an_empty_follower_forgets_an_epoch_that_its_leader_does_not_know() {
         let ours = log(10, 10, 10, 4);
         let Fetch { leader_epoch, sequence, .. } = follower.next_fetch(NOW, &ours).unwrap();
         let (log_start, high_watermark) = (Offset(10), Offset(10));
-        let answer = Answer { leader_epoch, sequence, log_start, high_watermark, content };
+        let answer = FetchReply { leader_epoch, sequence, log_start, high_watermark, content };
         let steps = follower.answered(NOW, &answer, &ours, epochs(&[(4, 10)], 10));
         assert_eq!(steps, [Step::RestartAt(Offset(10))], "{content:?}");
     }

@@ -8,7 +8,7 @@ const NONE: ErrorCode = ErrorCode::NONE;
 fn in_transaction() -> (World, (i64, i16)) {
     let mut world = World::new();
     let producer = world.begin().unwrap();
-    assert_eq!(world.enrol(producer, &[0]), NONE);
+    assert_eq!(world.add_partitions(producer, &[0]), NONE);
     (world, producer)
 }
 
@@ -20,8 +20,8 @@ fn timed_out() -> (World, (i64, i16)) {
 }
 
 fn init_as(world: &mut World, producer: (i64, i16)) -> Result<(i64, i16), ErrorCode> {
-    let ticket = world.ask_begin(init(ID, producer));
-    world.begun(ticket)
+    let reply_to = world.ask_begin(init(ID, producer));
+    world.begun(reply_to)
 }
 
 /// Sends EndTxn of protocol version 2.
@@ -32,10 +32,10 @@ fn end(world: &mut World, producer: (i64, i16), committed: bool) -> Result<(i64,
         producer_epoch: producer.1,
         committed,
     };
-    let ticket = world.ticket();
-    world.transactions.end_and_bump(world.now, &request, None, ticket);
+    let reply_to = world.reply_to();
+    world.transactions.end_and_bump(world.now, &request, None, reply_to);
     world.pump();
-    let Some(AnyResponse::EndTxn(reply)) = world.replies.remove(&ticket) else { panic!() };
+    let Some(AnyResponse::EndTxn(reply)) = world.replies.remove(&reply_to) else { panic!() };
     match reply.error_code {
         NONE => Ok((reply.producer_id, reply.producer_epoch)),
         code => Err(code),
@@ -50,7 +50,7 @@ fn a_producer_continues_in_the_next_epoch_after_its_transaction_timed_out() {
     assert_eq!(end(&mut world, producer, false), Ok(next));
     world.pass(10_000);
     assert_eq!(init_as(&mut world, producer), Ok(next));
-    assert_eq!(world.enrol(next, &[0]), NONE);
+    assert_eq!(world.add_partitions(next, &[0]), NONE);
 }
 
 #[test]
@@ -83,12 +83,12 @@ fn a_restore_aborts_open_transactions_and_fences_every_epoch_of_their_producers(
         let zombie = (producer.0, epoch);
         assert_eq!(world.end(zombie, true), ErrorCode::PRODUCER_FENCED);
         assert_eq!(end(&mut world, zombie, false), Err(ErrorCode::PRODUCER_FENCED));
-        assert_eq!(world.enrol(zombie, &[0]), ErrorCode::PRODUCER_FENCED);
+        assert_eq!(world.add_partitions(zombie, &[0]), ErrorCode::PRODUCER_FENCED);
         assert_eq!(init_as(&mut world, zombie), Err(ErrorCode::PRODUCER_FENCED));
     }
     let successor = world.begin().unwrap();
     assert!(successor.0 >= 5_000);
-    assert_eq!(world.enrol(successor, &[0]), NONE);
+    assert_eq!(world.add_partitions(successor, &[0]), NONE);
     world.lead_anew(0);
     assert_eq!(world.state(), "Ongoing", "a restart after the restore aborts nothing");
 }

@@ -14,7 +14,7 @@ fn listed(world: &World, change: impl FnOnce(&mut ListTransactionsRequest)) -> V
 fn transactions_are_listed_by_state_producer_duration_and_pattern() {
     let mut world = World::new();
     let producer = world.begin().unwrap();
-    world.enrol(producer, &[0]);
+    world.add_partitions(producer, &[0]);
     let other = world.ask_begin(init("valve-1", (-1, -1)));
     world.begun(other).unwrap();
     world.pass(5_000);
@@ -40,7 +40,7 @@ fn transactions_are_listed_by_state_producer_duration_and_pattern() {
 fn an_id_is_described_with_the_partitions_of_its_transaction() {
     let mut world = World::new();
     let producer = world.begin().unwrap();
-    world.enrol(producer, &[2, 1]);
+    world.add_partitions(producer, &[2, 1]);
     let said = world.transactions.describe(ID);
     assert_eq!((said.producer_id, said.producer_epoch), producer);
     assert_eq!((said.transaction_state.as_str(), said.transaction_timeout_ms), ("Ongoing", 60_000));
@@ -62,7 +62,7 @@ fn ids_without_a_transaction_are_forgotten_after_a_week_and_open_ones_never() {
     let open = world.ask_begin(open);
     let producer = world.begun(open).unwrap();
     world.pass(8 * DAY);
-    assert_eq!(world.enrol(producer, &[0]), ErrorCode::NONE);
+    assert_eq!(world.add_partitions(producer, &[0]), ErrorCode::NONE);
     world.transactions.expire(world.now, i64::MIN / 2);
     world.pump();
     assert_eq!(world.transactions.len(), 2, "the date that nothing can push is not there yet");
@@ -83,7 +83,7 @@ fn an_id_without_a_transaction_takes_little_memory() {
     let mut world = World::new();
     let producer = world.begin().unwrap();
     assert_eq!(
-        (world.enrol(producer, &[0]), world.end(producer, true)),
+        (world.add_partitions(producer, &[0]), world.end(producer, true)),
         (ErrorCode::NONE, ErrorCode::NONE)
     );
     world.mark(true);

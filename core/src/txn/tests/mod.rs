@@ -33,7 +33,7 @@ struct World {
     are_local: bool,
     /// Markers that wait to be written by leaders.
     markers: VecDeque<Markers>,
-    replies: BTreeMap<Ticket, AnyResponse>,
+    replies: BTreeMap<RequestToken, AnyResponse>,
     next_ticket: u64,
     next_producer_id: i64,
 }
@@ -58,9 +58,9 @@ impl World {
         world
     }
 
-    fn ticket(&mut self) -> Ticket {
+    fn reply_to(&mut self) -> RequestToken {
         self.next_ticket += 1;
-        Ticket(self.next_ticket)
+        RequestToken(self.next_ticket)
     }
 
     /// Performs all outputs, but only queues the markers.
@@ -68,8 +68,11 @@ impl World {
         loop {
             while let Some(output) = self.transactions.poll(self.now) {
                 match output {
-                    Output::Answer { ticket, response } => {
-                        assert!(self.replies.insert(ticket, response).is_none(), "answered twice");
+                    Output::Respond { reply_to, response } => {
+                        assert!(
+                            self.replies.insert(reply_to, response).is_none(),
+                            "answered twice"
+                        );
                     }
                     Output::Append { token, records, producer } => {
                         assert_eq!(producer, None);
@@ -131,8 +134,8 @@ impl World {
         self.epoch += 1;
         let begun = Transactions::new(self.settings.clone(), self.epoch);
         let ended = core::mem::replace(&mut self.transactions, begun);
-        for (ticket, response) in ended.resign(self.now) {
-            assert!(self.replies.insert(ticket, response).is_none(), "answered twice");
+        for (reply_to, response) in ended.resign(self.now) {
+            assert!(self.replies.insert(reply_to, response).is_none(), "answered twice");
         }
         self.transactions.set_wall_clock(self.now, Some(WallTime(1_000_000)));
         for record in &self.log {
@@ -142,20 +145,20 @@ impl World {
         self.pump();
     }
 
-    fn ask_begin(&mut self, request: InitProducerIdRequest) -> Ticket {
-        let ticket = self.ticket();
+    fn ask_begin(&mut self, request: InitProducerIdRequest) -> RequestToken {
+        let reply_to = self.reply_to();
         let id = request.transactional_id.clone().unwrap_or_default();
         let new_id = self.transactions.needs_producer_id(&id).then(|| {
             self.next_producer_id += 1;
             self.next_producer_id
         });
-        self.transactions.init_producer_id(self.now, request, new_id, ticket);
+        self.transactions.init_producer_id(self.now, request, new_id, reply_to);
         self.pump();
-        ticket
+        reply_to
     }
 
-    fn begun(&mut self, ticket: Ticket) -> Result<(i64, i16), ErrorCode> {
-        match self.replies.remove(&ticket).expect("an answer") {
+    fn begun(&mut self, reply_to: RequestToken) -> Result<(i64, i16), ErrorCode> {
+        match self.replies.remove(&reply_to).expect("an answer") {
             AnyResponse::InitProducerId(InitProducerIdResponse {
                 error_code: ErrorCode::NONE,
                 producer_id,
@@ -168,11 +171,11 @@ impl World {
     }
 
     fn begin(&mut self) -> Result<(i64, i16), ErrorCode> {
-        let ticket = self.ask_begin(init(ID, (-1, -1)));
-        self.begun(ticket)
+        let reply_to = self.ask_begin(init(ID, (-1, -1)));
+        self.begun(reply_to)
     }
 
-    fn ask_enrol(&mut self, id: &str, producer: (i64, i16), partitions: &[i32]) -> Ticket {
+    fn ask_enrol(&mut self, id: &str, producer: (i64, i16), partitions: &[i32]) -> RequestToken {
         let topic =
             AddPartitionsToTxnTopic { name: "readings".into(), partitions: partitions.to_vec() };
         let request = AddPartitionsToTxnRequest {
@@ -182,14 +185,18 @@ impl World {
             v3_and_below_topics: vec![topic],
             ..AddPartitionsToTxnRequest::default()
         };
-        let ticket = self.ticket();
-        self.transactions.enrol(self.now, Enrolment::of_partitions(&request), ticket);
+        let reply_to = self.reply_to();
+        self.transactions.add_partitions(
+            self.now,
+            PartitionAddition::of_partitions(&request),
+            reply_to,
+        );
         self.pump();
-        ticket
+        reply_to
     }
 
-    fn outcome(&mut self, ticket: Ticket) -> Option<ErrorCode> {
-        Some(match self.replies.remove(&ticket)? {
+    fn outcome(&mut self, reply_to: RequestToken) -> Option<ErrorCode> {
+        Some(match self.replies.remove(&reply_to)? {
             AnyResponse::AddPartitionsToTxn(response) => {
                 let topic = &response.results_by_topic_v3_and_below[0];
                 topic.results_by_partition[0].partition_error_code
@@ -200,27 +207,27 @@ impl World {
         })
     }
 
-    fn enrol(&mut self, producer: (i64, i16), partitions: &[i32]) -> ErrorCode {
-        let ticket = self.ask_enrol(ID, producer, partitions);
-        self.outcome(ticket).expect("an answer")
+    fn add_partitions(&mut self, producer: (i64, i16), partitions: &[i32]) -> ErrorCode {
+        let reply_to = self.ask_enrol(ID, producer, partitions);
+        self.outcome(reply_to).expect("an answer")
     }
 
-    fn ask_end(&mut self, id: &str, producer: (i64, i16), committed: bool) -> Ticket {
-        let ticket = self.ticket();
+    fn ask_end(&mut self, id: &str, producer: (i64, i16), committed: bool) -> RequestToken {
+        let reply_to = self.reply_to();
         let request = EndTxnRequest {
             transactional_id: id.into(),
             producer_id: producer.0,
             producer_epoch: producer.1,
             committed,
         };
-        self.transactions.end(self.now, &request, ticket);
+        self.transactions.end(self.now, &request, reply_to);
         self.pump();
-        ticket
+        reply_to
     }
 
     fn end(&mut self, producer: (i64, i16), committed: bool) -> ErrorCode {
-        let ticket = self.ask_end(ID, producer, committed);
-        self.outcome(ticket).expect("an answer")
+        let reply_to = self.ask_end(ID, producer, committed);
+        self.outcome(reply_to).expect("an answer")
     }
 
     fn state(&self) -> String {

@@ -5,7 +5,7 @@ use super::*;
 const NONE: ErrorCode = ErrorCode::NONE;
 
 /// The request of a partition leader on the coordinator's own gateway.
-fn asked(producer: (i64, i16), partitions: &[i32]) -> Enrolment {
+fn asked(producer: (i64, i16), partitions: &[i32]) -> PartitionAddition {
     let transaction = AddPartitionsToTxnTransaction {
         transactional_id: ID.into(),
         producer_id: producer.0,
@@ -16,7 +16,7 @@ fn asked(producer: (i64, i16), partitions: &[i32]) -> Enrolment {
             partitions: partitions.to_vec(),
         }],
     };
-    Enrolment::of_transaction(transaction, true)
+    PartitionAddition::of_transaction(transaction, true)
 }
 
 fn codes(response: AnyResponse) -> Vec<ErrorCode> {
@@ -27,15 +27,15 @@ fn codes(response: AnyResponse) -> Vec<ErrorCode> {
 
 impl World {
     fn enrol_by_producing(&mut self, producer: (i64, i16), partitions: &[i32]) -> Vec<ErrorCode> {
-        let ticket = self.ticket();
-        self.transactions.enrol(self.now, asked(producer, partitions), ticket);
+        let reply_to = self.reply_to();
+        self.transactions.add_partitions(self.now, asked(producer, partitions), reply_to);
         self.pump();
-        codes(self.replies.remove(&ticket).expect("an answer"))
+        codes(self.replies.remove(&reply_to).expect("an answer"))
     }
 
     /// Ends a transaction, and returns the producer id and epoch for the next one.
     fn bump(&mut self, producer: (i64, i16), committed: bool) -> Result<(i64, i16), ErrorCode> {
-        let ticket = self.ticket();
+        let reply_to = self.reply_to();
         let request = EndTxnRequest {
             transactional_id: ID.into(),
             producer_id: producer.0,
@@ -46,9 +46,9 @@ impl World {
             self.next_producer_id += 1;
             self.next_producer_id
         });
-        self.transactions.end_and_bump(self.now, &request, new_id, ticket);
+        self.transactions.end_and_bump(self.now, &request, new_id, reply_to);
         self.pump();
-        match self.replies.remove(&ticket).expect("an answer") {
+        match self.replies.remove(&reply_to).expect("an answer") {
             AnyResponse::EndTxn(response) if response.error_code == NONE => {
                 Ok((response.producer_id, response.producer_epoch))
             }
@@ -90,8 +90,8 @@ fn a_repeated_end_txn_gets_the_same_answer_also_from_the_next_coordinator() {
     assert_eq!(world.bump(first, true), Err(ErrorCode::CONCURRENT_TRANSACTIONS));
     assert_eq!(world.mark(true).unwrap().producer_epoch, 1);
     assert_eq!(world.bump(first, true), Ok(second));
-    let ticket = world.ask_begin(init(ID, first));
-    assert_eq!(world.begun(ticket), Ok(second), "it begins with what it knows");
+    let reply_to = world.ask_begin(init(ID, first));
+    assert_eq!(world.begun(reply_to), Ok(second), "it begins with what it knows");
     // A fenced producer must not be mistaken for one that retries after a lost response.
     world.enrol_by_producing(second, &[0]);
     assert_eq!(world.begin(), Err(ErrorCode::CONCURRENT_TRANSACTIONS));
@@ -116,10 +116,10 @@ fn after_exhausted_epochs_the_next_transaction_has_another_producer_id() {
     let next = (id + 1, 0);
     assert_eq!(world.bump(last, true), Ok(next));
     // The producer continues before the markers are written.
-    let ticket = world.ticket();
-    world.transactions.enrol(world.now, asked(next, &[0]), ticket);
+    let reply_to = world.reply_to();
+    world.transactions.add_partitions(world.now, asked(next, &[0]), reply_to);
     assert_eq!(world.mark(true).unwrap().producer_epoch, i16::MAX);
-    assert_eq!(codes(world.replies.remove(&ticket).unwrap()), [NONE]);
+    assert_eq!(codes(world.replies.remove(&reply_to).unwrap()), [NONE]);
     assert_eq!(world.bump(next, true), Ok((id + 1, 1)));
     world.mark(true);
     world.lead_anew(0);
@@ -147,7 +147,7 @@ fn partitions_are_verified_to_be_in_a_transaction() {
         codes(world.transactions.verify(asked(producer, partitions)))
     };
     assert_eq!(verify(&world, producer, &[0]), [ErrorCode::TRANSACTION_ABORTABLE]);
-    assert_eq!(world.enrol(producer, &[0]), NONE);
+    assert_eq!(world.add_partitions(producer, &[0]), NONE);
     let mixed = [NONE, ErrorCode::TRANSACTION_ABORTABLE];
     assert_eq!(verify(&world, producer, &[0, 1]), mixed);
     let fenced = [ErrorCode::PRODUCER_FENCED];
@@ -167,18 +167,18 @@ fn in_one_log_records_and_markers_do_not_wait_for_the_flush_and_clients_do() {
     (world.flushes_itself, world.are_local) = (false, true);
     assert_eq!(world.enrol_by_producing(first, &[0, 1]), [NONE, NONE]);
     assert!(world.flush());
-    let ticket = world.ask_end(ID, first, true);
-    assert_eq!(world.outcome(ticket), None, "the client waits");
+    let reply_to = world.ask_end(ID, first, true);
+    assert_eq!(world.outcome(reply_to), None, "the client waits");
     let late = world.transactions.verify(asked(first, &[0]));
     assert_eq!(codes(late), [ErrorCode::CONCURRENT_TRANSACTIONS]);
     assert!(world.flush());
     let markers = world.mark(true).expect("markers that were asked for before the flush");
     assert!(markers.committed && world.markers.is_empty(), "once");
-    assert_eq!((world.outcome(ticket), &*world.state()), (Some(NONE), "CompleteCommit"));
+    assert_eq!((world.outcome(reply_to), &*world.state()), (Some(NONE), "CompleteCommit"));
 
     // A client of protocol version 1 still waits for the flush.
-    let ticket = world.ask_enrol(ID, first, &[0]);
-    assert_eq!(world.outcome(ticket), None);
+    let reply_to = world.ask_enrol(ID, first, &[0]);
+    assert_eq!(world.outcome(reply_to), None);
     assert!(world.flush());
     world.ask_end(ID, first, false);
     assert!(world.mark(true).is_some() && world.flush());

@@ -51,13 +51,13 @@ struct Partition {
 enum Step {
     /// Has no producer id or epoch yet.
     Out,
-    Beginning(Ticket),
+    Beginning(RequestToken),
     /// Between transactions.
     Idle,
-    Enrolling(Ticket, i32),
+    Enrolling(RequestToken, i32),
     /// In a transaction, with some partitions.
     Open,
-    Ending(Ticket, bool),
+    Ending(RequestToken, bool),
 }
 
 /// An instance of a producer; two share each transactional id.
@@ -183,11 +183,11 @@ impl Simulation {
         let client = self.clients[who].clone();
         match client.step {
             Step::Out => {
-                let ticket = self.world.ask_begin(init(&client.id, (-1, -1)));
-                self.clients[who].step = Step::Beginning(ticket);
+                let reply_to = self.world.ask_begin(init(&client.id, (-1, -1)));
+                self.clients[who].step = Step::Beginning(reply_to);
             }
-            Step::Beginning(ticket) if self.world.replies.contains_key(&ticket) => {
-                self.clients[who].step = match self.world.begun(ticket) {
+            Step::Beginning(reply_to) if self.world.replies.contains_key(&reply_to) => {
+                self.clients[who].step = match self.world.begun(reply_to) {
                     Ok(producer) => {
                         self.clients[who].producer = producer;
                         let newest = self.newest.entry(client.id).or_insert(producer);
@@ -203,32 +203,32 @@ impl Simulation {
                 self.transactions += 1;
                 self.clients[who].transaction = self.transactions;
                 self.clients[who].enrolled.clear();
-                self.enrol(who);
+                self.add_partitions(who);
             }
-            Step::Enrolling(ticket, index) => match self.world.outcome(ticket) {
+            Step::Enrolling(reply_to, index) => match self.world.outcome(reply_to) {
                 Some(ErrorCode::NONE) => {
                     self.clients[who].enrolled.insert(index);
                     self.clients[who].step = Step::Open;
                 }
-                Some(ErrorCode::CONCURRENT_TRANSACTIONS) => self.enrol(who),
+                Some(ErrorCode::CONCURRENT_TRANSACTIONS) => self.add_partitions(who),
                 Some(_) => self.clients[who].step = Step::Out,
                 None => {}
             },
-            Step::Open if self.rng.percent(20) => self.enrol(who),
+            Step::Open if self.rng.percent(20) => self.add_partitions(who),
             Step::Open if self.rng.percent(25) => {
                 let committed = self.rng.percent(60);
-                let ticket = self.world.ask_end(&client.id, client.producer, committed);
-                self.clients[who].step = Step::Ending(ticket, committed);
+                let reply_to = self.world.ask_end(&client.id, client.producer, committed);
+                self.clients[who].step = Step::Ending(reply_to, committed);
             }
             Step::Open => self.write(who),
-            Step::Ending(ticket, committed) => match self.world.outcome(ticket) {
+            Step::Ending(reply_to, committed) => match self.world.outcome(reply_to) {
                 Some(ErrorCode::NONE) => {
                     self.answered.insert(client.transaction, committed);
                     self.clients[who].step = Step::Idle;
                 }
                 Some(code) if code.is_retriable() => {
-                    let ticket = self.world.ask_end(&client.id, client.producer, committed);
-                    self.clients[who].step = Step::Ending(ticket, committed);
+                    let reply_to = self.world.ask_end(&client.id, client.producer, committed);
+                    self.clients[who].step = Step::Ending(reply_to, committed);
                 }
                 Some(_) => self.clients[who].step = Step::Out,
                 None => {}
@@ -237,11 +237,11 @@ impl Simulation {
         }
     }
 
-    fn enrol(&mut self, who: usize) {
+    fn add_partitions(&mut self, who: usize) {
         let index = self.rng.below(PARTITIONS as u64) as i32;
         let Client { id, producer, .. } = self.clients[who].clone();
-        let ticket = self.world.ask_enrol(&id, producer, &[index]);
-        self.clients[who].step = Step::Enrolling(ticket, index);
+        let reply_to = self.world.ask_enrol(&id, producer, &[index]);
+        self.clients[who].step = Step::Enrolling(reply_to, index);
     }
 
     fn write(&mut self, who: usize) {

@@ -130,7 +130,7 @@ impl Gateway {
             voters: (0..plan.voters).map(node_id).collect(),
             holds_partitions: plan.holds_partitions(index),
             peer_address: (format!("gw{}", self.id.0), 9093),
-            release: Release { level: self.version, settle: SETTLE },
+            release: Release { level: self.version, raise_delay: SETTLE },
             local_access: Default::default(),
             nonces: Default::default(),
             replica_limits: plan.replica_limits(),

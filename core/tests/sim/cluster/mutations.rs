@@ -11,7 +11,7 @@ use crate::runner::{must_find, must_find_by, number, say_line};
 use bytes::Bytes;
 use weir_core::peer::Message;
 use weir_core::quorum::Position;
-use weir_core::replica::{Answer, Fetch};
+use weir_core::replica::{Fetch, FetchReply};
 use weir_protocol::batch::{self, Header};
 use weir_protocol::types::{Offset, PartitionNumber};
 use weir_protocol::wire::produce::ProduceRequest;
@@ -68,7 +68,7 @@ impl Bug {
                 Message::Records(head, records)
             }
             (Bug::SendAnother, Message::Records(head, records)) => {
-                let (_, answer): (PartitionNumber, Answer) =
+                let (_, answer): (PartitionNumber, FetchReply) =
                     postcard::from_bytes(&head).expect("the node wrote it");
                 let other = answer.sequence % 7 == 0;
                 let records = if other { records.iter().map(another).collect() } else { records };
@@ -147,8 +147,8 @@ fn pretend_removed(frame: &Bytes) -> Option<Bytes> {
     Some(crate::client::unframed(&frame))
 }
 
-fn with_answer(head: &Bytes, change: impl Fn(&mut Answer)) -> Bytes {
-    let (number, mut answer): (PartitionNumber, Answer) =
+fn with_answer(head: &Bytes, change: impl Fn(&mut FetchReply)) -> Bytes {
+    let (number, mut answer): (PartitionNumber, FetchReply) =
         postcard::from_bytes(head).expect("the node wrote it");
     change(&mut answer);
     postcard::to_allocvec(&(number, answer)).unwrap().into()

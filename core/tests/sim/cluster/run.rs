@@ -352,7 +352,7 @@ impl Cluster {
                 Output::Reply { conn, frame } => self.send_back(conn, Some(unframed(&frame))),
                 Output::NoReply { conn } => self.send_back(conn, None),
                 // No client of the simulation has a quota.
-                Output::Mute { .. } | Output::Rights(_) | Output::CheckPassword { .. } => {}
+                Output::Mute { .. } | Output::Authorizer(_) | Output::CheckPassword { .. } => {}
                 Output::Close { conn } => {
                     let at = self.crowd.to_client(conn, now);
                     self.world.at(at, Event::HangUp { conn });

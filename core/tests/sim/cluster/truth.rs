@@ -8,7 +8,7 @@ use bytes::Bytes;
 use std::collections::BTreeMap;
 use weir_core::node::{ReplicaRole, ReplicaStatus, SiteStatus};
 use weir_core::peer::Message;
-use weir_core::replica::{Answer, Content, Fetch, RangeAnswer};
+use weir_core::replica::{Content, Fetch, FetchReply, RangeReply};
 use weir_protocol::batch::{self, Header};
 use weir_protocol::types::{NodeId, PartitionNumber, Time};
 
@@ -221,11 +221,12 @@ impl Truth {
     /// Checks the batches in a fetch or repair response.
     pub fn sent(&mut self, way: Way, message: &Message) -> Verdict {
         if let Message::Range(head, records) = message {
-            let head = postcard::from_bytes::<(PartitionNumber, RangeAnswer)>(head);
+            let head = postcard::from_bytes::<(PartitionNumber, RangeReply)>(head);
             return head.map_or(Ok(()), |(number, _)| self.batches(number, records));
         }
         let Message::Records(head, records) = message else { return Ok(()) };
-        let Ok((number, answer)) = postcard::from_bytes::<(PartitionNumber, Answer)>(head) else {
+        let Ok((number, answer)) = postcard::from_bytes::<(PartitionNumber, FetchReply)>(head)
+        else {
             return Ok(());
         };
         if !matches!(answer.content, Content::Batches { .. }) {

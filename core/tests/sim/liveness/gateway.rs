@@ -9,8 +9,8 @@ use crate::world::World;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use weir_log::{
-    Answer, Append, AppendError, Batches, FLUSH_WINDOW, FetchError, FetchSpec, Log, Policy,
-    Pressure, Settings, Start,
+    Append, AppendError, Batches, FLUSH_WINDOW, FetchError, FetchSpec, Log, Policy, Pressure,
+    ReadOutcome, Settings, Start,
 };
 use weir_protocol::batch::{self, Builder, HEADER_BYTES, Header};
 use weir_protocol::types::{
@@ -259,8 +259,8 @@ impl Gateway {
         let end = Offset(i64::MAX);
         let spec = FetchSpec { partition, from, end, bytes_max: 1 << 20, at_least_one: true };
         self.fetched = match self.log.fetch(spec) {
-            Ok(Answer::Later(_)) => None,
-            Ok(Answer::Now(batches)) => Some(Ok(batches)),
+            Ok(ReadOutcome::Later(_)) => None,
+            Ok(ReadOutcome::Now(batches)) => Some(Ok(batches)),
             Err(error) => Some(Err(error)),
         };
         self.pump()?;

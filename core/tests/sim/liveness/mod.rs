@@ -66,11 +66,11 @@ impl Run {
                 Retention { ms: hours * 3_600_000, bytes: -1, yields_to_pressure: true };
             Policy::new(retention, Cleanup::DELETE)
         };
-        let meta = Policy::for_ever(RetentionClass::Meta);
+        let meta = Policy::forever(RetentionClass::Meta);
         let policies = YIELDING.into_iter().zip([1, 24, 168].map(hours)).chain([
-            (RETAINED, Policy::new(Retention::FOR_EVER, cleanup)),
+            (RETAINED, Policy::new(Retention::FOREVER, cleanup)),
             (OFFSETS, Policy { cleanup, ..meta }),
-            (FOREVER, Policy::new(Retention::FOR_EVER, Cleanup::DELETE)),
+            (FOREVER, Policy::new(Retention::FOREVER, Cleanup::DELETE)),
             (PartitionNumber::ELECTION_STATE, meta),
         ]);
         let shape = Shape { slot_bytes, slots, checkpoint_bytes, faults };
@@ -231,7 +231,7 @@ fn full(seed: u64, faults: Faults) -> Result<Tally, Violation> {
 fn diverged(seed: u64, faults: Faults) -> Result<Tally, Violation> {
     let mut run = Run::new(seed, faults)?;
     let lanes = [RetentionClass::Short, RetentionClass::Long, RetentionClass::Compacted];
-    run.gateway.policies.extend(YIELDING.into_iter().zip(lanes.map(Policy::for_ever)));
+    run.gateway.policies.extend(YIELDING.into_iter().zip(lanes.map(Policy::forever)));
     run.restart()?;
     for number in YIELDING.into_iter().cycle() {
         if !run.offer(number, run.slot_bytes() / 8)? {

@@ -3,8 +3,8 @@
 use super::plan::{Bug, Plan};
 use std::collections::VecDeque;
 use weir_core::quorum::{
-    Content, Directory, ElectionState, Entry, Found, Persist, Position, Quorum, Settings, Snapshot,
-    Token,
+    Content, Directory, ElectionState, Entry, Persist, Position, Quorum, Settings, Snapshot,
+    StoredState, Token,
 };
 use weir_protocol::rng::Rng;
 use weir_protocol::types::{NodeId, Time};
@@ -165,7 +165,7 @@ impl Store {
         }
     }
 
-    fn found(&self, bug: Bug) -> Found {
+    fn found(&self, bug: Bug) -> StoredState {
         let mut election_state = self.election_state.clone();
         if let (Bug::TermNotFlushed, Some(election_state)) = (bug, &mut election_state) {
             let Position { term, .. } =
@@ -173,7 +173,7 @@ impl Store {
             election_state.term = self.entries.last().map_or(term, |entry| entry.term.max(term));
             election_state.vote = None;
         }
-        Found {
+        StoredState {
             directory: self.directory,
             election_state,
             snapshot: self.snapshot.clone(),

@@ -12,8 +12,8 @@ use super::store::{Change, Entry, Store};
 use crate::checks::{Verdict, Violation};
 use std::collections::BTreeMap;
 use weir_core::replica::{
-    Answer, Content, Fetch, Follower, FollowerSettings, IsrMember, Leader, LeaderSettings,
-    LogState, Step, Verdict as Judged,
+    Content, Fetch, FetchAction, FetchReply, Follower, FollowerSettings, IsrMember, Leader,
+    LeaderSettings, LogState, Step,
 };
 use weir_protocol::rng::Rng;
 use weir_protocol::types::{LeaderEpoch, Nanos, NodeId, Offset, Time};
@@ -122,7 +122,7 @@ impl Gateway {
                 self.hear_fetch(now, from, fetch);
                 Ok(())
             }
-            Message::Answer(answer, entries) => self.hear_answer(now, answer, entries, history),
+            Message::FetchReply(answer, entries) => self.hear_answer(now, answer, entries, history),
             Message::Refused { leader_epoch } => {
                 match &mut self.role {
                     Role::Leads(leads) if leads.leader.epoch() == leader_epoch => {
@@ -285,21 +285,21 @@ impl Gateway {
         let log = &self.store.log;
         let judged = leads.leader.fetched(now, from, &fetch, |epoch| log.epoch_end(epoch));
         match judged {
-            Judged::Serve { from: offset } => {
+            FetchAction::Serve { from: offset } => {
                 leads.held.insert(from, (fetch.sequence, offset, now.plus_ms(HOLD_MS)));
             }
-            Judged::Say(content) => {
+            FetchAction::Respond(content) => {
                 let answer = leads.leader.answer(fetch.sequence, content);
-                self.out.push((from, Message::Answer(answer, Vec::new())));
+                self.out.push((from, Message::FetchReply(answer, Vec::new())));
             }
-            Judged::Ignore => {}
+            FetchAction::Ignore => {}
         }
     }
 
     fn hear_answer(
         &mut self,
         now: Time,
-        mut answer: Answer,
+        mut answer: FetchReply,
         entries: Vec<Entry>,
         history: &mut History,
     ) -> Verdict {
@@ -397,7 +397,7 @@ impl Gateway {
             // Records trimmed meanwhile are omitted, which the next fetch reveals.
             let content = Content::Batches { from, bytes: entries.len() as u64 };
             let answer = leads.leader.answer(sequence, content);
-            self.out.push((node, Message::Answer(answer, entries)));
+            self.out.push((node, Message::FetchReply(answer, entries)));
         }
         let held = leads.held.values().map(|(_, _, until)| *until);
         Ok(held.chain(leads.leader.deadline(now)).min().unwrap_or(Time(u64::MAX)))

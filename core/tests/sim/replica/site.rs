@@ -9,7 +9,7 @@ use crate::checks::{Verdict, Violation};
 use crate::runner::Tally;
 use crate::world::World;
 use std::collections::BTreeSet;
-use weir_core::replica::{AlterPartition, Answer, Fetch};
+use weir_core::replica::{AlterPartition, Fetch, FetchReply};
 use weir_protocol::types::{LeaderEpoch, Nanos, NodeId, Time};
 
 const CONTROLLER: NodeId = NodeId(0);
@@ -25,7 +25,7 @@ pub enum Message {
     AlterPartition(AlterPartition),
     Refused { leader_epoch: LeaderEpoch },
     Fetch(Fetch),
-    Answer(Answer, Vec<Entry>),
+    FetchReply(FetchReply, Vec<Entry>),
 }
 
 enum Event {

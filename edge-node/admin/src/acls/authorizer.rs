@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use weir_client::Client;
 use weir_protocol::auth::{
-    self, Access, Acl, Decision, Local, MqttAction, MqttRule, Operation, PLACEHOLDER, Principal,
-    ResourceType, Rights,
+    self, Access, Acl, Authorizer, Decision, Local, MqttAction, MqttRule, Operation, PLACEHOLDER,
+    Principal, ResourceType,
 };
 
 /// Represents any user that no ACL names. Real names contain no control characters.
@@ -17,7 +17,7 @@ const ANY_USER: &str = "\0";
 
 /// Builds the authorizer of the gateway that responds. The copy is exact only for `user`, because
 /// it has neither passwords nor the other users.
-pub async fn authorizer(client: &Client, user: &str) -> Result<Rights> {
+pub async fn authorizer(client: &Client, user: &str) -> Result<Authorizer> {
     let Acls { site, file } = list(client).await?;
     let rules = (!file.is_empty()).then(|| file.iter().map(MqttRule::of_acl).collect());
     let local = Local::from_settings(&settings(client, user).await?, rules);
@@ -26,7 +26,7 @@ pub async fn authorizer(client: &Client, user: &str) -> Result<Rights> {
     if user == ANY_USER || local.mqtt.is_some() && is_site_user(client, user).await? {
         access.users.insert(user.into(), Vec::new());
     }
-    Ok(Rights::new(Arc::new(access), Arc::new(local)))
+    Ok(Authorizer::new(Arc::new(access), Arc::new(local)))
 }
 
 /// The removed ACLs, and what their removal means for their resources.
@@ -61,7 +61,7 @@ impl Removed {
         removed
     }
 
-    fn describe(&mut self, rights: &Rights) {
+    fn describe(&mut self, rights: &Authorizer) {
         let closing = self.acls.iter().filter(|acl| acl.closes_resource());
         let resources: BTreeSet<Acl> = closing.map(Acl::placeholder).collect();
         let client = auth::Client { principal: &Principal::User(ANY_USER.into()), host: "" };

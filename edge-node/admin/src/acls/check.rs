@@ -7,8 +7,8 @@ use crate::{Error, Result};
 use weir_client::Client;
 use weir_mqtt::{KafkaTopics, birth_of, is_read_only};
 use weir_protocol::auth::{
-    self, Decision, MqttAction, Operation, PLACEHOLDER, PatternType, Principal, ResourceType,
-    Rights,
+    self, Authorizer, Decision, MqttAction, Operation, PLACEHOLDER, PatternType, Principal,
+    ResourceType,
 };
 
 /// A permission to check.
@@ -44,7 +44,7 @@ impl Check {
     /// `topics` lists the existing Kafka topics, for downlinks that select topics by a pattern.
     fn decide(
         &self,
-        rights: &Rights,
+        rights: &Authorizer,
         topics: &[String],
         operation: Operation,
         (resource, name): (ResourceType, &str),
@@ -76,7 +76,7 @@ impl Check {
 
     fn decide_mqtt(
         &self,
-        rights: &Rights,
+        rights: &Authorizer,
         topics: &[String],
         client: &auth::Client,
         action: MqttAction,
@@ -178,7 +178,7 @@ mod tests {
             let local = Local::from_settings(&settings.collect::<Vec<_>>(), rules);
             let selection = Selection::parse(user, &[], &Default::default()).expect("it is valid");
             let check = Check { selection, client_id: String::new() };
-            let rights = Rights::new(access.clone(), Arc::new(local));
+            let rights = Authorizer::new(access.clone(), Arc::new(local));
             let found = check.decide(&rights, &["to-ships".into()], *operation, (*resource, name));
             assert!(found.to_string().starts_with(verdict), "{user} {operation:?} {name}: {found}");
         }

@@ -15,8 +15,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
 use std::time::{Duration, Instant};
 use weir_client::{
-    Asked, Client, FetchFrom, FetchLimits, Handling, OpenBatch, OwnedRecord, RecordCursor,
-    RecordRef, Topic,
+    Client, FetchFrom, FetchLimits, Handling, OpenBatch, OwnedRecord, RecordCursor, RecordRef,
+    RequestKind, Topic,
 };
 use weir_protocol::auth::matches;
 use weir_protocol::batch::Record;
@@ -330,7 +330,7 @@ impl Readings {
                 log_start
             }
             _ => {
-                if !Handling::of(Asked::Fetch, code).repeats() {
+                if !Handling::of(RequestKind::Fetch, code).repeats() {
                     let response = fetched.response();
                     let action = format!("fetching {}-{}", response.topic, response.partition);
                     check_response(code, &None, &action)?;

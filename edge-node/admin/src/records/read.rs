@@ -10,8 +10,8 @@ use smol::Timer;
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 use weir_client::{
-    Asked, Client, ErrorKind, FetchFrom, FetchLimits, Handling, OutOfRange, OwnedRecord,
-    RecordBatch, RecordCursor, RecordRef,
+    Client, ErrorKind, FetchFrom, FetchLimits, Handling, OutOfRange, OwnedRecord, RecordBatch,
+    RecordCursor, RecordRef, RequestKind,
 };
 use weir_protocol::batch::{self, Builder};
 use weir_protocol::error::ErrorCode;
@@ -147,7 +147,7 @@ impl Reader {
                     OutOfRange::Transient => {}
                 }
             }
-            Some((code, _)) if !Handling::of(Asked::Fetch, code).repeats() => {
+            Some((code, _)) if !Handling::of(RequestKind::Fetch, code).repeats() => {
                 let context = format!("fetching {}-{}", span.topic, span.partition);
                 return Err(weir_client::Error::new(ErrorKind::Code(code), context).into());
             }

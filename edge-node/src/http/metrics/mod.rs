@@ -440,7 +440,7 @@ mod tests {
         let mut node = weir_core::node::Status::default();
         node.log.cap_per_second = Some(20);
         node.log.forecast_days = Some(3_000);
-        let behind = |client_id: &str| weir_mqtt::Behind {
+        let behind = |client_id: &str| weir_mqtt::SubscriberLag {
             client_id: client_id.into(),
             ..Default::default()
         };

@@ -7,14 +7,14 @@ use crate::status::SourceStatus;
 use std::io;
 use std::sync::Arc;
 use weir_client::Secret;
-use weir_net::tls::client::Trust;
+use weir_net::tls::client::ClientConfigCache;
 
 #[derive(Clone)]
 pub(crate) struct Source {
     pub settings: settings::Source,
     pub host: String,
     pub port: u16,
-    pub tls: Option<Arc<Trust>>,
+    pub tls: Option<Arc<ClientConfigCache>>,
     pub version: Version,
     pub incoming: Direction,
     pub outgoing: Direction,
@@ -58,7 +58,7 @@ impl Source {
         if (1..5).contains(&settings.keep_alive) {
             return Err(wrong("keep_alive must be 0 or at least 5 seconds".into()));
         }
-        let tls = has_tls.then(|| Arc::new(Trust::new(settings.tls.clone())));
+        let tls = has_tls.then(|| Arc::new(ClientConfigCache::new(settings.tls.clone())));
         Ok(Source { settings: settings.clone(), host, port, tls, version, incoming, outgoing })
     }
 

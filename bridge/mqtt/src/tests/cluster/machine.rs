@@ -116,7 +116,7 @@ impl Machine {
             voters,
             holds_partitions: true,
             peer_address: (format!("gateway-{}", self.id.0), 9093),
-            release: Release { settle: Nanos(0), ..Release::default() },
+            release: Release { raise_delay: Nanos(0), ..Release::default() },
             local_access: Default::default(),
             replica_limits: Default::default(),
             unguarded: Default::default(),

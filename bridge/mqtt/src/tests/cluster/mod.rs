@@ -211,7 +211,7 @@ impl Cluster {
             }
             Output::Ready => process.is_ready = true,
             // Tests give the MQTT broker its users and permissions directly.
-            Output::Rights(_) => {}
+            Output::Authorizer(_) => {}
             other => panic!("node {}: unexpected {other:?}", id.0),
         }
     }

@@ -7,7 +7,7 @@ use super::super::Authority;
 use super::*;
 use std::sync::mpsc;
 use weir_protocol::auth::scram::Mechanism;
-use weir_protocol::auth::{Client, MqttAction, Principal, Rights};
+use weir_protocol::auth::{Authorizer, Client, MqttAction, Principal};
 
 /// Every user's password is `s3cret`.
 const PASSWORDS: &str = "\
@@ -64,7 +64,7 @@ impl Drop for Directory {
 fn authority(files: &Arc<Files>) -> Arc<Authority> {
     let authority = Authority::new(&[7; 32]);
     authority.set_files(files.clone());
-    authority.set_rights(Arc::new(Rights::new(Arc::default(), files.local())));
+    authority.set_rights(Arc::new(Authorizer::new(Arc::default(), files.local())));
     authority
 }
 
@@ -91,7 +91,7 @@ fn every_hash_format_gets_scram_credentials_after_one_login() {
         // Wait for the renewal to finish, because a login during it would not start another.
         drop(smol::block_on(authority.renewals.acquire()));
         assert_eq!(iterations(&files, user), both, "{user} is not renewed beside the login");
-        authority.set_rights(Arc::new(Rights::new(Arc::default(), files.local())));
+        authority.set_rights(Arc::new(Authorizer::new(Arc::default(), files.local())));
         assert_eq!(authority.user_of(&token, 0).as_deref(), Some(user), "the session ended");
     }
     assert!(!check("eve", b"s3cret"));
@@ -168,7 +168,7 @@ fn rules_are_read_as_mosquitto_reads_them() {
     assert!(remarks[0].starts_with("line 8 has no effect"), "{remarks:?}");
     let local =
         Local { anonymous: true, mqtt: Some(AclFile::new(rules, users)), ..Local::default() };
-    let rights = Rights::new(Arc::default(), Arc::new(local));
+    let rights = Authorizer::new(Arc::default(), Arc::new(local));
     for (user, publishes, receives, topic) in [
         ("", false, true, "public/a"),
         ("ann b", false, false, "public/a"),

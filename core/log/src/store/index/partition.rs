@@ -58,7 +58,7 @@ impl Partition {
     pub fn new(lane: RetentionClass, start: Offset) -> Partition {
         Partition {
             lane,
-            policy: Policy::for_ever(lane),
+            policy: Policy::forever(lane),
             holds: Vec::new(),
             log_start: start,
             log_start_durable: start,

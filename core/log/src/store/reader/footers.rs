@@ -1,6 +1,6 @@
 //! A cache of footers with a memory limit.
 
-use crate::api::Ticket;
+use crate::api::RequestId;
 use crate::store::layout::footer::SlotIndex;
 use crate::store::reader::slot::SlotReader;
 use alloc::collections::BTreeMap;
@@ -20,7 +20,7 @@ pub struct Load {
     pub reader: SlotReader,
     /// The index rebuilt from the groups, if the footer is invalid.
     pub found: SlotIndex,
-    pub waiting: Vec<Ticket>,
+    pub waiting: Vec<RequestId>,
     /// Some of the groups could not be read. A card may succeed later, so the index is not cached.
     pub unreadable: bool,
 }

@@ -1,6 +1,6 @@
 //! Fetches and timestamp searches that are waiting for the disk.
 
-use crate::api::{Batches, FetchSpec, Ticket, TimestampHit};
+use crate::api::{Batches, FetchSpec, RequestId, TimestampHit};
 use crate::store::layout::extent::Extent;
 use crate::store::layout::footer::PartitionIndex;
 use crate::store::reader::span::Span;
@@ -14,7 +14,7 @@ use weir_protocol::types::{Offset, PartitionNumber};
 pub const READ_BYTES_MAX: u32 = 1 << 20;
 
 /// The reserved id that [`Store::load_index`](crate::store::Store::load_index) waits under.
-pub const INDEX: Ticket = Ticket(0);
+pub const INDEX: RequestId = RequestId(0);
 
 #[derive(Clone, Copy, Debug)]
 pub enum ReadRequest {
@@ -117,14 +117,14 @@ impl PendingRead {
 pub struct PendingReads {
     last: u64,
     /// Fetches and searches that are waiting.
-    pub open: BTreeMap<Ticket, PendingRead>,
+    pub open: BTreeMap<RequestId, PendingRead>,
     pub searches: Searches,
 }
 
 impl PendingReads {
-    pub fn next_ticket(&mut self) -> Ticket {
+    pub fn next_ticket(&mut self) -> RequestId {
         self.last += 1;
-        Ticket(self.last)
+        RequestId(self.last)
     }
 
     /// Invalidates the reads in flight for a truncated partition, so that they are re-evaluated.
@@ -167,26 +167,26 @@ impl ReadResult {
 /// Limits the number of searches that hold a read buffer at the same time.
 #[derive(Debug, Default)]
 pub struct Searches {
-    reading: BTreeSet<Ticket>,
-    waiting: VecDeque<Ticket>,
+    reading: BTreeSet<RequestId>,
+    waiting: VecDeque<RequestId>,
 }
 
 impl Searches {
     /// Returns whether the search may start. If not, it is queued for [`Searches::next`].
-    pub fn begin(&mut self, ticket: Ticket) -> bool {
+    pub fn begin(&mut self, request_id: RequestId) -> bool {
         let begins = self.reading.len() < SEARCHES_READING_MAX;
         match begins {
-            true => drop(self.reading.insert(ticket)),
-            false => self.waiting.push_back(ticket),
+            true => drop(self.reading.insert(request_id)),
+            false => self.waiting.push_back(request_id),
         }
         begins
     }
 
-    pub fn end(&mut self, ticket: Ticket) {
-        self.reading.remove(&ticket);
+    pub fn end(&mut self, request_id: RequestId) {
+        self.reading.remove(&request_id);
     }
 
-    pub fn next(&mut self) -> Option<Ticket> {
+    pub fn next(&mut self) -> Option<RequestId> {
         if self.reading.len() >= SEARCHES_READING_MAX {
             return None;
         }

@@ -42,7 +42,7 @@ impl Recovery {
         let used = self.image.iter().flat_map(|image| image.slots.keys().copied());
         let last = named.chain(used).filter(|slot| *slot < self.geometry.slots).max()?;
         let needed = self.geometry.position(last + 1, 0);
-        let error = OpenError::MediumTooShort { bytes, needed };
+        let error = OpenError::DeviceTooShort { bytes, needed };
         (last >= present).then_some(Err(error))
     }
 }

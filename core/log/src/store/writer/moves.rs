@@ -1,6 +1,6 @@
 //! Frames waiting to be moved or replaced.
 
-use crate::api::Ticket;
+use crate::api::RequestId;
 use crate::policy::RetentionClass;
 use crate::store::writer::pending::Pending;
 use alloc::collections::{BTreeMap, VecDeque};
@@ -25,7 +25,7 @@ pub enum RewriteReason {
 
 #[derive(Debug)]
 pub struct Rewrite {
-    pub ticket: Ticket,
+    pub request_id: RequestId,
     pub reason: RewriteReason,
     /// Frames that are not durable yet.
     pub left: usize,

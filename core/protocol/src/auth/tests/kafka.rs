@@ -3,7 +3,7 @@
 //! Resources without an ACL are open here, as in Kafka with `allow.everyone.if.no.acl.found=true`.
 
 use super::{ADMINISTRATOR, acl, check, rights};
-use crate::auth::{Access, Local, Rights};
+use crate::auth::{Access, Authorizer, Local};
 
 /// ACLs as `weir acl` prints them (`user@host` limits one to a host), then a list of (client,
 /// request, expected decision).
@@ -118,7 +118,7 @@ const CASES: &[Case<'_>] = &[
     ),
 ];
 
-fn with_hosts(acls: &[&str]) -> Rights {
+fn with_hosts(acls: &[&str]) -> Authorizer {
     let acls = acls.iter().chain([&ADMINISTRATOR]).map(|text| {
         let mut acl = acl(text);
         if let Some((user, host)) = acl.principal.clone().split_once('@') {
@@ -127,7 +127,7 @@ fn with_hosts(acls: &[&str]) -> Rights {
         acl
     });
     let access = Access { acls: acls.collect(), ..Access::default() };
-    Rights::new(access.into(), Local { anonymous: false, ..Local::default() }.into())
+    Authorizer::new(access.into(), Local { anonymous: false, ..Local::default() }.into())
 }
 
 #[test]

@@ -8,7 +8,7 @@ use alloc::format;
 
 /// A gateway without anonymous clients, with the site users ann and bob. `user@host` limits an ACL
 /// to a host.
-fn gateway(default: Permission, acls: &[&str], file: Option<AclFile>) -> Rights {
+fn gateway(default: Permission, acls: &[&str], file: Option<AclFile>) -> Authorizer {
     let acls = acls.iter().map(|text| {
         let mut acl = acl(text);
         if let Some((user, host)) = acl.principal.clone().split_once('@') {
@@ -20,7 +20,7 @@ fn gateway(default: Permission, acls: &[&str], file: Option<AclFile>) -> Rights 
     let credential = credential(Mechanism::Sha256, "right");
     ["ann", "bob"].iter().for_each(|user| access.set_credential(user, credential.clone()));
     let local = Local { anonymous: false, default, mqtt: file, ..Local::default() };
-    Rights::new(access.into(), local.into())
+    Authorizer::new(access.into(), local.into())
 }
 
 /// Lines for `*` are `pattern` lines.
@@ -57,7 +57,7 @@ fn the_default_applies_to_resources_without_an_acl() {
 #[test]
 fn with_default_deny_only_a_local_client_creates_the_first_administrator() {
     let local = Local { default: Permission::Deny, ..Local::default() };
-    let rights = Rights::new(Arc::default(), local.into());
+    let rights = Authorizer::new(Arc::default(), local.into());
     assert!(check(&rights, "", "127.0.0.1", "alter cluster kafka-cluster"));
     assert!(!check(&rights, "", "10.0.0.9", "read topic sensors"));
     assert!(!rights.is_mqtt_open());
