@@ -2,9 +2,9 @@
 //!
 //! The crate is `no_std`, so the compiler keeps clocks, files, sockets, threads and random numbers
 //! out of it. Time and the random seed are arguments; disk and network operations are requested
-//! through [`node::Output`] and complete through [`node::Input`]. Each module imports only from lower
-//! layers: `peer`, `coordinator` < `quorum`, `metadata`, `group`, `share`, `txn` < `replica` <
-//! `node`.
+//! through [`node::Output`] and complete through [`node::Input`]. Each module imports only from
+//! lower layers: `peer`, `coordinator` < `quorum`, `metadata`, `group`, `share`, `txn` < `replica`
+//! < `node`.
 
 #![no_std]
 

@@ -100,19 +100,10 @@ async fn run(
     let fleet = Fleet::new(config, observer.clone(), port.clone());
     let running = reload::Running::new(config, again, bridge.clone(), fleet.clone(), guard.clone());
     executor.spawn(reload::watch(running.clone())).detach();
-    let auth_config =
-        http::AuthConfig { authority, tls_port: listening.http_tls.map(|at| at.port()) };
+    let auth = http::AuthConfig { authority, tls_port: listening.http_tls.map(|at| at.port()) };
     let log = Arc::new(store.reader()?);
-    let parts = http::Parts {
-        node,
-        bridge: bridge.clone(),
-        observer,
-        running,
-        guard,
-        auth_config,
-        port,
-        log,
-    };
+    let parts =
+        http::Parts { node, bridge: bridge.clone(), observer, running, guard, auth, port, log };
     http::start_registry([(schemas, None), (schemas_tls, acceptor.clone())], parts.clone())?;
     http::start([(console, None), (console_tls, acceptor.clone())], parts.clone())?;
     let accept = [Some((kafka, None)), kafka_tls.map(|listener| (listener, acceptor))];

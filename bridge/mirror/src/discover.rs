@@ -150,7 +150,7 @@ impl Discovery {
         pipeline: &Pipeline<'_>,
         sent_at: Instant,
     ) -> Result<bool, SessionEnd> {
-        let since = self.target_checked.map_or(Duration::MAX, |at| runtime::elapsed(at));
+        let since = self.target_checked.map_or(Duration::MAX, runtime::elapsed);
         let idle = runtime::elapsed(sent_at);
         let is_due = match pipeline.route.settings().link {
             LinkKind::Unmetered => {

@@ -10,8 +10,9 @@
 //!
 //! - When the gateway becomes the partition's leader, a [`Coordinator`] loads the groups through
 //!   [`Machine`]. Call [`Groups::forget_deleted_topics`] before handling requests.
-//! - Each request is one call. Some calls return the response. The others take a [`RequestToken`] and
-//!   respond through [`Output::Respond`], which may take minutes (a join waits for other members).
+//! - Each request is one call. Some calls return the response. The others take a [`RequestToken`]
+//!   and respond through [`Output::Respond`], which may take minutes (a join waits for other
+//!   members).
 //! - Call [`Groups::expire_offsets`] periodically, and [`Groups::forget_deleted_topics`] after
 //!   topics are deleted. Both write tombstones, and compaction keeps the topic small.
 //!

@@ -75,7 +75,7 @@ async fn dispatch(
     let client_info = connection.client_info();
     let is_exempt = role == Role::Public || role == Role::Local && client_info.is_local(&head);
     let access = match is_exempt {
-        true => Access::unauthenticated(&state.parts.auth_config),
+        true => Access::unauthenticated(&state.parts.auth),
         false => authenticate(connection, &head, credentials).await?,
     };
     if !is_exempt {

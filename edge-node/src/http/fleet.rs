@@ -49,7 +49,7 @@ pub async fn serve(listener: (TcpListener, Option<Arc<Acceptor>>), settings: Set
     let (authority, unread_bytes) = (settings.authority.clone(), Rc::<Cell<usize>>::default());
     let state = Rc::new(State {
         settings,
-        watch: Watch::new(),
+        watch: Watch::default(),
         event_streams: Cell::new(0),
         unread_bytes: unread_bytes.clone(),
     });

@@ -88,8 +88,8 @@ pub const NO_STATUS: &str = "you may not see this gateway's status: an administr
 
 impl Access {
     /// The access of a client whose credentials were not checked.
-    pub fn unauthenticated(auth_config: &AuthConfig) -> Access {
-        let (rights, principal) = (auth_config.authority.rights(), Principal::Anonymous);
+    pub fn unauthenticated(auth: &AuthConfig) -> Access {
+        let (rights, principal) = (auth.authority.rights(), Principal::Anonymous);
         Access {
             rights,
             principal,
@@ -205,8 +205,8 @@ pub async fn check(
     head: &Head,
     form: Option<Credentials>,
 ) -> Result<Access, Response> {
-    let (auth_config, now) = (&state.parts.auth_config, state.started.elapsed().as_secs());
-    let authority = &auth_config.authority;
+    let (auth, now) = (&state.parts.auth, state.started.elapsed().as_secs());
+    let authority = &auth.authority;
     let rights = authority.rights();
     let is_private = client_info.is_private(head);
     let session = cookie(head, client_info).and_then(|token| authority.user_of(token, now));
@@ -226,39 +226,32 @@ pub async fn check(
             return Err(error(403, NOT_PRIVATE));
         }
         if !credentials.are_right(authority, client_info).await {
-            return Err(auth_config.challenge(
-                head,
-                is_private,
-                "The name or the password is wrong.",
-            ));
+            return Err(auth.challenge(head, is_private, "The name or the password is wrong."));
         }
         principal = Principal::User(credentials.user.into());
     }
     let host = client_info.host(head, &rights, &principal).await;
     if !rights.admits(&Client { principal: &principal, host: &host }) {
-        return Err(auth_config.challenge(head, is_private, ""));
+        return Err(auth.challenge(head, is_private, ""));
     }
     Ok(Access { rights, principal, host, is_private, is_from_login_page })
 }
 
 /// Starts a session for an authenticated user, and shows the login page to other clients.
 pub async fn log_in(call: Call) -> Reply {
-    let (state, auth_config) = (call.state(), &call.state().parts.auth_config);
+    let (state, auth) = (call.state(), &call.state().parts.auth);
     let Some(user) = call.access.user() else {
-        return Ok(console::page_response(
-            200,
-            auth_config.page(&call.head, call.access.is_private, ""),
-        ));
+        return Ok(console::page_response(200, auth.page(&call.head, call.access.is_private, "")));
     };
-    let token = auth_config.authority.token(user, (state.started.elapsed() + SESSION).as_secs());
+    let token = auth.authority.token(user, (state.started.elapsed() + SESSION).as_secs());
     let response =
         if call.access.is_from_login_page { redirect("./") } else { text(200, "logged in\n") };
     Ok(response.with(&set_cookie(&call, &token, SESSION)))
 }
 
 pub async fn log_out(call: Call) -> Reply {
-    let auth_config = &call.state().parts.auth_config;
-    let page = auth_config.page(&call.head, call.access.is_private, "You are logged out.");
+    let auth = &call.state().parts.auth;
+    let page = auth.page(&call.head, call.access.is_private, "You are logged out.");
     Ok(console::page_response(200, page).with(&set_cookie(&call, "", Duration::ZERO)))
 }
 

@@ -74,7 +74,7 @@ pub struct Parts {
     pub observer: Arc<Observer>,
     pub running: Arc<Running>,
     pub guard: Arc<OriginGuard>,
-    pub auth_config: AuthConfig,
+    pub auth: AuthConfig,
     /// The in-process Kafka connection to this gateway's node.
     pub port: Arc<dyn LocalNode>,
     /// The flash log, for backups.
@@ -193,7 +193,7 @@ fn start_service(
                 Some(registry) => Service::Registry(state.clone(), registry),
                 None => Service::Console(state.clone()),
             },
-            authority: state.parts.auth_config.authority.clone(),
+            authority: state.parts.auth.authority.clone(),
             connections: Cell::new(0),
             unread_bytes: state.unread_bytes.clone(),
         });

@@ -1,4 +1,4 @@
-//! Breaks down the bytes written to the device by purpose. See `core/src/log/store/layout` for the
+//! Breaks down the bytes written to the device by purpose. See `core/log/src/store/layout` for the
 //! fields.
 
 use std::fmt::Write;

@@ -1,4 +1,5 @@
-//! Authentication and authorization for all listeners: the current [`Authorizer`] and password checks.
+//! Authentication and authorization for all listeners: the current [`Authorizer`] and password
+//! checks.
 //!
 //! Checking a password deliberately takes milliseconds (4,096 rounds of HMAC), so checks run on
 //! background threads, a few at a time. Each user's last correct password is cached as a MAC with a

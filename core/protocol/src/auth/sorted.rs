@@ -1,7 +1,7 @@
 //! A sorted set whose copies share their memory.
 //!
-//! Why: every change of an ACL creates a new [`super::Authorizer`] while other threads still use the
-//! old one. Copying a `BTreeSet` for that makes adding n ACLs cost n². Here a copy takes one
+//! Why: every change of an ACL creates a new [`super::Authorizer`] while other threads still use
+//! the old one. Copying a `BTreeSet` for that makes adding n ACLs cost n². Here a copy takes one
 //! pointer per chunk, and a change copies one chunk. Lookups take a comparison instead of a key, so
 //! they allocate nothing.
 

@@ -14,11 +14,11 @@
 //!
 //! The loss is a list of ranges. After a failed read, the log first determines the exact range
 //! ([`weir_log::Log::probe`]). Each range is requested from the leader and then from the other
-//! replicas, one part at a time ([`RepairPlanner`]), and counts as repaired once it is durable. Both sides
-//! are in the same leader epoch, in which their logs are known to be prefixes of the leader's, so
-//! they agree at every offset. A range becomes a hole if the leader has no records there or every
-//! replica has lost it. Offline replicas may still have it, so the repair waits for them for a
-//! limited time.
+//! replicas, one part at a time ([`RepairPlanner`]), and counts as repaired once it is durable.
+//! Both sides are in the same leader epoch, in which their logs are known to be prefixes of the
+//! leader's, so they agree at every offset. A range becomes a hole if the leader has no records
+//! there or every replica has lost it. Offline replicas may still have it, so the repair waits for
+//! them for a limited time.
 //!
 //! The local copy is discarded, and the entire partition is copied from the leader, if:
 //!

@@ -22,21 +22,20 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Some clusters lock out a client whose login fails too often.
 const LOGIN_RETRY_PAUSE: Duration = Duration::from_secs(15);
 
+#[derive(Default)]
 pub struct Watch {
     state: RefCell<State>,
 }
 
+#[derive(Default)]
 enum State {
+    #[default]
     Starting,
     Current(Rc<Overview>, Instant),
     Lost(String),
 }
 
 impl Watch {
-    pub fn new() -> Watch {
-        Watch { state: RefCell::new(State::Starting) }
-    }
-
     /// The fleet as of a moment ago, or the reason why it is unknown.
     pub fn overview(&self) -> std::result::Result<Rc<Overview>, String> {
         match &*self.state.borrow() {
