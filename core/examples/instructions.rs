@@ -43,7 +43,7 @@ impl World {
         world
     }
 
-    /// Until the next moment at which the node has something to do.
+    /// Advances the clock to the node's next deadline.
     fn pass(&mut self) {
         self.now = self.node.deadline().unwrap_or(self.now).max(Time(self.now.0 + 1));
         self.input(Input::Tick);
@@ -81,7 +81,7 @@ impl World {
         IoResult::Done
     }
 
-    /// Hands in a request, and lets time pass until it is answered.
+    /// Sends a request, and advances the clock until the node responds.
     fn ask(&mut self, frame: &Bytes) {
         let answered = self.replies + 1;
         self.input(Input::Request { conn: CLIENT, frame: frame.clone() });
@@ -131,7 +131,8 @@ fn frame<R: Request>(version: i16, request: &R) -> Bytes {
     Bytes::from(whole).slice(4..)
 }
 
-/// Records of so many bytes, in one batch for each of some partitions.
+/// Builds a Produce request with one batch per partition, each with `records` values of `bytes`
+/// bytes.
 fn produce(partitions: i32, records: usize, bytes: usize) -> Bytes {
     let mut builder = Builder::new();
     for _ in 0..records {
@@ -147,7 +148,7 @@ fn produce(partitions: i32, records: usize, bytes: usize) -> Bytes {
     frame(11, &request)
 }
 
-/// The records that are there from the begin.
+/// Builds a Fetch request that starts at offset 0.
 fn fetch() -> Bytes {
     let partition = FetchPartition { partition_max_bytes: 1 << 20, ..FetchPartition::default() };
     let topic =
