@@ -216,7 +216,7 @@ impl Handshake {
     pub fn on_frame(&mut self, kind: Kind, payload: &Bytes) -> Step {
         let state = core::mem::replace(&mut self.state, State::Over);
         match (state, kind) {
-            (_, Kind::MetadataError) => {
+            (_, Kind::Refusal) => {
                 let reason = postcard::from_bytes::<String>(payload).unwrap_or_default();
                 Step::Refused {
                     send: None,
@@ -327,7 +327,7 @@ impl Handshake {
 
     fn reject(&self, why: String) -> Step {
         let reason = postcard::to_allocvec(&why).expect("a string is no problem for postcard");
-        Step::Refused { send: Some(frame(Kind::MetadataError, &reason, &[])), why }
+        Step::Refused { send: Some(frame(Kind::Refusal, &reason, &[])), why }
     }
 
     /// Checks that an authenticated gateway may join this cluster. The error is the reason to log.

@@ -58,7 +58,7 @@ pub enum Kind {
     Answer = 2,
     Proof = 3,
     Welcome = 4,
-    MetadataError = 5,
+    Refusal = 5,
     /// Since version 4.
     ClientProof = 6,
     Ping = 16,
@@ -79,7 +79,7 @@ pub enum Kind {
 impl Kind {
     fn of(byte: u8) -> Option<Kind> {
         use Kind::*;
-        let handshake = [Hello, Answer, Proof, Welcome, MetadataError, ClientProof];
+        let handshake = [Hello, Answer, Proof, Welcome, Refusal, ClientProof];
         let others =
             [Ping, Quorum, Request, Response, Ask, Told, Fetch, Records, RangeFetch, Range];
         let others = others.into_iter().chain([ClientRequest]);
@@ -134,7 +134,7 @@ impl Message {
                 })
             }
             Kind::Hello | Kind::Answer | Kind::Proof => Err(Malformed),
-            Kind::Welcome | Kind::MetadataError | Kind::ClientProof => Err(Malformed),
+            Kind::Welcome | Kind::Refusal | Kind::ClientProof => Err(Malformed),
         }
     }
 

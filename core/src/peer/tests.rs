@@ -250,7 +250,7 @@ fn a_refusal_before_login_is_one_short_line() {
     let (mut dialer, _) = dial();
     let said = "a\nline\x1b[31m".to_string() + &"x".repeat(5_000);
     let payload = Bytes::from(postcard::to_allocvec(&said).unwrap());
-    let Step::Refused { why, send: None } = dialer.on_frame(Kind::MetadataError, &payload) else {
+    let Step::Refused { why, send: None } = dialer.on_frame(Kind::Refusal, &payload) else {
         panic!()
     };
     assert!(why.len() < 500 && !why.chars().any(char::is_control), "{why}");
