@@ -99,6 +99,12 @@ impl RecordCursor {
         &self.response
     }
 
+    /// Removes the records from [`Self::response`] and returns their size. Iterating still returns
+    /// them, and then frees the buffer with the last batch. For callers that keep a cursor waiting.
+    pub fn release_records(&mut self) -> usize {
+        std::mem::take(&mut self.response.records).len()
+    }
+
     /// The partition's index in the `from` of [`Self::fetch_all`].
     pub fn index(&self) -> usize {
         self.index

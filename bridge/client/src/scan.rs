@@ -19,12 +19,12 @@ use super::{
 const PAUSE: Duration = Duration::from_millis(100);
 
 impl Client {
-    /// Fetches once, passes each committed record to `visit`, and advances `positions` past it.
-    /// If `visit` breaks, the next scan starts with that record.
+    /// Fetches once, passes each committed record and its topic to `visit`, and advances
+    /// `positions` past it. If `visit` breaks, the next scan starts with that record.
     pub async fn scan(
         &self,
         positions: &mut [FetchFrom],
-        mut visit: impl FnMut(&FetchFrom, &OwnedRecord) -> ControlFlow<()>,
+        mut visit: impl FnMut(&str, &OwnedRecord) -> ControlFlow<()>,
     ) -> Result<ControlFlow<()>> {
         let limits = FetchLimits { max_wait: PAUSE, ..FetchLimits::default() };
         let cursors = match RecordCursor::fetch_all(self, &BTreeMap::new(), positions, limits).await
@@ -41,7 +41,7 @@ impl Client {
             let at = &mut positions[cursor.index()];
             match cursor.response().error_code {
                 ErrorCode::NONE => {
-                    let flow = cursor.visit(&mut |record| visit(at, record));
+                    let flow = cursor.visit(&mut |record| visit(&at.topic, record));
                     at.offset = cursor.offset();
                     if flow?.is_break() {
                         return Ok(ControlFlow::Break(()));

@@ -98,12 +98,13 @@ impl<'a> Reader<'a> {
         let limits =
             FetchLimits { max_wait: wait, min_bytes: 1, max_bytes, partition_max_bytes: max_bytes };
         let mut failure = None;
-        for cursor in RecordCursor::fetch_all(self.client, &ids, &from, limits).await? {
+        for mut cursor in RecordCursor::fetch_all(self.client, &ids, &from, limits).await? {
             let (partition, response) = (&partitions[cursor.index()], cursor.response());
             match response.error_code {
                 ErrorCode::NONE if response.records.is_empty() => {}
                 ErrorCode::NONE => {
                     partition.end.set(response.last_stable_offset);
+                    cursor.release_records();
                     self.fetched.push_back((partition.clone(), cursor));
                 }
                 ErrorCode::OFFSET_OUT_OF_RANGE => {

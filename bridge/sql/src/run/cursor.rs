@@ -23,6 +23,7 @@ pub struct Cursor {
     /// The last stable offset of the last fetch that succeeded.
     known_end: i64,
     fetched: Option<RecordCursor>,
+    fetched_bytes: usize,
     /// The batch that is being read, and its records unless they cannot be decompressed.
     open: Option<(Header, Option<OpenBatch>)>,
     head: Option<Head>,
@@ -46,6 +47,7 @@ impl Cursor {
             ends: None,
             known_end: position.history_end,
             fetched: None,
+            fetched_bytes: 0,
             open: None,
             head: None,
             timestamp: i64::MIN,
@@ -96,8 +98,7 @@ impl Cursor {
     }
 
     pub fn buffered_bytes(&self) -> usize {
-        let (Some(fetched), Some((_, open))) = (&self.fetched, &self.open) else { return 0 };
-        fetched.response().records.len() + section(open).len()
+        self.open.as_ref().map_or(0, |(_, open)| self.fetched_bytes + section(open).len())
     }
 
     /// Starts reading a response. `None` means that the fetch failed.
@@ -106,6 +107,7 @@ impl Cursor {
         self.ends = response.map(|it| (it.last_stable_offset, it.high_watermark));
         if let Some((stable, _)) = self.ends {
             (self.known_end, self.fetched) = (stable, fetched);
+            self.fetched_bytes = self.fetched.as_mut().map_or(0, RecordCursor::release_records);
             self.find_head(0);
         }
     }

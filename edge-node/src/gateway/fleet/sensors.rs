@@ -122,8 +122,8 @@ impl Sensors {
             let mut at = [FetchFrom { topic: key.0.clone(), partition: key.1, offset }];
             while at[0].offset < end {
                 let before = at[0].offset;
-                let visit = |at: &FetchFrom, record: &OwnedRecord| {
-                    self.add(&at.topic, record, now);
+                let visit = |topic: &str, record: &OwnedRecord| {
+                    self.add(topic, record, now);
                     ControlFlow::Continue(())
                 };
                 // A damaged batch must not hide the records after it in every later pass.
