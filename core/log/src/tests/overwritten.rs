@@ -99,7 +99,7 @@ fn a_check_names_exactly_the_records_that_wider_damage_destroys() {
     (0..3 * COUNT).for_each(|number| world.write(a, &[&value(number)]));
     world.checkpoint();
     let intact = world.flash.clone();
-    for round in 0..170 {
+    for round in 0..1_200 {
         world.flash.clone_from(&intact);
         // The checkpoint has the last slot, and stays intact.
         let slot = SLOT_BYTES as usize;
@@ -117,6 +117,14 @@ fn a_check_names_exactly_the_records_that_wider_damage_destroys() {
         }
         let named = named_by_check(&world);
         world.restart();
+        // Data that is shifted onto itself leaves stray copies. The scrub recovers some, and a
+        // reader may find others although their records were overwritten in their proper place.
+        if round / 3 % 4 == 3 && at.abs_diff(from) < len {
+            scrub(&mut world);
+            let gone = unreadable(&mut world, a, 3 * COUNT);
+            assert!(gone.iter().all(|it| named.contains(it)), "round {round}: {gone:?}, {named:?}");
+            continue;
+        }
         assert_eq!(named, unreadable(&mut world, a, 3 * COUNT), "round {round}: {len} at {at}");
         assert_eq!(named_by_check(&world), named, "round {round}, after a start");
         losses += named.len();
