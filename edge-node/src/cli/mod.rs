@@ -155,6 +155,7 @@ fn pairs<'a>(option: &str, texts: &'a [String]) -> Result<Vec<(&'a str, &'a str)
 }
 
 fn serve_command(args: &ServeArgs) -> Outcome {
+    crate::machine::memory::limit_thread_caches();
     let (config, args) = (configured(args)?, args.clone());
     let again = Box::new(move || configured(&args).map_err(|failure| failure.message().into()));
     serve::serve(&config, again).map_err(Failure::Failed)

@@ -5,9 +5,11 @@
 //! derived from the available memory.
 
 use rustix::process::{Resource, getrlimit};
-use std::fs;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::Mutex;
+use std::{env, fs};
 use weir_net::runtime::lock;
 
 /// Address space that is reserved but hardly used, mostly for thread stacks. It takes no memory,
@@ -88,6 +90,39 @@ pub fn set_up_heap() {
             libc::mallopt(libc::M_TRIM_THRESHOLD, trim_from);
         }
     }
+}
+
+/// Executes this program again with a limit on glibc's per-thread caches of freed blocks, unless
+/// the operator has configured them. Returns if that is unnecessary or impossible.
+///
+/// By default each thread keeps up to 230 KiB, which malloc_trim(3) cannot return. The caches fill
+/// over weeks, and a station with every feature grew by 3 MiB. Small blocks, for which speed
+/// matters, stay cached. glibc reads the limit only from the environment, as a program starts:
+/// <https://sourceware.org/glibc/manual/latest/html_node/Memory-Allocation-Tunables.html>
+pub fn limit_thread_caches() {
+    const TUNABLES: &str = "GLIBC_TUNABLES";
+    const LIMIT: &str = "glibc.malloc.tcache_max=128";
+    /// Prevents a loop: glibc ignores and removes tunables if the program has file capabilities.
+    const DONE: &str = "GLIBC_TUNABLES_SET_BY_WEIR";
+    let chosen = env::var(TUNABLES).unwrap_or_default();
+    if !cfg!(target_env = "gnu") || chosen.contains("tcache") || env::var_os(DONE).is_some() {
+        return;
+    }
+    let (Ok(program), mut arguments) = (env::current_exe(), env::args_os()) else { return };
+    let Some(name) = arguments.next().filter(|_| is_run_directly(&program)) else { return };
+    let tunables = if chosen.is_empty() { LIMIT.into() } else { format!("{chosen}:{LIMIT}") };
+    let mut again = Command::new(program);
+    let error = again.arg0(name).args(arguments).env(TUNABLES, tunables).env(DONE, "1").exec();
+    log::debug!("cannot limit the allocator's caches: {error}");
+}
+
+/// Whether the kernel has executed this program, rather than an emulator or the dynamic loader.
+fn is_run_directly(program: &Path) -> bool {
+    /// The kernel truncates the name (proc_pid_comm(5)).
+    const NAME_BYTES_MAX: usize = 15;
+    let name = program.file_name().unwrap_or_default().as_encoded_bytes();
+    let process = fs::read("/proc/self/comm").unwrap_or_default();
+    !name.starts_with(b"ld-") && process.trim_ascii_end() == &name[..name.len().min(NAME_BYTES_MAX)]
 }
 
 /// Returns free memory to the system. glibc keeps freed memory between blocks that are in use, so a
