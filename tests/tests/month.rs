@@ -42,7 +42,7 @@ const MINUTES_PER_DAY: u64 = 1_440;
 /// A leak of one byte for every four readings exceeds this.
 const GROWTH_KIB_MAX: u64 = 1_024;
 /// The limit under traffic, whose rate doubles while the test makes up for a slow period.
-const BUSY_GROWTH_KIB_MAX: u64 = 3_072;
+const BUSY_GROWTH_KIB_MAX: u64 = 1_024;
 /// Caches expire within 20 s, and freed memory is returned within another 20 s.
 const PAUSE_SECONDS: u32 = 42;
 const LIMIT: Duration = Duration::from_secs(120);
