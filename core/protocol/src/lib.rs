@@ -18,6 +18,7 @@ pub mod client_ids;
 pub mod error;
 pub mod holds;
 pub mod limits;
+pub mod local;
 pub mod restore;
 pub mod rng;
 pub mod small;

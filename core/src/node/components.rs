@@ -86,6 +86,8 @@ impl Node {
     ) {
         if self.start.awaits(request_id) {
             self.on_replay_read(now, result);
+        } else if self.local.awaits(request_id) {
+            self.resume_local(Some((request_id, result)));
         } else if self.repair_server.awaits(request_id) {
             self.outputs.extend(self.repair_server.on_read(&mut self.replicas, request_id, result));
         } else if self.shares.awaits(request_id) {

@@ -34,6 +34,7 @@ mod holds;
 mod identity;
 mod lazy;
 mod list_offsets;
+mod local;
 mod logins;
 mod markers;
 mod produce;
@@ -246,6 +247,7 @@ pub struct Node {
     fetches: fetch::Fetches,
     response_memory: response_memory::ResponseMemory,
     lazy: lazy::Lazy,
+    local: local::LocalStore,
     shares: shares::Shares,
     searches: list_offsets::Searches,
     coordinators: coordinators::Coordinators,
@@ -305,6 +307,7 @@ impl Node {
             fetches: fetch::Fetches::default(),
             response_memory: response_memory::ResponseMemory::default(),
             lazy: lazy::Lazy::default(),
+            local: local::LocalStore::default(),
             shares: shares::Shares::default(),
             searches: list_offsets::Searches::default(),
             coordinators: coordinators::Coordinators::default(),
@@ -338,6 +341,7 @@ impl Node {
                 self.logins.on_closed(conn);
                 self.connections.remove(conn);
                 self.fetches.on_closed(conn);
+                self.local.on_closed(conn);
                 self.with_shares(now, |shares, cx| shares.on_closed(cx, now, conn));
                 self.meters.forget_mute(conn);
             }
@@ -454,6 +458,7 @@ impl Node {
         for &number in partitions {
             match number.is_reserved() {
                 true => own_moved = true,
+                false if number.is_local() => self.resume_local(None),
                 false => self.moved(now, number),
             }
         }

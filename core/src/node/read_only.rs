@@ -90,6 +90,7 @@ impl Node {
             .drain()
             .chain(self.deletions.drain())
             .chain(self.markers.drain())
+            .chain(self.local.drain())
             .chain(self.changes.abandon())
             .chain(self.site.voter_change.as_ref().map(|change| change.caller))
             .collect();

@@ -26,7 +26,9 @@ impl Node {
         let header = wire::decode_request_header(frame);
         let client_id = header.as_ref().ok().and_then(|(header, _)| header.client_id.as_deref());
         let Some(sequence) = self.connections.open_slot(conn, client_id, identity) else { return };
-        let serves = matches!(self.phase, Phase::Serving | Phase::Fenced);
+        let is_local = self.is_local_client(conn);
+        let serves = matches!(self.phase, Phase::Serving | Phase::Fenced)
+            || is_local && self.phase == Phase::Replaying;
         let completion = match header {
             Ok((header, mut reader)) if serves => match header.served_api() {
                 Some(api) => {
@@ -37,7 +39,7 @@ impl Node {
                     let connection = self.connections.get(conn);
                     let is_permitted = connection
                         .is_some_and(|it| self.logins.permits(now, caller, it, frame.len()));
-                    if !is_permitted || self.is_lookup_while_cut_off(caller) {
+                    if !is_permitted || !is_local && self.is_lookup_while_cut_off(caller) {
                         return self.close(caller);
                     }
                     let known = level_for(api).is_none_or(|level| self.controller_supports(level));
@@ -50,10 +52,7 @@ impl Node {
                         };
                     }
                     match AnyRequest::decode(api, version, &mut reader) {
-                        Ok(request) => {
-                            self.counts.request(api);
-                            return self.serve(now, caller, request);
-                        }
+                        Ok(request) => return self.serve(now, caller, request),
                         Err(_) => {
                             let name = api.name();
                             log::warn!(
@@ -108,7 +107,10 @@ impl Node {
     }
 
     fn serve(&mut self, now: Time, caller: Caller, request: AnyRequest) {
-        if let Some(request) = self.hold_for_flush(now, caller, request) {
+        self.counts.request(caller.api);
+        if self.is_local_client(caller.conn) {
+            self.on_local_request(now, caller, request);
+        } else if let Some(request) = self.hold_for_flush(now, caller, request) {
             self.dispatch(now, caller, request);
         }
     }

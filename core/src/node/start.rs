@@ -12,8 +12,7 @@
 //! Startup time is bounded, because a snapshot replaces the metadata log once the log is several
 //! times the snapshot's size (`site`). Groups and transactions are loaded later (`coordinators`).
 
-use super::holds;
-use super::{Node, Output, Phase, site};
+use super::{AccessState, Node, Output, Phase, holds, local, site};
 use crate::metadata;
 use alloc::collections::VecDeque;
 use weir_log::{Batches, FetchError, FetchSpec, Policy, ReadOutcome, RequestId, RetentionClass};
@@ -36,6 +35,7 @@ pub(super) struct Start {
     /// Partitions to read after it.
     next: VecDeque<PartitionNumber>,
     stage: Stage,
+    replayed_at: Time,
     /// Part of the metadata could not be read.
     pub metadata_damaged: bool,
     /// Commit groups that the data directory knows of, and that are missing at the end of the log.
@@ -80,6 +80,7 @@ impl Node {
         }
         self.phase = Phase::Replaying;
         site::configure_partitions(&mut self.log, INTERNAL);
+        local::configure_recovered(&mut self.log);
         self.start.next.extend(site::PARTITIONS);
         self.replay(now);
     }
@@ -160,7 +161,7 @@ impl Node {
 
     fn on_replay_end(&mut self, now: Time) {
         if self.start.stage == Stage::Quorum {
-            self.start.stage = Stage::Joining;
+            (self.start.stage, self.start.replayed_at) = (Stage::Joining, now);
             self.start_quorum(now);
             if self.is_read_only() && self.phase == Phase::Replaying {
                 self.serve_stored_image(now);
@@ -171,6 +172,13 @@ impl Node {
     /// Whether this gateway is not registered in its site yet.
     pub(super) fn is_starting(&self) -> bool {
         self.start.stage == Stage::Joining
+    }
+
+    /// The time since which this gateway has waited to be registered, if it has a site and could
+    /// serve devices without it.
+    pub(super) fn waits_for_site_since(&self) -> Option<Time> {
+        let waits = self.is_starting() && self.site.has_other_members();
+        (waits && self.access_state() == AccessState::Stored).then_some(self.start.replayed_at)
     }
 
     /// Completes startup once this gateway is registered in its site: sets the policies of all
@@ -198,8 +206,9 @@ impl Node {
     /// partitions.
     fn keep_orphaned_partitions(&mut self) {
         let image = &self.image;
-        let is_named =
-            |number: PartitionNumber| number.is_reserved() || image.partition_of(number).is_some();
+        let is_named = |number: PartitionNumber| {
+            number.is_reserved() || number.is_local() || image.partition_of(number).is_some()
+        };
         let unnamed = self.log.keep_unnamed(is_named);
         if !unnamed.is_empty() {
             log::warn!(

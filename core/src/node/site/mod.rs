@@ -121,7 +121,7 @@ impl Site {
     }
 
     /// Whether the quorum has a member other than this gateway.
-    fn has_other_members(&self) -> bool {
+    pub fn has_other_members(&self) -> bool {
         self.quorum().is_some_and(|it| it.members().all().any(|member| member.node != self.node))
     }
 
@@ -401,7 +401,7 @@ impl Node {
         if let Some(waiting) = waiting {
             // Partition numbers that the damaged records assigned must not be reused.
             let numbers = self.log.partitions().map(|(number, _)| number);
-            let highest = numbers.filter(|number| !number.is_reserved()).max();
+            let highest = numbers.filter(|it| !it.is_reserved() && !it.is_local()).max();
             let number = highest.map_or(0, |number| number.0).saturating_add(1);
             self.change(now, Change::Record(Record::NextPartition { number }));
             self.repair_access(now);

@@ -56,7 +56,7 @@ impl Node {
     }
 
     /// Builds the temporary image. Returns `None` if the gateway has never been registered.
-    fn stored_image(&mut self) -> Option<Image> {
+    pub(in crate::node) fn stored_image(&mut self) -> Option<Image> {
         let mut entries = self.site.quorum.as_ref()?.undelivered();
         if self.site.has_other_members() {
             entries.pop();
