@@ -281,7 +281,7 @@ impl Fetched {
         Fetched { partition: want.partition, ..Fetched::new(want.topic.clone(), unknown) }
     }
 
-    pub(crate) fn new(topic: String, partition: PartitionData) -> Fetched {
+    pub fn new(topic: String, partition: PartitionData) -> Fetched {
         Fetched {
             topic,
             partition: partition.partition_index,

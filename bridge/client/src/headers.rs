@@ -66,6 +66,18 @@ pub const SESSION_GIVEN: &str = "mqtt.session_given";
 /// On an empty record: the client is connected to that gateway, with a session that is not stored.
 /// The value is its user name.
 pub const CLIENT_HERE: &str = "mqtt.client_here";
+/// When a session's client was last heard, by the site's clock. It is stored only if a gateway that
+/// is cut off may serve that client too.
+pub const SESSION_SEEN: &str = "mqtt.session_seen";
+/// The messages that a session must not get because of such a cut.
+pub const SESSION_EXCLUDES: &str = "mqtt.session_excludes";
+
+/// Marks a record that a gateway stored while it was cut off from its site, and merged later.
+pub const MERGED: &str = "mqtt.merged";
+/// In the local store: the topic that a record belongs to.
+pub const LOCAL_TO: &str = "mqtt.local_to";
+/// In the local store: the shared subscriptions that have received a message.
+pub const LOCAL_GROUPS: &str = "mqtt.local_groups";
 
 /// Returns the name of the header that stores a user property.
 pub fn of_property(name: &str) -> Cow<'_, str> {

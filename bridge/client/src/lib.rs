@@ -78,7 +78,7 @@ pub use gate::{DownlinkGate, DownlinksStarting};
 pub use group::CommittedOffset;
 pub use group::{GroupTimeouts, Membership};
 pub use handling::{Handling, RequestKind};
-pub use local::{LocalNode, MemoryConnection, Outlooks};
+pub use local::{LocalNode, MemoryConnection, Outlooks, SiteView};
 pub use login::Sasl;
 pub use metadata::{Cluster, Partition, Topic};
 pub use murmur::{murmur2, partition_of_key};

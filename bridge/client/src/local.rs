@@ -8,6 +8,7 @@ use weir_net::SafeMode;
 use weir_net::budget::Budget;
 use weir_protocol::holds::Holds;
 use weir_protocol::holds::Outlook;
+use weir_protocol::local::Standing;
 use weir_protocol::types::NodeId;
 use weir_protocol::wire::Frame;
 
@@ -24,6 +25,17 @@ pub struct MemoryConnection {
 pub struct Outlooks {
     pub at: Instant,
     pub routes: BTreeMap<String, Outlook>,
+}
+
+/// A gateway's view of its site.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SiteView {
+    pub standing: Standing,
+    /// A reading of the site's clock, in milliseconds since 1970, and when it was taken. That clock
+    /// is the median of the gateways' clocks. `None` if this gateway's own clock agrees with it.
+    pub time: Option<(Instant, i64)>,
+    /// The difference between the fastest and the slowest clock of the site.
+    pub clock_spread_ms: i64,
 }
 
 /// Opens connections to the node in this process, and through it to the other gateways.
@@ -52,6 +64,10 @@ pub trait LocalNode: Send + Sync {
     /// Whether this gateway's storage accepts no writes at all. It may become writable again.
     fn is_read_only(&self) -> bool {
         false
+    }
+
+    fn site(&self) -> SiteView {
+        SiteView { standing: Standing::InSite, ..SiteView::default() }
     }
 
     /// The memory that the features beside the broker share.

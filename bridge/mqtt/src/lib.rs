@@ -11,8 +11,10 @@
 //! session     persistent state: sessions, wills and sources
 //! delivery    subscriptions, retained messages and delivery to subscribers
 //! notices     coordination of the delivery log between gateways
+//! cut         a time without the site; merge: which of its records enter the site
 //! hub         the handlers for each packet and event, without I/O
 //! net         sockets, and the tasks that perform the hub's Kafka requests
+//! thread      the start and the end of the broker's thread
 //! wiring      how the configuration connects sources, rules and topics
 //! status      counters for other threads
 //! devices     inspection and management of clients, for other threads
@@ -23,6 +25,7 @@
 
 mod clock;
 mod connection;
+mod cut;
 mod delivery;
 pub mod devices;
 mod encoding;
@@ -30,6 +33,7 @@ mod history;
 mod hub;
 mod ingest;
 mod lazy_box;
+mod merge;
 mod net;
 mod notices;
 mod packet;
@@ -38,6 +42,7 @@ mod safeguard;
 mod session;
 mod slab;
 mod status;
+mod thread;
 mod topics;
 mod websocket;
 mod wiring;
@@ -47,45 +52,32 @@ pub use net::devices::Devices;
 pub use packet::sparkplug::birth_of;
 pub use rules::{KafkaTopics, settings};
 pub use status::{
-    ClientStatus, Histogram, Missed, RefusedClient, SourceStatus, Status, SubjectStatus,
+    ClientStatus, CutStatus, Histogram, Missed, RefusedClient, SourceStatus, Status, SubjectStatus,
     SubscriberLag, Waiting,
 };
 pub use websocket::{OriginCheck, OriginHeaders};
 pub use wiring::Wiring;
 
-use crate::ingest::{Ingest, QUEUED_BYTES_MAX};
-use async_channel::{Receiver, Sender};
-use encoding::Encoder;
-use futures_lite::future;
-use hub::{Hub, Parts};
+use async_channel::Sender;
+use ingest::QUEUED_BYTES_MAX;
 use net::accept::bind_to;
 use net::clients::Query;
-use net::context::Context;
 use net::reactor::{Reactor, Transport};
-use net::{Net, source};
 use rules::Rules;
 use session::sources::Source;
-use smol::LocalExecutor;
 use status::Counters;
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
-use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::thread::JoinHandle;
 use std::time::Duration;
 use std::{fmt, io};
-use weir_client::LocalNode;
-use weir_client::{Bootstrap, Client, ErrorKind, Settings as ClientSettings};
-use weir_client::{DownlinkGate, DownlinksStarting};
+use thread::{Setup, run};
+use weir_client::{DownlinkGate, LocalNode};
 use weir_net::auth::Authority;
 use weir_net::runtime::{self, within};
 use weir_net::tls::Acceptor;
-use weir_protocol::client_ids::MQTT_CLIENT_ID;
 use weir_schema::Registry;
-
-/// Time that a shutdown waits for accepted messages to become durable and for clients to be
-/// notified.
-const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Time that a status query waits for the MQTT thread.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
@@ -121,24 +113,6 @@ impl fmt::Display for StartError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
-}
-
-/// The initial state of the MQTT thread.
-struct Setup {
-    settings: settings::Mqtt,
-    rules: Rules,
-    registry: Option<Registry>,
-    sources: Vec<Source>,
-    listeners: Vec<(Transport, TcpListener)>,
-    origin_check: OriginCheck,
-    local: Arc<dyn LocalNode>,
-    authority: Arc<Authority>,
-    acceptor: Option<Arc<Acceptor>>,
-    counters: Arc<Counters>,
-    serving: Receiver<()>,
-    query_receiver: Receiver<Query>,
-    stopped: Receiver<()>,
-    reactor: Reactor,
 }
 
 impl Mqtt {
@@ -238,6 +212,11 @@ impl Mqtt {
         self.counters.status()
     }
 
+    /// The current cut, if the gateway serves its devices without its site.
+    pub fn cut(&self) -> Option<CutStatus> {
+        runtime::lock(&self.counters.cut).clone()
+    }
+
     /// Refreshes the statistics that are computed only on demand, for the next [`Mqtt::status`].
     pub fn look(&self) -> impl Future<Output = ()> + use<> {
         let response = self.query(Query::Status);
@@ -303,15 +282,6 @@ fn track_subjects(
     Ok(Some(registry))
 }
 
-/// Tells the hub whenever the latest version of a subject changes.
-async fn watch_schemas(context: Rc<Context>, registry: Registry) {
-    loop {
-        let seen = registry.changes();
-        context.hub().schemas_changed();
-        registry.changed(seen).await;
-    }
-}
-
 /// Binds the configured addresses without listening on them.
 fn bind_all(settings: &settings::Mqtt, has_tls: bool) -> Result<Vec<Bound>, StartError> {
     let all = [
@@ -354,126 +324,6 @@ fn bind(transport: Transport, listen: &str, key: &str) -> Result<Bound, StartErr
         }
     }
     Err(cannot(failure))
-}
-
-fn run(setup: Setup, downlinks: Option<DownlinksStarting>) {
-    let stop = async {
-        let _ = setup.stopped.recv().await;
-        None
-    };
-    let executor = Rc::new(LocalExecutor::new());
-    let begun =
-        setup.reactor.block_on(future::or(begin(&setup, Rc::downgrade(&executor)), stop), |_| {});
-    let Some((context, upgraded)) = begun else { return };
-    let net = Net::new(context.clone(), setup.reactor, setup.acceptor, setup.origin_check);
-    net.start(setup.local, setup.query_receiver);
-    if let Some(downlinks) = downlinks {
-        let own = context.clone();
-        context.spawn(async move {
-            // After a crash before this point, the downlinks would count as new again.
-            own.until(&|hub| hub.are_notices_stored()).await;
-            drop(downlinks);
-        });
-    }
-    let (starting, started) = async_channel::bounded(1);
-    let run_source = |number| source::run(net.clone(), number, upgraded, starting.clone());
-    let spawn_source = |number| runtime::spawn_local(&executor, run_source(number));
-    let sources: Vec<_> = (0..setup.sources.len()).map(spawn_source).collect();
-    drop(starting);
-    let accept = |listener| {
-        let started = started.clone();
-        let accept = net.clone().accept(listener, setup.serving.clone());
-        runtime::spawn_local(&executor, async move {
-            source::wait_for_sessions(started).await;
-            accept.await;
-        })
-    };
-    let accept: Vec<_> = setup.listeners.into_iter().map(accept).collect();
-    net.block_on(executor.run(async {
-        let _ = setup.stopped.recv().await;
-        drop(accept);
-        wind_down(&context).await;
-        drop(sources);
-    }));
-}
-
-/// Creates the hub and restores the state of the previous run. The flag is set if that run was a
-/// release that did not store its sources.
-async fn begin(
-    setup: &Setup,
-    executor: Weak<LocalExecutor<'static>>,
-) -> Option<(Rc<Context>, bool)> {
-    let mut settings = ClientSettings::new(Bootstrap::Local(setup.local.clone()), MQTT_CLIENT_ID);
-    // All users of this client retry after a failure.
-    settings.retry_for = Duration::from_secs(5);
-    settings.connect_timeout = Duration::from_secs(3);
-    let (node, is_site) = (setup.local.node(), !setup.local.is_standalone());
-    if is_site {
-        // A gateway that has lost power does not close its connections.
-        settings.request_timeout = Duration::from_secs(5);
-    }
-    let client = Client::new(settings);
-    let producer = loop {
-        // The node may still be opening its log, and the client would retry for seconds.
-        let request = async { Some(client.init_producer_id(None).await) };
-        let Some(result) = future::or(net::start::read_only(&client), request).await else {
-            break None;
-        };
-        match result {
-            Ok(producer) => break Some((producer.producer_id, producer.producer_epoch)),
-            Err(error) if ingest::topics::is_storage_error(&error) => break None,
-            // The node does not respond until it is ready, and logs why it is waiting.
-            Err(error) if matches!(error.kind, ErrorKind::Network | ErrorKind::TimedOut) => {
-                log::debug!("mqtt: {error}");
-            }
-            Err(error) => log::warn!("mqtt: {error}; retrying"),
-        }
-        runtime::sleep(Duration::from_millis(100)).await;
-    };
-    let (producer_id, epoch) = producer.unwrap_or((-1, 0));
-    let epoch = if is_site { net::copier::LOGGING_EPOCH } else { epoch };
-    let mut ingest = Ingest::new(node, producer_id, epoch);
-    ingest.set_read_only(client.is_read_only(), runtime::now());
-    if producer.is_none() {
-        ingest.suspend(runtime::now());
-    }
-    let parts = Parts {
-        rules: setup.rules.clone(),
-        encoder: Encoder::new(setup.registry.clone()),
-        counters: setup.counters.clone(),
-        authority: setup.authority.clone(),
-        ingest,
-        is_site,
-    };
-    let mut hub = Hub::new(&setup.settings, parts, net::clock());
-    hub.set_sources(&setup.sources);
-    let upgraded = client.topic(&session::topic(node)).await.is_ok()
-        && client.topic(session::sources::TOPIC).await.is_err();
-    let context = Context::new(hub, client, executor);
-    net::start::start(&context).await;
-    if let Some(registry) = setup.registry.clone() {
-        context.spawn(watch_schemas(context.clone(), registry));
-    }
-    Some((context, upgraded))
-}
-
-/// Stops reading, stores the accepted messages, disconnects the clients and publishes their wills.
-/// Wills for which there is no time are published after the next start.
-async fn wind_down(context: &Context) {
-    let finish = async {
-        context.hub().connections().stop_reading();
-        context.until(&|hub| hub.is_idle()).await;
-        context.hub().shut_down(runtime::now());
-        future::yield_now().await;
-        context.until(&|hub| hub.is_idle()).await;
-        context
-            .until(&|hub| hub.connections().len() == 0 && hub.delivery().groups().is_empty())
-            .await;
-    };
-    future::or(finish, runtime::sleep(STOP_TIMEOUT)).await;
-    if let (records @ 1.., _) = context.peek().ingest().backlog() {
-        log::warn!("mqtt: stopping with {records} unacknowledged records that are not stored");
-    }
 }
 
 #[cfg(test)]

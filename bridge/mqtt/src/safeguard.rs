@@ -41,6 +41,12 @@ pub(crate) enum Safeguard {
     Announced,
     /// State that a restart needs from the delivery log is saved before a full disk can delete it.
     Safekeeping,
+    /// A subscriber does not get again what it has received during a cut or as a retained message.
+    Exclusions,
+    /// A merge passes on no message that is older than one that the site has.
+    Conflicts,
+    /// A merge skips the records that the site has already.
+    Duplicates,
 }
 
 #[cfg(test)]

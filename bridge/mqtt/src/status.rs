@@ -84,6 +84,13 @@ pub struct Status {
     /// The messages that wait to be stored, as of the last [`super::Mqtt::look`]. `None` while the
     /// broker is starting.
     pub waiting: Option<Waiting>,
+    /// Present while the gateway serves its devices without its site, and until their records are
+    /// merged.
+    pub cut: Option<CutStatus>,
+    /// Records from cuts that were merged into the site's topics since the start.
+    pub merged: u64,
+    /// Messages from cuts that were stored but not passed on, because a newer one was first.
+    pub superseded: u64,
     /// Bytes queued for the log, and their limit.
     pub queued_bytes: u64,
     pub queued_bytes_max: u64,
@@ -115,6 +122,22 @@ pub struct Waiting {
     pub seconds: u64,
     /// Time for which storage has accepted no writes, or `None` while it does.
     pub outage_seconds: Option<u64>,
+}
+
+/// The messages of a time in which the gateway was cut off from its site.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CutStatus {
+    /// Time since the cut began, or since the gateway started.
+    pub seconds: u64,
+    /// Whether the site is reachable again, and the records are being merged.
+    pub merging: bool,
+    /// Whether QoS 1 and 2 publishes are acknowledged meanwhile.
+    pub acknowledges: bool,
+    /// Records that exist only on this gateway's card.
+    pub records: u64,
+    /// Topics that keep the merge from finishing, because they accept no records.
+    pub blocked_topics: Vec<String>,
 }
 
 /// The messages that were checked against one subject since the start.
@@ -252,6 +275,9 @@ pub(crate) struct Counters {
     pub sessions_unreadable: AtomicU64,
     pub downlink_stuck: AtomicBool,
     pub waiting: Mutex<Option<Waiting>>,
+    pub cut: Mutex<Option<CutStatus>>,
+    pub merged: AtomicU64,
+    pub superseded: AtomicU64,
     pub queued_bytes: AtomicU64,
     pub queued_bytes_max: AtomicU64,
     durable: [AtomicU64; BUCKETS],
@@ -308,6 +334,9 @@ impl Counters {
             rejected: self.rejected.load(Relaxed),
             not_retained: self.not_retained.load(Relaxed),
             waiting: *lock(&self.waiting),
+            cut: lock(&self.cut).clone(),
+            merged: self.merged.load(Relaxed),
+            superseded: self.superseded.load(Relaxed),
             queued_bytes: self.queued_bytes.load(Relaxed),
             queued_bytes_max: self.queued_bytes_max.load(Relaxed),
             durable: Histogram {

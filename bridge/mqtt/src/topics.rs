@@ -7,7 +7,7 @@ use super::notices;
 use super::packet::Incoming;
 use super::session;
 use super::status::Diverted;
-use crate::ingest::{Ingest, Kind, PartitionHandle, TopicNumber};
+use crate::ingest::{Ingest, Kind, PartitionHandle, TopicNumber, TopicSpec};
 use crate::rules::settings;
 use crate::rules::{Key as RecordKey, Mapped, Message, Rules, Subject};
 use std::collections::HashSet;
@@ -113,6 +113,23 @@ impl TopicMap {
     /// Returns the rules' topics that have fixed names, and the dead-letter topics.
     pub fn fixed(&self) -> impl Iterator<Item = TopicNumber> {
         self.fixed.iter().chain(&self.dead_letters).flatten().copied()
+    }
+
+    /// The settings with which a user's topic is created, if it is missing.
+    pub fn spec_of(&self, name: &str) -> TopicSpec {
+        let is_it = |rule: &usize| {
+            self.rules.topic(*rule) == Some(name) || self.rules.may_generate(*rule, name)
+        };
+        let partitions = (0..self.rules.len()).filter(is_it).map(|it| self.rules.partitions(it));
+        TopicSpec {
+            name: name.into(),
+            partitions: partitions.max().unwrap_or(1),
+            ..Default::default()
+        }
+    }
+
+    pub fn default_topic(&self) -> TopicNumber {
+        self.default
     }
 
     /// Notes a topic that exists at the start.

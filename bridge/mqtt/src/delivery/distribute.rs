@@ -69,6 +69,10 @@ impl Delivery {
         outputs: &mut Outputs,
     ) -> bool {
         let Some(subscriber) = self.subscribers.get_mut(key) else { return false };
+        let may_exclude = subscriber.exclusions.is_some() || arrival.mark.is_some();
+        if may_exclude && subscriber.excludes_new(arrival) {
+            return false;
+        }
         let offset = arrival.origin.offset;
         let is_next = subscriber.queue.is_empty() && subscriber.window.first_to_resend().is_none();
         if is_next

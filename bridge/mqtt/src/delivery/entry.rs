@@ -11,6 +11,7 @@
 //! when that topic is compacted, trimmed or deleted.
 
 use super::message::{Audience, Message};
+use crate::cut::Mark;
 use serde::{Deserialize, Serialize};
 use std::rc::Rc;
 use std::time::Instant;
@@ -50,6 +51,8 @@ struct Shared {
 pub(super) struct Arrival<'a> {
     pub message: Message<'a>,
     pub origin: Origin,
+    /// Present if it was merged from a cut.
+    pub mark: Option<Mark<'a>>,
     since: Instant,
     entry: Option<Entry>,
 }
@@ -103,6 +106,10 @@ impl Entry {
         Entry(Rc::new(Shared { origin, since, size, bytes }))
     }
 
+    pub(super) fn moved_to(&self, origin: Origin) -> Entry {
+        Entry::new(&self.message(), origin, self.since())
+    }
+
     pub fn message(&self) -> Message<'_> {
         decode(&self.0.bytes).expect("an entry in memory was encoded here")
     }
@@ -127,12 +134,16 @@ impl Entry {
 
 impl<'a> Arrival<'a> {
     pub fn new(message: Message<'a>, origin: Origin, since: Instant) -> Arrival<'a> {
-        Arrival { message, origin, since, entry: None }
+        Arrival { message, origin, mark: None, since, entry: None }
     }
 
     pub fn of(entry: &'a Entry) -> Arrival<'a> {
         let (origin, since) = (entry.origin().clone(), entry.since());
-        Arrival { message: entry.message(), origin, since, entry: Some(entry.clone()) }
+        Arrival { message: entry.message(), origin, mark: None, since, entry: Some(entry.clone()) }
+    }
+
+    pub fn since(&self) -> Instant {
+        self.since
     }
 
     pub fn entry(&mut self) -> Entry {

@@ -166,6 +166,15 @@ impl Groups {
         self.collect_filters();
     }
 
+    /// Forgets the progress of all groups, and joins them again.
+    pub(super) fn restart(&mut self) {
+        for group in self.by_name.values_mut() {
+            let Group { filter, members, has_had_members, .. } = std::mem::take(group);
+            *group = Group { filter, members, has_had_members, ..Group::default() };
+        }
+        (self.out, self.new) = (BTreeMap::new(), self.by_name.keys().cloned().collect());
+    }
+
     /// Names the groups whose messages are logged even while they have no members.
     pub fn set_stored(&mut self, names: Vec<String>) {
         self.stored = names;
@@ -326,7 +335,8 @@ impl Groups {
                 continue;
             }
             let is_for_another = matches!(message.audience, Audience::Group(it) if *it != **name);
-            if is_for_another || !is_match(&group.filter, message.topic) {
+            let is_done = arrival.mark.is_some_and(|mark| mark.has_receiver(name));
+            if is_for_another || is_done || !is_match(&group.filter, message.topic) {
                 progress.left.remove(&offset);
                 continue;
             }

@@ -36,6 +36,9 @@ pub(super) struct RetainedTask {
     pub number: u64,
     /// The [sync](super::sync) after which the index has all that was retained before.
     pub sync: u64,
+    /// For a new subscription on a site, the end of the index when it began. Later messages arrive
+    /// through the delivery log.
+    pub live_from: Option<i64>,
     /// Offsets that are not in `listed` yet. The end is fixed when the first are listed.
     pub unlisted: Range<i64>,
     /// The next offsets, in descending order.

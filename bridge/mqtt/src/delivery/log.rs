@@ -6,6 +6,7 @@
 //! 2 until it is durable.
 
 use super::entry::Entry;
+use crate::cut::Cut;
 use std::collections::VecDeque;
 
 /// The memory for entries that wait for the flush.
@@ -22,6 +23,8 @@ pub(super) struct Log {
     recent: VecDeque<Entry>,
     recent_bytes: usize,
     appended_bytes: u64,
+    /// During a cut, its id and the first local offset.
+    cut: Option<(u64, i64)>,
 }
 
 impl Log {
@@ -65,11 +68,28 @@ impl Log {
     /// Starts over with other offsets.
     pub fn reset(&mut self, durable: i64, end: i64) {
         let (trimmed_to, appended_bytes) = (self.trimmed_to.min(durable), self.appended_bytes);
-        *self = Log { end, durable, trimmed_to, appended_bytes, ..Log::default() };
+        *self = Log { end, durable, trimmed_to, appended_bytes, cut: self.cut, ..Log::default() };
     }
 
     pub fn set_trimmed(&mut self, offset: i64) {
-        self.trimmed_to = offset;
+        self.trimmed_to = offset.min(self.cut_start().unwrap_or(offset));
+    }
+
+    pub fn set_cut(&mut self, cut: Option<&Cut>) {
+        self.cut = cut.map(|cut| (cut.id, cut.starts.log));
+    }
+
+    pub fn cut_id(&self) -> Option<u64> {
+        self.cut.map(|(id, _)| id)
+    }
+
+    pub fn cut_start(&self) -> Option<i64> {
+        self.cut.map(|(_, start)| start)
+    }
+
+    /// Whether this gateway is cut off, and may not have the entry at an offset.
+    pub fn is_before_cut(&self, offset: i64) -> bool {
+        self.cut_start().is_some_and(|start| offset < start)
     }
 
     /// The entries from `offset` to the end, if they are all in memory.

@@ -178,7 +178,8 @@ impl Delivery {
         let lost = self.groups.log_starts_at(start, self.log.trimmed_to());
         lost.iter().for_each(|(name, count)| self.outlet.missed(name, *count, DELETED));
         let is_truncated = |subscriber: &Subscriber| {
-            subscriber.queue.backlog().is_some_and(|backlog| backlog.offsets.start < start)
+            let first = subscriber.queue.backlog().map_or(start, |backlog| backlog.offsets.start);
+            first < start && (subscriber.online.is_some() || !self.log.is_before_cut(first))
         };
         let overtaken = self.subscribers.iter().filter(|(_, subscriber)| is_truncated(subscriber));
         let trimmed_to = self.log.trimmed_to();
@@ -215,12 +216,7 @@ impl Delivery {
     /// Keeps a subscriber from skipping new messages that reuse offsets beyond the end of the log.
     pub(super) fn clamp(&mut self, key: Key) {
         let end = self.log.end();
-        let Some(subscriber) = self.subscribers.get(key) else { return };
-        let late = subscriber.subscriptions.iter().filter(|one| one.options.from > end);
-        let late: Vec<_> = late.map(|one| (one.path.clone(), one.options)).collect();
-        for (path, options) in &late {
-            self.add_subscription(key, path, Options { from: end, ..*options }, None);
-        }
+        let was_late = self.lower_subscriptions(key, end);
         self.change(key, |subscriber, outlet| {
             subscriber.online.iter_mut().for_each(|online| online.since = online.since.min(end));
             if let Some(backlog) = subscriber.queue.backlog_mut() {
@@ -236,10 +232,21 @@ impl Delivery {
                 }
                 true
             });
-            if !late.is_empty() && subscriber.is_persistent {
+            if was_late && subscriber.is_persistent {
                 outlet.unwritten.push(subscriber.session);
             }
         });
+    }
+
+    /// Makes a subscriber's subscriptions begin no later than `end`. Returns whether any did.
+    pub(super) fn lower_subscriptions(&mut self, key: Key, end: i64) -> bool {
+        let all = self.subscribers.get(key).into_iter().flat_map(|it| it.subscriptions.iter());
+        let late = all.filter(|one| one.options.from > end);
+        let late: Vec<_> = late.map(|one| (one.path.clone(), one.options)).collect();
+        for (path, options) in &late {
+            self.add_subscription(key, path, Options { from: end, ..*options }, None);
+        }
+        !late.is_empty()
     }
 
     /// Reports records of a user's topic that were deleted before an upgraded session got them.

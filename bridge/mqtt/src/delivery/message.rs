@@ -136,6 +136,7 @@ impl<'a> Message<'a> {
                 headers::QOS if qos.is_none() => qos = value.first().map(|digit| digit & 3),
                 headers::RETAIN => message.retain = true,
                 headers::USER | headers::DUP | headers::EXCHANGE | headers::DOWNLINK_FROM => {}
+                headers::MERGED => {}
                 LEFT_OUT => return None,
                 _ => form.header(name).into_iter().for_each(|name| stored.add(name, value)),
             }
@@ -163,6 +164,7 @@ impl<'a> Message<'a> {
             match name {
                 headers::TOPIC | headers::CLIENT_ID | headers::USER | headers::QOS => {}
                 headers::RETAIN | headers::DUP | headers::EXCHANGE | headers::DOWNLINK_FROM => {}
+                headers::MERGED => {}
                 name => stored.add(name, value.unwrap_or_default()),
             }
         }

@@ -14,14 +14,17 @@
 //! record       a subscriber on flash           legacy
 //! groups       shared subscriptions            sharing, stripes, withheld
 //! unstored     delivery while nothing can be written
+//! alone        delivery without the site       exclusions
 //! inspect      what an operator is shown
 //! ```
 
+mod alone;
 mod broadcast;
 mod capacity;
 mod commands;
 mod distribute;
 pub(crate) mod entry;
+mod exclusions;
 pub(crate) mod filters;
 mod gaps;
 pub(crate) mod groups;
@@ -53,17 +56,19 @@ mod window;
 mod withheld;
 
 pub(crate) use super::safeguard::Safeguard;
+pub(crate) use alone::SiteLog;
 pub(crate) use capacity::Granted;
+pub(crate) use exclusions::Heard;
 pub(crate) use inspect::{BacklogRead, PREVIEW_BYTES, each_retained};
 pub(crate) use jobs::ReplayPlan;
 pub(crate) use legacy::{Ends, LegacyRecord};
 pub(crate) use message::{Audience, Message};
 pub(crate) use reads::Read;
 pub(crate) use record::{Page, SubscriberRecord};
-pub(crate) use records::{Converter, copied, copied_from, each_record, scan};
+pub(crate) use records::{Converter, copied, copied_from, each_record, header_of, mark_of, scan};
 pub(crate) use retained::Retained;
 pub(crate) use subscriber::{Bridge, Link};
-pub(crate) use subscribing::plain_filter;
+pub(crate) use subscribing::{RetainedRequest, plain_filter};
 
 use super::clock::Clock;
 use super::connection::Connections;

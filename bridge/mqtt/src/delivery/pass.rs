@@ -8,6 +8,7 @@ use super::queue::{ITEM_BYTES, Item, Slot, Terms};
 use super::subscriber::Subscriber;
 use super::window::{Sent, State};
 use super::{Delivery, Outputs, Safeguard, replay};
+use crate::clock::Clock;
 use crate::slab::Key;
 use std::ops::Range;
 
@@ -23,6 +24,7 @@ pub(super) struct Pass {
     active_count: usize,
     subscriptions_count: usize,
     has_groups: bool,
+    clock: Clock,
 }
 
 struct Reader {
@@ -61,7 +63,7 @@ impl Pass {
 
 impl Delivery {
     /// Starts a pass over a range. Records in it that are not offered count as deleted.
-    pub(super) fn start_pass(&mut self, source: Source, offsets: Range<i64>) -> Pass {
+    pub(super) fn start_pass(&mut self, source: Source, offsets: Range<i64>, clock: Clock) -> Pass {
         let (mut readers, mut subscriptions_count) = (Vec::new(), 0);
         for key in self.reads.wanting(&source, &offsets) {
             let Some(subscriber) = self.subscribers.get(key) else { continue };
@@ -86,7 +88,7 @@ impl Delivery {
         let is_durable = source == Source::Log && offsets.end <= self.log.durable();
         let has_groups = is_durable && self.groups.start_reading(offsets.start);
         let active_count = readers.len();
-        Pass { source, offsets, readers, active_count, subscriptions_count, has_groups }
+        Pass { source, offsets, readers, active_count, subscriptions_count, has_groups, clock }
     }
 
     /// Whether a retained message is wanted. Most in a read are not, and need not be decoded.
@@ -150,7 +152,7 @@ impl Delivery {
         let before = subscriber.memory();
         reader.is_active = match reader.role {
             Role::Resend => self.offer_to_window(reader, arrival),
-            Role::Job(..) => self.offer_to_job(reader, matching, arrival),
+            Role::Job(..) => self.offer_to_job(reader, matching, arrival, pass.clock),
             Role::Backlog { .. } => self.offer_to_backlog(reader, matching, arrival),
         };
         pass.active_count -= usize::from(!reader.is_active);
@@ -186,6 +188,7 @@ impl Delivery {
         reader: &mut Reader,
         matching: Option<&[Options]>,
         arrival: &mut Arrival,
+        clock: Clock,
     ) -> bool {
         let Some(subscriber) = self.subscribers.get_mut(reader.key) else { return false };
         let (Role::Job(items, bytes), Some(Slot::Job(job))) =
@@ -194,6 +197,8 @@ impl Delivery {
             return false;
         };
         let (message, offset) = (&arrival.message, arrival.origin.offset);
+        let last_entries = &self.retained.last_entries;
+        let mut awaits_entry = false;
         let terms = match &job.task {
             Task::Retained(task) if task.listed.first().is_none_or(|last| *last < offset) => {
                 return false;
@@ -204,12 +209,17 @@ impl Delivery {
                 let is_wanted = task.listed.binary_search_by(|listed| offset.cmp(listed)).is_ok()
                     && self.retained.is_newest(message.topic, offset)
                     && superseded.is_none_or(|number| *number < task.number);
+                let live_from = task.live_from.filter(|_| is_wanted && last_entries.lacks(message));
+                // A copy of a record in a user's topic may get no entry.
+                let is_live =
+                    message.stored_in.is_none() && live_from.is_some_and(|it| offset >= it);
+                awaits_entry = live_from.is_some();
                 // With QoS 2 it would wait for a session record, and so would all later messages.
                 let qos_max =
                     if self.outlet.is_unwritable && subscriber.is_persistent { 1 } else { 2 };
                 let qos = task.options.qos.min(qos_max);
                 let options = Options { qos, no_local: false, ..task.options };
-                let terms = Terms::new([options], message, "").filter(|_| is_wanted);
+                let terms = Terms::new([options], message, "").filter(|_| is_wanted && !is_live);
                 terms.map(|terms| Terms { retain: true, ..terms })
             }
             Task::History(history) => match history.ranges.front() {
@@ -226,6 +236,9 @@ impl Delivery {
             return !Safeguard::RetainedRetry.holds() || reader.stop(subscriber, arrival);
         }
         *bytes += message.size() + ITEM_BYTES;
+        if awaits_entry {
+            subscriber.expect_entry(message, last_entries, clock);
+        }
         items.push(Item { entry: arrival.entry(), terms });
         true
     }
@@ -249,7 +262,9 @@ impl Delivery {
             (backlog.offsets.contains(&offset), counts && backlog.uncounted.contains(&offset));
         let terms = terms_of(subscriber, matching, &arrival.message, |it| it.from <= offset);
         let terms = terms.filter(|terms| terms.qos > 0 || subscriber.was_online_at(offset));
-        let Some(terms) = terms.filter(|_| is_waiting) else { return true };
+        let Some(terms) = terms.filter(|_| is_waiting && !subscriber.excludes(arrival)) else {
+            return true;
+        };
         if let Some(backlog) = subscriber.queue.backlog_mut().filter(|_| is_uncounted) {
             backlog.totals.add(size);
         }

@@ -235,6 +235,12 @@ impl Queue {
         }
     }
 
+    /// Replaces the part of the backlog from `offsets.start` on. Its jobs must have been taken.
+    pub fn extend_backlog(&mut self, offsets: Range<i64>) {
+        let start = self.backlog.take().map_or(i64::MAX, |backlog| backlog.offsets.start);
+        self.restore_backlog(start.min(offsets.start)..offsets.end, false);
+    }
+
     /// Moves the start of the backlog to `next`. Jobs whose turn has come join the slots.
     pub fn advance(&mut self, next: i64) {
         let Some(backlog) = &mut self.backlog else { return };

@@ -50,6 +50,10 @@ impl Reads {
         self.wanted.len()
     }
 
+    pub fn forget_requests(&mut self) {
+        (self.lanes, self.plans) = Default::default();
+    }
+
     pub fn request_plan(&mut self, key: Key, plan: ReplayPlan) {
         self.plans.push((key, plan));
     }
@@ -100,7 +104,12 @@ impl Reads {
 impl Delivery {
     /// Notes which record a subscriber needs next, if any.
     pub(super) fn schedule_read(&mut self, key: Key) {
-        let Some(wanted) = self.wanted_by(key) else {
+        // An offline subscriber can wait for the site, which has every entry from before a cut.
+        let can_wait = |(origin, _): &(Origin, bool), delivery: &Delivery| {
+            delivery.subscribers.get(key).is_some_and(|it| it.online.is_none())
+                && origin.log_offset().is_some_and(|offset| delivery.log.is_before_cut(offset))
+        };
+        let Some(wanted) = self.wanted_by(key).filter(|it| !can_wait(it, self)) else {
             self.reads.wanted.remove(&key);
             return;
         };
@@ -159,7 +168,7 @@ impl Delivery {
             let Some(from) = from else { return };
             let entries: Vec<_> =
                 self.log.recent_from(from).into_iter().flatten().cloned().collect();
-            let mut pass = self.start_pass(Source::Log, from..self.log.end());
+            let mut pass = self.start_pass(Source::Log, from..self.log.end(), outputs.clock);
             for entry in &entries {
                 if !pass.is_active() {
                     break;

@@ -36,6 +36,9 @@ pub(crate) struct SubscriberRecord {
     /// See [`Subscriber::is_idle`]. It is stored as a header of the session's record.
     #[serde(skip)]
     pub is_idle: bool,
+    /// The result of [`Delivery::stored_exclusions`], which is a header too.
+    #[serde(skip)]
+    pub exclusions: Vec<u8>,
 }
 
 /// Up to a hundred subscriptions.
@@ -176,11 +179,14 @@ impl Delivery {
         });
         let (sent, parked): (Vec<Sent>, Vec<Item>) = (sent.collect(), parked.collect());
         let (end, first) = (self.log.end(), record.next.max(self.log.trimmed_to()));
+        let cut = self.log.cut_id();
         self.change(key, |subscriber, outlet| {
             let copies = sent.iter().filter_map(|sent| sent.copy.as_ref());
             let copies = copies.chain(parked.iter().map(|item| &item.entry));
             subscriber.parked_below = copies.map(|it| it.origin().offset + 1).max().unwrap_or(0);
             sent.into_iter().for_each(|sent| subscriber.window.push(sent));
+            cut.into_iter().for_each(|cut| subscriber.window.move_identifiers(cut));
+            subscriber.restore_exclusions(&record.exclusions, clock);
             parked.into_iter().for_each(|item| subscriber.queue.push_back(item));
             subscriber.queue.restore_backlog(first..end, record.is_idle);
             subscriber.is_stored_as_idle = record.is_idle;
@@ -217,7 +223,8 @@ fn restore_jobs(subscriber: &mut Subscriber, record: &SubscriberRecord) {
     for (path, from) in &record.pending_retained {
         let Some(options) = subscriber.subscriptions.get(path) else { continue };
         let (path, unlisted, listed) = (path.as_str().into(), *from..i64::MAX, Vec::new());
-        let task = RetainedTask { path, options, number: 0, sync: 0, unlisted, listed };
+        let task =
+            RetainedTask { path, options, number: 0, sync: 0, live_from: None, unlisted, listed };
         subscriber.push_job(Job::new(Task::Retained(task)));
     }
 }

@@ -7,6 +7,7 @@ use super::entry::{self, Arrival, Origin, Source};
 use super::message::Message;
 use super::{Delivery, Outputs};
 use crate::clock::Clock;
+use crate::cut::Mark;
 use crate::packet::sparkplug::birth_of;
 use crate::rules::{Downlinks, Written};
 use std::ops::ControlFlow;
@@ -78,6 +79,15 @@ pub(crate) fn copied_from(value: &[u8]) -> Option<((&str, i32), i64)> {
     let (from, offset) = std::str::from_utf8(value).ok()?.rsplit_once('/')?;
     let (topic, partition) = from.rsplit_once('/')?;
     Some(((topic, partition.parse().ok()?), offset.parse().ok()?))
+}
+
+/// The value of a record's last header of this name.
+pub(crate) fn header_of<'a>(record: &Record<'a>, name: &str) -> Option<&'a [u8]> {
+    record.headers.iter().filter(|(other, _)| *other == name).last()?.1
+}
+
+pub(crate) fn mark_of<'a>(record: &Record<'a>) -> Option<Mark<'a>> {
+    Mark::parse(header_of(record, headers::MERGED)?)
 }
 
 /// The offset after the last batch of a response.
@@ -173,7 +183,14 @@ impl Delivery {
             let message = entry::decode(value).filter(|it| !it.has_expired(clock.wall_ms));
             if let Some(message) = message {
                 self.commands.logged(&message, offset);
-                let mut arrival = Arrival::new(message, Origin::in_log(offset), clock.now);
+                if message.retain {
+                    self.retained.last_entries.note(&message);
+                }
+                let mark = mark_of(record);
+                let since =
+                    mark.map_or(clock.now, |_| self.arrival_time(&Source::Log, &message, clock));
+                let mut arrival = Arrival::new(message, Origin::in_log(offset), since);
+                arrival.mark = mark;
                 self.distribute(&mut arrival, outputs);
             }
             ControlFlow::Continue(())
@@ -191,7 +208,7 @@ impl Delivery {
         if *source == Source::Log {
             end = end.min(self.log.durable());
         }
-        let mut pass = self.start_pass(source.clone(), from.offset..end);
+        let mut pass = self.start_pass(source.clone(), from.offset..end, clock);
         let mut converter = std::mem::take(&mut self.converter);
         let scanned = scan(fetched, from.offset, |batch, record, offset| {
             if !pass.is_active() || !pass.offsets().contains(&offset) {
@@ -206,7 +223,9 @@ impl Delivery {
             if let Some(message) = message {
                 let since = self.arrival_time(source, &message, clock);
                 let origin = Origin { source: source.clone(), offset };
-                self.offer(&mut pass, &mut Arrival::new(message, origin, since));
+                let mut arrival = Arrival::new(message, origin, since);
+                arrival.mark = mark_of(record).filter(|_| *source == Source::Log);
+                self.offer(&mut pass, &mut arrival);
             }
             ControlFlow::Continue(())
         });
@@ -228,7 +247,7 @@ impl Delivery {
             Source::Topic(_) => self.count_deleted_history(from, start),
         }
         let end = if from.source == Source::Log { start.min(self.log.durable()) } else { start };
-        let pass = self.start_pass(from.source.clone(), from.offset..end);
+        let pass = self.start_pass(from.source.clone(), from.offset..end, outputs.clock);
         self.end_pass(pass, outputs);
     }
 

@@ -2,6 +2,7 @@
 //! compacted topic. Payloads stay on flash.
 
 use super::Safeguard;
+use super::exclusions::LastEntries;
 use super::filters::is_match;
 use super::jobs::RetainedTask;
 use super::records::each_record;
@@ -28,6 +29,7 @@ pub(crate) struct Retained {
     /// The topic has been read up to here.
     end: i64,
     pub(super) unstored: UnstoredRetained,
+    pub(super) last_entries: LastEntries,
 }
 
 impl Retained {
@@ -73,10 +75,18 @@ impl Retained {
     /// indexed again from `start`.
     pub fn skip_to(&mut self, start: i64) {
         if start <= self.end {
-            *self =
-                Retained { unstored: std::mem::take(&mut self.unstored), ..Retained::default() };
+            self.replace(Retained::default());
         }
         self.end = start;
+    }
+
+    pub(super) fn replace(&mut self, index: Retained) {
+        *self = Retained { unstored: std::mem::take(&mut self.unstored), ..index };
+    }
+
+    /// The offset of a topic's message.
+    pub fn offset_of(&self, topic: &str) -> Option<i64> {
+        self.newest.get(topic).copied()
     }
 
     /// Indexes what was read at the end of the topic.

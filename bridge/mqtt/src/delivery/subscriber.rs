@@ -2,6 +2,7 @@
 
 use super::Safeguard;
 use super::entry::{Origin, Source};
+use super::exclusions::Exclusions;
 use super::jobs::{Job, Task};
 use super::queue::{Item, Queue, Slot, Terms};
 use super::subscriptions::Subscriptions;
@@ -37,6 +38,7 @@ pub(super) struct Subscriber {
     pub stalled_bytes: u32,
     /// Whether its record says that it [is idle](Subscriber::is_idle).
     pub is_stored_as_idle: bool,
+    pub exclusions: Option<Box<Exclusions>>,
     pub online: Option<Box<Online>>,
 }
 
@@ -96,6 +98,7 @@ impl Subscriber {
             sent_below: 0,
             stalled_bytes: 0,
             is_stored_as_idle: false,
+            exclusions: None,
             online: None,
         }
     }
@@ -190,7 +193,7 @@ impl Subscriber {
         for mut job in self.queue.take_jobs() {
             match &mut job.task {
                 Task::Retained(task) => {
-                    task.sync = sync();
+                    (task.sync, task.live_from) = (sync(), None);
                     self.push_job(Box::new(job));
                 }
                 _ => history.push(Box::new(job)),

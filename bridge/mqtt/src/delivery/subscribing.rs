@@ -11,6 +11,17 @@ use crate::packet::{is_sys, pubrel};
 use crate::slab::Key;
 use std::rc::Rc;
 
+/// The circumstances in which a subscription gets its retained messages.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct RetainedRequest {
+    /// The index is known to have everything that was retained until now.
+    pub is_synced: bool,
+    /// The subscription has just begun in a site's delivery log.
+    pub is_new_on_site: bool,
+    /// The offset from which they are sent.
+    pub from: i64,
+}
+
 impl Delivery {
     /// Adds a subscriber that is not connected yet.
     pub fn insert(&mut self, session: Key, client_id: Rc<str>, is_persistent: bool) -> Key {
@@ -136,9 +147,9 @@ impl Delivery {
         true
     }
 
-    /// Queues the retained messages of a subscription. With `is_synced`, the index is known to have
-    /// everything that was retained until now.
-    pub fn send_retained(&mut self, key: Key, path: &str, is_synced: bool) {
+    /// Queues the retained messages of a subscription.
+    pub fn send_retained(&mut self, key: Key, path: &str, request: RetainedRequest) {
+        let RetainedRequest { is_synced, is_new_on_site, from } = request;
         let options = self.subscribers.get(key).and_then(|one| one.subscriptions.get(path));
         options.into_iter().for_each(|options| self.send_unstored_retained(key, path, options));
         let is_synced = is_synced || !Safeguard::CopiesRead.holds();
@@ -146,8 +157,9 @@ impl Delivery {
             return;
         };
         let sync = if is_synced { 0 } else { self.syncs.request() };
-        let (path, unlisted, listed) = (path.into(), 0..i64::MAX, Vec::new());
-        let task = RetainedTask { path, options, number: 0, sync, unlisted, listed };
+        let (path, unlisted, listed) = (path.into(), from..i64::MAX, Vec::new());
+        let live_from = is_new_on_site.then(|| self.retained.end());
+        let task = RetainedTask { path, options, number: 0, sync, live_from, unlisted, listed };
         self.change(key, |subscriber, _| subscriber.push_job(Job::new(Task::Retained(task))));
     }
 

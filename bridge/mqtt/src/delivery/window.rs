@@ -91,6 +91,12 @@ impl Window {
         }
     }
 
+    /// Continues with other packet identifiers, since another gateway may serve a copy of the
+    /// session. A client would drop a QoS 2 message whose identifier that one has left open.
+    pub fn move_identifiers(&mut self, random: u64) {
+        self.last = self.last.wrapping_add(0x4000 + (random % 0x8000) as u16);
+    }
+
     pub fn push(&mut self, sent: Sent) {
         self.last = sent.packet_identifier;
         self.copies_bytes += sent.copy_bytes();

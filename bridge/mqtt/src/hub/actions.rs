@@ -107,6 +107,12 @@ impl Hub {
         is_done
     }
 
+    /// Performs an [`Action::Open`] during a cut.
+    pub fn open_locally(&mut self, spec: &TopicSpec, now: Instant) {
+        self.ingest.open_locally(spec.topic, now);
+        self.resume_all();
+    }
+
     /// Handles the result of an [`Action::Read`]. Returns whether it had records or a gap.
     pub fn read_result(&mut self, read: &Read, result: &ReadResult, clock: Clock) -> bool {
         self.clock = clock;

@@ -12,7 +12,6 @@
 use super::Hub;
 use super::downlinks::{Copies, with_publish};
 use super::store::{Storing, retained_record};
-use crate::clock::Clock;
 use crate::delivery::{Message, entry};
 use crate::ingest::{AckToken, PartitionHandle, Record};
 use crate::packet::sparkplug::certificate_of;
@@ -38,8 +37,8 @@ impl Hub {
         if storing.missing.is_none() && self.may_certify(&topic, birth) {
             let partition = self.internal_partition(Internal::Retained);
             let stored_in = self.ingest.name(storing.target.partition).0.to_string();
-            let Clock { now, wall_ms } = self.clock;
-            certificate_record(birth, (&topic, Some(&stored_in)), wall_ms, &mut |record| {
+            let (now, time) = (self.clock.now, self.site.message_ms(self.clock));
+            certificate_record(birth, (&topic, Some(&stored_in)), time, &mut |record| {
                 self.ingest.push(partition, record, storing.token, now);
             });
             copy = Some(partition);
@@ -55,7 +54,7 @@ impl Hub {
     pub(super) fn certify_forwarded(&mut self, birth: Message, is_live: bool, copies: &mut Copies) {
         let Some(topic) = certificate_of(birth.topic) else { return };
         let partition = self.internal_partition(Internal::Retained);
-        let (is_site, clock) = (self.notices.is_site(), self.clock);
+        let (is_site, clock) = (self.notices.is_site(), self.site.clock(self.clock));
         // The expiry counts from the record's own time.
         let time = birth.time.clamp(0, clock.wall_ms.max(0));
         let mut copy = None;

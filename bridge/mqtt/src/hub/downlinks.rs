@@ -53,6 +53,7 @@ impl Hub {
     pub fn forward(&mut self, forward: Forward, copies: &mut Copies, clock: Clock) -> bool {
         let Forward { message, retained_from, logged_from } = forward;
         self.clock = clock;
+        let clock = self.site.clock(clock);
         let is_sent = retained_from.or(logged_from).is_some();
         if is_sent && !matches!(message.audience, Audience::Group(_)) {
             self.certify_forwarded(message, logged_from.is_some(), copies);

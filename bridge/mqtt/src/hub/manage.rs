@@ -160,7 +160,8 @@ impl Hub {
         }
         log::info!("mqtt: {viewer} clears the retained message of {topic:?}");
         let (receipt, key) = (self.connections.receipts().open(), topic.as_bytes());
-        let record = Record { timestamp: clock.wall_ms, key, value: None, headers: &[] };
+        let record =
+            Record { timestamp: self.site.clock(clock).wall_ms, key, value: None, headers: &[] };
         let partition = self.internal_partition(Internal::Retained);
         self.ingest.push(partition, &record, AckToken::Receipt(receipt), clock.now);
         self.connections.receipts().expect(receipt, 1);

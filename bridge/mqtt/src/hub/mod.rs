@@ -9,7 +9,7 @@
 //!
 //! ```text
 //! sockets    accepting and writing        input      bytes to packets
-//! connect    CONNECT and DISCONNECT       login      user names and passwords; scram: AUTH
+//! connect    CONNECT; disconnect: its end login      user names and passwords; scram: AUTH
 //! publish    PUBLISH; store: its records  outcomes   from a durable record to PUBACK
 //! subscribe  SUBSCRIBE, acknowledgements  sys        messages under `$SYS`; stats: counters
 //! wills      will messages                timers     timeouts and session expiry
@@ -22,13 +22,16 @@
 //! capacity   limits on sessions, retained messages and wills
 //! events     the history of each client   inspect    what an operator is shown
 //! manage     an administrator's actions   outage     a full disk or a read-only card
+//! alone      service without the site     rejoin     the return to the site
 //! safekeeping  what a full disk must not delete with the delivery log
 //! ```
 
 mod actions;
+mod alone;
 mod capacity;
 mod certificates;
 mod connect;
+mod disconnect;
 mod downlinks;
 mod events;
 mod input;
@@ -39,6 +42,7 @@ mod outage;
 mod outcomes;
 mod presence;
 mod publish;
+mod rejoin;
 mod republish;
 pub(super) mod restore;
 mod rounds;
@@ -58,9 +62,10 @@ mod wills;
 
 pub(crate) use actions::{Action, ReadResult};
 pub(crate) use downlinks::{Copies, Forward};
+pub(crate) use rejoin::{Rejoin, SiteSessions};
 pub(crate) use tails::Tail;
 
-use super::clock::{Clock, earlier};
+use super::clock::Clock;
 use super::connection::access::Access;
 use super::connection::{Blocked, Connections};
 use super::delivery::{Delivery, Outputs};
@@ -76,6 +81,7 @@ use crate::ingest::{AckToken, Ingest, PartitionHandle, Record};
 use crate::rules::Rules;
 use crate::rules::settings;
 use crate::slab::Key;
+use alone::Site;
 use login::Auth;
 use rounds::Rounds;
 use stats::Stats;
@@ -101,8 +107,7 @@ pub(crate) struct Hub {
     notices: Notices,
     rounds: Rounds,
     stats: Stats,
-    /// The earliest deadline that has arisen since the last [`Hub::tick`].
-    tick_before: Option<Instant>,
+    site: Site,
 }
 
 /// The dependencies of a hub, apart from its settings.
@@ -126,22 +131,26 @@ pub(crate) enum Step {
 impl Hub {
     pub fn new(settings: &settings::Mqtt, parts: Parts, clock: Clock) -> Hub {
         let Parts { rules, encoder, counters, authority, mut ingest, is_site } = parts;
+        let topics = TopicMap::new(rules.clone(), encoder, settings, &mut ingest);
+        if is_site {
+            ingest.keep_until_read(topics.internal()[Internal::Log as usize]);
+        }
         Hub {
             clock,
             settings: settings.clone(),
             connections: Connections::default(),
-            auth: Auth::new(Access::new(authority, Some(rules.clone()))),
+            auth: Auth::new(Access::new(authority, Some(rules))),
             sessions: SessionStore::default(),
             remote: RemoteSessions::new(ingest.node(), is_site),
             wills: Wills::default(),
             sources: Sources::new(counters.clone()),
-            topics: TopicMap::new(rules, encoder, settings, &mut ingest),
+            topics,
             notices: Notices::new(ingest.node(), is_site),
             ingest,
             delivery: Delivery::new(settings),
             rounds: Rounds::new(clock.now),
             stats: Stats::new(counters, clock.now),
-            tick_before: None,
+            site: Site::default(),
         }
     }
 
@@ -197,15 +206,6 @@ impl Hub {
         }
     }
 
-    /// Takes the time by which [`Hub::tick`] must be called, if a new deadline has arisen.
-    pub fn take_deadline(&mut self) -> Option<Instant> {
-        self.tick_before.take()
-    }
-
-    fn tick_by(&mut self, when: Option<Instant>) {
-        self.tick_before = earlier(self.tick_before, when);
-    }
-
     fn internal_partition(&self, topic: Internal) -> PartitionHandle {
         self.topics.internal_partition(topic, &self.ingest)
     }
@@ -217,7 +217,7 @@ impl Hub {
 
     fn outputs(&mut self) -> (&mut Delivery, Outputs<'_>) {
         let (connections, access) = (&mut self.connections, self.auth.access());
-        (&mut self.delivery, Outputs { connections, access, clock: self.clock })
+        (&mut self.delivery, Outputs { connections, access, clock: self.site.clock(self.clock) })
     }
 
     /// Handles any packet other than PUBLISH.
@@ -326,18 +326,23 @@ impl Hub {
     /// Whether [`Hub::flush_records`] has anything to write.
     pub fn has_unwritten(&self) -> bool {
         self.sessions.has_dirty() && !self.is_unwritable(Internal::Sessions)
-            || self.notices.has_unwritten() && !self.is_unwritable(Internal::Notices)
+            || self.notices.has_unwritten() && self.writes_notices()
+    }
+
+    fn writes_notices(&self) -> bool {
+        !self.is_unwritable(Internal::Notices) && self.cut().is_none()
     }
 
     /// Whether all of this gateway's notices are durable.
     pub fn are_notices_stored(&self) -> bool {
         let partition = self.internal_partition(Internal::Notices);
-        !self.notices.has_unwritten() && !self.ingest.has_pending(partition)
+        self.cut().is_none() && !self.notices.has_unwritten() && !self.ingest.has_pending(partition)
     }
 
     /// Produces the records of the sessions and notices that have changed. Call it before a request
     /// is sent, so that many changes share one record. During an outage they all do.
     pub fn flush_records(&mut self, clock: Clock) {
+        self.clock = clock;
         self.collect_unwritten();
         let is_writable = !self.is_unwritable(Internal::Sessions);
         for key in if is_writable { self.sessions.take_dirty() } else { Vec::new() } {
@@ -355,7 +360,7 @@ impl Hub {
                 self.record_soon(key, clock.now);
             }
         }
-        if self.is_unwritable(Internal::Notices) {
+        if !self.writes_notices() {
             return;
         }
         for (key, value) in self.notices.take_unwritten() {
@@ -380,18 +385,25 @@ impl Hub {
     fn session_record(&self, session: &Session) -> SessionRecord {
         let log = self.internal_partition(Internal::Log);
         let end = |partition: PartitionHandle| {
-            let (topic, index) = self.ingest.name(partition);
+            let (topic, index) = self.ingest.stored_in(partition);
             let read = if partition == log { self.delivery.log_durable() } else { 0 };
             // On a site, an entry can be read before the response to its own request arrives.
             let is_answered = !self.ingest.has_pending(partition);
             (topic, index, self.ingest.end(partition).max(if is_answered { read } else { 0 }))
         };
         let subscriber = session.subscriber.filter(|_| session.is_persistent());
-        let subscriber = subscriber.and_then(|one| self.delivery.record(one)).map(Box::new);
-        let partitions =
-            session.positions.iter().map(|it| it.partition).filter(|partition| *partition != log);
+        let (may_be_cut, clock) =
+            (self.site.may_be_cut(self.clock.now), self.site.clock(self.clock));
+        let subscriber = subscriber.and_then(|key| {
+            let mut record = Box::new(self.delivery.record(key)?);
+            record.exclusions = self.delivery.stored_exclusions(key, may_be_cut, clock);
+            Some(record)
+        });
+        let partitions = session.positions.iter().map(|it| it.partition);
+        let partitions = partitions.filter(|partition| *partition != log && self.cut().is_none());
         let ids = partitions.map(|it| (self.ingest.name(it).0.into(), self.ingest.topic_id(it).0));
         let topic_ids = Vec::from_iter(SmallMap::from_iter(ids));
-        SessionRecord { subscriber, topic_ids, ..session.record(end) }
+        let seen_ms = if may_be_cut { self.seen_ms(session) } else { 0 };
+        SessionRecord { subscriber, topic_ids, seen_ms, ..session.record(end) }
     }
 }

@@ -51,7 +51,7 @@ impl Hub {
 
     /// Whether this is a read-only gateway of a site, which can reach no partition even to read.
     pub fn is_isolated(&self) -> bool {
-        self.notices.is_site() && self.ingest.is_read_only()
+        self.shares_log() && self.ingest.is_read_only()
     }
 
     pub(super) fn is_unwritable(&self, topic: Internal) -> bool {
@@ -82,11 +82,9 @@ impl Hub {
             Err(_) => publish.qos == 0 || self.is_unwritable(Internal::Notices),
         };
         let is_retained = publish.retain || certificate_of(message.topic).is_some();
-        let is_logged =
-            !self.notices.is_site() || self.notices.is_needed(message.topic, self.clock.now);
         lacks_record
             || is_retained && self.is_unwritable(Internal::Retained)
-            || is_logged && self.is_unwritable(Internal::Log)
+            || self.is_logged(message.topic) && self.is_unwritable(Internal::Log)
     }
 
     /// Whether an outage keeps a connection's next QoS 1 or 2 publish from being acknowledged,
@@ -139,9 +137,10 @@ impl Hub {
         publisher: &str,
         target: Option<Target>,
     ) {
-        let (publish, clock, mut properties) = (incoming.publish, self.clock, Vec::new());
+        let (publish, mut properties) = (incoming.publish, Vec::new());
+        let time = self.site.message_ms(self.clock);
         let names = (incoming.topic, publisher);
-        let message = Message::published(names, publish, clock.wall_ms, &mut properties);
+        let message = Message::published(names, publish, time, &mut properties);
         if publish.retain && !is_certificate(message.topic) {
             self.retain_unstored(incoming, &message);
         }
@@ -173,10 +172,7 @@ impl Hub {
     /// On a site, the delivery log is the only way to the other gateways' subscribers.
     fn deliver_unstored(&mut self, message: Message) {
         let log = self.internal_partition(Internal::Log);
-        if !self.notices.is_site()
-            || self.ingest.is_unwritable(log)
-            || !self.ingest.has_capacity(log)
-        {
+        if !self.shares_log() || self.ingest.is_unwritable(log) || !self.ingest.has_capacity(log) {
             let (delivery, mut outputs) = self.outputs();
             delivery.publish_unstored(message, &mut outputs);
         } else if self.notices.is_needed(message.topic, self.clock.now) {
@@ -189,7 +185,7 @@ impl Hub {
         let is_retained = if self.ingest.is_unwritable(partition) {
             self.delivery.retain_unstored(message, self.clock.now)
         } else if self.ingest.has_capacity(partition) {
-            self.retain(incoming, None, AckToken::Untracked, self.clock.wall_ms);
+            self.retain(incoming, None, AckToken::Untracked, message.time);
             true
         } else {
             false

@@ -50,7 +50,7 @@ impl Hub {
         Ok(())
     }
 
-    fn outcome(&mut self, token: AckToken, outcome: Outcome, now: Instant) {
+    pub(super) fn outcome(&mut self, token: AckToken, outcome: Outcome, now: Instant) {
         let rejected = match outcome {
             Outcome::Durable => None,
             Outcome::Rejected(error) => {
@@ -103,6 +103,9 @@ impl Hub {
 
     /// Notes that a record of a publish is durable, and sends the acknowledgements that are due.
     pub(super) fn acknowledge(&mut self, key: Key, number: u32) {
+        if self.holds_acknowledgement(key, number) {
+            return;
+        }
         let count = self.connections.acknowledge(key, number);
         if count == 0 {
             return;

@@ -29,7 +29,7 @@ impl Hub {
 
     /// Announces the clients that are due, and returns when the next one is.
     pub(crate) fn announce_clients(&mut self, clock: Clock) -> Option<Instant> {
-        if !self.notices.is_site() || self.is_unwritable(Internal::Sessions) {
+        if !self.shares_log() || self.is_unwritable(Internal::Sessions) {
             return None;
         }
         let recently = clock.now.checked_sub(CHECKED_WITHIN).unwrap_or(clock.now);

@@ -112,6 +112,7 @@ impl Hub {
         let storing = Storing { target, publisher, identity: None, missing: None, token };
         match publish.qos {
             0 => _ = self.push(&message, storing),
+            1 if self.is_resent(&message) => self.acknowledge_unstored(key, publish, None),
             1 => self.at_least_once(key, &message, storing),
             _ => return Ok(self.exactly_once(key, &message, storing)),
         }
@@ -238,9 +239,11 @@ impl Hub {
         };
         let Some(exchange) = session.open.get_mut(&identifier) else { return false };
         // A client sets DUP when it resends a publish (MQTT-3.3.1-1). If the session may come from
-        // a backup, a publish without it is treated as new. Otherwise the flag does not matter
-        // (MQTT-4.3.3-10).
-        if exchange.is_restored && !publish.dup && is_from_backup {
+        // a backup, or another gateway may have had its PUBREL, a publish without it is treated as
+        // new. Otherwise the flag does not matter (MQTT-4.3.3-10).
+        let may_be_stale = is_from_backup || self.site.may_be_cut(self.clock.now);
+        if exchange.is_restored && !publish.dup && may_be_stale {
+            self.site.abandon(session.id, [exchange.sequence].into_iter());
             session.open.remove(&identifier);
             self.sessions.mark_dirty(session_key);
             return false;

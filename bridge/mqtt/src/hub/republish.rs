@@ -79,7 +79,7 @@ impl Hub {
         for (filter, &qos) in filters {
             let options = Options { qos, no_local: true, as_published: true, ..Options::default() };
             if self.delivery.subscribe(subscriber, filter, options) {
-                self.delivery.send_retained(subscriber, filter, self.is_retained_synced());
+                self.delivery.send_retained(subscriber, filter, self.retained_request(false));
                 has_changed = true;
             }
         }

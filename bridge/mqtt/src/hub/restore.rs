@@ -44,6 +44,7 @@ struct Stored {
     epoch: u32,
     /// This gateway's role.
     role: Role,
+    offset: i64,
     unreleased: Vec<UnreleasedPublish>,
 }
 
@@ -51,7 +52,8 @@ impl Restored {
     /// Starts restoring a single session.
     pub fn one(client_id: &str, record: SessionRecord) -> Restored {
         let mut restored = Restored::default();
-        let stored = Stored { record, epoch: 0, role: Role::Holder, unreleased: Vec::new() };
+        let (role, unreleased) = (Role::Holder, Vec::new());
+        let stored = Stored { record, epoch: 0, role, offset: 0, unreleased };
         restored.sessions.insert(client_id.into(), stored);
         restored
     }
@@ -70,6 +72,7 @@ impl Restored {
         };
         let (epoch, role) = entry.map_or((0, Role::Holder), |entry| (entry.epoch, entry.role));
         self.unreadable.remove(client_id);
+        let offset = record.offset;
         match record.value.is_some().then(|| SessionRecord::of(record)) {
             None => _ = self.sessions.remove(client_id),
             Some(None) => {
@@ -80,7 +83,7 @@ impl Restored {
                 if role == Role::Holder && epoch > 0 {
                     self.held.insert(record.id, (epoch, node));
                 }
-                let stored = Stored { record, epoch, role, unreleased: Vec::new() };
+                let stored = Stored { record, epoch, role, offset, unreleased: Vec::new() };
                 self.sessions.insert(client_id.into(), stored);
             }
         }
@@ -102,6 +105,28 @@ impl Restored {
                 stored.record.add_page(number, page);
             }
         }
+    }
+
+    /// Removes the sessions that `is_unwanted` selects by client, role and offset, and returns their
+    /// clients.
+    pub fn remove(&mut self, is_unwanted: impl Fn(&str, Role, i64) -> bool) -> Vec<Rc<str>> {
+        self.unreadable.clear();
+        let removed = self.sessions.extract_if(|id, it| is_unwanted(id, it.role, it.offset));
+        let mut client_ids: Vec<_> = removed.map(|(client_id, _)| client_id).collect();
+        client_ids.sort_unstable();
+        client_ids
+    }
+
+    /// The highest offset of the delivery log that a session has reached.
+    pub fn log_end(&self) -> i64 {
+        let subscribers = self.sessions.values().filter_map(|it| it.record.subscriber.as_ref());
+        subscribers.map(|subscriber| subscriber.next()).max().unwrap_or(0)
+    }
+
+    /// See [`SessionRecord::limit_to`].
+    pub fn limit_to(&mut self, start: i64) {
+        self.join_pages();
+        self.sessions.values_mut().for_each(|stored| stored.record.limit_to(start));
     }
 
     /// The topics that subscribers of an earlier release were reading. `None`: there are no such
@@ -139,7 +164,9 @@ impl Restored {
         else {
             return;
         };
-        let client_id = header(headers::CLIENT_ID).and_then(|id| std::str::from_utf8(id).ok());
+        // A merged publish was made to the local copy of a session.
+        let client_id = header(headers::CLIENT_ID).filter(|_| header(headers::MERGED).is_none());
+        let client_id = client_id.and_then(|id| std::str::from_utf8(id).ok());
         let stored = client_id.and_then(|it| self.sessions.get_mut(it));
         let Some(Stored { record: session, unreleased: open, .. }) = stored else { return };
         if session.id != id || !session.is_open(identifier, sequence) {
@@ -197,7 +224,12 @@ impl Hub {
 
     /// Installs the restored sessions. Sessions that were connected get new records without
     /// positions, so that a later start need not search the same records.
-    pub fn restored(&mut self, mut restored: Restored, now: Instant) {
+    pub fn restored(&mut self, restored: Restored, now: Instant) {
+        self.install(restored, now);
+        self.forget_obsolete_sources();
+    }
+
+    pub(super) fn install(&mut self, mut restored: Restored, now: Instant) {
         self.clock.advance_to(now);
         restored.join_pages();
         let Restored { sessions, held, records_count, unreadable, is_from_backup, .. } = restored;
@@ -210,7 +242,10 @@ impl Hub {
         let mut client_ids: Vec<Rc<str>> = sessions.keys().cloned().collect();
         client_ids.sort_unstable();
         for client_id in client_ids {
-            let Stored { record, epoch, role, unreleased: found } = &sessions[&client_id];
+            let Stored { record, epoch, role, unreleased: found, .. } = &sessions[&client_id];
+            if record.seen_ms > 0 {
+                self.site.notice_cut(now);
+            }
             let rank = (*epoch, node);
             let is_outbid = self.remote.leader(&client_id).is_some_and(|it| it.rank() > rank);
             match role {
@@ -231,7 +266,6 @@ impl Hub {
             }
         }
         self.reconcile_sessions();
-        self.forget_obsolete_sources();
         if !sessions.is_empty() {
             let count = sessions.len();
             let open: usize = sessions.values().map(|it| it.unreleased.len()).sum();
@@ -262,7 +296,8 @@ impl Hub {
             return None;
         }
         if let Some(stored) = &record.subscriber {
-            let subscriber = self.delivery.restore((key, client_id), stored, self.clock);
+            let clock = self.site.clock(self.clock);
+            let subscriber = self.delivery.restore((key, client_id), stored, clock);
             self.sessions.get_mut(key)?.subscriber = Some(subscriber);
             for path in self.delivery.paths_of(subscriber).filter(|path| !is_sys(path)) {
                 self.notices.cover(plain_filter(path));
@@ -270,7 +305,7 @@ impl Hub {
             let pin = self.delivery.pin_of(subscriber);
             self.notices.set_keep_from(pin.min(self.notices.own_keep_from()));
         }
-        if !record.positions.is_empty() || record.is_upgraded {
+        if !record.positions.is_empty() || record.is_upgraded || self.cut().is_some() {
             self.rewrite_session(key);
         }
         self.send_will(key, now);

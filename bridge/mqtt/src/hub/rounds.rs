@@ -16,7 +16,7 @@
 
 use super::safekeeping::Safekeeping;
 use super::{Action, Hub};
-use crate::clock::Clock;
+use crate::clock::{Clock, earlier};
 use crate::slab::Key;
 use crate::topics::Internal;
 use std::time::{Duration, Instant};
@@ -58,6 +58,8 @@ pub(super) struct Rounds {
     /// Whether the next tick should find out how far the log can be trimmed.
     is_trim_wanted: bool,
     safekeeping: Safekeeping,
+    /// The earliest deadline that has arisen since the last [`Hub::tick`].
+    tick_before: Option<Instant>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,6 +93,7 @@ impl Rounds {
             needs_log_start: false,
             is_trim_wanted: false,
             safekeeping: Safekeeping::default(),
+            tick_before: None,
         }
     }
 
@@ -100,6 +103,26 @@ impl Rounds {
 }
 
 impl Hub {
+    /// Takes the time by which [`Hub::tick`] must be called, if a new deadline has arisen.
+    pub fn take_deadline(&mut self) -> Option<Instant> {
+        self.rounds.tick_before.take()
+    }
+
+    pub(super) fn tick_by(&mut self, when: Option<Instant>) {
+        self.rounds.tick_before = earlier(self.rounds.tick_before, when);
+    }
+
+    /// Starts the current rounds over, because the log has moved to or from the local store.
+    pub(super) fn restart_rounds(&mut self) {
+        let log = self.internal_partition(Internal::Log);
+        self.rounds.log_base = self.delivery.log_end() - self.ingest.done(log) as i64;
+        (self.rounds.pending_pin, self.rounds.feeds_pin) = (None, None);
+        self.rounds.is_trimming = false;
+        if std::mem::replace(&mut self.rounds.sync, Sync::Idle) != Sync::Idle {
+            self.delivery.syncs().request();
+        }
+    }
+
     /// Initializes a delivery log that ends at `end`.
     pub(super) fn log_opened(&mut self, end: i64) {
         self.rounds.log_base = end;
@@ -107,9 +130,9 @@ impl Hub {
         self.delivery.set_trimmed(self.notices.trimmed_to().min(end));
     }
 
-    /// Tells the delivery how far the log of a standalone gateway is durable.
+    /// Tells the delivery how far the log is durable, if only this gateway writes it.
     pub(super) fn note_log_progress(&mut self) {
-        if self.notices.is_site() {
+        if self.shares_log() {
             return;
         }
         let partition = self.internal_partition(Internal::Log);
@@ -129,7 +152,7 @@ impl Hub {
 
     /// Whether the index of retained messages is up to date.
     pub(super) fn is_retained_synced(&self) -> bool {
-        !self.notices.is_site() && self.is_retained_read_back()
+        !self.shares_log() && self.is_retained_read_back()
     }
 
     /// Whether the index lacks retained messages that wait for a lazy flush. Requesting the end
@@ -151,6 +174,9 @@ impl Hub {
                 Sync::Announcing(_) | Sync::ToQuery | Sync::Querying if self.is_isolated() => {
                     reading(0, 0, now)
                 }
+                Sync::ToQuery if self.cut().is_some() => {
+                    reading(0, self.ingest.accepted_end(self.synced_partitions()[0]), now)
+                }
                 Sync::Announcing([retained, log]) => {
                     let partitions = self.synced_partitions();
                     let waits = |partition, pushed| {
@@ -161,7 +187,7 @@ impl Hub {
                         return;
                     }
                     if let Err(until) = self.notices.check_announced(now)
-                        && !self.is_unwritable(Internal::Notices)
+                        && self.writes_notices()
                     {
                         return self.tick_by(until);
                     }
@@ -206,6 +232,10 @@ impl Hub {
         if matches!(self.rounds.sync, Sync::ToQuery) {
             self.rounds.sync = Sync::Querying;
             return Some(Action::FindEnds);
+        }
+        // The local log is kept until it is merged.
+        if self.cut().is_some() {
+            return None;
         }
         if std::mem::take(&mut self.rounds.needs_log_start) {
             return Some(Action::FindLogStart);
@@ -287,6 +317,7 @@ impl Hub {
         self.rounds.needs_log_start = self.delivery.has_queued();
         let (delivery, mut outputs) = self.outputs();
         delivery.run_maintenance(&mut outputs);
+        self.delivery.prune_exclusions(self.site.may_be_cut(now), now);
         let is_periodic = now >= self.rounds.periodic_at + TRIM_EVERY;
         if is_periodic {
             (self.rounds.periodic_at, self.rounds.trimmed_for) = (now, None);

@@ -87,7 +87,7 @@ impl Hub {
         let key = self.sources.get(number).settings.name.as_bytes();
         let record = Record { timestamp: clock.wall_ms, key, value: Some(&value), headers: &[] };
         let partition = self.ingest.partition_for(topic, key);
-        if !self.ingest.is_unwritable(partition) {
+        if !self.ingest.is_unwritable(partition) && !self.ingest.is_paused(partition) {
             return self.ingest.push(partition, &record, token, clock.now);
         }
         if self.ingest.can_hold(partition, value.len()) {

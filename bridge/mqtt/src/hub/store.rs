@@ -40,6 +40,9 @@ impl Hub {
 
     /// The first half of [`Hub::target`], which concerns the message's own record.
     pub(super) fn route(&mut self, message: &Incoming) -> Result<Target, Blocked> {
+        if self.site.holds_messages() {
+            return Err(Blocked::Topic);
+        }
         self.topics.map(message, &mut self.ingest);
         match self.topics.subject() {
             None => self.topics.route(message, &mut self.ingest, self.clock.now),
@@ -53,7 +56,6 @@ impl Hub {
         message: &Incoming,
         target: Target,
     ) -> Result<Target, Blocked> {
-        let now = self.clock.now;
         let (log, retained) =
             (self.internal_partition(Internal::Log), self.internal_partition(Internal::Retained));
         let certificate = certificate_of(message.topic);
@@ -61,9 +63,7 @@ impl Hub {
             return Err(Blocked::Queue(retained));
         }
         let mut topics = certificate.as_deref().into_iter().chain([message.topic]);
-        let mut is_unneeded =
-            || self.notices.is_site() && !topics.any(|it| self.notices.is_needed(it, now));
-        if self.ingest.has_capacity(log) || is_unneeded() {
+        if self.ingest.has_capacity(log) || !topics.any(|it| self.is_logged(it)) {
             Ok(target)
         } else {
             Err(Blocked::Queue(log))
@@ -81,7 +81,7 @@ impl Hub {
             let is_dead_letter = target.form == Form::DeadLetter;
             let topic = is_dead_letter.then(|| self.ingest.name(target.partition).0.to_string());
             let stored_in = topic.as_deref().map(|topic| (headers::STORED_IN, topic));
-            self.retain(message, stored_in, token, self.clock.wall_ms)
+            self.retain(message, stored_in, token, self.site.message_ms(self.clock))
         });
         let mut records = certified.records + u8::from(copy.is_some());
         let copy = copy.filter(|_| Safeguard::CopyFirst.holds());
@@ -103,7 +103,7 @@ impl Hub {
         if target.form != Form::Plain {
             self.count_checked(message, target);
         }
-        let (key, is_standalone) = (self.topics.record_key(message), !self.notices.is_site());
+        let (key, is_standalone) = (self.topics.record_key(message), !self.shares_log());
         let identity = identity.map(|identity| (headers::EXCHANGE, identity));
         let write = |value: &[u8], headers: &[Header]| {
             let value = (!target.tombstone).then_some(value);
@@ -143,28 +143,34 @@ impl Hub {
         storing: Storing,
         copy: Option<PartitionHandle>,
     ) -> bool {
-        let (clock, mut properties) = (self.clock, Vec::new());
+        let (time, mut properties) = (self.site.message_ms(self.clock), Vec::new());
         let names = (incoming.topic, storing.publisher);
-        let message = Message::published(names, incoming.publish, clock.wall_ms, &mut properties);
-        let message =
-            Message { stored_in: Some(self.ingest.name(storing.target.partition).0), ..message };
+        let message = Message::published(names, incoming.publish, time, &mut properties);
         let message = certificate.map_or(message, |topic| message.certificate(topic));
-        let (encoded, entry);
-        let value = if self.notices.is_site() {
-            encoded =
-                self.notices.is_needed(message.topic, clock.now).then(|| entry::encode(&message));
-            encoded.as_deref()
-        } else {
-            let (connections, access) = (&mut self.connections, self.auth.access());
-            entry = self.delivery.publish(message, &mut Outputs { connections, access, clock });
-            entry.as_ref().map(|entry| entry.bytes())
-        };
-        let Some(value) = value else { return false };
         let identified = storing.identity.map(|identity| {
             let client_id = incoming.client_id.as_bytes();
             [(headers::EXCHANGE, Some(identity.as_bytes())), (headers::CLIENT_ID, Some(client_id))]
         });
         let headers = identified.as_ref().map_or(&[][..], |headers| headers);
+        let stored_in = self.ingest.name(storing.target.partition).0;
+        if self.cut().is_some() {
+            let stored_in = stored_in.to_string();
+            let message = Message { stored_in: Some(&stored_in), ..message };
+            self.log_alone(message, headers, copy, storing.token);
+            return true;
+        }
+        let message = Message { stored_in: Some(stored_in), ..message };
+        let (encoded, entry);
+        let value = if self.notices.is_site() {
+            encoded = self.is_logged(message.topic).then(|| entry::encode(&message));
+            encoded.as_deref()
+        } else {
+            let clock = self.site.clock(self.clock);
+            let (connections, access) = (&mut self.connections, self.auth.access());
+            entry = self.delivery.publish(message, &mut Outputs { connections, access, clock });
+            entry.as_ref().map(|entry| entry.bytes())
+        };
+        let Some(value) = value else { return false };
         self.push_entry((value, headers), copy, storing.token);
         true
     }
@@ -177,9 +183,8 @@ impl Hub {
         copy: Option<PartitionHandle>,
         token: AckToken,
     ) {
-        let Clock { now, wall_ms } = self.clock;
-        let (log, is_standalone) =
-            (self.internal_partition(Internal::Log), !self.notices.is_site());
+        let Clock { now, wall_ms } = self.site.clock(self.clock);
+        let (log, is_standalone) = (self.internal_partition(Internal::Log), !self.shares_log());
         // Subscribers are waiting to read the entry, and sessions store its offset.
         let token = if token == AckToken::Lazy { AckToken::Untracked } else { token };
         let record = Record { timestamp: wall_ms, key: b"", value: Some(value), headers };

@@ -4,7 +4,9 @@ use super::{Hub, Step};
 use crate::connection::Blocked;
 use crate::delivery::filters::{LEVELS_MAX, Options};
 use crate::delivery::groups::{is_shared, shared_filter};
-use crate::delivery::{Granted, Link, ReplayPlan, Safeguard, plain_filter, replay};
+use crate::delivery::{
+    Granted, Link, ReplayPlan, RetainedRequest, Safeguard, plain_filter, replay,
+};
 use crate::packet::{
     Acknowledged, Acknowledgement, Filter, RetainHandling, Version, is_sys, pubrel, reason, suback,
     unsuback,
@@ -48,6 +50,9 @@ impl Hub {
             let options = Options { qos, no_local, as_published, identifier, ..Options::default() };
             let is_new = self.delivery.subscribe(subscriber, path, options);
             self.note_subscription(path);
+            if is_new && self.notices.is_site() {
+                self.delivery.note_subscribed(subscriber, path, self.clock.now);
+            }
             let wants_retained = match filter.retained {
                 _ if is_shared(path) => false,
                 RetainHandling::Always => true,
@@ -63,7 +68,7 @@ impl Hub {
                 }
                 None if wants_retained && is_sys(path) => sys.push(path),
                 None if wants_retained => {
-                    self.delivery.send_retained(subscriber, path, self.is_retained_synced());
+                    self.delivery.send_retained(subscriber, path, self.retained_request(is_new));
                 }
                 None => {}
             }
@@ -73,6 +78,11 @@ impl Hub {
         self.respond(subscriber, &packet);
         sys.into_iter().for_each(|filter| self.send_statistics(subscriber, filter));
         Step::Handled
+    }
+
+    pub(super) fn retained_request(&self, is_new: bool) -> RetainedRequest {
+        let is_new_on_site = is_new && self.shares_log();
+        RetainedRequest { is_synced: self.is_retained_synced(), is_new_on_site, from: 0 }
     }
 
     fn record_rejected(&mut self, key: Key, filters: &[Filter], reasons: &[u8]) {

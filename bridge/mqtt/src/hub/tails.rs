@@ -7,7 +7,7 @@ use crate::session::Seen;
 use crate::{notices, session};
 use std::ops::ControlFlow;
 use std::time::Instant;
-use weir_client::Fetched;
+use weir_client::{Batch, Batches, Fetched};
 use weir_protocol::types::NodeId;
 
 /// A partition that is read as it grows.
@@ -48,6 +48,11 @@ impl Hub {
         self.clock = clock;
         match tail {
             Tail::Log => {
+                for batch in Batches::new(fetched) {
+                    if let Ok(Batch::Data(header, _)) = batch {
+                        self.ingest.read_back(&header);
+                    }
+                }
                 let (delivery, mut outputs) = self.outputs();
                 delivery.log_read(fetched, &mut outputs);
             }

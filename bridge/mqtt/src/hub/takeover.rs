@@ -113,6 +113,9 @@ impl Hub {
         self.clock = clock;
         self.reconcile(client_id);
         let Some(epoch) = self.remote.finish_claim(client_id, source) else { return };
+        if source.role == Role::Holder {
+            self.site.notice_cut(clock.now);
+        }
         let from = source.node.0;
         log::info!("mqtt: the session of \"{client_id}\" has moved here from gateway {from}");
         // The other gateways must see that it was held here, even if it ends right away.
@@ -142,6 +145,9 @@ impl Hub {
         self.clock = clock;
         self.notices.set_present(online, clock.now);
         let lost = self.remote.set_online(online);
+        if !self.remote.offline().is_empty() {
+            self.site.notice_cut(clock.now);
+        }
         for client_id in self.remote.unclaimed() {
             if self.remote.given(&client_id).is_some_and(|(record, _)| record.expiry > 0) {
                 self.remote.adopt(&client_id);
@@ -183,7 +189,7 @@ impl Hub {
             && session.id == entry.session_id
             && entry.rank() > (session.epoch, self.ingest.node())
         {
-            self.abandon(key, entry.node);
+            self.abandon(key, Some(entry.node));
         }
         self.remote.on_record(seen);
     }
@@ -223,7 +229,7 @@ impl Hub {
             return self.remote.hold(client_id, id, epoch);
         };
         if role == Role::Holder && is_stored && !self.notices.is_current(self.clock.now) {
-            return self.abandon(key, node);
+            return self.abandon(key, Some(node));
         }
         let is_handed_over = role == Role::Claimant && is_stored;
         if let Some(session) = self.sessions.get_mut(key) {
@@ -286,11 +292,12 @@ impl Hub {
 
     /// Drops a session that another gateway has taken over without a handover. That gateway has
     /// dealt with the will.
-    fn abandon(&mut self, key: Key, node: NodeId) {
+    pub(super) fn abandon(&mut self, key: Key, node: Option<NodeId>) {
         let Some(session) = self.sessions.get_mut(key) else { return };
         let (client_id, connection) = (session.client_id.clone(), session.connection);
         (session.will, session.moves_to) = (None, None);
-        log::info!("mqtt: gateway {} has taken over the session of \"{client_id}\"", node.0);
+        let taker = node.map_or("another gateway".into(), |node| format!("gateway {}", node.0));
+        log::info!("mqtt: {taker} has taken over the session of \"{client_id}\"");
         self.wills.cancel(key);
         self.wills.finished(&client_id);
         connection.into_iter().for_each(|key| self.end_taken_over(key, self.clock.now));
@@ -330,7 +337,12 @@ impl Hub {
         }
         let value = session.map(SessionRecord::encode);
         let epoch = epoch.to_string();
+        let seen = session.filter(|it| it.seen_ms > 0).map(|it| it.seen_ms.to_string());
+        let subscriber = session.and_then(|session| session.subscriber.as_ref());
+        let excludes = subscriber.map(|it| &it.exclusions[..]).filter(|it| !it.is_empty());
         let mut headers = vec![(headers::SESSION_EPOCH, Some(epoch.as_bytes()))];
+        headers.extend(seen.as_ref().map(|seen| (headers::SESSION_SEEN, Some(seen.as_bytes()))));
+        headers.extend(excludes.map(|excludes| (headers::SESSION_EXCLUDES, Some(excludes))));
         headers.extend_from_slice(more);
         headers.extend(session.filter(|it| it.is_idle()).map(|_| (IDLE_HEADER, None)));
         let headers = &headers[usize::from(epoch == "0")..];

@@ -5,10 +5,10 @@ use super::store::Storing;
 use crate::clock::Clock;
 use crate::history::Cause;
 use crate::ingest::AckToken;
-use crate::packet::{Incoming, Publish, is_reserved};
-use crate::session::{DueWill, SessionWill, WILL, WillState};
+use crate::packet::{Incoming, Publish, is_reserved, property};
+use crate::session::{DueWill, Missing, SessionWill, WILL, WillState};
 use crate::slab::Key;
-use crate::topics::Internal;
+use crate::topics::{Internal, Target};
 use std::time::{Duration, Instant};
 
 impl Hub {
@@ -140,11 +140,29 @@ impl Hub {
             self.will_durable(will.session);
             return true;
         };
-        let session = self.sessions.get_mut(will.session).filter(|_| is_durable);
+        self.push_will(will, &message, (target, missing), is_durable);
+        true
+    }
+
+    /// Writes a will, or the `missing` part of it. If a restart would find it in a session's
+    /// record, it `needs_identity`.
+    fn push_will(
+        &mut self,
+        will: &DueWill,
+        message: &Incoming,
+        (target, missing): (Target, Option<Missing>),
+        needs_identity: bool,
+    ) {
+        let (publish, client_id) = (message.publish, message.client_id);
+        let session = self.sessions.get_mut(will.session).filter(|_| needs_identity);
         let identity = session.map(|session| session.publishes_will(missing));
         let (identity, token) = (identity.as_deref(), AckToken::Will { session: will.session });
         let storing = Storing { target, publisher: client_id, identity, missing, token };
-        let records = self.push(&message, storing);
+        // Its expiry would count from the earlier time too.
+        let expires = publish.properties.number(property::MESSAGE_EXPIRY_INTERVAL).is_some();
+        self.site.backdate(self.sessions.get(will.session).filter(|_| !expires));
+        let records = self.push(message, storing);
+        self.site.backdate(None);
         let held = self.sessions.get_mut(will.session).and_then(|session| session.will.as_mut());
         if let Some(WillState::Sent(pending)) = held.map(|will| &mut will.state) {
             *pending = records;
@@ -152,7 +170,6 @@ impl Hub {
         if records == 0 {
             self.will_durable(will.session);
         }
-        true
     }
 
     /// Whether this gateway would know if another one had claimed a session by `time`, and with it

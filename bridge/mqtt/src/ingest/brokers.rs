@@ -54,6 +54,10 @@ impl BrokerQueue {
         BrokerQueue { node, listed, requests, has_lost_leadership: false, pace: Pace::default() }
     }
 
+    pub fn forget_requests(&mut self) {
+        *self = BrokerQueue::new(self.node);
+    }
+
     /// Whether the limit of requests in flight is reached. The leader would not read another
     /// request, and an unread one could be processed late.
     pub fn is_full(&self) -> bool {
@@ -86,9 +90,12 @@ impl Ingest {
 
     /// Whether a broker has a request to send now.
     pub fn has_request(&self, broker: usize) -> bool {
-        !self.brokers[broker].is_full()
-            && !self.outage.is_suspended()
+        self.may_send(broker)
             && self.brokers[broker].listed.iter().any(|number| self.partitions[*number].is_ready())
+    }
+
+    pub(super) fn may_send(&self, broker: usize) -> bool {
+        !self.brokers[broker].is_full() && !self.outage.is_suspended() && !self.local.is_opening()
     }
 
     /// Returns how long new records can be left unread without delaying any request or response.
@@ -131,7 +138,8 @@ impl Ingest {
     }
 
     pub(super) fn look_up_leaders(&mut self, topic: TopicNumber) {
-        if !std::mem::replace(&mut self.topics[topic.0].is_looking_up, true) {
+        let is_needless = self.local.is_used() || self.topics[topic.0].partitions.is_empty();
+        if !is_needless && !std::mem::replace(&mut self.topics[topic.0].is_looking_up, true) {
             self.leader_lookups.push(topic);
         }
     }

@@ -11,6 +11,7 @@
 //! A record with the same key as a waiting record is queued behind it.
 
 use super::rebuild::records;
+use super::sealed::Sealed;
 use super::{AckToken, Ingest, PartitionHandle, REQUEST_BYTES, Record, TopicNumber};
 use std::collections::{HashMap, VecDeque};
 use std::time::Instant;
@@ -111,6 +112,15 @@ impl Ingest {
             let topic = TopicNumber(self.partitions[number].topic);
             self.push_batch(&batch, [token], topic, now);
         }
+    }
+
+    /// Removes the deferred records, and returns each as a batch with its sender.
+    pub(super) fn take_deferred(&mut self) -> Vec<(PartitionHandle, Sealed, Vec<AckToken>)> {
+        self.partitions.iter_mut().for_each(|partition| partition.deferred_bytes = 0);
+        let waiting = std::mem::take(&mut self.deferred).waiting.into_iter();
+        waiting
+            .map(|it| (PartitionHandle::new(it.number), it.batch.into(), vec![it.token]))
+            .collect()
     }
 
     /// Appends the records of a batch to a topic, partitioning them by key.

@@ -10,6 +10,7 @@
 
 mod brokers;
 mod deferred;
+mod local;
 mod memory;
 mod offsets;
 mod opening;
@@ -27,19 +28,23 @@ pub(crate) use brokers::LOCAL;
 use brokers::{BrokerQueue, Sent};
 use bytes::Bytes;
 use deferred::Deferred;
+use local::Local;
+pub(crate) use local::stamp_of;
 pub(crate) use memory::QUEUED_BYTES_MAX;
 use memory::QueueMemory;
 use opening::Topic;
 pub(crate) use opening::{Kind, PartitionMetadata, TopicMetadata, TopicSpec};
 use outage::Outage;
-use partition::Partition;
+use partition::{Home, Partition};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
+use weir_client::headers::LOCAL_TO;
 use weir_client::partition_of_key;
 use weir_client::without_size;
 use weir_protocol::batch::ProducerStamp;
 use weir_protocol::error::ErrorCode;
+use weir_protocol::local::RECORDS;
 use weir_protocol::types::NodeId;
 use weir_protocol::wire::{Frame, decode_response, produce};
 
@@ -148,6 +153,7 @@ pub(crate) struct Ingest {
     deferred: Deferred,
     full_until: Option<Instant>,
     outage: Outage,
+    local: Local,
 }
 
 /// The results of a Produce response, apart from the outcomes of its records.
@@ -204,7 +210,14 @@ impl Ingest {
     fn append(&mut self, handle: PartitionHandle, record: &Record, token: AckToken, now: Instant) {
         let partition = &mut self.partitions[handle.index()];
         let before = partition.queued_bytes();
-        partition.push(record, token, now);
+        let is_unnamed = || record.headers.iter().all(|(name, _)| *name != LOCAL_TO);
+        if partition.home == Home::Local(RECORDS) && is_unnamed() {
+            let topic = (LOCAL_TO, Some(self.topics[partition.topic].spec.name.as_bytes()));
+            let headers = [record.headers, &[topic]].concat();
+            partition.push(&Record { headers: &headers, ..*record }, token, now);
+        } else {
+            partition.push(record, token, now);
+        }
         self.memory.changed(before, partition.queued_bytes());
         let is_waited_for = matches!(
             token,
@@ -231,11 +244,12 @@ impl Ingest {
         pace.next(requests.len())
     }
 
-    /// Whether no record is queued or in flight, except for unwritable partitions.
+    /// Whether no record is queued or in flight, except for unwritable and paused partitions.
     pub fn is_idle(&self) -> bool {
         let is_drained = self.brokers.iter().all(|broker| broker.requests.is_empty());
         let is_done = |(number, partition): (usize, &Partition)| {
             partition.is_empty() && partition.deferred_bytes == 0
+                || partition.home == Home::Paused
                 || self.is_unwritable(PartitionHandle::new(number))
         };
         is_drained && self.partitions.iter().enumerate().all(is_done)
@@ -244,7 +258,7 @@ impl Ingest {
     /// Builds a broker's next Produce request, without the size prefix. It holds one batch from
     /// each partition that is ready.
     pub fn request(&mut self, broker: usize, now: Instant) -> Option<Bytes> {
-        if self.brokers[broker].is_full() || self.outage.is_suspended() {
+        if !self.may_send(broker) {
             return None;
         }
         let (mut included, mut bytes) = (Vec::new(), 0);
@@ -298,14 +312,15 @@ impl Ingest {
         let mut result = ProduceResult::default();
         let mut missing = sent.partitions;
         for topic in response.responses {
-            let Some(known) = self.by_name.get(&topic.name).copied() else { continue };
+            let known = self.by_name.get(&topic.name).map(|known| known.0);
             for part in topic.partition_responses {
+                // The local store responds in the order of the request.
                 let found = missing.iter().position(|number| {
-                    let partition = &self.partitions[*number];
-                    partition.topic == known.0 && partition.index == part.index
+                    let Partition { home, topic, index, .. } = self.partitions[*number];
+                    home != Home::Site || Some(topic) == known && index == part.index
                 });
                 let Some(found) = found else { continue };
-                let number = missing.swap_remove(found);
+                let number = missing.remove(found);
                 self.on_response(number, part.error_code, part.base_offset, now, done, &mut result);
                 if !part.error_code.is_error() {
                     self.accepted(number, sent.is_lazy);
@@ -350,6 +365,7 @@ impl Ingest {
         self.memory.changed(before, partition.queued_bytes());
         let topic = TopicNumber(partition.topic);
         result.durable.extend(follow_up.durable);
+        follow_up.stored.into_iter().for_each(|batch| self.local.stored(partition, batch));
         if follow_up.storage_full {
             self.full_until = Some(now + FULL_FOR);
             self.outage.on_storage_error(number, &self.partitions[number], now);

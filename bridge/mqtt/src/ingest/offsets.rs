@@ -1,6 +1,7 @@
 //! The names, end offsets and counts of the partitions that records are produced to.
 
 use super::{Ingest, PartitionHandle, TopicNumber};
+use std::time::Instant;
 use weir_protocol::types::TopicId;
 
 impl Ingest {
@@ -43,6 +44,11 @@ impl Ingest {
     /// Whether a record that was pushed to a partition has not completed yet.
     pub fn has_pending(&self, handle: PartitionHandle) -> bool {
         self.done(handle) < self.pushed(handle)
+    }
+
+    /// The time at which a partition's oldest pending record was pushed.
+    pub fn waiting_since(&self, handle: PartitionHandle) -> Option<Instant> {
+        self.partitions[handle.index()].waiting_since()
     }
 
     pub fn done(&self, handle: PartitionHandle) -> u64 {

@@ -92,6 +92,8 @@ pub(super) struct Topic {
     /// Times of the last opening and of the next refresh of the partition count.
     opened_at: Option<Instant>,
     recount_at: Option<Instant>,
+    /// Whether it was opened during a cut, so that its partitions are a guess.
+    is_provisional: bool,
     /// Whether a leader lookup is pending.
     pub is_looking_up: bool,
 }
@@ -258,6 +260,7 @@ impl Ingest {
             } else {
                 let partition = Partition::new(topic.0, index as i32, *end, self.producer);
                 self.partitions.push(partition);
+                self.redirect(numbers[index]);
             }
             self.led_by(numbers[index], *leader, now);
         }
@@ -275,11 +278,42 @@ impl Ingest {
         self.memory.divide(self.partitions.iter().map(Partition::queued_bytes));
         let topic = &mut self.topics[topic.0];
         (topic.partitions, topic.compacted) = (numbers, found.compacted);
+        topic.is_provisional = false;
         (topic.state, topic.unusable_until, topic.is_logged) = (State::Open, None, false);
         (topic.opened_at, topic.recount_at) = (Some(now), Some(now + COUNT_EVERY));
         if found.batch_bytes_max.is_some() {
             topic.size_limit.read(found.batch_bytes_max, now);
         }
+    }
+
+    /// Opens a topic during a cut: with its last known metadata, or else with one partition.
+    pub fn open_locally(&mut self, topic: TopicNumber, now: Instant) {
+        let Topic { id, partitions, compacted, is_provisional, .. } = &self.topics[topic.0];
+        let is_provisional = *is_provisional || partitions.is_empty();
+        let partition = PartitionMetadata { end: 0, leader: self.node() };
+        let partitions = vec![partition; partitions.len().max(1)];
+        let found =
+            TopicMetadata { id: *id, partitions, compacted: *compacted, ..Default::default() };
+        self.opened(topic, &found, now);
+        self.topics[topic.0].is_provisional = is_provisional;
+        self.topics[topic.0].size_limit.read(None, now);
+    }
+
+    /// Makes the next record wait until a topic's real partitions are known. Returns whether they
+    /// were a guess.
+    pub(super) fn close_if_provisional(&mut self, topic: TopicNumber) -> bool {
+        let topic = &mut self.topics[topic.0];
+        if topic.is_provisional {
+            topic.partitions.clear();
+        }
+        std::mem::take(&mut topic.is_provisional)
+    }
+
+    /// Repeats the openings whose tasks were cancelled, and allows new leader lookups.
+    pub(super) fn reopen_interrupted(&mut self) {
+        self.topics.iter_mut().for_each(|topic| topic.is_looking_up = false);
+        let opening = self.topics.iter().filter(|it| matches!(it.state, State::Opening { .. }));
+        self.to_open = opening.map(|topic| topic.spec.topic).collect();
     }
 
     /// Handles a failure to refresh a topic's metadata. Returns whether the topic remains usable

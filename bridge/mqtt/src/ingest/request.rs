@@ -4,10 +4,12 @@
 //! request. It stays there until the response arrives. The layout is that of Produce 11, a flexible
 //! version.
 
+use super::partition::Home;
 use super::sealed::{HEADROOM, Sealed};
 use super::{Ingest, PRODUCE_VERSION};
 use bytes::Bytes;
 use weir_protocol::client_ids::MQTT_CLIENT_ID;
+use weir_protocol::local;
 use weir_protocol::wire::ApiKey;
 
 /// Time that a leader waits for its followers before it responds. Responses arrive in order, so one
@@ -34,7 +36,9 @@ impl Ingest {
         // The request ends with three empty lists of tagged fields.
         let capacity = batches_bytes + HEADROOM * included.len() + 3;
         let mut out = Vec::with_capacity(if first.is_some() { HEADROOM } else { capacity });
-        put_head(&mut out, self.correlation_id, is_lazy);
+        let is_local = self.local.is_used();
+        let client_id = if is_local { local::CLIENT_ID } else { MQTT_CLIENT_ID };
+        put_head(&mut out, self.correlation_id, client_id, is_lazy);
         let same_topic =
             |a: &usize, b: &usize| self.partitions[*a].topic == self.partitions[*b].topic;
         let topics: Vec<&[usize]> = included.chunk_by(same_topic).collect();
@@ -42,12 +46,14 @@ impl Ingest {
         let (mut start, mut ranges) = (0, Vec::with_capacity(included.len()));
         for numbers in topics {
             let name = &self.topics[self.partitions[numbers[0]].topic].spec.name;
+            let name = if is_local { local::TOPIC } else { name };
             put_length(&mut out, name.len());
             out.extend_from_slice(name.as_bytes());
             put_length(&mut out, numbers.len());
             for number in numbers {
                 let partition = &self.partitions[*number];
-                out.extend_from_slice(&partition.index.to_be_bytes());
+                let index = if let Home::Local(it) = partition.home { it } else { partition.index };
+                out.extend_from_slice(&index.to_be_bytes());
                 let len =
                     first.as_ref().map_or_else(|| partition.sent().len(), |it| it.len() - HEADROOM);
                 put_length(&mut out, len);
@@ -73,12 +79,12 @@ impl Ingest {
     }
 }
 
-fn put_head(out: &mut Vec<u8>, correlation_id: i32, is_lazy: bool) {
+fn put_head(out: &mut Vec<u8>, correlation_id: i32, client_id: &str, is_lazy: bool) {
     out.extend_from_slice(&(ApiKey::Produce as i16).to_be_bytes());
     out.extend_from_slice(&PRODUCE_VERSION.to_be_bytes());
     out.extend_from_slice(&correlation_id.to_be_bytes());
-    out.extend_from_slice(&[0, MQTT_CLIENT_ID.len() as u8]);
-    out.extend_from_slice(MQTT_CLIENT_ID.as_bytes());
+    out.extend_from_slice(&[0, client_id.len() as u8]);
+    out.extend_from_slice(client_id.as_bytes());
     // No tagged fields, and no transactional id.
     out.extend_from_slice(&[0, 0]);
     out.extend_from_slice(&(if is_lazy { ACKS_LAZY } else { ACKS_ALL }).to_be_bytes());

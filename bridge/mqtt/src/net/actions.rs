@@ -1,6 +1,6 @@
 //! Performs the hub's [`Action`]s, and gives it their results.
 
-use super::context::{Context, all_topics, fetch_one};
+use super::context::{Context, all_topics};
 use super::{clock, shared, takeover};
 use crate::delivery::entry::Source;
 use crate::delivery::{LOG, RETAINED, Read, ReplayPlan, replay};
@@ -10,9 +10,10 @@ use crate::session;
 use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
-use weir_client::{Client, Error, FetchFrom, LATEST};
+use weir_client::{Error, FetchFrom, LATEST};
 use weir_net::runtime;
 use weir_protocol::error::ErrorCode;
+use weir_protocol::local;
 
 /// Delay before a request that had no result is repeated.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -21,8 +22,14 @@ const PAUSE: Duration = Duration::from_millis(50);
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) async fn perform(context: Rc<Context>, action: Action) {
-    let client = context.client();
+    let (client, is_alone) = (context.client(), context.peek().cut().is_some());
     match action {
+        Action::Open(spec) if is_alone => context.hub().open_locally(&spec, runtime::now()),
+        Action::CheckSessions if is_alone => context.hub().sessions_checked(true, clock()),
+        Action::JoinGroup(name) if is_alone => shared::admit(&context, &name),
+        Action::TrimSessions(below) if is_alone => {
+            logged(context.store().trim(&[(local::SESSIONS, below)]).await);
+        }
         Action::Open(spec) => open(&context, &spec).await,
         Action::FindLeaders(leader_lookups) => {
             for (topic, leaders) in topics::leaders(client, leader_lookups).await {
@@ -35,14 +42,14 @@ pub(crate) async fn perform(context: Rc<Context>, action: Action) {
             context.hub().checked(&check, is_right, runtime::now());
         }
         Action::Read(read) => {
-            let result = logged(fetch(client, &read).await);
+            let result = logged(fetch(&context, &read).await);
             if !result.is_some_and(|result| context.hub().read_result(&read, &result, clock())) {
                 runtime::sleep(PAUSE).await;
             }
             context.hub().delivery().read_done(&read);
         }
         Action::PlanReplay(subscriber, plan) => {
-            let ranges = plan_replay(&context, &plan).await;
+            let ranges = if is_alone { Vec::new() } else { plan_replay(&context, &plan).await };
             context.hub().replay_planned((subscriber, &plan), ranges, clock());
         }
         Action::FindEnds => {
@@ -89,11 +96,12 @@ async fn open(context: &Context, spec: &TopicSpec) {
     }
 }
 
-async fn fetch(client: &Client, read: &Read) -> Result<ReadResult, Error> {
+async fn fetch(context: &Context, read: &Read) -> Result<ReadResult, Error> {
+    let client = context.client();
     let ((topic, partition), offset) = (read.from.source.name(), read.from.offset);
     let is_log = read.from.source == Source::Log;
     let from = FetchFrom { topic: topic.into(), partition, offset };
-    let fetched = match fetch_one(client, from, Duration::ZERO, read.bytes_max).await {
+    let fetched = match context.fetch(from, read.bytes_max).await {
         Err(error) if !is_log && error.code() == Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => {
             // A leader that is not ready yet also returns this error.
             let cluster = client.cluster(Some(&[topic])).await?;
@@ -102,7 +110,11 @@ async fn fetch(client: &Client, read: &Read) -> Result<ReadResult, Error> {
         }
         cursor => cursor?.response().clone(),
     };
-    if fetched.records.is_empty() {
+    if context.peek().cut().is_some() {
+        if offset < fetched.log_start_offset {
+            return Ok(ReadResult::DeletedUntil(fetched.log_start_offset));
+        }
+    } else if fetched.records.is_empty() {
         let start = client.log_start(topic, partition).await?;
         if offset < start {
             return Ok(ReadResult::DeletedUntil(start));

@@ -1,12 +1,15 @@
 //! The state that the hub's tasks share: the hub, a Kafka client and the executor.
 
+use super::local_store::LocalStore;
 use super::signal::Signal;
+use crate::cut::Cut;
 use crate::hub::Hub;
-use smol::LocalExecutor;
-use std::cell::{RefCell, RefMut};
+use smol::{LocalExecutor, Task};
+use std::cell::{Cell, RefCell, RefMut};
 use std::rc::{Rc, Weak};
 use std::time::{Duration, Instant};
-use weir_client::{Client, Error, FetchFrom, FetchLimits, LATEST, RecordCursor, Settings, Topic};
+use weir_client::{Client, Error, FetchFrom, FetchLimits, LATEST, OwnedRecord, RecordCursor};
+use weir_client::{Settings, Topic};
 use weir_net::runtime;
 
 /// Initial and maximum interval at which [`Context::until`] checks its condition.
@@ -19,6 +22,11 @@ const PAUSE: Duration = Duration::from_millis(100);
 pub(crate) struct Context {
     hub: Rc<RefCell<Hub>>,
     client: Client,
+    store: LocalStore,
+    /// Counts the times that the gateway has left or joined its site, each of which ends the tasks
+    /// of an era.
+    era: Cell<u64>,
+    era_tasks: RefCell<Vec<Task<()>>>,
     /// Its tasks hold this context, so they end when the executor is dropped.
     executor: Weak<LocalExecutor<'static>>,
     changed: Signal,
@@ -26,10 +34,15 @@ pub(crate) struct Context {
 }
 
 impl Context {
-    pub fn new(hub: Hub, client: Client, executor: Weak<LocalExecutor<'static>>) -> Rc<Context> {
+    pub fn new(
+        hub: Hub,
+        client: Client,
+        store: LocalStore,
+        executor: Weak<LocalExecutor<'static>>,
+    ) -> Rc<Context> {
         let hub = Rc::new(RefCell::new(hub));
-        let (changed, positions_wanted) = Default::default();
-        Rc::new(Context { hub, client, executor, changed, positions_wanted })
+        let (era, era_tasks, changed, positions_wanted) = Default::default();
+        Rc::new(Context { hub, client, store, era, era_tasks, executor, changed, positions_wanted })
     }
 
     /// Borrows the hub to change it. It is flushed as soon as the calling task yields.
@@ -84,6 +97,63 @@ impl Context {
         if let Some(executor) = self.executor.upgrade() {
             runtime::spawn_local(&executor, task).detach();
         }
+    }
+
+    /// Spawns a task that ends when the gateway leaves or joins its site.
+    pub fn spawn_in_era(&self, task: impl Future<Output = ()> + 'static) {
+        let mut tasks = self.era_tasks.borrow_mut();
+        tasks.retain(|task| !task.is_finished());
+        tasks.extend(self.executor.upgrade().map(|it| runtime::spawn_local(&it, task)));
+    }
+
+    pub fn era(&self) -> u64 {
+        self.era.get()
+    }
+
+    /// Cancels the tasks of the current era, and closes their connections.
+    pub fn next_era(&self) {
+        self.era.set(self.era.get() + 1);
+        drop(self.era_tasks.take());
+        self.client.reset();
+        self.changed.notify();
+    }
+
+    pub fn store(&self) -> &LocalStore {
+        &self.store
+    }
+
+    /// Changes the current cut, and returns when that is durable.
+    pub async fn update_cut(&self, update: impl FnOnce(&mut Cut)) -> Result<(), Error> {
+        let Some(mut cut) = self.peek().cut().cloned() else { return Ok(()) };
+        update(&mut cut);
+        self.store.store(Some(&cut)).await?;
+        self.peek().cut_mut().into_iter().for_each(|known| *known = cut.clone());
+        Ok(())
+    }
+
+    /// Fetches from a partition's leader, or during a cut from this gateway's own log.
+    pub async fn fetch(&self, from: FetchFrom, max_bytes: i32) -> Result<RecordCursor, Error> {
+        let starts = self.peek().cut().map(|cut| cut.starts);
+        let Some(starts) = starts else {
+            return fetch_one(&self.client, from, Duration::ZERO, max_bytes).await;
+        };
+        let offset = from.offset;
+        Ok(RecordCursor::new(self.store.read_topic(starts, from, max_bytes).await?, offset))
+    }
+
+    /// Reads a partition from an offset to its end, in the same way. Returns that end.
+    pub async fn read_to_end(
+        &self,
+        (topic, partition): (&str, i32),
+        offset: i64,
+        mut apply: impl FnMut(OwnedRecord),
+    ) -> Result<i64, Error> {
+        let starts = self.peek().cut().map(|cut| cut.starts);
+        let Some(starts) = starts else {
+            return self.client.read_to_end(topic, partition, Some(offset), apply).await;
+        };
+        let from = FetchFrom { topic: topic.into(), partition, offset };
+        self.store.read_to_end(starts, from, &mut apply).await
     }
 
     pub async fn until(&self, condition: &dyn Fn(&mut Hub) -> bool) {

@@ -1,7 +1,7 @@
 //! Carries out the requests of [`Devices`](crate::devices::Devices), each in its own task.
 
 use super::clock;
-use super::context::{Context, fetch_one};
+use super::context::Context;
 use crate::connection::access::Viewer;
 use crate::delivery::filters::is_match;
 use crate::delivery::{LOG, PREVIEW_BYTES, RETAINED, each_retained};
@@ -218,7 +218,7 @@ impl Task<'_> {
         bytes_max: usize,
     ) -> Result<Vec<Message>, Error> {
         let mut messages = vec![None; offsets.len()];
-        let (mut next, wall_ms) = (0, runtime::wall_ms());
+        let (mut next, wall_ms) = (0, self.context.peek().site_clock(clock()).wall_ms);
         while let Some(from) = offsets.iter().copied().filter(|offset| *offset >= next).min() {
             let cursor = self.fetch(RETAINED, from).await?;
             let end = each_retained(cursor.response(), from, &mut |message, offset| {
@@ -271,7 +271,7 @@ impl Task<'_> {
             return Err(Error::Failed("reading the messages takes too long".into()));
         }
         let from = FetchFrom { topic: topic.into(), partition: 0, offset };
-        let cursor = fetch_one(self.context.client(), from, Duration::ZERO, FETCH_BYTES).await;
+        let cursor = self.context.fetch(from, FETCH_BYTES).await;
         cursor.map_err(|error| Error::Failed(error.to_string()))
     }
 }

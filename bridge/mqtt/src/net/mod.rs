@@ -19,11 +19,13 @@
 //! shared     shared subscriptions             membership  how gateways divide their messages
 //! feeds      downlinks; copier: their copies  unfinished  unacknowledged downlink commands
 //! takeover   sessions of other gateways       clients     the status, for other threads
-//! manage     an operator's requests
+//! manage     an operator's requests           alone       service without the site
+//! merge      the return to the site           local_store the gateway's own partitions
 //! ```
 
 pub(super) mod accept;
 pub(super) mod actions;
+pub(super) mod alone;
 pub(super) mod clients;
 pub(super) mod context;
 pub(super) mod copier;
@@ -31,8 +33,10 @@ pub(super) mod devices;
 mod feeds;
 #[cfg(test)]
 mod inspect;
+pub(super) mod local_store;
 pub(super) mod manage;
 mod membership;
+mod merge;
 mod produce;
 pub(super) mod reactor;
 mod receive_buffers;
@@ -53,7 +57,7 @@ use self::reactor::{Reactor, Ready, TRANSPORTS};
 use self::receive_buffers::ReceiveBuffers;
 use self::signal::Signal;
 use super::clock::Clock;
-use super::hub::Hub;
+use super::hub::{Action, Hub};
 use super::websocket::OriginCheck;
 use crate::ingest::LOCAL;
 use crate::slab::Key;
@@ -64,7 +68,6 @@ use std::net::TcpStream;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use weir_client::LocalNode;
 use weir_net::runtime;
 use weir_net::tls::Acceptor;
 
@@ -89,6 +92,8 @@ pub(crate) struct Net {
     origin_check: OriginCheck,
     /// One signal per broker of the ingest, set when there may be a request to send.
     brokers: RefCell<Vec<Rc<Signal>>>,
+    /// The era in which their tasks were spawned.
+    era: Cell<u64>,
     /// One signal per transport, set when there may be a connection to accept.
     accept: [Signal; TRANSPORTS],
     /// A tick is due earlier than `tick_at`.
@@ -112,6 +117,7 @@ impl Net {
             receive_buffers: RefCell::default(),
             origin_check,
             brokers: RefCell::default(),
+            era: Cell::new(0),
             accept: Default::default(),
             tick: Signal::default(),
             tick_at: Cell::new(None),
@@ -119,10 +125,10 @@ impl Net {
     }
 
     /// Starts the tasks that serve the connections and produce their records.
-    pub fn start(self: &Rc<Net>, local: Arc<dyn LocalNode>, query_receiver: Receiver<Query>) {
+    pub fn start(self: &Rc<Net>, query_receiver: Receiver<Query>) {
         self.connect_brokers();
         self.context.spawn(self.clone().follow_changes());
-        self.context.spawn(self.clone().local_broker(LOCAL, local));
+        self.context.spawn(alone::supervise(self.context.clone()));
         self.context.spawn(self.clone().serve());
         self.context.spawn(self.clone().run_ticks());
         self.context.spawn(self.clone().watch_node());
@@ -156,7 +162,9 @@ impl Net {
             }
         }
         while let Some(action) = hub.poll_action() {
-            self.context.spawn(actions::perform(self.context.clone(), action));
+            let is_login = matches!(action, Action::CheckPassword(_));
+            let task = actions::perform(self.context.clone(), action);
+            if is_login { self.context.spawn(task) } else { self.context.spawn_in_era(task) }
         }
         if let Some(when) = hub.take_deadline() {
             self.tick_before(when);
@@ -241,7 +249,16 @@ impl Net {
     }
 }
 
+#[cfg(test)]
+thread_local! {
+    /// The time by which the wall clock of the simulated gateway that is running is ahead.
+    pub(crate) static CLOCK_OFFSET_MS: Cell<i64> = const { Cell::new(0) };
+}
+
 /// Reads the monotonic clock and the wall clock.
 pub(super) fn clock() -> Clock {
-    Clock { now: runtime::now(), wall_ms: runtime::wall_ms() }
+    let wall_ms = runtime::wall_ms();
+    #[cfg(test)]
+    let wall_ms = wall_ms + CLOCK_OFFSET_MS.get();
+    Clock { now: runtime::now(), wall_ms }
 }

@@ -8,9 +8,8 @@ use super::clock;
 use crate::ingest::Ingest;
 use futures_lite::future;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
-use weir_client::{LocalNode, MemoryConnection};
+use weir_client::MemoryConnection;
 use weir_net::runtime;
 use weir_protocol::types::NodeId;
 
@@ -22,24 +21,28 @@ const CHECK_EVERY: Duration = Duration::from_millis(500);
 
 impl Net {
     /// Produces to the node in this process, reconnecting whenever the connection closes.
-    pub async fn local_broker(self: Rc<Net>, broker: usize, local: Arc<dyn LocalNode>) {
+    async fn local_broker(self: Rc<Net>, broker: usize) {
         loop {
-            let connection = local.connect();
+            let connection = self.context.store().0.connect();
             self.exchange(broker, &connection).await;
             self.disconnected(broker);
             runtime::sleep(PAUSE).await;
         }
     }
 
-    /// Spawns a task for each gateway that has none yet.
+    /// Spawns a task for each gateway that has none in this era.
     pub fn connect_brokers(self: &Rc<Net>) {
+        if self.era.replace(self.context.era()) != self.context.era() {
+            self.brokers.take();
+        }
         let mut hub = self.hub.borrow_mut();
         let ingest = hub.ingest();
         let begun = self.brokers.borrow().len();
         for (broker, node) in ingest.brokers().enumerate().skip(begun) {
             self.brokers.borrow_mut().push(Rc::default());
-            if node != ingest.node() {
-                self.context.spawn(self.clone().broker(broker, node));
+            match node == ingest.node() {
+                true => self.context.spawn_in_era(self.clone().local_broker(broker)),
+                false => self.context.spawn_in_era(self.clone().broker(broker, node)),
             }
         }
     }

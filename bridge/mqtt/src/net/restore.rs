@@ -5,7 +5,7 @@ use crate::delivery::Ends;
 use crate::hub::restore::Restored;
 use crate::session;
 use std::time::{Duration, Instant};
-use weir_client::{Client, Error, OwnedRecord};
+use weir_client::{Error, OwnedRecord};
 use weir_net::runtime;
 use weir_protocol::error::ErrorCode;
 use weir_protocol::types::NodeId;
@@ -15,10 +15,10 @@ const OFFLINE_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Reads all sessions back, retrying until it succeeds. The wait for partitions whose gateways are
 /// offline is limited, because no client can publish during it.
-pub(crate) async fn restore(client: &Client, node: NodeId) -> Restored {
+pub(crate) async fn restore(context: &Context, node: NodeId) -> Restored {
     let deadline = runtime::now() + OFFLINE_WAIT_MAX;
     loop {
-        match restore_once(client, node, deadline).await {
+        match restore_once(context, node, deadline).await {
             Ok(restored) => return restored,
             Err(error) => log::warn!("mqtt: reading the sessions: {error}; retrying"),
         }
@@ -26,7 +26,12 @@ pub(crate) async fn restore(client: &Client, node: NodeId) -> Restored {
     }
 }
 
-async fn restore_once(client: &Client, node: NodeId, deadline: Instant) -> Result<Restored, Error> {
+async fn restore_once(
+    context: &Context,
+    node: NodeId,
+    deadline: Instant,
+) -> Result<Restored, Error> {
+    let client = context.client();
     let (topic, mut restored, mut first) = (session::topic(node), Restored::default(), None);
     let each = |record: OwnedRecord| {
         first.get_or_insert(record.offset);
@@ -39,19 +44,19 @@ async fn restore_once(client: &Client, node: NodeId, deadline: Instant) -> Resul
         let backup_end = client.epoch_end(&topic, 0, epoch - 1).await?;
         restored.is_from_backup = backup_end.is_some_and(|end| first < end.offset);
     }
-    find_publishes(client, &mut restored, deadline).await?;
+    find_publishes(context, &mut restored, deadline).await?;
     Ok(restored)
 }
 
 /// Finds the sessions' publishes that were stored after their recorded positions.
 pub(crate) async fn find_publishes(
-    client: &Client,
+    context: &Context,
     restored: &mut Restored,
     deadline: Instant,
 ) -> Result<(), Error> {
     let mut positions = restored.positions();
     for (name, id) in restored.topic_ids() {
-        match client.topic(&name).await {
+        match context.client().topic(&name).await {
             // Offsets of a deleted topic do not apply to a recreated one.
             Ok(topic) if topic.id.0 != id => {
                 positions.extend(topic.partitions.iter().map(|it| ((name.clone(), it.index), 0)));
@@ -63,7 +68,7 @@ pub(crate) async fn find_publishes(
     }
     for ((topic, index), offset) in positions {
         let each = |record| restored.publish(&topic, &record);
-        match client.read_to_end(&topic, index, Some(offset), each).await {
+        match context.read_to_end((&topic, index), offset, each).await {
             Err(error) if runtime::now() > deadline => log::warn!(
                 "mqtt: {error}: QoS 2 publishes to {topic}-{index} from before the restart may be \
                  stored twice"

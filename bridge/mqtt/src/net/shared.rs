@@ -79,12 +79,19 @@ pub(super) async fn serve(context: &Context, name: &str) {
                 hub.unblock();
             }
             // Its members at gateways with an earlier release get all messages until they leave.
-            Some(ErrorCode::INCONSISTENT_GROUP_PROTOCOL) => group.admit(),
+            Some(ErrorCode::INCONSISTENT_GROUP_PROTOCOL) => admit(context, name),
             _ => log::warn!("mqtt: shared subscription {name}: {error}; retrying"),
         }
         runtime::sleep(PAUSE).await;
     }
     context.hub().delivery().groups_mut().end(name);
+}
+
+/// Unblocks the clients that wait for a group.
+pub(super) fn admit(context: &Context, name: &str) {
+    let mut hub = context.hub();
+    hub.delivery().groups_mut().mark_committed(name);
+    hub.unblock();
 }
 
 impl Group<'_> {
@@ -96,19 +103,12 @@ impl Group<'_> {
             || !groups.has_ended(self.name) && runtime::elapsed(self.begun) < JOIN_TIMEOUT
     }
 
-    /// Unblocks the clients that wait for the group.
-    fn admit(&self) {
-        let mut hub = self.context.hub();
-        hub.delivery().groups_mut().mark_committed(self.name);
-        hub.unblock();
-    }
-
     async fn serve(&self) -> Result<(), Error> {
         let mut member = Member::new(self.context.new_client(), self.name);
         let committed = member.committed().await?;
         let is_stored = self.context.peek().notices().groups().contains(self.name);
         if is_stored && committed.iter().any(|committed| committed.topic == LOG) {
-            self.admit();
+            admit(self.context, self.name);
         } else {
             let filter = shared_filter(self.name).unwrap_or_default();
             self.context.hub().notices().cover(filter);
@@ -144,7 +144,7 @@ impl Group<'_> {
                 self.store().await;
                 context.hub().delivery().groups_mut().divided(name, stripes, &committed);
                 self.copies.set(is_first);
-                self.admit();
+                admit(self.context, self.name);
             }
             if runtime::elapsed(committed_at) >= COMMIT_EVERY {
                 self.commit(member).await?;

@@ -63,6 +63,10 @@ pub(crate) async fn run(net: Rc<Net>, number: usize, is_upgraded: bool, starting
     let mut starting = publishes.then_some(starting);
     let mut backoff = Backoff::new(PAUSE, PAUSE_MAX);
     loop {
+        if context.peek().cut().is_some() {
+            starting = None;
+            context.until(&|hub| hub.cut().is_none()).await;
+        }
         let Ok(first) = site_if_first(context).await else {
             runtime::sleep(PAUSE).await;
             continue;

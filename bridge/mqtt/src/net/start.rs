@@ -52,7 +52,7 @@ async fn load(context: &Rc<Context>, missing: &[String]) {
     let (client, node) = (context.client(), context.peek().ingest().node());
     let exists = |topic: &str| missing.iter().all(|name| name != topic);
     let mut restored = match exists(&session::topic(node)) {
-        true => restore::restore(client, node).await,
+        true => restore::restore(context, node).await,
         false => Restored::default(),
     };
     if exists(notices::TOPIC) {
@@ -78,14 +78,19 @@ async fn load(context: &Rc<Context>, missing: &[String]) {
     if !context.peek().has_outage() {
         unfinished::learn(context, &topics).await;
     }
-    context.spawn(tails::follow(context.clone(), Tail::Retained));
-    context.spawn(tails::follow(context.clone(), Tail::Notices));
+    follow_site(context);
+}
+
+/// Starts the tasks that follow the site's topics.
+pub(super) fn follow_site(context: &Rc<Context>) {
+    context.spawn_in_era(tails::follow(context.clone(), Tail::Retained));
+    context.spawn_in_era(tails::follow(context.clone(), Tail::Notices));
     if context.peek().notices().is_site() {
-        context.spawn(tails::follow(context.clone(), Tail::Log));
-        context.spawn(takeover::watch_site(context.clone()));
+        context.spawn_in_era(tails::follow(context.clone(), Tail::Log));
+        context.spawn_in_era(takeover::watch_site(context.clone()));
     }
-    context.spawn(feeds::run(context.clone()));
-    context.spawn(unfinished::run(context.clone()));
+    context.spawn_in_era(feeds::run(context.clone()));
+    context.spawn_in_era(unfinished::run(context.clone()));
 }
 
 /// Returns `None` as soon as the local node is read-only.
@@ -147,7 +152,7 @@ async fn wait_for_storage(context: &Context) -> (i64, i16) {
 
 /// Creates the rules' topics, so that consumers find them before the first reading. They are opened
 /// only with that reading, because until then an operator may create them with other partitions.
-async fn create_rule_topics(context: &Context) {
+pub(super) async fn create_rule_topics(context: &Context) {
     let (client, mut missing) = (context.client(), context.peek().rule_topics());
     let topics = all_topics(client).await;
     missing.retain(|spec| topics.iter().all(|topic| topic.name != spec.name));
@@ -160,7 +165,7 @@ async fn create_rule_topics(context: &Context) {
 
 /// Starts new feeds at the end of their topics, so that no old command is sent, and announces this
 /// gateway. Returns those end offsets.
-async fn position_feeds(context: &Context, topics: &[Topic], log_end: i64) -> Ends {
+pub(super) async fn position_feeds(context: &Context, topics: &[Topic], log_end: i64) -> Ends {
     let downlinks = context.peek().delivery().downlinks().clone();
     let (imports, is_import_new) = {
         let mut hub = context.peek();

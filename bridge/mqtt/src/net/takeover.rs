@@ -1,7 +1,7 @@
 //! Reads the sessions of other gateways for [`crate::hub::takeover`], and learns which
 //! gateways are online.
 
-use super::context::{Context, fetch_one};
+use super::context::Context;
 use super::{clock, restore, tails};
 use crate::hub::Tail;
 use crate::hub::restore::Restored;
@@ -43,22 +43,37 @@ async fn open(context: &Context, node: NodeId) -> Result<Option<PartitionHandle>
         let topic = hub.ingest().topic(&session::topic(node), 1, Kind::Compacted);
         hub.ingest().spec(topic)
     };
-    let found = topics::open(context.client(), &spec).await?;
-    let mut hub = context.hub();
-    hub.ingest().opened(spec.topic, &found, runtime::now());
-    Ok(Some(hub.ingest().partition_for(spec.topic, b"")))
+    if context.peek().cut().is_some() {
+        context.hub().open_locally(&spec, runtime::now());
+    } else {
+        let found = topics::open(context.client(), &spec).await?;
+        context.hub().ingest().opened(spec.topic, &found, runtime::now());
+    }
+    Ok(Some(context.peek().ingest().partition_for(spec.topic, b"")))
+}
+
+/// Tells the notices which gateways are online, if that is known, and returns them.
+pub(super) async fn note_present(context: &Context) -> SmallSet<NodeId> {
+    let nodes = list_online(context).await.unwrap_or_default();
+    if !nodes.is_empty() {
+        context.hub().notices().set_present(&nodes, runtime::now());
+    }
+    nodes
+}
+
+/// Reads the other gateways' sessions from this gateway's replicas, when it starts alone.
+pub(super) async fn learn_replicas(context: &Context, topics: &[String]) -> Result<(), Error> {
+    for node in topics.iter().filter_map(|topic| session::node_of(topic)) {
+        learn(context, node, runtime::now()).await?;
+    }
+    context.hub().remote().leave_site();
+    Ok(())
 }
 
 /// Reads the sessions of the gateways that are online or once were.
 pub(super) async fn learn_others(context: &Context, topics: &[Topic]) {
-    let mut nodes = list_online(context).await.unwrap_or_default();
-    if !nodes.is_empty() {
-        context.hub().notices().set_present(&nodes, runtime::now());
-    }
-    for topic in topics {
-        let node = topic.name.strip_prefix(session::TOPIC_PREFIX).and_then(|it| it.parse().ok());
-        nodes.extend(node.map(NodeId));
-    }
+    let mut nodes = note_present(context).await;
+    nodes.extend(topics.iter().filter_map(|topic| session::node_of(&topic.name)));
     let deadline = runtime::now() + LEADERLESS_MAX;
     for node in nodes {
         while let Err(error) = learn(context, node, deadline).await {
@@ -77,7 +92,7 @@ async fn learn(context: &Context, node: NodeId, deadline: Instant) -> Result<(),
         let seen = Seen::of(&record, node, runtime::now());
         seen.into_iter().for_each(|seen| context.hub().remote().on_record(seen));
     };
-    let next = match context.client().read_to_end(&session::topic(node), 0, None, each).await {
+    let next = match context.read_to_end((&session::topic(node), 0), 0, each).await {
         // The records come through the tail when the topic has a leader again.
         Err(_) if runtime::now() > deadline => 0,
         next => next?,
@@ -92,7 +107,7 @@ async fn follow_new(context: &Rc<Context>, online: &SmallSet<NodeId>) -> Result<
         if let Some(partition) = open(context, *node).await?
             && context.hub().remote().watch(*node, partition, 0)
         {
-            context.spawn(tails::follow(context.clone(), Tail::Sessions(*node)));
+            context.spawn_in_era(tails::follow(context.clone(), Tail::Sessions(*node)));
         }
     }
     Ok(())
@@ -101,7 +116,7 @@ async fn follow_new(context: &Rc<Context>, online: &SmallSet<NodeId>) -> Result<
 /// Keeps the hub informed of which gateways are online, and follows their sessions.
 pub(super) async fn watch_site(context: Rc<Context>) {
     for node in context.peek().remote().nodes() {
-        context.spawn(tails::follow(context.clone(), Tail::Sessions(node)));
+        context.spawn_in_era(tails::follow(context.clone(), Tail::Sessions(node)));
     }
     let mut before = SmallSet::new();
     loop {
@@ -180,7 +195,7 @@ pub(super) async fn read(context: &Context, client_id: &Rc<str>, to_read: ToRead
 
 /// Adds a session's pages and unreleased publishes to its record, and hands it to the hub.
 async fn load(context: &Context, (client_id, source): (&Rc<str>, &Entry), record: SessionRecord) {
-    let (client, topic) = (context.client(), session::topic(source.node));
+    let topic = session::topic(source.node);
     let has_pages = record.has_pages();
     let is_subscriber = record.subscriber.is_some() || record.legacy.is_some();
     if let Some(legacy) = &record.legacy {
@@ -189,10 +204,13 @@ async fn load(context: &Context, (client_id, source): (&Rc<str>, &Entry), record
     let mut restored = Restored::one(client_id, record);
     if has_pages {
         let mut each = |record| restored.page(&record, |id| id == &**client_id);
-        while let Err(error) = client.read_to_end(&topic, 0, None, &mut each).await {
+        while let Err(error) = context.read_to_end((&topic, 0), 0, &mut each).await {
             log::warn!("mqtt: {error}; retrying");
             runtime::sleep(PAUSE).await;
         }
+    }
+    if let Some(cut) = context.peek().cut() {
+        restored.limit_to(cut.starts.log);
     }
     if is_subscriber {
         // Its offsets may lie beyond what this gateway has read.
@@ -201,7 +219,7 @@ async fn load(context: &Context, (client_id, source): (&Rc<str>, &Entry), record
     let log_end = context.peek().delivery().log_durable();
     restore::upgrade(context, &mut restored, (Default::default(), log_end)).await;
     let deadline = runtime::now() + LEADERLESS_MAX;
-    while let Err(error) = restore::find_publishes(client, &mut restored, deadline).await {
+    while let Err(error) = restore::find_publishes(context, &mut restored, deadline).await {
         log::debug!("mqtt: {error}");
         runtime::sleep(PAUSE).await;
     }
@@ -213,12 +231,16 @@ async fn load(context: &Context, (client_id, source): (&Rc<str>, &Entry), record
 /// The result of decoding a record, or `None` if it cannot be fetched or was replaced.
 async fn record_at(context: &Context, entry: &Entry) -> Option<Option<SessionRecord>> {
     let from = FetchFrom { topic: session::topic(entry.node), partition: 0, offset: entry.offset };
-    let mut cursor = fetch_one(context.client(), from, Duration::ZERO, 64 << 10).await.ok()?;
+    let mut cursor = context.fetch(from, 64 << 10).await.ok()?;
     let mut found = None;
     cursor.replay(&mut |record| {
         if record.offset == entry.offset {
             found = record.value.is_some().then(|| SessionRecord::of(&record));
         }
     });
-    found
+    let Some(start) = context.peek().cut().map(|cut| cut.starts.log) else { return found };
+    // A gateway without a replica cannot wait for the record, and cannot convert an old one.
+    let mut record = found.flatten().filter(|record| record.legacy.is_none());
+    record.iter_mut().for_each(|record| record.limit_to(start));
+    Some(record)
 }

@@ -82,6 +82,18 @@ pub(super) async fn learn(context: &Context, topics: &[Topic]) {
     }
 }
 
+/// Moves the offset to the end of the log, since no client returns after a cut.
+pub(super) async fn forget(context: &Context) {
+    if context.peek().delivery().downlinks().is_empty() {
+        return;
+    }
+    let own = group(context.peek().ingest().node());
+    let log_end = context.peek().delivery().log_end();
+    if let Err(error) = context.client().commit(&own, &[in_log(log_end)]).await {
+        log::debug!("mqtt: {error}");
+    }
+}
+
 /// Whether a standalone gateway stopped before it had copied all commands into the delivery log.
 /// It does so before their clients are back. On a site another gateway has taken that over.
 async fn has_uncopied(context: &Context, topics: &[Topic]) -> bool {

@@ -32,7 +32,7 @@ fn is_wildcard(level: &str) -> bool {
 }
 
 /// Whether `wide` matches every topic that `narrow` matches, `$` topics included.
-fn covers(wide: &str, narrow: &str) -> bool {
+pub(super) fn covers(wide: &str, narrow: &str) -> bool {
     let mut narrow = narrow.split('/');
     for level in wide.split('/') {
         match (level, narrow.next()) {

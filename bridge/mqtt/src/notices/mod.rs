@@ -207,6 +207,12 @@ impl Notices {
         }
     }
 
+    /// Whether this gateway's stored notice makes all gateways log a filter's messages.
+    pub fn was_covered(&self, filter: &str) -> bool {
+        let stored = self.gateways.get(&self.node).into_iter().flat_map(|it| &it.notice.filters);
+        stored.into_iter().any(|known| coverage::covers(known, filter))
+    }
+
     /// Withdraws the filters that no subscription has needed since the previous call.
     pub fn shrink<'a>(&mut self, subscribed: impl Iterator<Item = &'a str>) {
         let mut recent = std::mem::take(&mut self.recent);

@@ -6,6 +6,7 @@
 //! | `gateway/N` | the [`Notice`] of the gateway with node id N |
 //! | `group/NAME` | nothing more: the shared subscription NAME keeps its place |
 //! | `downlink/TOPIC`, `import/TOPIC` | the [`Position`] of a feed |
+//! | `merge/N` | empty: gateway N waits for its turn to merge a cut, or has it |
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

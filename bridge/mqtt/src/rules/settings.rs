@@ -28,6 +28,8 @@ pub struct Mqtt {
     pub topic_alias_maximum: u16,
     /// The longest keep-alive that a client may use, in seconds. 0: there is no limit.
     pub keep_alive_max: u16,
+    /// Whether a gateway that is cut off from its site acknowledges what is on its own card.
+    pub acknowledge_alone: bool,
     /// Maximum session expiry interval in seconds. 3.1.1 sessions have this expiry.
     pub session_expiry_max: u32,
     /// Maximum number of persistent sessions, connected or not.
@@ -73,6 +75,7 @@ impl Default for Mqtt {
             receive_maximum: 1_024,
             topic_alias_maximum: 64,
             keep_alive_max: 0,
+            acknowledge_alone: false,
             session_expiry_max: 7 * 24 * 3_600,
             sessions_max: 10_000,
             session_queue_bytes: 1 << 30,

@@ -1,6 +1,6 @@
 //! An index of the records that the gateways of a site have of each client's session.
 
-use super::SessionRecord;
+use super::record::{SessionRecord, seen_ms};
 use crate::connection::access::Owner;
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -30,6 +30,8 @@ pub(crate) struct Entry {
     pub role: Role,
     pub owner: Option<Owner>,
     pub seen_at: Instant,
+    /// See [`SessionRecord::seen_ms`].
+    pub client_seen_ms: i64,
     /// The session has moved on since, so this record only waits to be deleted.
     pub is_stale: bool,
 }
@@ -75,6 +77,7 @@ impl<'a> Seen<'a> {
             },
             owner,
             seen_at: now,
+            client_seen_ms: seen_ms(header(headers::SESSION_SEEN)),
             is_stale: false,
         });
         let client_id = std::str::from_utf8(key?).ok()?;

@@ -73,7 +73,12 @@ pub(crate) fn topic(node: NodeId) -> String {
     format!("{TOPIC_PREFIX}{}", node.0)
 }
 
-pub(crate) const TOPIC_PREFIX: &str = "__mqtt_sessions-";
+/// Reverses [`topic`].
+pub(crate) fn node_of(topic: &str) -> Option<NodeId> {
+    topic.strip_prefix(TOPIC_PREFIX)?.parse().ok().map(NodeId)
+}
+
+const TOPIC_PREFIX: &str = "__mqtt_sessions-";
 
 /// The packet identifier of a will, which has none, among a session's open publishes.
 pub(crate) const WILL: u16 = 0;
@@ -124,6 +129,9 @@ pub(crate) struct Session {
     pub epoch: u32,
     /// The gateway that has claimed it.
     pub moves_to: Option<NodeId>,
+    /// When its client was last heard, by the site's clock; 0 if unknown. If two gateways have served
+    /// the session during a cut, the later one keeps it.
+    pub seen_ms: i64,
 }
 
 /// A packet that may be sent only after the session's record is durable.
@@ -169,7 +177,8 @@ pub(crate) struct Exchange {
     pub pending: u8,
     /// The part that is written when the client repeats the publish.
     pub missing: Option<Missing>,
-    /// It was read from storage, which is older than the client's state after a restore.
+    /// It comes from storage, or during a cut from an earlier connection. After a restore or a cut
+    /// the client may be past it.
     pub is_restored: bool,
     /// The rounds of safekeeping that have seen it. The second one writes it to its session.
     pub rounds: u8,
@@ -253,6 +262,7 @@ impl Session {
             expiry: record.expiry,
             ended: Some(now),
             stored: true,
+            seen_ms: record.seen_ms,
             will,
             ..Session::new(client_id, record.id)
         }

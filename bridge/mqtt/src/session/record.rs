@@ -27,7 +27,7 @@ use super::Missing;
 use crate::connection::access::Owner;
 use crate::delivery::{LegacyRecord, Page, SubscriberRecord};
 use serde::{Deserialize, Serialize};
-use weir_client::OwnedRecord;
+use weir_client::{OwnedRecord, headers};
 
 const PLAIN: u8 = 1;
 const WITH_WILL: u8 = 2;
@@ -68,6 +68,9 @@ pub(crate) struct SessionRecord {
     /// The topics that `positions` are offsets of. A topic with another id was created since.
     #[serde(skip)]
     pub topic_ids: Vec<(String, [u8; 16])>,
+    /// See [`super::Session::seen_ms`]. It is stored as a header, unless it is 0.
+    #[serde(skip)]
+    pub seen_ms: i64,
 }
 
 /// A will as it is stored.
@@ -96,6 +99,11 @@ fn take<'a, T: Deserialize<'a>>(bytes: &mut &'a [u8]) -> Option<T> {
     let value;
     (value, *bytes) = postcard::take_from_bytes(bytes).ok()?;
     Some(value)
+}
+
+/// Parses the value of [`headers::SESSION_SEEN`].
+pub(super) fn seen_ms(value: Option<&[u8]>) -> i64 {
+    value.and_then(|it| std::str::from_utf8(it).ok()?.parse().ok()).unwrap_or(0)
 }
 
 impl SessionRecord {
@@ -129,10 +137,19 @@ impl SessionRecord {
     /// Decodes a record with its headers. Returns `None` if it is no session of a known format.
     pub fn of(stored: &OwnedRecord) -> Option<SessionRecord> {
         let mut record = SessionRecord::decode(stored.value.as_deref()?)?;
+        let header = |name: &str| stored.headers.iter().find(|it| it.0 == name)?.1.as_deref();
         if let Some(subscriber) = &mut record.subscriber {
             subscriber.is_idle = stored.headers.iter().any(|(name, _)| name == IDLE_HEADER);
+            subscriber.exclusions = header(headers::SESSION_EXCLUDES).unwrap_or_default().to_vec();
         }
-        Some(record)
+        Some(SessionRecord { seen_ms: seen_ms(header(headers::SESSION_SEEN)), ..record })
+    }
+
+    /// Adapts a record from the site to a cut whose local log starts at `start`. Its positions are
+    /// dropped, because a publish that a replica has may not be committed.
+    pub fn limit_to(&mut self, start: i64) {
+        (self.positions, self.topic_ids) = Default::default();
+        self.subscriber.iter_mut().for_each(|subscriber| subscriber.limit_to(start));
     }
 
     /// Returns `None` for bytes that are no session of a known format.

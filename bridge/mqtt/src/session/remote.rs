@@ -169,6 +169,22 @@ impl RemoteSessions {
         }
     }
 
+    /// Whether another gateway has held a session above this rank. It is known only during startup.
+    pub fn was_held_above(&self, session_id: u64, rank: Rank) -> bool {
+        self.history.as_ref().and_then(|history| history.get(&session_id)) > Some(&rank)
+    }
+
+    /// Returns an epoch that outranks all records, and all claims that are based on them.
+    pub fn outbid(&self) -> u32 {
+        self.epoch_max.saturating_add(3)
+    }
+
+    /// Treats all gateways as offline, and forgets the claims and checks that were under way.
+    pub fn leave_site(&mut self) {
+        (self.claims, self.changed, self.to_read, self.checks) = Default::default();
+        (self.reads_count, self.offline) = (0, self.nodes().collect());
+    }
+
     /// Ends startup. Returns the highest rank with which each session was held, including sessions
     /// that have since ended.
     pub fn finish_start(&mut self) -> HashMap<u64, Rank> {
@@ -198,6 +214,7 @@ impl RemoteSessions {
 
     /// Notes that this gateway holds a session.
     pub fn hold(&mut self, client_id: &str, session_id: u64, epoch: u32) {
+        self.epoch_max = self.epoch_max.max(epoch);
         self.copies.supersede(client_id, session_id, (epoch, self.node));
     }
 
@@ -255,6 +272,7 @@ impl RemoteSessions {
             role: Role::Giver,
             owner: record.owner.clone(),
             seen_at: now,
+            client_seen_ms: record.seen_ms,
             is_stale: false,
         };
         self.copies.put(client_id, entry);
@@ -420,8 +438,17 @@ mod tests {
     fn sees(remote: &mut RemoteSessions, client_id: &str, epoch: u32) {
         let (node, role, seen_at) = (NodeId(3), Role::Holder, weir_net::runtime::now());
         let (offset, session_id, owner) = (0, epoch.into(), None);
-        let entry =
-            Entry { node, offset, session_id, epoch, role, owner, seen_at, is_stale: false };
+        let entry = Entry {
+            node,
+            offset,
+            session_id,
+            epoch,
+            role,
+            owner,
+            seen_at,
+            client_seen_ms: 0,
+            is_stale: false,
+        };
         remote.on_record(Seen { node, client_id, entry: Some(entry), connected_as: None });
     }
 

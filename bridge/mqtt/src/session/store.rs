@@ -191,6 +191,12 @@ impl SessionStore {
         keys
     }
 
+    /// Gives up a trim, because the records go to another partition from now on.
+    pub fn cancel_trim(&mut self) {
+        self.trim = None;
+        self.all.iter_mut().for_each(|(_, session)| session.trim = None);
+    }
+
     /// The offset below which the topic can be deleted now. It is returned once.
     pub fn take_trimmed(&mut self) -> Option<i64> {
         self.trim.take_if(|trim| trim.waiting == 0).map(|trim| trim.below)

@@ -3,10 +3,10 @@
 use async_channel::{Receiver, Sender};
 use bytes::Bytes;
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
 use weir_client::without_size;
-use weir_client::{LocalNode, MemoryConnection};
+use weir_client::{LocalNode, MemoryConnection, SiteView};
 use weir_protocol::limits::REQUESTS_IN_FLIGHT_MAX;
 use weir_protocol::types::{ConnId, NodeId};
 use weir_protocol::wire::fetch::FetchRequest;
@@ -32,6 +32,7 @@ pub(super) struct Port {
     pub is_standalone: bool,
     pub opened: Sender<Link>,
     pub is_fenced: Arc<AtomicBool>,
+    pub site: Arc<Mutex<SiteView>>,
 }
 
 impl LocalNode for Port {
@@ -57,6 +58,10 @@ impl LocalNode for Port {
 
     fn is_read_only(&self) -> bool {
         self.is_fenced.load(Relaxed)
+    }
+
+    fn site(&self) -> SiteView {
+        *self.site.lock().unwrap()
     }
 
     fn node(&self) -> NodeId {

@@ -3,9 +3,10 @@
 use super::flash::Flash;
 use super::link::Delays;
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
+use weir_client::SiteView;
 use weir_core::node::{History, Input, Node, Output, Release, Settings};
 use weir_core::peer::handshake::Hello;
 use weir_log::{FLUSH_WINDOW, Io, IoResult, Start, Startup};
@@ -15,6 +16,9 @@ use weir_protocol::types::{Nanos, NodeId, Time, WallTime};
 /// The smallest slot that holds the largest batch.
 const SLOT_BYTES: u32 = 4 << 20;
 const SLOTS: u32 = 128;
+
+/// No test sets a clock further from the others.
+const CLOCK_SPREAD_MS: i64 = 3 * 3_600_000;
 
 pub(in crate::tests) struct Machine {
     pub id: NodeId,
@@ -33,6 +37,9 @@ pub(in crate::tests) struct Machine {
     pub is_restored: bool,
     /// Writes to the medium since it was formatted.
     pub writes_count: u64,
+    /// The time by which the clock of its MQTT broker is ahead. The site's clock is right.
+    pub clock_offset_ms: i64,
+    pub(super) site: Arc<Mutex<SiteView>>,
     /// Whether the node has found that it cannot write.
     pub(super) is_fenced: Arc<AtomicBool>,
     pub(super) process: Option<Process>,
@@ -67,6 +74,8 @@ impl Machine {
             is_read_only: false,
             is_restored: false,
             writes_count: 0,
+            clock_offset_ms: 0,
+            site: Arc::default(),
             is_fenced: Arc::default(),
             process: None,
             starts_count: 0,
@@ -95,6 +104,7 @@ impl Machine {
     pub(super) fn start(&mut self, voters: Vec<NodeId>) {
         self.starts_count += 1;
         self.is_fenced.store(false, Relaxed);
+        *self.site.lock().unwrap() = SiteView::default();
         (self.steps_left, self.delays) = (usize::MAX, Delays::default());
         (self.is_frozen, self.holds_flushes) = (false, false);
         let store = [self.id.0 as u8; 16];
@@ -192,6 +202,9 @@ impl Machine {
         }
         self.write(&mut process);
         self.is_fenced.store(process.node.is_read_only(), Relaxed);
+        let (standing, clock_spread_ms) = (process.node.standing(time), CLOCK_SPREAD_MS);
+        let time = (self.clock_offset_ms != 0).then(|| (now, runtime::wall_ms()));
+        *self.site.lock().unwrap() = SiteView { standing, time, clock_spread_ms };
         let deadline = process.node.deadline().map(|at| Duration::from_nanos(at.0.max(1) - 1));
         process.deadline = deadline.and_then(|after| process.started.checked_add(after));
         self.process = Some(process);

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! machine  a node and its faults      flash   a mock device        link  Kafka connections
-//! trace    the log of a run
+//! trace    the log of a run           network  cuts between machines
 //! ```
 //!
 //! Time is simulated and advances only from deadline to deadline, so a run can be repeated.
@@ -10,6 +10,7 @@
 mod flash;
 mod link;
 mod machine;
+mod network;
 mod trace;
 
 pub(super) use flash::Flash;
@@ -45,6 +46,7 @@ pub(super) struct Cluster {
     opened: (Sender<Link>, Receiver<Link>),
     /// Pairs of machines with a peer connection, the lower index first.
     peers: BTreeSet<(usize, usize)>,
+    network: network::Network,
     pub simulation: Simulation,
 }
 
@@ -61,6 +63,7 @@ impl Cluster {
             links_count: 0,
             opened: async_channel::unbounded(),
             peers: BTreeSet::new(),
+            network: Default::default(),
             simulation,
         }
     }
@@ -75,6 +78,7 @@ impl Cluster {
     pub fn kill(&mut self, index: usize) {
         self.accept();
         self.machines[index].process = None;
+        self.network.forget(index);
         let (gone, links) = std::mem::take(&mut self.links)
             .into_iter()
             .partition(|link| link.to == index || link.owner == Some(index));
@@ -103,13 +107,15 @@ impl Cluster {
     fn port_for(&self, owner: Option<usize>, index: usize) -> Arc<dyn LocalNode> {
         let (node, opened) = (self.machines[index].id, self.opened.0.clone());
         let is_fenced = self.machines[index].is_fenced.clone();
-        Arc::new(Port { owner, node, is_standalone: self.machines.len() == 1, opened, is_fenced })
+        let (is_standalone, site) = (self.machines.len() == 1, self.machines[index].site.clone());
+        Arc::new(Port { owner, node, is_standalone, opened, is_fenced, site })
     }
 
     /// Runs one round without advancing time. Returns whether anything happened.
     pub fn run(&mut self) -> bool {
         let mut has_moved = self.simulation.run_tasks();
         self.accept();
+        self.time_out();
         has_moved |= self.forward();
         let now = runtime::now();
         for index in 0..self.machines.len() {
@@ -127,6 +133,7 @@ impl Cluster {
     /// The next time at which a node or a timer has something to do.
     pub fn next_deadline(&self) -> Option<Instant> {
         let nodes = self.machines.iter().filter_map(Machine::deadline);
+        let nodes = nodes.chain(self.network.deadline());
         let next = nodes.chain(self.simulation.next_deadline()).min()?;
         Some(next.max(runtime::now() + STEP_MIN))
     }
@@ -151,12 +158,14 @@ impl Cluster {
     fn forward(&mut self) -> bool {
         let mut has_moved = false;
         for link in &mut self.links {
+            let from = link.owner.unwrap_or(link.to);
             let owner = link.owner.map(|owner| &mut self.machines[owner]);
             let delays = owner.as_ref().map(|owner| owner.delays).unwrap_or_default();
             match owner {
                 Some(owner) if !owner.is_running() => continue,
                 Some(owner) => {
-                    while link.has_response(delays) && owner.step() {
+                    let arrives = self.network.carries(link.to, from);
+                    while arrives && link.has_response(delays) && owner.step() {
                         link.deliver_response();
                         has_moved = true;
                     }
@@ -168,7 +177,9 @@ impl Cluster {
                     }
                 }
             }
-            while let Some(frame) = link.next_request(delays) {
+            while self.network.carries(from, link.to)
+                && let Some(frame) = link.next_request(delays)
+            {
                 trace::request(link.owner, link.to, &frame);
                 let is_fetch = frame.starts_with(&(ApiKey::Fetch as i16).to_be_bytes());
                 self.fetches_count += u64::from(is_fetch && link.owner.is_some());
@@ -198,13 +209,7 @@ impl Cluster {
                 self.links.retain(|link| link.conn != conn);
                 process.inbox.push_back(Input::Closed { conn });
             }
-            Output::Send { to, message } => {
-                let other = (to.0 - 1) as usize;
-                if self.peers.contains(&(index.min(other), index.max(other))) {
-                    let message = received(message);
-                    self.machines[other].input(Input::Peer { from: id, message });
-                }
-            }
+            Output::Send { to, message } => self.send(index, (to.0 - 1) as usize, message),
             Output::Peers { cluster, directory, incarnation, .. } => {
                 let hello = Hello::new(id, directory, incarnation, [0; 32]);
                 process.hello = Some(Hello { cluster, ..hello });
@@ -217,11 +222,23 @@ impl Cluster {
         }
     }
 
+    fn send(&mut self, from: usize, to: usize, message: Message) {
+        if !self.peers.contains(&(from.min(to), from.max(to))) {
+            return;
+        }
+        if !self.network.carries(from, to) {
+            return self.network.delay((from, to), message);
+        }
+        let (from, message) = (self.machines[from].id, received(message));
+        self.machines[to].input(Input::Peer { from, message });
+    }
+
     fn connect_peers(&mut self, index: usize) {
         let hello = |machine: &Machine| machine.process.as_ref()?.hello.clone().map(Box::new);
         for other in (0..self.machines.len()).filter(|other| *other != index) {
             let hellos = hello(&self.machines[index]).zip(hello(&self.machines[other]));
             if let Some((own, others)) = hellos
+                && self.network.connects(index, other)
                 && self.peers.insert((index.min(other), index.max(other)))
             {
                 self.machines[other].input(Input::PeerUp { node: own.node, hello: own });

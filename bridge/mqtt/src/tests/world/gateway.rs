@@ -9,7 +9,7 @@ use crate::rules::Rules;
 use crate::rules::settings;
 use crate::session::sources::Source;
 use crate::status::{Counters, Status};
-use crate::{Setup, begin, wind_down};
+use crate::thread::{Setup, begin, wind_down};
 use async_channel::Sender;
 use smol::LocalExecutor;
 use std::cell::{Cell, OnceCell, RefMut};
@@ -130,7 +130,7 @@ async fn start(
 ) {
     let (context, upgraded) = begin(&setup, executor).await.unwrap();
     let net = Net::new(context.clone(), setup.reactor, None, setup.origin_check);
-    net.start(setup.local, setup.query_receiver);
+    net.start(setup.query_receiver);
     let (starting, sources_started) = async_channel::bounded(1);
     for number in 0..setup.sources.len() {
         context.spawn(source::run(net.clone(), number, upgraded, starting.clone()));

@@ -89,10 +89,7 @@ impl World {
     /// Starts the MQTT broker of each running node that has none, and waits until all serve.
     pub fn start_mqtt(&mut self) {
         for index in self.running() {
-            if self.gateways[index].is_none() {
-                let (port, authority) = (self.cluster.port(index), self.authority.clone());
-                self.gateways[index] = Some(Gateway::start(&self.settings, port, authority));
-            }
+            self.start_broker(index);
         }
         let serves = |world: &mut World| {
             let serves = |index: &usize| world.gateway(*index).serves();
@@ -100,6 +97,23 @@ impl World {
         };
         self.wait("the MQTT brokers serve", serves);
         self.settle();
+    }
+
+    fn start_broker(&mut self, index: usize) {
+        if self.gateways[index].is_none() {
+            let (port, authority) = (self.cluster.port(index), self.authority.clone());
+            self.gateways[index] = Some(Gateway::start(&self.settings, port, authority));
+        }
+    }
+
+    /// Starts a gateway without waiting for it.
+    pub fn switch_on(&mut self, index: usize) {
+        self.cluster.start(index);
+        self.start_broker(index);
+    }
+
+    pub fn serves(&self, index: usize) -> bool {
+        self.gateways[index].as_ref().is_some_and(Gateway::serves)
     }
 
     /// The gateways that are neither down nor frozen.
@@ -237,6 +251,7 @@ impl World {
             let mut has_moved = self.write_sockets();
             for (gateway, machine) in self.gateways.iter().zip(&self.cluster.machines) {
                 if let Some(gateway) = gateway.as_ref().filter(|_| machine.is_running()) {
+                    crate::net::CLOCK_OFFSET_MS.set(machine.clock_offset_ms);
                     has_moved |= gateway.run();
                 }
             }

@@ -16,7 +16,9 @@
 //!
 //! After a storage error, queued records are retried until they are stored: see [`super::outage`].
 
-use super::rebuild::{rebuilt, restamped, untimed, without_value};
+mod errors;
+
+use super::rebuild::restamped;
 use super::sealed::{Sealed, builder_for};
 use super::{AckToken, Outcome};
 use std::collections::VecDeque;
@@ -34,14 +36,6 @@ const IN_FLIGHT_MAX: usize = 5;
 const PAUSE: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// Number of times a batch is resent after its timestamps are rejected, since the gateways of a
-/// site set their clocks at different times. The retries take three seconds.
-const TIMESTAMPS_TRIED_MAX: u32 = 6;
-
-/// Maximum backoff before a leader lookup. It is short, because the lookup is local and clients are
-/// waiting.
-const LOOKUP_PAUSE_MAX: Duration = Duration::from_millis(200);
-
 #[derive(Debug)]
 pub(super) struct Partition {
     pub topic: usize,
@@ -50,6 +44,9 @@ pub(super) struct Partition {
     pub listed: bool,
     /// Index of the queue of the last known leader.
     pub broker: usize,
+    pub home: Home,
+    /// The value of `end` when the gateway was cut off.
+    site_end: i64,
     /// Offset below which all records are durable. Unacknowledged records lie at or above it.
     pub end: i64,
     /// Like `end`, but including records that the node has accepted and may not have flushed yet.
@@ -81,6 +78,15 @@ pub(super) struct Partition {
     pub deferred_bytes: usize,
 }
 
+/// The place where a partition's records are written: see [`super::local`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Home {
+    Site,
+    /// This partition of the local store.
+    Local(i32),
+    Paused,
+}
+
 #[derive(Debug)]
 struct Batch {
     bytes: Sealed,
@@ -98,8 +104,10 @@ struct RetryState {
 }
 
 /// Follow-up work for the caller of [`Partition::on_response`].
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default)]
 pub(super) struct FollowUp {
+    /// The batch that became durable.
+    pub stored: Option<Sealed>,
     /// Creation time and record count of the batch that became durable.
     pub durable: Option<(Instant, usize)>,
     /// The topic must be reopened.
@@ -123,6 +131,8 @@ impl Partition {
             index,
             listed: false,
             broker: super::brokers::LOCAL,
+            home: Home::Site,
+            site_end: end,
             end,
             accepted_end: end,
             pushed: 0,
@@ -184,8 +194,14 @@ impl Partition {
 
     /// Whether a batch can be sent now.
     pub fn is_ready(&self) -> bool {
+        let in_flight_max = match self.home {
+            Home::Site if self.is_established => IN_FLIGHT_MAX,
+            // The local store does not check sequences.
+            Home::Site | Home::Local(_) => 1,
+            Home::Paused => 0,
+        };
         self.retry.is_none()
-            && self.in_flight < if self.is_established { IN_FLIGHT_MAX } else { 1 }
+            && self.in_flight < in_flight_max
             && (self.queue.len() > self.in_flight || !self.open.is_empty())
     }
 
@@ -295,6 +311,7 @@ impl Partition {
             }
             follow_up.durable = Some((batch.since, batch.tokens.len()));
             done.extend(batch.tokens.into_iter().map(|token| (token, Outcome::Durable)));
+            follow_up.stored = Some(batch.bytes);
             self.backoff.reset();
             self.timestamps_tried = 0;
             self.is_established = true;
@@ -318,67 +335,6 @@ impl Partition {
             let (error, until) = (ErrorCode::NETWORK_EXCEPTION, Some(now + self.backoff.peek()));
             self.retry = Some(RetryState { error, failed: 0, until });
         }
-    }
-
-    /// Handles the error of the oldest batch, once no batch is in flight.
-    fn handle_error(&mut self, now: Instant, follow_up: &mut FollowUp) {
-        let Some(retry) = &self.retry else { return };
-        let error = retry.error;
-        match error {
-            ErrorCode::UNKNOWN_TOPIC_OR_PARTITION => follow_up.reopen = true,
-            ErrorCode::MESSAGE_TOO_LARGE | ErrorCode::RECORD_LIST_TOO_LARGE => {
-                self.shrink(follow_up)
-            }
-            // The leader's clock disagrees with the timestamps, which are eventually dropped.
-            ErrorCode::INVALID_TIMESTAMP if self.timestamps_tried < TIMESTAMPS_TRIED_MAX => {
-                self.timestamps_tried += 1;
-            }
-            ErrorCode::INVALID_TIMESTAMP => {
-                self.queue[0].bytes = untimed(&self.queue[0].bytes);
-                self.bump_epoch();
-            }
-            // The node expects another sequence.
-            ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER
-            | ErrorCode::UNKNOWN_PRODUCER_ID
-            | ErrorCode::INVALID_PRODUCER_EPOCH => self.bump_epoch(),
-            ErrorCode::NOT_LEADER_OR_FOLLOWER
-            | ErrorCode::LEADER_NOT_AVAILABLE
-            | ErrorCode::FENCED_LEADER_EPOCH
-            | ErrorCode::UNKNOWN_LEADER_EPOCH
-            | ErrorCode::NETWORK_EXCEPTION => follow_up.find_leader = true,
-            _ if error.is_retriable() => {}
-            _ => follow_up.rejected = true,
-        }
-        let pause = self.backoff.next_delay();
-        let pause = if follow_up.find_leader { pause.min(LOOKUP_PAUSE_MAX) } else { pause };
-        let waits = follow_up.reopen || follow_up.rejected || follow_up.larger.is_some();
-        let until = (!waits).then_some(now + pause);
-        self.retry = Some(RetryState { error, failed: 0, until });
-    }
-
-    /// Handles an oldest batch that exceeds the topic's size limit.
-    fn shrink(&mut self, follow_up: &mut FollowUp) {
-        let batch = &mut self.queue[0];
-        let bytes = batch.bytes.len();
-        if batch.tokens.len() > 1 {
-            self.split();
-        } else if matches!(batch.tokens[0], AckToken::Session { .. } | AckToken::Source { .. }) {
-            follow_up.rejected = true;
-            return;
-        } else if self.requested_bytes < bytes {
-            self.requested_bytes = bytes;
-            follow_up.larger = Some(bytes);
-            return;
-        } else {
-            match without_value(&batch.bytes) {
-                Some((less, left_out)) => {
-                    batch.bytes = less;
-                    follow_up.left_out = Some(left_out);
-                }
-                None => follow_up.rejected = true,
-            }
-        }
-        self.bump_epoch();
     }
 
     /// Drops the oldest batch and reports the error to the senders of its records, which resend
@@ -410,20 +366,26 @@ impl Partition {
         waiting
     }
 
+    /// Like [`Partition::take_waiting`], for batches whose responses will not be read.
+    pub fn abandon(&mut self) -> Vec<(Sealed, Vec<AckToken>)> {
+        self.in_flight = 0;
+        self.take_waiting()
+    }
+
+    /// Continues as `producer` at another home: one that ends at `end`, or else the site.
+    pub fn move_to(&mut self, home: Home, end: Option<i64>, producer: ProducerStamp) {
+        if !matches!(std::mem::replace(&mut self.home, home), Home::Local(_)) {
+            self.site_end = self.end;
+        }
+        self.end = end.unwrap_or(self.site_end);
+        self.accepted_end = self.end;
+        self.backoff.reset();
+        self.restamp(producer);
+    }
+
     /// Whether batches are waiting for the topic to be reopened.
     pub fn waits_for_topic(&self) -> bool {
         self.retry.as_ref().is_some_and(|retry| retry.until.is_none()) && self.in_flight == 0
-    }
-
-    fn split(&mut self) {
-        let mut batch = self.queue.pop_front().expect("the failed batch is in the queue");
-        let half = batch.tokens.len() / 2;
-        let tail = batch.tokens.split_off(half);
-        let (first, second) =
-            (rebuilt(&batch.bytes, 0..half), rebuilt(&batch.bytes, half..half + tail.len()));
-        let since = batch.since;
-        self.queue.push_front(Batch { bytes: second, tokens: tail, since });
-        self.queue.push_front(Batch { bytes: first, ..batch });
     }
 
     /// Restamps all queued batches with a new epoch, starting at sequence 0 (KIP-360). Each

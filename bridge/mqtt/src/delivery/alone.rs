@@ -1,0 +1,241 @@
+//! Delivers messages during a [cut](crate::cut), and returns the subscribers to the site's log.
+//!
+//! | a subscriber's message from the cut | when the cut is merged |
+//! |---|---|
+//! | acknowledged | its merged entry is [excluded](super::exclusions) |
+//! | in flight | the same, and the session's record keeps a copy |
+//! | waiting | it is dropped, and arrives again as its merged entry |
+//!
+//! Each subscriber then reads the site's log from where the cut began.
+
+use super::entry::{self, Arrival, Entry, Origin, Source};
+use super::exclusions::Heard;
+use super::filters::{Options, is_match};
+use super::jobs::{Job, Task};
+use super::message::Message;
+use super::queue::{Item, Slot, Terms};
+use super::subscriber::Subscriber;
+use super::window::{Sent, State};
+use super::{Delivery, Outputs, Retained, SubscriberRecord};
+use crate::clock::Clock;
+use crate::cut::{Cut, Mark};
+use crate::slab::Key;
+use std::ops::Range;
+use weir_protocol::small::SmallSet;
+
+/// The origin of a message that exists only in memory and in its session's record.
+const NOWHERE: Origin = Origin { source: Source::Log, offset: -1 };
+
+/// The site's partitions, as they are when a cut is merged.
+#[derive(Debug)]
+pub(crate) struct SiteLog {
+    /// The entries that this gateway has not distributed.
+    pub unread: Range<i64>,
+    pub retained: Retained,
+    /// The offset from which the retained messages have changed since the cut began.
+    pub retained_from: i64,
+}
+
+impl Delivery {
+    /// Continues in the local log, which ends at `end`.
+    pub fn leave_site(&mut self, cut: &Cut, end: i64) {
+        self.log.set_cut(Some(cut));
+        self.restart_requests();
+        self.reset_log(end, end);
+        for (_, subscriber) in self.subscribers.iter_mut() {
+            subscriber.window.move_identifiers(cut.id);
+        }
+    }
+
+    /// Delivers a message and returns its entry, which the caller appends to the local log. Also
+    /// returns the shared subscriptions that got it, as the receivers of a [`Mark`].
+    pub fn publish_alone(&mut self, message: Message, outputs: &mut Outputs) -> (Entry, String) {
+        let now = outputs.clock.now;
+        let mut arrival = Arrival::new(message, Origin::in_log(self.log.end()), now);
+        self.distribute(&mut arrival, outputs);
+        self.log.push(arrival.entry());
+        let mut receivers = String::new();
+        let mut by_name = std::mem::take(&mut self.groups.by_name);
+        for (name, group) in
+            by_name.iter_mut().filter(|(_, it)| is_match(&it.filter, message.topic))
+        {
+            let mut takes = |(member, _): &(Key, Options)| {
+                self.subscribers.get(*member).is_some_and(|it| {
+                    let link = it.online.as_ref().map(|online| online.link.connection);
+                    it.queue.backlog().is_none()
+                        && self.outlet.capacity.admits(it, message.size())
+                        && link.is_some_and(|link| message.is_allowed(outputs, link))
+                })
+            };
+            // If no member takes it, the group gets it from the site.
+            let Some(at) = group.members.iter().position(&mut takes) else { continue };
+            let (member, options) = group.members[at];
+            group.members.rotate_left(at + 1);
+            if let Some(terms) = Terms::new([Options { no_local: false, ..options }], &message, "")
+            {
+                let item = Item { entry: Entry::new(&message, NOWHERE, now), terms };
+                self.change(member, |subscriber, _| subscriber.queue.push_back(item));
+                self.flush(member, outputs);
+                Mark::add_receiver(&mut receivers, name);
+            }
+        }
+        self.groups.by_name = by_name;
+        (arrival.entry(), receivers)
+    }
+
+    /// Adds those of `among` to a mark that have acknowledged the entry at a local offset.
+    pub fn add_receivers(
+        &mut self,
+        (topic, offset): (&str, i64),
+        among: &SmallSet<Key>,
+        mark: &mut String,
+    ) {
+        let Some(start) = self.log.cut_start().filter(|_| !among.is_empty()) else { return };
+        self.found.clear();
+        self.filters.matches(topic, &mut self.found);
+        for all in self.found.chunk_by(|a, b| a.subscriber == b.subscriber) {
+            let key = Some(all[0].subscriber).filter(|key| among.contains(key));
+            let Some(subscriber) = key.and_then(|key| self.subscribers.get(key)) else { continue };
+            let local = start..self.log.end();
+            if all.iter().any(|one| one.options.from <= offset)
+                && offset < first_unheard(subscriber, local, |sent| sent.state != State::Released)
+            {
+                Mark::add_receiver(mark, &subscriber.client_id);
+            }
+        }
+    }
+
+    /// Returns to the site's log. `heard` describes a subscriber that has received the local
+    /// entries below an offset.
+    pub fn join_site(&mut self, site: SiteLog, heard: &dyn Fn(i64) -> Heard) {
+        let SiteLog { unread, retained, retained_from } = site;
+        let local = self.log.cut_start().unwrap_or(0)..self.log.end();
+        self.log.set_cut(None);
+        self.log.reset(unread.end, unread.end);
+        self.retained.replace(retained);
+        let is_local = |origin: &Origin| match origin.source {
+            Source::Log => origin.offset >= unread.start,
+            Source::Retained => origin.offset >= retained_from,
+            Source::Topic(_) => false,
+        };
+        for key in self.subscribers.iter().map(|(key, _)| key).collect::<Vec<_>>() {
+            let sync = self.syncs.request();
+            self.lower_subscriptions(key, unread.start);
+            self.change(key, |subscriber, _| {
+                let jobs = subscriber.queue.take_jobs();
+                let is_unsent = |sent: &Sent| {
+                    sent.state == State::ToResend && sent.copy.is_none() && sent.terms.qos < 2
+                };
+                let below = first_unheard(subscriber, local.clone(), is_unsent);
+                subscriber.add_heard(Heard { until: unread.end, ..heard(below) });
+                subscriber.window.retain(|sent| {
+                    let stays = !is_local(&sent.origin) || !is_unsent(sent);
+                    if is_local(&sent.origin) {
+                        sent.origin = NOWHERE;
+                        sent.copy = sent.copy.take().map(|it| it.moved_to(NOWHERE));
+                    }
+                    stays
+                });
+                subscriber.queue.retain(|item| !is_local(item.entry.origin()));
+                subscriber.queue.extend_backlog(unread.clone());
+                subscriber.parked_below = subscriber.parked_below.min(unread.start);
+                subscriber.sent_below = subscriber.sent_below.min(unread.start);
+                subscriber.online.iter_mut().for_each(|it| it.since = it.since.min(unread.start));
+                resume_jobs(subscriber, jobs, (retained_from, sync));
+            });
+        }
+        self.restart_requests();
+        self.reset_log(unread.end, unread.end);
+    }
+
+    /// Takes over the progress of a copy of the session, which another gateway has held during the
+    /// cut. Unless its client `was_served` there, only the trimmed part of the log is skipped.
+    pub fn continue_from(
+        &mut self,
+        key: Key,
+        copy: &SubscriberRecord,
+        was_served: bool,
+        at: Clock,
+    ) {
+        let in_flight = copy.sent.iter().filter(|sent| !sent.is_released);
+        let in_flight =
+            in_flight.filter_map(|it| Some((it.origin.log_offset()?, &it.terms, &it.copy)));
+        let uncopied = in_flight.clone().filter(|it| it.2.is_none()).map(|it| it.0);
+        let next = uncopied.fold(copy.next, i64::min);
+        let next = next.min(if was_served { self.log.end() } else { self.log.trimmed_to() });
+        let copied =
+            in_flight.filter_map(|(offset, terms, bytes)| Some((offset, terms, bytes.as_ref()?)));
+        let kept =
+            copied.chain(copy.parked.iter().map(|(offset, terms, bytes)| (*offset, terms, bytes)));
+        self.change(key, |subscriber, _| {
+            let Some(start) = subscriber.queue.backlog().map(|it| it.offsets.start) else { return };
+            for (offset, terms, bytes) in kept.filter(|it| (start..next).contains(&it.0)) {
+                let Some(message) = entry::decode(bytes) else { continue };
+                let mut arrival = Arrival::new(message, Origin::in_log(offset), at.now);
+                if !subscriber.excludes(&arrival) {
+                    subscriber
+                        .queue
+                        .push_back(Item { entry: arrival.entry(), terms: terms.clone() });
+                    subscriber.parked_below = subscriber.parked_below.max(offset + 1);
+                }
+            }
+            subscriber.queue.advance(next);
+        });
+    }
+
+    /// Repeats the reads and the joins of groups, whose tasks were cancelled.
+    fn restart_requests(&mut self) {
+        self.reads.forget_requests();
+        self.groups.restart();
+        for (key, subscriber) in self.subscribers.iter_mut() {
+            if let Some(Task::Replay { is_requested, .. }) =
+                subscriber.queue.job_mut().map(|job| &mut job.task)
+            {
+                *is_requested = false;
+            }
+            self.waiting.extend(subscriber.online.is_some().then_some(key));
+        }
+    }
+}
+
+impl SubscriberRecord {
+    /// Adapts a record from the site to a cut, in which the offsets from `end` on are local ones.
+    pub fn limit_to(&mut self, end: i64) {
+        self.next = self.next.min(end);
+        let pages = self.pages.values_mut().chain([&mut self.subscriptions]);
+        pages.flat_map(|page| &mut page.0).for_each(|one| one.from = one.from.min(end));
+        for sent in self.sent.iter_mut().filter(|sent| sent.origin.log_offset() >= Some(end)) {
+            sent.origin = NOWHERE;
+        }
+        self.parked.retain(|(offset, ..)| *offset < end);
+    }
+
+    /// The offset from which nothing was sent.
+    pub fn next(&self) -> i64 {
+        self.next
+    }
+}
+
+/// The first offset in `local` that a subscriber has not received. Its messages in flight count as
+/// received, unless `is_missing` says otherwise.
+fn first_unheard(one: &Subscriber, local: Range<i64>, is_missing: impl Fn(&Sent) -> bool) -> i64 {
+    let in_flight = one.window.iter().filter(|sent| is_missing(sent)).map(|sent| &sent.origin);
+    let origins = in_flight.chain(one.queue.items().map(|item| item.entry.origin()));
+    let held = origins.filter_map(Origin::log_offset).find(|offset| *offset >= local.start);
+    let backlog = one.queue.backlog().filter(|backlog| backlog.offsets.end > local.start);
+    held.or(backlog.map(|backlog| backlog.offsets.start.max(local.start))).unwrap_or(local.end)
+}
+
+/// Queues a subscriber's jobs again. Retained messages continue no later than at `retained_from`.
+fn resume_jobs(subscriber: &mut Subscriber, jobs: Vec<Job>, (retained_from, sync): (i64, u64)) {
+    let (retained, others): (Vec<_>, Vec<_>) =
+        jobs.into_iter().map(Box::new).partition(|job| matches!(job.task, Task::Retained(_)));
+    others.into_iter().rev().for_each(|job| subscriber.queue.push_front(Slot::Job(job)));
+    for mut job in retained {
+        if let Task::Retained(task) = &mut job.task {
+            task.unlisted = task.unlisted.start.min(retained_from)..i64::MAX;
+            (task.live_from, task.sync) = (None, sync);
+        }
+        subscriber.push_job(job);
+    }
+}

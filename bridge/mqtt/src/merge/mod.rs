@@ -1,0 +1,29 @@
+//! Decides which records of a [cut](crate::cut) enter the site, and who must not get them.
+//!
+//! ```text
+//! duplicates  records that the site has already
+//! conflicts   messages that a newer one has overtaken
+//! ```
+//!
+//! Both compare the local store with what the site has stored since the cut began. They keep
+//! hashes, never payloads. [`crate::net::merge`] reads and writes for them.
+
+mod conflicts;
+mod duplicates;
+
+pub(crate) use conflicts::Conflicts;
+pub(crate) use duplicates::{Duplicates, topic_of};
+
+/// The number of hashes in each table, which is far more than a gateway has sensors.
+const TRACKED_MAX: usize = 100_000;
+
+/// Whether a table of this size takes another hash.
+fn has_room(len: usize) -> bool {
+    if len >= TRACKED_MAX {
+        weir_protocol::limit_reached!(
+            "mqtt: the merge has compared {TRACKED_MAX} topics and publishes, which is its limit. \
+             Further messages are all stored, but may be repeated or follow newer ones"
+        );
+    }
+    len < TRACKED_MAX
+}

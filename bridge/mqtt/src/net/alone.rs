@@ -1,0 +1,306 @@
+//! Decides when the gateway serves its devices without its site, and when it returns.
+//!
+//! | state | event | next |
+//! |---|---|---|
+//! | starting | the site does not answer, or the last [cut](crate::cut) is not merged | alone |
+//! | in the site | the controller stays unreachable, or the delivery log accepts nothing | alone |
+//! | alone | the controller is reachable | merging |
+//! | merging | the site has all local records | in the site |
+//! | merging | a request fails | alone |
+//!
+//! Each change between alone and in the site cancels the tasks of the previous state.
+
+use super::context::Context;
+use super::local_store::{LocalStore, READ_BYTES};
+use super::{clock, merge, restore, takeover};
+use crate::cut::{Cut, Offsets};
+use crate::delivery::{LOG, RETAINED};
+use crate::hub::Tail;
+use crate::hub::restore::Restored;
+use crate::ingest::topics::is_storage_error;
+use crate::session;
+use futures_lite::future;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+use weir_client::{Error, FetchFrom, LocalNode};
+use weir_net::runtime;
+use weir_protocol::batch::Header;
+use weir_protocol::local::{self, Standing};
+
+const CHECK_EVERY: Duration = Duration::from_millis(200);
+
+/// Time that a gateway waits after its lease has ended, in case an election is slow.
+const PATIENCE: Duration = Duration::from_millis(400);
+
+/// The same after the process was suspended, which ends the lease although the site is reachable.
+const PATIENCE_AFTER_FREEZE: Duration = Duration::from_secs(5);
+const FROZEN_FROM: Duration = Duration::from_millis(1_500);
+
+/// Time for which the delivery log may accept nothing. It is longer than any change of leader.
+const STALL_MAX: Duration = Duration::from_secs(15);
+
+/// The pause after a failed merge or write.
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// Returns once the node has been cut off for a moment, unless that is because it is read-only.
+/// `check` is called at each look, and can end the wait too.
+pub(crate) async fn cut_off(node: &dyn LocalNode, mut check: impl FnMut() -> bool) {
+    let (mut due, mut looked_at) = (None, runtime::now());
+    while !check() {
+        let now = runtime::now();
+        if node.site().standing != Standing::CutOff || node.is_read_only() {
+            due = None;
+        } else if now > looked_at + FROZEN_FROM {
+            due = Some(now + PATIENCE_AFTER_FREEZE);
+        } else if now >= *due.get_or_insert(now + PATIENCE) {
+            return;
+        }
+        looked_at = now;
+        runtime::sleep(CHECK_EVERY).await;
+    }
+}
+
+/// Follows the gateway's connection with its site forever.
+pub(crate) async fn supervise(context: Rc<Context>) {
+    loop {
+        if context.peek().cut().is_some() {
+            future::or(rejoin(&context), report(&context)).await;
+        }
+        if !context.peek().notices().is_site() {
+            return;
+        }
+        watch_site(&context).await;
+        if let Err(error) = leave(&context).await {
+            log::debug!("mqtt: {error}");
+            runtime::sleep(PAUSE).await;
+        }
+    }
+}
+
+/// Keeps the site's clock, and returns when the site is out of reach.
+async fn watch_site(context: &Context) {
+    let node = &*context.store().0;
+    let mut awake = (runtime::now(), runtime::now());
+    let is_stalled = || {
+        let (now, view, mut hub) = (runtime::now(), node.site(), context.peek());
+        // Records that waited while the process was suspended have not had their chance.
+        awake = (if now > awake.1 + FROZEN_FROM { now } else { awake.0 }, now);
+        if view.standing == Standing::InSite {
+            hub.set_site_time(view.time);
+        }
+        let since = now.checked_sub(STALL_MAX).filter(|since| *since >= awake.0);
+        since.is_some_and(|since| hub.is_log_stalled(since))
+    };
+    cut_off(node, is_stalled).await;
+}
+
+/// Begins a cut in a running gateway.
+async fn leave(context: &Rc<Context>) -> Result<(), Error> {
+    let (records, sessions) = local_ends(context.store()).await?;
+    let mut hub = context.hub();
+    if hub.ingest().is_suspended() {
+        let why = "the gateway has not stored anything since it started";
+        return Err(Error::new(weir_client::ErrorKind::Unsupported, why));
+    }
+    let (log, retained) = (hub.delivery().log_end(), hub.delivery().retained().end());
+    let starts = Offsets { log, retained, records, sessions };
+    let cut = Cut::new(hub.random(), hub.site_clock(clock()).wall_ms, starts);
+    context.next_era();
+    hub.leave_site(cut, starts, clock());
+    log::warn!("mqtt: this gateway is cut off from its site, and serves its devices alone");
+    context.spawn_in_era(serve(context.clone(), true));
+    Ok(())
+}
+
+async fn local_ends(store: &LocalStore) -> Result<(i64, i64), Error> {
+    Ok((store.end(local::RECORDS).await?, store.end(local::SESSIONS).await?))
+}
+
+/// Starts a gateway from its replicas, and from the `stored` cut if that is not merged yet. Returns
+/// `false` if it needs its site.
+pub(crate) async fn start(context: &Rc<Context>, stored: Option<Cut>) -> Result<bool, Error> {
+    let (store, node, is_new) = (context.store(), context.peek().ingest().node(), stored.is_none());
+    let (mut restored, mut last_ms, mut sessions_known_to) = (Restored::default(), None, 0);
+    let has_sessions = stored.as_ref().is_some_and(|cut| cut.has_sessions);
+    if !has_sessions {
+        let from = FetchFrom { topic: session::topic(node), partition: 0, offset: 0 };
+        let mut each = |record: weir_client::OwnedRecord| {
+            last_ms = last_ms.max(Some(record.timestamp));
+            restored.session(&record, node, runtime::now());
+        };
+        sessions_known_to = store.read_to_end(Offsets::default(), from, &mut each).await?;
+    }
+    if restored.legacy_topics().is_some() {
+        return Ok(false);
+    }
+    let cut = match stored {
+        Some(cut) => cut,
+        None => Cut { sessions_known_to, ..from_replicas(context, &restored, last_ms).await? },
+    };
+    restored.limit_to(cut.starts.log);
+    let (mut ends, mut last_ms) = (cut.starts, cut.since_ms);
+    if !is_new {
+        let (last, log) = store.last_batch(local::TOPIC, local::LOG).await;
+        (ends.records, ends.sessions) = local_ends(store).await?;
+        ends.log = ends.log.max(log);
+        ends.retained = ends.retained.max(store.end(local::RETAINED).await?);
+        last_ms = last_ms.max(last.map_or(0, |batch| batch.max_timestamp));
+    }
+    let (starts, topics) = (cut.starts, store.topics().await?);
+    // A board without a clock battery starts in the past.
+    context.hub().set_site_time(Some((runtime::now(), clock().wall_ms.max(last_ms + 1))));
+    context.hub().leave_site(cut, ends, clock());
+    context.hub().start(topics.iter().map(String::as_str), ends.log);
+    read_tail(context, Tail::Notices, i64::MAX).await?;
+    read_tail(context, Tail::Retained, if is_new { starts.retained } else { ends.retained })
+        .await?;
+    if !is_new {
+        let each = |record| restored.session(&record, node, runtime::now());
+        context.read_to_end((local::TOPIC, local::SESSIONS), starts.sessions, each).await?;
+        restore::find_publishes(context, &mut restored, runtime::now()).await?;
+    }
+    // Replicas that have caught up since the cut began must not end sessions before the merge does.
+    if has_sessions {
+        context.hub().restored(std::mem::take(&mut restored), runtime::now());
+    }
+    takeover::learn_replicas(context, &topics).await?;
+    if !has_sessions {
+        context.hub().restored(restored, runtime::now());
+    }
+    log::warn!(
+        "mqtt: this gateway serves its devices alone until {}",
+        if is_new { "its site is reachable" } else { "its own records are merged into the site" }
+    );
+    context.spawn_in_era(serve(context.clone(), is_new));
+    Ok(true)
+}
+
+/// Describes a cut that begins where this gateway's replicas end. `last_ms` is the time of its last
+/// session record.
+async fn from_replicas(
+    context: &Context,
+    restored: &Restored,
+    last_ms: Option<i64>,
+) -> Result<Cut, Error> {
+    let store = context.store();
+    let (last_entry, log) = store.last_batch(LOG, 0).await;
+    let (last_copy, retained) = store.last_batch(RETAINED, 0).await;
+    let (records, sessions) = local_ends(store).await?;
+    let times = [last_entry, last_copy].map(|batch| batch.map(|batch| batch.max_timestamp));
+    let since_ms = times.into_iter().fold(last_ms, Ord::max).unwrap_or(clock().wall_ms);
+    let starts = Offsets { log: log.max(restored.log_end()), retained, records, sessions };
+    // Sessions store only committed offsets.
+    let last_entry = last_entry.filter(|_| log > restored.log_end());
+    let epochs = [last_entry, last_copy].map(|it| it.map(|it: Header| it.partition_leader_epoch));
+    Ok(Cut { epochs, ..Cut::new(context.peek().random(), since_ms, starts) })
+}
+
+/// Reads a tail from the replica and the local store, up to `end` or as far as they go.
+async fn read_tail(context: &Context, tail: Tail, end: i64) -> Result<(), Error> {
+    loop {
+        let offset = context.peek().tail_offset(tail);
+        if offset >= end {
+            return Ok(());
+        }
+        let from = FetchFrom { topic: tail.topic(), partition: 0, offset };
+        let cursor = context.fetch(from, READ_BYTES).await?;
+        let (fetched, mut hub) = (cursor.response(), context.hub());
+        let start = fetched.log_start_offset;
+        if !fetched.records.is_empty() {
+            hub.tail_read(tail, fetched, runtime::now(), clock());
+        } else if offset < start && start < i64::MAX {
+            hub.tail_moved(tail, start..start, clock());
+        } else {
+            return Ok(());
+        }
+    }
+}
+
+/// Stores the cut, lets the records follow, and indexes the local retained messages.
+async fn serve(context: Rc<Context>, is_new: bool) {
+    let store = context.store();
+    loop {
+        let Some(cut) = context.peek().cut().cloned() else { return };
+        let stored = if is_new { store.begin(&cut).await } else { store.store(Some(&cut)).await };
+        let Err(error) = stored else { break };
+        log::debug!("mqtt: {error}");
+        if is_storage_error(&error) && !context.peek().ingest().is_suspended() {
+            context.hub().ingest().suspend(runtime::now());
+        }
+        runtime::sleep(PAUSE).await;
+    }
+    if context.peek().ingest().is_suspended() {
+        context.hub().ingest().end_suspension(-1, 0);
+    }
+    context.hub().ingest().local_store_opened();
+    future::zip(store_sessions(&context), follow_retained(&context)).await;
+}
+
+async fn store_sessions(context: &Context) {
+    let mark = context.hub().sessions_mark();
+    context.until(&|hub| hub.are_sessions_durable(mark)).await;
+    while let Err(error) = context.update_cut(|cut| cut.has_sessions = true).await {
+        log::debug!("mqtt: {error}");
+        runtime::sleep(PAUSE).await;
+    }
+}
+
+async fn follow_retained(context: &Context) {
+    loop {
+        let (offset, sent_at) = (context.peek().tail_offset(Tail::Retained), runtime::now());
+        match context.store().read(local::RETAINED, offset, Duration::from_secs(1)).await {
+            Ok(fetched) if !fetched.records.is_empty() => {
+                context.hub().tail_read(Tail::Retained, &fetched, sent_at, clock());
+            }
+            // A full log has deleted them.
+            Ok(fetched) if fetched.high_watermark > offset => {
+                let end = fetched.high_watermark;
+                context.hub().tail_moved(Tail::Retained, end..end, clock());
+            }
+            _ => runtime::sleep(PAUSE).await,
+        }
+    }
+}
+
+/// Returns when the cut is merged.
+async fn rejoin(context: &Rc<Context>) {
+    let node = &*context.store().0;
+    let is_in_site = || node.site().standing == Standing::InSite;
+    let wait_while = async |holds: bool| {
+        while is_in_site() == holds {
+            runtime::sleep(CHECK_EVERY).await;
+        }
+    };
+    let mut warn_at: Option<Instant> = None;
+    loop {
+        wait_while(false).await;
+        context.until(&|hub| hub.cut().is_none_or(|cut| cut.has_sessions)).await;
+        context.hub().update_merge(|merge| merge.is_running = true);
+        let lost = async {
+            wait_while(true).await;
+            Err(Error::new(weir_client::ErrorKind::Network, "the site is unreachable again"))
+        };
+        let Err(error) = future::or(merge::run(context), lost).await else { return };
+        context
+            .hub()
+            .update_merge(|merge| (merge.is_running, merge.holds_messages) = (false, false));
+        context.client().reset();
+        let is_due = warn_at.is_none_or(|at| runtime::now() >= at);
+        if is_due {
+            warn_at = Some(runtime::now() + Duration::from_secs(60));
+        }
+        let level = if is_due { log::Level::Warn } else { log::Level::Debug };
+        log::log!(level, "mqtt: merging this gateway's records into the site: {error}; retrying");
+        runtime::sleep(PAUSE).await;
+    }
+}
+
+/// Keeps the status up to date, and sends waiting clients away.
+async fn report(context: &Context) {
+    loop {
+        runtime::sleep(CHECK_EVERY).await;
+        let mut hub = context.hub();
+        hub.send_away(runtime::now());
+        hub.report_cut(runtime::now());
+    }
+}

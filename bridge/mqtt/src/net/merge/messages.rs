@@ -1,0 +1,348 @@
+//! Merges the three parts of a cut's messages: their records, their retained copies, and their
+//! entries in the delivery log.
+
+use super::site::{self, visit};
+use super::writer::Writer;
+use crate::cut::{Correction, Cut, Mark, Offsets, hash};
+use crate::delivery::{
+    LOG, Message, RETAINED, Retained, Safeguard, SiteLog, entry, header_of, mark_of,
+};
+use crate::encoding::Header;
+use crate::ingest::Record as NewRecord;
+use crate::merge::{Conflicts, Duplicates, topic_of};
+use crate::net::context::Context;
+use crate::session::{WILL, parse_exchange};
+use crate::slab::Key;
+use std::collections::HashMap;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+use weir_client::{Error, ErrorKind, headers, record_timestamp};
+use weir_protocol::batch::{self, Record};
+use weir_protocol::local;
+use weir_protocol::small::SmallSet;
+
+/// The site's topics are searched from this long before the cut: a publish may have been stored
+/// that much earlier than it was resent.
+const SEARCH_MARGIN_MS: i64 = 60_000;
+
+/// The number of reads from the local store after which the progress is stored.
+const READS_PER_STEP: usize = 4;
+
+pub(super) struct Messages {
+    cut: Cut,
+    correction: Correction,
+    writer: Writer,
+    /// The local offsets that the next pass continues at.
+    next: Offsets,
+    /// The duplicates among the records, and among the entries.
+    records: Duplicates,
+    entries: Duplicates,
+    conflicts: Conflicts,
+    /// The offsets that are searched next in the partitions of users' topics.
+    searched: HashMap<(String, i32), i64>,
+    /// The site's log and retained messages, as far as they were read.
+    site: SiteLog,
+    /// The times of the site's retained messages since the cut began, by their keys' hashes.
+    retained_ms: HashMap<u64, i64>,
+}
+
+impl Messages {
+    pub async fn new(
+        context: &Context,
+        producer: (i64, i16),
+        correction: Correction,
+    ) -> Result<Messages, Error> {
+        let cut = context.peek().cut().cloned();
+        let cut = cut.ok_or_else(|| Error::new(ErrorKind::Unsupported, "there is no cut"))?;
+        let log_from = site::common_end(context, LOG, cut.starts.log, cut.epochs[0]).await?;
+        let retained_from =
+            site::common_end(context, RETAINED, cut.starts.retained, cut.epochs[1]).await?;
+        // The entries in doubt come first.
+        let mut entries = Duplicates::new(&cut, cut.log_merged_to);
+        let (mut next, mut has_more) = (cut.starts.log, true);
+        while std::mem::take(&mut has_more) {
+            let fetched = context.store().read(local::LOG, next, Duration::ZERO).await?;
+            next = visit(&fetched, next, &mut |_, record, offset| {
+                has_more = header_of(record, headers::LOCAL_TO).is_some();
+                entries.note_doubt(record, offset);
+            });
+        }
+        Ok(Messages {
+            correction,
+            writer: Writer::new(context, producer).await?,
+            next: cut.starts,
+            records: Duplicates::new(&cut, cut.records_merged_to),
+            entries,
+            conflicts: Conflicts::default(),
+            searched: HashMap::new(),
+            site: SiteLog {
+                unread: log_from..log_from,
+                retained: Retained::default(),
+                retained_from,
+            },
+            retained_ms: HashMap::new(),
+            cut,
+        })
+    }
+
+    /// Merges all that is durable in the local store. `moved` are the subscribers that continue at
+    /// another gateway. Returns the number of local records that it has read.
+    pub async fn pass(&mut self, context: &Context, moved: &SmallSet<Key>) -> Result<i64, Error> {
+        let (ends, before) = (context.peek().indexed_ends(), self.next);
+        self.search_topics(context, ends.records).await?;
+        self.merge_records(context, ends.records).await?;
+        self.merge_retained(context, ends.retained).await?;
+        self.merge_entries(context, ends.log, moved).await?;
+        context.hub().update_merge(|merge| merge.blocked = None);
+        Ok(self.next.records - before.records)
+    }
+
+    pub fn has_merged(&self, ends: &Offsets) -> bool {
+        let Offsets { log, retained, records, .. } = self.next;
+        log >= ends.log && retained >= ends.retained && records >= ends.records
+    }
+
+    pub fn records_count(&self) -> i64 {
+        self.next.records - self.cut.starts.records
+    }
+
+    pub fn finish(self) -> (SiteLog, Conflicts) {
+        (self.site, self.conflicts)
+    }
+
+    /// Finds the duplicates among the local records below `end`.
+    async fn search_topics(&mut self, context: &Context, end: i64) -> Result<(), Error> {
+        let (unreleased, mut next) = (context.peek().unreleased(), self.next.records);
+        let mut first_ms = self.cut.since_ms;
+        if next >= end {
+            return Ok(());
+        }
+        while next < end {
+            let mut each = |batch: &batch::Header, record: &Record, offset| {
+                first_ms = first_ms.min(record_timestamp(batch, record.timestamp_delta));
+                self.records.local(record, offset, &unreleased);
+            };
+            read_local(context, local::RECORDS, &mut next, end, &mut each).await?;
+        }
+        // Each gateway gives its records the time of its own clock.
+        let spread_ms = context.store().0.site().clock_spread_ms;
+        let from_ms = first_ms + self.correction.by_ms.min(0) - spread_ms - SEARCH_MARGIN_MS;
+        let mut topics = self.records.topics().clone();
+        topics.insert(self.writer.default_topic().into());
+        for topic in topics {
+            let spec = context.peek().user_topic(&topic);
+            for index in 0..self.writer.open(context, &spec).await? {
+                let mut next = match self.searched.get(&(topic.clone(), index)) {
+                    Some(next) => *next,
+                    None => {
+                        let end = context.client().log_end(&topic, index).await?;
+                        let found =
+                            context.client().offset_at(&topic, index, from_ms.max(0)).await?;
+                        if found < 0 { end } else { found }
+                    }
+                };
+                let mut each = |batch: &_, record: &Record, _| {
+                    self.records.site((&topic, index), batch, record)
+                };
+                site::records(context, (&topic, index), &mut next, &mut each).await?;
+                self.searched.insert((topic.clone(), index), next);
+            }
+        }
+        Ok(())
+    }
+
+    async fn merge_records(&mut self, context: &Context, end: i64) -> Result<(), Error> {
+        self.next.records = self.next.records.max(self.cut.records_merged_to);
+        while self.next.records < end {
+            let (from, mut found, mut count) = (self.next.records, 0, 0);
+            let mut each = |batch: &batch::Header, record: &Record, offset| {
+                found += 1;
+                let Some(topic) = topic_of(record).filter(|_| !self.records.contains(offset))
+                else {
+                    return;
+                };
+                let mark = Mark::text(self.cut.id, offset);
+                let clears = record.value.is_some_and(<[u8]>::is_empty)
+                    && header_of(record, headers::RETAIN).is_some();
+                let record = NewRecord {
+                    timestamp: record_timestamp(batch, record.timestamp_delta),
+                    key: record.key.unwrap_or_default(),
+                    // A gateway that has started alone did not know whether the topic is compacted.
+                    value: record.value.filter(|_| !clears || !self.writer.is_compacted(topic)),
+                    headers: &marked(record, &mark),
+                };
+                self.writer.push(context, topic, &record);
+                count += 1;
+            };
+            for _ in 0..READS_PER_STEP {
+                read_local(context, local::RECORDS, &mut self.next.records, end, &mut each).await?;
+            }
+            self.writer.flush(context).await?;
+            let next = self.next.records;
+            context.update_cut(|cut| cut.records_merged_to = next).await?;
+            self.records.forget_below(next);
+            context.peek().counters().merged.fetch_add(count, Relaxed);
+            if let lost @ 1.. = next - from - found {
+                context.peek().counters().unstored.fetch_add(lost as u64, Relaxed);
+                log::error!(
+                    "mqtt: {lost} records from the cut are lost, because the log was full or is \
+                     damaged. Raise flash.bytes if the gateway must outlast longer cuts"
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes the newest local message of each topic, unless the site has a newer one.
+    async fn merge_retained(&mut self, context: &Context, end: i64) -> Result<(), Error> {
+        loop {
+            self.read_retained(context).await?;
+            if self.next.retained >= end {
+                return Ok(());
+            }
+            let mut each = |batch: &batch::Header, record: &Record, offset| {
+                let key = record.key.unwrap_or_default();
+                let newest =
+                    context.peek().delivery().retained().offset_of(&String::from_utf8_lossy(key));
+                let timestamp =
+                    self.correction.apply(record_timestamp(batch, record.timestamp_delta));
+                let is_older =
+                    self.retained_ms.get(&hash(&[key])).is_some_and(|it| *it > timestamp);
+                if newest == record.value.map(|_| offset)
+                    && !(is_older && Safeguard::Conflicts.holds())
+                {
+                    let mark = Mark::text(self.cut.id, offset);
+                    let headers = &marked(record, &mark);
+                    self.writer.push(
+                        context,
+                        RETAINED,
+                        &NewRecord { timestamp, key, value: record.value, headers },
+                    );
+                }
+            };
+            for _ in 0..READS_PER_STEP {
+                read_local(context, local::RETAINED, &mut self.next.retained, end, &mut each)
+                    .await?;
+            }
+            self.writer.flush(context).await?;
+        }
+    }
+
+    async fn read_retained(&mut self, context: &Context) -> Result<(), Error> {
+        let (SiteLog { retained, retained_from, .. }, cut) = (&mut self.site, self.cut.id);
+        let mut next = retained.end();
+        let mut each = |fetched: &_, from: i64| {
+            retained.read(fetched);
+            let mut note = |batch: &batch::Header, record: &Record, _| {
+                let key = hash(&[record.key.unwrap_or_default()]);
+                match mark_of(record).is_some_and(|mark| mark.cut == cut) {
+                    true => self.retained_ms.remove(&key),
+                    false => self
+                        .retained_ms
+                        .insert(key, record_timestamp(batch, record.timestamp_delta)),
+                };
+            };
+            visit(fetched, from.max(*retained_from), &mut note);
+            retained.end().max(from)
+        };
+        site::responses(context, (RETAINED, 0), &mut next, &mut each).await
+    }
+
+    async fn merge_entries(
+        &mut self,
+        context: &Context,
+        end: i64,
+        moved: &SmallSet<Key>,
+    ) -> Result<(), Error> {
+        loop {
+            self.read_log(context).await?;
+            if self.next.log >= end {
+                return Ok(());
+            }
+            let mut next = self.next.log;
+            let mut each =
+                |_: &_, record: &Record, offset| self.merge_entry(context, record, offset, moved);
+            for _ in 0..READS_PER_STEP {
+                read_local(context, local::LOG, &mut next, end, &mut each).await?;
+            }
+            self.writer.flush(context).await?;
+            context.update_cut(|cut| cut.log_merged_to = cut.log_merged_to.max(next)).await?;
+            self.entries.forget_below(next.max(self.cut.log_merged_to));
+            self.next.log = next;
+        }
+    }
+
+    fn merge_entry(
+        &mut self,
+        context: &Context,
+        record: &Record,
+        offset: i64,
+        moved: &SmallSet<Key>,
+    ) {
+        let Some(message) = record.value.and_then(entry::decode) else { return };
+        let message = Message { time: self.correction.apply(message.time), ..message };
+        let exchange = header_of(record, headers::EXCHANGE).and_then(parse_exchange);
+        let (twin, is_will) = (self.records.twin_of(record), matches!(exchange, Some((.., WILL))));
+        let is_superseded = self.conflicts.local(&message, offset, twin, is_will);
+        if offset < self.cut.log_merged_to || twin.is_some() || self.entries.contains(offset) {
+            return;
+        }
+        if is_superseded {
+            context.peek().counters().superseded.fetch_add(1, Relaxed);
+            return;
+        }
+        let mut mark = Mark::text(self.cut.id, offset);
+        mark.push_str(&String::from_utf8_lossy(
+            header_of(record, headers::LOCAL_GROUPS).unwrap_or_default(),
+        ));
+        context.peek().delivery().add_receivers((message.topic, offset), moved, &mut mark);
+        let headers = &marked(record, &mark);
+        let timestamp =
+            context.peek().site_clock(crate::net::clock()).wall_ms + self.correction.by_ms;
+        let value = Some(&entry::encode(&message)[..]);
+        self.writer.push(context, LOG, &NewRecord { timestamp, key: b"", value, headers });
+    }
+
+    async fn read_log(&mut self, context: &Context) -> Result<(), Error> {
+        let twins = self.records.twins();
+        let mut each = |batch: &_, record: &Record, offset| {
+            if let Some(local) = self.entries.resolve_doubt((LOG, 0), batch, record) {
+                self.conflicts.repeated(local, offset);
+            } else if mark_of(record).is_some_and(|mark| mark.cut == self.cut.id) {
+                self.entries.site((LOG, 0), batch, record);
+            } else if let Some(message) = record.value.and_then(entry::decode) {
+                let identity = header_of(record, headers::EXCHANGE).map(|it| hash(&[it]));
+                self.conflicts.site(&message, offset, identity.filter(|it| twins.contains(it)));
+            }
+        };
+        site::records(context, (LOG, 0), &mut self.site.unread.end, &mut each).await
+    }
+}
+
+/// Reads a local partition once, calls `each` with its records in `next..end`, and moves `next`.
+async fn read_local(
+    context: &Context,
+    index: i32,
+    next: &mut i64,
+    end: i64,
+    each: &mut dyn FnMut(&batch::Header, &Record, i64),
+) -> Result<(), Error> {
+    if *next < end {
+        let fetched = context.store().read(index, *next, Duration::ZERO).await?;
+        let mut below_end = |batch: &_, record: &Record, offset| {
+            if offset < end {
+                each(batch, record, offset);
+            }
+        };
+        let after = visit(&fetched, *next, &mut below_end);
+        *next = if fetched.records.is_empty() { end } else { after.min(end) };
+    }
+    Ok(())
+}
+
+/// The headers with which a local record enters the site.
+fn marked<'a>(record: &Record<'a>, mark: &'a str) -> Vec<Header<'a>> {
+    let is_local = |name: &str| matches!(name, headers::LOCAL_TO | headers::LOCAL_GROUPS);
+    let kept = record.headers.iter().filter(|(name, _)| !is_local(name));
+    kept.chain([(headers::MERGED, Some(mark.as_bytes()))]).collect()
+}

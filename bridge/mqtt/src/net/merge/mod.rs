@@ -1,0 +1,137 @@
+//! Merges a [cut](crate::cut) into the site, while the gateway goes on serving its devices alone.
+//!
+//! ```text
+//! turn      one gateway merges at a time        writer    produces to the site
+//! site      reads the site's partitions         messages  records, retained messages and entries
+//! sessions  the site's copies of sessions
+//! ```
+//!
+//! A pass reads what the site has stored since the cut began, and then appends the local records
+//! that it lacks. Passes repeat until little is left. For the last one, new messages wait, and then
+//! the hub returns to the site in one step.
+//!
+//! Every merged record carries a [mark](crate::cut::Mark), so an attempt that was interrupted, even
+//! by a power cut, is repeated without writing anything twice.
+
+mod messages;
+mod sessions;
+mod site;
+mod turn;
+mod writer;
+
+use super::context::{Context, all_topics};
+use super::copier::LOGGING_EPOCH;
+use super::{clock, start, tails, takeover, unfinished};
+use crate::cut::Offsets;
+use crate::delivery::{LOG, RETAINED};
+use crate::hub::{Rejoin, Tail};
+use crate::ingest::{TopicMetadata, TopicNumber, topics};
+use futures_lite::future;
+use messages::Messages;
+use sessions::Sessions;
+use std::rc::Rc;
+use std::time::Duration;
+use weir_client::{Error, join_all};
+use weir_net::runtime;
+
+/// A pass over fewer records is followed by the last one. So is a pass that has not gained on the
+/// publishers.
+const LAST_PASS_RECORDS: i64 = 2_000;
+
+/// Time for which new messages wait for the last pass. It doubles if the site is slower.
+const HOLD: Duration = Duration::from_millis(500);
+
+/// Merges the cut and returns the hub to the site.
+pub(super) async fn run(context: &Rc<Context>) -> Result<(), Error> {
+    let client = context.client();
+    start::create_rule_topics(context).await;
+    let specs = context.peek().internal_topics();
+    let found = join_all(specs.iter().map(|spec| topics::open(client, spec))).await;
+    let found = found.into_iter().collect::<Result<Vec<_>, _>>()?;
+    let internal: Vec<_> = specs.iter().map(|spec| spec.topic).zip(found).collect();
+    turn::wait(context).await?;
+    let result = future::or(merge(context, internal), turn::keep(context)).await;
+    context.spawn(turn::release(context.clone()));
+    result
+}
+
+async fn merge(
+    context: &Rc<Context>,
+    mut topics: Vec<(TopicNumber, TopicMetadata)>,
+) -> Result<(), Error> {
+    let (client, began) = (context.client(), runtime::now());
+    let new_producer = async || {
+        let granted = client.init_producer_id(None).await?;
+        Ok::<_, Error>((granted.producer_id, LOGGING_EPOCH))
+    };
+    let (producer, time) = (new_producer().await?, context.store().0.site().time);
+    let correction = context.peek().correction(time, clock());
+    let mut messages = Messages::new(context, new_producer().await?, correction).await?;
+    let mut sessions = Sessions::new(context, correction);
+    context.hub().forget_notices();
+    tails::read_to_end(context, Tail::Notices).await?;
+    let existing = all_topics(client).await;
+    takeover::note_present(context).await;
+    start::position_feeds(context, &existing, client.log_end(LOG, 0).await?).await;
+    let mut pass = async |messages: &mut Messages| {
+        sessions.read(context, &existing).await?;
+        let moved = context.peek().moved_subscribers(sessions.site());
+        messages.pass(context, &moved).await
+    };
+    let mut hold = HOLD;
+    let ends = loop {
+        let mut before = i64::MAX;
+        while let count = pass(&mut messages).await?
+            && (LAST_PASS_RECORDS..before).contains(&count)
+        {
+            before = count;
+        }
+        context.hub().update_merge(|merge| merge.holds_messages = true);
+        let last_pass = async {
+            context.until(&|hub| hub.settled_ends().is_some()).await;
+            pass(&mut messages).await
+        };
+        future::or(last_pass, release_after(context, hold)).await?;
+        if let Some(ends) = context.peek().settled_ends().filter(|ends| messages.has_merged(ends)) {
+            break ends;
+        }
+        context.hub().update_merge(|merge| merge.holds_messages = false);
+        hold *= 2;
+    };
+    let (count, cut) = (messages.records_count(), context.peek().cut().map_or(0, |cut| cut.id));
+    let (log, conflicts) = messages.finish();
+    for (number, found) in &mut topics {
+        let end = match context.peek().ingest().name_of(*number) {
+            LOG => log.unread.end,
+            RETAINED => log.retained.end(),
+            _ => continue,
+        };
+        found.partitions.iter_mut().for_each(|partition| partition.end = end);
+    }
+    context.next_era();
+    let rejoin = Rejoin { producer, topics, log, sessions: sessions.finish(), time };
+    context.hub().join_site(rejoin, &|below| conflicts.heard(cut, below), clock());
+    let seconds = runtime::elapsed(began).as_secs_f32();
+    log::info!("mqtt: this gateway is back in its site: merged {count} records in {seconds:.1} s");
+    start::follow_site(context);
+    context.spawn_in_era(finish(context.clone(), ends));
+    Ok(())
+}
+
+/// Lets the waiting messages go on after some time. It never returns.
+async fn release_after<T>(context: &Context, hold: Duration) -> T {
+    runtime::sleep(hold).await;
+    context.hub().update_merge(|merge| merge.holds_messages = false);
+    future::pending().await
+}
+
+/// Deletes the cut once the site has this gateway's sessions.
+async fn finish(context: Rc<Context>, ends: Offsets) {
+    let mark = context.hub().sessions_mark();
+    context.until(&|hub| hub.are_sessions_durable(mark)).await;
+    while let Err(error) = context.store().finish(ends).await {
+        log::debug!("mqtt: {error}");
+        runtime::sleep(Duration::from_secs(1)).await;
+    }
+    unfinished::forget(&context).await;
+}

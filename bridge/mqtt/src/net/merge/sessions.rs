@@ -1,0 +1,90 @@
+//! Reads the sessions of all gateways for a merge, apart from the hub's own view of them.
+
+use crate::cut::Correction;
+use crate::hub::SiteSessions;
+use crate::ingest::{Kind, topics};
+use crate::net::context::Context;
+use crate::session::{self, RemoteSessions, Role, Seen, SessionRecord};
+use weir_client::{Error, OwnedRecord, Topic};
+use weir_net::runtime;
+use weir_protocol::types::NodeId;
+
+pub(super) struct Sessions {
+    site: SiteSessions,
+    /// The offset from which this gateway's own topic is read next.
+    own_next: i64,
+    /// Whether entries may have been merged. A later copy could hold them as its own.
+    has_merged: bool,
+}
+
+impl Sessions {
+    pub fn new(context: &Context, correction: Correction) -> Sessions {
+        let mut hub = context.peek();
+        let remote = RemoteSessions::new(hub.ingest().node(), hub.notices().is_site());
+        let (own, copies) = Default::default();
+        let site = SiteSessions { remote, own, copies, correction };
+        Sessions { site, own_next: 0, has_merged: false }
+    }
+
+    pub fn site(&self) -> &SiteSessions {
+        &self.site
+    }
+
+    pub fn finish(self) -> SiteSessions {
+        self.site
+    }
+
+    /// Reads the sessions in these topics to their ends.
+    pub async fn read(&mut self, context: &Context, topics: &[Topic]) -> Result<(), Error> {
+        let (client, own) = (context.client(), context.peek().ingest().node());
+        for node in topics.iter().filter_map(|topic| session::node_of(&topic.name)) {
+            if node != own {
+                self.read_other(context, node).await?;
+            }
+        }
+        let each = |record| self.site.own.session(&record, own, runtime::now());
+        self.own_next =
+            client.read_to_end(&session::topic(own), 0, Some(self.own_next), each).await?;
+        self.has_merged = true;
+        Ok(())
+    }
+
+    async fn read_other(&mut self, context: &Context, node: NodeId) -> Result<(), Error> {
+        let (client, name) = (context.client(), session::topic(node));
+        if self.site.remote.nodes().all(|known| known != node) {
+            let topic = context.peek().ingest().topic(&name, 1, Kind::Compacted);
+            let spec = context.peek().ingest().spec(topic);
+            let found = topics::open(client, &spec).await?;
+            let mut hub = context.hub();
+            hub.ingest().opened(topic, &found, runtime::now());
+            self.site.remote.watch(node, hub.ingest().partition_for(topic, b""), 0);
+            // Its records come through the tail when the topic has a leader again.
+            if found.partitions.iter().any(|partition| partition.leader.0 < 0) {
+                return Ok(());
+            }
+        } else if client.leader(&name, 0).await.is_err() {
+            return Ok(());
+        }
+        let from = self.site.remote.read_to(node);
+        let each = |record| self.on_record(context, node, &record);
+        let next = client.read_to_end(&name, 0, Some(from), each).await?;
+        self.site.remote.set_read_to(node, next);
+        Ok(())
+    }
+
+    fn on_record(&mut self, context: &Context, node: NodeId, record: &OwnedRecord) {
+        let Some(seen) = Seen::of(record, node, runtime::now()) else { return };
+        let SiteSessions { remote, copies, .. } = &mut self.site;
+        if let Some(entry) = seen.entry.as_ref().filter(|entry| entry.role == Role::Holder)
+            && context.peek().has_subscriber(seen.client_id)
+            && copies.get(seen.client_id).is_none_or(|(rank, known)| {
+                let is_news = !self.has_merged || entry.client_seen_ms > known.seen_ms;
+                entry.rank() >= *rank && is_news
+            })
+            && let Some(copy) = SessionRecord::of(record)
+        {
+            copies.insert(seen.client_id.into(), (entry.rank(), copy));
+        }
+        remote.on_record(seen);
+    }
+}

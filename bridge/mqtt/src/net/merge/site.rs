@@ -1,0 +1,88 @@
+//! Reads the site's partitions for a merge.
+
+use crate::delivery::each_record;
+use crate::net::context::{Context, fetch_one};
+use crate::net::local_store::READ_BYTES;
+use std::ops::ControlFlow;
+use std::time::Duration;
+use weir_client::{Error, ErrorKind, FetchFrom, Fetched};
+use weir_net::runtime;
+use weir_protocol::batch::{Header, Record};
+
+/// Time that a partition gets to commit its last records.
+const COMMIT_WITHIN: Duration = Duration::from_secs(10);
+
+const PAUSE: Duration = Duration::from_millis(10);
+
+/// Calls `each` with the records of a partition from `next` to its end, and moves `next` there.
+pub(super) async fn records(
+    context: &Context,
+    partition: (&str, i32),
+    next: &mut i64,
+    each: &mut dyn FnMut(&Header, &Record, i64),
+) -> Result<(), Error> {
+    responses(context, partition, next, &mut |fetched, from| visit(fetched, from, each)).await
+}
+
+/// Calls `each` with the records of a response from an offset on. Returns the offset after them.
+pub(super) fn visit(
+    fetched: &Fetched,
+    from: i64,
+    each: &mut dyn FnMut(&Header, &Record, i64),
+) -> i64 {
+    each_record(fetched, from, |batch, record, offset| {
+        each(batch, record, offset);
+        ControlFlow::Continue(())
+    })
+}
+
+/// Like [`records`], for a caller that reads whole responses and returns the next offset.
+///
+/// The end includes records that are not committed yet, since they may be this gateway's own from
+/// before the cut.
+pub(super) async fn responses(
+    context: &Context,
+    (topic, partition): (&str, i32),
+    next: &mut i64,
+    each: &mut dyn FnMut(&Fetched, i64) -> i64,
+) -> Result<(), Error> {
+    let client = context.client();
+    let (mut end, mut moved_at) = (client.log_end(topic, partition).await?, runtime::now());
+    while *next < end {
+        let from = FetchFrom { topic: topic.into(), partition, offset: *next };
+        let cursor = fetch_one(client, from, Duration::ZERO, READ_BYTES).await?;
+        let after = match cursor.is_out_of_range() {
+            true => client.log_start(topic, partition).await?,
+            false => each(cursor.response(), *next),
+        };
+        if after > *next {
+            (*next, moved_at) = (after, runtime::now());
+        } else if cursor.response().high_watermark >= end {
+            // The rest waits for an open transaction.
+            break;
+        } else if runtime::elapsed(moved_at) > COMMIT_WITHIN {
+            let why = format!("waiting for the replicas of {topic}-{partition}");
+            return Err(Error::new(ErrorKind::TimedOut, why));
+        } else {
+            runtime::sleep(PAUSE).await;
+            end = end.min(client.log_end(topic, partition).await?);
+        }
+    }
+    Ok(())
+}
+
+/// Returns the offset from which a partition may differ from what this gateway knew of it: `start`,
+/// unless its replica had records of the leader epoch `epoch` that were never committed.
+pub(super) async fn common_end(
+    context: &Context,
+    topic: &str,
+    start: i64,
+    epoch: Option<i32>,
+) -> Result<i64, Error> {
+    let client = context.client();
+    let epoch_end = match epoch {
+        Some(epoch) => client.epoch_end(topic, 0, epoch).await?.map(|end| end.offset),
+        None => None,
+    };
+    Ok(start.min(epoch_end.unwrap_or(start)).min(client.log_end(topic, 0).await?))
+}

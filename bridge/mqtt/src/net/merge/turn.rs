@@ -1,0 +1,76 @@
+//! Lets the gateways merge one at a time, in the order of their requests.
+//!
+//! When a switch comes back, all gateways have a cut to merge. Each must see the others' records
+//! before it writes its own, or an older message could follow a newer one.
+//!
+//! A request is a record in the topic of [notices](crate::notices), and a tombstone withdraws it.
+//! One that is not renewed, or whose gateway is offline, does not count.
+
+use super::site;
+use crate::net::context::Context;
+use crate::notices::TOPIC;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+use weir_client::{Acks, Error};
+use weir_net::runtime;
+use weir_protocol::batch::{Builder, Record};
+use weir_protocol::small::SmallMap;
+
+const KEY: &str = "merge/";
+const RENEW_EVERY: Duration = Duration::from_secs(3);
+const VALID_FOR: Duration = Duration::from_secs(10);
+const CHECK_EVERY: Duration = Duration::from_millis(100);
+
+/// Returns when it is this gateway's turn.
+pub(super) async fn wait(context: &Context) -> Result<(), Error> {
+    write(context, &[None, Some(b"")]).await?;
+    let own = context.peek().ingest().node().0;
+    // By gateway: the offset of its request, and when that was last renewed.
+    let mut requests: SmallMap<i32, (i64, Instant)> = SmallMap::new();
+    let (mut next, mut renewed_at) = (0, runtime::now());
+    loop {
+        let mut each = |_: &_, record: &Record, offset| {
+            let key = record.key.and_then(|key| std::str::from_utf8(key).ok());
+            let Some(node) = key.and_then(|key| key.strip_prefix(KEY)?.parse().ok()) else {
+                return;
+            };
+            let first = requests.remove(&node).map_or(offset, |(first, _)| first);
+            requests.extend(record.value.map(|_| (node, (first, runtime::now()))));
+        };
+        site::records(context, (TOPIC, 0), &mut next, &mut each).await?;
+        let online = context.client().cluster(Some(&[])).await?.brokers;
+        let valid = requests.iter().filter(|(node, (_, at))| {
+            **node == own || online.contains_key(*node) && runtime::elapsed(*at) < VALID_FOR
+        });
+        if valid.min_by_key(|(_, (first, _))| *first).is_none_or(|(node, _)| *node == own) {
+            return Ok(());
+        }
+        runtime::sleep(CHECK_EVERY).await;
+        if runtime::elapsed(renewed_at) >= RENEW_EVERY {
+            renewed_at = runtime::now();
+            write(context, &[Some(b"")]).await?;
+        }
+    }
+}
+
+/// Renews the request. Returns only if that fails.
+pub(super) async fn keep(context: &Context) -> Result<(), Error> {
+    loop {
+        runtime::sleep(RENEW_EVERY).await;
+        write(context, &[Some(b"")]).await?;
+    }
+}
+
+pub(super) async fn release(context: Rc<Context>) {
+    if let Err(error) = write(&context, &[None]).await {
+        log::debug!("mqtt: {error}");
+    }
+}
+
+async fn write(context: &Context, values: &[Option<&[u8]>]) -> Result<(), Error> {
+    let (key, mut batch) = (format!("{KEY}{}", context.peek().ingest().node().0), Builder::new());
+    values
+        .iter()
+        .for_each(|value| batch.push(runtime::wall_ms(), Some(key.as_bytes()), *value, &[]));
+    context.client().produce(TOPIC, 0, batch.build(None).into(), Acks::All).await.map(drop)
+}

@@ -1,0 +1,132 @@
+//! A site with sensors and subscribers, whose network fails.
+
+use super::client::Client;
+use crate::rules::settings;
+use crate::tests::site::GATEWAYS;
+use crate::tests::world::{World, defaults};
+use weir_net::runtime;
+use weir_protocol::rng::Rng;
+
+pub(super) struct Scene {
+    pub rng: Rng,
+    pub world: World,
+    /// The first three sensors and subscribers stay at their gateways. The others move.
+    pub sensors: Vec<Client>,
+    pub subscribers: Vec<Client>,
+    /// The gateway and the time of each power cut.
+    pub power_cuts: Vec<(usize, i64)>,
+    /// The times at which the network has changed.
+    pub changes: Vec<i64>,
+    pub is_publishing: bool,
+}
+
+impl Scene {
+    pub fn new(seed: u64, acknowledge_alone: bool) -> Scene {
+        let settings = settings::Mqtt { acknowledge_alone, default_partitions: 2, ..defaults() };
+        let sensors = (0..GATEWAYS + 2).map(|at| Client::new(&format!("sensor-{at}"), None));
+        let filter = |at| if at < GATEWAYS { "+/#" } else { "fixed/#" };
+        let subscriber = |at| Client::new(&format!("subscriber-{at}"), Some((filter(at), 2)));
+        let mut scene = Scene {
+            rng: Rng::new(seed),
+            world: World::site(GATEWAYS, settings),
+            sensors: sensors.collect(),
+            subscribers: (0..GATEWAYS + 1).map(subscriber).collect(),
+            power_cuts: Vec::new(),
+            changes: Vec::new(),
+            is_publishing: false,
+        };
+        scene.until("the clients are ready", |it| it.subscribers.iter().all(|it| it.is_subscribed));
+        scene
+    }
+
+    pub fn topic(sensor: usize, name: &str) -> String {
+        format!("{}/{sensor}/{name}", if sensor < GATEWAYS { "fixed" } else { "mobile" })
+    }
+
+    /// Lets time pass, in which the clients publish, acknowledge and reconnect.
+    pub fn passes_ms(&mut self, milliseconds: i64) {
+        let end = runtime::wall_ms() + milliseconds;
+        while runtime::wall_ms() < end {
+            for at in 0..self.sensors.len() {
+                if self.is_publishing && self.rng.percent(8) {
+                    let (qos, retain) = (self.rng.below(3) as u8, self.rng.percent(30));
+                    let topic = Scene::topic(at, if retain { "state" } else { "reading" });
+                    self.sensors[at].publish(&mut self.world, &topic, qos, retain);
+                }
+            }
+            let step = std::time::Duration::from_millis(1 + self.rng.below(80));
+            self.world.wait_at_most(step, |_| false);
+            for clients in [&mut self.sensors, &mut self.subscribers] {
+                for (at, client) in clients.iter_mut().enumerate() {
+                    client.poll(&mut self.world);
+                    let gateway = if at < GATEWAYS { at } else { self.rng.below(3) as usize };
+                    if client.at.is_none() && self.world.serves(gateway) {
+                        client.connect(&mut self.world, gateway);
+                    }
+                }
+            }
+        }
+    }
+
+    #[track_caller]
+    pub fn until(&mut self, what: &str, holds: impl Fn(&mut Scene) -> bool) {
+        let end = runtime::wall_ms() + 90_000;
+        while !holds(self) {
+            assert!(runtime::wall_ms() < end, "timed out waiting until {what}");
+            self.passes_ms(100);
+        }
+    }
+
+    /// Cuts exactly these gateways off.
+    pub fn isolate(&mut self, gateways: &[usize]) {
+        println!("{}: gateways {gateways:?} are cut off", runtime::wall_ms());
+        self.changes.push(runtime::wall_ms());
+        self.world.cluster.isolate(gateways);
+    }
+
+    pub fn cut(&mut self, directions: &[(usize, usize)]) {
+        println!("{}: directions {directions:?} are cut", runtime::wall_ms());
+        self.changes.push(runtime::wall_ms());
+        self.world.cluster.cut(directions);
+    }
+
+    pub fn cut_power(&mut self, gateway: usize) {
+        println!("{}: gateway {gateway} loses power", runtime::wall_ms());
+        self.power_cuts.push((gateway, runtime::wall_ms()));
+        self.changes.push(runtime::wall_ms());
+        self.world.cut_power(gateway);
+        let downtime_ms = self.rng.below(3_000) as i64;
+        self.passes_ms(downtime_ms);
+        self.world.switch_on(gateway);
+    }
+
+    /// Moves one of the mobile clients to another gateway.
+    pub fn move_client(&mut self) {
+        let gateway = self.rng.below(GATEWAYS as u64) as usize;
+        let client = match self.rng.below(3) as usize {
+            2 => &mut self.subscribers[GATEWAYS],
+            at => &mut self.sensors[GATEWAYS + at],
+        };
+        if self.world.serves(gateway) {
+            println!("{}: {} moves to gateway {gateway}", runtime::wall_ms(), client.name);
+            if self.rng.percent(50) {
+                client.close(&mut self.world);
+            }
+            client.connect(&mut self.world, gateway);
+        }
+    }
+
+    /// Repairs the network, and waits until all messages have arrived.
+    pub fn heal(&mut self) {
+        self.isolate(&[]);
+        self.passes_ms(4_000);
+        self.is_publishing = false;
+        self.until("all cuts are merged", |scene| {
+            let is_back =
+                |at| scene.world.serves(at) && scene.world.gateway(at).status().cut.is_none();
+            let mut clients = scene.sensors.iter().chain(&scene.subscribers);
+            (0..GATEWAYS).all(is_back) && clients.all(Client::is_idle)
+        });
+        self.passes_ms(8_000);
+    }
+}

@@ -1,0 +1,235 @@
+//! The MQTT thread: restores the hub, runs its tasks, and winds it down.
+
+use crate::cut::Cut;
+use crate::encoding::Encoder;
+use crate::hub::{Hub, Parts};
+use crate::ingest::{Ingest, topics};
+use crate::net::clients::Query;
+use crate::net::context::Context;
+use crate::net::local_store::LocalStore;
+use crate::net::reactor::{Reactor, Transport};
+use crate::net::{self, Net, alone, source};
+use crate::rules::{Rules, settings};
+use crate::session::{self, sources::Source};
+use crate::status::Counters;
+use crate::websocket::OriginCheck;
+use async_channel::Receiver;
+use futures_lite::future;
+use smol::LocalExecutor;
+use std::net::TcpListener;
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+use std::time::Duration;
+use weir_client::{Bootstrap, Client, DownlinksStarting, ErrorKind, LocalNode, Settings};
+use weir_net::auth::Authority;
+use weir_net::runtime;
+use weir_net::tls::Acceptor;
+use weir_protocol::client_ids::MQTT_CLIENT_ID;
+use weir_schema::Registry;
+
+/// Time that a shutdown waits for accepted messages to become durable and for clients to be
+/// notified.
+const STOP_TIMEOUT: Duration = Duration::from_secs(1);
+
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// The initial state of the MQTT thread.
+pub(crate) struct Setup {
+    pub settings: settings::Mqtt,
+    pub rules: Rules,
+    pub registry: Option<Registry>,
+    pub sources: Vec<Source>,
+    pub listeners: Vec<(Transport, TcpListener)>,
+    pub origin_check: OriginCheck,
+    pub local: Arc<dyn LocalNode>,
+    pub authority: Arc<Authority>,
+    pub acceptor: Option<Arc<Acceptor>>,
+    pub counters: Arc<Counters>,
+    pub serving: Receiver<()>,
+    pub query_receiver: Receiver<Query>,
+    pub stopped: Receiver<()>,
+    pub reactor: Reactor,
+}
+
+pub(crate) fn run(setup: Setup, downlinks: Option<DownlinksStarting>) {
+    let stop = async {
+        let _ = setup.stopped.recv().await;
+        None
+    };
+    let executor = Rc::new(LocalExecutor::new());
+    let begun =
+        setup.reactor.block_on(future::or(begin(&setup, Rc::downgrade(&executor)), stop), |_| {});
+    let Some((context, upgraded)) = begun else { return };
+    let net = Net::new(context.clone(), setup.reactor, setup.acceptor, setup.origin_check);
+    net.start(setup.query_receiver);
+    if let Some(downlinks) = downlinks {
+        let own = context.clone();
+        context.spawn(async move {
+            // After a crash before this point, the downlinks would count as new again.
+            own.until(&|hub| hub.are_notices_stored()).await;
+            drop(downlinks);
+        });
+    }
+    let (starting, started) = async_channel::bounded(1);
+    let run_source = |number| source::run(net.clone(), number, upgraded, starting.clone());
+    let spawn_source = |number| runtime::spawn_local(&executor, run_source(number));
+    let sources: Vec<_> = (0..setup.sources.len()).map(spawn_source).collect();
+    drop(starting);
+    let accept = |listener| {
+        let started = started.clone();
+        let accept = net.clone().accept(listener, setup.serving.clone());
+        runtime::spawn_local(&executor, async move {
+            source::wait_for_sessions(started).await;
+            accept.await;
+        })
+    };
+    let accept: Vec<_> = setup.listeners.into_iter().map(accept).collect();
+    net.block_on(executor.run(async {
+        let _ = setup.stopped.recv().await;
+        drop(accept);
+        wind_down(&context).await;
+        drop(sources);
+    }));
+}
+
+/// Creates the hub and restores the state of the previous run. The flag is set if that run was a
+/// release that did not store its sources.
+pub(crate) async fn begin(
+    setup: &Setup,
+    executor: Weak<LocalExecutor<'static>>,
+) -> Option<(Rc<Context>, bool)> {
+    let (store, mut may_be_alone) = (LocalStore(setup.local.clone()), !setup.local.is_standalone());
+    let (context, upgraded) = loop {
+        let cut_off = async {
+            if !may_be_alone {
+                future::pending::<()>().await;
+            }
+            alone::cut_off(&*setup.local, || false).await;
+            Err(None)
+        };
+        let stored = match future::or(begin_in_site(setup, executor.clone()), cut_off).await {
+            Ok(begun) => break begun,
+            Err(Some(cut)) => Ok(Some(cut)),
+            Err(None) => store.cut().await,
+        };
+        let context = new_context(setup, new_client(setup), Some((-1, 0)), executor.clone());
+        match async { alone::start(&context, stored?).await }.await {
+            Ok(true) => break (context, false),
+            Ok(false) => may_be_alone = false,
+            Err(error) => log::debug!("mqtt: {error}"),
+        }
+        runtime::sleep(PAUSE).await;
+    };
+    if let Some(registry) = setup.registry.clone() {
+        context.spawn(watch_schemas(context.clone(), registry));
+    }
+    Some((context, upgraded))
+}
+
+/// Waits for the node, and starts from the site's topics. Fails with a cut that must be merged
+/// first.
+async fn begin_in_site(
+    setup: &Setup,
+    executor: Weak<LocalExecutor<'static>>,
+) -> Result<(Rc<Context>, bool), Option<Cut>> {
+    let (client, node) = (new_client(setup), setup.local.node());
+    let producer = allocate_producer(&client).await;
+    loop {
+        match LocalStore(setup.local.clone()).cut().await {
+            Ok(Some(cut)) => return Err(Some(cut)),
+            Err(_) if !client.is_read_only() => runtime::sleep(PAUSE).await,
+            _ => break,
+        }
+    }
+    let upgraded = client.topic(&session::topic(node)).await.is_ok()
+        && client.topic(session::sources::TOPIC).await.is_err();
+    let context = new_context(setup, client, producer, executor);
+    context.hub().set_site_time(setup.local.site().time);
+    net::start::start(&context).await;
+    Ok((context, upgraded))
+}
+
+fn new_client(setup: &Setup) -> Client {
+    let mut settings = Settings::new(Bootstrap::Local(setup.local.clone()), MQTT_CLIENT_ID);
+    // All users of this client retry after a failure.
+    settings.retry_for = Duration::from_secs(5);
+    settings.connect_timeout = Duration::from_secs(3);
+    if !setup.local.is_standalone() {
+        // A gateway that has lost power does not close its connections.
+        settings.request_timeout = Duration::from_secs(5);
+    }
+    Client::new(settings)
+}
+
+/// Returns a producer id and epoch, or `None` if the gateway cannot write.
+async fn allocate_producer(client: &Client) -> Option<(i64, i16)> {
+    loop {
+        // The node may still be opening its log, and the client would retry for seconds.
+        let request = async { Some(client.init_producer_id(None).await) };
+        match future::or(net::start::read_only(client), request).await? {
+            Ok(producer) => return Some((producer.producer_id, producer.producer_epoch)),
+            Err(error) if topics::is_storage_error(&error) => return None,
+            // The node does not respond until it is ready, and logs why it is waiting.
+            Err(error) if matches!(error.kind, ErrorKind::Network | ErrorKind::TimedOut) => {
+                log::debug!("mqtt: {error}");
+            }
+            Err(error) => log::warn!("mqtt: {error}; retrying"),
+        }
+        runtime::sleep(PAUSE).await;
+    }
+}
+
+fn new_context(
+    setup: &Setup,
+    client: Client,
+    producer: Option<(i64, i16)>,
+    executor: Weak<LocalExecutor<'static>>,
+) -> Rc<Context> {
+    let (is_site, (producer_id, epoch)) =
+        (!setup.local.is_standalone(), producer.unwrap_or((-1, 0)));
+    let epoch = if is_site { net::copier::LOGGING_EPOCH } else { epoch };
+    let mut ingest = Ingest::new(setup.local.node(), producer_id, epoch);
+    ingest.set_read_only(client.is_read_only(), runtime::now());
+    if producer.is_none() {
+        ingest.suspend(runtime::now());
+    }
+    let parts = Parts {
+        rules: setup.rules.clone(),
+        encoder: Encoder::new(setup.registry.clone()),
+        counters: setup.counters.clone(),
+        authority: setup.authority.clone(),
+        ingest,
+        is_site,
+    };
+    let mut hub = Hub::new(&setup.settings, parts, net::clock());
+    hub.set_sources(&setup.sources);
+    Context::new(hub, client, LocalStore(setup.local.clone()), executor)
+}
+
+/// Tells the hub whenever the latest version of a subject changes.
+async fn watch_schemas(context: Rc<Context>, registry: Registry) {
+    loop {
+        let seen = registry.changes();
+        context.hub().schemas_changed();
+        registry.changed(seen).await;
+    }
+}
+
+/// Stops reading, stores the accepted messages, disconnects the clients and publishes their wills.
+/// Wills for which there is no time are published after the next start.
+pub(crate) async fn wind_down(context: &Context) {
+    let finish = async {
+        context.hub().connections().stop_reading();
+        context.until(&|hub| hub.is_idle()).await;
+        context.hub().shut_down(runtime::now());
+        future::yield_now().await;
+        context.until(&|hub| hub.is_idle()).await;
+        context
+            .until(&|hub| hub.connections().len() == 0 && hub.delivery().groups().is_empty())
+            .await;
+    };
+    future::or(finish, runtime::sleep(STOP_TIMEOUT)).await;
+    if let (records @ 1.., _) = context.peek().ingest().backlog() {
+        log::warn!("mqtt: stopping with {records} unacknowledged records that are not stored");
+    }
+}
