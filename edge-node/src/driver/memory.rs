@@ -12,14 +12,14 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::task::{Poll, Waker};
-use weir_client::{LocalNode, MemoryConnection, Outlooks};
+use weir_client::{LocalNode, MemoryConnection, Outlooks, SiteView};
 use weir_core::node::Input;
 use weir_net::SafeMode;
 use weir_net::budget::Budget;
-use weir_net::runtime::spawn_local;
+use weir_net::runtime::{lock, spawn_local};
 use weir_protocol::holds::Holds;
 use weir_protocol::limits::REQUESTS_IN_FLIGHT_MAX;
 use weir_protocol::types::{ConnId, NodeId};
@@ -33,6 +33,7 @@ pub struct Port {
     opened: Sender<(Opened, To)>,
     pub(super) holds: Mailbox,
     pub(super) read_only: Arc<AtomicBool>,
+    pub(super) site: Arc<Mutex<SiteView>>,
     budget: Budget,
     safe_mode: SafeMode,
 }
@@ -55,8 +56,8 @@ pub enum To {
 impl Port {
     pub fn new(node: NodeId, is_standalone: bool) -> (Port, Receiver<(Opened, To)>) {
         let (opened, opens) = async_channel::unbounded();
-        let (holds, read_only, budget, safe_mode) = Default::default();
-        (Port { node, is_standalone, opened, holds, read_only, budget, safe_mode }, opens)
+        let (holds, read_only, site, budget, safe_mode) = Default::default();
+        (Port { node, is_standalone, opened, holds, read_only, site, budget, safe_mode }, opens)
     }
 
     /// Returns a port that hands out the process's memory budget and its safe mode.
@@ -103,6 +104,10 @@ impl LocalNode for Port {
 
     fn is_read_only(&self) -> bool {
         self.read_only.load(Ordering::Relaxed)
+    }
+
+    fn site(&self) -> SiteView {
+        *lock(&self.site)
     }
 
     fn budget(&self) -> Budget {

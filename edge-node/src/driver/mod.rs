@@ -43,14 +43,15 @@ use std::io;
 use std::path::Path;
 use std::pin::Pin;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use std::time::{Duration, Instant};
+use weir_client::SiteView;
 use weir_core::node::{Input, Node, Output, Settings, Status};
 use weir_log::{OpenError, Startup};
 use weir_net::auth::Authority;
-use weir_net::runtime::spawn_local;
+use weir_net::runtime::{lock, spawn_local};
 use weir_net::tls::Acceptor;
 use weir_protocol::auth::Local;
 use weir_protocol::limits::Memory;
@@ -99,6 +100,7 @@ pub struct Handle {
     node: Rc<RefCell<Node>>,
     shared: Rc<Shared>,
     peers: Option<Rc<Peers>>,
+    site: Arc<Mutex<SiteView>>,
 }
 
 pub struct Driver {
@@ -142,7 +144,8 @@ impl Driver {
         let node = Node::new(clock.now(), settings).with_memory(scaled).with_startup(startup);
         let node = Rc::new(RefCell::new(node));
         let (progress, progressed) = async_channel::unbounded();
-        let (handle, opened) = (Handle { node, shared, peers }, Cell::new(false));
+        let (handle, opened) =
+            (Handle { node, shared, peers, site: port.site.clone() }, Cell::new(false));
         let wall_clock = WallClock::new(limits.clock_floor_ms);
         let driver =
             Driver { handle, disk, clock, wall_clock, executor, limits, progress, opened, port };
@@ -287,6 +290,7 @@ impl Driver {
             }
         }
         self.port.read_only.store(node.is_read_only(), Ordering::Relaxed);
+        lock(&self.port.site).standing = node.standing(now);
         if let Some(peers) = peers {
             peers.set_withdrawn(node.is_read_only());
         }
@@ -375,6 +379,10 @@ impl Handle {
     /// Requests a clean shutdown. [`Driver::run`] returns once everything is on flash.
     pub fn stop(&self) {
         self.shared.inbox.push(Input::Stop);
+    }
+
+    pub fn site(&self) -> SiteView {
+        *lock(&self.site)
     }
 
     /// The connections to the site's other gateways.

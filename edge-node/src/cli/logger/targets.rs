@@ -32,6 +32,7 @@ const MOVED: &[(&str, &str)] = &[
     ("weir_mirror::topics", "weir_bridge::mirror::discover"),
     ("weir_mqtt", "weir_bridge::mqtt"),
     ("weir_mqtt::ingest", "weir_bridge::ingest"),
+    ("weir_mqtt::thread", "weir_bridge::mqtt"),
     ("weir_net", "weir_bridge"),
     ("weir_protocol", "weir_core"),
     ("weir_schema", "weir_bridge::schema"),

@@ -71,6 +71,11 @@ impl Channel {
         (*self.socket).get_ref()
     }
 
+    /// Returns the socket without its TLS session. Neither side may have unread bytes.
+    pub fn into_stream(self) -> io::Result<async_net::TcpStream> {
+        self.socket().try_clone()?.try_into()
+    }
+
     pub fn shutdown(&self) {
         let _ = self.socket().shutdown(Shutdown::Both);
     }

@@ -4,20 +4,25 @@
 //! separate connections, encrypted and authenticated like the peer connection, and are treated as
 //! internal clients: no login and no quota.
 //!
+//! They follow the peer connection: through its [relay](super::relay) if it has one, and they end
+//! with it. So a request cannot arrive long after its sender has given it up.
+//!
 //! A gateway with an older release is contacted unencrypted on its Kafka listener, as it expects.
 //! Its release is authenticated, so an attacker cannot force this downgrade.
 
-use super::Peers;
 use super::channel::{Channel, invalid};
 use super::greet::within;
+use super::{Peers, relay};
 use crate::driver::memory::Opened;
 use async_channel::Receiver;
 use async_net::TcpStream;
 use bytes::Bytes;
 use log::debug;
 use rustix::net::sockopt::set_socket_linger;
+use smol::future::or;
 use std::convert::Infallible;
 use std::io::{self, ErrorKind};
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 use weir_client::LocalNode;
@@ -36,6 +41,7 @@ impl Peers {
     /// Connects an internal client to another gateway, whose Kafka listener is at `kafka`. If that
     /// fails, the client sees a closed connection.
     pub async fn connect(self: Rc<Self>, to: NodeId, kafka: String, client: Opened) {
+        let link_ended = self.link_ended(to);
         let Some(channel) = self.open_kafka(to, &kafka).await else { return };
         // Discard unsent data however this process ends. Otherwise the kernel would keep
         // retransmitting for minutes, and a late request would be mistaken for a new one.
@@ -49,7 +55,7 @@ impl Peers {
                 client.replies.try_send(reply).map_err(|_| ErrorKind::BrokenPipe)?;
             }
         };
-        ended(to, smol::future::or(write, read).await);
+        ended(to, or(link_ended, or(write, read)).await);
     }
 
     async fn open_kafka(&self, to: NodeId, kafka: &str) -> Option<Channel> {
@@ -60,8 +66,16 @@ impl Peers {
             let stream = stream.inspect_err(|error| debug!("peer: Kafka at {kafka}: {error}"));
             return stream.ok().map(Channel::plain);
         }
-        let addresses = self.known.borrow().get(&to).map(|known| known.addresses.clone());
-        for address in addresses.unwrap_or_default() {
+        let relay = self.links.borrow().get(&to).and_then(|link| link.relay(self.settings.node));
+        let Some(relay) = relay else { return self.open_directly(to).await };
+        let greeted = self.greet_through(relay, to, Purpose::Kafka).await;
+        let failed = |why: &_| debug!("peer: gateway {} through gateway {}: {why}", to.0, relay.0);
+        greeted.inspect_err(failed).ok().map(|greeted| greeted.channel)
+    }
+
+    /// Opens a Kafka connection without a relay.
+    pub(super) async fn open_directly(&self, to: NodeId) -> Option<Channel> {
+        for address in self.addresses_of(to) {
             match self.greet(to, &address, 1, Some(Purpose::Kafka)).await {
                 Ok(greeted) => return Some(greeted.channel),
                 Err(failed) => {
@@ -74,15 +88,42 @@ impl Peers {
 
     /// Serves another gateway as a Kafka client until it disconnects.
     pub(super) async fn serve(&self, channel: Channel, from: NodeId) {
+        let mut link_ended = pin!(self.link_ended(from));
+        let first = or(within(SILENCE_MAX, read_frame(&channel)), async {
+            let Err::<Infallible, _>(error) = link_ended.as_mut().await;
+            Err(error)
+        });
+        let Ok(mut first) = first.await else { return };
+        if let Some(to) = relay::requested(&first) {
+            let relayed = async {
+                self.relay(channel, first, to).await?;
+                Err(ErrorKind::UnexpectedEof.into())
+            };
+            return ended(from, or(link_ended, relayed).await);
+        }
         let client = self.port.connect();
         let write = write(&channel, &client.replies, |reply| reply.0);
         let read = async {
             loop {
-                let request = within(SILENCE_MAX, read_frame(&channel)).await?.split_off(4);
+                let request = std::mem::take(&mut first).split_off(4);
                 client.requests.send(request).await.map_err(|_| ErrorKind::BrokenPipe)?;
+                first = within(SILENCE_MAX, read_frame(&channel)).await?;
             }
         };
-        ended(from, smol::future::or(write, read).await);
+        ended(from, or(link_ended, or(write, read)).await);
+    }
+
+    /// Fails when the current or next peer connection with a gateway ends.
+    pub(super) fn link_ended<T>(
+        &self,
+        node: NodeId,
+    ) -> impl Future<Output = io::Result<T>> + use<T> {
+        let mut endings = self.endings.borrow_mut();
+        let ending = endings.entry(node).or_insert_with(|| async_channel::bounded(1)).1.clone();
+        async move {
+            let _ = ending.recv().await;
+            Err(io::Error::other("the peer connection has ended"))
+        }
     }
 }
 
@@ -110,7 +151,7 @@ async fn write<T>(
 }
 
 /// Reads the next frame, including its size prefix.
-async fn read_frame(channel: &Channel) -> io::Result<Bytes> {
+pub(super) async fn read_frame(channel: &Channel) -> io::Result<Bytes> {
     let size = channel.read_size().await?;
     let len = u32::from_be_bytes(size) as usize;
     if len > FRAME_BYTES_MAX {

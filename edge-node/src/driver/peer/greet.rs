@@ -50,15 +50,18 @@ impl fmt::Display for Failed {
     }
 }
 
-/// Connects to a peer, with TLS if there are keys.
+pub async fn connect(address: &str, step_max: Duration) -> Result<TcpStream, Failed> {
+    let connected = within(step_max, TcpStream::connect(address)).await;
+    connected.map_err(|error| Failed::Other(format!("cannot be reached: {error}")))
+}
+
+/// Greets a peer that this gateway has connected to, with TLS if there are keys.
 pub async fn dial(
-    address: &str,
+    stream: TcpStream,
     (mut handshake, first): (Handshake, Frame),
     keys: Option<&Keys>,
     step_max: Duration,
 ) -> Result<Greeted, Failed> {
-    let connected = within(step_max, TcpStream::connect(address)).await;
-    let stream = connected.map_err(|error| Failed::Other(format!("cannot be reached: {error}")))?;
     stream.set_nodelay(true).map_err(|error| Failed::Other(broken(error)))?;
     let channel = match keys {
         None => Channel::plain(stream),

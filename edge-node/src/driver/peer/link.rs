@@ -5,7 +5,7 @@
 //! | new | the node has been notified of the peer | open |
 //! | new, open | it fails, goes silent, stops reading, or is replaced | closed |
 //!
-//! An idle side sends a ping every second, which costs a pair 9 bytes per second. A peer that sends
+//! Each side sends a [ping](super::report) of about 35 bytes every second. A peer that sends
 //! nothing for three seconds is considered dead, which matches a gateway's session timeout at the
 //! controller. Any byte counts as a sign of life, since a large frame takes time.
 //!
@@ -13,10 +13,11 @@
 
 use super::Times;
 use super::channel::{Channel, invalid};
+use super::report::Report;
 use crate::driver::budget::Budget;
 use bytes::Bytes;
 use smol::Timer;
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, Ref, RefCell};
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::io::{self, ErrorKind};
@@ -24,6 +25,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 use weir_core::peer::handshake::Hello;
 use weir_core::peer::{self, BadFrame, Kind, Message, PEER_FRAME_BYTES_MAX};
+use weir_protocol::types::NodeId;
 use weir_protocol::wire::Frame;
 
 /// The queue size above which messages that may be lost are dropped.
@@ -39,6 +41,9 @@ pub struct Link {
     pub queue: Queue,
     times: Times,
     received_at: Cell<Instant>,
+    /// The relay through which this gateway has dialed it.
+    through: Option<NodeId>,
+    report: RefCell<Report>,
 }
 
 /// The messages waiting to be sent to a peer.
@@ -134,20 +139,36 @@ impl Queue {
 }
 
 impl Link {
-    pub fn new(hello: Hello, times: Times) -> Link {
-        Link { hello, queue: Queue::default(), times, received_at: Cell::new(Instant::now()) }
+    pub fn new(hello: Hello, times: Times, through: Option<NodeId>) -> Link {
+        let (queue, report) = Default::default();
+        Link { hello, queue, times, received_at: Cell::new(Instant::now()), through, report }
+    }
+
+    pub fn dialed_through(&self) -> Option<NodeId> {
+        self.through
+    }
+
+    /// The link's relay, whichever side has dialed. `own` is this gateway.
+    pub fn relay(&self, own: NodeId) -> Option<NodeId> {
+        self.through.or_else(|| self.report().relay_to(own))
+    }
+
+    pub fn report(&self) -> Ref<'_, Report> {
+        self.report.borrow()
     }
 
     /// Reads and writes until the link ends, and returns the reason. `receive` gets each message
-    /// and the budget bytes that it holds.
+    /// and the budget bytes that it holds. `report` returns the contents of a ping.
     pub async fn run(
         &self,
         channel: Channel,
         budget: &Budget,
+        report: impl Fn() -> Vec<u8>,
         receive: impl AsyncFn(Message, usize),
     ) -> String {
         let closed = std::future::poll_fn(|cx| self.queue.poll_closed(cx));
-        let work = smol::future::or(self.read(&channel, budget, receive), self.write(&channel));
+        let work =
+            smol::future::or(self.read(&channel, budget, receive), self.write(&channel, report));
         let Err(error) = smol::future::or(closed, smol::future::or(work, self.silence())).await;
         self.queue.close("it has ended");
         channel.shutdown();
@@ -170,22 +191,30 @@ impl Link {
                 held.take(bytes);
             };
             let (kind, payload) = read_frame(channel, PEER_FRAME_BYTES_MAX, count).await?;
+            if kind == Kind::Ping {
+                self.report.borrow_mut().update(&payload, Instant::now());
+            }
             let message = Message::decode(kind, payload)
                 .map_err(|_| invalid(format!("a malformed {kind:?} message")))?;
-            if message != Message::Ping {
-                receive(message, held.bytes.take()).await;
-            }
+            let bytes = if message == Message::Ping { 0 } else { held.bytes.take() };
+            receive(message, bytes).await;
         }
     }
 
-    async fn write(&self, channel: &Channel) -> io::Result<Infallible> {
+    async fn write(
+        &self,
+        channel: &Channel,
+        report: impl Fn() -> Vec<u8>,
+    ) -> io::Result<Infallible> {
+        let mut timer = Timer::at(Instant::now());
         loop {
             let ping = async {
-                Timer::after(self.times.ping_every).await;
-                (Message::Ping.encode(), 0)
+                (&mut timer).await;
+                timer.set_after(self.times.ping_every);
+                (peer::frame(Kind::Ping, &report(), &[]), 0)
             };
             let next = std::future::poll_fn(|_| self.queue.poll_next());
-            let (frame, bytes) = smol::future::or(next, ping).await;
+            let (frame, bytes) = smol::future::or(ping, next).await;
             channel.write(frame).await?;
             self.queue.bytes.set(self.queue.bytes.get() - bytes);
         }

@@ -9,7 +9,8 @@
 //! incarnation: its new connection replaces the old one, which is dead even if it still looks open.
 //!
 //! Connections are encrypted, except to gateways with older releases ([`greet`]). The same port
-//! accepts the Kafka connections of other gateways ([`clients`]).
+//! accepts the Kafka connections of other gateways ([`clients`]). While the link between two
+//! gateways is broken, a third one carries their connections ([`relay`]).
 //!
 //! The node is notified of a connection's start, its messages and its end, in that order, and of
 //! one connection per peer at a time. Its output goes to the connection that it was last notified
@@ -17,8 +18,11 @@
 
 mod channel;
 mod clients;
+mod dial;
 mod greet;
 mod link;
+mod relay;
+mod report;
 mod tls;
 
 #[cfg(test)]
@@ -32,20 +36,19 @@ use async_channel::{Receiver, Sender};
 use async_net::{TcpListener, TcpStream};
 use channel::Channel;
 use futures_lite::future::yield_now;
-use greet::{Failed, Greeted};
+use greet::Greeted;
 use link::Link;
 use log::{debug, info, warn};
-use smol::{Async, LocalExecutor, Timer};
+use smol::{Async, LocalExecutor};
 use std::cell::{Cell, RefCell};
 use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 pub use tls::Keys;
 use weir_core::node::Input;
+use weir_core::peer::Message;
 use weir_core::peer::handshake::{Handshake, Hello, Purpose};
-use weir_core::peer::{Message, TLS_VERSION};
-use weir_net::Backoff;
 use weir_net::listen::Listener;
 use weir_net::runtime::spawn_local;
 use weir_net::text::tidied_secret;
@@ -122,6 +125,8 @@ pub struct Peers {
     is_withdrawn: Cell<bool>,
     links: RefCell<SmallMap<NodeId, Rc<Link>>>,
     known: RefCell<SmallMap<NodeId, Member>>,
+    /// For each gateway, a channel that closes when its connection ends.
+    endings: RefCell<SmallMap<NodeId, Ending>>,
     handshakes: Cell<usize>,
     /// The number of incoming handshakes that have failed.
     failed_handshakes: Cell<usize>,
@@ -130,6 +135,8 @@ pub struct Peers {
     /// The warnings already logged. A peer's entries are removed when it connects.
     logged: RefCell<SmallSet<String>>,
 }
+
+type Ending = (Sender<()>, Receiver<()>);
 
 /// A gateway with which this one must stay connected.
 struct Member {
@@ -160,6 +167,7 @@ impl Peers {
             is_withdrawn: Cell::new(false),
             links: RefCell::default(),
             known: RefCell::default(),
+            endings: RefCell::default(),
             handshakes: Cell::new(0),
             failed_handshakes: Cell::new(0),
             waiting_bytes: Cell::new(0),
@@ -308,99 +316,12 @@ impl Peers {
             Ok(Greeted { channel, peer, purpose: Purpose::Kafka }) => {
                 self.serve(channel, peer.node).await;
             }
-            Ok(Greeted { channel, peer, .. }) => self.run(channel, peer, false).await,
+            Ok(Greeted { channel, peer, .. }) => self.run(channel, peer, false, None).await,
             Err(why) => {
                 self.failed_handshakes.set(self.failed_handshakes.get() + 1);
                 self.warn_once(format!("a connection from {address}"), why);
             }
         }
-    }
-
-    /// Returns the secret for this attempt. A file saved on Windows ends with a carriage return,
-    /// which the first releases treat as part of the secret, while other gateways may have the file
-    /// without it. So attempts without TLS alternate between both forms. With TLS it is always
-    /// stripped.
-    fn secret(&self, attempt: usize) -> &[u8] {
-        let secret = &self.settings.secret;
-        let plain = secret.strip_suffix(b"\r").filter(|_| attempt % 2 == 1);
-        plain.unwrap_or(secret)
-    }
-
-    /// Dials a peer whenever it is disconnected, until it leaves the site.
-    async fn dial(self: Rc<Self>, node: NodeId, woken: Receiver<()>) {
-        let times = self.settings.times;
-        let mut backoff = Backoff::new(times.redial_delays[0], times.redial_delays[1]);
-        let mut attempt = 0;
-        let mut skips_tls = false;
-        while !woken.is_closed() {
-            let wanted = self.dials(node) && !self.links.borrow().contains_key(&node);
-            let Some(address) = self.address(node, attempt).filter(|_| wanted) else {
-                let _ = woken.recv().await;
-                continue;
-            };
-            attempt += 1;
-            let began = Instant::now();
-            let mut greeted = match skips_tls {
-                true => Err(Failed::NoTls),
-                false => self.greet(node, &address, attempt, Some(Purpose::Peers)).await,
-            };
-            if matches!(greeted, Err(Failed::NoTls)) && self.may_be_older() {
-                // An older release switches its secret after each failed connection. Skipping the
-                // TLS attempt every second time makes it try both.
-                skips_tls = !skips_tls;
-                greeted = self.greet(node, &address, attempt, None).await;
-            }
-            match greeted {
-                Ok(Greeted { channel, peer, .. }) => {
-                    self.run(channel, peer, true).await;
-                    skips_tls = false;
-                    if began.elapsed() > times.redial_delays[1] {
-                        backoff.reset();
-                    }
-                }
-                Err(why) => {
-                    self.warn_once(format!("gateway {} at {address}", node.0), why.to_string())
-                }
-            }
-            Timer::after(backoff.next_delay()).await;
-        }
-    }
-
-    /// Connects to a gateway over TLS for `purpose`, or without TLS, as older releases do, if that
-    /// is `None`.
-    async fn greet(
-        &self,
-        node: NodeId,
-        address: &str,
-        attempt: usize,
-        purpose: Option<Purpose>,
-    ) -> Result<Greeted, Failed> {
-        let hello = self.fresh_hello().map_err(Failed::Other)?;
-        // An older listener switches its secret on each attempt, so this side must switch half as
-        // often.
-        let secret = self.secret(if purpose.is_some() { 1 } else { (attempt - 1) / 2 });
-        let mut dialed = Handshake::dial(secret, hello, purpose.unwrap_or_default(), Some(node));
-        dialed.0.set_alternative(tidied_secret(&self.settings.secret));
-        let keys = purpose.map(|_| &self.settings.keys);
-        greet::dial(address, dialed, keys, self.settings.times.step_max).await
-    }
-
-    /// Whether the site may contain releases without TLS support.
-    fn may_be_older(&self) -> bool {
-        self.hello.borrow().as_ref().is_some_and(|hello| hello.version_min < TLS_VERSION)
-    }
-
-    /// Returns the address for this attempt, cycling through the peer's addresses.
-    fn address(&self, node: NodeId, attempt: usize) -> Option<String> {
-        let known = self.known.borrow();
-        let addresses = &known.get(&node)?.addresses;
-        addresses.get(attempt % addresses.len().max(1)).cloned()
-    }
-
-    /// Whether this gateway is responsible for dialing `node`.
-    fn dials(&self, node: NodeId) -> bool {
-        let me = self.settings.node;
-        me < node || !self.settings.voters.contains_key(&me)
     }
 
     fn fresh_hello(&self) -> Result<Hello, String> {
@@ -413,7 +334,7 @@ impl Peers {
     }
 
     /// Runs a connection until it ends, unless an existing one takes precedence.
-    async fn run(&self, channel: Channel, hello: Hello, dialed: bool) {
+    async fn run(&self, channel: Channel, hello: Hello, dialed: bool, relay: Option<NodeId>) {
         let node = hello.node;
         let by_lower = dialed == (self.settings.node < node);
         let held = self.links.borrow().get(&node).cloned();
@@ -429,20 +350,31 @@ impl Peers {
             }
             None => {}
         }
-        let link = Rc::new(Link::new(hello.clone(), self.settings.times));
+        let link = Rc::new(Link::new(hello.clone(), self.settings.times, relay));
         self.links.borrow_mut().insert(node, link.clone());
         let about = format!("gateway {} ", node.0);
         self.logged.borrow_mut().retain(|text| !text.starts_with(&about));
-        info!("peer: gateway {} is connected", node.0);
+        match relay {
+            None => info!("peer: gateway {} is connected", node.0),
+            Some(relay) => warn!(
+                "peer: gateway {} cannot be reached directly, so gateway {} relays the connection. \
+                 Check the network between the two",
+                node.0, relay.0
+            ),
+        }
         self.inbox.push(Input::PeerUp { node, hello: Box::new(hello) });
         let receive = async |message, bytes| {
+            if message == Message::Ping {
+                return self.publish_time();
+            }
             self.waiting_bytes.set(self.waiting_bytes.get() + bytes);
             self.inbox.push(Input::Peer { from: node, message });
             while self.waiting_bytes.get() >= READ_AHEAD_BYTES {
                 yield_now().await;
             }
         };
-        let why = link.run(channel, &self.budget, receive).await;
+        let why = link.run(channel, &self.budget, || self.report(), receive);
+        let why = smol::future::or(why, self.await_direct(&link)).await;
         info!("peer: the connection to gateway {} has ended: {why}", node.0);
         self.end(&link);
     }
@@ -454,6 +386,7 @@ impl Peers {
         let mut links = self.links.borrow_mut();
         if links.get(&node).is_some_and(|held| Rc::ptr_eq(held, link)) {
             links.remove(&node);
+            self.endings.borrow_mut().remove(&node);
             self.inbox.push(Input::PeerDown { node });
             if let Some(known) = self.known.borrow().get(&node) {
                 // One pending wake-up is enough.
