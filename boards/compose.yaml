@@ -20,6 +20,7 @@ services:
     environment:
       WEIR_KAFKA_ADVERTISE_TLS: "${GATEWAY_HOST:-localhost}:9094"
       WEIR_FLASH_BYTES: 1GiB
+      WEIR_MQTT_ACKNOWLEDGE_ALONE: "true"   # if this gateway joins a site and is cut off from it
       WEIR_MIRROR_0_NAME: central
       WEIR_MIRROR_0_BOOTSTRAP: kafka:9092
       WEIR_MIRROR_0_TOPICS: sensors

@@ -23,6 +23,7 @@ pub fn mqtt(mut section: Section, has_registry: bool) -> bridge::Mqtt {
     assign(&mut mqtt.receive_maximum, section.integer("receive_maximum", 1..=65_535));
     assign(&mut mqtt.topic_alias_maximum, section.integer("topic_alias_maximum", 1..=65_535));
     assign(&mut mqtt.keep_alive_max, section.integer("keep_alive_max", 0..=65_535));
+    assign(&mut mqtt.acknowledge_alone, section.boolean("acknowledge_alone"));
     assign(&mut mqtt.session_expiry_max, section.integer("session_expiry_max", 1..=4_294_967_295));
     assign(&mut mqtt.sessions_max, section.integer("sessions_max", 1..=10_000_000));
     let seconds = section.integer("session_queue_seconds", 1..=4_294_967_295);

@@ -37,6 +37,26 @@ fn files_are_read_however_notepad_saved_them() {
 }
 
 #[test]
+fn a_card_acknowledges_alone_only_if_its_settings_say_so() {
+    let variable = |settings: &str, own: Option<&str>| {
+        let card = Card::new("alone");
+        // An update brings the package's file, which has the key.
+        card.write("run/gateway/default.toml", "[mqtt]\nacknowledge_alone = true\n");
+        card.save("gateway.conf", settings);
+        own.into_iter().for_each(|own| card.save("weir.toml", own));
+        assert_eq!(card.setup("configure"), "");
+        let variables = card.read("run/gateway/weir.env");
+        let value = |line: &str| line.strip_prefix("WEIR_MQTT_ACKNOWLEDGE_ALONE=")?.parse().ok();
+        variables.lines().find_map(value)
+    };
+    let yes = "acknowledge_alone=yes\n";
+    assert_eq!(variable("open=no\n", None), Some(false));
+    assert_eq!(variable(yes, None), Some(true));
+    assert_eq!(variable(yes, Some("[mqtt]\n# acknowledge_alone = false\n")), Some(true));
+    assert_eq!(variable(yes, Some("[mqtt]\nacknowledge_alone = false\n")), None);
+}
+
+#[test]
 fn an_invalid_setting_is_reported_and_ignored() {
     let card = Card::new("invalid");
     card.save("gateway.conf", "");
