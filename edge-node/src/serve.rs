@@ -25,6 +25,7 @@ use log::{info, warn};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use sd_notify::NotifyState;
 use smol::{LocalExecutor, Task, Timer};
+use std::convert::Infallible;
 use std::fs::File;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -37,10 +38,13 @@ use weir_net::runtime::spawn_local;
 use weir_protocol::auth::Local;
 use weir_protocol::auth::scram::Nonces;
 use weir_protocol::limits::Memory;
+use weir_protocol::local::Standing;
 use weir_protocol::types::{Nanos, NodeId};
 
 /// The time allowed for writing pending responses after the node has stopped.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+/// The interval at which a starting gateway checks whether it has to serve its devices alone.
+const STANDING_POLL: Duration = Duration::from_millis(100);
 /// The cache of the most recent writes, which serves consumers at the end of the log.
 const TAIL_CACHE_BYTES: u64 = 4 << 20;
 const FOOTER_CACHE_BYTES: u64 = 8 << 20;
@@ -123,7 +127,7 @@ async fn run(
     let signals = watch_stop_signals(&executor)?;
 
     let mut is_signalled = false;
-    let started = smol::future::or(started(&mut store, &handle, progress), async {
+    let started = smol::future::or(started(&mut store, &handle, &parts, progress), async {
         is_signalled = signals.recv().await.is_ok();
         Ok(false)
     });
@@ -138,6 +142,7 @@ async fn run(
         let _ = sd_notify::notify(&[NotifyState::Ready]);
         crashes.notify_serving();
         handle.set_serving(true);
+        parts.observer.set_started_alone(false);
         fleet.start()?;
     }
     let stop = stop(signals.clone(), handle.clone(), parts, fleet, accepting);
@@ -188,22 +193,23 @@ fn limits(config: &Config, store: &Store) -> Limits {
     }
 }
 
-/// Waits until clients may be served. Returns false if the driver ends before that.
+/// Waits until all clients may be served. Returns false if the driver ends before that.
 async fn started(
     store: &mut Store,
     handle: &Handle,
+    parts: &http::Parts,
     progress: Receiver<Progress>,
 ) -> Result<bool, String> {
     let mut kept = false;
     loop {
-        let next = smol::future::or(async { progress.recv().await.ok() }, async {
+        let next = smol::future::or(async { Ok(progress.recv().await.ok()) }, async {
             // Only a wait for the site extends systemd's timeout. A wait for the disk does not.
             match kept {
-                true => match site::wait(handle).await {},
+                true => wait_for_site(store, handle, parts).await.map(|never| match never {}),
                 false => std::future::pending().await,
             }
         });
-        let Some(progress) = next.await else { return Ok(false) };
+        let Some(progress) = next.await? else { return Ok(false) };
         // Peers are about to learn of this log, so it must survive a restart under its final name.
         if !std::mem::replace(&mut kept, true) {
             store.started()?;
@@ -214,6 +220,28 @@ async fn started(
             (Progress::Open, None) => {}
         }
     }
+}
+
+/// Waits for the site, and serves MQTT devices alone once the node has given up waiting. Returns
+/// only if their listeners cannot be opened.
+async fn wait_for_site(
+    store: &mut Store,
+    handle: &Handle,
+    parts: &http::Parts,
+) -> Result<Infallible, String> {
+    let is_cut_off = async {
+        // A witness has no devices.
+        let has_devices = parts.running.config().node.roles.broker;
+        while !(has_devices && handle.site().standing == Standing::CutOff) {
+            Timer::after(STANDING_POLL).await;
+        }
+    };
+    smol::future::or(is_cut_off, async { match site::wait(handle).await {} }).await;
+    parts.bridge.serve()?;
+    parts.observer.set_started_alone(true);
+    // The site may be away for days, and systemd's watchdog runs once it has been told READY.
+    let upkeep = smol::future::zip(watchdog(), save_wear_counters(store, handle));
+    Ok(smol::future::zip(site::wait_alone(handle), upkeep).await.0)
 }
 
 /// The wear counters are saved at this interval, and after this many programmed bytes. That bounds
@@ -337,6 +365,7 @@ async fn stop(
     info!("stopping");
     let _ = sd_notify::notify(&[NotifyState::Stopping]);
     handle.set_serving(false);
+    parts.observer.set_started_alone(false);
     drop(accepting);
     fleet.stop().await;
     // The bridge's counters end with it, so its last losses are recorded first.

@@ -139,9 +139,11 @@ impl Bridge {
         })
     }
 
-    /// Lets devices connect.
+    /// Lets devices connect. Further calls do nothing.
     pub fn serve(&self) -> Result<(), String> {
-        self.serves.store(true, Ordering::Relaxed);
+        if self.serves.swap(true, Ordering::Relaxed) {
+            return Ok(());
+        }
         self.with_mqtt(Mqtt::serve).unwrap_or(Ok(())).map_err(|error| error.0)
     }
 

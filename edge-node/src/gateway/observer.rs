@@ -6,18 +6,21 @@
 use super::bridge::Bridge;
 use super::node::Node;
 use crate::config::Config;
+use crate::driver::Handle;
 use crate::status::alarms::AlarmLog;
 use crate::status::health::{self, Reported};
 use crate::status::losses::LossLog;
 use crate::status::readiness::{Readiness, Verdict};
-use crate::status::{Status, excerpt};
+use crate::status::{ClockOffset, RelayedLink, Status, excerpt};
 use crate::tls::Expiries;
 use log::info;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 use weir_mirror::fleet;
 use weir_net::runtime::lock;
+use weir_protocol::local::Standing;
 
 pub struct Observer {
     node: Node,
@@ -28,6 +31,7 @@ pub struct Observer {
     alarms: Arc<AlarmLog>,
     losses: Arc<LossLog>,
     readiness: Mutex<Readiness>,
+    started_alone: AtomicBool,
     /// Held while a status is collected. The ledger would take an older counter for a reset.
     turn: smol::lock::Mutex<()>,
 }
@@ -36,7 +40,7 @@ impl Observer {
     pub fn new(node: Node, bridge: Arc<Bridge>, data: &Path) -> Arc<Observer> {
         let (started, expiries, fleet) = (Instant::now(), Expiries::default(), Default::default());
         let (alarms, losses) = (AlarmLog::open(data), LossLog::open(data));
-        let (readiness, turn) = Default::default();
+        let (readiness, started_alone, turn) = Default::default();
         Arc::new(Observer {
             node,
             bridge,
@@ -46,6 +50,7 @@ impl Observer {
             alarms,
             losses,
             readiness,
+            started_alone,
             turn,
         })
     }
@@ -60,6 +65,11 @@ impl Observer {
 
     pub fn fleet(&self) -> &fleet::Handle {
         &self.fleet
+    }
+
+    /// See [`Status::started_alone`].
+    pub fn set_started_alone(&self, started_alone: bool) {
+        self.started_alone.store(started_alone, Ordering::Relaxed);
     }
 
     /// Returns everything except the ages of records, the forecast for the log, and the process
@@ -77,13 +87,19 @@ impl Observer {
 
     /// Whether the gateway can take readings; `None` while it is starting or stopping.
     pub async fn readiness(&self, config: &Config) -> Option<Verdict> {
-        if !self.node.query(|node| node.is_serving()).await {
+        let started_alone = self.started_alone.load(Ordering::Relaxed);
+        if !started_alone && !self.node.query(|node| node.is_serving()).await {
             return None;
         }
         if !lock(&self.readiness).is_fresh(Instant::now()) {
             self.status(config).await;
         }
         lock(&self.readiness).verdict()
+    }
+
+    /// Whether the gateway was in its site, with nothing left to merge, at the latest verdict.
+    pub fn is_in_site(&self) -> bool {
+        lock(&self.readiness).is_in_site()
     }
 
     /// Acknowledges those of the problems that allow it, and returns them. They must come from a
@@ -119,17 +135,12 @@ impl Observer {
     }
 
     async fn collect(&self, config: &Config) -> Status {
-        let (node, serving, kafka_connections, request_bytes) = self
-            .node
-            .query(|node| (node.status(), node.is_serving(), node.sockets(), node.request_bytes()))
-            .await;
+        let started_alone = self.started_alone.load(Ordering::Relaxed);
+        let of_node = self.node.query(node_status).await;
         Status {
             version: env!("CARGO_PKG_VERSION").into(),
-            serving,
+            started_alone: started_alone && !of_node.serving,
             uptime_seconds: self.started.elapsed().as_secs(),
-            kafka_connections,
-            request_bytes,
-            node,
             mqtt: self.bridge.with_mqtt(weir_mqtt::Mqtt::status),
             mirror: self.bridge.mirror_status(),
             queries: self.bridge.queries().status(),
@@ -140,7 +151,29 @@ impl Observer {
             safe_mode: self.bridge.safe_mode_status(),
             memory_budget: self.bridge.budget_status(),
             memory_shortfall: config.footprint().shortfall(),
-            ..Status::default()
+            ..of_node
         }
     }
+}
+
+/// Collects the part of the status that only the node's thread can read.
+fn node_status(handle: &Handle) -> Status {
+    let mut status = Status {
+        serving: handle.is_serving(),
+        kafka_connections: handle.sockets(),
+        request_bytes: handle.request_bytes(),
+        node: handle.status(),
+        ..Status::default()
+    };
+    // The node reports only the loss of a controller that it has reached since its start.
+    status.node.controller_reachable &= handle.site().standing != Standing::CutOff;
+    if let Some(peers) = handle.peers() {
+        for (node, relay) in peers.relayed() {
+            status.relayed_links.push(RelayedLink { node: node.0, relay: relay.0 });
+        }
+        for (node, ahead_ms) in peers.clock_offsets() {
+            status.clock_offsets.push(ClockOffset { node: node.0, ahead_ms });
+        }
+    }
+    status
 }

@@ -16,6 +16,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
 use weir_core::peer::handshake::SECRET_BYTES_MIN;
+use weir_protocol::local::Standing;
 use weir_protocol::types::NodeId;
 
 /// A larger file is probably not the secret.
@@ -25,6 +26,8 @@ const WARN_EVERY: Duration = Duration::from_secs(10);
 /// The extension of systemd's start timeout that each of those messages requests. It spans several
 /// intervals.
 const TIMEOUT_EXTENSION: Duration = Duration::from_secs(60);
+/// The interval of those messages once devices are served, which may go on for days.
+const WARN_ALONE_EVERY: Duration = Duration::from_secs(60);
 
 /// Returns the peer settings, or `None` without a cluster secret. The error is a message for the
 /// operator.
@@ -120,12 +123,25 @@ pub async fn wait(handle: &Handle) -> Infallible {
     }
 }
 
+/// Tells systemd that the gateway has started without its site, and periodically logs what it still
+/// waits for. Never returns.
+pub async fn wait_alone(handle: &Handle) -> Infallible {
+    loop {
+        let waiting = waiting_message(handle).unwrap_or_default();
+        // The card's health script looks for "without its site".
+        let message = format!("serving MQTT devices without its site; Kafka clients are {waiting}");
+        warn!("{message}");
+        let _ = sd_notify::notify(&[NotifyState::Status(&message), NotifyState::Ready]);
+        Timer::after(WARN_ALONE_EVERY).await;
+    }
+}
+
 /// Describes what startup is waiting for. Returns `None` for a standalone gateway.
 fn waiting_message(handle: &Handle) -> Option<String> {
     let peers = handle.peers()?;
     let (met, missing) = peers.voters();
     let all: Vec<NodeId> = met.iter().chain(&missing).copied().collect();
-    let needed = match peers.is_formed() {
+    let needed = match peers.is_formed() || handle.site().standing == Standing::CutOff {
         true => "a majority of the voters must be connected",
         false => "a new cluster forms when all voters are connected",
     };

@@ -67,7 +67,7 @@ pub async fn respond(
         true => Access::unauthenticated(&state.parts.auth),
         false => authenticate(connection, &head, credentials).await?,
     };
-    if !is_exempt {
+    if role != Role::Public {
         head.decode_query();
     }
     let name = found.as_ref().map_or("", |(_, name)| name);

@@ -37,6 +37,8 @@ pub struct Status {
     /// True from the end of startup to the start of shutdown. Even if the gateway is not `serving`,
     /// it then delivers and mirrors what it can.
     pub accepts_clients: bool,
+    /// True while a starting gateway serves its MQTT devices, and other clients wait for its site.
+    pub started_alone: bool,
     /// The gateway's own verdict, which only `/api/v1/status` includes. See [`health::reported`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problems: Option<Vec<health::Reported>>,
@@ -51,6 +53,9 @@ pub struct Status {
     pub request_bytes: usize,
     #[serde(flatten)]
     pub node: weir_core::node::Status,
+    pub relayed_links: Vec<RelayedLink>,
+    /// One for each connected gateway of the site.
+    pub clock_offsets: Vec<ClockOffset>,
     /// Age of each topic's newest record, by topic name. Topics with an unknown age are omitted.
     pub newest_record_ms: SmallMap<String, u64>,
     /// Time until records expire early for lack of space; `None` unless the log is filling up.
@@ -72,6 +77,23 @@ pub struct Status {
     pub memory_shortfall: Option<String>,
     #[serde(skip)]
     pub unknown: UnknownStates,
+}
+
+/// A gateway whose direct link from this one is broken, and the gateway that relays its traffic.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RelayedLink {
+    pub node: i32,
+    pub relay: i32,
+}
+
+/// The wall clock of another gateway, compared with this one's.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ClockOffset {
+    pub node: i32,
+    /// Negative if that clock is behind.
+    pub ahead_ms: i64,
 }
 
 /// The state of a gateway that has paused its queries, sinks and registry after repeated crashes.
@@ -151,8 +173,16 @@ impl Status {
     pub fn condition(&self) -> &str {
         match self.phase_name() {
             "serving" if self.accepts_clients && !self.serving => "not taking readings",
+            "serving" if self.cut().is_some_and(|cut| !cut.merging) => "serving alone",
+            "replaying" if self.started_alone && self.serving => "serving alone",
+            "replaying" if self.started_alone => "not taking readings",
             name => name,
         }
+    }
+
+    /// Present while MQTT devices are served without the site, and until their records are merged.
+    pub fn cut(&self) -> Option<&weir_mqtt::CutStatus> {
+        self.mqtt.as_ref()?.cut.as_ref()
     }
 
     /// `fleet.name`, if the site has one.

@@ -1,5 +1,7 @@
 //! Decides whether the gateway can take readings.
 //!
+//! A gateway that is cut off from its site can if it acknowledges them from its own card.
+//!
 //! An MQTT broker that hangs keeps its last figures, so it is probed.
 
 use super::Status;
@@ -17,6 +19,8 @@ const PROBE_EVERY: Duration = Duration::from_secs(18);
 /// Health checks share a verdict for this long.
 const FRESH_FOR: Duration = Duration::from_secs(1);
 
+const NO_CONTROLLER: &str = "the site's controller is unreachable";
+
 /// `Err` holds the reason why the gateway takes no readings.
 pub type Verdict = Result<(), &'static str>;
 
@@ -27,6 +31,7 @@ pub struct Readiness {
     /// The times of the first and the latest of the probes that have failed in a row.
     mqtt_silent: Option<(Instant, Instant)>,
     verdict: Option<(Verdict, Instant)>,
+    is_in_site: bool,
 }
 
 impl Readiness {
@@ -48,7 +53,7 @@ impl Readiness {
 
     /// Sets `serving` and `mqtt_silent_seconds` in a status that was just collected.
     pub fn observe(&mut self, status: &mut Status, now: Instant) {
-        if !status.accepts_clients {
+        if !status.accepts_clients && !status.started_alone {
             *self = Readiness::default();
             status.serving = false;
             return;
@@ -56,6 +61,8 @@ impl Readiness {
         let silence = self.mqtt_silent.map(|(since, latest)| (latest - since).as_secs());
         // One probe may fail on a busy machine.
         status.mqtt_silent_seconds = silence.filter(|seconds| *seconds > 0);
+        self.is_in_site =
+            status.accepts_clients && status.node.controller_reachable && status.cut().is_none();
         let verdict = self.judge(status, now);
         (status.serving, self.verdict) = (verdict.is_ok(), Some((verdict, now)));
     }
@@ -65,27 +72,36 @@ impl Readiness {
         self.verdict.map(|(verdict, _)| verdict)
     }
 
+    pub fn is_in_site(&self) -> bool {
+        self.is_in_site
+    }
+
     pub fn is_fresh(&self, now: Instant) -> bool {
         self.verdict.is_some_and(|(_, at)| now - at < FRESH_FOR)
     }
 
     fn judge(&mut self, status: &Status, now: Instant) -> Verdict {
-        let node = &status.node;
+        let (node, cut) = (&status.node, status.cut());
+        let lacks_site = !node.controller_reachable && cut.is_none();
         let obstacle = [
             (node.log.pressure == Pressure::Refusing, "the log is full"),
-            (!node.controller_reachable, "the site's controller is unreachable"),
+            (lacks_site, NO_CONTROLLER),
         ];
         let obstacle = obstacle.into_iter().find_map(|(holds, reason)| holds.then_some(reason));
         self.obstacle_since = obstacle.and(self.obstacle_since.or(Some(now)));
         let has_lasted = self.obstacle_since.is_some_and(|since| now - since >= OBSTACLE_AFTER);
         if node.log.disk_full {
             Err("the disk is full")
-        } else if node.phase == Phase::Fenced {
+        } else if node.phase == Phase::Fenced || node.log.read_only {
             Err("the card accepts no writes")
         } else if node.commit_ms.is_some_and(|ms| ms >= COMMIT_MS_MAX) {
             Err("the card does not respond")
         } else if status.mqtt_silent_seconds.is_some() {
             Err("the MQTT broker does not respond")
+        } else if let Some(cut) = cut.filter(|cut| !cut.acknowledges) {
+            Err(if cut.merging { "the records of a cut are being merged" } else { NO_CONTROLLER })
+        } else if lacks_site && status.started_alone {
+            Err(NO_CONTROLLER)
         } else {
             obstacle.filter(|_| has_lasted).map_or(Ok(()), Err)
         }
@@ -95,6 +111,7 @@ impl Readiness {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use weir_mqtt::CutStatus;
 
     /// Observes a gateway every ten seconds for a minute, and returns when it was serving.
     fn serving(change: impl Fn(&mut Status, u64), responds: impl Fn(u64) -> bool) -> Vec<u64> {
@@ -134,6 +151,45 @@ mod tests {
             };
             assert_eq!(serving(change, |_| true), [0, 10, 20, 50]);
         }
+    }
+
+    /// Cuts a gateway off. `acknowledges` is `None` if MQTT does not serve alone.
+    fn cut_off(status: &mut Status, acknowledges: Option<bool>) {
+        let cut = acknowledges.map(|acknowledges| CutStatus { acknowledges, ..Default::default() });
+        status.mqtt = Some(weir_mqtt::Status { cut, ..Default::default() });
+        status.node.controller_reachable = false;
+    }
+
+    #[test]
+    fn a_gateway_without_its_site_is_ready_only_while_it_acknowledges() {
+        let ready = |started_alone: bool, acknowledges, read_only| {
+            let change = |status: &mut Status, _| {
+                cut_off(status, acknowledges);
+                (status.started_alone, status.accepts_clients) = (started_alone, !started_alone);
+                status.node.log.read_only = read_only;
+            };
+            serving(change, |_| true).len()
+        };
+        for started_alone in [false, true] {
+            assert_eq!(ready(started_alone, Some(true), false), 6);
+            assert_eq!(ready(started_alone, Some(true), true), 0);
+            assert_eq!(ready(started_alone, Some(false), false), 0);
+        }
+        assert_eq!(ready(true, None, false), 0);
+    }
+
+    #[test]
+    fn a_gateway_is_in_its_site_once_it_has_a_controller_and_has_merged() {
+        let is_in_site = |(controller_reachable, acknowledges)| {
+            let mut status = Status { accepts_clients: true, ..Status::default() };
+            cut_off(&mut status, acknowledges);
+            status.node.controller_reachable = controller_reachable;
+            let mut readiness = Readiness::default();
+            readiness.observe(&mut status, Instant::now());
+            readiness.is_in_site()
+        };
+        let states = [(false, None), (false, Some(true)), (true, Some(true)), (true, None)];
+        assert_eq!(states.map(is_in_site), [false, false, false, true]);
     }
 
     #[test]

@@ -20,9 +20,14 @@ pub async fn health(call: Call) -> Reply {
 }
 
 /// A gateway that fails this check may still deliver messages, so it is no reason for a restart.
+/// With `?site`, it also fails while the gateway serves alone.
 pub async fn readiness(call: Call) -> Reply {
-    let parts = &call.state().parts;
+    let (parts, query) = (&call.state().parts, &call.head.query);
+    let needs_site = query.flag("site") || query.all("site").any(str::is_empty);
     match parts.observer.readiness(&parts.running.config()).await {
+        Some(Ok(())) if needs_site && !parts.observer.is_in_site() => {
+            Err(error(503, "cut off from its site, or still merging: see `weir status`"))
+        }
         Some(Ok(())) => Ok(text(200, "serving\n")),
         Some(Err(why)) => {
             Err(error(503, &format!("not taking readings: {why}. See `weir status`")))

@@ -319,6 +319,7 @@ fn name() -> Markup {
 fn condition(snapshot: &Snapshot, access: &Access) -> Markup {
     let status = &snapshot.status;
     let class = match status.node.phase {
+        _ if status.serving && status.cut().is_some() => "state warn",
         Phase::Serving if status.serving => "state",
         Phase::Serving | Phase::Fenced | Phase::Refused => "state bad",
         _ => "state warn",

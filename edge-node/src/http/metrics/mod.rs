@@ -32,6 +32,7 @@ pub fn render(status: &Status) -> String {
     bridge::mirror(&mut page, status);
     queries::queries(&mut page, status);
     queries::sinks(&mut page, status);
+    site::cuts(&mut page, status);
     site::reports(&mut page, status);
     site::certificates(&mut page, status);
     site::schemas(&mut page, status);

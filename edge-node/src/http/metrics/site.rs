@@ -1,8 +1,22 @@
-//! Metrics for the site's name, its fleet reports, its certificates and its schemas.
+//! Metrics for the site's cuts, its name, its fleet reports, its certificates and its schemas.
 
 use super::Page;
 use crate::status::Status;
 use weir_mirror::fleet::State;
+
+pub fn cuts(page: &mut Page, status: &Status) {
+    let Some(mqtt) = &status.mqtt else { return };
+    let help = "1 while devices are served without the site, and until their records are merged.";
+    page.gauge("weir_mqtt_cut", help).is(u8::from(mqtt.cut.is_some()));
+    page.gauge("weir_mqtt_cut_seconds", "Time since the current cut began; 0 without one.")
+        .is(mqtt.cut.as_ref().map_or(0, |cut| cut.seconds));
+    page.gauge("weir_mqtt_unmerged_records", "Records that exist only on this gateway's card.")
+        .is(mqtt.cut.as_ref().map_or(0, |cut| cut.records));
+    page.counter("weir_mqtt_merged_total", "Records from cuts merged into the site's topics.")
+        .is(mqtt.merged);
+    let help = "Messages from cuts that were stored but not delivered, as a newer one was first.";
+    page.counter("weir_mqtt_superseded_total", help).is(mqtt.superseded);
+}
 
 pub fn reports(page: &mut Page, status: &Status) {
     let Some(fleet) = &status.fleet else { return };

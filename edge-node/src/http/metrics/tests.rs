@@ -108,6 +108,22 @@ fn problems_are_counted_by_label_severity_and_part() {
 }
 
 #[test]
+fn a_cut_and_its_records_are_counted() {
+    let cut = serde_json::json!({ "seconds": 40, "records": 7 });
+    let status = serde_json::json!({ "mqtt": { "cut": cut, "merged": 9, "superseded": 2 } });
+    let page = render(&Status::from_json(status).expect("it parses"));
+    for line in [
+        "weir_mqtt_cut 1",
+        "weir_mqtt_cut_seconds 40",
+        "weir_mqtt_unmerged_records 7",
+        "weir_mqtt_merged_total 9",
+        "weir_mqtt_superseded_total 2",
+    ] {
+        assert!(page.lines().any(|rendered| rendered == line), "{line}: {page}");
+    }
+}
+
+#[test]
 fn a_figure_that_this_gateway_cannot_know_has_no_sample() {
     let samples = |controller_reachable: bool, name: &str| {
         let topics = serde_json::json!([{ "name": "t", "partitions": [{ "remote": true }, {}] }]);

@@ -35,6 +35,11 @@ impl Findings {
             (Some(_), _) => UPGRADE,
             // The rules for storage report a gateway that is read-only.
             (None, Phase::Serving | Phase::Fenced) => return,
+            (None, Phase::Replaying) if status.started_alone => {
+                let summary = "The gateway has started without its site, and serves only MQTT.";
+                let advice = "Other clients wait for a majority of the voters.";
+                return self.critical("NOT SERVING", summary, advice);
+            }
             (None, Phase::Opening | Phase::Replaying) => {
                 "It is starting. In a site, it waits for a majority of the voters."
             }

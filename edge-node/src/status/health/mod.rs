@@ -9,6 +9,7 @@ mod queries;
 mod schemas;
 mod silence;
 mod sinks;
+mod site;
 mod storage;
 mod uplink;
 
@@ -127,6 +128,7 @@ impl Findings {
         self.gateway(status);
         self.silence(status);
         self.storage(status);
+        self.site(status);
         self.mirrors(status);
         self.reports(status);
         self.mqtt(status);
