@@ -8,11 +8,18 @@ use crate::gateway::signals::stop_signals;
 use futures_lite::FutureExt;
 use std::pin::{Pin, pin};
 use std::time::Duration;
-use weir_client::{Bootstrap, Client, Error, ErrorKind, Settings};
+use weir_client::{Bootstrap, Broker, Client, Error, ErrorKind, Settings};
 use weir_protocol::error::ErrorCode;
+use weir_protocol::wire::ApiKey;
+use weir_protocol::wire::cluster::DescribeClusterRequest;
 
 /// The schemes of Kafka listeners that use TLS.
 const SECURE: [&str; 3] = ["ssl", "sasl_ssl", "tls"];
+/// The time allowed for finding out why a request has failed.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+const CUT_OFF: &str = "the gateway is cut off from its site: the controller is unreachable. Check \
+                       that a majority of the voters is running and can reach each other and this \
+                       gateway. `weir status` shows its state";
 
 impl KafkaTarget {
     pub fn bootstrap(&self) -> Vec<String> {
@@ -88,10 +95,32 @@ impl KafkaTarget {
                 _ => message,
             });
         }
+        if self.is_cut_off(kafka) {
+            return Failure::Failed(CUT_OFF.into());
+        }
         Failure::Failed(match self.advice(kafka) {
             Some(advice) => format!("{error}. {advice}"),
             None => error.to_string(),
         })
+    }
+
+    /// Whether an error means that the gateway is cut off from its site. Such a gateway closes the
+    /// connection on a lookup, so that clients try another one. A broker that requires a login does
+    /// the same, but on any request, so a request that is no lookup tells the two apart.
+    fn is_cut_off(&self, error: &Error) -> bool {
+        let is_lookup = [ApiKey::Metadata, ApiKey::FindCoordinator]
+            .iter()
+            .any(|key| error.context.starts_with(&format!("{} to ", key.name())));
+        if error.kind != ErrorKind::Network || !is_lookup {
+            return false;
+        }
+        let Ok(client) = self.client() else { return false };
+        let probe =
+            async { client.request(Broker::Any, &DescribeClusterRequest::default()).await.is_ok() };
+        smol::block_on(probe.or(async {
+            smol::Timer::after(PROBE_TIMEOUT).await;
+            false
+        }))
     }
 
     fn advice(&self, error: &Error) -> Option<String> {
@@ -112,6 +141,10 @@ impl KafkaTarget {
             }
             (ErrorKind::Network, _) => {
                 "Is the gateway running? Start it with `weir`, or give its address with --bootstrap"
+            }
+            (ErrorKind::TimedOut, _) if context.starts_with("ApiVersions to ") => {
+                "A gateway of a site responds only once it has reached a majority of the voters: \
+                 see `weir status`"
             }
             (ErrorKind::Code(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION), _) => {
                 "`weir topic list` shows all topics"
