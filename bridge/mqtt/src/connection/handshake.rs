@@ -16,6 +16,8 @@ pub(super) struct Handshake {
     has_ended_session: bool,
     /// Its CONNECT has already been delayed because of a duplicate client identifier.
     was_delayed: bool,
+    /// Its CONNECT has had to wait for any reason.
+    has_waited: bool,
 }
 
 /// The names in a client's CONNECT. They are unverified, and only used to report a rejection.
@@ -72,6 +74,14 @@ impl Connection {
         if let Some(client_id) = client_id {
             self.client_id = client_id;
         }
+        if let Phase::New(handshake) = &mut self.phase {
+            handshake.has_waited = true;
+        }
+    }
+
+    /// Whether `other` was opened after this connection, and has overtaken its waiting CONNECT.
+    pub fn is_overtaken_by(&self, other: &Connection) -> bool {
+        self.handshake().is_some_and(|it| it.has_waited) && other.since > self.since
     }
 
     /// Accepts the CONNECT. The CONNACK is held until [`Connection::open`].

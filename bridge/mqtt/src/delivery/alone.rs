@@ -169,7 +169,8 @@ impl Delivery {
             copied.chain(copy.parked.iter().map(|(offset, terms, bytes)| (*offset, terms, bytes)));
         self.change(key, |subscriber, _| {
             let Some(start) = subscriber.queue.backlog().map(|it| it.offsets.start) else { return };
-            for (offset, terms, bytes) in kept.filter(|it| (start..next).contains(&it.0)) {
+            let is_due = |offset: &i64| *offset == NOWHERE.offset || (start..next).contains(offset);
+            for (offset, terms, bytes) in kept.filter(|it| is_due(&it.0)) {
                 let Some(message) = entry::decode(bytes) else { continue };
                 let mut arrival = Arrival::new(message, Origin::in_log(offset), at.now);
                 if !subscriber.excludes(&arrival) {
@@ -180,6 +181,7 @@ impl Delivery {
                 }
             }
             subscriber.queue.advance(next);
+            subscriber.inherit_heard(&copy.exclusions);
         });
     }
 

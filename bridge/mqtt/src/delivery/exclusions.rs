@@ -205,10 +205,21 @@ impl Subscriber {
         all.push(heard);
     }
 
+    /// Adds what its client has received at a gateway that has merged its cut earlier. `bytes` are
+    /// the exclusions in that gateway's record.
+    pub fn inherit_heard(&mut self, bytes: &[u8]) {
+        let Some((heard, _)) = decode(bytes) else { return };
+        let all = &mut self.exclusions.get_or_insert_default().heard;
+        for heard in heard {
+            if !all.contains(&heard) {
+                all.push(heard);
+            }
+        }
+    }
+
     /// Restores the result of [`Delivery::stored_exclusions`].
     pub fn restore_exclusions(&mut self, bytes: &[u8], clock: Clock) {
-        let stored = bytes.strip_prefix(&[FORMAT]).and_then(|it| postcard::from_bytes(it).ok());
-        let Some((heard, subscribed)): Option<(_, Vec<(u64, i64)>)> = stored else { return };
+        let Some((heard, subscribed)) = decode(bytes) else { return };
         let at = |(path, time): (u64, i64)| {
             let age = u64::try_from(clock.wall_ms.saturating_sub(time)).ok()?;
             Some((path, clock.now.checked_sub(Duration::from_millis(age))?))
@@ -216,6 +227,13 @@ impl Subscriber {
         let subscribed = subscribed.into_iter().filter_map(at).collect();
         self.exclusions = Some(Box::new(Exclusions { heard, subscribed, ..Exclusions::default() }));
     }
+}
+
+/// A subscriber's [`Heard`], and the hashes and wall-clock times of its recent subscriptions.
+type Stored = (Vec<Heard>, Vec<(u64, i64)>);
+
+fn decode(bytes: &[u8]) -> Option<Stored> {
+    postcard::from_bytes(bytes.strip_prefix(&[FORMAT])?).ok()
 }
 
 impl Delivery {

@@ -40,6 +40,10 @@ impl Hub {
             let why = "its client identifier belongs to another user";
             return Err(MqttError::new(reason::CLIENT_IDENTIFIER_NOT_VALID, why));
         }
+        if self.is_overtaken(key, &client_id) {
+            let why = "the client has connected again while this CONNECT was waiting";
+            return Err(MqttError::new(reason::SERVER_UNAVAILABLE, why));
+        }
         self.check_will(&client_id, &connect)?;
         let expiry_max = self.settings.session_expiry_max;
         let expiry = connect.session_expiry.unwrap_or(expiry_max).min(expiry_max);
@@ -69,6 +73,14 @@ impl Hub {
             self.connections.block(key, Blocked::Session);
         }
         Ok(Step::Handled)
+    }
+
+    /// Whether a newer connection has the session. A client that gives up on a slow CONNECT must not
+    /// be disconnected by it later.
+    fn is_overtaken(&self, key: Key, client_id: &str) -> bool {
+        let other = self.sessions.of_client(client_id).and_then(|session| session.connection);
+        let both = self.connections.get(key).zip(other.and_then(|it| self.connections.get(it)));
+        both.is_some_and(|(connection, other)| connection.is_overtaken_by(other))
     }
 
     /// Rejects a client that would wait for a session record, before its old session is ended.

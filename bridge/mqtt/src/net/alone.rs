@@ -276,6 +276,8 @@ async fn rejoin(context: &Rc<Context>) {
         wait_while(false).await;
         context.until(&|hub| hub.cut().is_none_or(|cut| cut.has_sessions)).await;
         context.hub().update_merge(|merge| merge.is_running = true);
+        // Connections from before the cut would keep their requests until they time out.
+        context.client().reset();
         let lost = async {
             wait_while(true).await;
             Err(Error::new(weir_client::ErrorKind::Network, "the site is unreachable again"))
@@ -284,7 +286,6 @@ async fn rejoin(context: &Rc<Context>) {
         context
             .hub()
             .update_merge(|merge| (merge.is_running, merge.holds_messages) = (false, false));
-        context.client().reset();
         let is_due = warn_at.is_none_or(|at| runtime::now() >= at);
         if is_due {
             warn_at = Some(runtime::now() + Duration::from_secs(60));

@@ -24,7 +24,7 @@ use super::copier::LOGGING_EPOCH;
 use super::{clock, start, tails, takeover, unfinished};
 use crate::cut::Offsets;
 use crate::delivery::{LOG, RETAINED};
-use crate::hub::{Rejoin, Tail};
+use crate::hub::{Hub, Rejoin, Tail};
 use crate::ingest::{TopicMetadata, TopicNumber, topics};
 use futures_lite::future;
 use messages::Messages;
@@ -51,8 +51,20 @@ pub(super) async fn run(context: &Rc<Context>) -> Result<(), Error> {
     let internal: Vec<_> = specs.iter().map(|spec| spec.topic).zip(found).collect();
     turn::wait(context).await?;
     let result = future::or(merge(context, internal), turn::keep(context)).await;
-    context.spawn(turn::release(context.clone()));
+    context.spawn(end_turn(context.clone(), result.is_ok()));
     result
+}
+
+/// Lets the next gateway merge. After a merge, it must first see which sessions this one has kept.
+async fn end_turn(context: Rc<Context>, has_merged: bool) {
+    if has_merged {
+        let mark = context.hub().sessions_mark();
+        let is_durable = |hub: &mut Hub| hub.are_sessions_durable(mark) || hub.cut().is_some();
+        runtime::within(turn::VALID_FOR / 2, context.until(&is_durable)).await;
+    }
+    if context.peek().cut().is_none() || !has_merged {
+        turn::release(&context).await;
+    }
 }
 
 async fn merge(

@@ -9,7 +9,6 @@
 use super::site;
 use crate::net::context::Context;
 use crate::notices::TOPIC;
-use std::rc::Rc;
 use std::time::{Duration, Instant};
 use weir_client::{Acks, Error};
 use weir_net::runtime;
@@ -18,7 +17,7 @@ use weir_protocol::small::SmallMap;
 
 const KEY: &str = "merge/";
 const RENEW_EVERY: Duration = Duration::from_secs(3);
-const VALID_FOR: Duration = Duration::from_secs(10);
+pub(super) const VALID_FOR: Duration = Duration::from_secs(10);
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 
 /// Returns when it is this gateway's turn.
@@ -61,8 +60,8 @@ pub(super) async fn keep(context: &Context) -> Result<(), Error> {
     }
 }
 
-pub(super) async fn release(context: Rc<Context>) {
-    if let Err(error) = write(&context, &[None]).await {
+pub(super) async fn release(context: &Context) {
+    if let Err(error) = write(context, &[None]).await {
         log::debug!("mqtt: {error}");
     }
 }
