@@ -12,6 +12,7 @@ README, compare the gateways with the model. The seed fixes the choices but not 
     survey.py     reads what the gateways really hold
     gateways.py   gateway processes, their configuration, CLI and HTTP
     link.py       a TCP link that can be cut
+    network.py    the links between gateways, which can stall
     waiting.py    violations, and waiting for conditions
     sabotage.py   deliberate violations that the checkers must find; also sabotage_*.py
     clients/      Kafka and MQTT clients

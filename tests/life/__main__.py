@@ -44,7 +44,8 @@ def parse_options():
     add("--weir", required=True, type=os.path.abspath, metavar="BIN", help="the binary to test")
     add("--seeds", "--seed", type=seed_range, default="1", metavar="A..B", help="B is included")
     add("--site", action="store_true", help="three gateways instead of one")
-    add("--steps", type=int, default=50, help="actions per life (default: 50)")
+    add("--network", action="store_true", help="a site whose actions are all network faults")
+    add("--steps", type=int, help="actions per life (default: 50, or 2 with --network)")
     add("--jobs", type=int, default=1, help="lives that run at the same time (default: 1)")
     add("--with", dest="also", type=names, default=[], metavar="A,B", help="features to enable")
     add("--without", type=names, default=[], metavar="A,B", help="features or functions to omit")
@@ -54,6 +55,12 @@ def parse_options():
     add("--centre", type=address, metavar="HOST:PORT", help="a Kafka to mirror to, not a Weir")
     add("--link", type=address, metavar="HOST:PORT", help="the free address that it advertises")
     options = parser.parse_args()
+    if "network" in options.also:
+        parser.error("use --network instead of --with network")
+    options.network |= (options.sabotage or "").startswith("LocalFirst")
+    options.site |= options.network
+    if options.steps is None:
+        options.steps = 2 if options.network else 50
     if bool(options.centre) != bool(options.link) or options.centre and options.jobs > 1:
         parser.error("--centre and --link go together, and allow only one job")
     return options
@@ -62,7 +69,7 @@ def parse_options():
 def repeat_command(options, seed):
     words = [str(Path(__file__).with_name("run")), "--weir", options.weir, "--seed", str(seed)]
     words += ["--steps", str(options.steps)]
-    words += ["--site"] if options.site else []
+    words += ["--network"] if options.network else ["--site"] if options.site else []
     for flag, names in ("--with", options.also), ("--without", options.without):
         words += [flag, ",".join(names)] if names else []
     words += ["--sabotage", options.sabotage] if options.sabotage else []

@@ -66,6 +66,11 @@ class Gateway:
         self.config = site.directory / f"{self.name}.toml"
         self.process = None
         self.frozen = False
+        # The address at which its peers reach it, if that is not `peer`.
+        self.relay = None
+        # More variables for its process, and the error that they give its clock.
+        self.environment = {}
+        self.skew_seconds = 0
 
     def __repr__(self):
         return self.name
@@ -78,8 +83,10 @@ class Gateway:
             "http": {"listen": host_port(self.http)},
         }
         if len(self.site.gateways) > 1:
-            voters = [f"{g.node}@{host_port(g.peer)}" for g in self.site.gateways]
+            voters = [f"{g.node}@{host_port(g.relay or g.peer)}" for g in self.site.gateways]
             own["peer"] = {"listen": host_port(self.peer)}
+            if self.relay:
+                own["peer"]["advertise"] = host_port(self.relay)
             own["cluster"] = {"voters": voters, "secret_file": str(self.site.secret)}
         if "schemas" in self.site.config:
             own["schemas"] = {"listen": host_port(self.schemas)}
@@ -99,7 +106,8 @@ class Gateway:
         self.write_config()
         with self.log.open("a") as log:
             command = [self.site.weir, "serve", "--config", self.config]
-            self.process = subprocess.Popen(command, stdout=log, stderr=log)
+            environment = os.environ | self.environment
+            self.process = subprocess.Popen(command, stdout=log, stderr=log, env=environment)
 
     def assert_alive(self):
         if (code := self.process.poll()) is not None:

@@ -10,7 +10,7 @@ from . import sabotage, survey, waiting
 from .clients.wire import Cluster
 from .gateways import Addresses, Site
 from .model import History, Ledger
-from .registry import ACTIONS, CHECKERS, FEATURES, HOOKS, TROUBLES, Event, Moment
+from .registry import ACTIONS, CHECKERS, FEATURES, HOOKS, NETWORK_FEATURES, TROUBLES, Event, Moment
 from .waiting import Broken, eventually
 
 # The checkers run after every fault, and after this many actions.
@@ -94,6 +94,8 @@ class Life:
     def act(self, during_outage=False):
         """Performs a random action."""
         actions = [a for a in self._enabled(ACTIONS) if a.during_outage or not during_outage]
+        if self.options.network:
+            actions = [action for action in actions if "network" in action.needs]
         self.random.choices(actions, [a.weight for a in actions])[0].function(self)
 
     def emit(self, event):
@@ -153,7 +155,9 @@ class Life:
             name
             for name, chance in FEATURES.items()
             if random.Random(f"{self.seed}/{name}").random() < chance
+            and (name in NETWORK_FEATURES) == self.options.network
         }
+        drawn |= {"network", "trouble"} if self.options.network else set()
         drawn |= {"site"} if self.options.site else set()
         return (drawn | set(self.options.also)) - set(self.options.without)
 

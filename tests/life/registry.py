@@ -44,15 +44,21 @@ class Entry:
 
 
 FEATURES = {}
+NETWORK_FEATURES = set()
 ACTIONS = []
 HOOKS = []
 CHECKERS = []
 TROUBLES = []
 
 
-def feature(name, chance):
-    """Declares a feature that a seed enables with the given probability."""
+def feature(name, chance, needs=""):
+    """Declares a feature that a seed enables with the given probability.
+
+    One that needs `network` is drawn only with `--network`, and the others only without it.
+    """
     FEATURES[name] = chance
+    if needs == "network":
+        NETWORK_FEATURES.add(name)
 
 
 def action(weight, needs="", during_outage=False):

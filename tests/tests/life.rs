@@ -43,6 +43,32 @@ fn a_site_of_three_keeps_its_promises() {
 }
 
 #[test]
+fn a_site_keeps_its_promises_through_network_faults() {
+    installed("faketime");
+    let lives = if long() { "--seeds 1..200" } else { "--seeds 5..7 --steps 1" };
+    check_passes(&format!("--network {lives} --jobs 3"));
+}
+
+#[test]
+fn every_check_of_local_first_finds_a_deliberate_violation() {
+    std::thread::scope(|scope| {
+        for (name, text) in [
+            ("lost", "readings are not stored"),
+            ("twice", "is stored 2 times"),
+            ("stale", "after the newer"),
+            ("time", "is stored with the time"),
+            ("retained", "retains b'gone' instead of"),
+            ("silent", "hears nothing"),
+        ] {
+            scope.spawn(move || {
+                let arguments = format!("--steps 0 --sabotage LocalFirst/{name}");
+                check(&arguments, 1, &["FAILED: LocalFirst: ", text]);
+            });
+        }
+    });
+}
+
+#[test]
 fn the_mirror_keeps_its_promise_to_apache_kafka() {
     let link = free_port();
     let kafka = Kafka::advertising("life-centre", link);

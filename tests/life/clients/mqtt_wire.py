@@ -19,6 +19,7 @@ from .. import waiting
 from ..waiting import Broken, NotYet
 
 FIRST_FAILURE_CODE = 0x80
+MESSAGE_EXPIRY = 0x02
 
 
 class Closed(NotYet):
@@ -112,14 +113,29 @@ class MqttConnection:
             self._send(Type.PUBLISH, body, qos << 1 | retain)
             pending += [(topic, qos, packet_id)] * (qos > 0)
         for topic, qos, packet_id in pending:
-            code = self._response(Type.PUBACK if qos == 1 else Type.PUBREC, packet_id)[2:3]
-            if code and code[0] >= FIRST_FAILURE_CODE:
-                raise Broken(f"a publish to {topic} is rejected with the code {code[0]:#x}")
+            self.wait_accepted(topic, qos, int.from_bytes(packet_id, "big"))
             if qos == 2:
                 self._send(Type.PUBREL, packet_id, 2)
         for _, qos, packet_id in pending:
             if qos == 2:
                 self._response(Type.PUBCOMP, packet_id)
+
+    def send_publish(self, message, packet_id, is_resent, expiry_seconds):
+        """Sends a (topic, payload, QoS, retain) tuple. Only MQTT 5 carries the expiry."""
+        topic, payload, qos, retain = message
+        body = _text(topic) + struct.pack(">H", packet_id) * (qos > 0)
+        body += struct.pack(">BBI", 5, MESSAGE_EXPIRY, expiry_seconds) * (self.version == 5)
+        self._send(Type.PUBLISH, body + payload, is_resent << 3 | qos << 1 | retain)
+
+    def wait_accepted(self, topic, qos, packet_id):
+        kind = Type.PUBACK if qos == 1 else Type.PUBREC
+        code = self._response(kind, struct.pack(">H", packet_id))[2:3]
+        if code and code[0] >= FIRST_FAILURE_CODE:
+            raise Broken(f"a publish to {topic} is rejected with the code {code[0]:#x}")
+
+    def release(self, packet_id):
+        self._send(Type.PUBREL, struct.pack(">H", packet_id), 2)
+        self._response(Type.PUBCOMP, struct.pack(">H", packet_id))
 
     def stall(self):
         with self._changed:

@@ -90,6 +90,7 @@ class Stored:
     leader_epoch: int
     # Whether a `read_committed` consumer receives it.
     committed: bool
+    timestamp_ms: int
 
 
 @dataclass
@@ -245,8 +246,9 @@ def _decode(data, position, read_committed, records):
         else:
             aborted = batch.is_transactional and batch.producer_id in aborting
             committed = bool(read_committed) and not aborted
+            epoch = batch.leader_epoch
             records += [
-                Stored(r.offset, r.key, r.value, r.headers, batch.leader_epoch, committed)
+                Stored(r.offset, r.key, r.value, r.headers, epoch, committed, r.timestamp)
                 for r in batch
                 if r.offset >= position
             ]
