@@ -5,7 +5,7 @@
 //! | new | the node has been notified of the peer | open |
 //! | new, open | it fails, goes silent, stops reading, or is replaced | closed |
 //!
-//! Each side sends a [ping](super::report) of about 35 bytes every second. A peer that sends
+//! Each side sends a [ping](super::report) of about 45 bytes every second. A peer that sends
 //! nothing for three seconds is considered dead, which matches a gateway's session timeout at the
 //! controller. Any byte counts as a sign of life, since a large frame takes time.
 //!

@@ -125,6 +125,7 @@ pub struct Peers {
     is_withdrawn: Cell<bool>,
     links: RefCell<SmallMap<NodeId, Rc<Link>>>,
     known: RefCell<SmallMap<NodeId, Member>>,
+    clocks: RefCell<report::Clocks>,
     /// For each gateway, a channel that closes when its connection ends.
     endings: RefCell<SmallMap<NodeId, Ending>>,
     handshakes: Cell<usize>,
@@ -167,6 +168,7 @@ impl Peers {
             is_withdrawn: Cell::new(false),
             links: RefCell::default(),
             known: RefCell::default(),
+            clocks: RefCell::default(),
             endings: RefCell::default(),
             handshakes: Cell::new(0),
             failed_handshakes: Cell::new(0),

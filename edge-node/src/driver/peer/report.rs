@@ -5,14 +5,19 @@
 //! |---|---|
 //! | 1 | the format, 1 |
 //! | 8 | its wall clock, in milliseconds since 1970 |
+//! | 8 | the median of the clocks that it knows |
+//! | 1 | their number |
 //! | 8 for each connected gateway | that gateway's id, and that of its relay or else -1 |
 //!
-//! The site's clock is the median of the connected gateways' clocks. Of two in the middle it is the
-//! later one, because a board without a time server is behind.
+//! The site's clock is the median of the gateways' clocks. Of two in the middle it is the later
+//! one, because a board without a time server is behind. The site's clock must not jump when a
+//! gateway leaves, so the last reading of that one's clock runs on. A gateway that has started
+//! since then takes the median from a peer that knows more clocks.
 
 use super::Peers;
 use std::time::{Duration, Instant};
 use weir_net::runtime::{lock, wall_ms};
+use weir_protocol::small::SmallMap;
 use weir_protocol::types::NodeId;
 
 const FORMAT: u8 = 1;
@@ -26,11 +31,13 @@ const READING_AGE_MAX: Duration = Duration::from_secs(60);
 /// A gateway whose clock is this close to the site's uses its own.
 const AGREES_WITHIN_MS: u64 = 20;
 
-/// What a peer has reported last.
+/// The contents of a peer's latest ping.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
     /// A reading of its clock, from the ping that was delayed least.
     clock: Option<(Instant, i64)>,
+    /// The number of clocks that it knows, and their median minus its own.
+    median: (u8, i64),
     /// Its connections, each with its relay if it is not direct.
     links: Vec<(NodeId, Option<NodeId>)>,
 }
@@ -38,8 +45,10 @@ pub struct Report {
 impl Report {
     pub fn update(&mut self, ping: &[u8], now: Instant) {
         let ping = ping.strip_prefix(&[FORMAT]).and_then(|rest| rest.split_first_chunk());
-        let Some((clock_ms, links)) = ping else { return };
+        let Some((clock_ms, rest)) = ping else { return };
+        let Some((median_ms, [count, links @ ..])) = rest.split_first_chunk() else { return };
         let clock_ms = i64::from_be_bytes(*clock_ms);
+        self.median = (*count, i64::from_be_bytes(*median_ms).saturating_sub(clock_ms));
         let delay_ms = self.clock_ms(now).map_or(0, |known| known.saturating_sub(clock_ms));
         let is_recent = self.clock.is_some_and(|(at, _)| now < at + READING_AGE_MAX);
         if !is_recent || !(1..DELAY_MAX_MS).contains(&delay_ms) {
@@ -52,7 +61,7 @@ impl Report {
     }
 
     fn clock_ms(&self, now: Instant) -> Option<i64> {
-        self.clock.map(|(at, ms)| ms.saturating_add(now.duration_since(at).as_millis() as i64))
+        self.clock.map(|reading| run_on(reading, now))
     }
 
     pub fn reaches_directly(&self, node: NodeId) -> bool {
@@ -68,7 +77,9 @@ impl Report {
 impl Peers {
     /// Returns the contents of this gateway's next ping.
     pub(super) fn report(&self) -> Vec<u8> {
-        let mut ping = [&[FORMAT][..], &wall_ms().to_be_bytes()].concat();
+        let (own_ms, clocks) = (wall_ms(), self.clocks.borrow());
+        let (count, median_ms, _) = clocks.median(Instant::now(), own_ms);
+        let mut ping = ping(own_ms, own_ms.saturating_add(median_ms), count);
         for (node, link) in self.links.borrow().iter() {
             ping.extend(node.0.to_be_bytes());
             ping.extend(link.relay(self.settings.node).map_or(-1, |relay| relay.0).to_be_bytes());
@@ -86,18 +97,57 @@ impl Peers {
 
     /// Tells the bridge the site's time.
     pub(super) fn publish_time(&self) {
-        let offsets = self.clock_offsets().into_iter().map(|(_, offset_ms)| offset_ms);
-        let (median_ms, spread_ms) = median_and_spread(offsets.chain([0]).collect());
+        let (now, own_ms, links) = (Instant::now(), wall_ms(), self.links.borrow());
+        let reports: Vec<_> = links.iter().map(|(node, link)| (*node, link.report())).collect();
+        let reports = reports.iter().map(|(node, report)| (*node, &**report));
+        let (offset_ms, spread_ms) = self.clocks.borrow_mut().update(reports, now, own_ms);
         let mut view = lock(&self.port.site);
         view.clock_spread_ms = spread_ms;
-        view.time = (median_ms.unsigned_abs() > AGREES_WITHIN_MS)
-            .then(|| (Instant::now(), wall_ms().saturating_add(median_ms)));
+        view.time = (offset_ms.unsigned_abs() > AGREES_WITHIN_MS)
+            .then(|| (now, own_ms.saturating_add(offset_ms)));
     }
 }
 
-fn median_and_spread(mut offsets: Vec<i64>) -> (i64, i64) {
-    offsets.sort_unstable();
-    (offsets[offsets.len() / 2], offsets[offsets.len() - 1].saturating_sub(offsets[0]))
+/// A ping without its connections.
+fn ping(clock_ms: i64, median_ms: i64, clocks_count: u8) -> Vec<u8> {
+    [&[FORMAT][..], &clock_ms.to_be_bytes(), &median_ms.to_be_bytes(), &[clocks_count]].concat()
+}
+
+/// The latest reading of the clock of each gateway that has been connected.
+#[derive(Debug, Default)]
+pub(super) struct Clocks(SmallMap<NodeId, (Instant, i64)>);
+
+impl Clocks {
+    /// Takes the connected gateways' reports. Returns the site's clock minus this gateway's, and
+    /// the largest difference between two clocks.
+    fn update<'a>(
+        &mut self,
+        reports: impl Iterator<Item = (NodeId, &'a Report)> + Clone,
+        now: Instant,
+        own_ms: i64,
+    ) -> (i64, i64) {
+        self.0.extend(reports.clone().filter_map(|(node, report)| Some((node, report.clock?))));
+        let (count, median_ms, spread_ms) = self.median(now, own_ms);
+        let wiser = reports.map(|(_, report)| report).filter(|report| report.median.0 > count);
+        let theirs = wiser.max_by_key(|report| report.median.0).and_then(|report| {
+            Some(report.clock_ms(now)?.saturating_add(report.median.1).saturating_sub(own_ms))
+        });
+        (theirs.unwrap_or(median_ms), spread_ms)
+    }
+
+    /// The number of clocks including this gateway's, their median minus that one, and their spread.
+    fn median(&self, now: Instant, own_ms: i64) -> (u8, i64, i64) {
+        let offsets =
+            self.0.iter().map(|(_, reading)| run_on(*reading, now).saturating_sub(own_ms));
+        let mut offsets: Vec<_> = offsets.chain([0]).collect();
+        offsets.sort_unstable();
+        let spread_ms = offsets[offsets.len() - 1].saturating_sub(offsets[0]);
+        (offsets.len().try_into().unwrap_or(u8::MAX), offsets[offsets.len() / 2], spread_ms)
+    }
+}
+
+fn run_on((at, clock_ms): (Instant, i64), now: Instant) -> i64 {
+    clock_ms.saturating_add(now.duration_since(at).as_millis() as i64)
 }
 
 #[cfg(test)]
@@ -109,7 +159,7 @@ mod tests {
         let (start, mut report) = (Instant::now(), Report::default());
         let mut clock_after = |seconds, clock_ms: i64| {
             let now = start + Duration::from_secs(seconds);
-            report.update(&[&[FORMAT][..], &clock_ms.to_be_bytes()].concat(), now);
+            report.update(&ping(clock_ms, clock_ms, 1), now);
             report.clock_ms(now)
         };
         assert_eq!(clock_after(0, 50_000), Some(50_000));
@@ -118,9 +168,28 @@ mod tests {
         assert_eq!(clock_after(3, 70_000), Some(70_000));
     }
 
+    const RIGHT_MS: i64 = 1_800_000_000_000;
+    const FAST_MS: i64 = RIGHT_MS + 7_200_000;
+
+    /// The site's clock minus the right time, for a gateway with the right time and these peers.
+    fn error_ms(clocks: &mut Clocks, now: Instant, pings: &[(i32, Vec<u8>)]) -> i64 {
+        let mut reports = vec![Report::default(); pings.len()];
+        reports.iter_mut().zip(pings).for_each(|(report, (_, ping))| report.update(ping, now));
+        clocks.update(pings.iter().map(|(node, _)| NodeId(*node)).zip(&reports), now, RIGHT_MS).0
+    }
+
     #[test]
-    fn one_wrong_clock_does_not_set_the_sites() {
-        assert_eq!(median_and_spread(vec![0, -10_800_000, 3]), (0, 10_800_003));
-        assert_eq!(median_and_spread(vec![0, 10_800_000]), (10_800_000, 10_800_000));
+    fn one_wrong_clock_does_not_set_the_sites_even_while_another_gateway_is_away() {
+        let (now, mut clocks) = (Instant::now(), Clocks::default());
+        let both = [(2, ping(FAST_MS, RIGHT_MS, 3)), (3, ping(RIGHT_MS, RIGHT_MS, 3))];
+        assert_eq!(error_ms(&mut clocks, now, &both), 0);
+        assert_eq!(error_ms(&mut clocks, now, &[(2, ping(FAST_MS, FAST_MS, 2))]), 0);
+        assert_eq!(error_ms(&mut Clocks::default(), now, &both[..1]), 0, "after a restart");
+    }
+
+    #[test]
+    fn of_two_clocks_the_later_one_is_the_sites() {
+        let pings = [(2, ping(FAST_MS, FAST_MS, 2))];
+        assert_eq!(error_ms(&mut Clocks::default(), Instant::now(), &pings), FAST_MS - RIGHT_MS);
     }
 }
