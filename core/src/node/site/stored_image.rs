@@ -3,7 +3,8 @@
 //! Registering takes a write, and so does committing the stored entries. The gateway therefore
 //! serves from a temporary image, which it builds from the entries that no later start can take
 //! back. Those are all entries of a standalone gateway. In a site they are all but the last,
-//! because a controller proposes a change only once the previous one is committed.
+//! because a controller proposes a change only once the previous one is committed. The last one
+//! counts too if this gateway has records of a topic that it creates.
 //!
 //! The image names this gateway, at its current address, as the leader of the partitions that only
 //! it holds. Leader epochs stay as they are stored, which is safe because nothing is appended. The
@@ -58,13 +59,25 @@ impl Node {
     /// Builds the temporary image. Returns `None` if the gateway has never been registered.
     pub(in crate::node) fn stored_image(&mut self) -> Option<Image> {
         let mut entries = self.site.quorum.as_ref()?.undelivered();
-        if self.site.has_other_members() {
-            entries.pop();
-        }
+        let last = if self.site.has_other_members() { entries.pop() } else { None };
         let mut image = self.image.clone();
         for (position, payload) in entries {
             for record in self.decode_entry(position, &payload)? {
                 image.apply(&record, position.index);
+            }
+        }
+        if let Some((position, payload)) = last {
+            let mut next = image.clone();
+            for record in super::records(position, &payload).into_iter().flatten() {
+                next.apply(&record, position.index);
+            }
+            let is_new = |number: PartitionNumber| {
+                image.partition_of(number).is_none() && next.partition_of(number).is_some()
+            };
+            let has_records =
+                |number| self.log.partition(number).is_some_and(|it| it.log_end.0 > 0);
+            if self.log.partitions().any(|(number, _)| is_new(number) && has_records(number)) {
+                image = next;
             }
         }
         let node = self.settings.node;
