@@ -246,6 +246,17 @@ impl Delivery {
         subscribed.extend((subscribed.len() < REMEMBERED_MAX).then_some((path, now)));
     }
 
+    /// Corrects the times of the subscriptions from before a restart at `started_at`, after which the
+    /// gateway's idea of the site's clock was `behind_ms` slow.
+    pub fn backdate_subscriptions(&mut self, started_at: Instant, behind_ms: i64) {
+        let behind = Duration::from_millis(behind_ms.try_into().unwrap_or(0));
+        for exclusions in self.subscribers.iter_mut().filter_map(|it| it.1.exclusions.as_mut()) {
+            exclusions.subscribed.retain_mut(|(_, at)| {
+                *at > started_at || at.checked_sub(behind).map(|earlier| *at = earlier).is_some()
+            });
+        }
+    }
+
     /// Encodes the exclusions that a session's record must keep. The times of its subscriptions
     /// matter only if there `is_cut`. Returns nothing if there are none.
     pub fn stored_exclusions(&self, key: Key, is_cut: bool, clock: Clock) -> Vec<u8> {

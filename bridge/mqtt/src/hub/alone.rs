@@ -67,6 +67,8 @@ pub(super) struct Alone {
     unacknowledged: HashSet<u64>,
     /// Session ids and sequences of QoS 2 publishes that were forgotten without a PUBREL.
     abandoned: HashSet<(u64, u64)>,
+    /// The ids of the sessions whose clients were connected when the cut began.
+    connected: HashSet<u64>,
     merge: MergeState,
 }
 
@@ -124,6 +126,11 @@ impl Site {
     /// Whether this gateway or another may be serving devices without the site.
     pub fn may_be_cut(&self, now: Instant) -> bool {
         self.alone.is_some() || self.cut_noticed_at.is_some_and(|at| now < at + CUT_ECHO)
+    }
+
+    /// Whether a session's client was connected when the cut began.
+    pub fn was_connected(&self, session_id: u64) -> bool {
+        self.alone.as_ref().is_some_and(|alone| alone.connected.contains(&session_id))
     }
 
     pub fn holds_messages(&self) -> bool {
@@ -190,7 +197,9 @@ impl Hub {
         self.sessions.cancel_trim();
         let cut = Cut { acknowledges: cut.acknowledges || self.settings.acknowledge_alone, ..cut };
         let (held, unacknowledged, abandoned, merge) = Default::default();
-        let alone = Alone { cut, since: (now, time_ms), held, unacknowledged, abandoned, merge };
+        let connected = self.sessions.iter().filter(|(_, it)| it.connection.is_some());
+        let (since, connected) = ((now, time_ms), connected.map(|(_, it)| it.id).collect());
+        let alone = Alone { cut, since, held, unacknowledged, abandoned, connected, merge };
         (self.site.time, self.site.alone) = (Some((now, time_ms)), Some(Box::new(alone)));
         for batch in interrupted.entries {
             batch.each((LOG, 0), |record, token| {

@@ -112,6 +112,8 @@ impl Hub {
         match copy {
             Some(copy) if is_stale(copy) => Contest::Won,
             Some(copy) if copy.client_seen_ms > seen_ms => Contest::Lost,
+            // Its client may have waited silently for an acknowledgement until it was sent away.
+            Some(_) if self.site.was_connected(session.id) => Contest::Won,
             _ if is_used => Contest::Won,
             _ => Contest::Lost,
         }
@@ -132,6 +134,7 @@ impl Hub {
         self.remote = remote;
         self.ingest.join_site(producer, &topics, clock.now);
         self.delivery.join_site(log, heard);
+        self.delivery.backdate_subscriptions(since, correction.by_ms);
         self.delivery.set_trimmed(self.notices.trimmed_to().min(self.delivery.log_durable()));
         self.restart_rounds();
         self.sessions.cancel_trim();

@@ -114,6 +114,10 @@ impl Client {
                 first => {
                     let ((_, topic, identifier, payload), qos) =
                         (message(&arrived), first >> 1 & 3);
+                    log::debug!(
+                        "{} gets {payload} on {topic} at QoS {qos}, #{identifier}",
+                        self.name
+                    );
                     if qos < 2 || self.receiving.insert(identifier) {
                         self.got.push((topic, payload, qos));
                     }
