@@ -3,6 +3,7 @@
 
 use super::context::Context;
 use super::{clock, restore, tails};
+use crate::delivery::LOG;
 use crate::hub::Tail;
 use crate::hub::restore::Restored;
 use crate::ingest::{Kind, PartitionHandle, topics};
@@ -24,6 +25,9 @@ const ATTEMPTS: [u64; 7] = [1, 1, 1, 1, 2, 2, 3];
 
 /// Maximum wait for a partition without a leader, at startup or when a session moves.
 const LEADERLESS_MAX: Duration = Duration::from_secs(10);
+
+/// The number of entries before a cut that are searched for a moving client's QoS 2 publishes.
+const LAST_ENTRIES: i64 = 2_000;
 
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -195,7 +199,13 @@ pub(super) async fn read(context: &Context, client_id: &Rc<str>, to_read: ToRead
 
 /// Adds a session's pages and unreleased publishes to its record, and hands it to the hub.
 async fn load(context: &Context, (client_id, source): (&Rc<str>, &Entry), record: SessionRecord) {
-    let topic = session::topic(source.node);
+    let (topic, mut record) = (session::topic(source.node), record);
+    // The replica's record may be older than a publish that this gateway has delivered.
+    if let Some(cut) = context.peek().cut()
+        && record.positions.iter().all(|(topic, ..)| topic != LOG)
+    {
+        record.positions.push((LOG.into(), 0, (cut.starts.log - LAST_ENTRIES).max(0)));
+    }
     let has_pages = record.has_pages();
     let is_subscriber = record.subscriber.is_some() || record.legacy.is_some();
     if let Some(legacy) = &record.legacy {
