@@ -181,7 +181,7 @@ impl Delivery {
                 }
             }
             subscriber.queue.advance(next);
-            subscriber.inherit_heard(&copy.exclusions);
+            subscriber.inherit_heard(&copy.exclusions, at);
         });
     }
 

@@ -69,8 +69,7 @@ impl Delivery {
         outputs: &mut Outputs,
     ) -> bool {
         let Some(subscriber) = self.subscribers.get_mut(key) else { return false };
-        let may_exclude = subscriber.exclusions.is_some() || arrival.mark.is_some();
-        if may_exclude && subscriber.excludes_new(arrival) {
+        if subscriber.excludes_new(arrival) {
             return false;
         }
         let offset = arrival.origin.offset;
@@ -106,12 +105,7 @@ impl Delivery {
         }
         let backlog = subscriber.queue.backlog().map(|backlog| backlog.totals.bytes);
         if terms.qos == 0 && backlog.is_some_and(|bytes| bytes >= QOS_0_BACKLOG_BYTES_MAX) {
-            weir_protocol::limit_reached!(
-                "mqtt: QoS 0 messages for client {:?} are being dropped: more than {} MiB are \
-                 queued for it. Use QoS 1 to receive every message",
-                subscriber.client_id,
-                QOS_0_BACKLOG_BYTES_MAX >> 20
-            );
+            warn_of_dropping(&subscriber.client_id);
             self.outlet.counts.dropped += 1;
             return false;
         }
@@ -133,4 +127,12 @@ impl Delivery {
         }
         is_kept || !is_held
     }
+}
+
+fn warn_of_dropping(client_id: &str) {
+    weir_protocol::limit_reached!(
+        "mqtt: QoS 0 messages for client {client_id:?} are being dropped: more than {} MiB are \
+         queued for it. Use QoS 1 to receive every message",
+        QOS_0_BACKLOG_BYTES_MAX >> 20
+    );
 }

@@ -12,11 +12,9 @@
 
 use super::entry::Arrival;
 use super::message::Message;
-use super::subscriber::Subscriber;
-use super::{Delivery, Safeguard};
+use super::subscriptions::Subscriptions;
 use crate::clock::Clock;
 use crate::cut::hash;
-use crate::slab::Key;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::ops::Range;
@@ -127,19 +125,12 @@ impl Heard {
     }
 }
 
-impl Subscriber {
-    /// Whether an entry of the delivery log is excluded.
-    pub fn excludes(&self, arrival: &Arrival) -> bool {
+impl Exclusions {
+    /// Whether an entry is excluded for a subscriber with these subscriptions.
+    pub fn has(&self, arrival: &Arrival, subscriptions: &Subscriptions) -> bool {
         let (message, offset) = (&arrival.message, arrival.origin.offset);
-        if !Safeguard::Exclusions.holds() {
-            return false;
-        }
-        if arrival.mark.is_some_and(|mark| mark.has_receiver(&self.client_id)) {
-            return true;
-        }
-        let Some(exclusions) = &self.exclusions else { return false };
         let mut is_late = arrival.mark.is_some();
-        for heard in &exclusions.heard {
+        for heard in &self.heard {
             let is_heard = match arrival.mark.filter(|mark| mark.cut == heard.cut) {
                 Some(mark) => mark.offset < heard.below,
                 None => offset < heard.until && heard.covers(message, offset),
@@ -150,143 +141,110 @@ impl Subscriber {
             is_late |= offset < heard.until;
         }
         let is_newer = |path: &str| {
-            let made = exclusions.subscribed.iter().find(|it| it.0 == hash(&[path.as_bytes()]));
+            let made = self.subscribed.iter().find(|it| it.0 == hash(&[path.as_bytes()]));
             made.is_some_and(|(_, at)| *at > arrival.since() + CLOCK_ERROR)
         };
-        let mut matching = self.subscriptions.matching(message.topic);
-        exclusions.skipped.contains(&offset)
+        let mut matching = subscriptions.matching(message.topic);
+        self.skipped.contains(&offset)
             || is_late && !message.retain && matching.all(|one| is_newer(&one.path))
     }
 
-    /// Like [`Subscriber::excludes`], for an entry that has just been appended.
-    pub fn excludes_new(&mut self, arrival: &Arrival) -> bool {
+    /// Compares an entry that has just been appended with the retained copies that were sent.
+    pub fn note_entry(&mut self, arrival: &Arrival) {
         let message = &arrival.message;
-        if let Some(Exclusions { copies, skipped, .. }) = self.exclusions.as_deref_mut()
-            && message.retain
-            && let Some(at) = copies.iter().position(|copy| copy.topic == message.topic_hash())
+        if message.retain
+            && let Some(at) = self.copies.iter().position(|copy| copy.topic == message.topic_hash())
         {
-            let copy = &copies[at];
+            let copy = &self.copies[at];
             let is_same = copy.fingerprint == message.fingerprint();
             let is_earlier = copy.is_logged
                 && copy.publisher == hash(&[message.publisher.as_bytes()])
                 && message.time <= copy.time;
-            skipped.extend((is_same || is_earlier).then_some(arrival.origin.offset));
+            self.skipped.extend((is_same || is_earlier).then_some(arrival.origin.offset));
             if is_same || !is_earlier {
-                copies.swap_remove(at);
+                self.copies.swap_remove(at);
             }
         }
-        self.excludes(arrival)
     }
 
-    /// Notes that a new subscription gets a retained message whose entry has not arrived.
-    pub fn expect_entry(&mut self, copy: &Message, last: &LastEntries, clock: Clock) {
-        let is_recent = clock.wall_ms.abs_diff(copy.time) < RECENT.as_millis() as u64;
-        if !is_recent || self.subscriptions.matching(copy.topic).nth(1).is_some() {
-            return;
-        }
-        let copies = &mut self.exclusions.get_or_insert_default().copies;
-        copies.retain(|other| other.topic != copy.topic_hash());
+    /// Whether the entry of a retained copy may still arrive.
+    pub fn is_recent(copy: &Message, clock: Clock) -> bool {
+        clock.wall_ms.abs_diff(copy.time) < RECENT.as_millis() as u64
+    }
+
+    pub fn add_copy(&mut self, copy: &Message, last: &LastEntries, now: Instant) {
+        self.copies.retain(|other| other.topic != copy.topic_hash());
         // Copies are sent in the order of their offsets, and the last ones matter most.
-        copies.drain(..copies.len().saturating_sub(REMEMBERED_MAX - 1));
-        copies.push(SentCopy {
+        self.copies.drain(..self.copies.len().saturating_sub(REMEMBERED_MAX - 1));
+        self.copies.push(SentCopy {
             topic: copy.topic_hash(),
             publisher: hash(&[copy.publisher.as_bytes()]),
             time: copy.time,
             fingerprint: copy.fingerprint(),
             is_logged: last.of(copy).is_some(),
-            sent_at: clock.now,
+            sent_at: now,
         });
     }
 
-    pub fn add_heard(&mut self, heard: Heard) {
-        let is_drained = self.is_drained();
-        let all = &mut self.exclusions.get_or_insert_default().heard;
-        all.retain(|_| !is_drained);
-        all.push(heard);
+    /// Adds a cut. Earlier ones are forgotten if the subscriber `is_drained`.
+    pub fn add_heard(&mut self, heard: Heard, is_drained: bool) {
+        self.heard.retain(|_| !is_drained);
+        self.heard.push(heard);
     }
 
-    /// Adds what its client has received at a gateway that has merged its cut earlier. `bytes` are
-    /// the exclusions in that gateway's record.
-    pub fn inherit_heard(&mut self, bytes: &[u8]) {
-        let Some((heard, _)) = decode(bytes) else { return };
-        let all = &mut self.exclusions.get_or_insert_default().heard;
-        for heard in heard {
-            if !all.contains(&heard) {
-                all.push(heard);
+    /// Adds the messages that the client has received at another gateway.
+    pub fn inherit_heard(&mut self, other: Exclusions) {
+        for heard in other.heard {
+            if !self.heard.contains(&heard) {
+                self.heard.push(heard);
             }
         }
     }
 
-    /// Restores the result of [`Delivery::stored_exclusions`].
-    pub fn restore_exclusions(&mut self, bytes: &[u8], clock: Clock) {
-        let Some((heard, subscribed)) = decode(bytes) else { return };
+    pub fn add_subscription(&mut self, path: &str, now: Instant) {
+        let path = hash(&[path.as_bytes()]);
+        self.subscribed.retain(|(other, _)| *other != path);
+        self.subscribed.extend((self.subscribed.len() < REMEMBERED_MAX).then_some((path, now)));
+    }
+
+    /// Moves the times of the subscriptions from before `started_at` back.
+    pub fn backdate(&mut self, started_at: Instant, by: Duration) {
+        self.subscribed.retain_mut(|(_, at)| {
+            *at > started_at || at.checked_sub(by).map(|earlier| *at = earlier).is_some()
+        });
+    }
+
+    /// Encodes what a session's record must keep, if anything. The times of its subscriptions
+    /// matter only if there `is_cut`.
+    pub fn encode(&self, is_cut: bool, clock: Clock) -> Vec<u8> {
+        if self.heard.is_empty() && (!is_cut || self.subscribed.is_empty()) {
+            return Vec::new();
+        }
+        let age = |at: &Instant| clock.now.saturating_duration_since(*at).as_millis() as i64;
+        let subscribed: Vec<_> =
+            self.subscribed.iter().map(|(path, at)| (*path, clock.wall_ms - age(at))).collect();
+        postcard::to_extend(&(&self.heard, subscribed), vec![FORMAT]).expect("a vector has room")
+    }
+
+    pub fn decode(bytes: &[u8], clock: Clock) -> Option<Exclusions> {
+        let (heard, subscribed): (_, Vec<(u64, i64)>) =
+            postcard::from_bytes(bytes.strip_prefix(&[FORMAT])?).ok()?;
         let at = |(path, time): (u64, i64)| {
             let age = u64::try_from(clock.wall_ms.saturating_sub(time)).ok()?;
             Some((path, clock.now.checked_sub(Duration::from_millis(age))?))
         };
         let subscribed = subscribed.into_iter().filter_map(at).collect();
-        self.exclusions = Some(Box::new(Exclusions { heard, subscribed, ..Exclusions::default() }));
-    }
-}
-
-/// A subscriber's [`Heard`], and the hashes and wall-clock times of its recent subscriptions.
-type Stored = (Vec<Heard>, Vec<(u64, i64)>);
-
-fn decode(bytes: &[u8]) -> Option<Stored> {
-    postcard::from_bytes(bytes.strip_prefix(&[FORMAT])?).ok()
-}
-
-impl Delivery {
-    /// Notes the time of a new subscription on a site.
-    pub fn note_subscribed(&mut self, key: Key, path: &str, now: Instant) {
-        let Some(subscriber) = self.subscribers.get_mut(key) else { return };
-        let subscribed = &mut subscriber.exclusions.get_or_insert_default().subscribed;
-        let path = hash(&[path.as_bytes()]);
-        subscribed.retain(|(other, _)| *other != path);
-        subscribed.extend((subscribed.len() < REMEMBERED_MAX).then_some((path, now)));
+        Some(Exclusions { heard, subscribed, ..Exclusions::default() })
     }
 
-    /// Corrects the times of the subscriptions from before a restart at `started_at`, after which the
-    /// gateway's idea of the site's clock was `behind_ms` slow.
-    pub fn backdate_subscriptions(&mut self, started_at: Instant, behind_ms: i64) {
-        let behind = Duration::from_millis(behind_ms.try_into().unwrap_or(0));
-        for exclusions in self.subscribers.iter_mut().filter_map(|it| it.1.exclusions.as_mut()) {
-            exclusions.subscribed.retain_mut(|(_, at)| {
-                *at > started_at || at.checked_sub(behind).map(|earlier| *at = earlier).is_some()
-            });
-        }
-    }
-
-    /// Encodes the exclusions that a session's record must keep. The times of its subscriptions
-    /// matter only if there `is_cut`. Returns nothing if there are none.
-    pub fn stored_exclusions(&self, key: Key, is_cut: bool, clock: Clock) -> Vec<u8> {
-        let exclusions = self.subscribers.get(key).and_then(|it| it.exclusions.as_deref());
-        let is_needed =
-            |it: &&Exclusions| !it.heard.is_empty() || is_cut && !it.subscribed.is_empty();
-        let Some(Exclusions { heard, subscribed, .. }) = exclusions.filter(is_needed) else {
-            return Vec::new();
-        };
-        let age = |at: &Instant| clock.now.saturating_duration_since(*at).as_millis() as i64;
-        let subscribed: Vec<_> =
-            subscribed.iter().map(|(path, at)| (*path, clock.wall_ms - age(at))).collect();
-        postcard::to_extend(&(heard, subscribed), vec![FORMAT]).expect("a vector has room for it")
-    }
-
-    /// Forgets the exclusions that no entry can meet any more. With `is_cut`, some gateway may have
-    /// entries to merge.
-    pub fn prune_exclusions(&mut self, is_cut: bool, now: Instant) {
-        self.retained.last_entries.age();
+    /// Forgets what no entry can meet any more, and returns whether nothing is left. `is_done` says
+    /// that the subscriber has had all entries of all cuts.
+    pub fn prune(&mut self, has_backlog: bool, is_done: bool, now: Instant) -> bool {
         let is_recent = |at: Instant| now < at + RECENT;
-        for (_, subscriber) in self.subscribers.iter_mut() {
-            let has_backlog = subscriber.queue.backlog().is_some();
-            let is_done = !is_cut && subscriber.is_drained();
-            subscriber.exclusions.take_if(|it| {
-                it.copies.retain(|copy| is_recent(copy.sent_at));
-                it.skipped.retain(|_| has_backlog);
-                it.heard.retain(|_| !is_done);
-                it.subscribed.retain(|(_, at)| !is_done || is_recent(*at));
-                it.heard.len() + it.subscribed.len() + it.copies.len() + it.skipped.len() == 0
-            });
-        }
+        self.copies.retain(|copy| is_recent(copy.sent_at));
+        self.skipped.retain(|_| has_backlog);
+        self.heard.retain(|_| !is_done);
+        self.subscribed.retain(|(_, at)| !is_done || is_recent(*at));
+        self.heard.len() + self.subscribed.len() + self.copies.len() + self.skipped.len() == 0
     }
 }

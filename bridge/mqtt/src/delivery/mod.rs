@@ -14,7 +14,7 @@
 //! record       a subscriber on flash           legacy
 //! groups       shared subscriptions            sharing, stripes, withheld
 //! unstored     delivery while nothing can be written
-//! alone        delivery without the site       exclusions
+//! alone        delivery without the site       exclusions, excluding
 //! inspect      what an operator is shown
 //! ```
 
@@ -24,6 +24,7 @@ mod capacity;
 mod commands;
 mod distribute;
 pub(crate) mod entry;
+mod excluding;
 mod exclusions;
 pub(crate) mod filters;
 mod gaps;

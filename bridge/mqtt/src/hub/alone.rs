@@ -2,10 +2,10 @@
 //!
 //! | request | during a cut |
 //! |---|---|
-//! | CONNECT, SUBSCRIBE | as on a standalone gateway; another gateway's session comes from a replica |
+//! | CONNECT, SUBSCRIBE | as on a standalone gateway; other sessions come from a replica |
 //! | QoS 0 publish, will | stored in the local store, and delivered to this gateway's subscribers |
 //! | QoS 1 or 2 publish, with `mqtt.acknowledge_alone` | the same, and acknowledged |
-//! | the same, without it | the acknowledgement waits for the merge; the client is sent away first |
+//! | the same, without it | the client is sent away, unless the merge acknowledges it first |
 //!
 //! Times in the delivery log and of retained messages are read from the site's clock, so that an
 //! expiry counts elapsed time whichever gateway checks it. During a cut that clock runs on from its

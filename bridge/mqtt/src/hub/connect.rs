@@ -75,8 +75,8 @@ impl Hub {
         Ok(Step::Handled)
     }
 
-    /// Whether a newer connection has the session. A client that gives up on a slow CONNECT must not
-    /// be disconnected by it later.
+    /// Whether a newer connection has the session. A client that gives up on a slow CONNECT must
+    /// not be disconnected by it later.
     fn is_overtaken(&self, key: Key, client_id: &str) -> bool {
         let other = self.sessions.of_client(client_id).and_then(|session| session.connection);
         let both = self.connections.get(key).zip(other.and_then(|it| self.connections.get(it)));

@@ -107,8 +107,8 @@ impl Restored {
         }
     }
 
-    /// Removes the sessions that `is_unwanted` selects by client, role and offset, and returns their
-    /// clients.
+    /// Removes the sessions that `is_unwanted` selects by client, role and offset, and returns
+    /// their clients.
     pub fn remove(&mut self, is_unwanted: impl Fn(&str, Role, i64) -> bool) -> Vec<Rc<str>> {
         self.unreadable.clear();
         let removed = self.sessions.extract_if(|id, it| is_unwanted(id, it.role, it.offset));

@@ -129,8 +129,8 @@ pub(crate) struct Session {
     pub epoch: u32,
     /// The gateway that has claimed it.
     pub moves_to: Option<NodeId>,
-    /// When its client was last heard, by the site's clock; 0 if unknown. If two gateways have served
-    /// the session during a cut, the later one keeps it.
+    /// When its client was last heard, by the site's clock; 0 if unknown. If two gateways have
+    /// served the session during a cut, the later one keeps it.
     pub seen_ms: i64,
 }
 

@@ -76,5 +76,15 @@ fn fail(scene: &mut Scene) -> Result<(), String> {
 
 #[test]
 fn a_site_is_never_worse_than_a_single_gateway() {
-    for_each_seed(6, run);
+    for_each_seed(4, run);
+}
+
+#[test]
+fn a_moved_subscriber_gets_nothing_twice_if_its_former_gateway_merges_first() {
+    run(8).unwrap();
+}
+
+#[test]
+fn a_power_cut_during_a_cut_does_not_make_a_subscription_look_newer() {
+    run(30).unwrap();
 }
