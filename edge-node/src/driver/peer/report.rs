@@ -1,5 +1,5 @@
-//! The contents of a ping: a gateway's clock and its connections. Earlier releases send empty pings,
-//! and ignore these.
+//! The contents of a ping: a gateway's clock and its connections. Earlier releases send empty
+//! pings, and ignore these.
 //!
 //! | bytes | content |
 //! |---|---|
@@ -135,7 +135,7 @@ impl Clocks {
         (theirs.unwrap_or(median_ms), spread_ms)
     }
 
-    /// The number of clocks including this gateway's, their median minus that one, and their spread.
+    /// The number of clocks with this gateway's, their median minus that one, and their spread.
     fn median(&self, now: Instant, own_ms: i64) -> (u8, i64, i64) {
         let offsets =
             self.0.iter().map(|(_, reading)| run_on(*reading, now).saturating_sub(own_ms));

@@ -6,9 +6,12 @@ use super::link::{QUEUE_BYTES_MAX, read_frame};
 use super::*;
 use crate::driver::memory::{Opened, To};
 use bytes::Bytes;
+use smol::Timer;
+use smol::future::zip;
 use std::future::poll_fn;
 use std::io::ErrorKind;
-use weir_core::peer::{Kind, VERSION};
+use std::time::Instant;
+use weir_core::peer::{Kind, TLS_VERSION, VERSION};
 use weir_protocol::limits::FRAME_BYTES_MAX;
 use weir_protocol::wire::Frame;
 
@@ -175,7 +178,8 @@ async fn of_version(gateway: &Gateway, incarnation: u8, version: u16) -> Result<
     (hello.cluster, hello.version) = (Some(CLUSTER), version);
     let handshake = Handshake::dial(SECRET, hello, Purpose::Peers, Some(gateway.node));
     let keys = (version >= TLS_VERSION).then(|| Keys::new().unwrap());
-    let greeted = greet::dial(&gateway.address, handshake, keys.as_ref(), TIMES.step_max).await;
+    let stream = TcpStream::connect(&gateway.address).await.unwrap();
+    let greeted = greet::dial(stream, handshake, keys.as_ref(), TIMES.step_max).await;
     Ok(greeted.map_err(|failed| failed.to_string())?.channel)
 }
 
@@ -380,5 +384,31 @@ fn a_release_below_the_feature_level_is_disconnected() {
         assert!(why.contains(&format!("gateway 3 speaks versions 2 to {VERSION}")), "{why}");
         let _new = of_version(&one, 2, 2).await.unwrap();
         one.until(|it| it.is_up(2)).await;
+    });
+}
+
+#[test]
+fn a_third_gateway_relays_a_broken_link() {
+    run(async |executor| {
+        let mut all = Vec::new();
+        for node in 1..=3 {
+            all.push(Plan::new(node, &[1, 2, 3]).make(executor).await);
+        }
+        let [one, two, three] = &all[..] else { unreachable!() };
+        // It accepts connections, and never answers.
+        let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let silent = silent.local_addr().unwrap().to_string();
+        one.join_at(&[(2, silent.clone()), (3, three.address.clone())], 1);
+        two.join_at(&[(1, silent), (3, three.address.clone())], 1);
+        three.join(&[one, two], 1);
+        let exchange = async {
+            zip(one.until(|it| it.is_up(2)), two.until(|it| it.is_up(1))).await;
+            one.peers.send(NodeId(2), quorum("by way of three"));
+            two.until(|it| !it.messages.borrow().is_empty()).await;
+        };
+        smol::future::or(exchange, three.until(|_| false)).await;
+        assert_eq!(two.messages.take(), [quorum("by way of three")]);
+        assert_eq!(three.messages.take(), []);
+        until(|| [one, two].iter().all(|it| it.peers.relayed().len() == 1)).await;
     });
 }
