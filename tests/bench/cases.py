@@ -3,6 +3,7 @@ import functools
 import json
 import pathlib
 
+import cut
 import device
 import export
 import flashlog
@@ -200,7 +201,7 @@ ALL = {
         "Weir": functools.partial(mirror.measure, mirror.built_in),
         "MirrorMaker 2": functools.partial(mirror.measure, mirror.mirror_maker)}),
 }
-ALL |= three.ALL
+ALL |= three.ALL | cut.ALL
 # Cases that count rather than time, and those that repeat by themselves.
 ONE_ROUND = {"failover", "failover-controller", "retention", "instructions", "sessions", "offline", "idle-sessions",
              "link", "schemas", "queries", "station", "transactions"}

@@ -54,7 +54,7 @@ class WeirNode(Weir):
 class WeirSite(Site):
     name = "Weir (sync before ack)"
 
-    def __init__(self, folder, delay_ms=0):
+    def __init__(self, folder, delay_ms=0, settings=()):
         folder.mkdir(parents=True, exist_ok=True)
         secret = folder.parent / "secret"
         secret.write_text(secrets.token_hex(16))
@@ -64,7 +64,7 @@ class WeirSite(Site):
         self.nodes = [
             WeirNode(folder / str(node), [
                 f"node.id={node}", f"peer.listen=127.0.0.1:{peer}", f"cluster.voters=[{voters}]",
-                f"cluster.secret_file={secret}"], delay_ms)
+                f"cluster.secret_file={secret}", *settings], delay_ms)
             for node, peer in zip(NODES, self.peers)]
         for node in self.nodes:
             node.wait_ready()
