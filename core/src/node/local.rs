@@ -62,7 +62,8 @@ struct Parts<'a> {
 impl Node {
     pub fn standing(&self, now: Time) -> Standing {
         match self.start.is_joined() {
-            true if self.replicas.cut_off => Standing::CutOff,
+            // A gateway that hears the controller, but is not heard, keeps its lease.
+            true if self.replicas.cut_off || self.is_fenced() => Standing::CutOff,
             true => Standing::InSite,
             false
                 if self
@@ -73,6 +74,11 @@ impl Node {
             }
             false => Standing::Starting,
         }
+    }
+
+    /// Whether the controller has given up on this gateway, which has not asked to stop.
+    fn is_fenced(&self) -> bool {
+        !self.image.is_alive(self.settings.node) && self.heartbeat().is_some_and(|it| !it.stopping)
     }
 
     /// Whether a connection's requests are for the local store.
