@@ -109,7 +109,8 @@ impl Delivery {
     /// entries below an offset.
     pub fn join_site(&mut self, site: SiteLog, heard: &dyn Fn(i64) -> Heard) {
         let SiteLog { unread, retained, retained_from } = site;
-        let local = self.log.cut_start().unwrap_or(0)..self.log.end();
+        // Entries from a replica that the site has replaced count as local ones.
+        let local = self.log.cut_start().unwrap_or(0).min(unread.start)..self.log.end();
         self.log.set_cut(None);
         self.log.reset(unread.end, unread.end);
         self.retained.replace(retained);
@@ -127,7 +128,7 @@ impl Delivery {
                     sent.state == State::ToResend && sent.copy.is_none() && sent.terms.qos < 2
                 };
                 let below = first_unheard(subscriber, local.clone(), is_unsent);
-                subscriber.add_heard(Heard { until: unread.end, ..heard(below) });
+                subscriber.add_heard(Heard { until: unread.end, ..heard(below) }, local.start);
                 subscriber.window.retain(|sent| {
                     let stays = !is_local(&sent.origin) || !is_unsent(sent);
                     if is_local(&sent.origin) {

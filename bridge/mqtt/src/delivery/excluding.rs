@@ -32,9 +32,9 @@ impl Subscriber {
         }
     }
 
-    pub fn add_heard(&mut self, heard: Heard) {
+    pub fn add_heard(&mut self, heard: Heard, start: i64) {
         let is_drained = self.is_drained();
-        self.exclusions.get_or_insert_default().add_heard(heard, is_drained);
+        self.exclusions.get_or_insert_default().add_heard(heard, start, is_drained);
     }
 
     /// Adds what its client has received at a gateway that has merged its cut earlier. `bytes` are
@@ -56,6 +56,17 @@ impl Delivery {
     pub fn note_subscribed(&mut self, key: Key, path: &str, now: Instant) {
         if let Some(subscriber) = self.subscribers.get_mut(key) {
             subscriber.exclusions.get_or_insert_default().add_subscription(path, now);
+        }
+    }
+
+    /// Excludes the next entry for the subscribers that its original at an offset was for.
+    pub fn skip_next_entry(&mut self, topic: &str, original: i64) {
+        self.found.clear();
+        self.filters.matches(topic, &mut self.found);
+        for one in self.found.iter().filter(|one| one.options.from <= original) {
+            if let Some(subscriber) = self.subscribers.get_mut(one.subscriber) {
+                subscriber.exclusions.get_or_insert_default().skip(self.log.end());
+            }
         }
     }
 

@@ -40,7 +40,7 @@ pub(super) struct Exclusions {
     /// The hashes of recent subscriptions, and their times.
     subscribed: Vec<(u64, Instant)>,
     copies: Vec<SentCopy>,
-    /// The offsets of the entries that were excluded for `copies`.
+    /// The offsets of single entries, such as those that were excluded for `copies`.
     skipped: Vec<i64>,
 }
 
@@ -186,8 +186,14 @@ impl Exclusions {
         });
     }
 
-    /// Adds a cut. Earlier ones are forgotten if the subscriber `is_drained`.
-    pub fn add_heard(&mut self, heard: Heard, is_drained: bool) {
+    pub fn skip(&mut self, offset: i64) {
+        self.skipped.push(offset);
+    }
+
+    /// Adds a cut whose local offsets began at `start`. Earlier cuts are forgotten if the
+    /// subscriber `is_drained`.
+    pub fn add_heard(&mut self, heard: Heard, start: i64, is_drained: bool) {
+        self.skipped.retain(|offset| *offset < start);
         self.heard.retain(|_| !is_drained);
         self.heard.push(heard);
     }

@@ -17,6 +17,7 @@ use crate::cut::{Correction, Cut, Offsets, hash};
 use crate::delivery::{LOG, Message, Outputs, entry};
 use crate::encoding::Header;
 use crate::ingest::{AckToken, Outcome, PartitionHandle};
+use crate::merge::Delivered;
 use crate::packet::{Incoming, MqttError, reason};
 use crate::session::Session;
 use crate::slab::Key;
@@ -69,6 +70,7 @@ pub(super) struct Alone {
     abandoned: HashSet<(u64, u64)>,
     /// The ids of the sessions whose clients were connected when the cut began.
     connected: HashSet<u64>,
+    delivered: Delivered,
     merge: MergeState,
 }
 
@@ -185,8 +187,9 @@ impl Hub {
     }
 
     /// Begins or resumes a cut. The tasks that use the site must have been cancelled.
-    pub fn leave_site(&mut self, cut: Cut, ends: Offsets, clock: Clock) {
+    pub fn leave_site(&mut self, cut: Cut, ends: Offsets, mut delivered: Delivered, clock: Clock) {
         self.clock = clock;
+        delivered.limit_to(cut.starts.log, cut.since_ms);
         let (now, time_ms) = (clock.now, self.site.clock(clock).wall_ms);
         let [sessions, retained, _, log] = self.topics.internal();
         let interrupted = self.ingest.leave_site([log, retained, sessions], ends, now);
@@ -199,7 +202,8 @@ impl Hub {
         let (held, unacknowledged, abandoned, merge) = Default::default();
         let connected = self.sessions.iter().filter(|(_, it)| it.connection.is_some());
         let (since, connected) = ((now, time_ms), connected.map(|(_, it)| it.id).collect());
-        let alone = Alone { cut, since, held, unacknowledged, abandoned, connected, merge };
+        let alone =
+            Alone { cut, since, held, unacknowledged, abandoned, connected, delivered, merge };
         (self.site.time, self.site.alone) = (Some((now, time_ms)), Some(Box::new(alone)));
         for batch in interrupted.entries {
             batch.each((LOG, 0), |record, token| {
@@ -244,6 +248,24 @@ impl Hub {
             (!groups.is_empty()).then_some((headers::LOCAL_GROUPS, Some(groups.as_bytes())));
         let headers = [headers, groups.as_slice()].concat();
         self.push_entry((entry.bytes(), &headers), copy, token);
+    }
+
+    /// The offset at which this gateway's replica had an entry shortly before the cut.
+    pub fn offset_before_cut(&self, message: &Message) -> Option<i64> {
+        self.site.alone.as_ref()?.delivered.offset_of(message)
+    }
+
+    /// Keeps a resent QoS 2 publish from the subscribers that get it from the site's log.
+    pub(super) fn skip_if_delivered(&mut self, message: &Incoming) {
+        let (publish, Some(alone)) = (message.publish, &mut self.site.alone) else { return };
+        let content = [message.topic.as_bytes(), publish.payload];
+        if publish.qos == 2
+            && let Some(offset) =
+                alone.delivered.take(message.client_id, publish.packet_identifier, content)
+            && publish.dup
+        {
+            self.delivery.skip_next_entry(message.topic, offset);
+        }
     }
 
     /// Whether the acknowledgement of a publish must wait for the site. If so, it is remembered.

@@ -155,6 +155,7 @@ impl Hub {
         let stored_in = self.ingest.name(storing.target.partition).0;
         if self.cut().is_some() {
             let stored_in = stored_in.to_string();
+            self.skip_if_delivered(incoming);
             let message = Message { stored_in: Some(&stored_in), ..message };
             self.log_alone(message, headers, copy, storing.token);
             return true;

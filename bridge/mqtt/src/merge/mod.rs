@@ -3,15 +3,18 @@
 //! ```text
 //! duplicates  records that the site has already
 //! conflicts   messages that a newer one has overtaken
+//! delivered   entries that local subscribers have had from the site
 //! ```
 //!
-//! Both compare the local store with what the site has stored since the cut began. They keep
+//! They compare the local store with what the site has stored around the time of the cut, and keep
 //! hashes, never payloads. [`crate::net::merge`] reads and writes for them.
 
 mod conflicts;
+mod delivered;
 mod duplicates;
 
 pub(crate) use conflicts::Conflicts;
+pub(crate) use delivered::{Delivered, LAST_ENTRIES};
 pub(crate) use duplicates::{Duplicates, topic_of};
 
 /// The number of hashes in each table, which is far more than a gateway has sensors.

@@ -18,6 +18,7 @@ use crate::delivery::{LOG, RETAINED};
 use crate::hub::Tail;
 use crate::hub::restore::Restored;
 use crate::ingest::topics::is_storage_error;
+use crate::merge::{Delivered, LAST_ENTRIES};
 use crate::session;
 use futures_lite::future;
 use std::rc::Rc;
@@ -96,6 +97,8 @@ async fn watch_site(context: &Context) {
 
 /// Begins a cut in a running gateway.
 async fn leave(context: &Rc<Context>) -> Result<(), Error> {
+    let end = context.peek().delivery().log_end();
+    let delivered = last_delivered(context.store(), end).await?;
     let (records, sessions) = local_ends(context.store()).await?;
     let mut hub = context.hub();
     if hub.ingest().is_suspended() {
@@ -106,10 +109,19 @@ async fn leave(context: &Rc<Context>) -> Result<(), Error> {
     let starts = Offsets { log, retained, records, sessions };
     let cut = Cut::new(hub.random(), hub.site_clock(clock()).wall_ms, starts);
     context.next_era();
-    hub.leave_site(cut, starts, clock());
+    hub.leave_site(cut, starts, delivered, clock());
     log::warn!("mqtt: this gateway is cut off from its site, and serves its devices alone");
     context.spawn_in_era(serve(context.clone(), true));
     Ok(())
+}
+
+/// Reads the last entries before an offset from this gateway's replica of the delivery log.
+async fn last_delivered(store: &LocalStore, end: i64) -> Result<Delivered, Error> {
+    let from = FetchFrom { topic: LOG.into(), partition: 0, offset: (end - LAST_ENTRIES).max(0) };
+    let (starts, mut delivered) =
+        (Offsets { log: i64::MAX, ..Offsets::default() }, Delivered::default());
+    store.read_to_end(starts, from, &mut |record| delivered.note(&record)).await?;
+    Ok(delivered)
 }
 
 async fn local_ends(store: &LocalStore) -> Result<(i64, i64), Error> {
@@ -147,9 +159,10 @@ pub(crate) async fn start(context: &Rc<Context>, stored: Option<Cut>) -> Result<
         last_ms = last_ms.max(last.map_or(0, |batch| batch.max_timestamp));
     }
     let (starts, topics) = (cut.starts, store.topics().await?);
+    let delivered = last_delivered(store, starts.log).await?;
     // A board without a clock battery starts in the past.
     context.hub().set_site_time(Some((runtime::now(), clock().wall_ms.max(last_ms + 1))));
-    context.hub().leave_site(cut, ends, clock());
+    context.hub().leave_site(cut, ends, delivered, clock());
     context.hub().start(topics.iter().map(String::as_str), ends.log);
     read_tail(context, Tail::Notices, i64::MAX).await?;
     read_tail(context, Tail::Retained, if is_new { starts.retained } else { ends.retained })

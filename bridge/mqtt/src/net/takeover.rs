@@ -3,7 +3,6 @@
 
 use super::context::Context;
 use super::{clock, restore, tails};
-use crate::delivery::LOG;
 use crate::hub::Tail;
 use crate::hub::restore::Restored;
 use crate::ingest::{Kind, PartitionHandle, topics};
@@ -25,9 +24,6 @@ const ATTEMPTS: [u64; 7] = [1, 1, 1, 1, 2, 2, 3];
 
 /// Maximum wait for a partition without a leader, at startup or when a session moves.
 const LEADERLESS_MAX: Duration = Duration::from_secs(10);
-
-/// The number of entries before a cut that are searched for a moving client's QoS 2 publishes.
-const LAST_ENTRIES: i64 = 2_000;
 
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -178,7 +174,7 @@ pub(super) async fn read(context: &Context, client_id: &Rc<str>, to_read: ToRead
     let ToRead { source, record, is_final } = to_read;
     let record = match record {
         Some(record) => Some(Some(record)),
-        None => record_at(context, &source).await,
+        None => record_at(context, client_id, &source).await,
     };
     let has_failed = !matches!(record, Some(Some(_)));
     match record {
@@ -199,13 +195,7 @@ pub(super) async fn read(context: &Context, client_id: &Rc<str>, to_read: ToRead
 
 /// Adds a session's pages and unreleased publishes to its record, and hands it to the hub.
 async fn load(context: &Context, (client_id, source): (&Rc<str>, &Entry), record: SessionRecord) {
-    let (topic, mut record) = (session::topic(source.node), record);
-    // The replica's record may be older than a publish that this gateway has delivered.
-    if let Some(cut) = context.peek().cut()
-        && record.positions.iter().all(|(topic, ..)| topic != LOG)
-    {
-        record.positions.push((LOG.into(), 0, (cut.starts.log - LAST_ENTRIES).max(0)));
-    }
+    let topic = session::topic(source.node);
     let has_pages = record.has_pages();
     let is_subscriber = record.subscriber.is_some() || record.legacy.is_some();
     if let Some(legacy) = &record.legacy {
@@ -239,7 +229,11 @@ async fn load(context: &Context, (client_id, source): (&Rc<str>, &Entry), record
 }
 
 /// The result of decoding a record, or `None` if it cannot be fetched or was replaced.
-async fn record_at(context: &Context, entry: &Entry) -> Option<Option<SessionRecord>> {
+async fn record_at(
+    context: &Context,
+    client_id: &str,
+    entry: &Entry,
+) -> Option<Option<SessionRecord>> {
     let from = FetchFrom { topic: session::topic(entry.node), partition: 0, offset: entry.offset };
     let mut cursor = context.fetch(from, 64 << 10).await.ok()?;
     let mut found = None;
@@ -249,6 +243,15 @@ async fn record_at(context: &Context, entry: &Entry) -> Option<Option<SessionRec
         }
     });
     let Some(start) = context.peek().cut().map(|cut| cut.starts.log) else { return found };
+    if found.is_none() {
+        // The replica may be behind what this gateway has read from the leader.
+        let each = |record: OwnedRecord| {
+            if record.key.as_deref() == Some(client_id.as_bytes()) && record.offset < entry.offset {
+                found = Some(SessionRecord::of(&record).filter(|it| it.id == entry.session_id));
+            }
+        };
+        context.read_to_end((&session::topic(entry.node), 0), 0, each).await.ok()?;
+    }
     // A gateway without a replica cannot wait for the record, and cannot convert an old one.
     let mut record = found.flatten().filter(|record| record.legacy.is_none());
     record.iter_mut().for_each(|record| record.limit_to(start));

@@ -304,13 +304,17 @@ impl Messages {
     }
 
     async fn read_log(&mut self, context: &Context) -> Result<(), Error> {
-        let twins = self.records.twins();
+        let (twins, diverged_at) = (self.records.twins(), self.site.unread.start);
         let mut each = |batch: &_, record: &Record, offset| {
             if let Some(local) = self.entries.resolve_doubt((LOG, 0), batch, record) {
                 self.conflicts.repeated(local, offset);
             } else if mark_of(record).is_some_and(|mark| mark.cut == self.cut.id) {
                 self.entries.site((LOG, 0), batch, record);
             } else if let Some(message) = record.value.and_then(entry::decode) {
+                let earlier = context.peek().offset_before_cut(&message);
+                if let Some(earlier) = earlier.filter(|earlier| *earlier >= diverged_at) {
+                    self.conflicts.repeated(earlier, offset);
+                }
                 let identity = header_of(record, headers::EXCHANGE).map(|it| hash(&[it]));
                 self.conflicts.site(&message, offset, identity.filter(|it| twins.contains(it)));
             }
