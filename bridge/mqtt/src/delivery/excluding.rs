@@ -59,13 +59,13 @@ impl Delivery {
         }
     }
 
-    /// Excludes the next entry for the subscribers that its original at an offset was for.
-    pub fn skip_next_entry(&mut self, topic: &str, original: i64) {
+    /// Excludes the entry at `offset` for those that had subscribed by the offset `subscribed_by`.
+    pub fn skip_entry(&mut self, topic: &str, offset: i64, subscribed_by: i64) {
         self.found.clear();
         self.filters.matches(topic, &mut self.found);
-        for one in self.found.iter().filter(|one| one.options.from <= original) {
+        for one in self.found.iter().filter(|one| one.options.from <= subscribed_by) {
             if let Some(subscriber) = self.subscribers.get_mut(one.subscriber) {
-                subscriber.exclusions.get_or_insert_default().skip(self.log.end());
+                subscriber.exclusions.get_or_insert_default().skip(offset);
             }
         }
     }
@@ -88,6 +88,7 @@ impl Delivery {
     /// entries to merge.
     pub fn prune_exclusions(&mut self, is_cut: bool, now: Instant) {
         self.retained.last_entries.age();
+        self.newest.age();
         for (_, subscriber) in self.subscribers.iter_mut() {
             let has_backlog = subscriber.queue.backlog().is_some();
             let is_done = !is_cut && subscriber.is_drained();

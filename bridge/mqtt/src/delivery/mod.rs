@@ -14,7 +14,7 @@
 //! record       a subscriber on flash           legacy
 //! groups       shared subscriptions            sharing, stripes, withheld
 //! unstored     delivery while nothing can be written
-//! alone        delivery without the site       exclusions, excluding
+//! alone        delivery without the site       exclusions, excluding, overtaken
 //! inspect      what an operator is shown
 //! ```
 
@@ -36,6 +36,7 @@ mod log;
 mod maintenance;
 mod message;
 mod outlet;
+mod overtaken;
 mod pass;
 mod properties;
 mod queue;
@@ -85,6 +86,7 @@ use groups::Groups;
 use log::Log;
 use maintenance::Maintenance;
 use outlet::Outlet;
+use overtaken::Newest;
 use reads::Reads;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -116,6 +118,7 @@ pub(crate) struct Delivery {
     /// Reused from message to message, so that matching allocates nothing.
     found: Vec<Subscription>,
     broadcast: Broadcast,
+    newest: Newest,
 }
 
 /// The limits on the messages that wait for one session.

@@ -177,7 +177,7 @@ impl Delivery {
     /// Delivers what was read at the end of a site's delivery log.
     pub fn log_read(&mut self, fetched: &Fetched, outputs: &mut Outputs) {
         let (from, clock) = (self.log.end(), outputs.clock);
-        let end = each_record(fetched, from, |_, record, offset| {
+        let end = each_record(fetched, from, |batch, record, offset| {
             let value = record.value.unwrap_or_default();
             self.log.advance(offset + 1, value.len());
             let message = entry::decode(value).filter(|it| !it.has_expired(clock.wall_ms));
@@ -187,6 +187,12 @@ impl Delivery {
                     self.retained.last_entries.note(&message);
                 }
                 let mark = mark_of(record);
+                if message.qos == 0
+                    && mark.is_none()
+                    && self.newest.is_overtaken(&message, batch.producer_id)
+                {
+                    self.skip_entry(message.topic, offset, offset);
+                }
                 let since =
                     mark.map_or(clock.now, |_| self.arrival_time(&Source::Log, &message, clock));
                 let mut arrival = Arrival::new(message, Origin::in_log(offset), since);

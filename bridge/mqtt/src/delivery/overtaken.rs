@@ -1,0 +1,59 @@
+//! Finds QoS 0 messages that a newer one of their client has overtaken.
+//!
+//! A gateway may have to wait for a new leader of the delivery log. If a client moves meanwhile,
+//! its next message can get there first. With QoS 1 and 2 the session waits for its old gateway, or
+//! the client resends in order.
+
+use super::message::Message;
+use std::collections::HashMap;
+
+/// Two gateways' readings of the site's clock can differ by this much.
+const CLOCK_ERROR_MS: i64 = 100;
+
+/// The number of sequences in each of the two generations.
+const SEQUENCES_MAX: usize = 4_000;
+
+/// The producer and the time of the newest QoS 0 entry of each recent client and topic.
+#[derive(Debug, Default)]
+pub(super) struct Newest([HashMap<u64, (i64, i64)>; 2]);
+
+impl Newest {
+    /// Notes an entry that a gateway has written as `producer`. Returns whether it is overtaken.
+    pub fn is_overtaken(&mut self, message: &Message, producer: i64) -> bool {
+        let Some(sequence) = message.sequences().next() else { return false };
+        let known = self.0.iter().find_map(|generation| generation.get(&sequence));
+        if known.is_some_and(|it| it.0 != producer && it.1 > message.time + CLOCK_ERROR_MS) {
+            return true;
+        }
+        if self.0[0].len() >= SEQUENCES_MAX {
+            self.age();
+        }
+        self.0[0].insert(sequence, (producer, message.time));
+        false
+    }
+
+    /// Forgets the entries from before the previous call, so that a clock that was set back does no
+    /// lasting harm.
+    pub fn age(&mut self) {
+        self.0[1] = std::mem::take(&mut self.0[0]);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_older_message_from_another_gateway_is_overtaken() {
+        let mut newest = Newest::default();
+        let mut check = |topic, time, producer| {
+            let message = Message { publisher: "cart", topic, time, ..Message::default() };
+            newest.is_overtaken(&message, producer)
+        };
+        assert!(!check("speed", 5_000, 2));
+        assert!(check("speed", 3_000, 1));
+        assert!(!check("load", 3_000, 1));
+        assert!(!check("speed", 1_000, 2), "a clock that is set back");
+        assert!(!check("speed", 6_000, 1));
+    }
+}
