@@ -59,6 +59,13 @@ impl Delivery {
         }
     }
 
+    /// Excludes the next entry of a cut for those that get its original from the site's log. That
+    /// includes the sessions that move here later.
+    pub fn skip_repeat(&mut self, topic: &str, original: i64) {
+        self.log.expect_repeat();
+        self.skip_entry(topic, self.log.end(), original);
+    }
+
     /// Excludes the entry at `offset` for those that had subscribed by the offset `subscribed_by`.
     pub fn skip_entry(&mut self, topic: &str, offset: i64, subscribed_by: i64) {
         self.found.clear();
@@ -88,7 +95,7 @@ impl Delivery {
     /// entries to merge.
     pub fn prune_exclusions(&mut self, is_cut: bool, now: Instant) {
         self.retained.last_entries.age();
-        self.newest.age();
+        self.log.newest().age();
         for (_, subscriber) in self.subscribers.iter_mut() {
             let has_backlog = subscriber.queue.backlog().is_some();
             let is_done = !is_cut && subscriber.is_drained();

@@ -6,6 +6,7 @@
 //! 2 until it is durable.
 
 use super::entry::Entry;
+use super::overtaken::Newest;
 use crate::cut::Cut;
 use std::collections::VecDeque;
 
@@ -25,6 +26,9 @@ pub(super) struct Log {
     appended_bytes: u64,
     /// During a cut, its id and the first local offset.
     cut: Option<(u64, i64)>,
+    /// The cut's entries that repeat one of the site.
+    repeats: Vec<i64>,
+    newest: Newest,
 }
 
 impl Log {
@@ -77,6 +81,20 @@ impl Log {
 
     pub fn set_cut(&mut self, cut: Option<&Cut>) {
         self.cut = cut.map(|cut| (cut.id, cut.starts.log));
+        self.repeats.clear();
+    }
+
+    /// Notes that the next entry repeats one of the site.
+    pub fn expect_repeat(&mut self) {
+        self.repeats.push(self.end);
+    }
+
+    pub fn repeats(&self) -> &[i64] {
+        &self.repeats
+    }
+
+    pub fn newest(&mut self) -> &mut Newest {
+        &mut self.newest
     }
 
     pub fn cut_id(&self) -> Option<u64> {

@@ -86,7 +86,7 @@ use groups::Groups;
 use log::Log;
 use maintenance::Maintenance;
 use outlet::Outlet;
-use overtaken::Newest;
+pub(crate) use overtaken::Newest;
 use reads::Reads;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -118,7 +118,6 @@ pub(crate) struct Delivery {
     /// Reused from message to message, so that matching allocates nothing.
     found: Vec<Subscription>,
     broadcast: Broadcast,
-    newest: Newest,
 }
 
 /// The limits on the messages that wait for one session.

@@ -15,7 +15,7 @@ const SEQUENCES_MAX: usize = 4_000;
 
 /// The producer and the time of the newest QoS 0 entry of each recent client and topic.
 #[derive(Debug, Default)]
-pub(super) struct Newest([HashMap<u64, (i64, i64)>; 2]);
+pub(crate) struct Newest([HashMap<u64, (i64, i64)>; 2]);
 
 impl Newest {
     /// Notes an entry that a gateway has written as `producer`. Returns whether it is overtaken.

@@ -179,7 +179,7 @@ impl Delivery {
         });
         let (sent, parked): (Vec<Sent>, Vec<Item>) = (sent.collect(), parked.collect());
         let (end, first) = (self.log.end(), record.next.max(self.log.trimmed_to()));
-        let cut = self.log.cut_id();
+        let (cut, repeats) = (self.log.cut_id(), self.log.repeats().to_vec());
         self.change(key, |subscriber, outlet| {
             let copies = sent.iter().filter_map(|sent| sent.copy.as_ref());
             let copies = copies.chain(parked.iter().map(|item| &item.entry));
@@ -187,6 +187,9 @@ impl Delivery {
             sent.into_iter().for_each(|sent| subscriber.window.push(sent));
             cut.into_iter().for_each(|cut| subscriber.window.move_identifiers(cut));
             subscriber.restore_exclusions(&record.exclusions, clock);
+            repeats
+                .into_iter()
+                .for_each(|it| subscriber.exclusions.get_or_insert_default().skip(it));
             parked.into_iter().for_each(|item| subscriber.queue.push_back(item));
             subscriber.queue.restore_backlog(first..end, record.is_idle);
             subscriber.is_stored_as_idle = record.is_idle;

@@ -189,7 +189,7 @@ impl Delivery {
                 let mark = mark_of(record);
                 if message.qos == 0
                     && mark.is_none()
-                    && self.newest.is_overtaken(&message, batch.producer_id)
+                    && self.log.newest().is_overtaken(&message, batch.producer_id)
                 {
                     self.skip_entry(message.topic, offset, offset);
                 }

@@ -264,7 +264,7 @@ impl Hub {
                 alone.delivered.take(message.client_id, publish.packet_identifier, content)
             && publish.dup
         {
-            self.delivery.skip_entry(message.topic, self.delivery.log_end(), offset);
+            self.delivery.skip_repeat(message.topic, offset);
         }
     }
 

@@ -87,6 +87,11 @@ impl Conflicts {
         self.repeated.push((local, site));
     }
 
+    /// Notes an entry of the site that no subscriber gets, because a newer one has overtaken it.
+    pub fn overtaken(&mut self, site: i64) {
+        self.repeated.push((i64::MIN, site));
+    }
+
     /// Describes a subscriber that has received the entries of a cut below an offset.
     pub fn heard(&self, cut: u64, below: i64) -> Heard {
         let newest = self.local.iter().filter_map(|(sequence, local)| {

@@ -5,7 +5,7 @@ use super::site::{self, visit};
 use super::writer::Writer;
 use crate::cut::{Correction, Cut, Mark, Offsets, hash};
 use crate::delivery::{
-    LOG, Message, RETAINED, Retained, Safeguard, SiteLog, entry, header_of, mark_of,
+    LOG, Message, Newest, RETAINED, Retained, Safeguard, SiteLog, entry, header_of, mark_of,
 };
 use crate::encoding::Header;
 use crate::ingest::Record as NewRecord;
@@ -38,6 +38,7 @@ pub(super) struct Messages {
     records: Duplicates,
     entries: Duplicates,
     conflicts: Conflicts,
+    newest: Newest,
     /// The offsets that are searched next in the partitions of users' topics.
     searched: HashMap<(String, i32), i64>,
     /// The site's log and retained messages, as far as they were read.
@@ -74,6 +75,7 @@ impl Messages {
             records: Duplicates::new(&cut, cut.records_merged_to),
             entries,
             conflicts: Conflicts::default(),
+            newest: Newest::default(),
             searched: HashMap::new(),
             site: SiteLog {
                 unread: log_from..log_from,
@@ -305,7 +307,7 @@ impl Messages {
 
     async fn read_log(&mut self, context: &Context) -> Result<(), Error> {
         let (twins, diverged_at) = (self.records.twins(), self.site.unread.start);
-        let mut each = |batch: &_, record: &Record, offset| {
+        let mut each = |batch: &batch::Header, record: &Record, offset| {
             if let Some(local) = self.entries.resolve_doubt((LOG, 0), batch, record) {
                 self.conflicts.repeated(local, offset);
             } else if mark_of(record).is_some_and(|mark| mark.cut == self.cut.id) {
@@ -314,6 +316,12 @@ impl Messages {
                 let earlier = context.peek().offset_before_cut(&message);
                 if let Some(earlier) = earlier.filter(|earlier| *earlier >= diverged_at) {
                     self.conflicts.repeated(earlier, offset);
+                }
+                if message.qos == 0
+                    && mark_of(record).is_none()
+                    && self.newest.is_overtaken(&message, batch.producer_id)
+                {
+                    self.conflicts.overtaken(offset);
                 }
                 let identity = header_of(record, headers::EXCHANGE).map(|it| hash(&[it]));
                 self.conflicts.site(&message, offset, identity.filter(|it| twins.contains(it)));
