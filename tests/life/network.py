@@ -9,9 +9,12 @@ import contextlib
 import os
 import select
 import socket
+import struct
 import threading
 from collections import Counter
 from pathlib import Path
+
+NETLINK_SOCK_DIAG, SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST = 4, 20, 1
 
 
 class Network:
@@ -83,14 +86,8 @@ class Network:
 
     def _find_caller(self, near):
         """Returns the gateway that has the other end of a connection, or None if it is closed."""
-        ends = f"{_in_hex(near.getpeername())} {_in_hex(near.getsockname())}"
-        # The kernel may omit a line while the table changes.
-        for _ in range(3):
-            with open("/proc/net/tcp") as table:
-                if line := next((line for line in table if ends in line), None):
-                    name = f"socket:[{line.split()[9]}]"
-                    return next((g for g in self._gateways if name in _open_files(g)), None)
-        return None
+        name = f"socket:[{_inode_of(near.getpeername(), near.getsockname())}]"
+        return next((g for g in self._gateways if name in _open_files(g)), None)
 
 
 def both_ways(one, other):
@@ -106,8 +103,16 @@ def _open_files(gateway):
     return names
 
 
-def _in_hex(address):
-    return f"{memoryview(socket.inet_aton(address[0])).cast('I')[0]:08X}:{address[1]:04X}"
+def _inode_of(local, remote):
+    """Looks a TCP socket up as sock_diag(7) describes. /proc/net/tcp takes too long to read."""
+    ends = struct.pack(">HH16s16s", local[1], remote[1], *(socket.inet_aton(end[0]) for end in (local, remote)))
+    request = struct.pack("BBxxi", socket.AF_INET, socket.IPPROTO_TCP, -1) + ends + struct.pack("Iii", 0, -1, -1)
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, NETLINK_SOCK_DIAG) as kernel:
+        kernel.send(struct.pack("IHH8x", 16 + len(request), SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST) + request)
+        response = kernel.recv(4096)
+    if struct.unpack_from("H", response, 4)[0] != SOCK_DIAG_BY_FAMILY:
+        return None
+    return struct.unpack_from("I", response, 84)[0]
 
 
 def _has_hung_up(end):
