@@ -4,6 +4,7 @@ use serde_json::Value;
 use std::fs;
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use std::time::Duration;
 use weir_client::{Acks, LATEST};
 use weir_tests::numbered::{batch, client, create_with, numbers, produce, records};
 use weir_tests::tools::{Output, run, run_with_input};
-use weir_tests::{Gateway, folder, release_binary, wait_for};
+use weir_tests::{Gateway, folder, free_port, release_binary, root, wait_for};
 
 const PARTITIONS: i32 = 2;
 /// In a batch of the load: 5 MB/s, which the log of these tests holds for ten seconds.
@@ -194,4 +195,122 @@ fn a_block_that_the_card_cannot_read_costs_a_new_backup_only_its_records() {
     let copy = folder("backup-eio-copy");
     let said = back_up(&copy).success();
     assert!(said.contains("could not read 1 block") && said.contains("offsets 1 to 1"), "{said}");
+}
+
+const NEW_CA: &str = "generated a new CA";
+
+/// Starts a gateway with a generated CA. Also returns the address of its API over TLS.
+fn with_tls(name: &str) -> (Gateway, String) {
+    let address = format!("127.0.0.1:{}", free_port());
+    let gateway = Gateway::new(name).set("flash.bytes=64MiB");
+    let mut gateway = gateway.set(&format!("http.listen_tls={address}"));
+    gateway.start();
+    (gateway, address)
+}
+
+/// Writes a file into a gateway's directory, and returns its path.
+fn file(gateway: &Gateway, name: &str, text: &str) -> String {
+    let path = gateway.folder().join(name);
+    fs::write(&path, text).unwrap();
+    path.to_str().unwrap().into()
+}
+
+fn json(output: Output) -> Value {
+    serde_json::from_str(&output.success()).unwrap()
+}
+
+#[test]
+fn keys_are_restored_only_with_their_passphrase() {
+    let (mut gateway, address) = with_tls("backup-keys");
+    let (right, wrong) = (file(&gateway, "right", "wa ter\n"), file(&gateway, "wrong", "water"));
+    let (copy, data) = (gateway.folder().join("copy"), gateway.data());
+    let read = |name: &str| fs::read_to_string(data.join("tls").join(name)).unwrap();
+    let before = ["ca.pem", "ca.key", "server.pem"].map(read);
+    let ca = file(&gateway, "ca.pem", &before[0]);
+    let with_keys = ["backup", copy.to_str().unwrap(), "--keys", "--passphrase-file", &right];
+    gateway.weir(&[&with_keys[..], &["--http", &address, "--ca", &ca]].concat()).success();
+    assert_eq!(backup(&gateway, &copy)["keys"], true, "a later backup keeps them");
+    gateway.kill();
+    fs::remove_dir_all(&data).unwrap();
+
+    for (options, words) in
+        [(&["--passphrase-file", &wrong][..], "passphrase is wrong"), (&[], "--passphrase-file")]
+    {
+        let rejected = restore(&copy, &data, options);
+        assert!(rejected.code == Some(1) && rejected.stderr.contains(words), "{rejected:?}");
+        assert!(!data.exists());
+    }
+    let bare = json(restore(&copy, &gateway.folder().join("bare"), &["--without-keys", "--json"]));
+    assert_eq!((&bare["keys"], &bare["ca_missing"]), (&false.into(), &true.into()));
+    let restored = json(restore(&copy, &data, &["--passphrase-file", &right, "--json"]));
+    assert_eq!((&restored["keys"], &restored["ca_missing"]), (&true.into(), &false.into()));
+    assert_eq!(fs::metadata(data.join("tls/ca.key")).unwrap().permissions().mode() & 0o077, 0);
+    gateway.start();
+    assert_eq!(["ca.pem", "ca.key", "server.pem"].map(read), before);
+    gateway.weir(&["status", "--http", &address, "--ca", &ca]).success();
+    assert!(!gateway.log().contains(NEW_CA), "{}", gateway.log());
+}
+
+#[test]
+fn a_lost_ca_is_reported_by_the_backup_the_restore_and_the_start() {
+    let (mut gateway, _) = with_tls("backup-no-keys");
+    let (copy, data) = (gateway.folder().join("copy"), gateway.data());
+    assert!(gateway.weir(&["backup", copy.to_str().unwrap()]).success().contains("--keys"));
+    let warnings = |gateway: &Gateway| {
+        gateway.log().lines().filter(|it| it.contains(" WARN ") && it.contains(NEW_CA)).count()
+    };
+    assert_eq!(warnings(&gateway), 0);
+    gateway.kill();
+    fs::remove_dir_all(data.join("tls")).unwrap();
+    gateway.start();
+    assert_eq!(warnings(&gateway), 1);
+    gateway.kill();
+    fs::remove_dir_all(&data).unwrap();
+    assert!(restore(&copy, &data, &[]).stderr.contains("lock out its TLS devices"));
+    gateway.start();
+    assert_eq!(warnings(&gateway), 2);
+}
+
+#[test]
+fn a_restore_warns_of_a_ca_only_if_there_may_have_been_one() {
+    let gateway = Gateway::started("backup-no-ca");
+    let copy = gateway.folder().join("copy");
+    backup(&gateway, &copy);
+    let warning = |name: &str| restore(&copy, &gateway.folder().join(name), &[]).stderr;
+    assert_eq!(warning("current"), "");
+    let manifest = fs::read_to_string(copy.join("backup.json")).unwrap();
+    fs::write(copy.join("backup.json"), manifest.replace(r#""ca":"","#, "")).unwrap();
+    assert!(warning("earlier").contains("If the gateway had a generated CA"));
+}
+
+#[test]
+fn keys_are_not_sent_through_an_unencrypted_proxy_or_without_a_login() {
+    let (gateway, _) = with_tls("backup-keys-proxy");
+    for (header, words) in
+        [("X-Forwarded-For: 192.0.2.7", "only over TLS"), ("X-Forwarded-Proto: https", "login")]
+    {
+        let mut stream = TcpStream::connect(("127.0.0.1", gateway.http_port)).unwrap();
+        let head = format!("Host: localhost\r\n{header}\r\nConnection: close");
+        write!(stream, "GET /api/v1/backup/keys HTTP/1.1\r\n{head}\r\n\r\n").unwrap();
+        let response = io::read_to_string(stream).unwrap();
+        assert!(response.starts_with("HTTP/1.1 403") && response.contains(words), "{response}");
+    }
+}
+
+/// The fixture is the `keys.json` of a backup whose passphrase is "water".
+#[test]
+fn keys_of_version_1_are_restored() {
+    let (gateway, _) = with_tls("backup-keys-1");
+    let (copy, data) = (gateway.folder().join("copy"), gateway.folder().join("restored"));
+    backup(&gateway, &copy);
+    let keys = fs::read_to_string(root().join("tests/tests/released/backup-keys-1.json")).unwrap();
+    let options = ["--passphrase-file", &file(&gateway, "passphrase", "water")];
+    fs::write(copy.join("keys.json"), keys.replace("\"version\":1", "\"version\":2")).unwrap();
+    assert!(restore(&copy, &data, &options).stderr.contains("newer weir"));
+    fs::write(copy.join("keys.json"), keys).unwrap();
+    let restored = restore(&copy, &data, &options);
+    assert!(restored.stderr.contains("older than the gateway's last CA"), "{restored:?}");
+    for name in ["ca.key", "server.pem", "server-rsa.pem"] {
+        assert!(fs::read_to_string(data.join("tls").join(name)).unwrap().contains("PRIVATE KEY"));
+    }
 }

@@ -9,13 +9,16 @@
 use super::args::backup::BackupArgs;
 use super::log::check::Findings;
 use super::output::{Progress, print, print_folded, print_json};
+use super::password::new_passphrase;
 use super::{Failure, Outcome};
 use crate::http::CHUNK_BYTES;
+use crate::storage::backup::keys::{Keys, SealedKeys};
 use crate::storage::backup::{Backup, Manifest, Use};
 use crate::storage::check_free_space;
 use std::collections::{BTreeSet, HashMap};
 use std::fs::{self, File};
 use std::io::Write;
+use std::net::IpAddr;
 use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::Path;
@@ -35,6 +38,7 @@ const BLOCK_BYTES: u32 = 4096;
 
 pub fn command(args: &BackupArgs) -> Outcome {
     let before = may_hold(&args.folder)?;
+    let keys = if args.keys { sealed_keys(args)? } else { None };
     let mut copied =
         Copied { unreadable: before.is_none().then(BTreeSet::new), ..Copied::default() };
     for _ in 0..ROUNDS_MAX {
@@ -61,6 +65,7 @@ pub fn command(args: &BackupArgs) -> Outcome {
             continue;
         }
         backup.finish()?;
+        keys.iter().try_for_each(|keys| keys.write(&args.folder))?;
         return print_summary(args, &backup, &copied, &findings);
     }
     Err(Failure::Failed(
@@ -81,6 +86,30 @@ struct Copied {
 }
 
 const PATH: &str = "/api/v1/backup";
+
+/// Fetches and encrypts the gateway's generated keys, if it has any.
+fn sealed_keys(args: &BackupArgs) -> Result<Option<SealedKeys>, Failure> {
+    // The gateway checks this too, but cannot see past a forwarder on its own machine.
+    let url = args.target.url()?;
+    let is_loopback = url.host().parse().is_ok_and(|host: IpAddr| host.is_loopback());
+    if !(url.is_https() || is_loopback || url.host() == "localhost") {
+        return Err(Failure::Failed(format!(
+            "the keys would be sent from {} unencrypted: connect with TLS, using --ca FILE and \
+             the port of http.listen_tls",
+            url.server()
+        )));
+    }
+    let ca = args.target.get::<Manifest>(PATH)?.ca.ok_or_else(|| {
+        "the gateway's release cannot back up keys: upgrade it, or omit --keys and copy tls in \
+         its data directory"
+            .to_string()
+    })?;
+    let keys: Keys = args.target.get(&format!("{PATH}/keys"))?;
+    if keys.is_empty() {
+        return Ok(None);
+    }
+    Ok(Some(keys.seal(&ca, &new_passphrase(args.passphrase_file.as_deref())?)?))
+}
 
 /// Returns the backup that a directory already holds. Fails if it holds anything else.
 fn may_hold(directory: &Path) -> Result<Option<Manifest>, Failure> {
@@ -245,10 +274,12 @@ fn print_summary(
     let Manifest { node, made_ms, uses, .. } = &backup.manifest;
     let unreadable = copied.unreadable.as_ref().map_or(0, BTreeSet::len);
     let is_damaged = findings.is_damaged() || unreadable > 0;
+    let (has_keys, keys_text) = keys_summary(args, &backup.manifest);
     if args.target.json {
         return print_json(&serde_json::json!({
             "node": node, "made_ms": made_ms, "bytes": backup.manifest.bytes(),
             "slots": uses.len(), "copied_bytes": copied.bytes, "damaged": is_damaged,
+            "keys": has_keys,
         }));
     }
     let directory = args.folder.display();
@@ -263,12 +294,34 @@ fn print_summary(
     }
     match is_damaged {
         true => print(&format!(
-            "{}the gateway's log has the same damage; everything else can be restored\n",
+            "{}the gateway's log has the same damage; everything else can be restored\n\
+             {keys_text}",
             findings.text()
         )),
         false => print_folded(&format!(
             "all checksums are valid. To restore it: weir restore {directory} --data NEW\n\
-             weir.toml and certificates are not in the backup: copy them separately\n"
+             {keys_text}weir.toml and the files that it names are not in the backup: copy them \
+             separately\n"
         )),
     }
+}
+
+/// Returns whether the backup now holds the gateway's keys, and a line that says so.
+fn keys_summary(args: &BackupArgs, manifest: &Manifest) -> (bool, String) {
+    let (has_keys, text) = match (SealedKeys::read(&args.folder), manifest.ca.as_deref()) {
+        (Err(error), _) => return (false, format!("{error}: add --keys to replace it\n")),
+        (Ok(Some(keys)), Some(ca)) if !ca.is_empty() && keys.ca != ca => {
+            (false, "the keys in the backup are those of an earlier CA: add --keys to replace them")
+        }
+        (Ok(Some(_)), _) if args.keys => (true, "the keys are included, encrypted"),
+        (Ok(Some(_)), _) => (true, "the keys of an earlier run stay in the backup"),
+        (Ok(None), _) if args.keys => (false, "the gateway has no generated keys to include"),
+        (Ok(None), Some("")) => (false, "to include any generated TLS keys, add --keys"),
+        (Ok(None), _) => (
+            false,
+            "the gateway's CA is not in the backup, so a restore would lock out TLS devices: add \
+             --keys to include it, encrypted with a passphrase",
+        ),
+    };
+    (has_keys, format!("{text}\n"))
 }

@@ -6,6 +6,7 @@ use super::output::print_notice;
 use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, tcgetattr, tcsetattr};
 use std::fs::File;
 use std::io::{self, BufRead, IsTerminal, Read};
+use std::path::Path;
 use weir_admin::users::{PASSWORD_BYTES_MAX, check_password, password_too_long};
 use weir_client::Secret;
 use weir_net::text;
@@ -22,6 +23,28 @@ pub fn new_password(user: &str) -> Result<String, Failure> {
     match prompt_for("Repeat the password: ")? == password {
         true => Ok(password),
         false => Err(Failure::Failed("the two passwords differ; nothing was changed".into())),
+    }
+}
+
+/// Reads the passphrase of a backup's keys from a file, or prompts for it.
+pub fn passphrase(file: Option<&Path>) -> Result<String, Failure> {
+    match file {
+        Some(file) => Ok(Secret::File(file.into()).read_quietly()?),
+        None if io::stdin().is_terminal() => prompt_for("Passphrase for the keys: "),
+        None => Err(Failure::Failed(
+            "the keys need a passphrase, but there is no terminal to prompt on: specify a file \
+             that contains it with --passphrase-file"
+                .into(),
+        )),
+    }
+}
+
+/// Like [`passphrase`], but prompts twice.
+pub fn new_passphrase(file: Option<&Path>) -> Result<String, Failure> {
+    let passphrase = passphrase(file)?;
+    match file.is_some() || prompt_for("Repeat the passphrase: ")? == passphrase {
+        true => Ok(passphrase),
+        false => Err(Failure::Failed("the two passphrases differ; nothing was written".into())),
     }
 }
 

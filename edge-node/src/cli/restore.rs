@@ -3,10 +3,12 @@
 use super::args::backup::RestoreArgs;
 use super::log::LogFile;
 use super::log::check::Findings;
-use super::output::{Progress, print, print_json};
+use super::output::{Progress, print, print_json, print_notice_folded};
+use super::password::passphrase;
 use super::{Failure, Outcome};
 use crate::storage;
 use crate::storage::backup::Backup;
+use crate::storage::backup::keys::{self, Keys, SealedKeys};
 use std::fs;
 use weir_admin::text::moment::format_time;
 use weir_admin::text::units::format_bytes;
@@ -24,6 +26,7 @@ pub fn command(args: &RestoreArgs) -> Outcome {
             manifest.node, manifest.gateways
         )));
     }
+    let keys = open_keys(args)?;
     let mut progress = Progress::new("restored", manifest.bytes());
     let restored = storage::restore::restore(&backup, &args.data, &mut |it| progress.add(it))?;
     drop(progress);
@@ -43,23 +46,72 @@ pub fn command(args: &RestoreArgs) -> Outcome {
         drop(fs::remove_file(&log_file.path));
         storage::explain_open_error(&error, &backup.directory)
     })?;
+    keys.iter().try_for_each(|(keys, _)| keys.write(&args.data))?;
+    if manifest.ca.as_deref() != Some("") {
+        keys::mark_had_ca(&args.data)?;
+    }
     restored.finish(node)?;
+    let warning = ca_warning(manifest.ca.as_deref(), keys.as_ref().map(|(_, ca)| ca.as_str()));
+    if let Some(warning) = warning {
+        print_notice_folded(&format!(
+            "warning: {warning}. Before you start the gateway, copy its previous tls directory to \
+             {}, or else give the devices the ca.pem that is there after the start\n",
+            keys::directory(&args.data).display()
+        ));
+    }
     if args.json {
         return print_json(&serde_json::json!({
             "node": node, "made_ms": manifest.made_ms, "bytes": manifest.bytes(),
-            "damaged": findings.is_damaged(),
+            "damaged": findings.is_damaged(), "keys": keys.is_some(),
+            "ca_missing": warning.is_some(),
         }));
     }
     if findings.is_damaged() {
         print(&findings.text())?;
     }
     let set = if node == 1 { String::new() } else { format!(" --set node.id={node}") };
+    let with = if keys.is_some() { ", with its keys" } else { "" };
     print(&format!(
-        "restored gateway {node} as of {}, {}. To start it:\n  weir serve --data {}{set}\nOpen \
-         transactions will be aborted. Consumers and mirrors will be notified that later records \
-         are lost.\n",
+        "restored gateway {node} as of {}, {}{with}. To start it:\n  weir serve --data {}{set}\n\
+         Open transactions will be aborted. Consumers and mirrors will be notified that later \
+         records are lost.\n",
         format_time(manifest.made_ms.max(0) as u64),
         format_bytes(manifest.bytes()),
         args.data.display()
     ))
+}
+
+/// Decrypts the backup's keys, if it has any. Also returns the fingerprint of their CA.
+fn open_keys(args: &RestoreArgs) -> Result<Option<(Keys, String)>, Failure> {
+    if args.without_keys {
+        return Ok(None);
+    }
+    let open = || -> Result<_, Failure> {
+        let Some(sealed) = SealedKeys::read(&args.folder)? else { return Ok(None) };
+        let keys = sealed.open(&passphrase(args.passphrase_file.as_deref())?)?;
+        Ok(Some((keys, sealed.ca)))
+    };
+    open().map_err(|failure| {
+        let why = failure.message();
+        format!("{why}. Nothing was written. To restore only the log, add --without-keys").into()
+    })
+}
+
+/// Compares the fingerprints of the CA that the gateway used and of the one that was restored.
+fn ca_warning(used: Option<&str>, restored: Option<&str>) -> Option<&'static str> {
+    match (used, restored) {
+        (Some(""), _) | (None, Some(_)) => None,
+        (Some(used), Some(restored)) => (used != restored).then_some(
+            "the restored keys are older than the gateway's last CA, so TLS devices that trust \
+             that CA will be locked out",
+        ),
+        (Some(_), None) => Some(
+            "the gateway's CA was not restored (`weir backup --keys` includes it). The gateway \
+             will generate a new CA, which will lock out its TLS devices",
+        ),
+        (None, None) => Some(
+            "this backup from an earlier release has no keys. If the gateway had a generated CA, \
+             it will generate a new CA, which will lock out its TLS devices",
+        ),
+    }
 }

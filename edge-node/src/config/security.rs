@@ -12,6 +12,10 @@ pub struct Tls {
     pub certificate: Option<PathBuf>,
     /// The private key, unless it is in the certificate's file.
     pub key: Option<PathBuf>,
+    /// The CA that issues the generated certificates, instead of the gateway's own.
+    pub issuer: Option<PathBuf>,
+    /// That CA's private key, unless it is in the CA's file.
+    pub issuer_key: Option<PathBuf>,
     /// The CAs that may issue client certificates.
     pub client_ca: Option<PathBuf>,
     /// The revocation lists of those CAs.
@@ -39,6 +43,8 @@ pub fn tls(mut section: Section) -> Tls {
     let tls = Tls {
         certificate: section.path("certificate"),
         key: section.path("key"),
+        issuer: section.path("issuer"),
+        issuer_key: section.path("issuer_key"),
         client_ca: section.path("client_ca"),
         crl: section.path("crl"),
         require_certificate: section.boolean("require_certificate").unwrap_or(false),
@@ -48,6 +54,12 @@ pub fn tls(mut section: Section) -> Tls {
     }
     if tls.key.is_some() && tls.certificate.is_none() {
         section.fail("key needs a certificate: add certificate = \"FILE\"");
+    }
+    if tls.issuer_key.is_some() && tls.issuer.is_none() {
+        section.fail("issuer_key needs the CA's certificate: add issuer = \"FILE\"");
+    }
+    if tls.issuer.is_some() && tls.certificate.is_some() {
+        section.fail("issuer signs a generated certificate: remove either issuer or certificate");
     }
     if tls.crl.is_some() && tls.client_ca.is_none() {
         section.fail("crl lists revoked client certificates, so it needs client_ca");

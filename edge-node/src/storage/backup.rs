@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! backup.json             the gateway that was backed up, and the list of slots; written last
+//! keys.json               the generated keys, if they were requested: see `keys`
 //! slots/SEG_SEQ-BYTES     the valid contents of a slot
 //! slots/SEG_SEQ-BYTES.N   the same, if the previous backup had other contents under that name
 //! ```
@@ -15,6 +16,8 @@
 //!
 //! Why one file per slot: USB sticks are often formatted with FAT, which limits files to 4 GiB and
 //! has no sparse files.
+
+pub mod keys;
 
 use crate::storage::{self, read_up_to};
 use bytes::Bytes;
@@ -51,6 +54,10 @@ pub struct Manifest {
     /// The last commit group that the copy must contain; 0 from a release that does not report it.
     #[serde(default)]
     pub durable_group: u64,
+    /// The fingerprint of the gateway's generated CA, or empty if it uses none. `None` from a
+    /// release that does not report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ca: Option<String>,
     pub uses: Vec<Use>,
 }
 
@@ -93,6 +100,7 @@ impl Manifest {
             slots: status.slots,
             medium_bytes: medium_bytes.min(bytes_of(status.slot_bytes as u32, status.slots)),
             durable_group: status.durable_group,
+            ca: None,
             uses: uses
                 .map(|it| Use { slot: it.slot, seg_seq: it.seg_seq, bytes: it.bytes, variant: 0 })
                 .collect(),

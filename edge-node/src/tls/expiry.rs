@@ -48,6 +48,7 @@ impl Expiries {
         };
         if config.uses_tls() {
             add("tls.certificate".into(), &config.tls.certificate);
+            add("tls.issuer".into(), &config.tls.issuer);
             add("tls.client_ca".into(), &config.tls.client_ca);
         }
         let mut add_client = |section: &str, name: &str, tls: &ClientTls| {

@@ -1,24 +1,27 @@
 //! Generates a CA and a certificate, in `tls` under the data directory, if none is configured.
 //!
 //! ```text
-//! ca.pem          the CA certificate that clients must trust; it never changes
+//! ca.pem          the CA certificate that clients must trust, unless tls.issuer is set
 //! ca.key          the CA's key, readable only by the owner
 //! server.pem      this gateway's ECDSA certificate and key, readable only by the owner
 //! server-rsa.pem  the same with RSA, for clients that support nothing else
 //! ```
 //!
 //! The certificate covers every name and address of the machine, and is reissued when a new one
-//! appears. If `ca.pem` and `ca.key` are copied from another gateway, that CA issues the
-//! certificate, so the clients of a site need only one file.
+//! appears or the CA changes. The gateways of a site share a CA through `tls.issuer`, or through
+//! copies of `ca.pem` and `ca.key`, so that their clients need only one file.
 //!
 //! A reissued certificate keeps its key, because Tasmota pins the server's public key. If the card
 //! cannot be written, the certificate is used from memory.
 
-use crate::storage::{random, replace};
+use super::issuer::{Issuer, is_issued_by};
+use crate::config::Tls;
+use crate::storage::backup::keys::{self, CA_FILE, CA_KEY_FILE, ECDSA_FILE, RSA_FILE, directory};
+use crate::storage::{is_restored, random, replace};
 use log::warn;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType, date_time_ymd,
+    KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType, date_time_ymd,
 };
 use rustls::client::verify_server_name;
 use rustls::pki_types::pem::PemObject;
@@ -28,7 +31,7 @@ use rustls::sign::CertifiedKey;
 use std::fs;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use weir_net::tls::{Certificate, common_name, files, provider};
+use weir_net::tls::{Certificate, files, provider};
 
 /// Certificates are valid from 1970, for clients that have no clock either. Apple's limit of 825
 /// days applies only to certificates that start after July 2019.
@@ -38,71 +41,93 @@ const LAST_YEAR: i32 = 2049;
 /// More names than a gateway has.
 const NAMES_MAX: usize = 100;
 
-const ECDSA_FILE: &str = "server.pem";
-const RSA_FILE: &str = "server-rsa.pem";
-
-/// Returns the path of the CA certificate in the data directory.
-pub fn ca(data: &Path) -> PathBuf {
-    directory(data).join("ca.pem")
+/// The files of the CA that issues a gateway's certificates.
+#[derive(Debug)]
+pub struct Ca {
+    pub certificate: PathBuf,
+    pub key: PathBuf,
+    /// Whether they are in the data directory, and are generated if they are missing.
+    is_own: bool,
 }
 
-fn directory(data: &Path) -> PathBuf {
-    data.join("tls")
+impl Ca {
+    pub fn of(data: &Path, settings: &Tls) -> Ca {
+        let Some(certificate) = settings.issuer.clone() else {
+            let [certificate, key] = [CA_FILE, CA_KEY_FILE].map(|it| directory(data).join(it));
+            return Ca { certificate, key, is_own: true };
+        };
+        let key = settings.issuer_key.clone().unwrap_or_else(|| certificate.clone());
+        Ca { certificate, key, is_own: false }
+    }
+
+    fn read(&self) -> Result<Issuer, String> {
+        Issuer::read(&self.certificate, &self.key)
+    }
 }
 
-/// Returns a certificate that covers all of `names`, and issues one if necessary.
-pub fn identity(data: &Path, names: &[String]) -> Result<CertifiedKey, String> {
+/// Returns a certificate from `ca` that covers all of `names`, and issues one if necessary.
+pub fn identity(data: &Path, ca: &Ca, names: &[String]) -> Result<CertifiedKey, String> {
     let path = directory(data).join(ECDSA_FILE);
-    match files::identity(&path, None) {
-        Ok(identity) if is_for(&identity, names) => {
+    let stored = files::identity(&path, None).ok().filter(|stored| is_for(stored, names));
+    let issuer = match (ca.read(), stored) {
+        (Ok(issuer), Some(stored)) if issuer.has_issued(&stored) => {
             // A certificate of an earlier release is replaced if possible, and still works if not.
-            let is_upgraded = !lists_addresses_as_names(&identity, names)
-                && can_reissue(data, &identity)
-                && write(data, &path, names, stored_key(&path)).is_ok();
-            if is_upgraded { files::identity(&path, None) } else { Ok(identity) }
+            let is_upgraded = !lists_addresses_as_names(&stored, names)
+                && write(&path, &issuer, names, stored_key(&path)).is_ok();
+            let identity = if is_upgraded { files::identity(&path, None)? } else { stored };
+            return Ok(issuer.with_chain(identity));
         }
-        _ => match ensure_ca(data) {
-            Ok(()) => reissue(data, &path, names),
-            Err(error) => {
-                warn!(
-                    "tls: {error}. TLS clients get a temporary certificate that they cannot \
-                     verify. Restart the gateway when the directory can be written"
-                );
-                let key = new_key()?;
-                let certificate = params(&crate::machine::name()).self_signed(&key);
-                parse(&(certificate.map_err(cannot_make)?.pem() + &key.serialize_pem()))
+        (Ok(issuer), _) => issuer,
+        (Err(error), _) if !ca.is_own => return Err(format!("tls.issuer: {error}")),
+        // An operator may keep the CA's key off the gateway while no certificate is needed.
+        (Err(error), Some(stored)) => {
+            let listed = files::certificates(&ca.certificate).unwrap_or_default();
+            if !listed.iter().any(|ca| is_issued_by(&stored, ca)) {
+                warn!("tls: {error}. The certificate from the previous CA stays in use");
             }
+            return Ok(stored);
+        }
+        (Err(error), None) if ca.certificate.exists() => {
+            return Err(format!(
+                "the gateway needs a certificate for its names and addresses, and cannot issue \
+                 one: {error}. Restore the CA's key, or delete ca.pem to create a new CA"
+            ));
+        }
+        (Err(_), None) => match create_ca(data, ca) {
+            Ok(()) => ca.read()?,
+            Err(error) => return temporary(&error),
         },
-    }
+    };
+    reissue(&path, &issuer, names)
 }
 
-/// The RSA certificate, if its key has been generated. It is reissued if it lacks a name.
-pub fn rsa_identity(data: &Path, names: &[String]) -> Option<CertifiedKey> {
+/// The RSA certificate, if its key has been generated. It is reissued if it lacks a name, or is
+/// from another CA.
+pub fn rsa_identity(data: &Path, ca: &Ca, names: &[String]) -> Option<CertifiedKey> {
     let path = directory(data).join(RSA_FILE);
-    let identity = files::identity(&path, None).ok()?;
-    let main = files::identity(&directory(data).join(ECDSA_FILE), None).ok()?;
-    if is_for(&identity, names) && issuer(&identity) == issuer(&main) {
-        return Some(identity);
-    }
-    match reissue(data, &path, names) {
-        Ok(identity) => Some(identity),
-        Err(error) => {
-            warn!("tls: the previous RSA certificate stays in use: {error}");
-            Some(identity)
-        }
-    }
+    let stored = files::identity(&path, None).ok()?;
+    let reissued = match (ca.read(), is_for(&stored, names)) {
+        (Ok(issuer), true) if issuer.has_issued(&stored) => return Some(issuer.with_chain(stored)),
+        (Err(_), true) => return Some(stored),
+        (issuer, _) => issuer.and_then(|issuer| reissue(&path, &issuer, names)),
+    };
+    Some(reissued.unwrap_or_else(|error| {
+        warn!("tls: the previous RSA certificate stays in use: {error}");
+        stored
+    }))
 }
 
 /// Whether the RSA certificate is missing, and the CA that clients trust can issue it.
-pub fn lacks_rsa(data: &Path) -> bool {
+pub fn lacks_rsa(data: &Path, ca: &Ca) -> bool {
     let read = |file| files::identity(&directory(data).join(file), None);
-    read(RSA_FILE).is_err() && read(ECDSA_FILE).is_ok_and(|main| can_reissue(data, &main))
+    read(RSA_FILE).is_err()
+        && read(ECDSA_FILE).is_ok_and(|main| ca.read().is_ok_and(|it| it.has_issued(&main)))
 }
 
 /// Issues the RSA certificate for a key in PEM format.
-pub fn add_rsa(data: &Path, names: &[String], key: &str) -> Result<(), String> {
+pub fn add_rsa(data: &Path, ca: &Ca, names: &[String], key: &str) -> Result<(), String> {
     let key = KeyPair::from_pem(key).map_err(cannot_make)?;
-    write(data, &directory(data).join(RSA_FILE), names, Some(key))
+    write(&directory(data).join(RSA_FILE), &ca.read()?, names, Some(key))
 }
 
 /// Whether a certificate is valid for all of `names`.
@@ -143,44 +168,49 @@ fn lists_addresses_as_names(identity: &CertifiedKey, names: &[String]) -> bool {
     certificate.is_some_and(|it| addresses(names).iter().all(|name| it.lists_dns_name(name)))
 }
 
-fn issuer(identity: &CertifiedKey) -> Option<&[u8]> {
-    Some(Certificate::read(identity.cert.first()?)?.issuer)
-}
-
-/// Whether the CA that issued a certificate is available, with its key.
-fn can_reissue(data: &Path, identity: &CertifiedKey) -> bool {
-    let Ok(ca) = files::identity(&ca(data), Some(&directory(data).join("ca.key"))) else {
-        return false;
-    };
-    ca.cert.first().and_then(|der| Certificate::read(der)).map(|it| it.subject) == issuer(identity)
-}
-
 /// The key in a file that [`write`] has written.
 fn stored_key(path: &Path) -> Option<KeyPair> {
     let text = fs::read_to_string(path).ok()?;
     KeyPair::from_pem(&text[text.find("-----BEGIN PRIVATE KEY-----")?..]).ok()
 }
 
-fn ensure_ca(data: &Path) -> Result<(), String> {
-    let fail = |error| cannot_write(data, &error);
-    fs::create_dir_all(directory(data)).map_err(fail)?;
-    if !ca(data).exists() {
-        let (certificate, key) = new_ca()?;
-        // Write the certificate last, so that the next start begins again after a power cut in
-        // between.
-        replace(&directory(data).join("ca.key"), &key, 0o600).map_err(fail)?;
-        replace(&ca(data), &certificate, 0o644).map_err(fail)?;
+/// Generates the gateway's own CA, and warns if devices may trust an earlier one.
+fn create_ca(data: &Path, ca: &Ca) -> Result<(), String> {
+    let is_replacement =
+        is_restored(data) || keys::had_ca(data) || directory(data).join(ECDSA_FILE).exists();
+    let (certificate, key) = new_ca()?;
+    // Write the certificate last, so that the next start begins again after a power cut in between.
+    store(&ca.key, &key, 0o600)?;
+    store(&ca.certificate, &certificate, 0o644)?;
+    if is_replacement {
+        warn!(
+            "tls: generated a new CA, because this gateway was restored without its keys or has \
+             lost them. TLS devices that trust the previous CA are locked out. Copy the previous \
+             files back to {} and restart, or give the devices the new ca.pem",
+            directory(data).display()
+        );
     }
     Ok(())
 }
 
+/// Returns a self-signed certificate for a gateway that cannot store a CA.
+fn temporary(error: &str) -> Result<CertifiedKey, String> {
+    warn!(
+        "tls: {error}. TLS clients get a temporary certificate that they cannot verify. Restart \
+         the gateway when the directory can be written"
+    );
+    let key = new_key()?;
+    let certificate = params(&crate::machine::name()).self_signed(&key);
+    parse(&(certificate.map_err(cannot_make)?.pem() + &key.serialize_pem()))
+}
+
 /// Issues a certificate for the key in a file, and stores it there if possible.
-fn reissue(data: &Path, path: &Path, names: &[String]) -> Result<CertifiedKey, String> {
-    let pem = issue_by_own_ca(data, names, stored_key(path))?;
-    if let Err(error) = replace(path, &pem, 0o600) {
-        warn!("tls: {}. It is used from memory instead", cannot_write(data, &error));
+fn reissue(path: &Path, issuer: &Issuer, names: &[String]) -> Result<CertifiedKey, String> {
+    let pem = issue(issuer, names, stored_key(path))?;
+    if let Err(error) = store(path, &pem, 0o600) {
+        warn!("tls: {error}. It is used from memory instead");
     }
-    parse(&pem)
+    Ok(issuer.with_chain(parse(&pem)?))
 }
 
 /// Parses the output of [`issue`].
@@ -193,30 +223,24 @@ fn parse(pem: &str) -> Result<CertifiedKey, String> {
 }
 
 /// Issues a certificate and stores it with its key.
-fn write(data: &Path, path: &Path, names: &[String], key: Option<KeyPair>) -> Result<(), String> {
-    let pem = issue_by_own_ca(data, names, key)?;
-    replace(path, &pem, 0o600).map_err(|error| cannot_write(data, &error))
+fn write(
+    path: &Path,
+    issuer: &Issuer,
+    names: &[String],
+    key: Option<KeyPair>,
+) -> Result<(), String> {
+    store(path, &issue(issuer, names, key)?, 0o600)
 }
 
-/// Returns a certificate and its key in PEM format. The key is a new one if none is given.
-fn issue_by_own_ca(data: &Path, names: &[String], key: Option<KeyPair>) -> Result<String, String> {
-    let ca_key = directory(data).join("ca.key");
-    let ca_key = fs::read_to_string(&ca_key).map_err(|error| {
-        format!(
-            "the gateway has a name or address that its certificate does not list, and cannot \
-             issue a new one: {}: {error}. Restore the key, or delete ca.pem to create a new CA",
-            ca_key.display()
-        )
-    })?;
-    issue(&ca(data), &ca_key, names, &key.map_or_else(new_key, Ok)?)
+fn store(path: &Path, pem: &str, mode: u32) -> Result<(), String> {
+    let directory = path.parent().unwrap_or(path);
+    fs::create_dir_all(directory).and_then(|()| replace(path, pem, mode)).map_err(|error| {
+        format!("cannot write the gateway's certificate to {}: {error}", directory.display())
+    })
 }
 
 fn new_key() -> Result<KeyPair, String> {
     KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(cannot_make)
-}
-
-fn cannot_write(data: &Path, error: &std::io::Error) -> String {
-    format!("cannot write the gateway's certificate to {}: {error}", directory(data).display())
 }
 
 /// Generates a CA, and returns its certificate and key.
@@ -246,22 +270,15 @@ fn params(name: &str) -> CertificateParams {
     params
 }
 
-/// Issues a certificate from this CA, and returns it with its key in PEM format.
-fn issue(ca_pem: &Path, ca_key: &str, names: &[String], key: &KeyPair) -> Result<String, String> {
-    let ca = files::certificates(ca_pem)?.remove(0);
-    let name = common_name(&ca).unwrap_or_default();
-    let ca = Certificate::read(&ca).ok_or("the CA certificate is damaged")?;
-    let ca_key = KeyPair::from_pem(ca_key).map_err(cannot_make)?;
-    let issuer = Issuer::new(ca_params(name), ca_key);
-
+/// Returns a certificate and its key in PEM format. The key is a new one if none is given.
+fn issue(issuer: &Issuer, names: &[String], key: Option<KeyPair>) -> Result<String, String> {
+    let key = key.map_or_else(new_key, Ok)?;
     let mut params = params(&crate::machine::name());
     // rcgen would derive it from the key, and Firefox rejects a serial number that is used twice.
     let serial: [u8; 16] = random()?;
     params.serial_number = Some(serial.to_vec().into());
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-    // Python requires it since 3.13.
-    params.use_authority_key_identifier_extension = true;
     for name in server_names(names) {
         params.subject_alt_names.push(match name {
             ServerName::IpAddress(address) => SanType::IpAddress(IpAddr::from(address)),
@@ -273,16 +290,7 @@ fn issue(ca_pem: &Path, ca_key: &str, names: &[String], key: &KeyPair) -> Result
     for address in addresses(names) {
         params.subject_alt_names.push(SanType::DnsName(address.try_into().map_err(cannot_make)?));
     }
-    let certificate = params.signed_by(key, &issuer).map_err(cannot_make)?;
-    let issued_by = Certificate::read(certificate.der()).map(|certificate| certificate.issuer);
-    if issued_by != Some(ca.subject) {
-        return Err(format!(
-            "{} is a CA that weir did not create: set tls.certificate and tls.key to a \
-             certificate issued by that CA and its key",
-            ca_pem.display()
-        ));
-    }
-    Ok(certificate.pem() + &key.serialize_pem())
+    Ok(issuer.sign(params, &key)? + &key.serialize_pem())
 }
 
 fn cannot_make(error: rcgen::Error) -> String {

@@ -7,6 +7,7 @@
 
 mod expiry;
 mod generated;
+mod issuer;
 mod rsa_key;
 #[cfg(test)]
 mod tests;
@@ -15,6 +16,8 @@ pub use expiry::{Expiries, Expiry};
 
 use crate::config::{Address, Config};
 use crate::machine;
+use crate::storage::backup::keys;
+use generated::Ca;
 use log::{info, warn};
 use rustls::ServerConfig;
 use rustls::crypto::ring;
@@ -44,6 +47,7 @@ const RSA_DELAY: Duration = Duration::from_secs(10);
 struct Source {
     settings: crate::config::Tls,
     data: PathBuf,
+    ca: Ca,
     /// Configured names of the gateway, in addition to the machine's own.
     names: Vec<String>,
     /// Held while certificates are issued and loaded, which two threads do.
@@ -74,9 +78,15 @@ pub fn set_clock(written_ms: Option<i64>) {
 pub fn start(config: &Config) -> Result<Arc<Acceptor>, String> {
     let source = Arc::new(Source::of(config));
     // Taken before the files are read, so that a change in between causes a reload.
-    let (stamps, names) = (source.stamps(), source.names());
+    let (stamps, names, ca) = (source.stamps(), source.names(), source.ca_stamps());
     let acceptor = Acceptor::new(source.load()?);
-    if source.settings.certificate.is_none() && generated::lacks_rsa(&source.data) {
+    // Generating the CA is not a change.
+    let ca = ca.or_else(|| source.ca_stamps());
+    if own_ca(config).is_some() {
+        // Only a later warning depends on it, and the card may be read-only.
+        let _ = keys::mark_had_ca(&source.data);
+    }
+    if source.settings.certificate.is_none() && generated::lacks_rsa(&source.data, &source.ca) {
         // Keeps the thread from finishing before it is announced.
         let _lock = lock(&source.issue_lock);
         let (source, shared) = (source.clone(), acceptor.clone());
@@ -84,7 +94,7 @@ pub fn start(config: &Config) -> Result<Arc<Acceptor>, String> {
         acceptor.set_rsa_generator(Some(generator));
     }
     let shared = acceptor.clone();
-    spawn("weir-tls", Box::new(move || source.follow((stamps, names), &shared)))?;
+    spawn("weir-tls", Box::new(move || source.follow((stamps, names), ca, &shared)))?;
     Ok(acceptor)
 }
 
@@ -95,9 +105,15 @@ pub fn covers(config: &Config, host: &str) -> bool {
     identity.is_ok_and(|identity| generated::is_for(&identity, &[host.into()]))
 }
 
-/// Returns the CA file that clients must trust, if the gateway generated it.
+/// Returns the CA file that clients must trust, if the gateway generates its certificates.
 pub fn generated_ca(config: &Config) -> Option<PathBuf> {
-    config.tls.certificate.is_none().then(|| generated::ca(&config.node.data))
+    config.tls.certificate.is_none().then(|| Ca::of(&config.node.data, &config.tls).certificate)
+}
+
+/// Returns that file if it is in the data directory, and so is lost with the card.
+pub fn own_ca(config: &Config) -> Option<PathBuf> {
+    let own = keys::directory(&config.node.data).join(keys::CA_FILE);
+    generated_ca(config).filter(|ca| *ca == own && ca.exists())
 }
 
 fn spawn(name: &str, work: Box<dyn FnOnce() + Send>) -> Result<Thread, String> {
@@ -122,7 +138,8 @@ impl Source {
         }
         names.extend(config.http.host_names.iter().cloned());
         let (settings, data) = (config.tls.clone(), config.node.data.clone());
-        Source { settings, data, names, issue_lock: Mutex::default() }
+        let ca = Ca::of(&data, &settings);
+        Source { settings, data, ca, names, issue_lock: Mutex::default() }
     }
 
     /// Returns all names and addresses that a generated certificate must cover.
@@ -142,8 +159,8 @@ impl Source {
             Some(certificate) => (files::identity(certificate, tls.key.as_deref())?, None),
             None => {
                 let names = self.names();
-                let preferred = generated::identity(&self.data, &names)?;
-                (preferred, generated::rsa_identity(&self.data, &names))
+                let preferred = generated::identity(&self.data, &self.ca, &names)?;
+                (preferred, generated::rsa_identity(&self.data, &self.ca, &names))
             }
         };
         let clients: Arc<dyn ClientCertVerifier> = match &tls.client_ca {
@@ -152,7 +169,8 @@ impl Source {
             }
             None => WebPkiClientVerifier::no_client_auth(),
         };
-        if let Some(key) = tls.key.as_ref().or(tls.certificate.as_ref())
+        let keys = [&tls.key, &tls.certificate, &tls.issuer_key, &tls.issuer];
+        if let Some(key) = keys.into_iter().flatten().next()
             && fs::metadata(key).is_ok_and(|file| file.mode() & 0o004 != 0)
         {
             let key = key.display();
@@ -182,7 +200,7 @@ impl Source {
         thread::park_timeout(RSA_DELAY);
         let added = rsa_key::generate().and_then(|key| {
             let _lock = lock(&self.issue_lock);
-            generated::add_rsa(&self.data, &self.names(), &key)
+            generated::add_rsa(&self.data, &self.ca, &self.names(), &key)
         });
         match added.and_then(|()| self.reload(acceptor)) {
             Ok(()) => info!("tls: generated a second certificate for clients that need RSA"),
@@ -197,8 +215,19 @@ impl Source {
         files.into_iter().flatten().map(|path| stamp(path)).collect()
     }
 
+    /// The stamps of the issuing CA's files, if it is in use and exists.
+    fn ca_stamps(&self) -> Option<[Stamp; 2]> {
+        let stamps = [stamp(&self.ca.certificate), stamp(&self.ca.key)];
+        (self.settings.certificate.is_none() && stamps[0].is_some()).then_some(stamps)
+    }
+
     /// Reloads the acceptor whenever the files or names change. Never returns.
-    fn follow(&self, (mut stamps, mut names): (Vec<Stamp>, Vec<String>), acceptor: &Acceptor) {
+    fn follow(
+        &self,
+        (mut stamps, mut names): (Vec<Stamp>, Vec<String>),
+        mut ca: Option<[Stamp; 2]>,
+        acceptor: &Acceptor,
+    ) {
         // The error of the last attempt, and whether it has been logged.
         let (mut polls, mut failed) = (0_u32, None::<(String, bool)>);
         loop {
@@ -207,6 +236,10 @@ impl Source {
             let now = self.stamps();
             let mut is_due = now != stamps || matches!(failed, Some((_, false)));
             stamps = now;
+            // A missing CA is not a change: reloading would replace one that is being moved.
+            if let Some(now) = self.ca_stamps() {
+                is_due |= ca.replace(now) != Some(now);
+            }
             if polls.is_multiple_of(POLLS_PER_NAME_CHECK) {
                 // Retry even if no file has changed: space may have been freed on a full disk.
                 is_due |= failed.is_some();

@@ -32,54 +32,57 @@ fn names(names: &[&str]) -> Vec<String> {
     names.iter().map(ToString::to_string).collect()
 }
 
+fn identity(data: &Path, names: &[String]) -> Result<CertifiedKey, String> {
+    generated::identity(data, &Ca::of(data, &Default::default()), names)
+}
+
 #[test]
 fn a_certificate_is_generated_once_and_reissued_for_a_new_name() {
     let (directory, other) = (Directory::new("made"), Directory::new("copied"));
     let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
-    let first =
-        generated::identity(&directory.0, &names(&["GW1.local", "10.0.0.7", "no name!"])).unwrap();
-    let again = generated::identity(&directory.0, &names(&["10.0.0.7"])).unwrap();
+    let first = identity(&directory.0, &names(&["GW1.local", "10.0.0.7", "no name!"])).unwrap();
+    let again = identity(&directory.0, &names(&["10.0.0.7"])).unwrap();
     assert_eq!(first.cert, again.cert);
-    let ca = fs::read(generated::ca(&directory.0)).unwrap();
+    let ca = fs::read(directory.0.join("tls/ca.pem")).unwrap();
     for file in ["tls/ca.key", "tls/server.pem"] {
         assert_eq!(mode(&directory.0.join(file)), 0o600, "{file}");
     }
 
-    let moved = generated::identity(&directory.0, &names(&["gw1.local", "fd00::7"])).unwrap();
+    let moved = identity(&directory.0, &names(&["gw1.local", "fd00::7"])).unwrap();
     assert_ne!(first.cert, moved.cert);
     assert!(generated::is_for(&moved, &names(&["gw1.local", "fd00::7"])));
     assert!(!generated::is_for(&moved, &names(&["10.0.0.7"])));
-    assert_eq!(fs::read(generated::ca(&directory.0)).unwrap(), ca, "clients trust it already");
+    assert_eq!(fs::read(directory.0.join("tls/ca.pem")).unwrap(), ca, "clients trust it already");
 
     // Copying the CA gives a site a single CA.
     fs::create_dir_all(other.0.join("tls")).unwrap();
     for file in ["tls/ca.pem", "tls/ca.key"] {
         fs::copy(directory.0.join(file), other.0.join(file)).unwrap();
     }
-    let second = generated::identity(&other.0, &names(&["gw2.local"])).unwrap();
+    let second = identity(&other.0, &names(&["gw2.local"])).unwrap();
     let issuer =
         |identity: &CertifiedKey| Certificate::read(&identity.cert[0]).unwrap().issuer.to_vec();
     assert_eq!(issuer(&second), issuer(&moved));
 
     fs::remove_file(other.0.join("tls/ca.key")).unwrap();
-    let error = generated::identity(&other.0, &names(&["gw3.local"])).unwrap_err();
+    let error = identity(&other.0, &names(&["gw3.local"])).unwrap_err();
     assert!(error.contains("ca.key"), "{error}");
 }
 
 #[test]
 fn a_certificate_that_cannot_be_written_is_used_from_memory() {
     let directory = Directory::new("read-only");
-    let stored = generated::identity(&directory.0, &names(&["10.0.0.7"])).unwrap();
+    let stored = identity(&directory.0, &names(&["10.0.0.7"])).unwrap();
     // Permissions would not stop root, but a directory in the temporary file's place does.
     fs::create_dir(directory.0.join("tls/server.new")).unwrap();
-    let moved = generated::identity(&directory.0, &names(&["10.0.0.8"])).unwrap();
+    let moved = identity(&directory.0, &names(&["10.0.0.8"])).unwrap();
     assert!(generated::is_for(&moved, &names(&["10.0.0.8"])));
     assert_eq!(moved.key.public_key(), stored.key.public_key());
-    assert_eq!(generated::identity(&directory.0, &names(&["10.0.0.7"])).unwrap().cert, stored.cert);
+    assert_eq!(identity(&directory.0, &names(&["10.0.0.7"])).unwrap().cert, stored.cert);
 
     let without_ca = Directory::new("read-only-new");
     without_ca.write("tls", "");
-    generated::identity(&without_ca.0, &names(&["10.0.0.7"])).unwrap().keys_match().unwrap();
+    identity(&without_ca.0, &names(&["10.0.0.7"])).unwrap().keys_match().unwrap();
 }
 
 /// Returns a root CA, an intermediate CA and a server certificate, and the server's key.

@@ -4,6 +4,7 @@
 mod advertise;
 mod devices;
 mod home_made;
+mod issuer;
 
 use std::fs;
 use std::io::{Read, Write};

@@ -9,6 +9,7 @@
 pub mod files;
 pub mod pending;
 mod salt;
+pub mod sealed;
 mod secret;
 mod token;
 

@@ -13,6 +13,10 @@ pub(super) const SUBJECT_ALT_NAME: &[u8] = &[0x55, 0x1d, 17];
 pub(super) const NAME_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 30];
 pub(super) const EXTENDED_KEY_USAGE: &[u8] = &[0x55, 0x1d, 37];
 
+/// Extensions: 2.5.29.14 and 2.5.29.19.
+const SUBJECT_KEY_IDENTIFIER: &[u8] = &[0x55, 0x1d, 14];
+const BASIC_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 19];
+
 const DNS_NAME: u8 = 0x82;
 
 /// 1.2.840.113549.1.1.1
@@ -28,6 +32,16 @@ pub struct Certificate<'a> {
     pub public_key: &'a [u8],
     /// The fields after the public key.
     optional: &'a [u8],
+}
+
+/// One part of a name, such as `O=Plant`.
+#[derive(Clone, Copy, Debug)]
+pub struct Attribute<'a> {
+    /// The contents of its object identifier.
+    pub id: &'a [u8],
+    /// The DER tag of its string type.
+    pub tag: u8,
+    pub value: &'a [u8],
 }
 
 impl<'a> Certificate<'a> {
@@ -63,6 +77,28 @@ impl<'a> Certificate<'a> {
         let names = self.extension(SUBJECT_ALT_NAME).and_then(element);
         let Some((_, names, _)) = names else { return false };
         elements(names).any(|listed| listed == (DNS_NAME, name.as_bytes()))
+    }
+
+    /// Whether it is marked as a CA, or has version 1, which has no such mark.
+    pub fn is_ca(&self) -> bool {
+        let constraints = self.extension(BASIC_CONSTRAINTS).and_then(element);
+        let first = constraints.and_then(|(_, fields, _)| element(fields));
+        self.optional.is_empty() || matches!(first, Some((BOOLEAN, [1..=u8::MAX], _)))
+    }
+
+    /// Its subjectKeyIdentifier, which the certificates that it issues must repeat.
+    pub fn key_identifier(&self) -> Option<&'a [u8]> {
+        Some(element(self.extension(SUBJECT_KEY_IDENTIFIER)?)?.1)
+    }
+
+    /// The parts of its subject, in order. Malformed parts are skipped.
+    pub fn subject_attributes(&self) -> impl Iterator<Item = Attribute<'a>> {
+        let sets = element(self.subject).into_iter().flat_map(|(_, sets, _)| elements(sets));
+        sets.flat_map(|(_, set)| elements(set)).filter_map(|(_, attribute)| {
+            let (_, id, value) = element(attribute)?;
+            let (tag, value, _) = element(value)?;
+            Some(Attribute { id, tag, value })
+        })
     }
 
     /// The encoded value of an extension.

@@ -16,7 +16,7 @@ mod session;
 mod verify;
 mod version1;
 
-pub use certificate::Certificate;
+pub use certificate::{Attribute, Certificate};
 pub use clock::Clock;
 pub use explain::explain;
 pub use maybe::MaybeTls;

@@ -1,10 +1,14 @@
-//! Serves the flash log to `weir backup`. The log holds everything, including password hashes.
+//! Serves the flash log and the generated keys to `weir backup`. The log holds everything else,
+//! including password hashes.
 
 use crate::driver::Handle;
 use crate::http::dispatch::Call;
 use crate::http::response::{Reply, Response, error, json};
 use crate::storage::backup::Manifest;
+use crate::storage::backup::keys::{Keys, fingerprint};
 use crate::storage::{length, read_up_to};
+use crate::tls;
+use log::info;
 use weir_admin::text::moment::Moment;
 use weir_log::inspect::bytes_of;
 use weir_net::runtime::unblock;
@@ -17,7 +21,30 @@ pub async fn manifest(call: Call) -> Reply {
     let parts = &call.state().parts;
     let (now, medium_bytes) = (Moment::now().0, length(&parts.log).unwrap_or(u64::MAX));
     let manifest = move |node: &Handle| node.inspect(|node| Manifest::of(node, now, medium_bytes));
-    Ok(json(&parts.node.query(manifest).await))
+    let config = parts.running.config();
+    let ca = unblock(move || tls::own_ca(&config).and_then(|ca| fingerprint(&ca))).await;
+    Ok(json(&Manifest { ca: Some(ca.unwrap_or_default()), ..parts.node.query(manifest).await }))
+}
+
+/// Returns the generated keys. The client encrypts them, so the passphrase never leaves it.
+pub async fn keys(call: Call) -> Reply {
+    if !call.access.is_private {
+        let message = "keys are sent only over TLS, or to the gateway itself: use https:// and \
+                       the port of http.listen_tls";
+        return Err(error(403, message));
+    }
+    // Until a site has an administrator, every client has that role.
+    let (client_info, user) = (call.connection.client_info(), call.access.user());
+    if user.is_none() && !client_info.is_local(&call.head) {
+        let message = "keys are sent to another machine only after a login: create an \
+                       administrator with `weir user add NAME`, and log in with --user";
+        return Err(error(403, message));
+    }
+    let data = call.state().parts.running.config().node.data.clone();
+    let keys = unblock(move || Keys::read(&data)).await.map_err(|why| error(500, &why))?;
+    let (user, address) = (user.unwrap_or("an anonymous client"), client_info.ends.client.ip());
+    info!("tls: sent the generated keys to {user} at {address} for a backup");
+    Ok(json(&keys))
 }
 
 /// Returns `bytes` bytes from position `at` of a slot, if it still holds the segment `seg_seq`.
