@@ -2,7 +2,8 @@
 //! tools.
 
 use serde_json::Value;
-use std::path::PathBuf;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 use weir_tests::mqtt::{CONNACK, Mqtt, PUBACK, packet};
@@ -332,4 +333,67 @@ fn an_acl_file_gives_the_rights_that_mosquitto_gives() {
     assert!(wanted.len() > 20, "{wanted:?}");
     assert_eq!(found, wanted);
     std::fs::remove_dir_all(folder).unwrap();
+}
+
+/// Runs `weir user password --data`.
+fn reset(data: &Path, user: &str, password: &str) -> Output {
+    let mut weir = Command::new(release_binary());
+    weir.args(["user", "password", user, "--data"]).arg(data);
+    run_with_input(&mut weir, format!("{password}\n").as_bytes())
+}
+
+/// The second gateway is an observer, and so never the controller.
+#[test]
+fn a_forgotten_password_is_reset_through_the_data_directory_of_any_gateway() {
+    let peers = [free_port(), free_port()];
+    let voters = format!(r#"["1@127.0.0.1:{}"]"#, peers[0]);
+    let secret = folder("users-reset").join("secret");
+    std::fs::write(&secret, "the secret of the two gateways of this site\n").unwrap();
+    std::fs::set_permissions(&secret, PermissionsExt::from_mode(0o600)).unwrap();
+    let mut site = [1, 2].map(|id| {
+        let mut gateway = Gateway::new(&format!("users-reset-{id}"))
+            .set(&format!("node.id={id}"))
+            .set(&format!("cluster.voters={voters}"))
+            .set(&format!("cluster.secret_file={}", secret.display()))
+            .set(&format!("peer.listen=127.0.0.1:{}", peers[id - 1]));
+        gateway.launch();
+        gateway
+    });
+    site.iter_mut().for_each(|it| it.try_serve(Duration::from_secs(60)).unwrap());
+    weir_with(&site[0], "forgotten", &["user", "add", "root"]).success();
+    let logs_in = |password| weir_as(&site[0], "root", password, &["user", "list"]).code == Some(0);
+    wait_for("root logs in", Duration::from_secs(20), || logs_in("forgotten").then_some(()));
+    assert_eq!(weir_with(&site[0], "other", &["user", "password", "root"]).code, Some(1));
+    for (gateway, password) in site.iter().zip(["first-secret", "second-secret"]) {
+        reset(&gateway.data(), "root", password).success();
+        wait_for("root logs in", Duration::from_secs(20), || logs_in(password).then_some(()));
+        let log = gateway.log();
+        assert!(log.contains("password of root was reset") && !log.contains(password), "{log}");
+        assert!(
+            ["request", "response"]
+                .iter()
+                .all(|it| !gateway.data().join(format!("reset-{it}")).exists())
+        );
+    }
+    assert!(!logs_in("forgotten"));
+}
+
+#[test]
+fn a_password_that_cannot_be_reset_is_explained() {
+    let gateway = Gateway::new("users-no-reset");
+    let passwords = Passwords(gateway.folder().join("passwd"));
+    std::fs::write(&passwords.0, "").unwrap();
+    passwords.set("ann", "water");
+    let mut gateway = gateway.set(&format!("auth.password_file={}", passwords.0.display()));
+    gateway.start();
+    weir_with(&gateway, "first", &["user", "add", "root"]).success();
+    let check = |data: &Path, user: &str, words: &str| {
+        let output = reset(data, user, "second");
+        assert!(output.code == Some(1) && output.stderr.contains(words), "{output:?}");
+    };
+    check(&gateway.data(), "ann", "mosquitto_passwd");
+    check(&gateway.data(), "admin", "no user admin. Administrators: root");
+    check(gateway.folder(), "root", "not the data directory");
+    gateway.kill();
+    check(&gateway.data(), "root", "nothing was changed");
 }

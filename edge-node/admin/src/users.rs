@@ -3,10 +3,12 @@
 //! Users are stored as SCRAM credentials (KIP-554). Passwords are salted and hashed here, so they
 //! are never sent to the gateway.
 
+pub mod reset;
+
 use super::acls::{self, Removed, is_last_administrator, principal};
 use super::error::{check_response, send};
 use super::{Error, Result};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use weir_client::{Broker, Client};
 use weir_net::auth::{random_salt, salted};
@@ -48,6 +50,20 @@ pub struct Caller {
     pub anonymous: Client,
 }
 
+/// A password after salting: the salt and the salted password for each of [`Mechanism::ALL`].
+#[derive(Deserialize, Serialize)]
+pub struct SaltedPassword([(Vec<u8>, Vec<u8>); 2]);
+
+impl SaltedPassword {
+    pub fn new(password: &str) -> Result<SaltedPassword> {
+        let [first, second] = Mechanism::ALL.map(|mechanism| -> Result<_> {
+            let salt = random_salt().map_err(Error::Failed)?;
+            Ok((salt.to_vec(), salted(mechanism, password.as_bytes(), &salt, ITERATIONS_MIN)))
+        });
+        Ok(SaltedPassword([first?, second?]))
+    }
+}
+
 struct Credentials {
     mechanisms: Vec<Mechanism>,
     /// The setting that names the user's password file. `None` for a site user.
@@ -74,7 +90,7 @@ pub async fn add(client: &Client, user: &NewUser<'_>) -> Result<Added> {
     check_password(user.password)?;
     check_new(client, user.name).await?;
     let is_first = !acls::list(client).await?.site.iter().any(Acl::makes_administrator);
-    set_password(client, user.name, user.password).await?;
+    set_password(client, user.name, SaltedPassword::new(user.password)?).await?;
     if is_first || user.administrator {
         // This comes last: once an administrator exists, only administrators may add users.
         acls::create(client, &[acls::administrator(&principal(user.name))]).await?;
@@ -85,7 +101,7 @@ pub async fn add(client: &Client, user: &NewUser<'_>) -> Result<Added> {
 pub async fn change_password(client: &Client, name: &str, password: &str) -> Result<()> {
     check_password(password)?;
     check_changeable(client, name).await?;
-    set_password(client, name, password).await
+    set_password(client, name, SaltedPassword::new(password)?).await
 }
 
 /// Removes users and the ACLs that grant them permissions. Deny ACLs are kept: a certificate or a
@@ -188,16 +204,16 @@ async fn credentials(client: &Client) -> Result<HashMap<String, Credentials>> {
     Ok(users.collect())
 }
 
-async fn set_password(client: &Client, name: &str, password: &str) -> Result<()> {
+/// Stores a user's password, and creates the user if necessary.
+async fn set_password(client: &Client, name: &str, password: SaltedPassword) -> Result<()> {
     let mut upsertions = Vec::new();
-    for mechanism in Mechanism::ALL {
-        let salt = random_salt().map_err(Error::Failed)?;
+    for (mechanism, (salt, salted_password)) in Mechanism::ALL.into_iter().zip(password.0) {
         upsertions.push(ScramCredentialUpsertion {
             name: name.into(),
             mechanism: mechanism as i8,
             iterations: ITERATIONS_MIN as i32,
-            salt: salt.to_vec().into(),
-            salted_password: salted(mechanism, password.as_bytes(), &salt, ITERATIONS_MIN).into(),
+            salt: salt.into(),
+            salted_password: salted_password.into(),
         });
     }
     let request = AlterUserScramCredentialsRequest { deletions: Vec::new(), upsertions };

@@ -9,14 +9,15 @@ use super::output::{
 };
 use super::password::new_password;
 use serde_json::json;
-use weir_admin::users::{self, Caller, NewUser};
+use std::path::Path;
+use weir_admin::users::{self, Caller, NewUser, SaltedPassword, reset};
 
 pub fn command(command: &Command) -> Outcome {
     match command {
         Command::Add { name, administrator, target } => add(name, *administrator, target),
         Command::List(target) => list(target),
         Command::Remove { names, target } => remove(names, target),
-        Command::Password { name, target } => change_password(name, target),
+        Command::Password { name, data, target } => change_password(name, data.as_deref(), target),
     }
 }
 
@@ -36,10 +37,15 @@ fn add(name: &str, administrator: bool, target: &KafkaTarget) -> Outcome {
     Ok(())
 }
 
-fn change_password(name: &str, target: &KafkaTarget) -> Outcome {
-    let client = target.client()?;
-    target.run(users::check_changeable(&client, name))?;
-    target.run(users::change_password(&client, name, &new_password(name)?))?;
+fn change_password(name: &str, data: Option<&Path>, target: &KafkaTarget) -> Outcome {
+    if let Some(data) = data {
+        reset::request(data, name, None)?;
+        reset::request(data, name, Some(SaltedPassword::new(&new_password(name)?)?))?;
+    } else {
+        let client = target.client()?;
+        target.run(users::check_changeable(&client, name))?;
+        target.run(users::change_password(&client, name, &new_password(name)?))?;
+    }
     let text = format!("changed the password of {name}\n");
     print_either(target.json, &json!({ "changed": name }), &text)
 }

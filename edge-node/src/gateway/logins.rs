@@ -4,6 +4,8 @@ use crate::config::Config;
 use crate::driver::Driver;
 use crate::storage;
 use std::sync::Arc;
+use weir_admin::users::reset;
+use weir_client::LocalNode;
 use weir_net::auth::Authority;
 use weir_net::auth::files::{Files, Settings};
 use weir_protocol::auth::{Authorizer, Permission};
@@ -35,4 +37,11 @@ pub fn authority(files: &Arc<Files>) -> Result<Arc<Authority>, String> {
 pub fn watch(files: &Arc<Files>, driver: &Driver) -> Result<(), String> {
     let watching = files.watch(driver.set_local_access());
     watching.map_err(|error| format!("cannot start a thread: {error}"))
+}
+
+/// Starts to serve `weir user password --data`.
+pub fn watch_resets(config: &Config, port: Arc<dyn LocalNode>) -> Result<(), String> {
+    let (data, password_file) = (config.node.data.clone(), config.auth.password_file.clone());
+    let uid = rustix::process::geteuid().as_raw();
+    reset::watch(reset::Gateway { data, password_file, uid, port })
 }

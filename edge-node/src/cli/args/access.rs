@@ -2,6 +2,7 @@
 
 use super::KafkaTarget;
 use clap::{Args, Subcommand};
+use std::path::PathBuf;
 
 #[derive(Debug, Subcommand)]
 pub enum User {
@@ -32,9 +33,16 @@ Examples:
         target: KafkaTarget,
     },
     /// Change a user's password
+    #[command(after_help = "Examples:
+  weir user password ann --user admin
+  sudo weir user password admin --data /var/lib/weir")]
     Password {
         /// The user
         name: String,
+        /// Reset a forgotten password without a login, through the data directory of a running
+        /// gateway; run as root or as the gateway's user
+        #[arg(long, value_name = "DIR", conflicts_with_all = ["bootstrap", "user", "ca"])]
+        data: Option<PathBuf>,
         #[command(flatten)]
         target: KafkaTarget,
     },
