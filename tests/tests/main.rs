@@ -27,6 +27,7 @@ mod durability;
 mod ecosystem;
 mod entrances;
 mod fleet;
+mod floating_address;
 mod headers;
 mod import;
 mod java_tools;

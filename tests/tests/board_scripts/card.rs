@@ -40,6 +40,9 @@ impl Card {
                 card.write(&format!("{}/{name}", &directory[1..]), text);
             }
         }
+        for name in ["etc/keepalived/weir.conf", "etc/keepalived/weir-ready"] {
+            card.write(name, fs::read(source.join(name)).unwrap());
+        }
         card.write("etc/machine-id", "0123456789abcdef\n");
         card.write("etc/weir/weir.toml", "");
         card.write("proc/cmdline", "quiet\n");

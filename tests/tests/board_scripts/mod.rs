@@ -1,6 +1,7 @@
 //! The scripts of the card image, run without QEMU. `board_image` boots the image itself.
 
 mod card;
+mod floating;
 mod modem;
 
 use card::{Card, assert_has, utf16};
@@ -110,6 +111,35 @@ fn a_site_with_a_login_at_the_centre_is_configured_from_the_first_partition() {
     assert_eq!(fs::read(card.path("etc/weir/secret")).unwrap(), binary);
     assert_eq!((card.mode("etc/weir"), card.mode("etc/weir/password")), (0o750, 0o640));
     assert_eq!(fs::read_dir(card.path("boot/firmware/secrets")).unwrap().count(), 0);
+}
+
+#[test]
+fn the_secrets_of_a_site_ca_issue_the_generated_certificate() {
+    let card = Card::new("issuer");
+    card.save("gateway.conf", "");
+    let key = rcgen::KeyPair::generate().unwrap();
+    let mut params = rcgen::CertificateParams::default();
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    let ca = params.self_signed(&key).unwrap().pem();
+    card.save("secrets/issuer.pem", key.serialize_pem() + &ca);
+    assert_has(&card.setup("mount_secrets import_secrets configure"), &["secrets/issuer.key"]);
+    assert_eq!(card.configuration(), "");
+
+    card.save("secrets/issuer.key", key.serialize_pem());
+    assert_eq!(card.setup("import_secrets configure"), "");
+    assert_eq!(
+        card.configuration(),
+        "\n[tls]\nissuer = \"/etc/weir/issuer.pem\"\nissuer_key = \"/etc/weir/issuer.key\"\n"
+    );
+    card.call("usr/lib/weir-gateway/first-user", "load_settings", "write_card").success();
+    assert_eq!(card.read("boot/firmware/ca.pem"), ca);
+
+    let identity = Pki::new(&card.path("etc")).identity("gw1");
+    card.save("secrets/server.pem", fs::read(identity).unwrap());
+    assert_has(&card.setup("import_secrets configure"), &["because server.pem"]);
+    assert!(!card.configuration().contains("issuer"));
+    card.save("weir.toml", "[tls]\n");
+    assert_has(&card.setup("configure"), &["set tls.issuer there"]);
 }
 
 #[test]
