@@ -128,7 +128,8 @@ fn the_core_passes_its_tests_on_armv7() {
     let mut tests = script("cross/with");
     tests.current_dir(root()).env("CARGO_TARGET_DIR", root().join("target/armv7-tests"));
     tests.arg(ARMV7).args(["cargo", "test", "--locked", "--quiet"]);
-    tests.args(["-p", "weir-protocol", "-p", "weir-log", "-p", "weir-core", "--lib", "--"]);
+    tests.args(["-p", "weir-protocol", "-p", "weir-log", "-p", "weir-quorum"]);
+    tests.args(["-p", "weir-core", "--lib", "--"]);
     // The long version of the fuzzers would take hours in the emulator.
     tests.env_remove("WEIR_TESTS_LONG");
     if !long() {

@@ -9,10 +9,11 @@ const CRATE_LINES_MAX: usize = 32_000;
 
 /// Each crate's directory, its name after `weir-`, and the crates that it may depend on. It may
 /// also use their dependencies.
-const CRATES: [(&str, &str, &[&str]); 12] = [
+const CRATES: [(&str, &str, &[&str]); 13] = [
     ("core/protocol", "protocol", &[]),
     ("core/log", "log", &["protocol"]),
-    ("core", "core", &["log"]),
+    ("core/quorum", "quorum", &["protocol"]),
+    ("core", "core", &["log", "quorum"]),
     ("bridge/net", "net", &["protocol"]),
     ("bridge/client", "client", &["net"]),
     ("bridge/mirror", "mirror", &["client"]),

@@ -9,7 +9,7 @@ use std::path::Path;
 type Layers = &'static [&'static str];
 
 const PROTOCOL: Layers = &["*", "wire batch auth"];
-const CORE: Layers = &["peer coordinator", "quorum metadata group share txn", "replica", "node"];
+const CORE: Layers = &["peer coordinator", "metadata group share txn", "replica", "node"];
 const NET: Layers = &["*", "runtime", "budget", "filter", "tls", "auth", "listen", "http"];
 const CLIENT: Layers = &["reserved", "compress", "headers", "*", "centre"];
 const MIRROR: Layers = &["*", "fleet"];

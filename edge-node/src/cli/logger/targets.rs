@@ -35,6 +35,7 @@ const MOVED: &[(&str, &str)] = &[
     ("weir_mqtt::thread", "weir_bridge::mqtt"),
     ("weir_net", "weir_bridge"),
     ("weir_protocol", "weir_core"),
+    ("weir_quorum", "weir_core::quorum"),
     ("weir_schema", "weir_bridge::schema"),
     ("weir_sink", "weir_bridge::sink"),
     ("weir_sql", "weir_bridge::query"),
@@ -84,7 +85,7 @@ mod tests {
                 None => "edge-node".to_string(),
                 Some("core") => "core".to_string(),
                 Some("admin") => "edge-node/admin".to_string(),
-                Some(name @ ("log" | "protocol")) => format!("core/{name}"),
+                Some(name @ ("log" | "protocol" | "quorum")) => format!("core/{name}"),
                 Some(name) => format!("bridge/{name}"),
             };
             let file = root.join(directory).join("src").join(module.replace("::", "/"));

@@ -33,6 +33,10 @@
 //!   ignored until it is removed and added again through the log.
 //! - *An error in `noraft`* ends this node's participation with a specific [`Error`].
 
+#![no_std]
+
+extern crate alloc;
+
 mod changes;
 mod election;
 mod forming;

@@ -4,7 +4,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use crate::quorum::message::{Chunk, Hello};
+use crate::message::{Chunk, Hello};
 use alloc::collections::{BTreeMap, BTreeSet};
 
 const ME: NodeId = NodeId(1);
