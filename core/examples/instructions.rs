@@ -113,6 +113,7 @@ fn settings() -> Settings {
         default_replication_factor: None,
         auto_create_topics: true,
         voters: Vec::new(),
+        healing: Default::default(),
         holds_partitions: true,
         peer_address: ("gateway".into(), 9093),
         release: Release::default(),

@@ -135,7 +135,7 @@ async fn run(
     if started.await? {
         crashes.opened_log(|| handle.status());
         accepting.extend(accept.into_iter().map(|accept| spawn_local(&executor, accept)));
-        bridge.serve()?;
+        bridge.serve().and_then(|()| logins::watch_resets(config, parts.port.clone()))?;
         let queries = config.node.roles.broker.then(|| bridge.queries().clone().watch());
         accepting.extend(queries.map(|watch| spawn_local(&executor, watch)));
         listening.print(config, &store, &flushes, crashes.notice());
@@ -175,6 +175,7 @@ fn watch_stop_signals(executor: &LocalExecutor<'static>) -> Result<Receiver<()>,
 
 fn ended(mut store: Store, handle: &Handle, end: End) -> Result<(), String> {
     if let End::Refused(error) = end {
+        store.note_refusal(&error);
         return Err(storage::explain_open_error(&error, &store.log_path()));
     }
     let log = handle.status().log;
@@ -315,6 +316,7 @@ fn settings(
         default_replication_factor: config.kafka.default_replication_factor,
         auto_create_topics: config.kafka.auto_create_topics,
         voters: config.cluster.voters.keys().map(|id| NodeId(*id)).collect(),
+        healing: config.cluster.healing,
         holds_partitions: config.node.roles.broker,
         peer_address: (peer.host, peer.port),
         release: Release::default(),

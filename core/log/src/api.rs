@@ -289,6 +289,10 @@ pub enum OpenError {
     NewerMetadata {
         known: u16,
     },
+    /// The log is intact, but the gateway `by` has recovered its site without it.
+    Retired {
+        by: i32,
+    },
     SuperblocksDiffer,
     /// The log refers to slots beyond the end of the device.
     DeviceTooShort {

@@ -237,6 +237,12 @@ fn step(log: &mut Log, now: &mut Time, perform: Perform<'_>) {
     }
 }
 
+/// Runs `work` on a device that it cannot change.
+pub fn read_only<T>(read: Read<'_>, work: impl FnOnce(Perform<'_>) -> T) -> T {
+    let mut overlay = Overlay { read, written: Vec::new() };
+    work(&mut |io| overlay.perform(io))
+}
+
 /// Makes a device read-only by keeping recovery's few writes in memory.
 struct Overlay<'a> {
     read: Read<'a>,

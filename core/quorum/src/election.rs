@@ -47,7 +47,7 @@ impl Quorum {
     /// while it was offline, which its own log would not show.
     fn request_to_join(&mut self) {
         let members = self.members().all().map(|member| member.node);
-        let known: SmallSet<NodeId> = members.chain(self.forming.others()).collect();
+        let known: SmallSet<NodeId> = members.chain(self.forming.contacts()).collect();
         for node in known {
             if node != self.me.node {
                 self.send_hello(node);

@@ -15,6 +15,9 @@
 //! | proposing | all others propose the same cluster | formed |
 //! | listening, proposing | a formed node lists this store as a voter or member | formed |
 //! | listening, proposing | a formed node does not list it | waits to be added through the log |
+//!
+//! Hellos also go to connected nodes that are not in the list, since a spare may be all that is
+//! left of a cluster. No second cluster forms beside it.
 
 use super::message::Hello;
 use super::types::{ClusterId, Directory, Formation, Member};
@@ -32,6 +35,8 @@ pub(super) struct Forming {
     /// Whether this store has entries from before it used a quorum.
     old: bool,
     hellos: SmallMap<NodeId, Hello>,
+    /// The connected nodes that are not in the list, and whether each has a cluster.
+    unlisted: SmallMap<NodeId, bool>,
     /// The cluster of a peer that does not list this store as a member.
     foreign_cluster: Option<ClusterId>,
     /// The obstacle that was logged last.
@@ -82,8 +87,8 @@ impl fmt::Display for Obstacle {
             ),
             Obstacle::NotMember(cluster) => write!(
                 f,
-                "this node's store is not a member of cluster {cluster:?}: if the node is new or \
-                 was cleared, add it to the cluster"
+                "this node's store is not a member of cluster {cluster:?} yet: the controller adds \
+                 it, unless it holds another cluster's data"
             ),
             Obstacle::NotVoter => f.write_str("this node is not in the voter list: add it"),
             Obstacle::Agreeing => f.write_str("the voters are forming the new cluster"),
@@ -94,12 +99,25 @@ impl fmt::Display for Obstacle {
 impl Forming {
     pub fn new(me: Member, voters: &[NodeId], old: bool) -> Forming {
         let voters = voters.iter().copied().collect::<SmallSet<NodeId>>().into_iter().collect();
-        Forming { me, voters, old, hellos: SmallMap::new(), foreign_cluster: None, logged: None }
+        let (hellos, unlisted) = (SmallMap::new(), SmallMap::new());
+        Forming { me, voters, old, hellos, unlisted, foreign_cluster: None, logged: None }
     }
 
     /// The other configured voters.
     pub fn others(&self) -> impl Iterator<Item = NodeId> {
         self.voters.iter().copied().filter(|node| *node != self.me.node)
+    }
+
+    /// The nodes that get this node's hellos.
+    pub fn contacts(&self) -> impl Iterator<Item = NodeId> {
+        self.others().chain(self.unlisted.keys().copied())
+    }
+
+    pub fn set_connected(&mut self, node: NodeId, is_connected: bool) {
+        self.unlisted.remove(&node);
+        if is_connected && !self.voters.contains(&node) {
+            self.unlisted.insert(node, false);
+        }
     }
 
     pub fn hello(&self) -> Hello {
@@ -135,6 +153,9 @@ impl Forming {
     /// Records that a peer has formed a cluster without this store.
     pub fn refused(&mut self, from: NodeId, cluster: ClusterId) {
         self.hellos.remove(&from);
+        if let Some(has_cluster) = self.unlisted.get_mut(&from) {
+            *has_cluster = true;
+        }
         self.foreign_cluster = Some(cluster);
         self.log(self.obstacle());
     }
@@ -151,7 +172,9 @@ impl Forming {
     /// Logs an obstacle, unless it is the one logged last.
     fn log(&mut self, obstacle: Obstacle) {
         if self.logged.as_ref() != Some(&obstacle) {
-            log::warn!("{obstacle}");
+            let is_usual = obstacle == Obstacle::Agreeing
+                || matches!(obstacle, Obstacle::NotMember(_)) && !self.old;
+            log::log!(if is_usual { log::Level::Info } else { log::Level::Warn }, "{obstacle}");
             self.logged = Some(obstacle);
         }
     }
@@ -191,7 +214,7 @@ impl Forming {
     pub fn agreed(&self) -> Option<Formation> {
         let proposal = self.proposal().ok()?;
         let agree = self.hellos.values().all(|hello| hello.proposes == Some(proposal.cluster));
-        agree.then_some(proposal)
+        (agree && !self.unlisted.values().any(|has_cluster| *has_cluster)).then_some(proposal)
     }
 }
 

@@ -294,6 +294,12 @@ impl Quorum {
         }
     }
 
+    /// Notes that a connection to another node has begun or ended.
+    pub fn set_connected(&mut self, node: NodeId, is_connected: bool) {
+        self.forming.set_connected(node, is_connected);
+        self.applicants.retain(|other, _| is_connected || *other != node);
+    }
+
     /// Runs the timer that is due at [`Quorum::deadline`].
     pub fn tick(&mut self, now: Time) {
         if self.stopped.is_some() || now < self.wake_at {
@@ -312,7 +318,8 @@ impl Quorum {
     /// The time of the next [`Quorum::tick`]. `None` once stopped, and for the leader of a
     /// single-member quorum, so that an idle standalone gateway can sleep.
     pub fn deadline(&self) -> Option<Time> {
-        let alone = self.leading.is_some() && self.members().all().count() == 1;
+        let members = self.members().all().chain(&self.members().demoted);
+        let alone = self.leading.is_some() && members.count() == 1;
         (self.stopped.is_none() && !alone).then_some(self.wake_at)
     }
 
@@ -393,7 +400,7 @@ impl Quorum {
     }
 
     fn broadcast_hello(&mut self) {
-        for node in self.forming.others().collect::<Vec<NodeId>>() {
+        for node in self.forming.contacts().collect::<Vec<NodeId>>() {
             self.send_hello(node);
         }
     }

@@ -39,6 +39,11 @@ impl Broker {
         self.holds_partitions && !self.fenced && !self.draining
     }
 
+    /// Whether it holds partitions, and is not being removed.
+    pub fn takes_replicas(&self) -> bool {
+        self.holds_partitions && !self.is_leaving()
+    }
+
     /// Whether it is advertised to clients.
     pub fn serves(&self) -> bool {
         self.holds_partitions && !self.fenced
@@ -99,7 +104,7 @@ impl Image {
     /// The replication factor of a topic that specifies none: the configured one, or else the
     /// number of gateways, up to 3.
     pub fn default_replication_factor(&self, configured: Option<i16>) -> u8 {
-        let gateways = self.brokers().filter(|broker| broker.holds_partitions).count();
+        let gateways = self.brokers().filter(|broker| broker.takes_replicas()).count();
         let all = gateways.clamp(1, REPLICATION_FACTOR_DEFAULT) as u8;
         configured.and_then(|factor| u8::try_from(factor).ok()).unwrap_or(all)
     }

@@ -11,11 +11,13 @@ mod brokers;
 pub mod configs;
 pub mod controller;
 pub mod group_configs;
+pub mod marks;
 mod partition;
 mod placement;
 mod plan;
 pub mod quotas;
 mod record;
+mod redundancy;
 mod restore;
 
 pub use brokers::Broker;
@@ -25,6 +27,7 @@ pub use plan::{
     Change, ConfigOperation, CreatedTopic, MetadataError, NewTopic, Plan, TopicDefaults, check_name,
 };
 pub use record::{LEVEL_FIRST, Record};
+pub use redundancy::Redundancy;
 pub use restore::{RestorePoint, epoch_by_clock};
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -68,6 +71,8 @@ pub struct Topic {
     pub policy: Policy,
     /// Whether `cleanup.policy` has included `compact` and then lost it.
     stopped_compacting: bool,
+    /// See [`marks::PLACED`].
+    pub is_placed: bool,
 }
 
 impl Topic {
@@ -254,11 +259,19 @@ impl Image {
         let mut configs = Configs::new();
         configs.extend(set.iter().cloned());
         let stopped_compacting = configs.remove(WAS_COMPACTED).is_some();
+        let is_placed = configs.remove(marks::PLACED).is_some();
         let policy = Policy::new(&configs, &self.defaults);
         let partitions = self.topics.remove(&id).map_or_else(Vec::new, |topic| topic.partitions);
         self.names.insert(name.into(), id);
-        let topic =
-            Topic { id, name: name.into(), partitions, configs, policy, stopped_compacting };
+        let topic = Topic {
+            id,
+            name: name.into(),
+            partitions,
+            configs,
+            policy,
+            stopped_compacting,
+            is_placed,
+        };
         self.topics.insert(id, topic);
     }
 
@@ -275,6 +288,10 @@ impl Image {
 
     fn apply_config(&mut self, id: TopicId, name: &str, value: Option<&str>) {
         let Some(topic) = self.topics.get_mut(&id) else { return };
+        if name == marks::PLACED {
+            topic.is_placed = value.is_some();
+            return;
+        }
         match value {
             Some(value) => topic.configs.insert(name.into(), value.into()),
             None => topic.configs.remove(name),
@@ -311,6 +328,7 @@ impl Image {
             if topic.stopped_compacting && level >= WAS_COMPACTED_LEVEL {
                 configs.insert(WAS_COMPACTED.into(), "true".into());
             }
+            configs.extend(topic.is_placed.then(|| (marks::PLACED.into(), "true".into())));
             records.push(Record::Topic {
                 id: topic.id,
                 name: topic.name.clone(),

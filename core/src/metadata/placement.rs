@@ -40,7 +40,7 @@ impl Placement {
         for node in image.states().filter_map(|(_, state)| state.replicas.first()) {
             *preferred.entry(*node).or_default() += 1;
         }
-        let holders = image.brokers().filter(|broker| broker.holds_partitions);
+        let holders = image.brokers().filter(|broker| broker.takes_replicas());
         let mut brokers: Vec<UsableBroker> = holders
             .map(|broker| UsableBroker {
                 node: broker.node,
@@ -100,6 +100,18 @@ impl Placement {
         }
         let replicas = chosen.iter().map(|at| self.brokers[*at].node).collect();
         self.placed(replicas)
+    }
+
+    /// Chooses an active gateway for one more replica beside `others`, if there is one.
+    pub fn add_replica(&mut self, others: &[NodeId]) -> Option<NodeId> {
+        let in_rack = |rack: &Option<String>| {
+            self.brokers.iter().filter(|it| others.contains(&it.node) && it.rack == *rack).count()
+        };
+        let free = self.brokers.iter().enumerate();
+        let free = free.filter(|(_, it)| it.active && !others.contains(&it.node));
+        let (at, _) = free.min_by_key(|(_, it)| (in_rack(&it.rack), it.replicas))?;
+        self.brokers[at].replicas += 1;
+        Some(self.brokers[at].node)
     }
 
     /// Validates a manual replica assignment.

@@ -85,7 +85,7 @@ impl Image {
     }
 
     /// The newest value of [`RESTORE_POINT`]. Gateways that joined after the restore have none.
-    fn restore_config(&self) -> Option<&str> {
+    pub fn restore_config(&self) -> Option<&str> {
         let values = self.brokers().filter_map(|broker| broker.configs.get(RESTORE_POINT));
         values.map(String::as_str).max_by_key(|value| RestorePoint::parse(value))
     }

@@ -2,7 +2,7 @@
 //! time.
 
 use super::connections::Caller;
-use crate::metadata::controller::{Heartbeat, HeartbeatReply, IsrChange, Registration};
+use crate::metadata::controller::{CardReport, Heartbeat, HeartbeatReply, IsrChange, Registration};
 use crate::metadata::{MetadataError, Record};
 use crate::quorum::Position;
 use alloc::boxed::Box;
@@ -24,6 +24,8 @@ use weir_protocol::wire::{AnyRequest, Frame, Message};
 pub(super) enum Change {
     /// Runs the controller's periodic checks of gateways and partition leaders.
     Tick,
+    /// Takes the next step towards the configured voters and replicas.
+    Heal,
     /// The metadata has been restored from a backup.
     Restored,
     /// A record that needs no further decision.
@@ -38,7 +40,8 @@ pub(super) enum Change {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum ControllerRequest {
     Register(Registration),
-    Heartbeat(Heartbeat),
+    /// The report follows the encoded request, where older releases ignore it.
+    Heartbeat(Heartbeat, #[serde(skip)] CardReport),
     AlterPartitions {
         node: NodeId,
         epoch: BrokerEpoch,
@@ -81,6 +84,7 @@ impl ControllerRequest {
             ControllerRequest::TlsAddress { host: Some(host), .. } => {
                 postcard::to_allocvec(&(id, self, host))
             }
+            ControllerRequest::Heartbeat(_, card) => postcard::to_allocvec(&(id, self, card)),
             _ => postcard::to_allocvec(&(id, self)),
         };
         encoded.expect("what is asked has no type that postcard lacks")
@@ -89,10 +93,11 @@ impl ControllerRequest {
     pub fn decode(bytes: &[u8]) -> postcard::Result<(u64, ControllerRequest)> {
         let ((id, mut controller_request), rest) =
             postcard::take_from_bytes::<(u64, ControllerRequest)>(bytes)?;
-        if let ControllerRequest::TlsAddress { host, .. } = &mut controller_request
-            && !rest.is_empty()
-        {
-            *host = Some(postcard::from_bytes(rest)?);
+        match &mut controller_request {
+            _ if rest.is_empty() => {}
+            ControllerRequest::TlsAddress { host, .. } => *host = Some(postcard::from_bytes(rest)?),
+            ControllerRequest::Heartbeat(_, card) => *card = postcard::from_bytes(rest)?,
+            _ => {}
         }
         Ok((id, controller_request))
     }
@@ -109,6 +114,8 @@ pub(super) enum ControllerResponse {
     HeartbeatReply(Result<HeartbeatReply, ErrorCode>),
     Altered(Result<Vec<Result<(), ErrorCode>>, ErrorCode>),
     ProducerIds(Result<Range<i64>, ErrorCode>),
+    /// Sent without a request: the site has been recovered without the receiver's store.
+    Retired,
 }
 
 /// The origin of a controller request, with the request's id.

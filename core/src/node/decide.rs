@@ -79,6 +79,7 @@ impl Node {
                 let due = controller.tick(now, &self.image);
                 (own.into_iter().flatten().chain(due).collect(), OnApplied::Nothing)
             }
+            Change::Heal => (self.site.heal(now, &self.image, &self.settings), OnApplied::Nothing),
             Change::Restored => {
                 let random = self.rng.next_u64();
                 let records =
@@ -152,7 +153,8 @@ impl Node {
                 let answer = decided.answer.map_err(|rejection| rejection.message);
                 (decided.records, ControllerResponse::Registered(answer))
             }
-            ControllerRequest::Heartbeat(heard) => {
+            ControllerRequest::Heartbeat(heard, card) => {
+                controller.note_card(heard.node, card);
                 let decided = controller.heartbeat(now, image, &heard);
                 (decided.records, ControllerResponse::HeartbeatReply(decided.answer))
             }

@@ -37,8 +37,8 @@ fn rank(route: &RouteHolds) -> Rank {
 
 impl Node {
     /// Returns the outlook of each route in the last report, by name, for this gateway's replicas.
-    /// Scans the entire index once per route.
-    pub fn outlooks(&self) -> BTreeMap<String, Outlook> {
+    /// Scans the entire index once per route. The controller is told if the log is nearly full.
+    pub fn outlooks(&mut self) -> BTreeMap<String, Outlook> {
         let mut outlooks = BTreeMap::new();
         for route in &self.holds.routes {
             let mut unsent = BTreeMap::new();
@@ -48,12 +48,16 @@ impl Node {
             }
             outlooks.insert(route.name.clone(), self.log.outlook(&unsent, rank(route)));
         }
+        self.site.card.note_outlooks(outlooks.values());
         outlooks
     }
 
     pub(super) fn set_holds(&mut self, holds: Holds) {
         if holds != self.holds {
             self.image.topics().for_each(|topic| apply(&holds, topic, &mut self.log));
+            if holds.routes.is_empty() {
+                self.site.card.note_outlooks([].iter());
+            }
             self.holds = holds;
         }
     }

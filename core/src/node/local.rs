@@ -76,6 +76,13 @@ impl Node {
         }
     }
 
+    /// Whether records from a cut exist only on this gateway, or more of them may be stored.
+    pub(super) fn has_unmerged(&self) -> bool {
+        let partitions = [local::LOG, local::RETAINED, local::RECORDS].map(local::number);
+        let mut views = partitions.into_iter().filter_map(|number| self.log.partition(number?));
+        self.replicas.cut_off || views.any(|view| view.log_start < view.log_end)
+    }
+
     /// Whether the controller has given up on this gateway, which has not asked to stop.
     fn is_fenced(&self) -> bool {
         !self.image.is_alive(self.settings.node) && self.heartbeat().is_some_and(|it| !it.stopping)

@@ -56,7 +56,9 @@ mod topics;
 pub use lazy::FLUSH_INTERVAL;
 pub use replication::{ReplicaRole, ReplicaStatus};
 pub use settings::{Settings, TlsAddress, Unguarded};
-pub use site::{AccessCopy, AccessState, History, Release, SiteStatus, renumber};
+pub use site::{
+    AccessCopy, AccessState, Copy, History, Release, SiteStatus, Survey, recover, renumber, survey,
+};
 pub use status::{
     ApiStatus, ConnectionStatus, GroupStatus, MemberStatus, OffsetStatus, PartitionStatus, Phase,
     Status, TopicStatus,

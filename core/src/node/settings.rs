@@ -2,6 +2,7 @@
 
 use super::{History, Release};
 use crate::metadata::TopicDefaults;
+use crate::metadata::controller::Healing;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -42,8 +43,9 @@ pub struct Settings {
     pub num_partitions: i32,
     pub default_replication_factor: Option<i16>,
     pub auto_create_topics: bool,
-    /// The cluster's initial voters: `cluster.voters`. Empty for a standalone gateway.
+    /// The cluster's voters: `cluster.voters`. Empty for a standalone gateway.
     pub voters: Vec<NodeId>,
+    pub healing: Healing,
     /// Whether this gateway holds partitions. A voter that does not is a witness.
     pub holds_partitions: bool,
     /// The address at which other gateways reach this one: `peer.advertise`.
@@ -91,6 +93,8 @@ pub struct Unguarded {
     pub loses_markers: bool,
     /// A power cut may keep records of a transaction and lose the coordinator's record before them.
     pub disorders_transactions: bool,
+    /// The controller drops a leaving gateway's replica although another one is out of sync.
+    pub drops_replicas_early: bool,
     /// The faults injected into the log.
     pub log: weir_log::Faults,
 }

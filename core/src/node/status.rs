@@ -4,7 +4,7 @@
 //! be maintained.
 
 use super::Node;
-use crate::metadata::Topic;
+use crate::metadata::{Redundancy, Topic};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
@@ -31,6 +31,12 @@ pub struct Status {
     pub gateways_offline: Vec<i32>,
     /// The quorum has one voter, although several are configured and the site has other gateways.
     pub lacks_voters: bool,
+    /// The failures that the site can bear. `None` on a standalone gateway, and during startup.
+    pub redundancy: Option<Redundancy>,
+    /// Whether the site moves replicas and votes by itself.
+    pub heals: bool,
+    /// The records that this gateway has yet to copy for the replicas that are being added to it.
+    pub records_to_copy: u64,
     /// The partitions of the site that have no leader.
     pub partitions_without_leader: u64,
     /// The under-replicated partitions among those that this gateway holds.
@@ -246,6 +252,12 @@ impl Node {
         let short = self.image.topics().filter(|topic| self.is_short_of_replicas(topic));
         // A gateway that is starting has not heard yet which of the others are back.
         let offline = self.image.brokers().filter(|it| it.fenced && self.start.is_joined());
+        let is_site = self.start.is_joined() && self.gateways().max(self.settings.voters.len()) > 1;
+        let added = held().filter(|(_, state)| state.adding.contains(&self.settings.node));
+        let to_copy = added.filter_map(|(number, _)| {
+            let end = self.log.partition(number)?.log_end;
+            u64::try_from(self.replicas.high_watermark(number).0 - end.0).ok()
+        });
         let log = self.log.stats();
         let commit = self.log.committing_since().map(|since| self.timers.now().since(since));
         Status {
@@ -257,6 +269,9 @@ impl Node {
             controller_reachable: !self.replicas.cut_off,
             gateways_offline: offline.map(|broker| broker.node.0).collect(),
             lacks_voters: self.lacks_voters(),
+            redundancy: is_site.then(|| self.site.redundancy(&self.image)),
+            heals: self.settings.healing.applies_to(&self.image),
+            records_to_copy: to_copy.sum(),
             partitions_without_leader: without_leader.count() as u64,
             partitions_out_of_sync: out_of_sync.count() as u64,
             topics_short_of_replicas: short.count() as u64,

@@ -70,6 +70,8 @@ pub struct Follower {
     leader_start: Offset,
     failures: u32,
     not_before: Time,
+    /// The end of the pause that `throttle` asks for.
+    paused_until: Time,
     /// The rate limit in bytes per second while a reassignment copies the replica here, or `None`.
     /// Must not be set for an in-sync replica, since the high watermark waits for it.
     pub throttle: Option<u64>,
@@ -125,13 +127,20 @@ impl Follower {
 
     /// The time by which [`Follower::next_fetch`] must be called again.
     pub fn deadline(&self) -> Time {
-        self.outstanding.map_or(Time::ZERO, |sent| sent.until).max(self.not_before)
+        self.outstanding
+            .map_or(Time::ZERO, |sent| sent.until)
+            .max(self.not_before)
+            .max(self.paused_until)
     }
 
     /// Returns the fetch that is due: a new one, a retry, or one that reports a flush while the
     /// leader delays the previous fetch. Call after each step and flush, and at the deadline.
     pub fn next_fetch(&mut self, now: Time, log: &LogState) -> Option<Fetch> {
-        if now < self.not_before {
+        // The high watermark waits for a follower that has reached it.
+        if self.throttle.is_none() || log.end >= self.high_watermark {
+            self.paused_until = Time::ZERO;
+        }
+        if now < self.not_before.max(self.paused_until) {
             return None;
         }
         if let Some(sent) = self.outstanding {
@@ -215,7 +224,7 @@ impl Follower {
         let mut steps = Vec::new();
         if bytes > 0 {
             steps.push(Step::Append);
-            self.not_before = now + self.pause(bytes);
+            (self.not_before, self.paused_until) = (now, now + self.pause(bytes));
         }
         self.leader_start = self.leader_start.max(answer.log_start);
         if answer.high_watermark > self.high_watermark {

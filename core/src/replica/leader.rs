@@ -100,6 +100,8 @@ pub struct Leader {
     alter_not_before: Time,
     /// All other replicas.
     remotes: Vec<Remote>,
+    /// See [`PartitionState::in_sync_required`].
+    adding_count: usize,
 }
 
 impl Leader {
@@ -129,6 +131,7 @@ impl Leader {
             altering_until: None,
             alter_not_before: now,
             remotes: Vec::new(),
+            adding_count: 0,
         };
         leader.adopt(now, state);
         leader
@@ -336,7 +339,7 @@ impl Leader {
     }
 
     fn adopt(&mut self, now: Time, state: &PartitionState) {
-        self.partition_epoch = state.partition_epoch;
+        (self.partition_epoch, self.adding_count) = (state.partition_epoch, state.adding.len());
         let before = core::mem::replace(&mut self.isr, state.isr.clone());
         self.requested.clear();
         self.altering_until = None;
@@ -359,7 +362,7 @@ impl Leader {
     /// Whether fewer than `min.insync.replicas` are in sync. The high watermark then stops, so that
     /// replicas that left the set recently still have all committed records (KIP-966).
     fn is_under_min(&self) -> bool {
-        let replicas = self.remotes.len() + 1;
+        let replicas = (self.remotes.len() + 1).saturating_sub(self.adding_count);
         self.isr.len() < self.settings.min_insync_replicas.min(replicas)
     }
 

@@ -464,7 +464,9 @@ fn a_follower_backs_off_after_failures_and_obeys_the_throttle() {
     replica.follower.throttle = Some(1_000);
     replica.hears(fetch.sequence, batches(12, 500));
     assert_eq!(replica.follower.deadline().since(NOW), Nanos::from_ms(500));
-    assert_eq!(replica.follower.next_fetch(at(499), &replica.log), None);
+    assert_eq!(replica.follower.next_fetch(at(499), &log(0, 3, 3, 1)), None);
+    // One that has reached the high watermark may be in sync already, so it does not pause.
+    assert!(replica.follower.next_fetch(at(499), &replica.log).is_some());
 }
 
 #[test]

@@ -326,6 +326,7 @@ impl Plan {
             default_replication_factor: None,
             auto_create_topics: false,
             voters: Vec::new(),
+            healing: Default::default(),
             holds_partitions: true,
             peer_address: ("gw".into(), 9093),
             release: Default::default(),

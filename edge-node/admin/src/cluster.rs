@@ -1,10 +1,10 @@
-//! The gateways of a site: their state, draining them for maintenance, and removing them.
+//! The gateways of a site: their state, and draining them for maintenance.
 //!
 //! Kafka's protocol has no request for draining. It is the broker config `weir.draining`, which
 //! Kafka's own tools can set and show too.
 
 use super::configs::{self, Change, DRAINING, Resource};
-use super::error::{check_response, retry_change, send};
+use super::error::{check_response, send};
 use super::partitions::{self, Reassignment};
 use super::quorum::{self, Member, Quorum};
 use super::{Error, Result};
@@ -12,10 +12,8 @@ use crate::text::{abridged, counted};
 use serde::Serialize;
 use std::time::{Duration, Instant};
 use weir_client::{Broker, Client, Cluster};
-use weir_protocol::error::ErrorCode;
 use weir_protocol::small::SmallMap;
 use weir_protocol::wire::cluster::DescribeClusterRequest;
-use weir_protocol::wire::replicas::UnregisterBrokerRequest;
 
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -23,6 +21,8 @@ const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub struct Status {
     pub cluster_id: String,
     controller: i32,
+    /// The number of gateways that may fail now, given the voters and the in-sync replicas.
+    may_fail: usize,
     pub gateways: Vec<Gateway>,
     pub quorum: Quorum,
     /// This list and the next two hold partition names, such as `sensors-0`.
@@ -41,6 +41,7 @@ pub struct Gateway {
     pub broker: bool,
     fenced: bool,
     pub draining: bool,
+    leaving: bool,
     pub replicas: usize,
     pub leads: usize,
     /// The number of its replicas that are out of sync.
@@ -52,6 +53,7 @@ impl Gateway {
         match self {
             Gateway { broker: false, .. } => "witness",
             Gateway { fenced: true, .. } => "fenced",
+            Gateway { leaving: true, .. } => "leaving",
             Gateway { draining: true, .. } => "draining",
             _ => "alive",
         }
@@ -59,6 +61,11 @@ impl Gateway {
 }
 
 impl Status {
+    /// Describes the fault tolerance, for example "3 voters, of which 1 may fail".
+    pub fn strength(&self) -> String {
+        quorum::strength(self.quorum.voters(), self.may_fail)
+    }
+
     /// Returns the gateway's entry in the metadata quorum.
     pub fn member(&self, gateway: &Gateway) -> Option<&Member> {
         self.quorum.members.iter().find(|member| member.node == gateway.node)
@@ -77,6 +84,9 @@ impl Status {
             (&self.not_with_preferred_leader, "not led by the preferred replica"),
         ];
         let mut warnings = Vec::new();
+        if self.may_fail == 0 && self.quorum.may_fail() > 0 {
+            warnings.push("some topics cannot lose a gateway: `weir status` names them".into());
+        }
         for (names, state) in states.iter().filter(|(names, _)| !names.is_empty()) {
             let count = counted(names.len(), "partition");
             warnings.push(format!("{count} {state}: {}", abridged(names)));
@@ -137,11 +147,16 @@ pub async fn status(client: &Client) -> Result<Status> {
         gateways.entry(member.node).or_insert_with(witness);
     }
     let nodes: Vec<i32> = gateways.keys().copied().collect();
-    let draining = configs::draining(client, &nodes).await?;
-    gateways.values_mut().for_each(|gateway| gateway.draining = draining.contains(&gateway.node));
+    let states = configs::gateway_states(client, Broker::Any, &nodes).await?;
+    for gateway in gateways.values_mut() {
+        let state = states.get(&gateway.node).copied().unwrap_or_default();
+        (gateway.draining, gateway.leaving) = (state.is_draining, state.is_leaving);
+    }
+    let may_fail = states.iter().filter_map(|(_, state)| state.may_fail);
     let mut status = Status {
         cluster_id: cluster.cluster_id,
         controller: quorum.leader,
+        may_fail: may_fail.fold(quorum.may_fail(), usize::min),
         quorum,
         moving: partitions::reassignments(client).await?,
         ..Status::default()
@@ -209,15 +224,4 @@ pub async fn drain(
 /// Returns the brokers with the named topics, or with all topics.
 pub(super) async fn metadata(client: &Client, topics: Option<&[&str]>) -> Result<Cluster> {
     Ok(client.retry(Broker::Any, async || client.cluster(topics).await).await?)
-}
-
-/// Unregisters a gateway that has left the site for good.
-pub async fn remove_gateway(client: &Client, node: i32) -> Result<()> {
-    let request = UnregisterBrokerRequest { broker_id: node };
-    let action = format!("removing gateway {node}");
-    let attempt = async || {
-        let response = client.request(Broker::Controller, &request).await?;
-        check_response(response.error_code, &response.error_message, &action)
-    };
-    Ok(retry_change(client, ErrorCode::BROKER_ID_NOT_REGISTERED, attempt).await?)
 }

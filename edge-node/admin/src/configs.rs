@@ -6,6 +6,7 @@ use crate::text::units::config_value;
 use std::collections::BTreeMap;
 use weir_client::{Broker, Client};
 use weir_protocol::error::ErrorCode;
+use weir_protocol::small::SmallMap;
 use weir_protocol::wire::configs::{
     DescribeConfigsRequest, DescribeConfigsResource, IncrementalAlterConfigsRequest,
     IncrementalAlterConfigsResource, IncrementalAlterableConfig,
@@ -13,6 +14,7 @@ use weir_protocol::wire::configs::{
 
 /// The gateway config that keeps partition leadership off that gateway.
 pub(super) const DRAINING: &str = "weir.draining";
+pub(super) const LEAVING: &str = "weir.leaving";
 
 /// The owner of a set of configs.
 #[derive(Clone, Copy)]
@@ -168,24 +170,52 @@ pub async fn site_defaults(client: &Client, node: i32) -> Result<Vec<Setting>> {
     Ok(settings)
 }
 
-/// Returns the gateways among `nodes` that are draining. Other Kafka brokers never are.
-pub(super) async fn draining(client: &Client, nodes: &[i32]) -> Result<Vec<i32>> {
+/// The state of a gateway that Kafka's protocol has no fields for. Other Kafka brokers and earlier
+/// releases lack parts of it.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct GatewayState {
+    pub is_draining: bool,
+    pub is_leaving: bool,
+    /// The number of its replicas, including those of internal topics.
+    pub replicas: Option<usize>,
+    /// The number of gateways that its site can lose now.
+    pub may_fail: Option<usize>,
+    /// Whether it has records from a cut that are not merged. Only the gateway itself knows.
+    pub has_unmerged: bool,
+}
+
+/// Describes those among `nodes` that are registered, as the gateway `source` knows them.
+pub(super) async fn gateway_states(
+    client: &Client,
+    source: Broker<'_>,
+    nodes: &[i32],
+) -> Result<SmallMap<i32, GatewayState>> {
+    const KEYS: [&str; 5] = [DRAINING, LEAVING, "weir.replicas", "weir.may.fail", "weir.unmerged"];
     let resource = |node: &i32| {
         let (resource_type, resource_name) = Resource::Gateway(*node).id();
-        let configuration_keys = Some(vec![DRAINING.into()]);
+        let configuration_keys = Some(KEYS.map(String::from).into());
         DescribeConfigsResource { resource_type, resource_name, configuration_keys }
     };
     let request = DescribeConfigsRequest {
         resources: nodes.iter().map(resource).collect(),
         ..Default::default()
     };
-    let response = client.request(Broker::Any, &request).await?;
+    let attempt = async || client.request(source, &request).await;
+    let response = client.retry(source, attempt).await?;
     let found = response.results.iter().filter(|result| result.error_code == ErrorCode::NONE);
-    let draining = found.filter(|result| {
-        let mut configs = result.configs.iter();
-        configs.any(|config| config.name == DRAINING && config.value.as_deref() == Some("true"))
+    let states = found.filter_map(|result| {
+        let [draining, leaving, replicas, may_fail, unmerged] = KEYS
+            .map(|key| result.configs.iter().find(|config| config.name == key)?.value.as_deref());
+        let state = GatewayState {
+            is_draining: draining == Some("true"),
+            is_leaving: leaving == Some("true"),
+            replicas: replicas.and_then(|count| count.parse().ok()),
+            has_unmerged: unmerged == Some("true"),
+            may_fail: may_fail.and_then(|count| count.parse().ok()),
+        };
+        Some((result.resource_name.parse().ok()?, state))
     });
-    Ok(draining.filter_map(|result| result.resource_name.parse().ok()).collect())
+    Ok(states.collect())
 }
 
 #[cfg(test)]

@@ -23,6 +23,7 @@ pub mod partitions;
 pub mod quorum;
 pub mod readings;
 pub mod records;
+pub mod removal;
 pub mod schemas;
 pub mod sql;
 pub mod text;

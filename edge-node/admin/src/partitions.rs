@@ -2,6 +2,7 @@
 //!
 //! Partitions are selected by name: `TOPIC` for all partitions of a topic, or `TOPIC:PARTITION`.
 
+use super::configs::{self, Change, Resource};
 use super::error::{check_response, send};
 use super::{Error, Result};
 use crate::text::abridged;
@@ -97,6 +98,16 @@ pub async fn cancel_reassignment(
 ) -> Result<Vec<PartitionResult>> {
     require_names(names)?;
     alter_reassignments(client, names, None).await
+}
+
+/// Lets the controller choose the replicas of these topics, as if nobody had placed them.
+pub async fn place_automatically(client: &Client, topics: &[String]) -> Result<()> {
+    for topic in topics {
+        let change = Change { name: "weir.placed".into(), value: None };
+        let action = format!("placing topic {topic}");
+        configs::apply(client, Resource::Topic(topic), &[change], &action).await?;
+    }
+    Ok(())
 }
 
 /// Returns the reassignments in progress.

@@ -84,15 +84,15 @@ impl Quorum {
         self.members.iter().filter(|member| member.voter).count()
     }
 
-    /// Describes the fault tolerance, for example "3 voters, of which 1 may fail".
+    /// The number of voters that may fail, beyond those that are silent now.
+    pub fn may_fail(&self) -> usize {
+        let heard = self.members.iter().filter(|member| member.voter && member.is_heard());
+        heard.count().saturating_sub(self.voters() / 2 + 1)
+    }
+
+    /// Describes the fault tolerance of the voters alone.
     pub fn strength(&self) -> String {
-        let voters = self.voters();
-        let may_fail = match voters.saturating_sub(1) / 2 {
-            0 if voters == 1 => "which must not fail".to_string(),
-            0 => "of which none may fail".to_string(),
-            some => format!("of which {some} may fail"),
-        };
-        format!("{}, {may_fail}", counted(voters, "voter"))
+        strength(self.voters(), self.may_fail())
     }
 
     pub fn role(&self, member: &Member) -> &'static str {
@@ -102,6 +102,23 @@ impl Quorum {
             false => "observer",
         }
     }
+}
+
+impl Member {
+    /// Whether it has answered the leader within the time for which a gateway may be silent.
+    pub fn is_heard(&self) -> bool {
+        self.heard_ms.is_some_and(|ms| ms < 2_000)
+    }
+}
+
+/// For example "3 voters, of which 1 may fail".
+pub(super) fn strength(voters: usize, may_fail: usize) -> String {
+    let may_fail = match may_fail {
+        0 if voters == 1 => "which must not fail".to_string(),
+        0 => "of which none may fail".to_string(),
+        some => format!("of which {some} may fail"),
+    };
+    format!("{}, {may_fail}", counted(voters, "voter"))
 }
 
 pub async fn describe(client: &Client) -> Result<Quorum> {
@@ -131,13 +148,14 @@ pub async fn add_voter(client: &Client, node: i32, timeout: Duration) -> Result<
     // A voter whose data directory was wiped is listed twice; its new directory is the observer.
     let found = quorum.members.iter().find(|member| member.node == node && !member.voter);
     let Some(found) = found else {
-        return Err(Error::Failed(match quorum.members.iter().any(|member| member.node == node) {
-            true => format!("gateway {node} is already a voter"),
-            false => format!(
+        // The controller may have promoted it by itself.
+        return match quorum.members.iter().any(|member| member.node == node) {
+            true => Ok(quorum),
+            false => Err(Error::Failed(format!(
                 "the quorum does not know gateway {node}. Start it with the same [cluster] voters \
                  and secret_file as the other gateways, so that it joins as an observer"
-            ),
-        }));
+            ))),
+        };
     };
     let request = AddRaftVoterRequest {
         cluster_id: None,

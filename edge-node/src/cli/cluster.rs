@@ -3,13 +3,16 @@
 use super::args::KafkaTarget;
 use super::args::cluster::{Cluster, NodeArgs, Quorum};
 use super::connect::block_on;
-use super::output::{Table, lines, listed, print, print_folded, print_json, print_notice};
+use super::output::{
+    Table, lines, listed, print, print_done, print_folded, print_json, print_notice,
+};
 use super::{Failure, Outcome};
 use std::io::{IsTerminal, stderr};
 use std::time::Duration;
 use weir_admin::cluster::{self, Gateway};
 use weir_admin::partitions::{self, Election, PartitionResult, Reassignment};
 use weir_admin::quorum::{self, Member};
+use weir_admin::removal::{self, Left};
 use weir_admin::text::counted;
 
 pub fn command(command: &Cluster) -> Outcome {
@@ -22,10 +25,12 @@ pub fn command(command: &Cluster) -> Outcome {
         Cluster::Drain { node, timeout, target, .. } => {
             drain(*node, Duration::from_secs((*timeout).min(86_400)), target)
         }
-        Cluster::Remove(NodeArgs { node, target }) => {
-            target.run(cluster::remove_gateway(&target.client()?, *node))?;
-            print_gateway(target, "removed", *node, "")
+        Cluster::Remove { node, cancel: true, target } => {
+            target.run(removal::set_leaving(&target.client()?, *node, false))?;
+            print_gateway(target, "in service again", *node, "")
         }
+        Cluster::Remove { node, target, .. } => remove(*node, target),
+        Cluster::Recover(args) => super::recover::command(args),
         Cluster::Elect { partitions, unclean, target } => elect(partitions, *unclean, target),
         Cluster::Reassign { partitions, target, .. } if partitions.is_empty() => {
             list_reassignments(target)
@@ -34,6 +39,10 @@ pub fn command(command: &Cluster) -> Outcome {
             let results =
                 target.run(partitions::cancel_reassignment(&target.client()?, partitions))?;
             print_results(target, &results, "returned to the previous replicas", "reassigned")
+        }
+        Cluster::Reassign { partitions, auto: true, target, .. } => {
+            target.run(partitions::place_automatically(&target.client()?, partitions))?;
+            print_done("the site now places", partitions, target.json)
         }
         Cluster::Reassign { to, .. } if to.is_empty() => Err(Failure::Usage(
             "specify the new replicas, such as --to 1,2,3, or use --cancel".into(),
@@ -64,7 +73,7 @@ fn status(target: &KafkaTarget) -> Outcome {
         "cluster {}, controller {}; {}\n\n",
         status.cluster_id,
         status.quorum.leader,
-        status.quorum.strength()
+        status.strength()
     ))?;
     let mut table = Table::new(&[
         "NODE", "ADDRESS", "RACK", "STATE", "QUORUM", "LAG", "REPLICAS", "LEADS", "BEHIND",
@@ -104,6 +113,31 @@ fn drain(node: i32, timeout: Duration, target: &KafkaTarget) -> Outcome {
         None => return Err(Failure::interrupted()),
     }
     print_gateway(target, "drained", node, "; it leads no partitions and can be stopped")
+}
+
+fn remove(node: i32, target: &KafkaTarget) -> Outcome {
+    let client = target.client()?;
+    let progress = |Left { replicas, votes, has_unmerged }| {
+        let left = match (has_unmerged, votes) {
+            (true, _) => "MQTT messages to merge".into(),
+            (_, true) => format!("{} and a vote", counted(replicas, "replica")),
+            _ => counted(replicas, "replica"),
+        };
+        if !target.json {
+            print_notice(&format!("gateway {node} still has {left}\n"));
+        }
+    };
+    let is_running = match block_on(removal::remove(&client, node, None, progress))? {
+        Some(removed) => removed.map_err(|error| target.failure(error))?,
+        None => {
+            return Err(Failure::Failed(format!(
+                "interrupted: the site goes on removing gateway {node}. To stop that, run `weir \
+                 cluster remove {node} --cancel`"
+            )));
+        }
+    };
+    let details = if is_running { "; it holds nothing, and can be switched off" } else { "" };
+    print_gateway(target, "removed", node, details)
 }
 
 fn elect(names: &[String], unclean: bool, target: &KafkaTarget) -> Outcome {

@@ -25,6 +25,7 @@ mod mirror;
 mod output;
 mod password;
 mod produce;
+mod recover;
 mod restore;
 mod schema;
 mod sql;

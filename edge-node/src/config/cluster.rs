@@ -3,7 +3,10 @@
 use super::address::{Address, KAFKA, LISTEN, Style};
 use super::section::Section;
 use std::path::PathBuf;
+use std::time::Duration;
+use weir_core::metadata::controller::Healing;
 use weir_protocol::small::SmallMap;
+use weir_protocol::types::Nanos;
 
 /// A gateway's roles in its site.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,6 +25,7 @@ pub struct Cluster {
     /// connections.
     pub secret_file: Option<PathBuf>,
     pub peer: Peer,
+    pub healing: Healing,
 }
 
 #[derive(Clone, Debug)]
@@ -34,6 +38,8 @@ pub struct Peer {
 
 /// The valid numbers of voters. Two are no better than one, since the failure of either stops both.
 const VOTERS: [usize; 4] = [0, 1, 3, 5];
+
+const REPLACE_AFTER_MAX: Duration = Duration::from_secs(365 * 86_400);
 
 const VOTER: &str = "\"ID@HOST:PORT\", as in \"1@gw1.local:9093\"";
 
@@ -82,13 +88,28 @@ pub fn cluster(
     if !roles.broker && secret_file.is_none() {
         section.fail("a witness cannot run on its own: it needs voters and a secret_file");
     }
+    let healing = healing(&mut section);
     section.finish();
     let default = Address { host: "0.0.0.0".into(), port: 9093 };
     let listen = peer.address("listen", LISTEN).unwrap_or(default);
     let advertise = peer.address("advertise", Style { port: Some(listen.port), ..KAFKA });
     peer.finish();
     let peer = Peer { listen, advertise };
-    (roles, Cluster { voters, secret_file, peer })
+    (roles, Cluster { voters, secret_file, peer, healing })
+}
+
+fn healing(section: &mut Section) -> Healing {
+    let default = Healing::default();
+    let replace_after =
+        section.duration("replace_after", Duration::from_secs(1)..=REPLACE_AFTER_MAX);
+    Healing {
+        is_enabled: section.boolean("auto_heal"),
+        replace_after: replace_after
+            .map_or(default.replace_after, |it| Nanos(it.as_nanos() as u64)),
+        copy_rate: section
+            .bytes("copy_rate", 64 << 10..=u64::MAX >> 1)
+            .unwrap_or(default.copy_rate),
+    }
 }
 
 fn voters(section: &mut Section) -> SmallMap<i32, Address> {

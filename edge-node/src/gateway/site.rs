@@ -29,6 +29,10 @@ const TIMEOUT_EXTENSION: Duration = Duration::from_secs(60);
 /// The interval of those messages once devices are served, which may go on for days.
 const WARN_ALONE_EVERY: Duration = Duration::from_secs(60);
 
+const WITHOUT_CLUSTER: &str = "waiting for the site that this data belongs to, but [cluster] is \
+    not configured: put it back, or run `weir cluster recover` if the other voters are gone for \
+    good";
+
 /// Returns the peer settings, or `None` without a cluster secret. The error is a message for the
 /// operator.
 pub fn peers(config: &Config) -> Result<Option<Settings>, String> {
@@ -138,7 +142,9 @@ pub async fn wait_alone(handle: &Handle) -> Infallible {
 
 /// Describes what startup is waiting for. Returns `None` for a standalone gateway.
 fn waiting_message(handle: &Handle) -> Option<String> {
-    let peers = handle.peers()?;
+    let Some(peers) = handle.peers() else {
+        return (handle.site().standing == Standing::CutOff).then(|| WITHOUT_CLUSTER.into());
+    };
     let (met, missing) = peers.voters();
     let all: Vec<NodeId> = met.iter().chain(&missing).copied().collect();
     let needed = match peers.is_formed() || handle.site().standing == Standing::CutOff {

@@ -32,6 +32,10 @@ pub fn explain_open_error(error: &OpenError, path: &Path) -> String {
              feature level {known}: run the newer weir, or choose another directory with --data \
              DIR"
         ),
+        OpenError::Retired { by } => format!(
+            "{path} belongs to a site that gateway {by} has since recovered without it. To join \
+             that site, move this gateway's data aside and start it with an empty data directory"
+        ),
         OpenError::SuperblocksDiffer => format!(
             "{path} contains parts of two logs: its superblocks differ. It was left untouched; \
              restore it from a copy, or start with an empty log in another directory with --data \

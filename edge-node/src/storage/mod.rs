@@ -7,6 +7,7 @@
 //! access.copy    see `driver::access_copy`
 //! alarms.json    see `status::alarms`
 //! losses.json    see `status::losses`
+//! tls, had-ca    see `backup::keys`
 //! runs           see `gateway::crashes`
 //! identity.toml, life.toml    see `state_files`
 //! ```
@@ -28,7 +29,9 @@ pub use device_kind::DeviceKind;
 pub use format::{Formatting, format};
 pub use messages::explain_open_error;
 pub use size::{check_free_space, flush_cap, free_bytes};
-pub use state_files::{StoredCounters, is_restored, replace, store_name, sync_directory_of};
+pub use state_files::{
+    StoredCounters, is_restored, mark_restored, replace, store_name, sync_directory_of,
+};
 
 use crate::config;
 use log::warn;
@@ -104,6 +107,9 @@ impl Store {
         };
         let mut known = known(&file, bytes, start);
         let store = known.map_or(String::new(), |known| store_name(&known.store));
+        if let Some(by) = state_files::retired_by(directory, &store) {
+            return Err(explain_open_error(&OpenError::Retired { by }, &path));
+        }
         let counters = StoredCounters::read(directory, &store);
         if let Some(known) = known.as_mut().filter(|_| bytes > 0) {
             check(&path, (known, bytes), identity.as_deref(), &counters, flash)?;
@@ -175,6 +181,15 @@ impl Store {
         self.counters.medium_bytes = self.bytes;
         self.save_counters();
         Ok(())
+    }
+
+    /// Remembers a refusal that must hold even if the gateway that gave it is not there next time.
+    pub fn note_refusal(&self, error: &OpenError) {
+        if let OpenError::Retired { by } = error
+            && let Err(why) = state_files::mark_retired(&self.directory, &self.store, *by)
+        {
+            warn!("{why}");
+        }
     }
 
     /// Returns the data directory's record of the log's history.

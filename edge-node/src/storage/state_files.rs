@@ -4,6 +4,7 @@
 //! identity.toml  node and store ids, written once; a log of another store is rejected
 //! life.toml      counters of the wear governor, the log's length, the scrub position
 //! restored       left by `weir restore`, until the gateway has notified its site and is ready
+//! retired        the log's site was recovered without it, so it must not be started again
 //! ```
 //!
 //! Each is replaced atomically: temporary file, `fsync`, rename, `fsync` of the directory.
@@ -20,6 +21,7 @@ use weir_net::text;
 pub const IDENTITY: &str = "identity.toml";
 const LIFE: &str = "life.toml";
 const RESTORED: &str = "restored";
+const RETIRED: &str = "retired";
 
 /// The text form of a store's UUID.
 pub fn store_name(store: &[u8; 16]) -> String {
@@ -77,6 +79,23 @@ pub fn clear_restored(directory: &Path) -> Result<(), String> {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(advice(&error, "delete", &path)),
         _ => Ok(()),
     }
+}
+
+/// Notes that the gateway `by` has recovered the site of a store without it.
+pub fn mark_retired(directory: &Path, store: &str, by: i32) -> Result<(), String> {
+    let text = format!(
+        "# This log's site was recovered without it. Started again, it could form a second site.\n\
+         store = \"{store}\"\nby = {by}\n"
+    );
+    let path = directory.join(RETIRED);
+    replace(&path, &text, 0o644).map_err(|error| advice(&error, "write", &path))
+}
+
+/// The gateway that has recovered the site of a store without it, if any has.
+pub fn retired_by(directory: &Path, store: &str) -> Option<i32> {
+    let table: toml::Table = fs::read_to_string(directory.join(RETIRED)).ok()?.parse().ok()?;
+    let by = table.get("by")?.as_integer()?.try_into().ok();
+    by.filter(|_| table.get("store").and_then(|it| it.as_str()) == Some(store))
 }
 
 /// Counters of the log from earlier runs.

@@ -3,7 +3,7 @@
 //! | an entry returns | so |
 //! |---|---|
 //! | as a QoS 2 publish that its device resends here | it is stored, but not delivered again |
-//! | at another offset, because the replica had it before it was committed | the merge excludes it |
+//! | at another offset, since the replica had it before it was committed | the merge excludes it |
 
 use crate::cut::hash;
 use crate::delivery::{Message, entry};

@@ -1,7 +1,7 @@
-//! Registration, heartbeats, draining and removal of gateways.
+//! Registration, heartbeats and draining of gateways.
 
 use super::super::configs::{TLS_HOST, TLS_PORT};
-use super::super::{Image, MetadataError, PartitionState, Record};
+use super::super::{Image, MetadataError, PartitionState, Record, marks};
 use super::draft::{Draft, LogCondition};
 use super::{Controller, Decision};
 use alloc::format;
@@ -88,6 +88,13 @@ impl Controller {
         if request.node == self.settings.node {
             adopt(&mut draft, request.node);
         }
+        if image.broker(request.node).is_none() && image.heals_by_default() {
+            // A single gateway needs no mark.
+            let unmarked = image.brokers().filter(|it| !it.configs.contains_key(marks::HEALS));
+            let own = image.brokers().next().map(|_| request.node);
+            let all = unmarked.map(|broker| broker.node).chain(own);
+            all.for_each(|node| draft.push(marks::record(node, marks::HEALS, Some("true"))));
+        }
         Decision { records: draft.into_records(), answer: Ok(()) }
     }
 
@@ -172,6 +179,7 @@ impl Controller {
             (standing.fenced, standing.may_stop) = (true, true);
         } else if broker.fenced && heartbeat.applied >= heartbeat.epoch.0 {
             draft.unfence(heartbeat.node, broker.draining);
+            self.end_absence(heartbeat.node);
             standing.fenced = false;
         }
         Decision { records: draft.into_records(), answer: Ok(standing) }
@@ -212,38 +220,6 @@ impl Controller {
         Decision { records: draft.into_records(), answer: Ok(()) }
     }
 
-    /// Unregisters a gateway that will not return.
-    pub fn remove(
-        &self,
-        now: Time,
-        image: &Image,
-        node: NodeId,
-    ) -> Decision<Result<(), MetadataError>> {
-        let Some(broker) = image.broker(node) else { return Decision::only(Err(unknown(node))) };
-        let reject =
-            |why: String| Decision::only(Err(MetadataError::new(ErrorCode::INVALID_REQUEST, why)));
-        if !broker.fenced && !self.is_silent(now, node) {
-            return reject(format!("Gateway {} is still running; stop it first.", node.0));
-        }
-        let only = |state: &&PartitionState| {
-            let mut complete = state.isr.iter().chain(&state.elr).peekable();
-            complete.peek().is_some() && complete.all(|other| *other == node)
-        };
-        let states = image.replicas_on(node).filter_map(|number| image.state(number));
-        let needed = states.filter(only).count();
-        if needed > 0 {
-            return reject(format!(
-                "Gateway {} has the only complete copy of {needed} partition(s). Run an unclean \
-                 leader election for them, or delete their topics first.",
-                node.0
-            ));
-        }
-        let mut draft = Draft::new(image);
-        draft.leave(node, LogCondition::Wiped);
-        draft.push(Record::BrokerRemoved { node });
-        Decision { records: draft.into_records(), answer: Ok(()) }
-    }
-
     /// Allocates producer ids to a gateway. `block` is relative to the lowest unused id.
     pub fn producer_ids(
         &self,
@@ -274,7 +250,7 @@ pub(super) fn check_epoch(
     }
 }
 
-fn unknown(node: NodeId) -> MetadataError {
+pub(super) fn unknown(node: NodeId) -> MetadataError {
     let why = format!("There is no gateway {} in this cluster.", node.0);
     MetadataError::new(ErrorCode::BROKER_ID_NOT_REGISTERED, why)
 }

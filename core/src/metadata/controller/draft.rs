@@ -4,6 +4,7 @@
 //! together. Each change sees the result of the previous one, and a single record holds the
 //! outcome.
 
+use super::super::marks::Strain;
 use super::super::{Image, PartitionState, Record};
 use super::election::{self, Cause};
 use alloc::collections::BTreeMap;
@@ -12,11 +13,13 @@ use weir_protocol::small::SmallMap;
 use weir_protocol::types::{NodeId, PartitionNumber};
 
 /// Whether a gateway may lead.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Liveness {
     pub alive: bool,
     /// Alive, and not about to be stopped.
     pub active: bool,
+    /// Of the gateways that may lead, one with the least strain does.
+    pub strain: Strain,
 }
 
 #[derive(Debug)]
@@ -32,8 +35,8 @@ pub(super) struct Draft<'a> {
 impl<'a> Draft<'a> {
     pub fn new(image: &'a Image) -> Draft<'a> {
         let liveness = image.brokers().map(|broker| {
-            let liveness = Liveness { alive: !broker.fenced, active: broker.is_active() };
-            (broker.node, liveness)
+            let (alive, active) = (!broker.fenced, broker.is_active());
+            (broker.node, Liveness { alive, active, strain: broker.strain() })
         });
         let (liveness, restore_epoch) = (liveness.collect(), image.restore_point().leader_epoch);
         Draft { image, liveness, states: BTreeMap::new(), records: Vec::new(), restore_epoch }
@@ -51,6 +54,13 @@ impl<'a> Draft<'a> {
         self.records.push(record);
     }
 
+    /// Like [`Draft::push`], for a record that each partition of a topic may ask for in turn.
+    pub fn push_once(&mut self, record: Record) {
+        if self.records.last() != Some(&record) {
+            self.records.push(record);
+        }
+    }
+
     pub fn into_records(self) -> Vec<Record> {
         let image = self.image;
         let partitions = self.states.into_iter().filter_map(|(number, state)| {
@@ -61,8 +71,7 @@ impl<'a> Draft<'a> {
     }
 
     pub fn liveness(&self, node: NodeId) -> Liveness {
-        let unknown = Liveness { alive: false, active: false };
-        self.liveness.get(&node).copied().unwrap_or(unknown)
+        self.liveness.get(&node).copied().unwrap_or_default()
     }
 
     pub fn state(&self, number: PartitionNumber) -> Option<&PartitionState> {
@@ -102,7 +111,7 @@ impl<'a> Draft<'a> {
     /// Removes a gateway from the in-sync sets. `condition` determines whether it stays eligible to
     /// lead.
     pub fn leave(&mut self, node: NodeId, condition: LogCondition) {
-        self.liveness.insert(node, Liveness { alive: false, active: false });
+        self.liveness.insert(node, Liveness::default());
         for number in self.image.replicas_on(node) {
             let Some(state) = self.state(number) else { continue };
             // After a restore, each gateway of the in-sync set may still claim the partition.
@@ -150,8 +159,10 @@ impl<'a> Draft<'a> {
     }
 
     pub fn set_state_of(&mut self, node: NodeId, fenced: bool, draining: bool) {
-        let holds = self.image.broker(node).is_some_and(|broker| broker.holds_partitions);
-        let liveness = Liveness { alive: !fenced, active: holds && !fenced && !draining };
+        let broker = self.image.broker(node);
+        let holds = broker.is_some_and(|broker| broker.holds_partitions);
+        let strain = broker.map(|broker| broker.strain()).unwrap_or_default();
+        let liveness = Liveness { alive: !fenced, active: holds && !fenced && !draining, strain };
         self.liveness.insert(node, liveness);
         self.records.push(Record::BrokerState { node, fenced, draining });
     }

@@ -42,9 +42,9 @@ pub(super) struct Cause {
 
 impl PartitionState {
     /// The number of in-sync replicas needed to commit: `min.insync.replicas`, capped at the number
-    /// of replicas.
+    /// of replicas. Those that are being added do not count, or writes would wait for their copy.
     pub fn in_sync_required(&self, min_insync_replicas: usize) -> usize {
-        min_insync_replicas.min(self.replicas.len()).max(1)
+        min_insync_replicas.min(self.replicas.len().saturating_sub(self.adding.len())).max(1)
     }
 
     pub fn is_reassigned(&self) -> bool {
@@ -120,7 +120,8 @@ fn elect(
     let preferred = state.replicas.first().filter(|_| election == Election::Preferred);
     let candidates = || preferred.into_iter().chain(&before.leader).chain(&state.replicas).copied();
     let first = |may: &dyn Fn(Liveness) -> bool, among: &[NodeId]| {
-        candidates().find(|node| among.contains(node) && may(liveness(*node)))
+        let able = candidates().filter(|node| among.contains(node) && may(liveness(*node)));
+        able.min_by_key(|node| liveness(*node).strain)
     };
     let (active, alive) = (|node: Liveness| node.active, |node: Liveness| node.alive);
     let clean = first(&active, eligible).or_else(|| first(&alive, eligible));

@@ -2,8 +2,8 @@
 //!
 //! A decision takes the image, which reflects all earlier decisions, and the time. It returns the
 //! records that implement it and changes nothing. The only state of the [`Controller`] itself is
-//! when it last heard from each gateway. That is neither replicated nor stored: a new controller
-//! gives every gateway a full session timeout, measured by its own monotonic clock.
+//! what it last heard from each gateway, and when. That is neither replicated nor stored: a new
+//! controller gives every gateway a full timeout, measured by its own monotonic clock.
 //!
 //! | gateway | event | result |
 //! |---|---|---|
@@ -14,20 +14,29 @@
 //! | draining | heartbeat: it is stopping and leads nothing | fenced, and it may stop |
 //! | fenced | removed | unknown, if none of its data is needed |
 //!
-//! The wall clock is used only to pick leader epochs (see `restore`). Replicas are not moved
-//! automatically: if a gateway never returns, an operator must reassign its partitions.
+//! The wall clock is used only to pick leader epochs (see `restore`). `heal` moves replicas towards
+//! the configured goal, `voters` does the same for votes, and `strain` relieves weak cards.
 
 mod brokers;
 mod draft;
 mod election;
+mod goal;
+mod heal;
 mod partitions;
 mod reassign;
+mod removal;
 mod restore;
+mod strain;
+mod voters;
 
 pub use brokers::{Heartbeat, HeartbeatReply, Registration};
 pub use election::Election;
+pub use goal::{Goal, Healing};
 pub use partitions::{Elected, IsrChange};
 pub use reassign::Reassignment;
+pub use removal::single_replica_configs;
+pub use strain::CardReport;
+pub use voters::VoterStep;
 
 use super::{Image, Record};
 use alloc::vec::Vec;
@@ -92,6 +101,8 @@ pub struct Controller {
     imbalance_check: Time,
     /// See [`epoch_by_clock`](super::epoch_by_clock).
     clock_epoch: i32,
+    absences: goal::Absences,
+    cards: SmallMap<NodeId, CardReport>,
 }
 
 impl Controller {
@@ -102,6 +113,8 @@ impl Controller {
             sessions: image.brokers().map(|broker| (broker.node, session)).collect(),
             imbalance_check: now.plus_ms(settings.imbalance_check_ms),
             clock_epoch: 0,
+            absences: goal::Absences::default(),
+            cards: SmallMap::new(),
         }
     }
 
@@ -192,11 +205,13 @@ impl Controller {
 /// Returns partitions to their preferred leaders that are in sync again.
 fn restore_preferred_leaders(draft: &mut Draft<'_>) {
     let image = draft.image;
+    let strain = |node| image.broker(node).map(|broker| broker.strain());
     let displaced = image.states().filter(|(_, state)| {
         let preferred = state.replicas.first().copied();
         state.leader.is_some()
             && state.leader != preferred
             && preferred.is_some_and(|node| state.is_in_sync(node) && image.is_active(node))
+            && preferred.map(strain) <= state.leader.map(strain)
     });
     let preferred = Cause { election: Election::Preferred, ..Cause::default() };
     for (number, _) in displaced.take(limits::PREFERRED_ELECTIONS_MAX) {

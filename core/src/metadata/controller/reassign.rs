@@ -81,6 +81,8 @@ fn reassign_one(
         }
     };
     draft.change(number, Cause::default(), |state| *state = target);
+    // A cancelled move would start again otherwise.
+    topic.mark_placed(true).into_iter().for_each(|record| draft.push_once(record));
     Ok(())
 }
 
@@ -106,7 +108,7 @@ fn cancelled(
 }
 
 /// The state that starts a reassignment to `target`, replacing any that is in progress.
-fn started(state: &PartitionState, target: Vec<NodeId>) -> PartitionState {
+pub(super) fn started(state: &PartitionState, target: Vec<NodeId>) -> PartitionState {
     // Drop replicas that only the replaced reassignment added, unless no other replica is complete.
     let stray = |node: &NodeId| state.adding.contains(node) && !target.contains(node);
     let strays: Vec<NodeId> = state.replicas.iter().copied().filter(stray).collect();
@@ -123,7 +125,7 @@ fn started(state: &PartitionState, target: Vec<NodeId>) -> PartitionState {
     next
 }
 
-fn without(state: &PartitionState, removed: &[NodeId]) -> PartitionState {
+pub(super) fn without(state: &PartitionState, removed: &[NodeId]) -> PartitionState {
     let mut state = state.clone();
     for nodes in [&mut state.replicas, &mut state.isr, &mut state.elr, &mut state.adding] {
         nodes.retain(|node| !removed.contains(node));

@@ -1,6 +1,7 @@
 //! Plans changes to topic configs and their defaults, and the resulting partition changes.
 
 use super::super::configs::{self, Configs, Kind, Policy};
+use super::super::marks::PLACED;
 use super::super::{PartitionState, Record, Topic};
 use super::{MetadataError, Plan};
 use alloc::format;
@@ -38,6 +39,13 @@ impl Plan<'_> {
         topic: &Topic,
         changes: &[Change],
     ) -> Result<(), MetadataError> {
+        if let [(name, operation, value)] = changes
+            && name == PLACED
+        {
+            let is_placed = *operation == ConfigOperation::Set && value.as_deref() == Some("true");
+            self.records.extend(topic.mark_placed(is_placed));
+            return Ok(());
+        }
         let (set, values) = self.altered(&topic.configs, changes)?;
         self.check_together(&set)?;
         let record = |(name, value)| Record::TopicConfig { topic: topic.id, name, value };

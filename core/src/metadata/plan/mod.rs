@@ -6,6 +6,7 @@ mod placeholder;
 pub use alter::{Change, ConfigOperation};
 
 use super::configs::{Configs, MIN_INSYNC_REPLICAS};
+use super::marks::PLACED;
 use super::placement::Placement;
 use super::{Image, PartitionState, Record, Topic, is_internal};
 use alloc::collections::BTreeSet;
@@ -161,6 +162,11 @@ impl<'a> Plan<'a> {
         if let Some(replicas) = default.or_else(|| majority_min_isr(new, replication_factor)) {
             set.entry(MIN_INSYNC_REPLICAS.into()).or_insert(replicas);
         }
+        // Asking for the default is no choice: on a single gateway, nothing else is possible.
+        let default = self.image.default_replication_factor(defaults.replication_factor);
+        if !new.assignments.is_empty() || replication_factor != i16::from(default) {
+            set.insert(PLACED.into(), "true".into());
+        }
         let numbers = self.allocate_numbers(partitions)?;
         let states = self.place(layout)?;
         let id = self.new_id();
@@ -218,6 +224,7 @@ impl<'a> Plan<'a> {
         }
         let numbers = self.allocate_numbers(total - current)?;
         let states = self.place(layout)?;
+        self.records.extend(assignments.and_then(|_| topic.mark_placed(true)));
         self.push_partitions(topic.id, current, numbers, states);
         Ok(())
     }

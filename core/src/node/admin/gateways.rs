@@ -1,13 +1,14 @@
 //! Draining gateways before maintenance, and removing them permanently (UnregisterBroker, KIP-500).
 //!
-//! Kafka's protocol has no drain request, because its brokers drain themselves on shutdown. Weir
-//! uses a broker config, `weir.draining`, which any Kafka tool can set and show.
+//! Kafka's protocol has no request that drains a broker or moves everything off it. Weir uses the
+//! broker configs `weir.draining` and `weir.leaving`, which any Kafka tool can set.
 
 use super::super::changes::OnApplied;
 use super::super::changes::error_fields;
 use super::super::connections::Caller;
 use crate::metadata::configs::{DEFINITIONS, THROTTLES};
 use crate::metadata::controller::{Controller, Decision};
+use crate::metadata::marks::LEAVING;
 use crate::metadata::{ConfigOperation, Image, MetadataError, Record, invalid};
 use crate::quorum::Quorum;
 use alloc::format;
@@ -46,8 +47,8 @@ fn is_voter(node: i32) -> MetadataError {
     MetadataError::new(ErrorCode::INVALID_REQUEST, why)
 }
 
-/// Alters the configs of one broker. Only draining and throttles can be altered; the rest is in its
-/// `weir.toml`.
+/// Alters the configs of one broker. Only draining, leaving and throttles can be altered; the rest
+/// is in its `weir.toml`.
 pub(in crate::node) fn alter_gateway(
     controller: &Controller,
     image: &Image,
@@ -62,7 +63,11 @@ pub(in crate::node) fn alter_gateway(
     let mut records = Vec::new();
     for config in configs {
         records.extend(match config.name.as_str() {
-            DRAINING => alter_draining(controller, image, node, config)?,
+            DRAINING => {
+                let decided = controller.drain(image, node, is_set(config)?);
+                decided.answer.map(|()| decided.records)?
+            }
+            LEAVING => controller.set_leaving(image, node, is_set(config)?)?,
             name if THROTTLES.contains(&name) => alter_throttle(image, node, config)?,
             // A config that cannot be set has no value to delete. Kafka's tools also delete
             // throttles that only Kafka has.
@@ -110,23 +115,18 @@ fn alter_throttle(
     Ok(Vec::from([Record::BrokerConfig { node, name, value }]))
 }
 
-fn alter_draining(
-    controller: &Controller,
-    image: &Image,
-    node: NodeId,
-    config: &IncrementalAlterableConfig,
-) -> Result<Vec<Record>, MetadataError> {
-    let request = (ConfigOperation::from_code(config.config_operation), config.value.as_deref());
-    let draining = match request {
-        (Some(ConfigOperation::Set), Some("true")) => true,
-        (Some(ConfigOperation::Set), Some("false")) | (Some(ConfigOperation::Delete), _) => false,
-        _ => {
-            let why = format!("{DRAINING} must be true or false.");
-            return Err(MetadataError::new(ErrorCode::INVALID_CONFIG, why));
+/// The new value of a boolean config.
+fn is_set(config: &IncrementalAlterableConfig) -> Result<bool, MetadataError> {
+    match (ConfigOperation::from_code(config.config_operation), config.value.as_deref()) {
+        (Some(ConfigOperation::Set), Some("true")) => Ok(true),
+        (Some(ConfigOperation::Set), Some("false")) | (Some(ConfigOperation::Delete), _) => {
+            Ok(false)
         }
-    };
-    let decided = controller.drain(image, node, draining);
-    decided.answer.map(|()| decided.records)
+        _ => {
+            let why = format!("{} must be true or false.", config.name);
+            Err(MetadataError::new(ErrorCode::INVALID_CONFIG, why))
+        }
+    }
 }
 
 /// Whether a broker is being drained; `None` if there is no such broker.

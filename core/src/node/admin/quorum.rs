@@ -1,15 +1,16 @@
 //! The metadata quorum: DescribeQuorum (KIP-595, KIP-836), AddRaftVoter and RemoveRaftVoter
 //! (KIP-853).
 //!
-//! A running gateway joins the quorum as an observer (`site::members`), and becomes a voter on
-//! request. The request never waits for the gateway to catch up, because forwarded requests are
-//! answered in order. Instead the client must retry, which Kafka's tools do.
+//! A running gateway joins the quorum as an observer (`site::members`), and becomes a voter if
+//! it is configured as one, or on request. The request never waits for the gateway to catch up,
+//! because forwarded requests are answered in order.
+//! Instead the client must retry, which Kafka's tools do.
 
 use super::super::Node;
-use super::super::changes::error_fields;
+use super::super::changes::{Change, error_fields};
 use super::super::connections::Caller;
 use super::super::site::VoterChange;
-use crate::metadata::MetadataError;
+use crate::metadata::{MetadataError, marks};
 use crate::quorum::{Directory, Member, Members, Position, ProposalError, Quorum, Replica};
 use alloc::format;
 use alloc::string::ToString;
@@ -128,6 +129,14 @@ impl Node {
         let directory = Directory(request.voter_directory_id.0);
         let voter = Member { node: NodeId(request.voter_id), directory };
         let ours = self.check_cluster(request.cluster_id.as_deref());
+        let members = self.site.quorum().map(Quorum::members).filter(|_| self.site.leads());
+        if ours.is_ok() && members.is_some_and(|it| it.is_voter(&voter) && it.voters.len() > 1) {
+            // Otherwise the controller would give the vote back.
+            self.change(
+                now,
+                Change::Record(marks::record(voter.node, marks::VOTES, Some("false"))),
+            );
+        }
         let requested = ours.and_then(|()| match self.site.quorum_mut() {
             Some(quorum) if !quorum.members().is_voter(&voter) => {
                 let why =

@@ -12,7 +12,7 @@ use super::{
 use crate::group;
 use crate::metadata::configs::{self, DEFINITIONS, Definition, FOLLOWER_RATE, TLS_HOST, TLS_PORT};
 use crate::metadata::group_configs::GROUP_CONFIGS;
-use crate::metadata::{Broker, Image, MetadataError, invalid};
+use crate::metadata::{Broker, Image, MetadataError, invalid, marks};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -30,6 +30,8 @@ const BOOLEAN: i8 = 1;
 const STRING: i8 = 2;
 const INT: i8 = 3;
 const LONG: i8 = 5;
+
+const MAY_FAIL: &str = "weir.may.fail";
 
 type Described = Result<Vec<DescribeConfigsResourceResult>, MetadataError>;
 
@@ -57,8 +59,17 @@ impl Node {
         known.push(draining_config(draining.unwrap_or(false)));
         let node = resource.resource_name.parse().map(NodeId).ok();
         let set = node.and_then(|node| self.image.broker(node)).map(|broker| &broker.configs);
-        let set =
-            set.into_iter().flatten().filter(|(name, _)| *name != TLS_HOST && *name != TLS_PORT);
+        let is_hidden =
+            |name: &str| [TLS_HOST, TLS_PORT].contains(&name) || marks::ALL.contains(&name);
+        let set = set.into_iter().flatten().filter(|(name, _)| !is_hidden(name));
+        if let Some(broker) = node.and_then(|node| self.image.broker(node))
+            && resource.configuration_keys.iter().flatten().any(|key| key == MAY_FAIL)
+        {
+            known.extend(figures(&self.image, broker, self.site.redundancy(&self.image).may_fail));
+            let about = "Whether it has records from a cut that are not merged yet.";
+            let unmerged = ("weir.unmerged", self.has_unmerged().to_string(), BOOLEAN, about);
+            known.extend(own.then(|| broker_config(unmerged, Source::StaticBroker)));
+        }
         known.extend(set.map(|(name, value)| {
             if name == RESTORE_POINT {
                 let about = "The first producer id and the first leader epoch after each restore.";
@@ -104,6 +115,18 @@ impl Node {
         self.counts.error(caller.api, response.error_code);
         self.reply(caller, response);
     }
+}
+
+/// The read-only configs from which `weir cluster` learns what Metadata does not tell: only the
+/// gateways know all internal topics. They are described only on request.
+fn figures(image: &Image, broker: &Broker, may_fail: usize) -> [DescribeConfigsResourceResult; 3] {
+    let replicas = image.replicas_count(broker.node);
+    [
+        (MAY_FAIL, may_fail.to_string(), INT, "The number of gateways that may fail now."),
+        ("weir.replicas", replicas.to_string(), INT, "The number of replicas on this gateway."),
+        (marks::LEAVING, broker.is_leaving().to_string(), BOOLEAN, "Whether it is being removed."),
+    ]
+    .map(|described| broker_config(described, Source::StaticBroker))
 }
 
 /// Returns the cluster-wide defaults that were set at runtime.

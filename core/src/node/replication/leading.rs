@@ -201,6 +201,7 @@ impl Node {
         let (image, replicas) = (&self.image, &mut self.replicas);
         let Some(leading) = replicas.leading(number) else { return };
         let alive = image.brokers().filter(|broker| broker.is_active());
+        let alive = alive.filter(|broker| !image.spares_slow(number, broker.node));
         leading.leader.registered(now, alive.map(|broker| (broker.node, broker.epoch.0 as i64)));
     }
 

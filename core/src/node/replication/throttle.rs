@@ -1,40 +1,59 @@
-//! Throttles the copying of replicas that are moved here: `kafka-reassign-partitions --throttle`
-//! sets the rate, so that a move leaves bandwidth for clients.
+//! Throttles the copying of replicas that are moved here, so that a move leaves bandwidth for
+//! clients.
 //!
-//! The gateway's rate is divided among the replicas that its topics name and that are not in sync.
-//! In-sync replicas are never throttled, because the high watermark waits for them.
+//! | replicas | rate |
+//! |---|---|
+//! | named by `kafka-reassign-partitions --throttle` | the one that it has set |
+//! | added by the controller | `cluster.copy_rate` |
+//!
+//! Each rate is divided among its replicas. In-sync replicas are never throttled, because the high
+//! watermark waits for them.
 
 use super::super::Node;
+use crate::metadata::Image;
 use crate::metadata::configs::{FOLLOWER_RATE, FOLLOWER_THROTTLED, elements};
 use alloc::format;
-use weir_protocol::small::SmallSet;
-use weir_protocol::types::PartitionNumber;
+use weir_protocol::small::{SmallMap, SmallSet};
+use weir_protocol::types::{NodeId, PartitionNumber};
 
 impl Node {
     /// Recomputes the followers' throttles after rates, ISRs or topics have changed.
     pub(in crate::node) fn set_throttles(&mut self) {
-        let me = self.settings.node;
-        let own = self.image.broker(me);
-        let rate = own.and_then(|own| own.configs.get(FOLLOWER_RATE)?.parse::<u64>().ok());
-        let throttled: SmallSet<PartitionNumber> = match rate {
-            Some(_) => self.image.replicas_on(me).filter(|it| self.is_throttled(*it)).collect(),
-            None => SmallSet::new(),
-        };
-        let share = rate.map(|rate| (rate / (throttled.len() as u64).max(1)).max(1));
+        let rates = rates(&self.image, self.settings.node, self.settings.healing.copy_rate);
         for (number, following) in self.replicas.all_followed() {
-            following.follower.throttle = share.filter(|_| throttled.contains(&number));
+            following.follower.throttle = rates.get(&number).copied();
         }
     }
+}
 
-    fn is_throttled(&self, number: PartitionNumber) -> bool {
-        let me = self.settings.node;
-        let Some(of) = self.image.partition_of(number) else { return false };
-        let listed = self.image.topic_by_id(of.topic).and_then(|topic| {
-            let listed = topic.configs.get(FOLLOWER_THROTTLED)?;
-            let this = format!("{}:{}", of.index, me.0);
-            Some(elements(listed).any(|one| one == "*" || one == this))
-        });
-        let in_sync = self.image.state(number).is_some_and(|state| state.is_in_sync(me));
-        listed == Some(true) && !in_sync
+/// The bytes per second for each throttled replica of a gateway.
+fn rates(image: &Image, me: NodeId, copy_rate: u64) -> SmallMap<PartitionNumber, u64> {
+    let set_rate = image.broker(me).and_then(|own| own.configs.get(FOLLOWER_RATE)?.parse().ok());
+    let is_leaving = |node: &NodeId| {
+        !image.is_alive(*node) || image.broker(*node).is_some_and(|it| it.is_leaving())
+    };
+    let (mut listed, mut added) = (SmallSet::new(), SmallSet::new());
+    for number in image.replicas_on(me) {
+        let Some(state) = image.state(number).filter(|it| !it.is_in_sync(me)) else { continue };
+        let is_placed = image.topic_of(number).is_some_and(|topic| topic.is_placed);
+        if set_rate.is_some() && is_listed(image, me, number) {
+            listed.insert(number);
+        } else if state.adding.contains(&me)
+            && (!is_placed || state.removing.iter().any(is_leaving))
+        {
+            added.insert(number);
+        }
     }
+    let shares = |(numbers, rate): (SmallSet<PartitionNumber>, u64)| {
+        let share = (rate / (numbers.len() as u64).max(1)).max(1);
+        numbers.into_iter().map(move |number| (number, share))
+    };
+    [(listed, set_rate.unwrap_or(0)), (added, copy_rate)].into_iter().flat_map(shares).collect()
+}
+
+fn is_listed(image: &Image, me: NodeId, number: PartitionNumber) -> bool {
+    let Some(of) = image.partition_of(number) else { return false };
+    let listed = image.topic_by_id(of.topic).and_then(|it| it.configs.get(FOLLOWER_THROTTLED));
+    let this = format!("{}:{}", of.index, me.0);
+    listed.is_some_and(|listed| elements(listed).any(|one| one == "*" || one == this))
 }

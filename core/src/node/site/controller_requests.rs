@@ -133,6 +133,9 @@ impl Node {
         id: u64,
         response: ControllerResponse,
     ) {
+        if matches!(response, ControllerResponse::Retired) {
+            return self.on_retired(from);
+        }
         let requested = self.site.requests.open.remove(&id);
         let Some((_, after)) = requested.filter(|(controller, _)| *controller == from) else {
             return;
@@ -245,7 +248,7 @@ impl Node {
             if controller_request.is_some() && settled { HEARTBEAT_IDLE_MS } else { HEARTBEAT_MS };
         self.site.requests.heartbeat = now.plus_ms(pause);
         let controller_request = match controller_request {
-            Some(heartbeat) => ControllerRequest::Heartbeat(heartbeat),
+            Some(heartbeat) => ControllerRequest::Heartbeat(heartbeat, self.site.card.report()),
             None => ControllerRequest::Register(self.registration()),
         };
         self.call_controller(now, controller_request, Continuation::Nothing);

@@ -6,6 +6,7 @@
 //! | an observer's gateway has a new store | the new store replaces the old one as an observer |
 //! | a voter's gateway has a new store | the same; it becomes a voter when it has caught up |
 //! | an observer is neither registered nor connected | it is removed |
+//! | the voters differ from the goal | the controller's next [`VoterStep`] |
 //!
 //! Each step is one membership change. The intent to promote a voter's new store is recorded in the
 //! metadata, so that the next controller can continue. A voter is replaced only after the new store
@@ -15,6 +16,7 @@
 use super::super::Node;
 use super::super::changes::Change;
 use super::super::connections::Caller;
+use crate::metadata::controller::{Controller, Goal, VoterStep};
 use crate::metadata::{Image, Record};
 use crate::peer::handshake::Hello;
 use crate::quorum::{Directory, Member, Members, ProposalError, Quorum, Status};
@@ -54,11 +56,15 @@ impl Node {
             return self.change(now, Change::Record(record));
         }
         let step = self.site.membership.next_step(now, &self.image, &self.site.peers, &status);
+        let step = step.or_else(|| {
+            let controller = self.site.controller.as_ref().filter(|_| self.changes.is_idle())?;
+            towards_goal(now, &self.image, controller, &self.settings.goal(), &status.members)
+        });
         if let (Some(step), Some(quorum)) = (step, &mut self.site.quorum) {
             match step.take(quorum, now) {
-                Ok(()) => log::info!("metadata quorum: {step:?}"),
+                Ok(()) => log::info!("metadata quorum: {step}"),
                 Err(ProposalError::NotCaughtUp | ProposalError::ChangeInProgress) => {}
-                Err(why) => log::warn!("metadata quorum: {step:?} failed: {why:?}"),
+                Err(why) => log::warn!("metadata quorum: {step}, which failed: {why:?}"),
             }
             self.poll_quorum(now);
         }
@@ -152,6 +158,30 @@ impl Membership {
     }
 }
 
+/// The next change of voters towards the goal, unless a voter's store is being replaced.
+fn towards_goal(
+    now: Time,
+    image: &Image,
+    controller: &Controller,
+    goal: &Goal,
+    members: &Members,
+) -> Option<MemberStep> {
+    if image.voters().next().is_some() || !members.demoted.is_empty() {
+        return None;
+    }
+    let is_current =
+        |it: &&Member| image.broker(it.node).is_some_and(|own| own.directory == it.directory.0);
+    let observers: Vec<NodeId> =
+        members.observers.iter().filter(is_current).map(|it| it.node).collect();
+    let voters: Vec<NodeId> = members.voters.iter().map(|it| it.node).collect();
+    Some(match controller.next_voter_step(now, image, goal, (&voters, &observers))? {
+        VoterStep::Promote(node) => {
+            MemberStep::Promote(Member { node, directory: members.directory(node)? })
+        }
+        VoterStep::Demote(node) => MemberStep::Demote(node),
+    })
+}
+
 /// A request to add or remove a voter that waits for its change to be committed (`admin::quorum`).
 #[derive(Debug)]
 pub(in crate::node) struct VoterChange {
@@ -181,6 +211,18 @@ enum MemberStep {
     Promote(Member),
     Demote(NodeId),
     Forget(NodeId),
+}
+
+impl core::fmt::Display for MemberStep {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        let (node, role) = match *self {
+            MemberStep::Observe(store) => (store.node, "joins as an observer"),
+            MemberStep::Promote(store) => (store.node, "becomes a voter"),
+            MemberStep::Demote(node) => (node, "stops voting"),
+            MemberStep::Forget(node) => (node, "leaves"),
+        };
+        write!(f, "gateway {} {role}", node.0)
+    }
 }
 
 impl MemberStep {

@@ -12,10 +12,12 @@
 //! | it loses leadership | the connections of waiting clients are closed |
 //! | its own registration and those of all voters are applied | it starts serving |
 
+mod card;
 mod controller_requests;
 mod enforced_access;
 mod features;
 mod forward;
+mod healing;
 mod join;
 mod lease;
 mod leave;
@@ -23,7 +25,9 @@ mod level;
 mod members;
 mod peers;
 mod quorum_store;
+mod recover;
 mod renumber;
+mod rewrite;
 mod rollback;
 mod status;
 mod stored_image;
@@ -55,6 +59,7 @@ pub(super) use level::{
 };
 pub(super) use members::VoterChange;
 pub(super) use quorum_store::{PARTITIONS, Replayed};
+pub use recover::{Copy, Survey, recover, survey};
 pub use renumber::renumber;
 pub use rollback::History;
 pub use status::SiteStatus;
@@ -97,6 +102,9 @@ pub(super) struct Site {
     successors: successor::Successors,
     membership: members::Membership,
     level: level::Level,
+    pub card: card::Card,
+    /// The time at which the controller next compares the site with its goal.
+    next_healing: Time,
     /// The request waiting for a voter change, if any. Changes happen one at a time.
     pub voter_change: Option<VoterChange>,
     /// The last known controller.
@@ -201,7 +209,10 @@ impl Node {
         self.detect_rollback(&mut store, is_alone);
         let settings = quorum::Settings::new(me, voters, self.rng.next_u64());
         match Quorum::start(now, settings, store) {
-            Ok(quorum) => self.site.quorum = Some(quorum),
+            Ok(mut quorum) => {
+                self.site.peers.keys().for_each(|node| quorum.set_connected(*node, true));
+                self.site.quorum = Some(quorum);
+            }
             Err(error) => log::error!("this gateway cannot join the metadata quorum: {error}"),
         }
         self.publish_peers();
@@ -306,6 +317,7 @@ impl Node {
                 Record::Broker { .. }
                 | Record::BrokerState { .. }
                 | Record::BrokerRemoved { .. } => gateways = true,
+                Record::BrokerConfig { name, .. } => gateways |= name == metadata::marks::STRAIN,
                 Record::Partitions { topic, .. } | Record::TopicConfig { topic, .. } => {
                     topics.insert(*topic);
                 }

@@ -23,10 +23,11 @@ impl Site {
 
 impl Node {
     pub(in crate::node) fn on_peer_up(&mut self, now: Time, node: NodeId, hello: Hello) {
-        if !self.supports_level(node, hello.version) {
+        if !self.supports_level(node, hello.version) || self.turns_away(now, &hello) {
             return;
         }
         self.site.peers.insert(node, hello);
+        self.site.quorum.iter_mut().for_each(|quorum| quorum.set_connected(node, true));
         self.site.successors.on_reconnected(node);
         self.on_replica_peer_up(now, node);
         self.site.requests.expedite_heartbeat();
@@ -36,6 +37,7 @@ impl Node {
 
     pub(in crate::node) fn on_peer_down(&mut self, now: Time, node: NodeId) {
         self.site.peers.remove(&node);
+        self.site.quorum.iter_mut().for_each(|quorum| quorum.set_connected(node, false));
         self.site.successors.on_disconnected(now, node);
         if let Some(controller) = &mut self.site.controller {
             controller.disconnected(now, node);

@@ -37,6 +37,7 @@ impl Node {
         }
         self.maintain_members(now);
         self.maintain_level(now);
+        self.maintain_site(now);
         self.expire_parked(now);
         self.release_metadata_requests(now);
         self.beat(now);

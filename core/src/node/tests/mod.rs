@@ -115,6 +115,7 @@ impl World {
             default_replication_factor: None,
             auto_create_topics: true,
             voters: Vec::new(),
+            healing: Default::default(),
             holds_partitions: true,
             peer_address: ("gw".into(), 9093),
             release: Release::default(),

@@ -75,7 +75,7 @@ fn roles(rng: &mut Rng, plan: &Plan) -> Vec<Role> {
         TOPICS.iter().map(|(name, count)| (name.to_string(), *count)).collect();
     fixed.extend((plan.store.transactors > 0).then(|| (LEDGER.into(), 1)));
     let mut admin = Admin::new(fixed, targets.clone(), rng.percent(40), plan.deletes);
-    admin.replication_factor = plan.replication_factor();
+    admin.replication_factor = if plan.heals { -1 } else { plan.replication_factor() };
     admin.configs = vec![("min.insync.replicas", plan.min_insync.to_string())];
     let mut roles = vec![Role::Admin(admin)];
     for _ in 0..plan.producers {

@@ -6,6 +6,7 @@ use crate::disk::{Disk, Started};
 use crate::faults::Faults;
 use crate::flash::{Flash, Tear};
 use std::collections::BTreeMap;
+use weir_core::metadata::controller::Healing;
 use weir_core::node::{Input, Node, Output, Phase, Release, Settings};
 use weir_core::peer::handshake::Hello;
 use weir_core::peer::{VERSION, VERSION_MIN};
@@ -27,6 +28,9 @@ pub enum End {
 
 /// The time for which all gateways must support a feature level before it is used.
 const SETTLE: Nanos = Nanos(1_000_000_000);
+
+/// `cluster.replace_after`, which is longer than any single fault.
+pub const REPLACE_AFTER_MS: u64 = 12_000;
 
 pub struct Gateway {
     pub id: NodeId,
@@ -52,6 +56,9 @@ pub struct Gateway {
     pub went_back: bool,
     /// The hello that it sends on new connections.
     pub hello: Option<Hello>,
+    /// Whether it is configured without a site, and whether it is not there at all.
+    pub is_single: bool,
+    pub is_absent: bool,
 }
 
 pub fn node_id(index: usize) -> NodeId {
@@ -75,6 +82,8 @@ impl Gateway {
             version: if plan.upgrade { VERSION_MIN } else { VERSION },
             went_back: false,
             hello: None,
+            is_single: false,
+            is_absent: false,
         }
     }
 
@@ -107,6 +116,7 @@ impl Gateway {
             0 => Start::Format { store: rng.uuid(), slot_bytes, slots },
             _ => Start::Recover,
         };
+        let replace_after = Nanos::from_ms(REPLACE_AFTER_MS);
         let settings = Settings {
             node: self.id,
             rack: None,
@@ -127,7 +137,8 @@ impl Gateway {
             num_partitions: 2,
             default_replication_factor: None,
             auto_create_topics: false,
-            voters: (0..plan.voters).map(node_id).collect(),
+            voters: (0..if self.is_single { 0 } else { plan.voters }).map(node_id).collect(),
+            healing: Healing { is_enabled: Some(plan.heals), replace_after, copy_rate: 64 << 10 },
             holds_partitions: plan.holds_partitions(index),
             peer_address: (format!("gw{}", self.id.0), 9093),
             release: Release { level: self.version, raise_delay: SETTLE },

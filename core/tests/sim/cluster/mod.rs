@@ -12,6 +12,7 @@ mod crowd;
 mod deletions;
 mod failover;
 mod gateway;
+mod healing;
 mod isolation;
 mod many;
 mod mutations;

@@ -95,7 +95,7 @@ impl Cluster {
         self.world.after(delay, Event::Chaos(Chaos::Operate));
         self.hear_answer()?;
         let waits = self.operator.asked.is_some();
-        if self.crowd.paused || waits || self.fragile && self.faulty {
+        if self.crowd.paused || waits || self.fragile && self.faulty || self.plan.heals {
             return Ok(());
         }
         if !self.operator.is_prepared() {
@@ -181,20 +181,20 @@ impl Cluster {
         if draining {
             self.operator.draining.insert(index);
         }
-        let config = IncrementalAlterableConfig {
-            name: "weir.draining".into(),
-            config_operation: 0,
-            value: Some(draining.to_string()),
-        };
+        let asked = if draining { Operation::Else } else { Operation::Drain(index) };
+        self.set_gateway_config(asked, index, ("weir.draining", draining));
+    }
+
+    pub fn set_gateway_config(&mut self, asked: Operation, index: usize, config: (&str, bool)) {
+        let (name, value) = (config.0.into(), Some(config.1.to_string()));
         let resource = IncrementalAlterConfigsResource {
             // Kafka's resource type for a broker.
             resource_type: 4,
             resource_name: node_id(index).0.to_string(),
-            configs: vec![config],
+            configs: vec![IncrementalAlterableConfig { name, config_operation: 0, value }],
         };
         let request =
             IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false };
-        let asked = if draining { Operation::Else } else { Operation::Drain(index) };
         self.ask_any(asked, &request, 1);
     }
 
@@ -281,7 +281,7 @@ impl Cluster {
     }
 
     /// The members according to the leader of the newest term.
-    fn members(&self) -> Option<Members> {
+    pub fn members(&self) -> Option<Members> {
         let now = self.world.now;
         let nodes = self.gateways.iter().filter_map(|gateway| gateway.node.as_ref());
         let leads = nodes.filter(|node| node.site_status(now).leads);
@@ -292,7 +292,8 @@ impl Cluster {
     /// Checks that the leader's voters match the acknowledged requests.
     pub fn check_members(&self) -> Verdict {
         let Some(members) = self.members() else { return Ok(()) };
-        if members.is_changing() || self.operator.open.is_some() || self.is_replacing(&members) {
+        let is_open = self.operator.open.is_some() || self.plan.heals;
+        if members.is_changing() || is_open || self.is_replacing(&members) {
             return Ok(());
         }
         let wrong =

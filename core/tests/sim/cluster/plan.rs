@@ -74,6 +74,8 @@ pub enum Bug {
     DropsUnknown,
     /// Followers do not report their log start offsets, like the first releases.
     HidesStarts,
+    /// A leaving gateway's replica is dropped although another one is out of sync.
+    DropsEarly,
 }
 
 impl Bug {
@@ -86,6 +88,7 @@ impl Bug {
             whole_partitions: self == Bug::WholePartitions,
             past_what_is_lost: self == Bug::PastWhatIsLost,
             drops_unknown: self == Bug::DropsUnknown,
+            drops_replicas_early: self == Bug::DropsEarly,
             ..Unguarded::default()
         }
     }
@@ -126,6 +129,9 @@ pub struct Plan {
     pub members: bool,
     /// Whether replicas are moved, gateways drained, and preferred leaders elected.
     pub moves: bool,
+    /// Whether the controller moves replicas and votes by itself. Topics are then created with one
+    /// replica, on the first gateway.
+    pub heals: bool,
     /// Whether a topic is deleted before the run's topics are created, and records are deleted
     /// continuously.
     pub deletes: bool,
@@ -179,6 +185,7 @@ impl Plan {
             sick_disks: rng.percent(30),
             members: rng.percent(40),
             moves: rng.percent(40),
+            heals: false,
             loss: [0, 5, 30][rng.below(3) as usize],
             duplication: [0, 10, 50][rng.below(3) as usize],
             delay_us: [500, 5_000, 30_000][rng.below(3) as usize],

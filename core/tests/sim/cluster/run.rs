@@ -159,6 +159,9 @@ impl Cluster {
 
     pub fn boot(&mut self, index: usize) -> Verdict {
         let gateway = &mut self.gateways[index];
+        if gateway.is_absent {
+            return Ok(());
+        }
         log::debug!("{:?} gateway {} starts", self.world.now, gateway.id.0);
         gateway.start(self.world.now, &self.plan, index, &mut self.world.rng);
         gateway.tell_time(self.world.now, self.plan.store.wall(self.world.now));

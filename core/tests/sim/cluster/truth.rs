@@ -6,6 +6,7 @@ use super::net::Way;
 use crate::checks::{Verdict, Violation};
 use bytes::Bytes;
 use std::collections::BTreeMap;
+use weir_core::metadata::PartitionState;
 use weir_core::node::{ReplicaRole, ReplicaStatus, SiteStatus};
 use weir_core::peer::Message;
 use weir_core::replica::{Content, Fetch, FetchReply, RangeReply};
@@ -30,6 +31,9 @@ pub struct StrongIsr;
 /// Committed records are in the log of every later leader.
 pub struct NoCommittedRecordLostGlobally;
 
+/// A move leaves a partition as many complete copies as it had, or else all that it still has.
+pub struct CopiesKept;
+
 /// An out-of-sync replica never reports records that it lacks as durable.
 pub struct WholeInSync;
 
@@ -53,6 +57,7 @@ fails!(
     LogMatching,
     StrongIsr,
     NoCommittedRecordLostGlobally,
+    CopiesKept,
     WholeInSync,
     MonotonicHighWatermark
 );
@@ -70,6 +75,9 @@ pub struct Truth {
     /// The last high watermark sent to a follower, by partition and epoch.
     told: BTreeMap<(Way, u32, i32), i64>,
     applied: BTreeMap<NodeId, u64>,
+    /// The newest state of each partition, if `checks_moves`.
+    states: BTreeMap<u32, PartitionState>,
+    pub checks_moves: bool,
     pub deleted: Deleted,
     /// The first offset that each gateway lacked at its last check.
     lacked: BTreeMap<(Incarnation, u32), i64>,
@@ -84,7 +92,10 @@ impl Truth {
         let Some(node) = &gateway.node else { return Ok(()) };
         let who = (gateway.id, gateway.boot);
         let site = node.site_status(now);
-        if site.controller == Some(gateway.id.0) {
+        // A sole voter wins before its term is on flash, and does nothing until it is.
+        let is_sole = || node.quorum_status(now).is_some_and(|it| it.members.voters.len() == 1);
+        if site.controller == Some(gateway.id.0) && (site.leads || !self.checks_moves || !is_sole())
+        {
             self.decides(who, &site)?;
         }
         if site.applied > 0 && self.applied.insert(gateway.id, site.applied) != Some(site.applied) {
@@ -103,6 +114,9 @@ impl Truth {
             };
             if replica.role == ReplicaRole::Leads {
                 self.leads(who, &replica)?;
+            }
+            if self.checks_moves {
+                self.moves(&replica)?;
             }
         }
         Ok(())
@@ -125,6 +139,23 @@ impl Truth {
         if is_newest && last < applied {
             let what = format!("{who:?} leads with {last} entries, applied were {applied}");
             return LeaderCompleteness::fails(what);
+        }
+        Ok(())
+    }
+
+    /// Checks a change of state that drops a replica.
+    fn moves(&mut self, ReplicaStatus { number, state, .. }: &ReplicaStatus) -> Verdict {
+        let known = self.states.entry(*number).or_insert_with(|| state.clone());
+        if state.partition_epoch <= known.partition_epoch {
+            return Ok(());
+        }
+        let before = std::mem::replace(known, state.clone());
+        let had = before.isr.iter().filter(|node| !before.adding.contains(node)).count();
+        if state.partition_epoch == before.partition_epoch + 1
+            && before.replicas.iter().any(|node| !state.is_replica(*node))
+            && state.isr.len() < had.min(state.replicas.len())
+        {
+            return CopiesKept::fails(format!("partition {number}: from {before:?} to {state:?}"));
         }
         Ok(())
     }

@@ -2,6 +2,7 @@
 
 use super::KafkaTarget;
 use clap::{ArgGroup, Args, Subcommand};
+use std::path::PathBuf;
 
 #[derive(Debug, Subcommand)]
 pub enum Cluster {
@@ -23,8 +24,22 @@ ends with --cancel, or when the gateway restarts.")]
         #[command(flatten)]
         target: KafkaTarget,
     },
-    /// Permanently remove a stopped gateway from the site
-    Remove(NodeArgs),
+    /// Move a gateway's replicas and its vote to the others, and remove it from the site
+    #[command(after_help = "The gateway may be running or lost. The command waits until everything
+has moved, and the move goes on if you interrupt it.")]
+    Remove {
+        /// The gateway's node id
+        #[arg(value_parser = clap::value_parser!(i32).range(0..))]
+        node: i32,
+        /// Keep a gateway that is being removed
+        #[arg(long)]
+        cancel: bool,
+        #[command(flatten)]
+        target: KafkaTarget,
+    },
+    /// Make a stopped gateway a site of its own, after the others were lost
+    #[command(after_help = "Without --yes, it only says what would be lost.")]
+    Recover(RecoverArgs),
     /// Make the preferred replicas leaders again
     #[command(after_help = "Examples:
   weir cluster elect                       every partition
@@ -41,12 +56,13 @@ ends with --cancel, or when the gateway restarts.")]
     },
     /// Move partitions to other gateways; without topics, list the moves in progress
     #[command(
-        group = ArgGroup::new("change").args(["to", "cancel"]),
+        group = ArgGroup::new("change").args(["to", "cancel", "auto"]),
         after_help = "Examples:
   weir cluster reassign                       list the moves in progress
   weir cluster reassign sensors:0 --to 2,3    2 becomes the preferred leader
   weir cluster reassign sensors --to 1,2,3    spreads the preferred leaders
-  weir cluster reassign sensors --cancel"
+  weir cluster reassign sensors --cancel
+  weir cluster reassign sensors --auto        the site places it again"
     )]
     Reassign {
         /// Topics, or single partitions as TOPIC:PARTITION
@@ -57,6 +73,9 @@ ends with --cancel, or when the gateway restarts.")]
         /// Cancel the moves in progress
         #[arg(long, requires = "partitions")]
         cancel: bool,
+        /// Let the site choose the replicas of these topics again
+        #[arg(long, requires = "partitions")]
+        auto: bool,
         #[command(flatten)]
         target: KafkaTarget,
     },
@@ -82,6 +101,22 @@ pub enum Quorum {
     },
     /// Demote a voter to an observer
     Remove(NodeArgs),
+}
+
+#[derive(Args, Debug)]
+pub struct RecoverArgs {
+    /// The gateway's data directory
+    #[arg(long, short, value_name = "DIR")]
+    pub data: PathBuf,
+    /// Its flash log, if flash.path is set [default: flash.log in the data directory]
+    #[arg(long, value_name = "PATH")]
+    pub log: Option<PathBuf>,
+    /// Do it
+    #[arg(long)]
+    pub yes: bool,
+    /// Print JSON
+    #[arg(long)]
+    pub json: bool,
 }
 
 #[derive(Args, Debug)]

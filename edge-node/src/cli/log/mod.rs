@@ -62,6 +62,10 @@ impl LogFile {
             folder if folder.is_dir() => folder.join("flash.log"),
             path => path,
         };
+        LogFile::at(path, writes)
+    }
+
+    pub fn at(path: PathBuf, writes: bool) -> Result<LogFile, Failure> {
         let cannot = |error| {
             let path = path.display();
             format!("cannot read {path}: {error}. Specify a data directory or a flash log")

@@ -5,10 +5,13 @@ use crate::http::response::{Reply, Response, done, error, json};
 use serde_json::json;
 use std::time::Duration;
 use weir_admin::partitions::{self, Election};
-use weir_admin::{cluster, quorum};
+use weir_admin::{cluster, quorum, removal};
 
 /// The time allowed for an observer to catch up before it becomes a voter.
 const VOTER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The time after which a removal goes on without the request.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub async fn status(call: Call) -> Reply {
     Ok(json(&json!(cluster::status(call.client()).await?)))
@@ -25,7 +28,7 @@ pub async fn resume(call: Call) -> Reply {
 }
 
 pub async fn remove(call: Call) -> Reply {
-    cluster::remove_gateway(call.client(), node_id(&call.name)?).await?;
+    removal::remove(call.client(), node_id(&call.name)?, Some(REMOVAL_TIMEOUT), |_| {}).await?;
     Ok(done())
 }
 

@@ -17,7 +17,7 @@ pub async fn page(context: &mut Context<'_>) -> Parts {
             section {
                 h2 { "Gateways in this site" }
                 (table("Gateways", &heads, rows))
-                p { "The quorum has " (site.quorum.strength()) "." }
+                p { "The quorum has " (site.strength()) "." }
             }
             section {
                 h2 { "Partitions" }

@@ -6,6 +6,7 @@
 mod gateway;
 mod mqtt;
 mod queries;
+mod redundancy;
 mod schemas;
 mod silence;
 mod sinks;
@@ -129,6 +130,7 @@ impl Findings {
         self.silence(status);
         self.storage(status);
         self.site(status);
+        self.redundancy(status);
         self.mirrors(status);
         self.reports(status);
         self.mqtt(status);

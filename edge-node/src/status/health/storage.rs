@@ -199,7 +199,11 @@ impl Findings {
         }
         if node.lacks_voters {
             let summary = "Only one gateway votes, so the site stops if that one fails.";
-            self.warning("ONE VOTER", summary, "Add the others with weir cluster quorum add.");
+            self.warning(
+                "ONE VOTER",
+                summary,
+                "The others vote once they have joined, unless cluster.auto_heal is off.",
+            );
         }
         if node.topics_short_of_replicas > 0 {
             let topics = count(node.topics_short_of_replicas, "topic");

@@ -133,6 +133,7 @@ impl Machine {
             default_replication_factor: None,
             auto_create_topics: false,
             voters,
+            healing: Default::default(),
             holds_partitions: true,
             peer_address: (format!("gateway-{}", self.id.0), 9093),
             release: Release { raise_delay: Nanos(0), ..Release::default() },

@@ -151,8 +151,11 @@ fn an_internal_client_reaches_another_gateway() {
         one.join(&[&two], 1);
         two.join(&[&one], 1);
         let client = client(&one, "nowhere:1");
+        // The first request tells the other gateway that this is no relay.
+        client.requests.send(Bytes::from_static(b"first")).await.unwrap();
         let (served, to) = two.opens.recv().await.unwrap();
         assert!(matches!(to, To::Node));
+        assert_eq!(served.requests.recv().await.unwrap(), "first");
         for request in [vec![1; 100], vec![2; FRAME_BYTES_MAX], Vec::new()] {
             client.requests.send(request.clone().into()).await.unwrap();
             assert!(served.requests.recv().await.unwrap() == request);
