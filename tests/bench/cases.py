@@ -9,6 +9,7 @@ import export
 import flashlog
 import fleet
 import gateway
+import growth
 import history
 import instructions
 import link
@@ -201,7 +202,7 @@ ALL = {
         "Weir": functools.partial(mirror.measure, mirror.built_in),
         "MirrorMaker 2": functools.partial(mirror.measure, mirror.mirror_maker)}),
 }
-ALL |= three.ALL | cut.ALL
+ALL |= three.ALL | cut.ALL | growth.ALL
 # Cases that count rather than time, and those that repeat by themselves.
 ONE_ROUND = {"failover", "failover-controller", "retention", "instructions", "sessions", "offline", "idle-sessions",
              "link", "schemas", "queries", "station", "transactions"}

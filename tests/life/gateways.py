@@ -61,6 +61,8 @@ class Gateway:
         self.name = f"{site.name}-{node}"
         self.kafka, self.mqtt, self.http, self.peer = (addresses.take() for _ in range(4))
         self.schemas = addresses.take()
+        # Its entry in `cluster.voters`, which stays when it becomes a spare with another id.
+        self.voter = node, self.peer
         self.data = site.directory / self.name
         self.log = site.directory / f"{self.name}.log"
         self.config = site.directory / f"{self.name}.toml"
@@ -83,7 +85,7 @@ class Gateway:
             "http": {"listen": host_port(self.http)},
         }
         if len(self.site.gateways) > 1:
-            voters = [f"{g.node}@{host_port(g.relay or g.peer)}" for g in self.site.gateways]
+            voters = [g.voter_entry() for g in self.site.gateways]
             own["peer"] = {"listen": host_port(self.peer)}
             if self.relay:
                 own["peer"]["advertise"] = host_port(self.relay)
@@ -101,6 +103,10 @@ class Gateway:
         draft = self.config.with_suffix(".new")
         draft.write_text("\n".join(lines) + "\n")
         draft.replace(self.config)
+
+    def voter_entry(self):
+        node, peer = self.voter if self.voter[0] != self.node else (self.node, self.peer)
+        return f"{node}@{host_port(self.relay or peer)}"
 
     def launch(self):
         self.write_config()
@@ -184,6 +190,8 @@ class Site:
         self.weir = weir
         self.directory = directory
         self.gateways = [Gateway(self, node, addresses) for node in range(1, size + 1)]
+        # The gateways that are not members at present.
+        self.removed = set()
         # TOML tables by name; a list stands for an array of tables.
         self.config = {"flash": {"bytes": "1GiB"}}
         # The administrator's (user, password), once there is one.
@@ -232,18 +240,22 @@ class Site:
 
     def wait_in_sync(self):
         """Waits until every gateway sees all replicas in sync and the whole metadata log."""
+        gateways = [gateway for gateway in self.gateways if gateway not in self.removed]
 
         def assert_in_sync():
-            for gateway in self.gateways:
+            for gateway in gateways:
+                redundancy = gateway.api("status").get("redundancy") or {}
                 state = gateway.api("site")
                 members = (state["quorum"] or {}).get("members", [])
                 problems = {
                     "partitions without a leader": state["without_leader"],
                     "partitions out of sync": state["behind"],
                     "fenced gateways": [g["node"] for g in state["gateways"] if g["fenced"]],
-                    "missing gateways": len(self.gateways) - len(state["gateways"]),
-                    "missing voters": len(self.gateways)
+                    "missing gateways": len(gateways) - len(state["gateways"]),
+                    "missing voters": len(gateways)
                     - sum(m["voter"] and m["lag"] == 0 for m in members),
+                    "moving partitions": redundancy.get("moving"),
+                    "missing redundancy": not self.removed and redundancy.get("may_fail") != 1,
                 }
                 if problems := {name: found for name, found in problems.items() if found}:
                     raise NotYet(f"{gateway} reports {problems}")

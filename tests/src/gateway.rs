@@ -61,8 +61,12 @@ impl Gateway {
     }
 
     pub fn env(mut self, name: &str, value: &str) -> Gateway {
-        self.environment.push((name.into(), value.into()));
+        self.set_env(name, value);
         self
+    }
+
+    pub fn set_env(&mut self, name: &str, value: &str) {
+        self.environment.push((name.into(), value.into()));
     }
 
     /// Listens elsewhere than on the loopback address.

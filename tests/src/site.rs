@@ -33,26 +33,44 @@ pub struct PartitionView {
     pub isr: Vec<usize>,
 }
 
+/// The role of a site's last gateway.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Last {
+    Voter,
+    Witness,
+    Spare,
+}
+
 impl Site {
     /// Not started yet. All of them vote and hold partitions.
     pub fn new(name: &str, count: usize) -> Site {
-        Site::of(name, count, 0)
+        Site::of(name, count, Last::Voter)
     }
 
     /// Two data gateways, and a third that only votes.
     pub fn with_witness(name: &str) -> Site {
-        Site::of(name, 3, 1)
+        Site::of(name, 3, Last::Witness)
     }
 
-    fn of(name: &str, count: usize, witnesses: usize) -> Site {
+    /// Three voters, and a fourth gateway that is not listed among them.
+    pub fn with_spare(name: &str) -> Site {
+        Site::of(name, 4, Last::Spare)
+    }
+
+    fn of(name: &str, count: usize, last: Last) -> Site {
+        let witnesses = usize::from(last == Last::Witness);
         let (network, folder) = (Network::new(count), folder(name));
         let peers: Vec<String> = (1..=count)
             .map(|number| format!("{}:{}", network.address(End::Gateway(number)), free_port()))
             .collect();
-        let voters: Vec<String> = (1..).zip(&peers).map(|(id, at)| format!("{id}@{at}")).collect();
+        let voters = (1..=count - usize::from(last == Last::Spare)).zip(&peers);
+        let voters: Vec<String> = voters.map(|(id, at)| format!("{id}@{at}")).collect();
         let gateway = |number: usize| {
-            let is_broker = number <= count - witnesses;
-            let roles = if is_broker { r#"["broker", "voter"]"# } else { r#"["voter"]"# };
+            let roles = match if number == count { last } else { Last::Voter } {
+                Last::Voter => r#"["broker", "voter"]"#,
+                Last::Witness => r#"["voter"]"#,
+                Last::Spare => r#"["broker"]"#,
+            };
             let secret = folder.join(format!("secret-{number}"));
             write_secret(&secret, SECRET);
             let text = format!(

@@ -71,6 +71,7 @@ mod site;
 mod site_closed;
 mod site_faults;
 mod site_mqtt;
+mod site_resizing;
 mod site_sessions;
 mod site_splits;
 mod site_tools;

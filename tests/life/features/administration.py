@@ -106,7 +106,7 @@ def change_device(life, gateway, verb, client_id):
         nonlocal gateway
         status, body = gateway.request(f"/api/v1/devices/{verb}", life.site.admin, {"id": client_id})
         if other := re.search(r"is on gateway (\d+)", body):
-            gateway = life.site.gateways[int(other[1]) - 1]
+            gateway = next((g for g in life.site.gateways if g.node == int(other[1])), gateway)
         if status != 200:
             raise NotYet(f"{verb} {client_id} is answered with {status}: {body}")
 

@@ -60,7 +60,7 @@ def publish_unacknowledged(life, device, line):
 
 def device_at(life, gateway, version):
     """Returns a connected device. It stays at its gateway, where QoS 2 is exactly once."""
-    name = f"device-{gateway.node}-{version}"
+    name = f"device-{gateway.voter[0]}-{version}"
     if name not in life.devices:
         life.devices[name] = MqttClient(gateway, name, life.site.admin, version, persistent=True)
     life.devices[name].wait_connected()

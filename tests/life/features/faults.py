@@ -69,10 +69,7 @@ def outage(life):
         for topic, partition in trimmable(life):
             trim(life, topic, partition, -1)
     if life.chance(0.3):
-        life.note(f"{gateway} gets an empty card")
-        shutil.rmtree(gateway.data)
-        life.replaced_cards.add(gateway)
-        life.has_replaced_card = True
+        empty_card(life, gateway)
     life.start([gateway])
     recover(life)
     life.note("elect the preferred leaders")
@@ -92,6 +89,8 @@ def pause(life):
 @trouble(needs="site")
 def a_gateway_is_down(life):
     if len(life.site.running) < len(life.site.gateways):
+        yield Trouble("NO REDUNDANCY")
+    if len(life.site.running) + len(life.site.removed) < len(life.site.gateways):
         yield Trouble("UNDER-REPLICATED")
         yield Trouble("GATEWAY OFFLINE")
 
@@ -126,6 +125,13 @@ def start_without_quorum(life, gateway):
     for _ in range(5):
         time.sleep(0.1)
         life.run_checkers(Moment.STARTING, gateway)
+
+
+def empty_card(life, gateway):
+    life.note(f"{gateway} gets an empty card")
+    shutil.rmtree(gateway.data)
+    life.replaced_cards.add(gateway)
+    life.has_replaced_card = True
 
 
 def write_everywhere(life):
