@@ -72,9 +72,20 @@ pub struct Follower {
     not_before: Time,
     /// The end of the pause that `throttle` asks for.
     paused_until: Time,
-    /// The rate limit in bytes per second while a reassignment copies the replica here, or `None`.
-    /// Must not be set for an in-sync replica, since the high watermark waits for it.
-    pub throttle: Option<u64>,
+    /// The leader's high watermark in its first response.
+    backlog_end: Option<Offset>,
+    /// The rate limit while a reassignment copies the replica here, or `None`. Must not be set for
+    /// an in-sync replica, since the high watermark waits for it.
+    pub throttle: Option<Throttle>,
+}
+
+/// A rate limit in bytes per second.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Throttle {
+    /// For all records, as in Kafka. A replica whose partition grows faster never catches up.
+    All(u64),
+    /// For the records that the leader had when the copy began, so that the copy always ends.
+    Backlog(u64),
 }
 
 /// The fetch in flight.
@@ -192,7 +203,7 @@ impl Follower {
         match answer.content {
             Content::Batches { from, bytes } if from == log.end => {
                 self.outstanding = self.outstanding.filter(|_| !current && bytes == 0);
-                self.accept_batches(now, answer, bytes)
+                self.accept_batches(now, answer, from, bytes)
             }
             _ if !current => Vec::new(),
             Content::Diverging { epoch, end } => {
@@ -218,13 +229,20 @@ impl Follower {
     }
 
     /// Handles a response that continues our log, with or without batches.
-    fn accept_batches(&mut self, now: Time, answer: &FetchReply, bytes: u64) -> Vec<Step> {
+    fn accept_batches(
+        &mut self,
+        now: Time,
+        answer: &FetchReply,
+        from: Offset,
+        bytes: u64,
+    ) -> Vec<Step> {
         self.matched = true;
+        self.backlog_end.get_or_insert(answer.high_watermark);
         self.failures = 0;
         let mut steps = Vec::new();
         if bytes > 0 {
             steps.push(Step::Append);
-            (self.not_before, self.paused_until) = (now, now + self.pause(bytes));
+            (self.not_before, self.paused_until) = (now, now + self.pause(from, bytes));
         }
         self.leader_start = self.leader_start.max(answer.log_start);
         if answer.high_watermark > self.high_watermark {
@@ -267,9 +285,13 @@ impl Follower {
         Vec::from([Step::Truncate(to)])
     }
 
-    /// The delay that the throttle imposes after receiving `bytes`.
-    fn pause(&self, bytes: u64) -> Nanos {
-        let Some(per_second) = self.throttle else { return Nanos(0) };
+    /// The delay that the throttle imposes after receiving `bytes` that start at `from`.
+    fn pause(&self, from: Offset, bytes: u64) -> Nanos {
+        let per_second = match self.throttle {
+            Some(Throttle::All(rate)) => rate,
+            Some(Throttle::Backlog(rate)) if Some(from) < self.backlog_end => rate,
+            _ => return Nanos(0),
+        };
         let nanos = u128::from(bytes) * 1_000_000_000 / u128::from(per_second.max(1));
         Nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
     }

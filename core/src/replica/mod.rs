@@ -39,7 +39,7 @@ mod leader;
 mod remote;
 mod repair;
 
-pub use follower::{Follower, FollowerSettings, Step};
+pub use follower::{Follower, FollowerSettings, Step, Throttle};
 pub use leader::{Decided, FetchAction, FollowerStatus, Leader, LeaderSettings};
 pub use repair::{InvalidRange, RepairPlanner, RepairStep, check_range};
 

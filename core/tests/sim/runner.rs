@@ -123,6 +123,7 @@ const KNOWN: &[(&str, u64)] = &[
     ("NoMaximalSet of replicas", 24),
     ("NoMetaReserve", 15),
     ("DisorderTransactions", 18),
+    ("DropsEarly", 6),
 ];
 
 /// Searches for a seed in which one of `checkers` fails. The test fails if there is none in 5,000.

@@ -4,7 +4,7 @@
 //! | replicas | rate |
 //! |---|---|
 //! | named by `kafka-reassign-partitions --throttle` | the one that it has set |
-//! | added by the controller | `cluster.copy_rate` |
+//! | added by the controller | `cluster.copy_rate`, for the records that exist already |
 //!
 //! Each rate is divided among its replicas. In-sync replicas are never throttled, because the high
 //! watermark waits for them.
@@ -12,6 +12,7 @@
 use super::super::Node;
 use crate::metadata::Image;
 use crate::metadata::configs::{FOLLOWER_RATE, FOLLOWER_THROTTLED, elements};
+use crate::replica::Throttle;
 use alloc::format;
 use weir_protocol::small::{SmallMap, SmallSet};
 use weir_protocol::types::{NodeId, PartitionNumber};
@@ -26,8 +27,8 @@ impl Node {
     }
 }
 
-/// The bytes per second for each throttled replica of a gateway.
-fn rates(image: &Image, me: NodeId, copy_rate: u64) -> SmallMap<PartitionNumber, u64> {
+/// The limit for each throttled replica of a gateway.
+fn rates(image: &Image, me: NodeId, copy_rate: u64) -> SmallMap<PartitionNumber, Throttle> {
     let set_rate = image.broker(me).and_then(|own| own.configs.get(FOLLOWER_RATE)?.parse().ok());
     let is_leaving = |node: &NodeId| {
         !image.is_alive(*node) || image.broker(*node).is_some_and(|it| it.is_leaving())
@@ -44,11 +45,12 @@ fn rates(image: &Image, me: NodeId, copy_rate: u64) -> SmallMap<PartitionNumber,
             added.insert(number);
         }
     }
-    let shares = |(numbers, rate): (SmallSet<PartitionNumber>, u64)| {
+    let shares = |numbers: SmallSet<PartitionNumber>, rate: u64, kind: fn(u64) -> Throttle| {
         let share = (rate / (numbers.len() as u64).max(1)).max(1);
-        numbers.into_iter().map(move |number| (number, share))
+        numbers.into_iter().map(move |number| (number, kind(share)))
     };
-    [(listed, set_rate.unwrap_or(0)), (added, copy_rate)].into_iter().flat_map(shares).collect()
+    let listed = shares(listed, set_rate.unwrap_or(0), Throttle::All);
+    listed.chain(shares(added, copy_rate, Throttle::Backlog)).collect()
 }
 
 fn is_listed(image: &Image, me: NodeId, number: PartitionNumber) -> bool {

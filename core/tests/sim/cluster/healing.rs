@@ -86,13 +86,14 @@ impl Cluster {
     }
 
     /// Runs with faults, and then until exactly the gateways of `site` have all replicas and votes.
-    /// The operator keeps asking for `leaving` to be removed.
+    /// From some moment on, the operator keeps asking for `leaving` to be removed.
     fn settle(&mut self, site: &[usize], leaving: Option<usize>) -> Verdict {
         let began = self.world.now;
+        let asks_from = began + Nanos::from_ms(self.world.rng.below(FAULTS_MS));
         self.faulty = true;
         self.next_chaos();
         loop {
-            if let Some(index) = leaving {
+            if let Some(index) = leaving.filter(|_| self.world.now >= asks_from) {
                 self.set_gateway_config(Operation::Else, index, ("weir.leaving", true));
             }
             self.pass(Nanos::from_ms(250))?;
@@ -100,7 +101,7 @@ impl Cluster {
             if self.faulty && elapsed > Nanos::from_ms(FAULTS_MS) {
                 self.heal()?;
             }
-            match self.is_at(site) {
+            match self.is_at(site, leaving) {
                 Ok(()) if !self.faulty => return Ok(()),
                 Err(why) if elapsed > Nanos::from_ms(CONVERGE_MS) => return Converges::fails(why),
                 _ => {}
@@ -108,12 +109,16 @@ impl Cluster {
         }
     }
 
-    /// Checks the voters and the replicas, and that all of them are in sync.
-    fn is_at(&self, site: &[usize]) -> Result<(), String> {
+    /// Checks the voters and the replicas, and that all of them are in sync. A gateway that leaves
+    /// must be unregistered if it is offline.
+    fn is_at(&self, site: &[usize], leaving: Option<usize>) -> Result<(), String> {
         let mut goal: Vec<NodeId> = site.iter().copied().map(node_id).collect();
         goal.sort_unstable();
         let members = self.members().ok_or("nobody decides")?;
-        let is_changing = members.is_changing() || !members.demoted.is_empty();
+        let gone = leaving.filter(|index| self.gateways[*index].is_absent).map(node_id);
+        let is_changing = members.is_changing()
+            || !members.demoted.is_empty()
+            || members.observers.iter().any(|it| Some(it.node) == gone);
         if is_changing || !members.voters.iter().map(|it| it.node).eq(goal.clone()) {
             return Err(format!("the voters are not {goal:?}: {members:?}"));
         }
