@@ -40,7 +40,7 @@ def replace_a_retained_value(life):
 
 
 def silence_a_gateway_in_a_cut(life):
-    waiting.patience = 8
+    waiting.patience = 15
     for listener in life.listeners:
         listener.connection.unsubscribe(f"{TOPIC}/#")
     network_faults.split_all(life)

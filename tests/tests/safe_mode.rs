@@ -45,7 +45,6 @@ fn safe_mode_keeps_readings_flowing_and_pauses_the_rest_until_a_reload() {
         centre.bootstrap()
     ));
     gateway.start();
-    gateway.weir(&["topic", "create", "sensors"]);
     web::sql(gateway.http_port, "CREATE STREAM copies AS SELECT key, value FROM sensors;");
     for signal in ["ABRT", "SEGV", "ABRT"] {
         assert_eq!(reason(&gateway), None);

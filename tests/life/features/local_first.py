@@ -118,17 +118,20 @@ def devices_are_served(life):
 @checker(PROMISE, needs="network")
 def readings_are_stored_once_with_their_time(life):
     life.stored_readings = stored = []
+    stamps = []
     for partition in range(PARTITIONS):
         for record in life.kafka.read(TOPIC, partition).records:
             if record.value in life.readings:
                 stored.append(life.readings[record.value])
-                assert_original_time(life, stored[-1], record.timestamp_ms / 1000)
+                stamps.append(record.timestamp_ms / 1000)
             elif record.value != GONE:
                 raise Broken(f"no device has sent {record.value!r:.60}")
     copies = Counter(stored)
     for reading, count in copies.items():
         if count > reading.copies_max:
             raise Broken(f"{reading} is stored {count} times")
+    for reading, stamp in zip(stored, stamps):
+        assert_original_time(life, reading, stamp)
     readings = list(life.readings.values())
     if missing := [r for r in readings if r not in copies and must_be_stored(life, r)]:
         raise NotYet(f"{len(missing)} readings are not stored, such as {missing[:3]}")

@@ -58,6 +58,10 @@ fn a_gateway_that_reaches_the_controller_but_not_the_delivery_log_serves_alone()
         let mut pumps = [at, other]
             .map(|at| Listener::subscribed(&mut world, at, &format!("pump-{at}"), &at.to_string()));
         let sensors = [at, other].map(|at| (at, connected_at(&mut world, at, "")));
+        // Each gateway looks up the readings' topic with its first publish.
+        for (_, sensor) in sensors {
+            world.request(sensor, &publish(false, 2, "other", 1, "low"));
+        }
         world.cluster.cut(&[(at, other), (other, at)]);
         for (at, sensor) in sensors {
             world.send_only(sensor, &publish(false, 0, &at.to_string(), 0, "high"));
@@ -65,7 +69,7 @@ fn a_gateway_that_reaches_the_controller_but_not_the_delivery_log_serves_alone()
         world.passes(20);
         assert!(pumps.iter_mut().all(|pump| pump.drain(&mut world) == ["high"]), "{at}, {other}");
         heal(&mut world);
-        assert_eq!(world.payloads(), ["high", "high"]);
+        assert_eq!(world.payloads(), ["low", "low", "high", "high"]);
     }
 }
 
