@@ -5,6 +5,7 @@
 //! | any | has its [`Mark`], from an earlier attempt |
 //! | was in doubt when the cut began | has its producer and sequence |
 //! | a QoS 2 publish without a PUBREL | is the same publish, resent to another gateway |
+//! | the entry of a QoS 2 publish, in doubt | is its entry, written after a resend elsewhere |
 //! | a QoS 2 publish that was resent here | is the same publish |
 //! | a QoS 1 publish that was not acknowledged | is the same publish, resent to another gateway |
 //! | a will, and its client's first record on that topic | is that will, from an adopted session |
@@ -13,7 +14,7 @@
 
 use super::has_room;
 use crate::cut::{Cut, Mark, hash};
-use crate::delivery::{Safeguard, header_of, mark_of};
+use crate::delivery::{Safeguard, entry, header_of, mark_of};
 use crate::ingest::stamp_of;
 use crate::session::{WILL, parse_exchange};
 use std::collections::{BTreeSet, HashMap, HashSet};
@@ -29,6 +30,8 @@ pub(crate) struct Duplicates {
     /// The local offsets of records in doubt, by the hashes of their stamps, and their producers.
     doubts: HashMap<u64, i64>,
     producers: HashSet<i64>,
+    /// The local offsets of the QoS 2 entries among them, by their [`entry_fingerprint`].
+    entries: HashMap<u64, i64>,
     /// The publishes that another gateway may have too, by their fingerprints.
     candidates: HashMap<u64, Vec<Candidate>>,
     /// The hashes of each client and topic so far.
@@ -65,6 +68,14 @@ fn fingerprint(record: &Record) -> u64 {
             hash(&[header(headers::CLIENT_ID), header(headers::TOPIC), identifier, value])
         }
     }
+}
+
+/// The same for an entry of the delivery log, if it is a persistent session's QoS 2 publish.
+fn entry_fingerprint(record: &Record) -> Option<u64> {
+    let (session, _, identifier) = parse_exchange(header_of(record, headers::EXCHANGE)?)?;
+    let message = entry::decode(record.value?).filter(|_| identifier != WILL)?;
+    let (session, identifier) = (session.to_be_bytes(), identifier.to_be_bytes());
+    Some(hash(&[&session, &identifier, message.topic.as_bytes(), message.payload]))
 }
 
 impl Duplicates {
@@ -112,6 +123,20 @@ impl Duplicates {
             self.doubts.insert(hash(&[stamp.trim_end_matches('/').as_bytes()]), offset);
             self.found.extend(stamp.ends_with('/').then_some(offset));
         }
+    }
+
+    /// Notes a local entry that is in doubt.
+    pub fn note_doubtful_entry(&mut self, record: &Record, offset: i64) {
+        self.note_doubt(record, offset);
+        self.entries.extend(entry_fingerprint(record).map(|it| (it, offset)));
+    }
+
+    /// Returns the local offset of an entry in doubt that the site's entry replaces. The gateway
+    /// that a device moves to writes only the entry if it finds the publish's record.
+    pub fn resolve_resent_entry(&mut self, record: &Record) -> Option<i64> {
+        let is_possible = !self.entries.is_empty() && Safeguard::Duplicates.holds();
+        let offset = self.entries.remove(&is_possible.then(|| entry_fingerprint(record))??)?;
+        self.found.insert(offset).then_some(offset)
     }
 
     /// Forgets the local records below an offset, which are merged.

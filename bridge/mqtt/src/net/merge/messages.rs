@@ -65,7 +65,9 @@ impl Messages {
             let fetched = context.store().read(local::LOG, next, Duration::ZERO).await?;
             next = visit(&fetched, next, &mut |_, record, offset| {
                 has_more = header_of(record, headers::LOCAL_TO).is_some();
-                entries.note_doubt(record, offset);
+                if has_more {
+                    entries.note_doubtful_entry(record, offset);
+                }
             });
         }
         Ok(Messages {
@@ -314,7 +316,9 @@ impl Messages {
                 self.entries.site((LOG, 0), batch, record);
             } else if let Some(message) = record.value.and_then(entry::decode) {
                 let earlier = context.peek().offset_before_cut(&message);
-                if let Some(earlier) = earlier.filter(|earlier| *earlier >= diverged_at) {
+                let earlier = earlier.filter(|earlier| *earlier >= diverged_at);
+                if let Some(earlier) = earlier.or_else(|| self.entries.resolve_resent_entry(record))
+                {
                     self.conflicts.repeated(earlier, offset);
                 }
                 if message.qos == 0

@@ -38,8 +38,12 @@ use weir_net::runtime;
 /// publishers.
 const LAST_PASS_RECORDS: i64 = 2_000;
 
-/// Time for which new messages wait for the last pass. It doubles if the site is slower.
+/// Time for which new messages wait for the last pass, or twice the time of the pass before it if
+/// that is longer. It doubles whenever it is not enough.
 const HOLD: Duration = Duration::from_millis(500);
+
+/// A longer pass has waited for a timeout, and says nothing about the next one.
+const PASS_MAX: Duration = Duration::from_secs(3);
 
 /// Merges the cut and returns the hub to the site.
 pub(super) async fn run(context: &Rc<Context>) -> Result<(), Error> {
@@ -92,12 +96,13 @@ async fn merge(
     };
     let mut hold = HOLD;
     let ends = loop {
-        let mut before = i64::MAX;
+        let (mut before, mut pass_began) = (i64::MAX, runtime::now());
         while let count = pass(&mut messages).await?
             && (LAST_PASS_RECORDS..before).contains(&count)
         {
-            before = count;
+            (before, pass_began) = (count, runtime::now());
         }
+        hold = hold.max(2 * runtime::elapsed(pass_began).min(PASS_MAX));
         context.hub().update_merge(|merge| merge.holds_messages = true);
         let last_pass = async {
             context.until(&|hub| hub.settled_ends().is_some()).await;

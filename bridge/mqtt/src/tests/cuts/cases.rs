@@ -91,6 +91,33 @@ fn a_publisher_that_waits_for_the_site_is_sent_away_and_its_resends_are_stored_o
 }
 
 #[test]
+fn a_resent_publish_is_delivered_once_if_only_its_record_reached_the_site() {
+    const TOPICS: [&str; 4] = ["level/a", "level/b", "level/c", "level/d"];
+    for (at, other) in [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)] {
+        let mut world = site(true);
+        let mut pump = Listener::subscribed(&mut world, at, "pump", "level/+");
+        let send = |world: &mut World, cart, flags, first: u16| {
+            for (id, topic) in (first..).zip(TOPICS) {
+                world.send_only(cart, &publish(false, flags, topic, id, &id.to_string()));
+            }
+            world.passes(1);
+        };
+        let cart = world.connection_at(at);
+        world.request(cart, &connect(false, "cart", false));
+        send(&mut world, cart, 4, 1);
+        world.cluster.cut(&[(at, other), (other, at)]);
+        send(&mut world, cart, 4, 5);
+        world.cluster.isolate(&[at]);
+        world.passes(10);
+        let cart = world.connection_at(other);
+        world.request(cart, &connect(false, "cart", false));
+        send(&mut world, cart, 12, 5);
+        heal(&mut world);
+        assert_eq!(pump.drain(&mut world), numbers(1..9), "from {at} to {other}");
+    }
+}
+
+#[test]
 fn a_gateway_that_starts_alone_has_its_sessions_and_retained_messages_also_the_second_time() {
     let mut world = site(true);
     let mut valve = Listener::new("valve");
