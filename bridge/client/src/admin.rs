@@ -37,6 +37,24 @@ impl NewTopic {
     pub fn compacted(name: &str) -> NewTopic {
         NewTopic::new(name, 1, &[("cleanup.policy", "compact")])
     }
+
+    fn request(&self, validate_only: bool) -> CreateTopicsRequest {
+        let configs = self.configs.iter().map(|(name, value)| CreatableTopicConfig {
+            name: name.clone(),
+            value: Some(value.clone()),
+        });
+        CreateTopicsRequest {
+            topics: vec![CreatableTopic {
+                name: self.name.clone(),
+                num_partitions: self.partitions,
+                replication_factor: self.replication_factor,
+                assignments: Vec::new(),
+                configs: configs.collect(),
+            }],
+            timeout_ms: TIMEOUT_MS,
+            validate_only,
+        }
+    }
 }
 
 const TIMEOUT_MS: i32 = 30_000;
@@ -87,21 +105,7 @@ impl Client {
 
     /// Creates a topic. Fails with `TOPIC_ALREADY_EXISTS` if it exists.
     pub fn create_topic<'a>(&'a self, topic: &'a NewTopic) -> Boxed<'a, Result<()>> {
-        let configs = topic.configs.iter().map(|(name, value)| CreatableTopicConfig {
-            name: name.clone(),
-            value: Some(value.clone()),
-        });
-        let request = CreateTopicsRequest {
-            topics: vec![CreatableTopic {
-                name: topic.name.clone(),
-                num_partitions: topic.partitions,
-                replication_factor: topic.replication_factor,
-                assignments: Vec::new(),
-                configs: configs.collect(),
-            }],
-            timeout_ms: TIMEOUT_MS,
-            validate_only: false,
-        };
+        let request = topic.request(false);
         self.retry_request(Broker::Controller, request, move |response| {
             for answer in response.topics {
                 let what = format!("creating topic {}", topic.name);
@@ -109,6 +113,31 @@ impl Client {
             }
             Ok(())
         })
+    }
+
+    /// Like [`Client::ensure_topic`], but leaves out the `optional` configs if the cluster rejects
+    /// the topic's configs. Managed services allow only some: Amazon MSK Serverless has no
+    /// `segment.ms`, for example (AWS, "Configuration properties for MSK Serverless clusters").
+    pub async fn ensure_topic_or_without(
+        &self,
+        topic: &NewTopic,
+        optional: &[&str],
+    ) -> Result<bool> {
+        let mut fewer = topic.clone();
+        fewer.configs.retain(|(name, _)| !optional.contains(&name.as_str()));
+        match self.ensure_topic(topic).await {
+            Err(error) if error.refuses_config() && fewer != *topic => {
+                self.ensure_topic(&fewer).await
+            }
+            created => created,
+        }
+    }
+
+    /// Returns the value that a config would have in a new topic, if the cluster tells (KIP-525).
+    pub async fn config_of_new(&self, topic: &NewTopic, config: &str) -> Result<Option<String>> {
+        let response = self.request(Broker::Controller, &topic.request(true)).await?;
+        let mut configs = response.topics.into_iter().flat_map(|it| it.configs).flatten();
+        Ok(configs.find(|found| found.name == config).and_then(|found| found.value))
     }
 
     pub fn delete_topic<'a>(&'a self, name: &'a str) -> Boxed<'a, Result<()>> {

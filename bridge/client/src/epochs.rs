@@ -51,4 +51,11 @@ impl Client {
         let value = self.config(RESOURCE_BROKER, &gateway.to_string(), RESTORE_POINT).await?;
         Ok(restore_epochs(&value.unwrap_or_default()).collect())
     }
+
+    /// The first leader epoch after the site's last restore; 0 if it has had none.
+    pub async fn last_restore(&self) -> Result<i32> {
+        let gateways = self.cluster(Some(&[])).await?.brokers;
+        let Some(gateway) = gateways.keys().next() else { return Ok(0) };
+        Ok(self.restore_epochs(*gateway).await?.pop().unwrap_or(0))
+    }
 }

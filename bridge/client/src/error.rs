@@ -59,6 +59,10 @@ impl Error {
         self.kind == ErrorKind::Memory
     }
 
+    pub fn refuses_config(&self) -> bool {
+        matches!(self.code(), Some(ErrorCode::POLICY_VIOLATION | ErrorCode::INVALID_CONFIG))
+    }
+
     pub fn code(&self) -> Option<ErrorCode> {
         match self.kind {
             ErrorKind::Code(code) => Some(code),

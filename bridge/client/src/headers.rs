@@ -58,6 +58,9 @@ pub const EXCHANGE: &str = "mqtt.exchange";
 /// gateway how far another one has copied.
 pub const DOWNLINK_FROM: &str = "mqtt.downlink_from";
 
+/// On a site's entry for a command: the true time, which not every gateway may know.
+pub const TRUE_TIME: &str = "mqtt.true_time";
+
 /// On a session record: its epoch, a gateway's claim to it, and the gateway that it is handed to.
 pub const SESSION_EPOCH: &str = "mqtt.session_epoch";
 pub const SESSION_CLAIMED: &str = "mqtt.session_claimed";

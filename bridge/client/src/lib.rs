@@ -21,6 +21,7 @@ mod aws_keys;
 mod budget_tests;
 #[cfg(feature = "testing")]
 pub mod centre;
+pub mod commands;
 pub mod compress;
 mod connection;
 mod consumer;
@@ -61,6 +62,7 @@ mod tests;
 mod throttle;
 mod tokens;
 mod transaction;
+mod true_time;
 mod versions;
 
 pub use admin::NewTopic;
@@ -89,11 +91,12 @@ pub use proxy::Proxy;
 pub use records::record_timestamp;
 pub use records::{Batch, Batches, OwnedRecord, decode_records, open_section};
 pub use secret::Secret;
-pub use selection::{StartAt, TopicFilter};
+pub use selection::{StartAt, TopicFilter, matches_pattern};
 pub use standby::{Role, Standby};
 pub use state_topic::{Reach, StateTopic};
 pub use stream::Stream;
 pub use transaction::{PartitionError, Transaction, TransactionalId};
+pub use true_time::TrueTime;
 pub use weir_net::http::escaped;
 pub use weir_net::runtime::meter::Meter;
 
@@ -255,6 +258,14 @@ impl Client {
         match &self.inner.settings.bootstrap {
             Bootstrap::Local(node) => node.safe_mode(),
             Bootstrap::Tcp(_) => SafeMode::default(),
+        }
+    }
+
+    /// The local node's true time. A client of another process gets one of its own.
+    pub fn true_time(&self) -> TrueTime {
+        match &self.inner.settings.bootstrap {
+            Bootstrap::Local(node) => node.true_time(),
+            Bootstrap::Tcp(_) => TrueTime::default(),
         }
     }
 

@@ -1,5 +1,6 @@
 //! The connection to the node in the same process.
 
+use crate::TrueTime;
 use async_channel::{Receiver, Sender};
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -77,5 +78,9 @@ pub trait LocalNode: Send + Sync {
 
     fn safe_mode(&self) -> SafeMode {
         SafeMode::default()
+    }
+
+    fn true_time(&self) -> TrueTime {
+        TrueTime::default()
     }
 }

@@ -38,3 +38,15 @@ impl TopicFilter {
         self.0.iter().any(|it| it.is_match(topic) && (topic != FLEET_STATUS || is_named(it)))
     }
 }
+
+/// Whether a name fits a downlink's pattern, in which `*` stands for any text.
+pub fn matches_pattern(pattern: &str, name: &str) -> bool {
+    let Some((begin, rest)) = pattern.split_once('*') else { return pattern == name };
+    let Some(mut name) = name.strip_prefix(begin) else { return false };
+    let (middle, end) = rest.rsplit_once('*').unwrap_or(("", rest));
+    for text in middle.split('*') {
+        let Some(at) = name.find(text) else { return false };
+        name = &name[at + text.len()..];
+    }
+    name.ends_with(end)
+}

@@ -1,12 +1,13 @@
 //! The ACLs that a route needs at the other cluster.
 
 use serde::Serialize;
+use weir_client::matches_pattern;
 
 use crate::pattern::{alternatives, names};
 use crate::progress::Lane;
 use crate::settings::{Direction, Order, Partitioning, Route};
 use crate::status::RouteStatus;
-use crate::store::site_prefix;
+use crate::store::{notes_group, site_prefix};
 
 /// A resource, and the operations that must be allowed on it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -36,13 +37,22 @@ const SHARED_TOPIC: TopicAccess = (
 
 const READ: TopicAccess = (&["Describe", "Read"], "finding and fetching records");
 
+const RECEIPTS: TopicAccess = (
+    &["Create", "Describe", "Write"],
+    "writing receipts, and creating their topic if it is missing",
+);
+
 /// Returns the minimal ACLs for a running route.
 ///
 /// The transactional id and the group are prefixes, because a route on a copied card appends a
 /// suffix to its identity.
 pub fn rights(route: &RouteStatus) -> Vec<Right> {
     if route.direction == Direction::Down {
-        return rights_to_read(&route.topics);
+        return downward_rights(
+            &route.topics,
+            route.commands_group.clone(),
+            route.receipts.clone(),
+        );
     }
     let mut rights = identity_rights(&route.transactional_id, route.transactional);
     if route.shared {
@@ -70,7 +80,8 @@ pub fn rights(route: &RouteStatus) -> Vec<Right> {
 /// because the rest of them contains a cluster id that is drawn at the first boot.
 pub fn site_rights(route: &Route) -> Vec<Right> {
     if route.direction == Direction::Down {
-        return rights_to_read(&route.topics);
+        let group = may_have_commands(route).then(|| notes_group(route.site.as_deref()));
+        return downward_rights(&route.topics, group, route.receipts.clone());
     }
     let mut rights = match &route.site {
         Some(site) => identity_rights(&site_prefix(site), route.transactional),
@@ -139,13 +150,40 @@ fn identity_rights(prefix: &str, is_transactional: bool) -> Vec<Right> {
     if is_transactional { vec![id, group] } else { vec![group] }
 }
 
-/// A downward route keeps its positions at the site, so it needs no group and no transactional id.
-fn rights_to_read(patterns: &[String]) -> Vec<Right> {
-    patterns.iter().flat_map(|it| names(it)).map(|topic| topic_right(topic, READ)).collect()
+/// A downward route keeps its positions at the site, so it needs a group only for commands.
+fn downward_rights(
+    patterns: &[String],
+    group: Option<String>,
+    receipts: Option<String>,
+) -> Vec<Right> {
+    let topics = patterns.iter().flat_map(|it| names(it)).map(|topic| topic_right(topic, READ));
+    let why = "keeping a new or restored card from repeating commands";
+    let group = group.map(|name| Right {
+        resource: "group",
+        name,
+        is_prefix: false,
+        operations: &["Read"],
+        why,
+    });
+    topics.chain(group).chain(receipts.map(|name| topic_right((name, false), RECEIPTS))).collect()
 }
 
 fn topic_right((name, is_prefix): (String, bool), (operations, why): TopicAccess) -> Right {
     Right { resource: "topic", name, is_prefix, operations, why }
+}
+
+/// Whether a downlink may read a topic that a route writes.
+pub(crate) fn may_have_commands(route: &Route) -> bool {
+    let is_read = |(name, is_prefix): (String, bool)| {
+        let local = format!("{}{}", route.prefix, name.trim_start_matches('*'));
+        route.downlinks.iter().any(|(pattern, _)| {
+            let start = pattern.split('*').next().unwrap_or_default();
+            matches_pattern(pattern, &local)
+                || (is_prefix || name == "*")
+                    && (start.starts_with(&local) || start != pattern && local.starts_with(start))
+        })
+    };
+    route.direction == Direction::Down && route.topics.iter().flat_map(|it| names(it)).any(is_read)
 }
 
 #[cfg(test)]

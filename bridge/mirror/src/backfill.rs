@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use weir_client::{EARLIEST, LATEST, Topic};
 use weir_net::runtime;
+use weir_protocol::types::TopicId;
 
 use crate::backlog::{mirrored_topics, offsets, sizes};
 use crate::batch_set::BatchSet;
@@ -20,9 +21,10 @@ use crate::position::Format;
 use crate::progress::{Key, Lane, Progress};
 use crate::reader::{ReadLimits, ReadPartition, Reader};
 use crate::recover::recover_position;
-use crate::session_end::SessionEnd;
+use crate::session_end::{SessionEnd, concerns_topic};
 use crate::settings::{Order, TRANSACTION_BYTES_MIN};
-use crate::topics::{concerns_topic, ensure_target};
+use crate::store::ids_differ;
+use crate::topics::ensure_target;
 
 /// A smaller backlog crosses even a slow link in seconds, and stays in order.
 const BACKLOG_BYTES_MIN: i64 = 64 << 10;
@@ -151,7 +153,9 @@ impl Backfilling {
             let count = end - written.position.progress.position.max(*start);
             let record_bytes =
                 sizes.get(&name).map_or(RECORD_BYTES, |size| (size / (end - start).max(1)).max(1));
-            if count > 0 {
+            let ranges = pipeline.route.store().topic(&key.0).map(|it| it.backfilled.partitions);
+            let ranges = ranges.and_then(|mut all| all.remove(&key.1)).unwrap_or_default();
+            if count > 0 && ranges.allows_jump(written.position.progress.position) {
                 waiting.push((key.clone(), *end, count, record_bytes));
             }
         }
@@ -170,8 +174,11 @@ impl Backfilling {
             let jumps: Vec<(Key, i64)> = jumps.collect();
             let is_free = topics.iter().all(|other| other.name != backfill)
                 && ranges_fit(pipeline, topic, jumps.len());
-            if !jumps.is_empty() && is_free && ensure_backfill(pipeline, topic).await? {
-                jump(pipeline, topic, jumps).await?;
+            if !jumps.is_empty()
+                && is_free
+                && let Some(id) = ensure_backfill(pipeline, topic).await?
+            {
+                jump(pipeline, (topic, id), jumps).await?;
             }
         }
         Ok(())
@@ -186,10 +193,14 @@ pub(crate) fn may_overtake(pipeline: &Pipeline<'_>) -> bool {
 
 async fn jump(
     pipeline: &mut Pipeline<'_>,
-    topic: &Topic,
+    (topic, backfill_id): (&Topic, TopicId),
     jumps: Vec<(Key, i64)>,
 ) -> Result<(), SessionEnd> {
     let Some(before) = pipeline.route.store().topic(&topic.name) else { return Ok(()) };
+    if before.has_backfilled() && ids_differ(before.backfilled.target_id, backfill_id) {
+        // The next session fills the new topic first.
+        return Err(SessionEnd::Again);
+    }
     let name = Lane::Backfill.topic(&pipeline.route.target_name(&topic.name));
     let query = |(key, _): &(Key, i64)| (name.clone(), before.placement.partition(key.1), LATEST);
     let mut queries: Vec<_> = jumps.iter().map(query).collect();
@@ -207,6 +218,8 @@ async fn jump(
         }
         progress.overtake(position);
         record.set_progress(key.1, &progress);
+        record.backfilled.target_id = backfill_id;
+        record.backfilled.partitions.entry(key.1).or_default().add(&progress.backlog);
         moved.push((key, progress));
     }
     pipeline.route.store().set_topic(&topic.name, record);
@@ -227,18 +240,18 @@ async fn jump(
     Ok(())
 }
 
-/// Creates a topic's backfill topic if it is missing. Returns whether the target has it.
+/// Creates a topic's backfill topic if it is missing. Returns its id if the target has it.
 pub(crate) async fn ensure_backfill(
     pipeline: &Pipeline<'_>,
     topic: &Topic,
-) -> Result<bool, SessionEnd> {
+) -> Result<Option<TopicId>, SessionEnd> {
     match ensure_target(pipeline, topic, Lane::Backfill).await {
-        Ok(_) => Ok(true),
+        Ok(target) => Ok(Some(target.id)),
         Err(error) if concerns_topic(&error) => {
             let reason = format!("{error}; new records of {} cannot go first", topic.name);
             log::warn!("mirror {}: {reason}", pipeline.route.name());
             pipeline.route.handle().set_error(reason);
-            Ok(false)
+            Ok(None)
         }
         Err(error) => Err(SessionEnd::Target(error)),
     }

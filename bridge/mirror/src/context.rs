@@ -1,10 +1,11 @@
 //! The settings, clients and shared services of one route, in either direction.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use futures_lite::FutureExt;
-use weir_client::{Client, TopicFilter};
+use weir_client::{Client, TopicFilter, matches_pattern};
 use weir_net::runtime;
 
 use crate::login;
@@ -24,6 +25,9 @@ pub(crate) struct RouteContext {
     settings: Route,
     filter: TopicFilter,
     patterns: Vec<(String, Option<TopicFilter>)>,
+    /// The other routes in the same direction.
+    others: Vec<(Route, TopicFilter)>,
+    risks: RefCell<BTreeMap<String, String>>,
     local: Client,
     remote: Client,
     store: RouteStore,
@@ -36,7 +40,7 @@ pub(crate) struct RouteContext {
 
 impl RouteContext {
     pub fn new(
-        settings: Route,
+        (settings, routes): (Route, &[Route]),
         filter: TopicFilter,
         local: Client,
         store: RouteStore,
@@ -45,7 +49,12 @@ impl RouteContext {
         memory: Share,
     ) -> RouteContext {
         let remote = target::client(&settings, account.meter());
+        let others = routes
+            .iter()
+            .filter(|it| it.name != settings.name && it.direction == settings.direction);
         RouteContext {
+            others: others.filter_map(|it| Some((it.clone(), it.filter().ok()?))).collect(),
+            risks: RefCell::default(),
             patterns: separate(&settings.topics),
             settings,
             filter,
@@ -111,6 +120,37 @@ impl RouteContext {
     /// The name that a source topic has on the receiving side.
     pub fn target_name(&self, topic: &str) -> String {
         format!("{}{topic}", self.settings.prefix)
+    }
+
+    /// Another route of this name in the same direction, if it selects a topic.
+    pub fn other(&self, name: &str, topic: &str) -> Option<&Route> {
+        let mut others = self.others.iter();
+        others.find(|(route, filter)| route.name == name && filter.matches(topic)).map(|it| &it.0)
+    }
+
+    /// Whether the configuration has another route of this name in the same direction.
+    pub fn has_other(&self, name: &str) -> bool {
+        self.others.iter().any(|(route, _)| route.name == name)
+    }
+
+    /// The QoS of the downlink that reads the copy of a topic at the centre, if one does.
+    pub fn command_qos(&self, topic: &str) -> Option<u8> {
+        let (local, mut downlinks) = (self.target_name(topic), self.settings.downlinks.iter());
+        downlinks.find(|(pattern, _)| matches_pattern(pattern, &local)).map(|(_, qos)| *qos)
+    }
+
+    /// Reports or ends a condition under which the route works, but keeps less than it promises.
+    pub fn set_risk(&self, subject: &str, risk: Option<String>) {
+        let mut risks = self.risks.borrow_mut();
+        match risk {
+            Some(risk) if risks.get(subject) != Some(&risk) => {
+                log::warn!("mirror {}: {risk}", self.settings.name);
+                risks.insert(subject.into(), risk);
+            }
+            Some(_) => {}
+            None => _ = risks.remove(subject),
+        }
+        self.handle.update(|status| status.risks = risks.values().cloned().collect());
     }
 
     /// Whether the route still waits for partitions that have no leader.

@@ -12,7 +12,7 @@ use crate::position::Format;
 use crate::session_end::SessionEnd;
 use crate::settings::{LinkKind, Order};
 
-const FEATURE: &str = "weir.level";
+pub(crate) const FEATURE: &str = "weir.level";
 const FORMAT_2_LEVEL: i16 = 10;
 
 /// `FeatureUpdate.UpgradeType`.

@@ -50,9 +50,11 @@
 //! both sides, and the name is the prefix followed by the source's name. A topic that many sites
 //! share has one partition for each site instead ([`partitioning`]), and its own position format.
 //!
-//! Topic configs are not mirrored.
+//! The progress of a target topic is remembered apart from the route that has made it
+//! ([`handover`]). Topic configs are not mirrored, beyond what [`retention`] sets in a new topic.
 
 mod acls;
+mod admission;
 pub mod audit;
 mod backfill;
 #[cfg(test)]
@@ -62,9 +64,11 @@ mod backoff;
 mod batch_set;
 mod context;
 mod discover;
+mod edits;
 mod feature_level;
 pub mod fleet;
 mod gap;
+mod handover;
 mod hold;
 mod identity;
 mod inbound;
@@ -81,8 +85,10 @@ mod progress;
 mod reader;
 mod rebatch;
 mod recover;
+mod refill;
 mod rejection;
 mod resume;
+mod retention;
 mod rollback;
 mod route;
 #[cfg(test)]
@@ -110,6 +116,7 @@ mod writer;
 mod writer_tests;
 
 pub use acls::{Right, rights, site_rights, site_rights_warning};
+pub use edits::describe_edits;
 pub use gap::GAP;
 pub use hold::initial_holds;
 pub use inbound::check_downward;
@@ -185,7 +192,7 @@ pub fn run(
             // Each part gets its own connection: a long-polling fetch blocks later requests.
             let context = |it| {
                 Rc::new(RouteContext::new(
-                    it,
+                    (it, &routes),
                     filter,
                     client(),
                     store,
@@ -252,6 +259,9 @@ fn initial_status(settings: &Route) -> RouteStatus {
         topics: settings.topics.clone(),
         prefix: settings.prefix.clone(),
         shared: settings.partition == Partitioning::Site,
+        commands_group: acls::may_have_commands(settings)
+            .then(|| store::notes_group(settings.site.as_deref())),
+        receipts: settings.receipts.clone(),
         transactional: settings.transactional,
         username: settings.sasl.as_ref().and_then(|sasl| sasl.username()).map(String::from),
         lag: LAG_UNKNOWN,

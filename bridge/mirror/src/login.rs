@@ -7,16 +7,35 @@
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
 
-use weir_client::Sasl;
+use weir_client::{Error, ErrorKind, Sasl};
 use weir_net::runtime;
+use weir_protocol::error::ErrorCode;
 
-use crate::settings::Route;
+use crate::settings::{LinkKind, Route};
 
 /// Interval between checks of the credential files.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Factor by which the backoff exceeds that for a link failure, giving 10 s to 20 minutes.
 pub(super) const SLOWER: u32 = 10;
+
+/// Whether an error lasts until an operator acts, so that the route retries rarely. A missing
+/// permission counts only on a metered link, where each attempt is paid for.
+pub(super) fn needs_operator(route: &Route, error: &Error) -> bool {
+    error.kind == ErrorKind::Login || route.link == LinkKind::Metered && is_denial(error)
+}
+
+fn is_denial(error: &Error) -> bool {
+    matches!(
+        error.code(),
+        Some(
+            ErrorCode::TOPIC_AUTHORIZATION_FAILED
+                | ErrorCode::GROUP_AUTHORIZATION_FAILED
+                | ErrorCode::CLUSTER_AUTHORIZATION_FAILED
+                | ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED
+        )
+    )
+}
 
 /// Whether the route sends its password over the network unencrypted.
 pub(super) fn is_readable(route: &Route) -> bool {

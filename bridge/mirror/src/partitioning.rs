@@ -15,9 +15,9 @@ use crate::placement::{Placement, SitePartition, differ};
 use crate::position::Positions;
 use crate::position::shared::fits;
 use crate::progress::{Key, Lane};
-use crate::session_end::SessionEnd;
+use crate::session_end::{SessionEnd, concerns_topic};
 use crate::store::{TopicRecord, ids_differ};
-use crate::topics::{TargetTopic, concerns_topic};
+use crate::topics::TargetTopic;
 
 /// Returns a topic's placement for this session, keeping the parts of the saved one that are
 /// still valid.

@@ -1,11 +1,14 @@
 //! The reader and the writer of an upward session, which its components work on.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use crate::context::RouteContext;
+use crate::progress::Key;
 use crate::reader::Reader;
 use crate::rejection::Rejections;
 use crate::rollback::Rollback;
+use crate::store::Carrier;
 use crate::writer::Writer;
 
 /// The state that discovery, backfill and thinning share within one session.
@@ -17,6 +20,10 @@ pub(crate) struct Pipeline<'a> {
     pub rejections: &'a mut Rejections,
     /// Set while the records from before a restore are sent under the old identity.
     pub rollback: Option<Rollback>,
+    /// This route, as the saved records name it.
+    pub carrier: Carrier,
+    /// The ranges that the live lane has yet to leave out (see [`crate::refill`]).
+    pub skipped: BTreeMap<Key, Vec<Range<i64>>>,
     /// Source topics that could not be prepared on the target, each with the error.
     pub failed_topics: BTreeMap<String, String>,
 }

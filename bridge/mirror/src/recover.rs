@@ -21,6 +21,7 @@ use crate::gap::{GAP, Gap, is_marker_key};
 use crate::origin::{HEADER_CLUSTER, HEADER_OFFSET, HEADER_PARTITION, HEADER_TOPIC, Origin};
 use crate::pipeline::Pipeline;
 use crate::progress::{Key, Lane};
+use crate::store::TopicRecord;
 
 /// A partition is searched backwards from its end, in at most `STEPS` steps of `STEP_OFFSETS`.
 const STEPS: i64 = 20;
@@ -33,6 +34,9 @@ const STABLE_WITHIN: Duration = Duration::from_secs(30);
 /// A topic at the target, and a partition of it.
 type Partition<'a> = (&'a str, i32);
 
+/// A source partition, and the values of `weir.cluster` that count as this site's.
+type Origins<'a> = (&'a Origin, &'a dyn Fn(&str) -> bool);
+
 /// Searches a lane's topic, from an offset on, for the position after the route's last record.
 pub(crate) async fn recover_position(
     pipeline: &Pipeline<'_>,
@@ -41,12 +45,16 @@ pub(crate) async fn recover_position(
     from: i64,
 ) -> Result<Option<i64>> {
     let (target, origin) = (pipeline.route.remote(), pipeline.reader.origin(key));
-    let placement = pipeline.route.store().topic(&key.0).unwrap_or_default().placement;
+    let TopicRecord { placement, carrier, .. } =
+        pipeline.route.store().topic(&key.0).unwrap_or_default();
+    // Another route may have sent the last records.
+    let inherited = Some(&*carrier.origin).filter(|_| carrier.route != pipeline.route.name());
+    let origin = (&origin, &(|it: &str| it == &*origin.cluster || Some(it) == inherited) as _);
     let topic = lane.topic(&pipeline.route.target_name(&key.0));
     let at = (topic.as_str(), placement.partition(key.1));
     if placement.shared.is_none() {
         let Range { start, end } = log_range(target, at).await?;
-        return search(target, at, &origin, start.max(from).max(end - SEARCH_OFFSETS)..end).await;
+        return search(target, at, origin, start.max(from).max(end - SEARCH_OFFSETS)..end).await;
     }
     let mut within = placement.unconfirmed[lane as usize].clone();
     within.start = within.start.max(from);
@@ -73,7 +81,44 @@ pub(crate) async fn recover_position(
         runtime::sleep(Duration::from_secs(1)).await;
         stable = log_range(target, at).await?;
     }
-    search(target, at, &origin, within.start.max(stable.start)..end).await
+    search(target, at, origin, within.start.max(stable.start)..end).await
+}
+
+/// Checks that the target still has the last record that it confirmed, before `target_next`. If
+/// not, as after a restore, returns the position after the last record that it has, or 0.
+pub(crate) async fn find_loss(
+    pipeline: &Pipeline<'_>,
+    key: &Key,
+    at: Partition<'_>,
+    target_next: i64,
+) -> Result<Option<i64>> {
+    let (target, origin, last) =
+        (pipeline.route.remote(), pipeline.reader.origin(key), target_next - 1);
+    let site = origin.cluster.split('.').next().unwrap_or_default();
+    let origin: Origins = (&origin, &|it| it.starts_with(site));
+    let range = log_range(target, at).await?;
+    if last < range.start {
+        return Ok(None);
+    }
+    let from = FetchFrom::new(at.0, at.1, last);
+    let cursor = RecordCursor::fetch_with_retries(target, from, FetchLimits::immediate(1)).await?;
+    let mut is_lost = cursor.is_out_of_range() || cursor.response().high_watermark <= last;
+    for batch in cursor.take(1) {
+        let batch = batch?;
+        is_lost |= batch.header().base_offset.0 <= last && !batch.is_data();
+        // A record without origin headers may have passed through.
+        let is_foreign = |it: &OwnedRecord| {
+            it.offset == last
+                && it.headers.iter().any(|(name, _)| name == HEADER_OFFSET)
+                && source_position_after(it, origin).is_none()
+        };
+        is_lost |= pipeline.route.is_shared() && batch.open()?.decode(last)?.iter().any(is_foreign);
+    }
+    if !is_lost {
+        return Ok(None);
+    }
+    let found = search(target, at, origin, range.start.max(range.end - SEARCH_OFFSETS)..range.end);
+    Ok(Some(found.await?.unwrap_or(0)))
 }
 
 /// Returns the source position after the last record with this origin in a range of the target's
@@ -81,7 +126,7 @@ pub(crate) async fn recover_position(
 async fn search(
     target: &Client,
     at: Partition<'_>,
-    origin: &Origin,
+    origin: Origins<'_>,
     Range { start, mut end }: Range<i64>,
 ) -> Result<Option<i64>> {
     while start < end {
@@ -93,8 +138,8 @@ async fn search(
             log::warn!(
                 "mirror: the target no longer has a committed position for {}-{}; recovered \
                  position {position} from its records",
-                origin.topic,
-                origin.partition
+                origin.0.topic,
+                origin.0.partition
             );
             return Ok(Some(position));
         }
@@ -119,6 +164,7 @@ pub(super) async fn before_recreation(
     }
     let (mut found, mut is_over) = (None, false);
     let visit = |record: &OwnedRecord| {
+        let origin = (origin, &(|it: &str| it == &*origin.cluster) as _);
         let Some(position) = source_position_after(record, origin).filter(|_| !is_over) else {
             return;
         };
@@ -159,13 +205,13 @@ async fn scan(
 }
 
 /// Returns the source position after a record, if the record has this origin.
-fn source_position_after(record: &OwnedRecord, origin: &Origin) -> Option<i64> {
+fn source_position_after(record: &OwnedRecord, (origin, is_ours): Origins<'_>) -> Option<i64> {
     // Use the last header of each name, because every hop appends its own.
     let header = |name: &str| {
         let found = record.headers.iter().rev().find(|(key, _)| key == name)?;
         std::str::from_utf8(found.1.as_deref()?).ok()
     };
-    let ours = header(HEADER_CLUSTER)? == &*origin.cluster
+    let ours = is_ours(header(HEADER_CLUSTER)?)
         && header(HEADER_TOPIC)? == &*origin.topic
         && header(HEADER_PARTITION)?.parse() == Ok(origin.partition);
     let offset: i64 = header(HEADER_OFFSET)?.parse().ok()?;

@@ -5,6 +5,7 @@
 //! source topic   target topic   committed on the target   resumes at
 //! unchanged      unchanged      a position                that position
 //! unchanged      unchanged      nothing                   the saved or a later position
+//! unchanged      restored       nothing                   after the last record that it has
 //! unchanged      recreated      (for the old topic)       the route's first offset; all is resent
 //! recreated      any            (for the old topic)       offset 0, after a gap marker
 //! new            any            nothing                   offset 0
@@ -48,6 +49,8 @@ pub(super) struct ResumePoint {
     pub is_superseded: bool,
     /// Whether the target topic was recreated, so that everything is sent again.
     pub resends_all: bool,
+    /// Whether the target has lost records, and the position that had come with them.
+    pub has_lost: bool,
 }
 
 pub(super) fn resume_point(input: ResumeInput) -> ResumePoint {
@@ -67,7 +70,10 @@ pub(super) fn resume_point(input: ResumeInput) -> ResumePoint {
         Some(Position { topic_id, progress, target_next, epoch, .. })
             if !ids_differ(topic_id, source_id) =>
         {
-            let target_next = target_next.max(stored.target_next);
+            // A target that was restored has gone back.
+            let is_behind = progress.position < stored.position && target_next >= 0;
+            let target_next =
+                if is_behind { target_next } else { target_next.max(stored.target_next) };
             let stored = PartitionProgress { position: progress.position, target_next, ..stored };
             ResumePoint { stored, backlog: progress.backlog, epoch, ..ResumePoint::default() }
         }

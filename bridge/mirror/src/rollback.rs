@@ -22,7 +22,7 @@ use weir_protocol::types::TopicId;
 
 use crate::backlog::mirrored_topics;
 use crate::context::RouteContext;
-use crate::identity::Identity;
+use crate::identity::{Identity, suffix};
 use crate::placement::{SitePartition, differ};
 use crate::position::{Position, Positions};
 use crate::progress::{Key, Progress};
@@ -121,7 +121,7 @@ impl Rollback {
                 let saved = route.store().partition_progress(topic, partition.index);
                 let progress = route.store().progress(topic, partition.index);
                 let is_behind = !is_foreign && position.is_some_and(Found::is_beyond_its_epoch);
-                let is_loss = restore_epoch.is_some() || is_behind;
+                let is_loss = restore_epoch.is_some() && !is_marked(route, topic) || is_behind;
                 forks.insert(key, Fork::new(shared, (saved, progress), position, is_loss));
             }
         }
@@ -217,6 +217,13 @@ impl Fork {
     }
 }
 
+/// Whether the route has taken a topic from another one that had already dealt with the restore.
+fn is_marked(route: &RouteContext, topic: &Topic) -> bool {
+    let origin = route.store().topic(&topic.name).unwrap_or_default().carrier.origin;
+    let restores = route.store().route().history.pending_restores;
+    restores.iter().any(|epoch| origin.ends_with(&suffix(*epoch as u32)))
+}
+
 /// The committed positions of the source's partitions, and whether there are positions of
 /// partitions that its topics do not have.
 async fn positions(
@@ -263,7 +270,7 @@ pub(super) async fn saved_end(
 
 /// Returns the end of a leader epoch at the source. `None` if the source does not support the
 /// request, or if the partition has no leader, which must not block the others for long.
-async fn end_of(
+pub(super) async fn end_of(
     route: &RouteContext,
     topic: &Topic,
     partition: &Partition,

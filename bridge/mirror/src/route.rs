@@ -298,7 +298,7 @@ impl Outbound {
             )
         );
         let wait_max = if forgotten { Duration::from_secs(1) } else { Duration::MAX };
-        let is_login = error.kind == ErrorKind::Login;
+        let is_login = login::needs_operator(self.route.settings(), &error);
         let wait = match is_login {
             true => self.login_backoff.next_delay() * login::SLOWER,
             false => self.backoff.next_delay(),

@@ -1,59 +1,41 @@
 //! One session of a route: from fencing and reading the committed positions to the first error.
 
-use std::collections::BTreeMap;
+mod state;
+
+pub(crate) use state::SessionState;
+
+use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-use weir_client::{CoverageLookup, ErrorKind, TransactionalId};
+use weir_client::{ErrorKind, TransactionalId};
 use weir_net::runtime;
 use weir_protocol::small::SmallSet;
 
+use self::state::QUICK;
 use crate::backfill::{Backfilling, may_overtake};
 use crate::batch_set::BatchSet;
 use crate::context::RouteContext;
 use crate::discover::{Discovered, Discovery};
+use crate::handover::{drop_superseded, take_over};
 use crate::identity::Identity;
-use crate::link::Link;
+use crate::login;
 use crate::pipeline::Pipeline;
 use crate::progress::{Key, Lane};
 use crate::reader::{IDLE_WAIT, ReadLimits, Reader};
+use crate::refill::skip_backfilled;
 use crate::rejection::Rejections;
+use crate::retention::Retentions;
 use crate::rollback::Rollback;
-use crate::scheduler::{Turn, YIELD_MAX};
+use crate::scheduler::YIELD_MAX;
 use crate::session_end::SessionEnd;
-use crate::settings::{Route, TRANSACTION_BYTES_MIN};
-use crate::shutdown::Shutdown;
-use crate::statistics::{Throughput, count_delivered};
+use crate::statistics::count_delivered;
 use crate::status::{RefusedTopic, State};
+use crate::store::Carrier;
 use crate::thin::{Thinning, forget_floor};
 use crate::writer::{Outcome, Writer};
 
 /// Interval at which unchanged positions are committed again. Kafka expires them after seven days.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(12 * 3600);
-
-/// The next batch set grows after one that took less than `QUICK`, and shrinks after one that took
-/// more than `SLOW`.
-const QUICK: Duration = Duration::from_secs(2);
-const SLOW: Duration = Duration::from_secs(8);
-
-/// Size of the first batch set. It is small because the link's speed is still unknown.
-const FIRST_BATCH_SET_BYTES: usize = 64 << 10;
-
-/// The state that each session of a route leaves for the next one.
-pub(crate) struct SessionState {
-    link: Link,
-    turn: Turn,
-    shutdown: Shutdown,
-    coverages: fn() -> Box<dyn CoverageLookup>,
-    throughput: Throughput,
-    /// Size limit of the next batch set, which follows the speed of the link.
-    batch_set_bytes: usize,
-    /// Whether the records from before a restore have been sent, as far as the target accepts them.
-    is_drained: bool,
-    /// Whether no earlier release has run this route.
-    is_new: bool,
-    /// Whether the current session has sent a batch set without an error.
-    has_delivered: bool,
-}
 
 pub(crate) struct Session<'a> {
     pipeline: Pipeline<'a>,
@@ -61,57 +43,15 @@ pub(crate) struct Session<'a> {
     discovery: Discovery,
     backfilling: Backfilling,
     thinning: Thinning,
+    retentions: Retentions,
     refresh_due: Instant,
     sent_at: Instant,
     /// Time that the last batch set took to send.
     took: Duration,
     /// Whether the next records have already waited, so that their batch set skips the linger.
     is_late: bool,
-}
-
-impl SessionState {
-    pub fn new(
-        settings: &Route,
-        turn: Turn,
-        shutdown: Shutdown,
-        coverages: fn() -> Box<dyn CoverageLookup>,
-    ) -> SessionState {
-        SessionState {
-            link: Link::new(settings),
-            turn,
-            shutdown,
-            coverages,
-            throughput: Throughput::starting_now(),
-            batch_set_bytes: FIRST_BATCH_SET_BYTES.min(settings.transaction_bytes),
-            is_drained: false,
-            is_new: false,
-            has_delivered: false,
-        }
-    }
-
-    /// Releases the link after a session. Returns whether the session has delivered anything.
-    pub fn end_session(&mut self) -> bool {
-        self.turn.set_waiting(false);
-        std::mem::take(&mut self.has_delivered)
-    }
-
-    /// Shrinks the next batch set after a request has timed out.
-    pub fn note_timeout(&mut self) {
-        self.batch_set_bytes = (self.batch_set_bytes / 4).max(TRANSACTION_BYTES_MIN);
-    }
-
-    fn note_delivered(&mut self, route: &RouteContext, batch_set: &BatchSet, took: Duration) {
-        self.has_delivered = true;
-        if batch_set.lane != Lane::Live || !batch_set.is_full {
-            return;
-        }
-        if took < QUICK {
-            self.batch_set_bytes =
-                (self.batch_set_bytes * 2).min(route.settings().transaction_bytes);
-        } else if took > SLOW {
-            self.batch_set_bytes = (self.batch_set_bytes / 2).max(TRANSACTION_BYTES_MIN);
-        }
-    }
+    /// Whether the route was resumed during the last read.
+    was_resumed: Cell<bool>,
 }
 
 impl<'a> Session<'a> {
@@ -131,13 +71,16 @@ impl<'a> Session<'a> {
             TransactionalId { id: id.clone(), timeout: state.link.transaction_timeout() };
         let transactional = route.settings().transactional.then_some(&transactional);
         let started = Writer::start(target, transactional, id.clone(), state.link.clone()).await;
-        let (mut writer, committed) = started.map_err(SessionEnd::Target)?;
+        let (mut writer, mut committed) = started.map_err(SessionEnd::Target)?;
         identity.confirm(&id).await?;
         writer.attach(route.account().clone(), route.store().clone());
         route.handle().update(|status| {
             status.target_cluster = target_cluster.clone();
-            status.transactional_id = id;
+            status.transactional_id = id.clone();
         });
+        let (centre, origin) = (target_cluster.unwrap_or_default(), identity.origin_cluster());
+        let carrier = Carrier { centre, route: route.name().into(), group: id, origin };
+        Box::pin(take_over(route, &carrier, &committed)).await?;
         state.is_new |= committed.is_empty() && route.store().route().tokens.is_empty();
         let rollback = match Rollback::detect(route, &committed).await? {
             Some(rollback) if state.is_drained || !rollback.has_backlog() => {
@@ -147,15 +90,26 @@ impl<'a> Session<'a> {
             }
             rollback => rollback,
         };
-        let (cluster, token) = (identity.origin_cluster(), identity.token().await);
-        let target_cluster = target_cluster.unwrap_or_default();
-        let reader = Reader::new(route, state.link.clone(), &cluster, &target_cluster);
-        let failed_topics = BTreeMap::new();
+        drop_superseded(route, &mut committed);
+        let token = identity.token().await;
+        let reader = Reader::new(route, state.link.clone(), &carrier.origin, &carrier.centre);
+        let (skipped, failed_topics) = Default::default();
         Ok(Session {
             discovery: Discovery::new(committed, token, state.is_new),
             backfilling: Backfilling::new(&reader),
             thinning: Thinning::new((state.coverages)()),
-            pipeline: Pipeline { route, reader, writer, rejections, rollback, failed_topics },
+            pipeline: Pipeline {
+                route,
+                reader,
+                writer,
+                rejections,
+                rollback,
+                carrier,
+                skipped,
+                failed_topics,
+            },
+            retentions: Retentions::default(),
+            was_resumed: Cell::new(false),
             state,
             refresh_due: runtime::now(),
             sent_at: runtime::now(),
@@ -186,6 +140,9 @@ impl<'a> Session<'a> {
         self.backfilling.overtake(&mut self.pipeline).await?;
         let mut batch_set = self.read(Lane::Live).await?;
         loop {
+            if self.was_resumed.take() || self.pipeline.route.handle().was_woken() {
+                self.retry_now();
+            }
             let due = self.discovery.is_due() || self.pipeline.reader.is_outdated;
             if due && !self.discover().await? {
                 return Ok(());
@@ -225,6 +182,19 @@ impl<'a> Session<'a> {
         }
     }
 
+    /// Ends all waits, since an operator has resumed the route and may have repaired the target.
+    fn retry_now(&mut self) {
+        self.is_late = true;
+        self.discovery.hurry();
+        let backfill = &mut self.backfilling.reader_mut().partitions;
+        self.pipeline
+            .reader
+            .partitions
+            .iter_mut()
+            .chain(backfill)
+            .for_each(|it| it.blocked_until = None);
+    }
+
     /// Runs a round of discovery. Returns false if the session must restart.
     async fn discover(&mut self) -> Result<bool, SessionEnd> {
         let format = self.pipeline.writer.format;
@@ -238,6 +208,7 @@ impl<'a> Session<'a> {
 
     /// Reads the next batch set, from the preferred lane if that has records.
     async fn read(&mut self, preferred: Lane) -> Result<BatchSet, SessionEnd> {
+        skip_backfilled(&mut self.pipeline);
         let markers = Box::pin(self.thinning.next_markers(&mut self.pipeline)).await;
         // Records that wait for the table's rows or for a marker must not linger as well.
         self.is_late |= markers.is_some() || self.pipeline.reader.held.is_some();
@@ -259,7 +230,10 @@ impl<'a> Session<'a> {
             self.state.turn.set_waiting(false);
         }
         let (handle, linger) = (self.pipeline.route.handle().clone(), self.linger());
-        let is_hurried = || handle.was_woken() || handle.paused();
+        let is_hurried = || {
+            self.was_resumed.set(self.was_resumed.get() || handle.was_woken());
+            self.was_resumed.get() || handle.paused()
+        };
         let bytes =
             self.backfilling.live_bytes(&self.pipeline).unwrap_or(self.state.batch_set_bytes);
         let limits = ReadLimits { bytes, idle, linger, is_hurried: &is_hurried };
@@ -326,6 +300,7 @@ impl<'a> Session<'a> {
         if all {
             self.refresh_due = runtime::now() + REFRESH_INTERVAL;
         }
+        Box::pin(self.retentions.check(self.pipeline.route, &batch_set)).await;
         let bytes_max = self.pipeline.route.settings().transaction_bytes;
         self.backfilling.arrived(&batch_set, self.took, bytes_max);
         let mut ahead = ahead.transpose().map_err(SessionEnd::Source)?;
@@ -386,6 +361,8 @@ impl<'a> Session<'a> {
             }
             Outcome::Later { error, wait } => {
                 let (route, (topic, index)) = (self.pipeline.route.name(), &key);
+                let is_slow = login::needs_operator(self.pipeline.route.settings(), &error);
+                let wait = wait * if is_slow { login::SLOWER } else { 1 };
                 log::warn!(
                     "mirror {route}: {topic}-{index} will be retried in {wait:.0?}: {error}"
                 );

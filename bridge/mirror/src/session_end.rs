@@ -1,6 +1,6 @@
 //! The ways in which a session of an upward route ends.
 
-use weir_client::Error;
+use weir_client::{Error, ErrorKind};
 
 /// Why a session ended.
 pub(super) enum SessionEnd {
@@ -12,4 +12,10 @@ pub(super) enum SessionEnd {
     NotFirst,
     Source(Error),
     Target(Error),
+}
+
+/// Whether the target rejects a topic, rather than the link having failed. Some targets have no
+/// CreateTopics or CreatePartitions.
+pub(super) fn concerns_topic(error: &Error) -> bool {
+    matches!(error.kind, ErrorKind::Code(_) | ErrorKind::Unsupported)
 }

@@ -40,6 +40,10 @@ pub struct Route {
     pub thin: Option<Thin>,
     /// Downward routes drop records that are older than this.
     pub expire_after: Option<Duration>,
+    /// The topic at the centre to which a downward route writes the outcome of each command.
+    pub receipts: Option<String>,
+    /// The topic pattern and the QoS of each downlink of the gateway, for a downward route.
+    pub downlinks: Vec<(String, u8)>,
     pub start: StartAt,
     /// `false` for a target without transactions: records may then arrive twice after a failure.
     pub transactional: bool,
@@ -116,7 +120,8 @@ pub enum Partitioning {
     /// The partition with the same number as at the source.
     #[default]
     Source,
-    /// One partition for the whole site, in a topic that many sites share.
+    /// One partition for the whole site, in a topic that many sites share. A downward route takes
+    /// the records whose keys name the site.
     Site,
 }
 
@@ -127,7 +132,7 @@ pub(super) const LINGER_METERED: Duration = Duration::from_secs(60);
 const LINGER_MS_MAX: u64 = 600_000;
 
 /// From this priority on, a metered route keeps the short linger of an unmetered one.
-const PRIORITY_URGENT: i32 = 50;
+pub(crate) const PRIORITY_URGENT: i32 = 50;
 
 /// Smaller budgets would be spent on connecting.
 const MONTH_BYTES_MIN: u64 = 64 << 10;
@@ -167,6 +172,8 @@ impl Default for Route {
             retention_waits: true,
             thin: None,
             expire_after: None,
+            receipts: None,
+            downlinks: Vec::new(),
             start: StartAt::Earliest,
             transactional: true,
             linger_ms: None,
@@ -193,7 +200,7 @@ impl Route {
         }
     }
 
-    /// The site's name, if the route writes to shared topics.
+    /// The site's name, if the route uses shared topics.
     pub(super) fn shared_site(&self) -> Option<&str> {
         self.site.as_deref().filter(|_| self.partition == Partitioning::Site)
     }
@@ -270,12 +277,14 @@ impl Route {
         } else if is_down && !self.transactional {
             "transactional must be true with direction = \"down\", which uses only the \
              gateway's own transactions"
-        } else if is_down && self.partition == Partitioning::Site {
-            "partition = \"site\" requires direction = \"up\""
         } else if self.site.is_none() && self.partition == Partitioning::Site {
             "partition = \"site\" requires a name for the site: set fleet.name"
         } else if !is_down && self.expire_after.is_some() {
             "expire_after requires direction = \"down\""
+        } else if !is_down && self.receipts.is_some() {
+            "receipts requires direction = \"down\""
+        } else if self.receipts.as_ref().is_some_and(|it| literal(it).as_ref() != Some(it)) {
+            "receipts must be the name of a topic at the centre"
         } else {
             return Ok(());
         };
@@ -338,7 +347,8 @@ mod tests {
         wrong(|r| r.ignore_budget = true, "ignore_budget");
         wrong(|r| (r.direction, r.order) = (Direction::Down, Order::LiveFirst), "order");
         wrong(|r| r.partition = Partitioning::Site, "fleet.name");
-        wrong(|r| (r.direction, r.partition) = (Direction::Down, Partitioning::Site), "direction");
+        wrong(|r| r.receipts = Some("receipts".into()), "direction");
+        wrong(|r| (r.direction, r.receipts) = (Direction::Down, Some("a/b".into())), "receipts");
         wrong(|r| r.expire_after = Some(Duration::from_secs(9)), "expire_after");
     }
 

@@ -45,6 +45,10 @@ pub struct RouteStatus {
     pub prefix: String,
     /// Whether the route has `partition = "site"`.
     pub shared: bool,
+    /// The group at the centre in which a downward route notes the commands that it has taken.
+    pub commands_group: Option<String>,
+    /// The topic of a downward route's receipts.
+    pub receipts: Option<String>,
     pub transactional: bool,
     /// The route's user name at the target, if it logs in by name.
     pub username: Option<String>,
@@ -92,6 +96,10 @@ pub struct RouteStatus {
     pub refused: Vec<RefusedTopic>,
     /// Routes that send some of the same topics to the same target: their records are sent twice.
     pub overlaps: Vec<String>,
+    /// Conditions under which the route works, but keeps less than it promises.
+    pub risks: Vec<String>,
+    /// Records sent since startup that are so old that the target's retention deletes them early.
+    pub short_lived: u64,
     pub last_error: Option<String>,
 }
 
@@ -181,7 +189,7 @@ impl RouteStatus {
     pub(crate) fn stand_by(&mut self) {
         self.enter(State::Standby);
         (self.partitions, self.refused, self.unmatched, self.overlaps) = Default::default();
-        self.thin_error = None;
+        (self.thin_error, self.risks) = Default::default();
         self.forget_lag();
     }
 

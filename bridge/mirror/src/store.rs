@@ -5,13 +5,14 @@
 //! route <route>           RouteRecord: the route's name at the target, its processes, its patterns
 //! paused <route>          empty while the route is paused, a tombstone after it is resumed
 //! topic <route> <topic>   TopicRecord: the topic ids on both sides, each partition's position
+//! topic <route> <topic> <target topic> <centre>   the same, for an earlier destination
 //! usage                   the traffic of all routes in this month (see `usage`)
 //! ```
 //!
 //! Route and topic records are followed by their history, also encoded with postcard. A topic's
 //! history is followed by its backfills, and a route's by its floor for thinning. Last come the
-//! topic's placement and the site's name in the route's identity. Earlier releases ignore what they
-//! do not know.
+//! topic's placement, carrier, superseded positions and backfilled ranges, and the site's name in
+//! the route's identity. Earlier releases ignore what they do not know.
 //!
 //! The target's committed positions take precedence, but they expire after seven days
 //! (`offsets.retention.minutes`); the saved ones then show what the target had confirmed. The topic
@@ -27,25 +28,26 @@
 //! On a read-only card or a full disk, the state stays in memory and the route keeps sending.
 
 mod encoding;
+mod records;
+
+pub(crate) use records::{
+    BackfilledRanges, Carrier, Floor, PartitionProgress, RouteRecord, TopicHistory, TopicRecord,
+};
 
 use std::cell::RefCell;
-use std::collections::{BTreeSet, HashMap};
-use std::ops::Range;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use serde::{Deserialize, Serialize};
 use weir_client::{
     Acks, Client, Error, ErrorKind, NewTopic, OwnedRecord, Result, StateTopic, Topic,
 };
 use weir_net::runtime::{self, wall_ms};
 use weir_protocol::batch::Builder;
 use weir_protocol::error::ErrorCode;
-use weir_protocol::small::{SmallMap, SmallSet};
 use weir_protocol::types::TopicId;
 
-use self::encoding::{decode_route, decode_topic, encode};
-use crate::placement::Placement;
+use self::encoding::{decode_route, decode_topic, encode, encode_topic};
 use crate::position::Position;
 use crate::progress::{Key, Progress};
 
@@ -64,139 +66,12 @@ const BATCH_RECORDS: usize = 1_000;
 /// commits all positions once.
 const TOKENS_MAX: usize = 16;
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct RouteRecord {
-    /// Appended to the route's identity after another gateway was found to use the same one. Empty
-    /// until then.
-    pub suffix: String,
-    /// The tokens with which this site's processes have marked their positions on the target.
-    pub tokens: Vec<u64>,
-    /// The route's topic patterns when it last ran.
-    pub patterns: Vec<String>,
-    #[serde(skip)]
-    pub history: RouteHistory,
-    #[serde(skip)]
-    pub floor: Floor,
-    /// The site's name in the route's identity (see [`super::identity`]).
-    #[serde(skip)]
-    pub site: Option<String>,
-}
-
-impl RouteRecord {
-    /// The route's transactional id, which is also the group that holds its positions.
-    pub fn identity(&self, cluster: &str, route: &str) -> String {
-        let prefix = self.site.as_deref().map_or("weir.".into(), site_prefix);
-        format!("{prefix}{cluster}.{route}{}", self.suffix)
-    }
-
-    /// Adds the tokens of an earlier record. Two gateways that start the route at the same time
-    /// each save a list without the other's token.
-    fn with_tokens(mut self, mut earlier: Vec<u64>) -> RouteRecord {
-        earlier.retain(|token| !self.tokens.contains(token));
-        earlier.drain(..earlier.len().saturating_sub(TOKENS_MAX));
-        self.tokens.splice(..0, earlier);
-        self
-    }
-}
-
-/// The raw offsets that [`crate::thin`] must not skip, because rows that cover them may never reach
-/// the target.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Floor {
-    /// The table that the route has watched for lost rows. Empty if there is none.
-    pub table: String,
-    /// Whether rows were lost and `offsets` is yet to be raised.
-    pub is_outdated: bool,
-    pub input_id: TopicId,
-    /// By partition of the input: its end when rows were last found missing.
-    pub offsets: Vec<i64>,
-}
-
-/// The restores that a route knows of, each by the first leader epoch after it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct RouteHistory {
-    pub last_restore: i32,
-    /// The restores for which the route has not changed its identity yet, oldest first.
-    pub pending_restores: Vec<i32>,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct TopicHistory {
-    /// By partition: the leader epoch in which this site last held the route's identity at the
-    /// target. A process that commits later has the same records up to the end of that epoch.
-    pub epochs: Vec<i32>,
-    /// By partition: the leader epoch when a session last began to send. Unlike `epochs`, it is
-    /// saved before the first record leaves.
-    pub sending_epochs: Vec<i32>,
-    /// Partitions whose gap marker for a restore has not arrived yet.
-    pub unmarked: SmallSet<i32>,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct TopicRecord {
-    pub source_id: TopicId,
-    /// The target topic's id; `TopicId::NONE` before the first contact.
-    pub target_id: TopicId,
-    /// Whether the topic predates the route's saved state, so that an earlier release may have
-    /// mirrored some of it.
-    pub predates_route: bool,
-    /// By partition. A missing partition starts at offset 0.
-    pub partitions: Vec<PartitionProgress>,
-    #[serde(skip)]
-    pub history: TopicHistory,
-    /// By partition. Only partitions whose backlog was overtaken have an entry.
-    #[serde(skip)]
-    pub backfills: SmallMap<i32, Backfill>,
-    #[serde(skip)]
-    pub placement: Placement,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Backfill {
-    /// See [`Progress::backlog`].
-    pub backlog: Vec<Range<i64>>,
-    /// The end of the backfill topic's partition before any of this backlog was sent.
-    pub target_start: i64,
-}
-
-impl TopicRecord {
-    pub fn progress(&self, partition: i32) -> Progress {
-        let position = self.partitions.get(partition as usize).map_or(0, |stored| stored.position);
-        let backlog = self.backfills.get(&partition).map(|it| it.backlog.clone());
-        Progress { position, backlog: backlog.unwrap_or_default() }
-    }
-
-    /// Returns the partition's entry, so that the rest of it can be set.
-    pub fn set_progress(&mut self, partition: i32, progress: &Progress) -> &mut PartitionProgress {
-        if progress.backlog.is_empty() {
-            self.backfills.remove(&partition);
-        } else {
-            self.backfills.entry(partition).or_default().backlog.clone_from(&progress.backlog);
-        }
-        let index = partition as usize;
-        if self.partitions.len() <= index {
-            self.partitions.resize(index + 1, PartitionProgress::default());
-        }
-        self.partitions[index].position = progress.position;
-        &mut self.partitions[index]
-    }
-}
-
-/// The progress of a partition, as confirmed by the target.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct PartitionProgress {
-    /// The next source offset to be sent.
-    pub position: i64,
-    /// The first source offset that belongs to the route.
-    pub first: i64,
-    /// The target's offset after the last record that it confirmed; -1 before the first one.
-    pub target_next: i64,
-}
-
-impl Default for PartitionProgress {
-    fn default() -> PartitionProgress {
-        PartitionProgress { position: 0, first: 0, target_next: -1 }
-    }
+/// The records of all routes, as they are stored.
+#[derive(Default)]
+pub(super) struct AllRecords {
+    pub routes: HashMap<String, RouteRecord>,
+    /// By route, and by the rest of the key.
+    pub topics: BTreeMap<(String, String), TopicRecord>,
 }
 
 /// The records of one route. Cheap to clone; clones share them.
@@ -222,6 +97,10 @@ struct State {
     /// Topics whose record has changed since it was saved.
     unsaved: BTreeSet<String>,
     is_route_unsaved: bool,
+    /// The keys of records that this route has taken over, to be deleted with the next save.
+    taken: Vec<String>,
+    /// The cluster for which the route has taken over what other routes have sent.
+    taken_for: Option<String>,
     saved_at: Option<Instant>,
     /// The storage error of the last write, and its time.
     unwritable: Option<(Error, Instant)>,
@@ -258,6 +137,38 @@ impl RouteStore {
         let mut state = self.0.state.borrow_mut();
         (state.offset, state.is_read) = (topic.offset(), true);
         Ok(())
+    }
+
+    /// Reads the records of all routes, unless [`RouteStore::set_taken_over`] was called for this
+    /// cluster or the topic cannot be read.
+    pub async fn read_all(&self, centre: &str) -> Result<Option<AllRecords>> {
+        let is_done = self.0.state.borrow().taken_for.as_deref() == Some(centre);
+        if is_done || !self.0.state.borrow().is_read {
+            return Ok(None);
+        }
+        let mut all = AllRecords::default();
+        let apply = |record: OwnedRecord| match (split_key(&record), record.value.as_deref()) {
+            ([Some("route"), Some(route), None], value) => {
+                all.routes.extend(value.and_then(decode_route).map(|it| (route.into(), it)));
+            }
+            ([Some("topic"), Some(route), Some(rest)], value) => {
+                let key = (route.to_string(), rest.to_string());
+                all.topics.remove(&key);
+                all.topics.extend(value.and_then(decode_topic).map(|it| (key, it)));
+            }
+            _ => {}
+        };
+        self.0.client.read_to_end(TOPIC, 0, None, apply).await?;
+        Ok(Some(all))
+    }
+
+    /// Deletes a record of any route, together with the next save.
+    pub fn take_topic(&self, route: &str, rest: &str) {
+        self.0.state.borrow_mut().taken.push(format!("topic {route} {rest}"));
+    }
+
+    pub fn set_taken_over(&self, centre: &str) {
+        self.0.state.borrow_mut().taken_for = Some(centre.into());
     }
 
     /// Discards the state in memory, saved or not, because another gateway runs the route.
@@ -333,7 +244,8 @@ impl RouteStore {
 
     pub fn has_unsaved(&self) -> bool {
         let state = self.0.state.borrow();
-        state.is_read && (!state.unsaved.is_empty() || state.is_route_unsaved)
+        state.is_read
+            && (!state.unsaved.is_empty() || state.is_route_unsaved || !state.taken.is_empty())
     }
 
     /// Whether there are unsaved changes and [`SAVE_INTERVAL`] has passed.
@@ -366,7 +278,7 @@ impl RouteStore {
             let names = std::mem::take(&mut state.unsaved);
             let record = |name: &String| {
                 let topic = state.topics.get(name)?;
-                let value = encode(&(topic, &topic.history, &topic.backfills, &topic.placement));
+                let value = encode_topic(topic);
                 Some((format!("topic {} {name}", self.0.route), Some(value)))
             };
             let mut records: Vec<_> = names.iter().filter_map(record).collect();
@@ -374,6 +286,7 @@ impl RouteStore {
                 let value = encode(&(route, &route.history, &route.floor, &route.site));
                 records.push((format!("route {}", self.0.route), Some(value)));
             }
+            records.extend(state.taken.iter().map(|key| (key.clone(), None)));
             records.extend(extra.map(|(key, value)| (key, Some(value))));
             (names, records)
         };
@@ -383,7 +296,9 @@ impl RouteStore {
                 return Err(error);
             }
         }
-        self.0.state.borrow_mut().is_route_unsaved = false;
+        let mut state = self.0.state.borrow_mut();
+        state.is_route_unsaved = false;
+        state.taken.retain(|key| records.iter().all(|(saved, _)| saved != key));
         Ok(())
     }
 
@@ -409,9 +324,7 @@ impl RouteStore {
     }
 
     fn apply(&self, record: &OwnedRecord) {
-        let key = record.key.as_deref().and_then(|key| std::str::from_utf8(key).ok());
-        let mut words = key.unwrap_or("").splitn(3, ' ');
-        let (kind, route, topic) = (words.next(), words.next(), words.next());
+        let [kind, route, topic] = split_key(record);
         if route != Some(&self.0.route) {
             return;
         }
@@ -434,6 +347,13 @@ impl RouteStore {
             _ => {}
         }
     }
+}
+
+/// The kind of a record, its route, and the rest of its key.
+fn split_key(record: &OwnedRecord) -> [Option<&str>; 3] {
+    let key = record.key.as_deref().and_then(|key| std::str::from_utf8(key).ok());
+    let mut words = key.unwrap_or("").splitn(3, ' ');
+    [words.next(), words.next(), words.next()]
 }
 
 /// Appends keys and values to [`TOPIC`], in one batch.
@@ -461,4 +381,10 @@ pub(super) fn site_prefix(site: &str) -> String {
 /// Whether two topic ids are known and differ.
 pub(super) fn ids_differ(before: TopicId, now: TopicId) -> bool {
     before != TopicId::NONE && now != TopicId::NONE && before != now
+}
+
+/// The group that holds a site's notes of commands. It names neither the mirror nor the card, and
+/// lies outside the prefix of the upward mirrors' groups, which operators may delete.
+pub(crate) fn notes_group(site: Option<&str>) -> String {
+    site.map_or("weir.commands".into(), |site| format!("weir.commands.{site}"))
 }

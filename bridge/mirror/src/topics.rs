@@ -7,6 +7,7 @@ use weir_protocol::types::TopicId;
 use crate::pipeline::Pipeline;
 use crate::position::shared::SOURCE_PARTITIONS_MAX;
 use crate::progress::Lane;
+use crate::retention;
 
 /// The metadata of a topic on the target.
 pub(super) struct TargetTopic {
@@ -38,7 +39,10 @@ pub(crate) async fn ensure_target(
         None => {
             let mut new = NewTopic::new(&name, count as i32, &[]);
             new.replication_factor = route.settings().replication_factor;
-            target.ensure_topic(&new).await?;
+            retention::configure(route, topic, &mut new).await?;
+            target
+                .ensure_topic_or_without(&new, &[retention::POLICY, retention::RETENTION])
+                .await?;
             log::info!("mirror {}: created topic {name}", route.name());
             // The new topic may take a moment to appear in the brokers' metadata.
             (target.await_topic(Broker::Leader(&name, 0), &name).await?, true)
@@ -67,10 +71,4 @@ fn shared_partitions(pipeline: &Pipeline<'_>, topic: &Topic, lane: Lane) -> (usi
         (Lane::Backfill, None) => (saved.placement.partition(0) as usize + 1, SHARED_PARTITIONS),
         (Lane::Live, _) => (needed, needed.max(SHARED_PARTITIONS)),
     }
-}
-
-/// Whether the target rejects a topic, rather than the link having failed. Some targets have no
-/// CreateTopics or CreatePartitions.
-pub(super) fn concerns_topic(error: &Error) -> bool {
-    matches!(error.kind, ErrorKind::Code(_) | ErrorKind::Unsupported)
 }

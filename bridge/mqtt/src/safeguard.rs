@@ -31,6 +31,8 @@ pub(crate) enum Safeguard {
     RetainedPending,
     /// The offset of downlinks waits for the acknowledgements of connected clients.
     Unfinished,
+    /// A command is not redelivered to a client that has had it.
+    Journal,
     /// PUBREL is sent only when the session's record says that the client has the message.
     Release,
     /// A session's record names no offset of the delivery log that is not durable yet.

@@ -199,6 +199,7 @@ fn new_context(
         counters: setup.counters.clone(),
         authority: setup.authority.clone(),
         ingest,
+        time: setup.local.true_time(),
         is_site,
     };
     let mut hub = Hub::new(&setup.settings, parts, net::clock());

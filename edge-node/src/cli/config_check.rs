@@ -1,11 +1,12 @@
 //! `weir config check`: validates a configuration without starting a gateway.
 
-use super::args::CheckArgs;
-use super::output::print;
+use super::args::{CheckArgs, HttpTarget};
+use super::output::{lines, print};
 use super::{Failure, Outcome, configured};
+use crate::config::Address;
 use crate::machine::memory;
 use weir_admin::text::units::{format_age, parse_bytes};
-use weir_mirror::site_rights_warning;
+use weir_mirror::{describe_edits, site_rights_warning};
 
 pub fn command(args: &CheckArgs) -> Outcome {
     // Some defaults depend on the memory, so this precedes reading the configuration.
@@ -37,5 +38,22 @@ pub fn command(args: &CheckArgs) -> Outcome {
     for warning in config.mirrors.iter().filter_map(site_rights_warning) {
         text += &format!("warning: {warning}\n");
     }
+    if !config.mirrors.is_empty() {
+        let gateway = running_gateway(args, config.http.listen.as_ref());
+        let running = gateway.get::<weir_mirror::Status>("/api/v1/mirror");
+        let edits = running.map(|running| describe_edits(&running.routes, &config.mirrors));
+        let unknown = "the mirrors were not compared with a running gateway; see --http and --user";
+        text += &lines(&edits.unwrap_or_else(|_| vec![unknown.into()]));
+    }
     print(&text)
+}
+
+/// The gateway that the user has named, or else the one that listens where the file says.
+fn running_gateway(args: &CheckArgs, listen: Option<&Address>) -> HttpTarget {
+    let configured = listen.map(|it| match it.is_wildcard() {
+        true => format!("localhost:{}", it.port),
+        false => it.to_string(),
+    });
+    let http = args.http.clone().or_else(|| std::env::var("WEIR_HTTP").ok()).or(configured);
+    HttpTarget { http, login: args.login.clone(), json: false }
 }

@@ -7,17 +7,25 @@ use super::section::{Section, assign};
 use std::time::Duration;
 use weir_client::{Sasl, StartAt};
 use weir_mirror::{Direction, LinkKind, Order, Partitioning, Route, Thin, Uplink, check_downward};
+use weir_mqtt::settings::Downlink;
 
 /// The same as [`KAFKA`], with TLS.
 const KAFKA_TLS: Style = Style { schemes: &["ssl", "sasl_ssl"], ..KAFKA };
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
-pub fn routes(sections: Vec<Section>, uplink: Section, site: Option<&str>) -> Vec<Route> {
+pub fn routes(
+    sections: Vec<Section>,
+    uplink: Section,
+    site: Option<&str>,
+    downlinks: &[Downlink],
+) -> Vec<Route> {
     let (uplink, mut routes) = (self::uplink(uplink), Vec::<Route>::new());
     for mut section in sections {
         let route = route(&mut section, uplink);
-        let route = for_site(&section, route, site);
+        let mut route = for_site(&section, route, site);
+        let downlinks = downlinks.iter().filter(|_| route.direction == Direction::Down);
+        route.downlinks = downlinks.map(|it| (it.topic.clone(), it.qos)).collect();
         section.check(route.check().and_then(|()| check_downward(&route, &routes)));
         if !route.name.is_empty() && routes.iter().any(|other| other.name == route.name) {
             let name = &route.name;
@@ -57,6 +65,7 @@ fn route(section: &mut Section, uplink: Uplink) -> Route {
     route.transactional = section.boolean("transactional").unwrap_or(route.transactional);
     route.retention_waits = section.boolean("retention_waits").unwrap_or(route.retention_waits);
     route.expire_after = section.duration("expire_after", Duration::from_secs(1)..=HOUR * 24 * 365);
+    route.receipts = section.string("receipts");
     assign(&mut route.replication_factor, section.integer("replication_factor", -1..=32_767));
     traffic(section, &mut route);
     thin(section, &mut route);
@@ -91,6 +100,7 @@ fn for_site(section: &Section, mut route: Route, site: Option<&str>) -> Route {
         ));
     }
     fill("prefix", &mut route.prefix);
+    route.receipts.iter_mut().for_each(|topic| fill("receipts", topic));
     if route.direction == Direction::Down {
         route.topics.iter_mut().for_each(|topic| fill("topics", topic));
     } else if route.topics.iter().any(|topic| topic.contains(SITE)) {

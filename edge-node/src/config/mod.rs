@@ -208,12 +208,14 @@ fn read(values: Table) -> Result<Config, String> {
     let schemas = schemas::schemas(root.section("schemas"));
     let mut fleet = root.section("fleet");
     let site = fleet::name(&mut fleet, &cluster);
-    let mirrors = mirror::routes(root.sections("mirror"), root.section("uplink"), site.as_deref());
+    let mqtt = bridge::mqtt(root.section("mqtt"), schemas.is_some());
+    let (sections, uplink) = (root.sections("mirror"), root.section("uplink"));
+    let mirrors = mirror::routes(sections, uplink, site.as_deref(), &mqtt.downlink);
     let config = Config {
         node,
         cluster,
         kafka: kafka(root.section("kafka")),
-        mqtt: bridge::mqtt(root.section("mqtt"), schemas.is_some()),
+        mqtt,
         fleet: fleet::fleet(fleet, site, &mirrors),
         mirrors,
         sinks: sink::sinks(root.sections("sink")),

@@ -15,7 +15,7 @@ use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Poll, Waker};
-use weir_client::{LocalNode, MemoryConnection, Outlooks, SiteView};
+use weir_client::{LocalNode, MemoryConnection, Outlooks, SiteView, TrueTime};
 use weir_core::node::Input;
 use weir_net::SafeMode;
 use weir_net::budget::Budget;
@@ -34,6 +34,7 @@ pub struct Port {
     pub(super) holds: Mailbox,
     pub(super) read_only: Arc<AtomicBool>,
     pub(super) site: Arc<Mutex<SiteView>>,
+    pub(super) time: TrueTime,
     budget: Budget,
     safe_mode: SafeMode,
 }
@@ -56,8 +57,11 @@ pub enum To {
 impl Port {
     pub fn new(node: NodeId, is_standalone: bool) -> (Port, Receiver<(Opened, To)>) {
         let (opened, opens) = async_channel::unbounded();
-        let (holds, read_only, site, budget, safe_mode) = Default::default();
-        (Port { node, is_standalone, opened, holds, read_only, site, budget, safe_mode }, opens)
+        let (holds, read_only, site, time, budget, safe_mode) = Default::default();
+        (
+            Port { node, is_standalone, opened, holds, read_only, site, time, budget, safe_mode },
+            opens,
+        )
     }
 
     /// Returns a port that hands out the process's memory budget and its safe mode.
@@ -116,6 +120,10 @@ impl LocalNode for Port {
 
     fn safe_mode(&self) -> SafeMode {
         self.safe_mode.clone()
+    }
+
+    fn true_time(&self) -> TrueTime {
+        self.time.clone()
     }
 }
 

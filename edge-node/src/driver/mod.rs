@@ -224,6 +224,7 @@ impl Driver {
         // The node must learn of a clock step before it handles records stamped after the step.
         if let Some((wall, trusted)) = self.wall_clock.poll_update(now) {
             node.handle(now, Input::WallClock { now: wall, trusted });
+            self.port.time.set_own(trusted.then_some(wall.0));
         }
         for input in inputs.drain(..) {
             if let (Input::PeerUp { node: peer, .. }, Some(peers)) = (&input, peers) {

@@ -178,7 +178,7 @@ impl State {
             let code = if there { ErrorCode::TOPIC_ALREADY_EXISTS } else { ErrorCode::NONE };
             let error_code = self.scripted.unwrap_or(code);
             let mut topic_id = TopicId::NONE;
-            if !error_code.is_error() {
+            if !error_code.is_error() && !request.validate_only {
                 topic_id = self.create(&topic.name, topic.num_partitions.max(1) as usize);
             }
             CreatableTopicResult { name: topic.name, topic_id, error_code, ..Default::default() }

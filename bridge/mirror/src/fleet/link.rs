@@ -11,7 +11,7 @@ use weir_net::runtime::{self, wall_ms};
 use weir_protocol::batch::Builder;
 use weir_protocol::error::ErrorCode;
 
-use super::record::{Signed, TOPIC, TOPIC_CONFIGS};
+use super::record::{OPTIONAL_CONFIGS, Signed, TOPIC, TOPIC_CONFIGS};
 use super::schedule::Cause;
 use crate::settings::Route;
 use crate::target;
@@ -106,13 +106,7 @@ impl Link {
     async fn create(&self) -> Result<(), Failure> {
         let mut topic = NewTopic::new(TOPIC, 1, &TOPIC_CONFIGS);
         topic.replication_factor = self.replication_factor;
-        let mut created = self.client.ensure_topic(&topic).await;
-        let code = created.as_ref().err().and_then(Error::code);
-        if matches!(code, Some(ErrorCode::POLICY_VIOLATION | ErrorCode::INVALID_CONFIG)) {
-            // A managed cluster may restrict this config, which only makes reading faster.
-            topic.configs.retain(|(name, _)| name != "segment.ms");
-            created = self.client.ensure_topic(&topic).await;
-        }
+        let created = self.client.ensure_topic_or_without(&topic, &OPTIONAL_CONFIGS).await;
         match created {
             Ok(true) => log::info!("fleet: created the topic {TOPIC} at the centre"),
             Ok(false) => {}

@@ -32,6 +32,8 @@ pub const TOPIC_CONFIGS: [(&str, &str); 3] = [
     ("message.timestamp.type", "LogAppendTime"),
     ("segment.ms", "3600000"),
 ];
+/// The configs that only make reading faster, and that a managed cluster may refuse.
+pub const OPTIONAL_CONFIGS: [&str; 1] = ["segment.ms"];
 pub const HEADER_KEY: &str = "weir.key";
 pub const HEADER_SIGNATURE: &str = "weir.signature";
 

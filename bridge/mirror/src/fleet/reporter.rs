@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use weir_client::{Bootstrap, Meter};
+use weir_client::{Bootstrap, Meter, TrueTime};
 use weir_net::runtime::{self, LocalBoxed, wall_ms};
 
 use super::identity::{Identity, IdentityStore, random};
@@ -48,6 +48,7 @@ pub struct Reporter {
     identities: IdentityStore,
     identity_read: Option<Instant>,
     link: Link,
+    time: TrueTime,
     /// The bytes that have been added to the route's count.
     charged: u64,
     /// `None` on a standby gateway.
@@ -70,6 +71,11 @@ impl Reporter {
     /// `route` is the one that the settings name.
     pub fn new(settings: Settings, route: Route, local: Bootstrap, handle: Handle) -> Reporter {
         Reporter {
+            time: if let Bootstrap::Local(node) = &local {
+                node.true_time()
+            } else {
+                TrueTime::default()
+            },
             identities: IdentityStore::new(local, &settings.name),
             identity_read: None,
             link: Link::new(&route, settings.interval),
@@ -218,7 +224,9 @@ impl Reporter {
             ..report
         };
         let key = SiteKey::from_seed(&identity.seed);
+        let sent_at = runtime::now();
         let centre_ms = self.link.send(&key.sign(report.clone())).await?;
+        centre_ms.into_iter().for_each(|ms| self.time.learn(sent_at, ms));
         run.first_acknowledged.get_or_insert_with(runtime::now);
         run.schedule.succeeded();
         let is_over_budget = run.last.insert(report).over_budget;

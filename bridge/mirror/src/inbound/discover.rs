@@ -7,11 +7,13 @@ use weir_client::{Cluster, EARLIEST, LATEST, StartAt, Topic, TopicFilter};
 use weir_net::runtime;
 use weir_protocol::error::ErrorCode;
 
+use super::copy::Copied;
 use super::positions::{InboundPositions, Subscription, TopicOffsets};
 use super::session::InboundSession;
 use super::state::InboundEnd;
 use crate::backlog::sort_by_name;
 use crate::pattern::{literal, unmatched};
+use crate::session_end::concerns_topic;
 
 /// The approximate size of a topic and of a partition in a Metadata response.
 const TOPIC_BYTES: usize = 30;
@@ -33,10 +35,12 @@ impl InboundSession<'_> {
         let (mut topics, mut changes) = (Vec::new(), InboundPositions::default());
         self.unusable.clear();
         for topic in cluster.topics {
-            if topic.is_internal || !self.route.filter().matches(&topic.name) {
+            let is_receipts = self.route.settings().receipts.as_ref() == Some(&topic.name);
+            if topic.is_internal || is_receipts || !self.route.filter().matches(&topic.name) {
                 continue;
             }
             let local = self.route.target_name(&topic.name);
+            self.writer.inherit(&topic, &local);
             if is_reserved(&local) {
                 self.unusable.push((topic.name, format!("the name {local} is reserved")));
             } else if topic.error_code == ErrorCode::TOPIC_AUTHORIZATION_FAILED {
@@ -46,10 +50,18 @@ impl InboundSession<'_> {
             }
         }
         self.apply_start(&topics, &mut changes).await?;
-        self.writer.commit(changes).await.map_err(InboundEnd::Local)?;
+        let subscription = changes.subscription.take();
+        changes.topics.into_iter().for_each(|(name, it)| self.writer.defer(&name, it));
         // In this order, each topic is appended to the map, however many the centre has.
         sort_by_name(&mut topics);
         self.topics = topics.into_iter().map(|topic| (topic.name.clone(), topic)).collect();
+        self.resume_commands().await?;
+        if subscription.is_some() || !self.route.is_shared() {
+            let mut changes = InboundPositions::default();
+            changes.subscription = subscription;
+            self.commit_locally(changes).await?;
+        }
+        self.follow_forks().await?;
         self.create_local_topics().await;
         self.inbound.retain_topics(&|name| self.topics.contains_key(name));
         let names = self.topics.keys().chain(self.unusable.iter().map(|(name, _)| name));
@@ -112,7 +124,7 @@ impl InboundSession<'_> {
             topic.name,
             source.name
         );
-        let progress = TopicOffsets { id: topic.id, offsets: Vec::new(), is_own: true };
+        let progress = TopicOffsets { id: topic.id, is_own: true, ..TopicOffsets::default() };
         changes.topics.insert(topic.name.clone(), progress);
         Ok(true)
     }
@@ -139,10 +151,44 @@ impl InboundSession<'_> {
             let found =
                 self.route.remote().list_offsets(&queries).await.map_err(InboundEnd::Centre)?;
             let offsets = found.iter().map(|found| found.offset.max(0)).collect();
-            let progress = TopicOffsets { id: topic.id, offsets, is_own: false };
+            let progress = committed.or_new(topic, self.route.target_name(&topic.name));
+            let progress = TopicOffsets { offsets, ..progress };
             changes.topics.insert(topic.name.clone(), progress);
         }
         changes.subscription = Some(current);
+        Ok(())
+    }
+
+    /// Goes back in the partitions whose end the centre has lost, as after a restore or an unclean
+    /// leader election. Each is checked once for each leader epoch and connection.
+    async fn follow_forks(&mut self) -> Result<(), InboundEnd> {
+        for topic in self.topics.values().cloned().collect::<Vec<_>>() {
+            for partition in topic.partitions.iter().filter(|it| it.leader >= 0) {
+                let key = (topic.name.clone(), partition.index);
+                if self.checked.get(&key) == Some(&partition.leader_epoch) {
+                    continue;
+                }
+                let fork = match self.find_fork(&topic, key.1).await {
+                    Err(error) if concerns_topic(&error) => continue,
+                    fork => fork.map_err(InboundEnd::Centre)?,
+                };
+                self.checked.insert(key.clone(), partition.leader_epoch);
+                let Some(position) = fork else { continue };
+                let mut progress =
+                    self.writer.committed().or_new(&topic, self.route.target_name(&key.0));
+                progress.rewind(key.1, position);
+                self.write_notes(&key.0, &mut progress, false).await?;
+                self.writer.defer(&key.0, progress);
+                self.commit_locally(InboundPositions::default()).await?;
+                self.inbound.time.retain(&|other| *other != key);
+                self.ends.remove(&key);
+                let mut copied = Copied::default();
+                copied.note_gap(|| {
+                    format!("the centre has lost its records from offset {position} on")
+                });
+                self.report(&key, &copied);
+            }
+        }
         Ok(())
     }
 

@@ -1,59 +1,74 @@
 //! Decides whether a record has expired, and how long it may still wait for a device.
 //!
-//! A record's lifetime counts from its timestamp at the centre. Its copy carries the lifetime in
-//! `mqtt.expiry`, which downlinks count from the copy's timestamp.
+//! A record's lifetime counts from its timestamp at the centre, by the
+//! [true time](weir_client::TrueTime). Its copy carries the rest of it in `mqtt.expiry`, which
+//! local consumers count from the copy's timestamp.
 //!
-//! Kafka does not tell its clients the time, so the gateway's clock must be used. But a board
-//! without a battery starts with the time of its last shutdown, which makes old commands look
-//! fresh. The newest waiting record reveals that, and its timestamp then replaces the clock.
+//! | the true time | the timestamp | the record |
+//! |---|---|---|
+//! | is known | is in the past | is as old as it says |
+//! | is known | is missing or in the future | is as old as it can be; without a limit, expired |
+//! | is unknown | any | is held, until it has been held for its lifetime |
 
 use std::time::Duration;
 
 use weir_client::headers;
 use weir_protocol::batch::Record;
 
-/// Kafka 4 rejects timestamps that are further ahead of its own clock than this (KIP-1030,
-/// `message.timestamp.after.max.ms`). So a larger difference is the gateway's fault.
-const PRODUCER_AHEAD_MS_MAX: i64 = 3_600_000;
-
 /// Clocks that differ by less than this are considered equal.
-const TOLERANCE_MS: i64 = 5_000;
+pub(super) const TOLERANCE_MS: i64 = 5_000;
 
-/// The current time on both sides, in milliseconds since 1970.
+/// The present, in milliseconds since 1970.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Clocks {
-    gateway_ms: i64,
-    centre_ms: i64,
+    pub gateway_ms: i64,
+    pub true_ms: Option<i64>,
 }
 
-/// The timestamp of a copy, and its lifetime from then on.
+/// The limits on a record's age that need no wall clock.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Age {
+    /// The time since the gateway first saw it.
+    pub min: Duration,
+    /// The time since the gateway last saw its partition without it.
+    pub max: Option<Duration>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Fresh(Timing),
+    Expired,
+    Unknown,
+}
+
+/// The timestamp of a copy, its lifetime from then on, and the true time at which that ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Timing {
     pub timestamp: i64,
     pub expiry_seconds: Option<u32>,
+    pub deadline_ms: Option<i64>,
 }
 
 impl Clocks {
-    /// `newest_ms` is the highest timestamp among the records that wait at the centre.
-    pub fn new(gateway_ms: i64, newest_ms: i64) -> Clocks {
-        let is_behind = newest_ms.saturating_sub(gateway_ms) > PRODUCER_AHEAD_MS_MAX;
-        Clocks { gateway_ms, centre_ms: if is_behind { newest_ms } else { gateway_ms } }
-    }
-
-    pub fn is_gateway_behind(&self) -> bool {
-        self.centre_ms > self.gateway_ms
-    }
-
-    /// Returns `None` if the record has expired.
-    pub fn timing(&self, timestamp: i64, lifetime: Option<u32>) -> Option<Timing> {
-        let unchanged = Timing { timestamp, expiry_seconds: lifetime };
-        let Some(lifetime) = lifetime else { return Some(unchanged) };
-        // A record without a timestamp counts from its arrival.
-        let age_ms = if timestamp < 0 { 0 } else { self.centre_ms.saturating_sub(timestamp) };
-        let left = lifetime.checked_sub(seconds(age_ms)).filter(|left| *left > 0)?;
-        let is_comparable = !self.is_gateway_behind() && timestamp >= 0 && age_ms > -TOLERANCE_MS;
-        let restamped = Timing { timestamp: self.gateway_ms, expiry_seconds: Some(left) };
-        Some(if is_comparable { unchanged } else { restamped })
+    pub fn judge(&self, timestamp: i64, lifetime: Option<u32>, age: Age) -> Verdict {
+        let unchanged = Timing { timestamp, expiry_seconds: lifetime, deadline_ms: None };
+        let Some(lifetime) = lifetime else { return Verdict::Fresh(unchanged) };
+        if age.min.as_secs() >= lifetime.into() {
+            return Verdict::Expired;
+        }
+        let Some(now_ms) = self.true_ms else { return Verdict::Unknown };
+        let is_plausible = (0..=now_ms + TOLERANCE_MS).contains(&timestamp);
+        let earliest = age.max.map(|age| now_ms - age.as_millis() as i64);
+        let written_ms = if is_plausible { Some(timestamp.min(now_ms)) } else { earliest };
+        let deadline_ms = written_ms.map(|ms| ms + i64::from(lifetime) * 1_000);
+        let Some(left_ms) = deadline_ms.map(|ms| ms - now_ms).filter(|ms| *ms > 0) else {
+            return Verdict::Expired;
+        };
+        let expiry_seconds = Some(seconds(left_ms).max(1));
+        Verdict::Fresh(match is_plausible && (self.gateway_ms - now_ms).abs() < TOLERANCE_MS {
+            true => Timing { deadline_ms, ..unchanged },
+            false => Timing { timestamp: self.gateway_ms, expiry_seconds, deadline_ms },
+        })
     }
 }
 
@@ -61,7 +76,8 @@ impl Timing {
     /// The same deadline, counted from another timestamp.
     pub fn restamped(self, timestamp: i64) -> Timing {
         let age = seconds(timestamp.saturating_sub(self.timestamp));
-        Timing { timestamp, expiry_seconds: self.expiry_seconds.map(|it| it.saturating_sub(age)) }
+        let expiry_seconds = self.expiry_seconds.map(|it| it.saturating_sub(age));
+        Timing { timestamp, expiry_seconds, ..self }
     }
 }
 
@@ -83,24 +99,39 @@ mod tests {
 
     const NOW: i64 = 1_800_000_000_000;
 
-    fn check(clocks: Clocks, timestamp: i64) -> Option<(i64, Option<u32>)> {
-        clocks.timing(timestamp, Some(60)).map(|it| (it.timestamp, it.expiry_seconds))
+    fn fresh(timestamp: i64, seconds: u32, deadline_ms: i64) -> Verdict {
+        let (expiry_seconds, deadline_ms) = (Some(seconds), Some(deadline_ms));
+        Verdict::Fresh(Timing { timestamp, expiry_seconds, deadline_ms })
     }
 
     #[test]
-    fn a_lifetime_counts_from_the_timestamp_at_the_centre() {
-        let clocks = Clocks::new(NOW, NOW + 1_800_000);
-        assert_eq!(check(clocks, NOW - 59_000), Some((NOW - 59_000, Some(60))));
-        assert_eq!(check(clocks, NOW - 60_000), None);
-        assert_eq!(check(clocks, -1), Some((NOW, Some(60))));
-        assert_eq!(check(clocks, NOW + 1_800_000), Some((NOW, Some(60))));
+    fn a_lifetime_counts_from_the_timestamp_by_the_true_time() {
+        let judge = |gateway_ms, timestamp| {
+            Clocks { gateway_ms, true_ms: Some(NOW) }.judge(timestamp, Some(60), Age::default())
+        };
+        assert_eq!(judge(NOW, NOW - 59_000), fresh(NOW - 59_000, 60, NOW + 1_000));
+        assert_eq!(judge(NOW, NOW - 60_000), Verdict::Expired);
+        assert_eq!(judge(5_000, NOW - 86_400_000), Verdict::Expired);
+        assert_eq!(judge(5_000, NOW - 20_000), fresh(5_000, 40, NOW + 40_000));
     }
 
     #[test]
-    fn the_newest_record_replaces_a_clock_that_is_not_set() {
-        let clocks = Clocks::new(5_000, NOW);
-        assert_eq!(check(clocks, NOW - 86_400_000), None);
-        assert_eq!(check(clocks, NOW - 20_000), Some((5_000, Some(40))));
-        assert_eq!(clocks.timing(7, None), Some(Timing { timestamp: 7, expiry_seconds: None }));
+    fn a_record_without_a_plausible_timestamp_is_as_old_as_it_can_be() {
+        let clocks = Clocks { gateway_ms: NOW, true_ms: Some(NOW) };
+        for timestamp in [-1, NOW + 1_800_000] {
+            let judge = |max| clocks.judge(timestamp, Some(60), Age { max, ..Age::default() });
+            assert_eq!(judge(Some(Duration::from_secs(10))), fresh(NOW, 50, NOW + 50_000));
+            assert_eq!(judge(Some(Duration::from_secs(60))), Verdict::Expired);
+            assert_eq!(judge(None), Verdict::Expired);
+        }
+    }
+
+    #[test]
+    fn without_the_true_time_a_record_is_held_for_its_lifetime() {
+        let clocks = Clocks { gateway_ms: NOW, true_ms: None };
+        let held = |seconds| Age { min: Duration::from_secs(seconds), max: None };
+        assert_eq!(clocks.judge(NOW, Some(60), held(59)), Verdict::Unknown);
+        assert_eq!(clocks.judge(NOW, Some(60), held(60)), Verdict::Expired);
+        assert!(matches!(clocks.judge(7, None, held(60)), Verdict::Fresh(_)));
     }
 }

@@ -5,12 +5,14 @@
 //! Inbound          the state that outlives a session: backoff, fetch size and counters
 //! InboundSession   the centre's side: finds topics, holds fetches, stores their responses
 //! Copier           decides for each record whether it is copied, expired or the site's own
+//! Timekeeper       the true time, and the limits on the age of records
+//! commands         outcomes and receipts, for the topics that a downlink reads
 //! LocalWriter      the gateway's side: records and positions in one local transaction
 //! ```
 //!
-//! The centre sees a plain `read_committed` consumer without a group, so all state is at the site.
-//! A writer fences its predecessor and then reads the committed positions. It therefore does not
-//! matter where a process died, or whether two gateways both consider themselves the first.
+//! The centre sees a plain `read_committed` consumer that joins no group. Positions are at the
+//! site. A writer fences its predecessor and then reads the committed positions. It therefore does
+//! not matter where a process died, or whether two gateways both consider themselves the first.
 //!
 //! | event | next state |
 //! |---|---|
@@ -20,13 +22,16 @@
 //! | either side fails | backing off, then connecting |
 //! | the centre has listed its topics | streaming |
 
+mod commands;
 mod copy;
 mod discover;
 mod expiry;
+mod key;
 mod positions;
 mod response;
 mod session;
 mod state;
+mod timekeeping;
 mod upward;
 mod writer;
 
@@ -38,7 +43,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_lite::FutureExt;
-use weir_client::{DownlinkGate, ErrorKind};
+use weir_client::DownlinkGate;
 
 use self::session::InboundSession;
 use self::state::{Inbound, InboundEnd, STANDBY};
@@ -61,6 +66,7 @@ pub(crate) async fn run(route: Rc<RouteContext>, upward: Upward, downlinks: Down
     loop {
         let Err(ended) = session(&route, &mut inbound, &mut writer).await;
         route.remote().reset();
+        inbound.spare().reset();
         let is_stale = matches!(ended, InboundEnd::Local(_) | InboundEnd::NotFirst);
         writer.take_if(|writer| is_stale || writer.is_in_transaction());
         route.handle().update(|status| {
@@ -109,7 +115,9 @@ async fn wait(route: &RouteContext, inbound: &mut Inbound, ended: InboundEnd) {
         }
         InboundEnd::Local(error) => (format!("the gateway: {error}"), false),
         InboundEnd::Misconfigured(reason) => (reason, false),
-        InboundEnd::Centre(error) => (error.to_string(), error.kind == ErrorKind::Login),
+        InboundEnd::Centre(error) => {
+            (error.to_string(), login::needs_operator(route.settings(), &error))
+        }
     };
     let wait = inbound.next_backoff() * if is_login { login::SLOWER } else { 1 };
     log::warn!("mirror {}: {reason}; next attempt in {wait:.1?}", route.name());

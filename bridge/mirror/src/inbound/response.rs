@@ -3,42 +3,48 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use weir_client::{Error, FetchFrom, FetchLimits, Fetched, RecordBatch, RecordCursor, Topic};
-use weir_net::runtime::{self, wall_ms};
+use weir_client::{Error, Fetched, Topic};
+use weir_net::runtime;
 use weir_protocol::error::ErrorCode;
 use weir_protocol::types::TopicId;
 
+use super::commands::{Outcome, Receipt};
 use super::copy::{Copied, Copier};
-use super::expiry::{Clocks, lifetime};
-use super::positions::{InboundPositions, TopicOffsets};
+use super::key::Key;
+use super::positions::{InboundPositions, Newest, TopicOffsets};
 use super::session::{End, InboundSession};
-use super::state::{InboundEnd, Key};
+use super::state::InboundEnd;
+use super::timekeeping::{NO_TIME, batches, can_expire};
 use super::writer::LocalWriter;
 use crate::backlog::log_range;
 
-/// Time after connecting for which the route waits for a clock that is evidently behind to be set.
-/// NTP usually reaches its servers at the same time as the route reaches the centre.
-const CLOCK_SET_WITHIN: Duration = Duration::from_secs(20);
-const CLOCK_POLL: Duration = Duration::from_millis(500);
+/// A position that has only passed the commands of other sites is stored at this interval.
+const STORE_SKIPPED_EVERY: Duration = Duration::from_secs(3_600);
 
 impl InboundSession<'_> {
     /// Returns whether any position has moved.
     pub async fn store(&mut self, response: Vec<Fetched>) -> Result<bool, InboundEnd> {
         let (mut results, mut with_records) = (Vec::new(), Vec::new());
+        let mut changes = InboundPositions::default();
         for fetched in response {
             let key = (fetched.topic.clone(), fetched.partition);
             let topic = self.topics.get(&key.0);
             let is_known = |topic: &&Topic| topic.partitions.iter().any(|it| it.index == key.1);
-            let Some(topic) = topic.filter(is_known) else { continue };
-            let before = self.ends.remove(&key);
+            let Some(topic) = topic.filter(is_known).cloned() else { continue };
+            let (before, position) =
+                (self.ends.remove(&key), self.writer.committed().offset(&topic, key.1));
+            let is_live = before.as_ref().is_some_and(|end| end.high_watermark <= position);
             if fetched.error_code == ErrorCode::NONE {
                 self.ends.insert(key.clone(), end_of(&fetched, before));
             }
             match fetched.error_code {
-                ErrorCode::NONE if fetched.records.is_empty() => self.unblock(&key),
-                ErrorCode::NONE => with_records.push(fetched),
+                ErrorCode::NONE if fetched.records.is_empty() => {
+                    results.push((key, Copied { position, ..Copied::default() }));
+                }
+                ErrorCode::NONE => with_records.push((fetched, is_live)),
                 ErrorCode::OFFSET_OUT_OF_RANGE => {
-                    let copied = self.reposition(topic, key.1).await.map_err(InboundEnd::Centre)?;
+                    let copied =
+                        self.reposition(&topic, key.1).await.map_err(InboundEnd::Centre)?;
                     results.push((key, copied));
                     self.may_probe = true;
                 }
@@ -48,28 +54,55 @@ impl InboundSession<'_> {
                 code => self.block(key, format!("the centre: {code}"), code.is_retriable()),
             }
         }
-        let clocks = self.clocks(&with_records).await?;
         self.inbound.downlinks().opened().await;
-        for fetched in &with_records {
+        if with_records.iter().any(|(fetched, _)| can_expire(self.route, fetched)) {
+            let centre = self.centre_client();
+            self.inbound.time.ask(&centre).await.map_err(InboundEnd::Centre)?;
+            let live = with_records.iter().filter(|(_, is_live)| *is_live);
+            live.for_each(|(fetched, _)| self.inbound.time.compare_with(fetched));
+        }
+        for (fetched, is_live) in &with_records {
             let key = (fetched.topic.clone(), fetched.partition);
-            match self.copy(fetched, clocks).await {
+            let progress = self.changed(&mut changes, &key.0);
+            match self.copy(fetched, *is_live, progress).await {
                 Ok(copied) => results.push((key, copied)),
                 Err(error) => return self.rejected(key, error).await.map(|()| false),
             }
         }
-        self.commit(results).await
+        self.commit(changes, results).await
     }
 
-    async fn copy(&mut self, fetched: &Fetched, clocks: Clocks) -> Result<Copied, Error> {
+    /// The progress in a topic, among the changes of a transaction.
+    fn changed<'a>(&self, changes: &'a mut InboundPositions, name: &str) -> &'a mut TopicOffsets {
+        let new =
+            || self.writer.committed().or_new(&self.topics[name], self.route.target_name(name));
+        changes.topics.entry(name.into()).or_insert_with(new)
+    }
+
+    async fn copy(
+        &mut self,
+        fetched: &Fetched,
+        is_live: bool,
+        progress: &mut TopicOffsets,
+    ) -> Result<Copied, Error> {
         let (inbound, name) = (&*self.inbound, fetched.topic.as_str());
-        let copier = Copier {
+        let position = progress.offset(fetched.partition);
+        let ledger = progress.ledger.as_mut().filter(|_| self.route.command_qos(name).is_some());
+        if ledger.as_ref().is_some_and(|ledger| ledger.is_full()) {
+            let error = Some("too many commands wait for their receipts".into());
+            return Ok(Copied { position, error, ..Copied::default() });
+        }
+        let mut copier = Copier {
             source: &self.topics[name],
             partition: fetched.partition,
-            local_topic: &self.route.target_name(name),
+            local_topic: &progress.local,
             centre: &self.centre,
             site: inbound.site(),
             expire_after: self.route.settings().expire_after,
-            clocks,
+            clocks: inbound.time.clocks(),
+            ages: &inbound.time.ages(&(name.into(), fetched.partition), is_live),
+            addressee: self.route.settings().shared_site(),
+            ledger,
             memory: self.route.memory(),
             has_plain_writer: inbound.upward().writers(name).any(|(up, _)| !up.transactional),
             checks_timestamps: inbound.rejects_timestamps(name),
@@ -92,36 +125,78 @@ impl InboundSession<'_> {
         Ok(())
     }
 
-    async fn commit(&mut self, results: Vec<(Key, Copied)>) -> Result<bool, InboundEnd> {
-        let (mut changes, committed) = (InboundPositions::default(), self.writer.committed());
+    async fn commit(
+        &mut self,
+        mut changes: InboundPositions,
+        results: Vec<(Key, Copied)>,
+    ) -> Result<bool, InboundEnd> {
+        let (mut moved, mut is_skipping) = (Vec::new(), self.route.is_shared());
         for ((name, partition), copied) in &results {
-            let topic = &self.topics[name];
-            if copied.position != committed.offset(topic, *partition) {
-                let offsets = committed.of(topic).map(|it| it.offsets.clone()).unwrap_or_default();
-                let progress = TopicOffsets { id: topic.id, offsets, is_own: false };
-                let progress = changes.topics.entry(name.clone()).or_insert(progress);
-                progress.advance(*partition, copied.position);
+            let before = self.writer.committed().offset(&self.topics[name], *partition);
+            if copied.position == before {
+                continue;
+            }
+            let progress = self.changed(&mut changes, name);
+            match copied.position < before {
+                true => progress.rewind(*partition, copied.position),
+                false => progress.advance(*partition, copied.position),
+            }
+            if let Some(timestamp) = copied.newest {
+                let newest = progress
+                    .newest
+                    .entry(*partition)
+                    .or_insert(Newest { since: before, timestamp });
+                newest.timestamp = newest.timestamp.max(timestamp);
+            }
+            is_skipping &= copied.records + copied.commands + copied.expired + copied.gaps == 0;
+            moved.push((name, copied.commands > 0 || copied.position < before));
+        }
+        changes.topics.retain(|name, _| moved.iter().any(|it| it.0 == name));
+        let has_moved = !changes.is_empty();
+        for (name, progress) in &mut changes.topics {
+            if moved.contains(&(name, true)) {
+                self.write_notes(name, progress, false).await?;
             }
         }
-        let has_moved = !changes.is_empty();
-        self.writer.commit(changes).await.map_err(InboundEnd::Local)?;
-        self.route.handle().update(|status| status.transactions += u64::from(has_moved));
+        if is_skipping && self.writer.idle_for() < STORE_SKIPPED_EVERY {
+            changes.topics.into_iter().for_each(|(name, it)| self.writer.defer(&name, it));
+        } else if has_moved {
+            self.commit_locally(changes).await?;
+            self.route.handle().update(|status| status.transactions += 1);
+        }
         for (key, copied) in results {
             self.report(&key, &copied);
-            match copied.error {
-                Some(error) => self.block(key, error, false),
-                None => self.unblock(&key),
-            }
+            self.continue_after(key, copied).await?;
         }
         Ok(has_moved)
     }
 
-    fn report(&mut self, key: &Key, copied: &Copied) {
+    pub async fn commit_locally(&mut self, changes: InboundPositions) -> Result<(), InboundEnd> {
+        self.writer.commit(changes).await.map_err(InboundEnd::Local)
+    }
+
+    /// Blocks or unblocks a partition.
+    async fn continue_after(&mut self, key: Key, copied: Copied) -> Result<(), InboundEnd> {
+        let end = self.ends.get(&key).map_or(i64::MAX, |end| end.high_watermark);
+        if self.inbound.time.note(&key, (copied.position, end), copied.held.is_some()) {
+            // The centre's answer may tell the time.
+            let receipt = Receipt::new((key.1, copied.position), copied.held, Outcome::Held);
+            self.write_receipts(&key.0, &[receipt]).await?;
+        }
+        let is_held = copied.held.is_some() && self.inbound.time.time().now_ms().is_none();
+        match copied.error.or(is_held.then(|| NO_TIME.into())) {
+            Some(error) => self.block(key, error, false),
+            None => self.unblock(&key),
+        }
+        Ok(())
+    }
+
+    pub fn report(&mut self, key: &Key, copied: &Copied) {
         let (route, (topic, partition)) = (self.route.name(), key);
         if copied.expired > 0 {
             log::warn!(
                 "mirror {route}: {} records of {topic}-{partition} before offset {} had expired \
-                 and were dropped. If they were recent, check the gateway's clock",
+                 and were dropped. If they were recent, check the sender's clock",
                 copied.expired,
                 copied.position
             );
@@ -146,7 +221,8 @@ impl InboundSession<'_> {
     /// Finds the position at which to resume when the centre no longer has the current one.
     async fn reposition(&self, topic: &Topic, partition: i32) -> Result<Copied, Error> {
         let from = self.writer.committed().offset(topic, partition);
-        let Range { start, end } = log_range(self.route.remote(), (&topic.name, partition)).await?;
+        let centre = self.centre_client();
+        let Range { start, end } = log_range(&centre, (&topic.name, partition)).await?;
         let mut copied = Copied { position: from, ..Copied::default() };
         if from < start {
             copied.position = start;
@@ -157,6 +233,8 @@ impl InboundSession<'_> {
         } else if from > end && end >= 0 {
             // Without topic ids, a shorter log most likely belongs to a new topic.
             let resume = if topic.id == TopicId::NONE { start } else { end };
+            let resume =
+                self.find_fork(topic, partition).await?.map_or(resume, |it| it.min(resume));
             copied.position = resume;
             copied.note_gap(|| format!("the centre has no offset {from}; resuming at {resume}"));
         } else {
@@ -165,63 +243,18 @@ impl InboundSession<'_> {
         Ok(copied)
     }
 
-    /// Compares the gateway's clock with the newest records, if any of these can expire.
-    async fn clocks(&mut self, response: &[Fetched]) -> Result<Clocks, InboundEnd> {
-        let mut newest = -1;
-        if response.iter().any(|fetched| self.can_expire(fetched)) {
-            for fetched in response {
-                newest =
-                    newest.max(self.newest_timestamp(fetched).await.map_err(InboundEnd::Centre)?);
-            }
-        }
-        loop {
-            let clocks = Clocks::new(wall_ms(), newest);
-            if !clocks.is_gateway_behind() {
-                return Ok(clocks);
-            }
-            if runtime::elapsed(self.started) >= CLOCK_SET_WITHIN {
-                if !std::mem::replace(&mut self.has_warned_of_clock, true) {
-                    log::warn!(
-                        "mirror {}: the gateway's clock is more than an hour behind the records at \
-                         the centre, so commands may expire too late. Set up NTP",
-                        self.route.name()
-                    );
-                }
-                return Ok(clocks);
-            }
-            runtime::sleep(CLOCK_POLL).await;
-        }
-    }
-
-    fn can_expire(&self, fetched: &Fetched) -> bool {
-        let has_expiry = |batch: RecordBatch| {
-            // A batch that cannot be inspected cheaply may have such records.
-            let Ok(open) = batch.open_within(self.route.memory().set_bytes()) else { return true };
-            open.records()
-                .map_while(Result::ok)
-                .any(|record| lifetime(&record.data, None).is_some())
+    /// Returns the offset from which the centre has other records than those that were copied. A
+    /// record there that is newer than any of them proves it. Leader epochs would not do, because a
+    /// cluster that is restored from a disk snapshot uses them again.
+    pub async fn find_fork(&self, topic: &Topic, partition: i32) -> Result<Option<i64>, Error> {
+        let Some(progress) = self.writer.committed().of(topic) else { return Ok(None) };
+        let Some(newest) = progress.newest.get(&partition).filter(|it| it.timestamp >= 0) else {
+            return Ok(None);
         };
-        self.route.settings().expire_after.is_some() || batches(fetched).any(has_expiry)
-    }
-
-    /// The highest timestamp in a response, or at the end of the backlog after it. That end is
-    /// fetched once for each backlog.
-    async fn newest_timestamp(&mut self, fetched: &Fetched) -> Result<i64, Error> {
-        let (next, newest) = extent(fetched);
-        let key = (fetched.topic.clone(), fetched.partition);
-        let offset = fetched.last_stable_offset;
-        if next >= offset {
-            return Ok(newest);
-        }
-        if let Some((_, timestamp)) = self.tails.get(&key).filter(|(end, _)| *end > next) {
-            return Ok(newest.max(*timestamp));
-        }
-        let from = FetchFrom::new(&key.0, key.1, offset - 1);
-        let tail =
-            RecordCursor::fetch(self.route.remote(), from, FetchLimits::immediate(1)).await?;
-        let timestamp = tail.map_or(-1, |tail| extent(tail.response()).1);
-        self.tails.insert(key, (offset, timestamp));
-        Ok(newest.max(timestamp))
+        let query = [(topic.name.clone(), partition, newest.timestamp.saturating_add(1))];
+        let found = self.centre_client().list_offsets(&query).await?.pop();
+        let newer = found.filter(|it| it.timestamp > newest.timestamp).map(|it| it.offset);
+        Ok(newer.filter(|offset| (newest.since..progress.offset(partition)).contains(offset)))
     }
 }
 
@@ -241,9 +274,4 @@ fn extent(fetched: &Fetched) -> (i64, i64) {
     batches(fetched).fold((0, -1), |(_, newest), batch| {
         (batch.end_offset(), newest.max(batch.header().max_timestamp))
     })
-}
-
-/// The batches of a response, up to the first corrupt one.
-fn batches(fetched: &Fetched) -> impl Iterator<Item = RecordBatch> {
-    RecordCursor::new(fetched.clone(), 0).flatten()
 }

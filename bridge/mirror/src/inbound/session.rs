@@ -9,14 +9,19 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use futures_lite::future::{self, FutureExt};
-use weir_client::{ErrorKind, FetchFrom, FetchLimits, Fetched, Result as ClientResult, Topic};
+use weir_client::{
+    Client, ErrorKind, FetchFrom, FetchLimits, Fetched, Result as ClientResult, Topic,
+};
 use weir_net::Backoff;
 use weir_net::runtime::{self, LocalBoxed, wall_ms};
 use weir_protocol::small::SmallMap;
 
-use super::state::{Inbound, InboundEnd, Key};
+use super::key::Key;
+use super::state::{Inbound, InboundEnd};
+use super::timekeeping::NO_TIME;
 use super::writer::LocalWriter;
 use crate::context::RouteContext;
+use crate::settings::LinkKind;
 use crate::status::{LAG_UNKNOWN, PartitionStatus, RefusedTopic, State};
 
 /// Interval between checks that this gateway should still run the route.
@@ -24,6 +29,9 @@ const CHECK_EVERY: Duration = Duration::from_secs(5);
 
 /// No fetch is sent for the last part of a round.
 const ROUND_MIN: Duration = Duration::from_millis(200);
+
+/// The time within which a connected device usually acknowledges a command.
+const OUTCOMES_WITHIN: Duration = Duration::from_millis(500);
 
 /// The first delay for a partition that fails. It doubles with each failure.
 const BLOCKED_FIRST: Duration = Duration::from_millis(500);
@@ -39,13 +47,11 @@ pub(super) struct InboundSession<'a> {
     pub unusable: Vec<(String, String)>,
     /// The earliest time for the next request for all topics.
     pub list_all_at: Instant,
-    pub started: Instant,
-    pub has_warned_of_clock: bool,
     pub ends: HashMap<Key, End>,
     /// Whether the next fetches are not held if they can show an end that is not known yet.
     pub may_probe: bool,
-    /// For partitions with a backlog: an offset near the end, and the timestamp there.
-    pub tails: HashMap<Key, (i64, i64)>,
+    /// The leader epoch in which each partition was checked for lost records.
+    pub checked: HashMap<Key, i32>,
     blocked: HashMap<Key, Blocked>,
     /// Whether a response has shown that leaders or topics have changed.
     is_outdated: bool,
@@ -78,6 +84,15 @@ struct Pending {
     sent: Instant,
 }
 
+/// The reason why the session goes on.
+enum Wake {
+    Response(Pending, ClientResult<Vec<Fetched>>),
+    Journal,
+    /// The route was paused or resumed.
+    Resumed,
+    Timer,
+}
+
 impl<'a> InboundSession<'a> {
     pub fn new(
         route: &'a RouteContext,
@@ -85,6 +100,7 @@ impl<'a> InboundSession<'a> {
         writer: &'a mut LocalWriter,
     ) -> Self {
         let now = runtime::now();
+        inbound.commands.start_session();
         InboundSession {
             route,
             inbound,
@@ -93,11 +109,9 @@ impl<'a> InboundSession<'a> {
             topics: SmallMap::new(),
             unusable: Vec::new(),
             list_all_at: now,
-            started: now,
-            has_warned_of_clock: false,
             ends: HashMap::new(),
             may_probe: false,
-            tails: HashMap::new(),
+            checked: HashMap::new(),
             blocked: HashMap::new(),
             is_outdated: true,
             pending: Vec::new(),
@@ -108,40 +122,77 @@ impl<'a> InboundSession<'a> {
     }
 
     pub async fn run(&mut self) -> Result<std::convert::Infallible, InboundEnd> {
-        let mut check_at = runtime::now() + CHECK_EVERY;
+        let (mut check_at, mut journal) = (runtime::now(), None);
         loop {
             if self.is_outdated && !self.pending.is_empty() {
                 self.pending.clear();
                 self.route.remote().disconnect();
             }
-            if self.pending.is_empty() {
-                self.start_round().await?;
+            if self.pending.is_empty() && self.start_round().await? {
+                journal = None;
+            }
+            if runtime::now() >= check_at {
+                self.check().await?;
+                check_at = runtime::now() + CHECK_EVERY;
             }
             self.send_fetches();
             let is_idle = self.pending.is_empty();
             let wake_at = if is_idle { check_at.min(self.round_ends) } else { check_at };
+            let watched = journal.get_or_insert_with(|| self.watch_journal());
             let handle = self.route.handle();
             let woken = async {
                 handle.woken().await;
-                check_at = runtime::now();
-                None
+                Wake::Resumed
+            };
+            let journalled = async {
+                watched.await;
+                Wake::Journal
             };
             let timer = async {
                 runtime::sleep_until(wake_at).await;
-                None
+                Wake::Timer
             };
-            if let Some((pending, response)) = woken.or(self.next_response()).or(timer).await {
-                self.handle_response(pending, response).await?;
-            }
-            if runtime::now() >= check_at {
-                self.inbound.check_site().await?;
-                self.inbound.measure_rates();
-                if self.ends.values().any(|end| end.transaction.is_some()) {
-                    self.publish_status();
+            match woken.or(journalled).or(self.next_response()).or(timer).await {
+                Wake::Response(pending, response) => {
+                    self.handle_response(pending, response).await?
                 }
-                check_at = runtime::now() + CHECK_EVERY;
+                Wake::Journal => {
+                    journal = None;
+                    self.report_outcomes().await?;
+                }
+                Wake::Resumed => {
+                    check_at = runtime::now();
+                    self.inbound.commands.hurry();
+                    self.is_outdated |=
+                        !std::mem::take(&mut self.blocked).is_empty() || !self.unusable.is_empty();
+                }
+                Wake::Timer => {}
             }
         }
+    }
+
+    /// The client for a request to the centre. A broker answers the requests of a connection in
+    /// order, so another one is needed while a fetch is held.
+    pub fn centre_client(&self) -> Client {
+        if self.pending.is_empty() { self.route.remote() } else { self.inbound.spare() }.clone()
+    }
+
+    async fn check(&mut self) -> Result<(), InboundEnd> {
+        self.inbound.check_site().await?;
+        self.inbound.measure_rates();
+        if self.ends.values().any(|end| end.transaction.is_some()) {
+            self.publish_status();
+        }
+        if self.has_open_commands() {
+            self.report_outcomes().await?;
+        }
+        self.route.set_risk("time", self.has_held_commands().then(|| NO_TIME.into()));
+        if self.inbound.time.time().now_ms().is_some() {
+            for key in self.inbound.time.held() {
+                self.is_outdated |= self.blocked.remove(key).is_some();
+            }
+        }
+        Ok(())
     }
 
     /// Excludes a partition from fetches for a while. `is_outdated` requests new metadata.
@@ -203,29 +254,34 @@ impl<'a> InboundSession<'a> {
         });
     }
 
-    async fn start_round(&mut self) -> Result<(), InboundEnd> {
-        let intervals = self.inbound.intervals();
+    /// Returns whether the topics have changed.
+    async fn start_round(&mut self) -> Result<bool, InboundEnd> {
+        let (intervals, mut is_new) = (self.inbound.intervals(), false);
+        self.inbound.spare().disconnect();
         if self.is_outdated || runtime::now() + ROUND_MIN >= self.list_at {
             let before = self.topics.clone();
+            self.checked.retain(|_, _| !self.is_outdated);
             self.discover().await?;
             (self.is_outdated, self.may_probe) = (false, true);
             let is_same = |name: &String| {
                 before.get(name).map(|it| it.id) == self.topics.get(name).map(|it| it.id)
             };
             self.ends.retain(|key, _| is_same(&key.0));
-            self.tails.retain(|key, _| is_same(&key.0));
+            self.inbound.time.retain(&|key| before.is_empty() || is_same(&key.0));
             self.blocked.retain(|key, _| is_same(&key.0));
 
-            let has_changed = !before.is_empty() && before != self.topics;
+            is_new = before != self.topics;
+            let has_changed = !before.is_empty() && is_new;
             self.list_at = runtime::now() + self.inbound.next_list_interval(has_changed);
             if self.topics.is_empty() {
                 self.inbound.reset_backoff();
             }
         }
+        self.renew_notes().await?;
         let now = runtime::now();
         let retries = self.blocked.values().map(|it| it.until).filter(|until| *until > now);
         self.round_ends = retries.fold(self.list_at.min(now + intervals.hold), Instant::min);
-        Ok(())
+        Ok(is_new)
     }
 
     /// Sends a fetch to each leader that has none.
@@ -271,16 +327,30 @@ impl<'a> InboundSession<'a> {
     }
 
     /// Waits for a response. The oldest request goes first, so that a busy leader starves no other.
-    async fn next_response(&mut self) -> Option<(Pending, ClientResult<Vec<Fetched>>)> {
+    async fn next_response(&mut self) -> Wake {
         future::poll_fn(|context| {
             for index in 0..self.pending.len() {
                 if let Poll::Ready(response) = self.pending[index].response.poll(context) {
-                    return Poll::Ready(Some((self.pending.remove(index), response)));
+                    return Poll::Ready(Wake::Response(self.pending.remove(index), response));
                 }
             }
             Poll::Pending
         })
         .await
+    }
+
+    /// Reports prompt outcomes before the next fetch takes the connection, which saves a metered
+    /// link the handshake of another.
+    async fn await_outcomes(&mut self) -> Result<(), InboundEnd> {
+        let is_metered = self.route.settings().link == LinkKind::Metered;
+        let has_backlog = self.ends.values().any(|end| end.timestamp.is_some());
+        let until = runtime::now() + OUTCOMES_WITHIN;
+        self.report_outcomes().await?;
+        while is_metered && !has_backlog && self.has_open_commands() && runtime::now() < until {
+            self.watch_journal().or(runtime::sleep_until(until)).await;
+            self.report_outcomes().await?;
+        }
+        Ok(())
     }
 
     async fn handle_response(
@@ -310,6 +380,9 @@ impl<'a> InboundSession<'a> {
         self.inbound.note_response(bytes, took);
         self.route.handle().update(|status| status.bytes += bytes as u64);
         let has_moved = self.store(fetched).await?;
+        if has_moved && self.has_open_commands() {
+            self.await_outcomes().await?;
+        }
         self.inbound.reset_backoff();
         self.publish_status();
         // The next response is likely to be as large. The claim is not held during the fetch,

@@ -5,9 +5,12 @@ use std::hash::{BuildHasher, RandomState};
 use std::rc::Rc;
 use std::time::Duration;
 
-use weir_client::{DownlinkGate, Error, Role, Standby};
+use weir_client::{Client, DownlinkGate, Error, Role, Standby};
 use weir_net::Backoff;
 
+use super::commands::Commands;
+use super::key::Key;
+use super::timekeeping::Timekeeper;
 use super::upward::Upward;
 use crate::backoff;
 use crate::context::RouteContext;
@@ -56,9 +59,6 @@ const METERED: Intervals = Intervals {
     blocked_max: Duration::from_secs(280),
 };
 
-/// A partition at the centre: topic and index.
-pub(super) type Key = (String, i32);
-
 /// Why a session ended, or did not start.
 #[derive(Debug)]
 pub(super) enum InboundEnd {
@@ -71,6 +71,10 @@ pub(super) enum InboundEnd {
 }
 
 pub(super) struct Inbound {
+    pub commands: Commands,
+    pub time: Timekeeper,
+    /// A second client for the centre.
+    spare: Client,
     route: Rc<RouteContext>,
     upward: Upward,
     downlinks: DownlinkGate,
@@ -90,6 +94,9 @@ impl Inbound {
     pub fn new(route: Rc<RouteContext>, upward: Upward, downlinks: DownlinkGate) -> Inbound {
         Inbound {
             backoff: backoff::for_link(RandomState::new().hash_one(route.name())),
+            commands: Commands::new(&route),
+            time: Timekeeper::new(route.local().true_time()),
+            spare: Client::new(route.remote().settings().clone()),
             route,
             upward,
             downlinks,
@@ -100,6 +107,10 @@ impl Inbound {
             gaps: HashMap::new(),
             throughput: Throughput::starting_now(),
         }
+    }
+
+    pub fn spare(&self) -> &Client {
+        &self.spare
     }
 
     pub fn upward(&self) -> &Upward {

@@ -3,6 +3,7 @@
 use weir_client::TopicFilter;
 use weir_protocol::types::is_reserved;
 
+use crate::acls::may_have_commands;
 use crate::pattern::{literal, may_start_with};
 use crate::progress::BACKFILL_SUFFIX;
 use crate::settings::{Direction, Route};
@@ -42,6 +43,15 @@ impl Upward {
         writers.filter(|(route, _)| self.sends_to(route, cluster)).map(|(_, name)| name).collect()
     }
 
+    /// Whether a named site has an upward route with the same login at the same cluster. A new card
+    /// of such a site needs the ACL for its groups anyway.
+    pub fn shares_login(&self, down: &Route) -> bool {
+        let is_same = |up: &Route| {
+            (&up.bootstrap, &up.sasl, &up.tls) == (&down.bootstrap, &down.sasl, &down.tls)
+        };
+        down.site.is_some() && self.routes.iter().any(|(up, _)| is_same(up))
+    }
+
     fn sends_to(&self, route: &Route, cluster: &str) -> bool {
         let statuses = self.statuses.snapshot().routes;
         let status = statuses.iter().find(|status| status.name == route.name);
@@ -62,6 +72,8 @@ pub fn check_downward(route: &Route, earlier: &[Route]) -> Result<(), String> {
         format!("topics would write {name}, but names that start with \"__\" are reserved")
     } else if route.linger_ms.is_some() {
         "linger_ms has no effect with direction = \"down\", which copies records immediately".into()
+    } else if route.receipts.is_some() && !may_have_commands(route) {
+        "receipts requires an [[mqtt.downlink]] for the topics that the mirror writes".into()
     } else if let Some(other) = earlier.iter().find(|other| copies_the_same(route, other)) {
         format!(
             "topics overlap those of mirror {}, so each record would be copied twice into the \

@@ -1,17 +1,17 @@
 //! The gateway's side of a downward route: writes records and positions in one transaction.
 
-use std::collections::HashSet;
-use std::time::Duration;
+use std::collections::{BTreeSet, HashSet};
+use std::time::{Duration, Instant};
 
 use weir_client::{
     Broker, Client, NewTopic, ProduceTimes, Result, ToPartition, Topic, Transaction,
     TransactionalId,
 };
-use weir_net::runtime::wall_ms;
+use weir_net::runtime::{self, wall_ms};
 use weir_protocol::batch::{Builder, Record};
 use weir_protocol::small::SmallMap;
 
-use super::positions::{self, InboundPositions};
+use super::positions::{self, InboundPositions, TopicOffsets};
 use crate::context::RouteContext;
 use crate::origin::RecordHeader;
 use crate::settings::Route;
@@ -47,6 +47,11 @@ pub(super) struct LocalWriter {
     id: String,
     transaction: Transaction,
     committed: InboundPositions,
+    /// Whether the gateway had no position at all, as on a new card.
+    was_empty: bool,
+    /// The topics whose progress in `committed` waits for the next commit.
+    deferred: BTreeSet<String>,
+    committed_at: Instant,
     limits: SmallMap<String, TopicLimits>,
     /// The partitions in the open transaction.
     added: HashSet<(String, i32)>,
@@ -70,8 +75,13 @@ impl LocalWriter {
         let transactional = TransactionalId { id: id.clone(), timeout: TRANSACTION_TIMEOUT };
         let transaction = Transaction::start(local.clone(), &transactional).await?;
         create_or_grow(local, &NewTopic::compacted(positions::TOPIC)).await?;
+        let mut committed = InboundPositions::read(local, &route.name).await?;
+        committed.ignore(&|name, topic| context.other(name, topic).is_some());
         Ok(LocalWriter {
-            committed: InboundPositions::read(local, &route.name).await?,
+            was_empty: committed == InboundPositions::default(),
+            committed,
+            deferred: BTreeSet::new(),
+            committed_at: runtime::now(),
             local: local.clone(),
             route: route.name.clone(),
             replication_factor: route.replication_factor,
@@ -85,6 +95,33 @@ impl LocalWriter {
 
     pub fn committed(&self) -> &InboundPositions {
         &self.committed
+    }
+
+    pub fn was_empty(&self) -> bool {
+        self.was_empty
+    }
+
+    /// The time since the last commit.
+    pub fn idle_for(&self) -> Duration {
+        runtime::elapsed(self.committed_at)
+    }
+
+    /// Changes a topic's progress in a way that a restart would find again.
+    pub fn remember(&mut self, topic: &str, progress: TopicOffsets) {
+        self.committed.topics.insert(topic.into(), progress);
+    }
+
+    /// Changes a topic's progress, and stores it with the next commit.
+    pub fn defer(&mut self, topic: &str, progress: TopicOffsets) {
+        self.remember(topic, progress);
+        self.deferred.insert(topic.into());
+    }
+
+    /// Continues where another route has left a topic, if that was after this one.
+    pub fn inherit(&mut self, topic: &Topic, local: &str) {
+        if let Some(progress) = self.committed.inherit(topic, local) {
+            self.defer(&topic.name, progress);
+        }
     }
 
     pub fn is_in_transaction(&self) -> bool {
@@ -166,7 +203,11 @@ impl LocalWriter {
     }
 
     /// Commits the records together with the positions after them.
-    pub async fn commit(&mut self, changes: InboundPositions) -> Result<()> {
+    pub async fn commit(&mut self, mut changes: InboundPositions) -> Result<()> {
+        for topic in std::mem::take(&mut self.deferred) {
+            let progress = self.committed.topics[&topic].clone();
+            changes.topics.entry(topic).or_insert(progress);
+        }
         if changes.is_empty() {
             return Ok(());
         }
@@ -180,6 +221,7 @@ impl LocalWriter {
         self.transaction.end(true).await?;
         self.added.clear();
         self.committed.merge(changes);
+        self.committed_at = runtime::now();
         Ok(())
     }
 }

@@ -11,6 +11,11 @@ pub(super) fn encode(record: &impl Serialize) -> Vec<u8> {
     postcard::to_extend(record, vec![VERSION]).expect("a record has a size")
 }
 
+pub(super) fn encode_topic(topic: &TopicRecord) -> Vec<u8> {
+    let TopicRecord { history, backfills, placement, carrier, superseded, backfilled, .. } = topic;
+    encode(&(topic, history, backfills, placement, carrier, superseded, backfilled))
+}
+
 pub(super) fn decode_route(value: &[u8]) -> Option<RouteRecord> {
     let (record, mut rest) = decode(value)?;
     let (history, floor, site) = (part(&mut rest), part(&mut rest), part(&mut rest));
@@ -20,7 +25,8 @@ pub(super) fn decode_route(value: &[u8]) -> Option<RouteRecord> {
 pub(super) fn decode_topic(value: &[u8]) -> Option<TopicRecord> {
     let (record, mut rest) = decode(value)?;
     let (history, backfills, placement) = (part(&mut rest), part(&mut rest), part(&mut rest));
-    Some(TopicRecord { history, backfills, placement, ..record })
+    let (carrier, superseded, backfilled) = (part(&mut rest), part(&mut rest), part(&mut rest));
+    Some(TopicRecord { history, backfills, placement, carrier, superseded, backfilled, ..record })
 }
 
 /// Decodes a record, and returns the bytes after it. `None` for the format of a later release.
@@ -58,5 +64,12 @@ mod tests {
         let placement = decode_topic(&shared).unwrap().placement;
         assert_eq!((&*placement.topic, placement.partition(0), placement.since(0)), ("t", 2, 3));
         assert_eq!(placement.unconfirmed, [1..4, 0..0]);
+
+        let more = b"\x01c\x01r\x01g\x01o\x01\x00\x0a\x00";
+        let stored = [&shared[..], more, &[4; 16], b"\x01\x00\x01\x02\x06\x00\x00"].concat();
+        let topic = decode_topic(&stored).unwrap();
+        assert_eq!((&*topic.carrier.group, topic.superseded[&0].position), ("g", 5));
+        assert_eq!(topic.backfilled.partitions[&0].all.first(), Some(&(1..3)));
+        assert_eq!(encode_topic(&topic), stored);
     }
 }

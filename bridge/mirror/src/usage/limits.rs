@@ -3,10 +3,14 @@
 use serde::{Deserialize, Serialize};
 use weir_protocol::small::SmallSet;
 
-use crate::settings::Route;
+use crate::acls::may_have_commands;
+use crate::settings::{PRIORITY_URGENT, Route};
 
 /// At this share of a budget, routes start to batch, and the lowest priority stops.
 const SAVING_PERCENT: u64 = 80;
+
+/// The share of the uplink's budget that only commands and urgent routes may use.
+const COMMANDS_PERCENT: u64 = 5;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Budgets {
@@ -26,7 +30,10 @@ impl Budgets {
         let steps = priorities.len().saturating_sub(1).max(1);
         let share = |bytes: u64| {
             let held_back = u128::from(bytes - saving_from(bytes)) * higher as u128 / steps as u128;
-            bytes - held_back as u64
+            let is_yielding =
+                route.priority < PRIORITY_URGENT && routes.iter().any(may_have_commands);
+            let reserve = if is_yielding { bytes / 100 * COMMANDS_PERCENT } else { 0 };
+            if may_have_commands(route) { bytes } else { bytes - reserve.max(held_back as u64) }
         };
         Budgets {
             own: Some(route.bytes_per_month).filter(|bytes| *bytes > 0),

@@ -36,7 +36,7 @@ use crate::batch_set::{BatchSet, PartitionBatches};
 use crate::link::Link;
 use crate::position::group::decode_all;
 use crate::position::{Format, Position, Positions};
-use crate::progress::{Key, Lane};
+use crate::progress::{Key, Lane, Progress};
 use crate::rejection::{BatchRejection, concerns_codec, concerns_size};
 use crate::store::RouteStore;
 use crate::usage::Account;
@@ -196,6 +196,11 @@ impl Writer {
     /// Makes the writer obey the route's budget, and save the offsets of records in shared topics.
     pub fn attach(&mut self, account: Account, store: RouteStore) {
         (self.account, self.store) = (Some(account), Some(store));
+    }
+
+    /// The progress that the group has committed for a source partition, under a target topic.
+    pub fn committed(&self, target_topic: &str, partition: i32) -> Option<&Progress> {
+        self.stored.get(&(target_topic.into(), partition)).map(|position| &position.progress)
     }
 
     /// Whether any partition has records left for the backfill lane.

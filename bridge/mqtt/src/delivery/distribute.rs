@@ -6,7 +6,8 @@
 //! | has no backlog, and memory is available | joins the queue in memory | the same |
 //! | otherwise | joins the backlog | always |
 //!
-//! So a standalone gateway writes nothing extra for clean sessions that keep up.
+//! So a standalone gateway writes nothing extra for clean sessions that keep up. A command always
+//! joins the queue, because it needs [clearance](super::clearance).
 
 use super::entry::{Arrival, Entry, Origin};
 use super::filters::Subscription;
@@ -29,15 +30,16 @@ impl Delivery {
     /// Delivers a message on a standalone gateway. Returns its entry if the log must keep it. The
     /// caller appends these in order.
     pub fn publish(&mut self, message: Message, outputs: &mut Outputs) -> Option<Entry> {
-        if !self.has_audience() {
+        let is_mirrored = message.is_command() && message.tag().is_some();
+        if !self.has_audience() && !is_mirrored {
             return None;
         }
         let mut arrival = Arrival::new(message, Origin::in_log(self.log.end()), outputs.clock.now);
-        let is_command = message.audience == Audience::Devices;
         let needs_log = self.distribute(&mut arrival, outputs)
             || self.groups.has_match(message.topic)
             || matches!(message.audience, Audience::Group(_))
-            || is_command && (!self.found.is_empty() || self.commands.return_now());
+            || is_mirrored
+            || message.is_command() && (!self.found.is_empty() || self.commands.return_now());
         needs_log.then(|| {
             self.commands.logged(&message, self.log.end());
             self.log.push(arrival.entry());
@@ -58,6 +60,9 @@ impl Delivery {
             needs_log |= self.give(all[0].subscriber, all, arrival, outputs);
         }
         self.found = found;
+        if arrival.message.is_command() {
+            self.note_audience((arrival.origin.offset, &arrival.message));
+        }
         needs_log
     }
 
@@ -78,6 +83,7 @@ impl Delivery {
             && let [Subscription { options, .. }] = matching
             && options.from <= offset
             && let Some(terms) = Terms::plain(options, &arrival.message)
+            && !arrival.message.is_tracked(0)
             && self.broadcast.send(
                 (subscriber, &terms),
                 &arrival.message,
@@ -96,6 +102,7 @@ impl Delivery {
         let message = arrival.message;
         let next = (&terms, &arrival.origin, message.size());
         if (is_next || !Safeguard::QueueOrder.holds())
+            && !message.is_tracked(terms.qos)
             && readiness_for(subscriber, next, &self.outlet, &self.log, outputs) == Readiness::Ready
         {
             let before = subscriber.memory();
@@ -110,7 +117,7 @@ impl Delivery {
             return false;
         }
         let is_held = backlog.is_none() && self.outlet.capacity.admits(subscriber, message.size());
-        let bytes_max = self.limits.bytes;
+        let bytes_max = self.maintenance.limits().bytes;
         self.change(key, |subscriber, outlet| {
             if message.retain {
                 subscriber.supersede(message.topic);

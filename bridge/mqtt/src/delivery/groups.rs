@@ -80,6 +80,8 @@ pub(super) struct Group {
     /// Whether its coordinator has reached a limit.
     is_rejected: bool,
     has_had_members: bool,
+    /// Whether its offset must be committed without delay, because a command is done.
+    is_commit_due: bool,
     /// Set during a rebalance.
     pub is_paused: bool,
     /// `None` until this gateway has its stripes.
@@ -233,6 +235,14 @@ impl Groups {
         if let Some((name, offset)) = self.out.remove(&(member, packet_identifier)) {
             self.by_name.get_mut(&name).into_iter().for_each(|group| group.done(offset));
         }
+    }
+
+    pub(super) fn hurry_commits(&mut self) {
+        self.by_name.values_mut().for_each(|group| group.is_commit_due = true);
+    }
+
+    pub fn take_commit_due(&mut self, name: &str) -> bool {
+        self.by_name.get_mut(name).is_some_and(|group| std::mem::take(&mut group.is_commit_due))
     }
 
     /// The number of groups with messages that none of their members may read.

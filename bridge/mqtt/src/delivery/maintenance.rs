@@ -34,6 +34,7 @@ const PARKING_RATIO: u64 = 4;
 
 #[derive(Debug, Default)]
 pub(super) struct Maintenance {
+    limits: QueueLimits,
     parking_delay_bytes_max: u64,
     /// The durable end of the log when parking was last considered.
     previous_end: i64,
@@ -46,10 +47,21 @@ pub(super) struct Maintenance {
     handed_over: VecDeque<(Instant, i64)>,
 }
 
+/// The limits on the messages that wait for one session.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct QueueLimits {
+    pub bytes: u64,
+    pub age: Duration,
+}
+
 impl Maintenance {
-    pub fn new(flash_bytes: u64) -> Maintenance {
+    pub fn limits(&self) -> QueueLimits {
+        self.limits
+    }
+
+    pub fn new(flash_bytes: u64, limits: QueueLimits) -> Maintenance {
         let parking_delay_bytes_max = kept_tail_bytes(flash_bytes) / 2;
-        Maintenance { parking_delay_bytes_max, ..Maintenance::default() }
+        Maintenance { limits, parking_delay_bytes_max, ..Maintenance::default() }
     }
 }
 
@@ -82,7 +94,7 @@ impl Delivery {
 
     /// Expires old messages, and parks the ones that have pinned the log since the previous round.
     pub fn run_maintenance(&mut self, outputs: &mut Outputs) {
-        let (now, age_max) = (outputs.clock.now, self.limits.age);
+        let (now, age_max) = (outputs.clock.now, self.maintenance.limits().age);
         let busy = self.subscribers.iter().filter(|(_, subscriber)| !subscriber.is_drained());
         for key in busy.map(|(key, _)| key).collect::<Vec<_>>() {
             self.change(key, |subscriber, outlet| {

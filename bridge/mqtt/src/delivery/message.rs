@@ -11,6 +11,7 @@ use crate::packet::{
 use crate::rules::{self, Written};
 use crate::slab::Key;
 use serde::{Deserialize, Serialize};
+use weir_client::commands::{TAG, Tag};
 use weir_client::headers;
 use weir_protocol::batch::Record;
 
@@ -159,9 +160,13 @@ impl<'a> Message<'a> {
         let form = Payload::of(record.value, record.headers.iter().copied());
         let payload = form.bytes(record.value)?;
         let mut stored = StoredProperties::new(properties);
+        if let Some((_, Some(tag))) = record.headers.iter().rfind(|(name, _)| *name == TAG) {
+            stored.add(TAG, tag);
+        }
         for (name, value) in record.headers {
             let Some(name) = form.header(name) else { continue };
             match name {
+                TAG => {}
                 headers::TOPIC | headers::CLIENT_ID | headers::USER | headers::QOS => {}
                 headers::RETAIN | headers::DUP | headers::EXCHANGE | headers::DOWNLINK_FROM => {}
                 headers::MERGED => {}
@@ -173,9 +178,38 @@ impl<'a> Message<'a> {
         (!is_gateways(topic)).then_some(Message { expiry, properties, audience, ..message })
     }
 
+    pub fn is_command(&self) -> bool {
+        self.audience == Audience::Devices
+    }
+
+    /// Whether the [journal](super::journal) follows its delivery with this QoS.
+    pub fn is_tracked(&self, qos: u8) -> bool {
+        self.is_command() && (qos > 0 || self.tag().is_some())
+    }
+
+    /// The tag of a mirrored command, or of its retained copy.
+    pub fn tag(&self) -> Option<Tag> {
+        Tag::decode(self.split_tag()?.0, self.stored_in?)
+    }
+
+    /// The message as a client gets it.
+    pub fn without_tag(self) -> Message<'a> {
+        Message { properties: self.split_tag().map_or(self.properties, |it| it.1), ..self }
+    }
+
+    /// Returns the tag, which is the first property, and the other properties. No client's publish
+    /// has one.
+    fn split_tag(&self) -> Option<(&'a [u8], &'a [u8])> {
+        let rest = self.properties.strip_prefix(&[property::USER, 0, TAG.len() as u8]);
+        let rest = rest.filter(|_| self.publisher.is_empty())?.strip_prefix(TAG.as_bytes())?;
+        let (len, rest) = rest.split_first_chunk()?;
+        rest.split_at_checked(u16::from_be_bytes(*len).into())
+    }
+
     /// Whether it has expired, and so must not be sent to further clients (MQTT-3.3.2-5, -4.3.3-7).
+    /// The wall clock does not decide that for a mirrored command: see [`super::clearance`].
     pub fn has_expired(&self, wall_ms: i64) -> bool {
-        self.aged(wall_ms).expiry == Some(0)
+        self.aged(wall_ms).expiry == Some(0) && self.tag().is_none()
     }
 
     /// The message with the time that it has waited taken off its expiry (MQTT-3.3.2-6).

@@ -10,9 +10,10 @@
 //! distribute   a new message to its queues     queue, jobs, log, entry, broadcast
 //! sending      from a queue to the socket      outlet, window, message, properties
 //! reads        which record is fetched next    pass, records, retained, replay, sync
-//! maintenance  limits, losses and trimming     capacity, gaps, commands, statistics
+//! maintenance  limits, losses and trimming     capacity, gaps, statistics
 //! record       a subscriber on flash           legacy
 //! groups       shared subscriptions            sharing, stripes, withheld
+//! commands     their redelivery after a crash  journal, clearance
 //! unstored     delivery while nothing can be written
 //! alone        delivery without the site       exclusions, excluding, overtaken
 //! inspect      what an operator is shown
@@ -21,6 +22,7 @@
 mod alone;
 mod broadcast;
 mod capacity;
+mod clearance;
 mod commands;
 mod distribute;
 pub(crate) mod entry;
@@ -31,6 +33,7 @@ mod gaps;
 pub(crate) mod groups;
 mod inspect;
 mod jobs;
+mod journal;
 mod legacy;
 mod log;
 mod maintenance;
@@ -60,6 +63,7 @@ mod withheld;
 pub(crate) use super::safeguard::Safeguard;
 pub(crate) use alone::SiteLog;
 pub(crate) use capacity::Granted;
+pub(crate) use commands::Returning;
 pub(crate) use exclusions::Heard;
 pub(crate) use inspect::{BacklogRead, PREVIEW_BYTES, each_retained};
 pub(crate) use jobs::ReplayPlan;
@@ -80,11 +84,13 @@ use crate::rules::settings;
 use crate::slab::{Key, Slab};
 use broadcast::Broadcast;
 use capacity::Capacity;
+use clearance::Clearances;
 use commands::Commands;
 use filters::{Filters, Subscription};
 use groups::Groups;
+use journal::Journal;
 use log::Log;
-use maintenance::Maintenance;
+use maintenance::{Maintenance, QueueLimits};
 use outlet::Outlet;
 pub(crate) use overtaken::Newest;
 use reads::Reads;
@@ -92,6 +98,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use subscriber::Subscriber;
 use sync::Syncs;
+use weir_client::TrueTime;
+use weir_protocol::types::NodeId;
 
 /// The topic of the delivery log.
 pub(crate) const LOG: &str = weir_protocol::types::MQTT_DELIVERY;
@@ -113,18 +121,18 @@ pub(crate) struct Delivery {
     syncs: Syncs,
     converter: Converter,
     commands: Commands,
+    tracking: Tracking,
     maintenance: Maintenance,
-    limits: QueueLimits,
     /// Reused from message to message, so that matching allocates nothing.
     found: Vec<Subscription>,
     broadcast: Broadcast,
 }
 
-/// The limits on the messages that wait for one session.
-#[derive(Clone, Copy, Debug, Default)]
-struct QueueLimits {
-    bytes: u64,
-    age: Duration,
+/// The state that keeps commands from being repeated or late.
+#[derive(Debug, Default)]
+struct Tracking {
+    journal: Journal,
+    clearances: Clearances,
 }
 
 /// The connections that packets go to, their permissions, and the time.
@@ -135,14 +143,17 @@ pub(crate) struct Outputs<'a> {
 }
 
 impl Delivery {
-    pub fn new(settings: &settings::Mqtt) -> Delivery {
+    pub fn new(settings: &settings::Mqtt, node: NodeId, time: TrueTime) -> Delivery {
         let downlinks = Downlinks::new(&settings.downlink).expect("settings are checked before");
         let age = Duration::from_secs(settings.session_queue_seconds.into());
         Delivery {
             outlet: Outlet { capacity: Capacity::new(settings.memory), ..Outlet::default() },
             converter: Converter::new(downlinks),
-            maintenance: Maintenance::new(settings.flash_bytes),
-            limits: QueueLimits { bytes: settings.session_queue_bytes, age },
+            tracking: Tracking { journal: Journal::new(node.0), clearances: Clearances::new(time) },
+            maintenance: Maintenance::new(
+                settings.flash_bytes,
+                QueueLimits { bytes: settings.session_queue_bytes, age },
+            ),
             ..Delivery::default()
         }
     }

@@ -8,7 +8,7 @@
 use super::capacity::Capacity;
 use super::entry::Arrival;
 use super::gaps::Gaps;
-use super::message::{Audience, Message, PacketFields};
+use super::message::{Message, PacketFields};
 use super::queue::Terms;
 use super::subscriber::Subscriber;
 use super::window::{Sent, State};
@@ -82,41 +82,48 @@ impl Outlet {
         }
     }
 
-    /// Sends a message for the first time. The caller has checked that it fits.
+    /// Sends a message for the first time. The caller has checked that it fits. Returns its packet
+    /// identifier, which is 0 with QoS 0, or `None` if the client cannot get it.
     pub fn send(
         &mut self,
         subscriber: &mut Subscriber,
         arrival: &mut Arrival,
         terms: Terms,
         outputs: &mut Outputs,
-    ) {
+    ) -> Option<u16> {
         let terms = subscriber.limited(terms);
         let packet_identifier = if terms.qos > 0 { subscriber.window.next_identifier() } else { 0 };
         let message = arrival.message.aged(outputs.clock.wall_ms);
-        if !self.write(subscriber, &message, (&terms, packet_identifier, false), outputs)
-            || terms.qos == 0
-        {
-            return;
+        let is_sent = self.write(subscriber, &message, (&terms, packet_identifier, false), outputs);
+        if !is_sent || terms.qos == 0 {
+            return is_sent.then_some(0);
         }
         subscriber.sent_below =
             arrival.origin.log_offset().map_or(subscriber.sent_below, |at| at + 1);
         let is_parked = arrival.origin.log_offset().is_some_and(|at| at < subscriber.parked_below);
         let keeps = is_parked || self.capacity.keeps_copy(subscriber, message.size());
         let copy = (subscriber.is_persistent && keeps).then(|| arrival.entry());
-        let (origin, is_command) = (arrival.origin.clone(), message.audience == Audience::Devices);
+        let (origin, is_command) = (arrival.origin.clone(), message.is_command());
         let state = State::Sent;
         subscriber.window.push(Sent { packet_identifier, state, terms, origin, copy, is_command });
+        Some(packet_identifier)
     }
 
     /// Sends [the next unacknowledged message](super::window::Window::first_to_resend) again,
     /// whatever has become of its subscription (MQTT-3.10.4-3). It must have its copy.
-    pub fn resend(&mut self, subscriber: &mut Subscriber, outputs: &mut Outputs) {
+    /// Returns whether it is in flight now.
+    pub fn resend(
+        &mut self,
+        subscriber: &mut Subscriber,
+        message: Message,
+        outputs: &mut Outputs,
+    ) -> bool {
         let Some(Sent { packet_identifier, terms, copy: Some(entry), .. }) =
             subscriber.window.first_to_resend().cloned()
         else {
-            return;
+            return false;
         };
-        let mut message = entry.message().aged(outputs.clock.wall_ms);
+        let mut message = message.aged(outputs.clock.wall_ms);
         // An expired message is still completed (MQTT-4.3.3-7).
         message.expiry = message.expiry.map(|seconds| seconds.max(1));
         let terms = subscriber.limited(terms);
@@ -124,11 +131,13 @@ impl Outlet {
             || terms.qos == 0
         {
             let is_it = |sent: &Sent| sent.packet_identifier == packet_identifier;
-            return self.give_up(subscriber, is_it, outputs);
+            self.give_up(subscriber, is_it, outputs);
+            return false;
         }
         let is_parked = entry.origin().log_offset().is_some_and(|at| at < subscriber.parked_below);
         let keeps = is_parked || self.capacity.keeps_copy(subscriber, 0);
         subscriber.window.resend(keeps);
+        true
     }
 
     /// Abandons messages that were to be resent. With QoS 2 the client may have the message and be
@@ -181,7 +190,8 @@ impl Outlet {
             bridge.dropped(message.topic, "its remapped topic would be empty or too long");
             return false;
         }
-        let mut message = Message { topic: remote.as_deref().unwrap_or(message.topic), ..*message };
+        let topic = remote.as_deref().unwrap_or(message.topic);
+        let mut message = Message { topic, ..message.without_tag() };
         let with_gap =
             self.gaps.properties(&subscriber.client_id, &message, &copy, link.packet_bytes_max);
         message.properties = with_gap.as_deref().unwrap_or(message.properties);

@@ -1,5 +1,6 @@
 //! One pass over the records of a read, for all subscribers that are waiting for them.
 
+use super::commands::is_redelivered;
 use super::entry::{Arrival, Source};
 use super::filters::{Options, is_match};
 use super::jobs::{Scope, Task};
@@ -225,7 +226,16 @@ impl Delivery {
             Task::History(history) => match history.ranges.front() {
                 Some((_, range)) if offset < range.start => None,
                 Some((_, range)) if offset < range.end => {
-                    history_terms(subscriber, &history.scope, matching, arrival)
+                    let terms = history_terms(subscriber, &history.scope, matching, arrival);
+                    let is_due = |_: &Terms| {
+                        !matches!(history.scope, Scope::Commands { .. })
+                            || is_redelivered(
+                                (&self.commands, &self.tracking.journal),
+                                subscriber,
+                                arrival,
+                            )
+                    };
+                    terms.filter(is_due).inspect(|_| self.tracking.journal.matched(offset))
                 }
                 _ => return false,
             },
@@ -272,9 +282,14 @@ impl Delivery {
             return true;
         }
         // A sixteenth more than necessary is dropped, or each new message would cause a read.
-        let max = self.limits.bytes - if reader.dropped > 0 { self.limits.bytes / 16 } else { 0 };
+        let max = self.maintenance.limits().bytes
+            - if reader.dropped > 0 { self.maintenance.limits().bytes / 16 } else { 0 };
         // The messages in memory are older, so they go first.
-        super::maintenance::drop_excess(subscriber, self.limits.bytes, &mut self.outlet);
+        super::maintenance::drop_excess(
+            subscriber,
+            self.maintenance.limits().bytes,
+            &mut self.outlet,
+        );
         let is_excess = subscriber.queue.totals().bytes > max;
         let held = subscriber.queue.memory_bytes();
         if !is_excess && !self.outlet.capacity.admits_read(subscriber, held, size) {

@@ -135,7 +135,8 @@ impl Delivery {
             return Some((origin, false));
         }
         let backlog = subscriber.queue.backlog()?;
-        if capacity.wants_refill(subscriber) || subscriber.queue.totals().bytes > self.limits.bytes
+        if capacity.wants_refill(subscriber)
+            || subscriber.queue.totals().bytes > self.maintenance.limits().bytes
         {
             return Some((Origin::in_log(backlog.offsets.start), is_online));
         }

@@ -183,6 +183,9 @@ impl Delivery {
             let message = entry::decode(value).filter(|it| !it.has_expired(clock.wall_ms));
             if let Some(message) = message {
                 self.commands.logged(&message, offset);
+                if message.is_command() {
+                    self.learn_time(record, record_timestamp(batch, record.timestamp_delta), clock);
+                }
                 if message.retain {
                     self.retained.last_entries.note(&message);
                 }
@@ -204,6 +207,19 @@ impl Delivery {
         self.log.advance(end, 0);
         if self.groups.first_unread().is_some_and(|offset| (from..end).contains(&offset)) {
             self.fetched(&Origin::in_log(from), fetched, outputs);
+        }
+    }
+
+    /// Takes the true time from the entry of a command, which another gateway has just written.
+    fn learn_time(&self, record: &Record, written_ms: i64, clock: Clock) {
+        let text = header_of(record, headers::TRUE_TIME).and_then(|it| str::from_utf8(it).ok());
+        if let Some(ms) = text.and_then(|text| text.parse::<i64>().ok())
+            && !self.tracking.clearances.time().is_fresh()
+        {
+            self.tracking
+                .clearances
+                .time()
+                .learn(clock.now, ms + (clock.wall_ms - written_ms).max(0));
         }
     }
 
@@ -262,7 +278,8 @@ impl Delivery {
     pub(super) fn arrival_time(&self, source: &Source, message: &Message, clock: Clock) -> Instant {
         let age = u64::try_from(clock.wall_ms.saturating_sub(message.time)).unwrap_or(0);
         let age = Duration::from_millis(age);
-        let is_plausible = *source == Source::Log && age <= self.limits.age + self.limits.age / 8;
+        let is_plausible = *source == Source::Log
+            && age <= self.maintenance.limits().age + self.maintenance.limits().age / 8;
         clock.now.checked_sub(age).filter(|_| is_plausible).unwrap_or(clock.now)
     }
 }

@@ -1,12 +1,16 @@
 //! Sends a subscriber's queued messages as capacity allows, and handles its acknowledgements.
 
-use super::entry::{Arrival, Origin};
+use super::clearance::{Clearance, Clearing};
+use super::entry::{Arrival, Entry, Origin};
 use super::jobs::Task;
+use super::journal::Recipient;
 use super::log::Log;
 use super::outlet::{Outlet, Readiness};
 use super::queue::{Slot, Terms};
 use super::subscriber::Subscriber;
+use super::window::Sent;
 use super::{Delivery, Outputs};
+use crate::clock::Clock;
 use crate::connection::Connection;
 use crate::packet::{Acknowledged, Acknowledgement};
 use crate::slab::Key;
@@ -56,13 +60,8 @@ impl Delivery {
         let Some(subscriber) = subscriber.filter(|one| one.online.is_some()) else {
             return Readiness::Client;
         };
-        if let Some(again) = subscriber.window.first_to_resend() {
-            let Some(entry) = &again.copy else { return Readiness::Client };
-            let room = self.outlet.readiness(subscriber, again.terms.qos, entry.size(), outputs);
-            if room == Readiness::Ready {
-                self.outlet.resend(subscriber, outputs);
-            }
-            return room;
+        if subscriber.window.first_to_resend().is_some() {
+            return self.resend_next(key, outputs);
         }
         let item = match subscriber.queue.front() {
             Some(Slot::Message(item)) => item,
@@ -78,15 +77,84 @@ impl Delivery {
         };
         let next = (&item.terms, item.entry.origin(), item.entry.size());
         let room = readiness_for(subscriber, next, &self.outlet, &self.log, outputs);
-        if room == Readiness::Ready
-            && let Some(Slot::Message(item)) = subscriber.queue.pop_front()
+        if room != Readiness::Ready {
+            return room;
+        }
+        let (entry, qos) = (item.entry.clone(), item.terms.qos);
+        let clearance = self.clear_next(key, &entry, qos, outputs.clock);
+        let Some(subscriber) =
+            self.subscribers.get_mut(key).filter(|_| clearance != Clearance::Wait)
+        else {
+            return Readiness::Gateway;
+        };
+        if let Some(Slot::Message(item)) = subscriber.queue.pop_front()
+            && let Clearance::Send(message) = clearance
         {
-            let mut arrival = Arrival::of(&item.entry);
-            if !arrival.message.has_expired(outputs.clock.wall_ms) {
-                self.outlet.send(subscriber, &mut arrival, item.terms, outputs);
+            let mut arrival = Arrival::of(&entry);
+            arrival.message = message;
+            let sent = self.outlet.send(subscriber, &mut arrival, item.terms, outputs);
+            if let Some(identifier) = sent.filter(|_| message.is_command()) {
+                self.command_sent((key, identifier), &entry, qos, outputs.clock);
             }
         }
-        room
+        Readiness::Ready
+    }
+
+    /// Sends the next unacknowledged message again. MQTT completes the delivery of one that has
+    /// expired (MQTT-4.3.3-7), but a command must never be late.
+    fn resend_next(&mut self, key: Key, outputs: &mut Outputs) -> Readiness {
+        let Some(subscriber) = self.subscribers.get(key) else { return Readiness::Client };
+        let Some(Sent { copy: Some(entry), terms, packet_identifier, .. }) =
+            subscriber.window.first_to_resend().cloned()
+        else {
+            return Readiness::Client;
+        };
+        let room = self.outlet.readiness(subscriber, terms.qos, entry.size(), outputs);
+        if room != Readiness::Ready {
+            return room;
+        }
+        let clearance = match entry.message() {
+            message if message.is_command() || message.tag().is_some() => {
+                self.clear_next(key, &entry, terms.qos, outputs.clock)
+            }
+            message => Clearance::Send(message),
+        };
+        let Some(subscriber) = self.subscribers.get_mut(key) else { return Readiness::Client };
+        match clearance {
+            Clearance::Send(message) => {
+                if self.outlet.resend(subscriber, message, outputs) && message.is_command() {
+                    self.command_sent((key, packet_identifier), &entry, terms.qos, outputs.clock);
+                }
+            }
+            Clearance::Skip => {
+                let is_it = |sent: &Sent| sent.packet_identifier == packet_identifier;
+                self.outlet.give_up(subscriber, is_it, outputs);
+            }
+            Clearance::Wait | Clearance::Hold => return Readiness::Gateway,
+        }
+        Readiness::Ready
+    }
+
+    fn clear_next<'a>(
+        &mut self,
+        key: Key,
+        entry: &'a Entry,
+        qos: u8,
+        clock: Clock,
+    ) -> Clearance<'a> {
+        let Some(subscriber) = self.subscribers.get(key) else { return Clearance::Skip };
+        let (clearances, journal, log) =
+            (&mut self.tracking.clearances, &mut self.tracking.journal, &self.log);
+        let is_unwritable = self.outlet.is_unwritable;
+        let mut clearing = Clearing { clearances, journal, log, is_unwritable, clock };
+        clearing.clear_next((key, subscriber), entry, qos)
+    }
+
+    fn command_sent(&mut self, packet: (Key, u16), entry: &Entry, qos: u8, clock: Clock) {
+        let Some(subscriber) = self.subscribers.get(packet.0) else { return };
+        let Recipient { qos, is_persistent, .. } = subscriber.as_recipient(qos);
+        let name = subscriber.client_id.clone();
+        self.note_sent(packet, entry, Recipient { name: &name, qos, is_persistent }, clock);
     }
 
     /// Prepares the next read of the job whose turn it is, or removes it when it is done.
@@ -197,6 +265,9 @@ impl Delivery {
         self.outlet.gaps.acknowledged(&subscriber.client_id, packet_identifier);
         self.outlet.capacity.changed(before, subscriber.memory());
         self.groups.acknowledged(key, packet_identifier);
+        if is_known {
+            self.note_answer((key, packet_identifier), rejected, outputs.clock);
+        }
         self.flush(key, outputs);
         is_known
     }

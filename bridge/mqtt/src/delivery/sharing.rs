@@ -1,7 +1,9 @@
 //! Hands out the messages of shared subscriptions to members in turn.
 
+use super::clearance::{Clearance, Clearing};
 use super::entry::Entry;
 use super::groups::Group;
+use super::journal::Recipient;
 use super::message::PacketFields;
 use super::outlet::{Readiness, log_too_large};
 use super::queue::{ITEM_BYTES, Terms};
@@ -35,7 +37,7 @@ impl Delivery {
             }
             while let Some(entry) = group.waiting.front().cloned() {
                 let offset = entry.origin().offset;
-                match self.send_to_next_member(group, &entry, outputs) {
+                match self.send_to_next_member((name, group), &entry, outputs) {
                     Turn::Waits => {
                         group.held_up.get_or_insert(now);
                         break;
@@ -67,15 +69,24 @@ impl Delivery {
     /// Sends a message to the next member that has capacity.
     fn send_to_next_member(
         &mut self,
-        group: &mut Group,
+        (name, group): (&str, &mut Group),
         entry: &Entry,
         outputs: &mut Outputs,
     ) -> Turn {
-        if entry.message().has_expired(outputs.clock.wall_ms) {
-            return Turn::Done;
+        if group.members.is_empty() && !entry.message().has_expired(outputs.clock.wall_ms) {
+            return Turn::Waits;
         }
-        let message = entry.message().aged(outputs.clock.wall_ms);
-        let mut turn = if group.members.is_empty() { Turn::Waits } else { Turn::TooLarge };
+        let (clearances, journal, log) =
+            (&mut self.tracking.clearances, &mut self.tracking.journal, &self.log);
+        let (is_unwritable, clock) = (self.outlet.is_unwritable, outputs.clock);
+        let mut clearing = Clearing { clearances, journal, log, is_unwritable, clock };
+        let to = Recipient { name, qos: 1, is_persistent: true };
+        let message = match clearing.clear(entry, to) {
+            Clearance::Send(message) => message.aged(clock.wall_ms).without_tag(),
+            Clearance::Skip => return Turn::Done,
+            Clearance::Wait | Clearance::Hold => return Turn::Waits,
+        };
+        let mut turn = Turn::TooLarge;
         for _ in 0..group.members.len() {
             let Some((member, options)) = group.members.front().copied() else { break };
             group.members.rotate_left(1);
@@ -100,11 +111,13 @@ impl Delivery {
             if !self.outlet.write(subscriber, &message, (&terms, identifier, false), outputs) {
                 continue;
             }
-            if qos == 0 {
-                return Turn::Done;
+            if qos > 0 {
+                subscriber.window.push_shared(identifier);
             }
-            subscriber.window.push_shared(identifier);
-            return Turn::Out(member, identifier);
+            if message.is_command() {
+                self.note_sent((member, identifier), entry, Recipient { qos, ..to }, clock);
+            }
+            return if qos == 0 { Turn::Done } else { Turn::Out(member, identifier) };
         }
         turn
     }

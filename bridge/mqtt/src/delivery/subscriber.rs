@@ -4,6 +4,7 @@ use super::Safeguard;
 use super::entry::{Origin, Source};
 use super::exclusions::Exclusions;
 use super::jobs::{Job, Task};
+use super::journal::Recipient;
 use super::queue::{Item, Queue, Slot, Terms};
 use super::subscriptions::Subscriptions;
 use super::window::Window;
@@ -109,8 +110,19 @@ impl Subscriber {
     }
 
     pub fn has_window_capacity(&self) -> bool {
+        self.window_capacity() > 0
+    }
+
+    /// The number of further messages that may be in flight.
+    pub fn window_capacity(&self) -> usize {
         let max = self.online.as_ref().map_or(0, |it| it.link.receive_maximum.min(WINDOW_MAX));
-        self.window.in_flight() < usize::from(self.bridge().map_or(max, |it| it.window().min(max)))
+        let max = self.bridge().map_or(max, |it| it.window().min(max));
+        usize::from(max).saturating_sub(self.window.in_flight())
+    }
+
+    pub fn as_recipient(&self, qos: u8) -> Recipient<'_> {
+        let qos = self.bridge().map_or(qos, |it| it.qos_max().min(qos));
+        Recipient { name: &self.client_id, qos, is_persistent: self.is_persistent }
     }
 
     pub fn bridge(&self) -> Option<&dyn Bridge> {

@@ -32,6 +32,8 @@ impl Delivery {
     pub fn remove(&mut self, key: Key) {
         self.groups.disconnected(key);
         self.waiting.remove(&key);
+        self.tracking.journal.disconnected(key);
+        self.tracking.clearances.end_hold(key);
         let Some(subscriber) = self.subscribers.remove(key) else { return };
         self.schedule_read(key);
         self.outlet.capacity.changed(subscriber.memory(), (false, 0));
@@ -44,6 +46,11 @@ impl Delivery {
 
     pub fn set_persistent(&mut self, key: Key, is_persistent: bool) {
         self.change(key, |subscriber, _| subscriber.is_persistent = is_persistent);
+    }
+
+    /// Avoids the packet identifiers that its client may have seen since a backup was made.
+    pub fn move_identifiers(&mut self, key: Key, random: u64) {
+        self.change(key, |subscriber, _| subscriber.window.move_identifiers(random));
     }
 
     /// Attaches a connection, and starts sending what waits.
@@ -75,6 +82,7 @@ impl Delivery {
     pub fn disconnected(&mut self, key: Key) {
         self.groups.disconnected(key);
         self.waiting.remove(&key);
+        self.tracking.journal.disconnected(key);
         if self.subscribers.get(key).is_some_and(|subscriber| !subscriber.is_persistent) {
             return self.remove(key);
         }

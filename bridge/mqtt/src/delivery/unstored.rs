@@ -124,7 +124,8 @@ impl Delivery {
         if (is_next || is_stalled)
             && self.outlet.readiness(subscriber, 0, size, outputs) == Readiness::Ready
         {
-            return self.outlet.send(subscriber, arrival, terms, outputs);
+            self.outlet.send(subscriber, arrival, terms, outputs);
+            return;
         }
         if is_stalled
             || subscriber.queue.backlog().is_some()

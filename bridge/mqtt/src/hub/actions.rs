@@ -34,6 +34,8 @@ pub(crate) enum Action {
     TrimLog,
     /// Store the positions of the feeds without waiting for their next turn.
     StorePositions,
+    /// Write the journal of commands, and find out what held commands wait for.
+    ServeJournal,
     /// Delete the records of this gateway's sessions below an offset.
     TrimSessions(i64),
     /// Serve a shared subscription for as long as it has members here.
@@ -66,6 +68,7 @@ impl Hub {
             .or_else(|| self.delivery.next_plan().map(|(key, plan)| Action::PlanReplay(key, plan)))
             .or_else(|| self.poll_rounds())
             .or_else(|| self.rounds.safekeeping().poll())
+            .or_else(|| self.delivery.journal().take_wanted().then_some(Action::ServeJournal))
             .or_else(|| self.sessions.take_trimmed().map(Action::TrimSessions))
             .or_else(|| self.delivery.groups_mut().next_new().map(Action::JoinGroup))
             .or_else(|| self.remote.next_read().map(|(id, it)| Action::MoveSession(id, it.into())))

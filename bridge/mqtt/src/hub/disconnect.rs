@@ -161,7 +161,10 @@ impl Hub {
 
     /// Whether all accepted messages, including wills, are in the log or cannot be written.
     pub fn is_idle(&self) -> bool {
-        self.wills.is_empty() && !self.has_unwritten() && self.ingest.is_idle()
+        self.wills.is_empty()
+            && !self.has_unwritten()
+            && self.ingest.is_idle()
+            && self.delivery.is_journal_settled()
     }
 
     /// Disconnects all clients for shutdown. They have not withdrawn their wills, so those are

@@ -4,10 +4,11 @@
 use super::Hub;
 use super::store::retained_record;
 use crate::clock::Clock;
-use crate::delivery::{Audience, Message, entry};
+use crate::delivery::{Audience, Message, Returning, entry};
 use crate::ingest::AckToken;
 use crate::packet::{Incoming, Properties, Publish, property};
 use crate::topics::Internal;
+use weir_client::commands::Event;
 use weir_client::headers;
 use weir_protocol::batch::Builder;
 
@@ -52,6 +53,7 @@ impl Hub {
     /// Returns whether the message gets an entry, which tells a later run that it was forwarded.
     pub fn forward(&mut self, forward: Forward, copies: &mut Copies, clock: Clock) -> bool {
         let Forward { message, retained_from, logged_from } = forward;
+        let logged_from = logged_from.filter(|_| message.tag().is_none_or(|tag| tag.is_due));
         self.clock = clock;
         let clock = self.site.clock(clock);
         let is_sent = retained_from.or(logged_from).is_some();
@@ -80,12 +82,18 @@ impl Hub {
             return false;
         };
         let headers = [(headers::DOWNLINK_FROM, Some(from.as_bytes()))];
+        let tag = message.tag();
         if self.notices.is_site() {
             // A subscription may take effect while the retained copy is in flight.
             let is_needed = retained_from.is_some()
+                || tag.is_some()
                 || matches!(message.audience, Audience::Group(_))
                 || self.notices.is_needed(message.topic, clock.now);
             if is_needed {
+                let time = self.delivery.clearances().time().now_ms();
+                let time = tag.and_then(|tag| tag.deadline_ms).and(time).map(|ms| ms.to_string());
+                let time = time.as_ref().map(|it| (headers::TRUE_TIME, Some(it.as_bytes())));
+                let headers = [&headers, time.as_slice()].concat();
                 copies.log.push(clock.wall_ms, Some(b""), Some(&entry::encode(&message)), &headers);
             }
             return is_needed;
@@ -108,13 +116,30 @@ impl Hub {
 
     /// Redelivers the commands from an offset onward to the clients of a lost gateway, which may
     /// include any client that has connected here since `since`.
-    pub fn expect_returning_clients(&mut self, from: i64, since: Option<std::time::Instant>) {
+    pub fn expect_returning_clients(
+        &mut self,
+        from: (i64, Returning),
+        since: Option<std::time::Instant>,
+    ) {
         let new =
             self.connections.iter().filter(|(_, it)| since.is_none_or(|since| it.since() >= since));
         let new: Vec<_> = new.map(|(key, _)| key).collect();
         let (delivery, mut outputs) = self.outputs();
         let is_new = |key| new.binary_search(&key).is_ok();
         delivery.expect_returning_clients(from, is_new, &mut outputs);
+    }
+
+    /// The next events for the journal of commands.
+    pub fn unwritten_events(&mut self) -> Vec<Event> {
+        self.delivery.unwritten_events(&|topic| self.notices.count_interested(topic))
+    }
+
+    /// Lets the commands try again that wait for the journal, the true time or the mirror.
+    pub fn resume_commands(&mut self, clock: Clock) {
+        self.clock = clock;
+        self.sessions.end_deferrals();
+        let (delivery, mut outputs) = self.outputs();
+        delivery.resume(&mut outputs);
     }
 }
 

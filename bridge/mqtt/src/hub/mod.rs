@@ -88,6 +88,7 @@ use stats::Stats;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
+use weir_client::TrueTime;
 use weir_net::auth::Authority;
 use weir_protocol::small::SmallMap;
 
@@ -117,6 +118,7 @@ pub(crate) struct Parts {
     pub counters: Arc<Counters>,
     pub authority: Arc<Authority>,
     pub ingest: Ingest,
+    pub time: TrueTime,
     /// Whether other gateways may share the cluster.
     pub is_site: bool,
 }
@@ -130,7 +132,7 @@ pub(crate) enum Step {
 
 impl Hub {
     pub fn new(settings: &settings::Mqtt, parts: Parts, clock: Clock) -> Hub {
-        let Parts { rules, encoder, counters, authority, mut ingest, is_site } = parts;
+        let Parts { rules, encoder, counters, authority, mut ingest, time, is_site } = parts;
         let topics = TopicMap::new(rules.clone(), encoder, settings, &mut ingest);
         if is_site {
             ingest.keep_until_read(topics.internal()[Internal::Log as usize]);
@@ -146,8 +148,8 @@ impl Hub {
             sources: Sources::new(counters.clone()),
             topics,
             notices: Notices::new(ingest.node(), is_site),
+            delivery: Delivery::new(settings, ingest.node(), time),
             ingest,
-            delivery: Delivery::new(settings),
             rounds: Rounds::new(clock.now),
             stats: Stats::new(counters, clock.now),
             site: Site::default(),
@@ -347,6 +349,10 @@ impl Hub {
         let is_writable = !self.is_unwritable(Internal::Sessions);
         for key in if is_writable { self.sessions.take_dirty() } else { Vec::new() } {
             let Some(session) = self.sessions.get_mut(key) else { continue };
+            if session.subscriber.is_some_and(|it| self.delivery.is_ahead_of_journal(it)) {
+                self.sessions.defer(key);
+                continue;
+            }
             (session.dirty, session.written) = (false, session.next_version());
             (session.acknowledged, session.record_before) = (0, None);
             let (version, subscriber) = (session.written, session.subscriber);

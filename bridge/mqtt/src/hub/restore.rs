@@ -299,6 +299,9 @@ impl Hub {
             let clock = self.site.clock(self.clock);
             let subscriber = self.delivery.restore((key, client_id), stored, clock);
             self.sessions.get_mut(key)?.subscriber = Some(subscriber);
+            if self.sessions.is_from_backup() {
+                self.delivery.move_identifiers(subscriber, self.sessions.next_id());
+            }
             for path in self.delivery.paths_of(subscriber).filter(|path| !is_sys(path)) {
                 self.notices.cover(plain_filter(path));
             }

@@ -71,6 +71,7 @@ pub(crate) async fn perform(context: Rc<Context>, action: Action) {
             context.hub().trim_done();
         }
         Action::StorePositions => context.want_positions(),
+        Action::ServeJournal => context.want_journal(),
         Action::TrimSessions(below) => {
             let topic = session::topic(context.peek().ingest().node());
             logged(topics::delete_below(client, &topic, below).await);

@@ -12,7 +12,7 @@
 
 use super::context::Context;
 use super::local_store::{LocalStore, READ_BYTES};
-use super::{clock, merge, restore, takeover};
+use super::{clock, journal, merge, restore, takeover};
 use crate::cut::{Cut, Offsets};
 use crate::delivery::{LOG, RETAINED};
 use crate::hub::Tail;
@@ -232,6 +232,7 @@ async fn read_tail(context: &Context, tail: Tail, end: i64) -> Result<(), Error>
 /// Stores the cut, lets the records follow, and indexes the local retained messages.
 async fn serve(context: Rc<Context>, is_new: bool) {
     let store = context.store();
+    context.spawn_in_era(journal::run_alone(context.clone()));
     loop {
         let Some(cut) = context.peek().cut().cloned() else { return };
         let stored = if is_new { store.begin(&cut).await } else { store.store(Some(&cut)).await };

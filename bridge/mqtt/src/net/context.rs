@@ -31,6 +31,7 @@ pub(crate) struct Context {
     executor: Weak<LocalExecutor<'static>>,
     changed: Signal,
     positions_wanted: Signal,
+    journal_wanted: Signal,
 }
 
 impl Context {
@@ -41,8 +42,18 @@ impl Context {
         executor: Weak<LocalExecutor<'static>>,
     ) -> Rc<Context> {
         let hub = Rc::new(RefCell::new(hub));
-        let (era, era_tasks, changed, positions_wanted) = Default::default();
-        Rc::new(Context { hub, client, store, era, era_tasks, executor, changed, positions_wanted })
+        let (era, era_tasks, changed, positions_wanted, journal_wanted) = Default::default();
+        Rc::new(Context {
+            hub,
+            client,
+            store,
+            era,
+            era_tasks,
+            executor,
+            changed,
+            positions_wanted,
+            journal_wanted,
+        })
     }
 
     /// Borrows the hub to change it. It is flushed as soon as the calling task yields.
@@ -74,6 +85,16 @@ impl Context {
     /// Returns when [`Context::want_positions`] has been called.
     pub async fn positions_wanted(&self) {
         self.positions_wanted.wait().await;
+    }
+
+    /// Wakes the task that serves the journal of commands.
+    pub fn want_journal(&self) {
+        self.journal_wanted.notify();
+    }
+
+    /// Returns when [`Context::want_journal`] has been called, or at the deadline.
+    pub async fn journal_wanted(&self, deadline: Option<Instant>) {
+        self.journal_wanted.wait_until(deadline).await;
     }
 
     /// Returns the shared client, for requests that do not block at the broker.

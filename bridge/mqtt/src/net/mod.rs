@@ -33,6 +33,7 @@ pub(super) mod devices;
 mod feeds;
 #[cfg(test)]
 mod inspect;
+mod journal;
 pub(super) mod local_store;
 pub(super) mod manage;
 mod membership;

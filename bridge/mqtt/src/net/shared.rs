@@ -8,7 +8,7 @@
 //! |---|---|
 //! | the first client ever subscribes | the end of the log is committed, then SUBACK is sent |
 //! | a client subscribes or reconnects | the gateway joins the group, unless it is a member |
-//! | messages are done | their offset is committed within five seconds |
+//! | messages are done | their offset is committed within five seconds; at once for a command |
 //! | a gateway's last client leaves | it is committed immediately, and the gateway leaves |
 //! | a gateway joins or leaves | a rebalance, after a short wait for PUBACKs |
 //! | a gateway's number of clients changes a lot | the same |
@@ -146,7 +146,8 @@ impl Group<'_> {
                 self.copies.set(is_first);
                 admit(self.context, self.name);
             }
-            if runtime::elapsed(committed_at) >= COMMIT_EVERY {
+            let is_due = context.peek().delivery().groups_mut().take_commit_due(name);
+            if is_due || runtime::elapsed(committed_at) >= COMMIT_EVERY {
                 self.commit(member).await?;
                 self.store().await;
                 committed_at = runtime::now();

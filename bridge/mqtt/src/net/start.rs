@@ -2,7 +2,8 @@
 
 use super::context::{Context, all_topics, end_of};
 use super::copier::{LOGGING_EPOCH, Purpose};
-use super::{feeds, restore, tails, takeover, unfinished};
+use super::unfinished::Unfinished;
+use super::{feeds, journal, restore, tails, takeover, unfinished};
 use crate::delivery::{Ends, LOG};
 use crate::hub::Tail;
 use crate::hub::restore::Restored;
@@ -75,14 +76,16 @@ async fn load(context: &Rc<Context>, missing: &[String]) {
     restore::upgrade(context, &mut restored, (ends, log_end)).await;
     context.hub().disconnect_all(runtime::now());
     context.hub().restored(restored, runtime::now());
-    if !context.peek().has_outage() {
-        unfinished::learn(context, &topics).await;
-    }
-    follow_site(context);
+    let has_outage = context.peek().has_outage();
+    let unfinished = match has_outage {
+        true => Unfinished::default(),
+        false => unfinished::learn(context, &topics).await,
+    };
+    follow_site(context, unfinished);
 }
 
 /// Starts the tasks that follow the site's topics.
-pub(super) fn follow_site(context: &Rc<Context>) {
+pub(super) fn follow_site(context: &Rc<Context>, unfinished: Unfinished) {
     context.spawn_in_era(tails::follow(context.clone(), Tail::Retained));
     context.spawn_in_era(tails::follow(context.clone(), Tail::Notices));
     if context.peek().notices().is_site() {
@@ -90,7 +93,8 @@ pub(super) fn follow_site(context: &Rc<Context>) {
         context.spawn_in_era(takeover::watch_site(context.clone()));
     }
     context.spawn_in_era(feeds::run(context.clone()));
-    context.spawn_in_era(unfinished::run(context.clone()));
+    context.spawn_in_era(unfinished::run(context.clone(), unfinished));
+    context.spawn_in_era(journal::run(context.clone()));
 }
 
 /// Returns `None` as soon as the local node is read-only.

@@ -4,11 +4,15 @@
 //! A gateway reads its own group at startup, and all gateways read the group of one that has
 //! failed. The offset is deleted a minute later, so that a gateway that returns after a week sends
 //! no stale commands.
+//!
+//! The commit's metadata is an offset in the [journal](super::journal). All events about the
+//! commands from the committed offset on follow it.
 
 use super::context::Context;
 use super::copier::Purpose;
-use super::feeds;
-use crate::delivery::LOG;
+use super::{feeds, journal};
+use crate::delivery::{LOG, Returning};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 use weir_client::reserved::DOWNWARD_POSITIONS;
@@ -33,9 +37,25 @@ const OFFLINE_WAIT_MAX: Duration = Duration::from_secs(30);
 /// Time allowed for clients to reconnect.
 const RETURN_WITHIN: Duration = Duration::from_secs(60);
 
+/// The same on a new card. After a long outage, clients retry as rarely as every two minutes, which
+/// is the default of Paho.
+const RETURN_TO_NEW_CARD_WITHIN: Duration = Duration::from_secs(180);
+
+/// The most pairs of offsets that are kept while a client holds up the commit.
+const STARTS_MAX: usize = 1_000;
+
 /// Time that it may take to detect a lost gateway. Its clients may have reconnected to another one
 /// by then.
 const NOTICED_WITHIN: Duration = Duration::from_secs(15);
+
+/// The state that outlives [`learn`].
+#[derive(Debug, Default)]
+pub(super) struct Unfinished {
+    /// For offsets of the delivery log, the offset in the journal before their first event.
+    starts: BTreeMap<i64, i64>,
+    /// While clients may return: until when, and how far the journal has been read.
+    returning: Option<(Instant, i64)>,
+}
 
 fn group(node: NodeId) -> String {
     format!("weir.mqtt.downlink.{}", node.0)
@@ -47,39 +67,58 @@ pub(super) fn in_log(offset: i64) -> CommittedOffset {
     CommittedOffset { topic: LOG.into(), partition: 0, offset, leader_epoch: -1, metadata }
 }
 
-async fn committed(context: &Context, group: &str) -> Result<Option<i64>, Error> {
+/// A group's offsets in the delivery log and in the journal.
+async fn committed(context: &Context, group: &str) -> Result<Option<(i64, i64)>, Error> {
     let all = context.client().committed(group, None, false).await?;
-    Ok(all.iter().find(|committed| committed.topic == LOG).map(|committed| committed.offset))
+    let found = all.iter().find(|committed| committed.topic == LOG);
+    Ok(found.map(|it| (it.offset, it.metadata.parse().unwrap_or(0))))
+}
+
+async fn commit(context: &Context, (offset, journal): (i64, i64)) -> Result<(), Error> {
+    let own = group(context.peek().ingest().node());
+    let committed = CommittedOffset { metadata: journal.to_string(), ..in_log(offset) };
+    context.client().commit(&own, &[committed]).await
+}
+
+/// The ends of the delivery log and of the journal.
+async fn ends(context: &Context) -> Result<(i64, i64), Error> {
+    let journal = context.client().journal_end().await?;
+    Ok((context.peek().delivery().log_end(), journal))
 }
 
 /// Loads the offset up to which this gateway's clients had acknowledged commands when it stopped.
-pub(super) async fn learn(context: &Context, topics: &[Topic]) {
+pub(super) async fn learn(context: &Context, topics: &[Topic]) -> Unfinished {
+    let mut unfinished = Unfinished::default();
     if context.peek().delivery().downlinks().is_empty() {
-        return;
+        return unfinished;
     }
-    let (group, deadline) =
-        (group(context.peek().ingest().node()), runtime::now() + OFFLINE_WAIT_MAX);
+    let (node, deadline) = (context.peek().ingest().node(), runtime::now() + OFFLINE_WAIT_MAX);
     // Commands that waited at the centre during the restart arrive before their clients are back.
     let has_downward_route = topics.iter().any(|topic| topic.name == DOWNWARD_POSITIONS);
     let has_uncopied = has_downward_route || has_uncopied(context, topics).await;
-    let learn = async || {
-        let log_end = context.peek().delivery().log_end();
-        match committed(context, &group).await? {
-            Some(from) if from < log_end || from == log_end && has_uncopied => {
-                context.hub().expect_returning_clients(from, None)
+    let mut learn = async || {
+        let ends = ends(context).await?;
+        unfinished.starts.insert(ends.0, ends.1);
+        match committed(context, &group(node)).await? {
+            Some(from) if from.0 < ends.0 || from.0 == ends.0 && has_uncopied => {
+                unfinished.expect(context, node, from, Returning::AfterFailure, None).await
             }
-            Some(from) if from == log_end => {}
-            _ => context.client().commit(&group, &[in_log(log_end)]).await?,
+            Some(from) if from.0 == ends.0 => Ok(()),
+            _ => {
+                commit(context, ends).await?;
+                unfinished.expect(context, node, ends, Returning::ToNewCard, None).await
+            }
         }
-        Ok::<(), Error>(())
     };
     while let Err(error) = learn().await {
         if runtime::now() > deadline {
-            return log::warn!("mqtt: {error}: clients may miss unacknowledged downlink messages");
+            log::warn!("mqtt: {error}: clients may miss unacknowledged downlink messages");
+            break;
         }
         log::warn!("mqtt: {error}; retrying");
         runtime::sleep(CHECK_EVERY / 10).await;
     }
+    unfinished
 }
 
 /// Moves the offset to the end of the log, since no client returns after a cut.
@@ -87,10 +126,52 @@ pub(super) async fn forget(context: &Context) {
     if context.peek().delivery().downlinks().is_empty() {
         return;
     }
-    let own = group(context.peek().ingest().node());
-    let log_end = context.peek().delivery().log_end();
-    if let Err(error) = context.client().commit(&own, &[in_log(log_end)]).await {
+    if let Err(error) = async { commit(context, ends(context).await?).await }.await {
         log::debug!("mqtt: {error}");
+    }
+}
+
+impl Unfinished {
+    /// Prepares for the clients of a gateway, which may have connected here `since` some time.
+    async fn expect(
+        &mut self,
+        context: &Context,
+        node: NodeId,
+        (from, journal): (i64, i64),
+        why: Returning,
+        since: Option<Instant>,
+    ) -> Result<(), Error> {
+        let read_to = journal::load(context, journal, Some(node.0)).await?;
+        self.starts.entry(from).and_modify(|it| *it = journal.min(*it)).or_insert(journal);
+        let time =
+            if why == Returning::ToNewCard { RETURN_TO_NEW_CARD_WITHIN } else { RETURN_WITHIN };
+        self.returning = Some((runtime::now() + time, read_to));
+        context.hub().expect_returning_clients((from, why), since);
+        Ok(())
+    }
+
+    /// Ends the time in which clients may return. Until then, a site's clients may come from any
+    /// gateway, so their answers there are read.
+    async fn follow_return(&mut self, context: &Context) {
+        self.returning.take_if(|(until, _)| runtime::now() > *until).into_iter().for_each(|_| {
+            context.hub().delivery().clients_have_returned();
+        });
+        let is_site = context.peek().notices().is_site();
+        if let Some((_, read_to)) = self.returning.as_mut().filter(|_| is_site) {
+            *read_to = journal::load(context, *read_to, None).await.unwrap_or(*read_to);
+        }
+    }
+
+    async fn commit(&mut self, context: &Context, offset: i64) -> Result<(), Error> {
+        let ends = ends(context).await?;
+        if self.starts.len() < STARTS_MAX {
+            self.starts.entry(ends.0).or_insert(ends.1);
+        }
+        let (first, journal) =
+            self.starts.range(..=offset).next_back().map_or((0, 0), |it| (*it.0, *it.1));
+        commit(context, (offset, journal)).await?;
+        self.starts = self.starts.split_off(&first);
+        Ok(())
     }
 }
 
@@ -112,21 +193,16 @@ async fn has_uncopied(context: &Context, topics: &[Topic]) -> bool {
 }
 
 /// Periodically commits the offset that connected clients have acknowledged.
-pub(super) async fn run(context: Rc<Context>) {
+pub(super) async fn run(context: Rc<Context>, mut unfinished: Unfinished) {
     if context.peek().delivery().downlinks().is_empty() {
         return;
     }
-    let own = group(context.peek().ingest().node());
     let (mut last, mut last_at, mut last_bytes) = (None, runtime::now(), 0);
-    let (mut offline, mut lost_at) = (SmallMap::new(), Some(runtime::now()));
+    let mut offline = SmallMap::new();
     loop {
         runtime::sleep(CHECK_EVERY).await;
-        if find_lost(&context, &mut offline).await {
-            lost_at = Some(runtime::now());
-        }
-        if lost_at.take_if(|at| runtime::elapsed(*at) > RETURN_WITHIN).is_some() {
-            context.hub().delivery().clients_have_returned();
-        }
+        find_lost(&context, &mut unfinished, &mut offline).await;
+        unfinished.follow_return(&context).await;
         let (finished, bytes) = {
             let mut hub = context.peek();
             // Clients that are disconnected by the shutdown reconnect for the remaining commands.
@@ -141,7 +217,7 @@ pub(super) async fn run(context: Rc<Context>) {
         let Some(offset) = finished else { continue };
         if last != finished {
             last_at = runtime::now();
-            if let Err(error) = context.client().commit(&own, &[in_log(offset)]).await {
+            if let Err(error) = unfinished.commit(&context, offset).await {
                 log::debug!("mqtt: {error}");
                 continue;
             }
@@ -151,21 +227,26 @@ pub(super) async fn run(context: Rc<Context>) {
     }
 }
 
-/// Returns whether a gateway has newly gone offline whose clients may connect here. `offline` maps
-/// each offline gateway to the time when that was noticed, or to `None` once its group is deleted.
-async fn find_lost(context: &Context, offline: &mut SmallMap<NodeId, Option<Instant>>) -> bool {
-    let (now, mut is_new) = (context.peek().remote().offline().clone(), false);
+/// Prepares for the clients of gateways that have gone offline. `offline` maps each of those to the
+/// time when that was noticed, or to `None` once its group is deleted.
+async fn find_lost(
+    context: &Context,
+    unfinished: &mut Unfinished,
+    offline: &mut SmallMap<NodeId, Option<Instant>>,
+) {
+    let now = context.peek().remote().offline().clone();
     offline.retain(|node, _| now.contains(node));
     for node in now {
         let group = group(node);
         match offline.get(&node) {
             None => {
                 let Ok(from) = committed(context, &group).await else { continue };
-                if let Some(from) = from {
-                    context
-                        .hub()
-                        .expect_returning_clients(from, runtime::now().checked_sub(NOTICED_WITHIN));
-                    is_new = true;
+                let (why, since) =
+                    (Returning::AfterFailure, runtime::now().checked_sub(NOTICED_WITHIN));
+                if let Some(from) = from
+                    && unfinished.expect(context, node, from, why, since).await.is_err()
+                {
+                    continue;
                 }
                 offline.insert(node, Some(runtime::now()));
             }
@@ -178,5 +259,4 @@ async fn find_lost(context: &Context, offline: &mut SmallMap<NodeId, Option<Inst
             Some(_) => {}
         }
     }
-    is_new
 }

@@ -17,7 +17,7 @@ mod records;
 
 pub(crate) use records::{Cursor, Position};
 
-use super::delivery::filters::FilterSet;
+use super::delivery::filters::{FilterSet, is_match};
 use super::delivery::groups::shared_filter;
 use super::delivery::{Safeguard, each_record};
 use records::{GATEWAY, GROUP, Notice, decode, encode};
@@ -322,6 +322,14 @@ impl Notices {
             }
             false => qualifies(&self.own),
         }
+    }
+
+    /// The number of gateways that are online, or that may have a subscriber for a topic.
+    pub fn count_interested(&self, topic: &str) -> u32 {
+        let counts = |(node, it): &(&NodeId, &Gateway)| {
+            self.present.contains(node) || it.notice.filters.iter().any(|it| is_match(it, topic))
+        };
+        self.gateways.iter().filter(|_| self.is_site).filter(counts).count().max(1) as u32
     }
 
     /// Whether this gateway is the one that trims the delivery log.

@@ -7,6 +7,7 @@ use super::filter::Pattern;
 use super::template::{Token, tokens};
 use crate::packet::sparkplug::is_certificate;
 use crate::rules::settings;
+use weir_client::matches_pattern;
 use weir_client::reserved::is_reserved;
 use weir_protocol::limits::TOPIC_NAME_BYTES_MAX;
 
@@ -68,7 +69,7 @@ impl Downlinks {
     /// Returns the downlink of a Kafka topic. Internal topics never have one.
     pub fn of(&self, topic: &str) -> Option<&Downlink> {
         let is_own = is_reserved(topic);
-        self.0.iter().find(|downlink| !is_own && is_match(&downlink.pattern, topic))
+        self.0.iter().find(|downlink| !is_own && matches_pattern(&downlink.pattern, topic))
     }
 
     /// Whether records of a Kafka topic may match a topic filter. May return false positives.
@@ -161,18 +162,6 @@ impl Part {
             )),
         }
     }
-}
-
-/// Whether a name fits a pattern, in which `*` stands for any text.
-pub(crate) fn is_match(pattern: &str, name: &str) -> bool {
-    let Some((begin, rest)) = pattern.split_once('*') else { return pattern == name };
-    let Some(mut name) = name.strip_prefix(begin) else { return false };
-    let (middle, end) = rest.rsplit_once('*').unwrap_or(("", rest));
-    for text in middle.split('*') {
-        let Some(at) = name.find(text) else { return false };
-        name = &name[at + text.len()..];
-    }
-    name.ends_with(end)
 }
 
 #[cfg(test)]

@@ -18,9 +18,10 @@ use filter::Pattern;
 use template::Template;
 use weir_client::reserved::is_reserved;
 
-pub(crate) use downlink::{Downlinks, Written, is_match as matches_pattern};
+pub(crate) use downlink::{Downlinks, Written};
 pub use mapping::KafkaTopics;
 pub(crate) use subject::Subject;
+pub(crate) use weir_client::matches_pattern;
 
 /// The rules of a configuration, compiled. The last one is the default rule and matches everything.
 #[derive(Clone, Debug)]

@@ -20,6 +20,8 @@ pub(crate) struct SessionStore {
     /// Records that were written since the topic was last trimmed.
     written_count: usize,
     dirty: Vec<Key>,
+    /// Dirty sessions whose records wait for the journal of commands.
+    deferred: Vec<Key>,
     trim: Option<Trim>,
     /// Clients that have ended a persistent session, until this many records are durable.
     ended: HashMap<Rc<str>, u64>,
@@ -132,6 +134,15 @@ impl SessionStore {
 
     pub fn has_dirty(&self) -> bool {
         !self.dirty.is_empty()
+    }
+
+    /// Sets a dirty session aside until [`Self::end_deferrals`].
+    pub fn defer(&mut self, key: Key) {
+        self.deferred.push(key);
+    }
+
+    pub fn end_deferrals(&mut self) {
+        self.dirty.append(&mut self.deferred);
     }
 
     pub fn take_dirty(&mut self) -> Vec<Key> {

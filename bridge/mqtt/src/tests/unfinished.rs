@@ -116,3 +116,30 @@ fn only_unacknowledged_commands_are_redelivered_and_only_once() {
     one.connect(&mut world);
     assert_eq!(one.listener.drain(&mut world), ["2", "3"]);
 }
+
+/// The commands that a device with overlapping filters gets after a crash, when it has acknowledged
+/// the first of two and another device has acknowledged neither.
+fn redelivered_beside_a_silent_device() -> Vec<String> {
+    let mut world = world();
+    let [mut one, mut silent] = ["one", "silent"].map(|name| Actuator::new(name, &KEYS));
+    one.connect(&mut world);
+    silent.connect(&mut world);
+    for value in ["1", "2"] {
+        world.write("commands", "pump", value, &[]);
+        one.listener.listen(&mut world, false);
+        one.listener.listen(&mut world, value == "1");
+    }
+    world.restart();
+    one.listener.got.clear();
+    one.connect(&mut world);
+    let first = one.listener.drain(&mut world);
+    one.listener.subscribe(&mut world, "site/+/set");
+    [first, one.listener.drain(&mut world)].concat()
+}
+
+#[test]
+fn an_acknowledged_command_is_not_redelivered_whatever_other_devices_and_filters_need() {
+    assert_eq!(redelivered_beside_a_silent_device(), ["2"]);
+    Safeguard::remove(Some(Safeguard::Journal));
+    assert!(redelivered_beside_a_silent_device().contains(&"1".into()), "the guard is not missed");
+}

@@ -59,8 +59,9 @@ impl Node {
         known.push(draining_config(draining.unwrap_or(false)));
         let node = resource.resource_name.parse().map(NodeId).ok();
         let set = node.and_then(|node| self.image.broker(node)).map(|broker| &broker.configs);
-        let is_hidden =
-            |name: &str| [TLS_HOST, TLS_PORT].contains(&name) || marks::ALL.contains(&name);
+        let is_hidden = |name: &str| {
+            [TLS_HOST, TLS_PORT, RESTORE_POINT].contains(&name) || marks::ALL.contains(&name)
+        };
         let set = set.into_iter().flatten().filter(|(name, _)| !is_hidden(name));
         if let Some(broker) = node.and_then(|node| self.image.broker(node))
             && resource.configuration_keys.iter().flatten().any(|key| key == MAY_FAIL)
@@ -70,13 +71,14 @@ impl Node {
             let unmerged = ("weir.unmerged", self.has_unmerged().to_string(), BOOLEAN, about);
             known.extend(own.then(|| broker_config(unmerged, Source::StaticBroker)));
         }
+        // The restore point is the site's, so gateways that have joined since report it too.
+        known.extend(node.and(self.image.restore_config()).map(|value| {
+            let about = "The first producer id and the first leader epoch after each restore.";
+            let config = (RESTORE_POINT, value.into(), STRING, about);
+            let config = broker_config(config, Source::DynamicBroker);
+            DescribeConfigsResourceResult { read_only: true, ..config }
+        }));
         known.extend(set.map(|(name, value)| {
-            if name == RESTORE_POINT {
-                let about = "The first producer id and the first leader epoch after each restore.";
-                let config =
-                    broker_config((name, value.clone(), STRING, about), Source::DynamicBroker);
-                return DescribeConfigsResourceResult { read_only: true, ..config };
-            }
             let documentation = match name == FOLLOWER_RATE {
                 true => {
                     "The maximum rate, in bytes per second, for copying replicas to this gateway."

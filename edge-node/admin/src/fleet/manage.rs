@@ -6,13 +6,12 @@ use crate::configs::{self, Change, Resource};
 use crate::records::produce_batch;
 use crate::text::lossy;
 use crate::text::moment::Moment;
-use crate::topics::{self, NewTopic};
 use crate::{Error, Result};
 use serde::Serialize;
 use std::collections::HashSet;
 use std::time::Duration;
-use weir_client::{Broker, Client};
-use weir_mirror::fleet::record::{Key, TOPIC, TOPIC_CONFIGS, check_name};
+use weir_client::{Broker, Client, NewTopic};
+use weir_mirror::fleet::record::{Key, OPTIONAL_CONFIGS, TOPIC, TOPIC_CONFIGS, check_name};
 use weir_protocol::batch::Builder;
 
 /// Well below the default `max.message.bytes`.
@@ -20,6 +19,20 @@ const BATCH_BYTES: usize = 256 << 10;
 /// The limit for the keys that one command collects, each with its overhead.
 const KEYS_BYTES_MAX: usize = 32 << 20;
 const KEY_OVERHEAD_BYTES: usize = 96;
+
+/// The titles that a spreadsheet's column of site names may have.
+const TITLES: [&str; 10] = [
+    "site",
+    "sites",
+    "site name",
+    "name",
+    "names",
+    "station",
+    "stations",
+    "gateway",
+    "gateways",
+    "hostname",
+];
 
 #[derive(Serialize)]
 pub struct Initialized {
@@ -59,18 +72,25 @@ pub async fn init(client: &Client, dry_run: bool) -> Result<Initialized> {
             result.repaired.push(Repair { config, from: setting.value.clone(), to });
         }
     }
-    if !dry_run {
-        let changes = result.repaired.iter().map(|repair| change((repair.config, repair.to)));
-        configs::alter(client, Resource::Topic(TOPIC), &changes.collect::<Vec<_>>()).await?;
+    let mut refused = Vec::new();
+    for Repair { config, to, .. } in result.repaired.iter().filter(|_| !dry_run) {
+        match configs::alter(client, Resource::Topic(TOPIC), &[change((config, to))]).await {
+            Err(Error::Kafka(error))
+                if error.refuses_config() && OPTIONAL_CONFIGS.contains(config) =>
+            {
+                refused.push(*config);
+            }
+            altered => altered.map(drop)?,
+        }
     }
+    result.repaired.retain(|repair| !refused.contains(&repair.config));
     Ok(result)
 }
 
 /// Returns `false` if the topic exists already.
 async fn create(client: &Client) -> Result<bool> {
-    let configs = TOPIC_CONFIGS.map(change).into();
-    let topic = NewTopic { name: TOPIC.into(), partitions: Some(1), configs, ..Default::default() };
-    let is_new = topics::create_if_missing(client, &topic).await?;
+    let topic = NewTopic::new(TOPIC, 1, &TOPIC_CONFIGS);
+    let is_new = client.ensure_topic_or_without(&topic, &OPTIONAL_CONFIGS).await?;
     // Brokers learn of a topic shortly after the controller has created it. Waiting requires
     // Describe, which creating does not.
     let _ = client.retry(Broker::Any, async || client.leader(TOPIC, 0).await).await;
@@ -81,27 +101,49 @@ fn change((name, value): (&str, &str)) -> Change {
     Change { name: name.into(), value: Some(value.into()) }
 }
 
-/// Splits a list of names at white space, commas and semicolons. Ignores quotes, duplicates, and
+/// Reads a list of names, or the column of names in a table that has a header. Cells are separated
+/// by commas, semicolons or tabs, and names also by spaces. Ignores quotes, duplicates, and
 /// comments that start with `#`.
 pub fn parse_names(text: &str) -> Result<Vec<String>> {
+    let lines = text.split(['\n', '\r']).map(|line| line.split('#').next().unwrap_or_default());
+    let rows: Vec<_> = lines.map(cells).filter(|row| row.iter().any(|it| !it.is_empty())).collect();
+    let is_title = |cell: &&str| TITLES.contains(&cell.to_lowercase().replace('_', " ").as_str());
+    let column =
+        rows.first().filter(|_| rows.len() > 1).and_then(|row| row.iter().position(is_title));
+    let width = |row: &Vec<&str>| row.iter().filter(|cell| !cell.is_empty()).count();
+    let words: Vec<&str> = match column {
+        Some(column) => rows[1..].iter().filter_map(|row| row.get(column).copied()).collect(),
+        None if rows.len() > 1 && rows.iter().all(|row| width(row) == width(&rows[0]).max(2)) => {
+            return Err(Error::Invalid(
+                "the list looks like a table: give the column of names the title \"site\", or put \
+                 one name on each line"
+                    .into(),
+            ));
+        }
+        None => rows.iter().flatten().flat_map(|cell| cell.split_whitespace()).collect(),
+    };
     let (mut names, mut seen) = (Vec::new(), HashSet::new());
-    for line in text.split(['\n', '\r']) {
-        let line = line.split('#').next().unwrap_or_default();
-        for word in line.split(|c: char| c.is_whitespace() || matches!(c, ',' | ';' | '\u{feff}')) {
-            let name = word.trim_matches(['"', '\'']);
-            if name.is_empty() {
-                continue;
-            }
-            check_name(name).map_err(|why| {
-                let name: String = name.chars().take(80).collect();
-                Error::Invalid(format!("{name:?} is invalid: {why}"))
-            })?;
-            if seen.insert(name) {
-                names.push(name.to_string());
-            }
+    for name in words.iter().map(|it| it.trim_matches(['"', '\''])).filter(|it| !it.is_empty()) {
+        check_name(name).map_err(|why| {
+            let name: String = name.chars().take(80).collect();
+            Error::Invalid(format!("{name:?} is invalid: {why}"))
+        })?;
+        if seen.insert(name) {
+            names.push(name.to_string());
         }
     }
     Ok(names)
+}
+
+/// Splits a line at the separators that are not in double quotes.
+fn cells(line: &str) -> Vec<&str> {
+    let mut is_quoted = false;
+    let is_separator = move |c: char| {
+        is_quoted ^= c == '"';
+        !is_quoted && matches!(c, ',' | ';' | '\t')
+    };
+    let is_padding = |c: char| c.is_whitespace() || matches!(c, '"' | '\'' | '\u{feff}');
+    line.split(is_separator).map(|cell| cell.trim_matches(is_padding)).collect()
 }
 
 /// Lists sites as expected. Creates the topic if necessary.

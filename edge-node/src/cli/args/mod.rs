@@ -296,6 +296,11 @@ pub struct CheckArgs {
     /// The memory that the gateway will have, for example 128MiB [default: this machine's]
     #[arg(long, value_name = "SIZE")]
     pub memory: Option<String>,
+    /// The running gateway to compare the mirrors with [env: WEIR_HTTP] [default: http.listen]
+    #[arg(long, value_name = "HOST:PORT")]
+    pub http: Option<String>,
+    #[command(flatten)]
+    pub login: Login,
 }
 
 #[derive(Args, Debug)]

@@ -130,7 +130,7 @@ async fn merge(
     context.hub().join_site(rejoin, &|below| conflicts.heard(cut, below), clock());
     let seconds = runtime::elapsed(began).as_secs_f32();
     log::info!("mqtt: this gateway is back in its site: merged {count} records in {seconds:.1} s");
-    start::follow_site(context);
+    start::follow_site(context, unfinished::Unfinished::default());
     context.spawn_in_era(finish(context.clone(), ends));
     Ok(())
 }

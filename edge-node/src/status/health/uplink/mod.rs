@@ -84,6 +84,9 @@ impl Findings {
             let advice = "Their records arrive twice. Give each topic to one mirror only.";
             self.warning("MIRROR OVERLAP", summary, advice);
         }
+        for risk in &route.risks {
+            self.warning("MIRROR AT RISK", format!("Mirror {name}: {}.", clause(risk)), "");
+        }
         if let Some(reason) = &route.thin_error {
             let summary = format!("Mirror {name} cannot thin a backlog: {}.", clause(reason));
             self.warning("MIRROR NOT THINNING", summary, "It sends any backlog in full.");
@@ -182,6 +185,11 @@ impl Findings {
             let summary = format!("Mirror {name} has sent a table's rows in place of {records}.");
             self.notice("MIRROR THINNED", summary, "");
         }
+        let advice = "Raise retention.ms at the centre. The journal names the topics.";
+        self.loss("MIRROR RETENTION", Tally::SinceStart(route.short_lived), advice, |records| {
+            let records = count(records, "old record");
+            format!("Mirror {name} has sent {records} that the centre will delete early.")
+        });
         let advice = "Send them again if they still apply. If they were recent, check the clock.";
         self.loss("MIRROR EXPIRED", Tally::SinceStart(route.expired), advice, |expired| {
             format!("Mirror {name} has dropped {} that had expired.", count(expired, "record"))

@@ -1,0 +1,326 @@
+//! Adds the partitions of a topic to a session, each at its resume position.
+
+use std::sync::Arc;
+
+use weir_client::{Client, LATEST, Partition, Topic};
+use weir_protocol::types::TopicId;
+
+use crate::backfill::{ensure_backfill, recover_backfill};
+use crate::gap::Gap;
+use crate::partitioning::{choose_placement, move_partition};
+use crate::pipeline::Pipeline;
+use crate::placement::{Placement, differ};
+use crate::position::{Position, Positions};
+use crate::progress::{Key, Lane, Progress};
+use crate::reader::{ReadPartition, may_have_holes};
+use crate::recover::{before_recreation, find_loss, recover_position};
+use crate::refill::{REFILL_RANGES, is_backfill_lost};
+use crate::resume::{ResumeInput, ResumePoint, resume_point};
+use crate::retention::check_compaction;
+use crate::rollback::saved_end;
+use crate::session_end::{SessionEnd, concerns_topic};
+use crate::store::{TopicRecord, ids_differ};
+use crate::topics::TargetTopic;
+use crate::writer::Written;
+
+/// The state of the target that a session has found at its start.
+pub(crate) struct Admission {
+    /// The group's committed positions. Each is removed when its partition is added.
+    committed: Positions,
+    /// The token that marks positions as those of this process.
+    token: Option<u64>,
+}
+
+/// A topic while its partitions are added.
+struct Adding {
+    record: TopicRecord,
+    placement: Placement,
+    is_backfill_lost: bool,
+    /// The number of lost ranges that may still become a backlog.
+    refill_room: usize,
+}
+
+impl Admission {
+    pub fn new(committed: Positions, token: Option<u64>) -> Admission {
+        Admission { committed, token }
+    }
+
+    /// Adds a topic's new partitions to the reader and the writer.
+    pub async fn add(
+        &mut self,
+        pipeline: &mut Pipeline<'_>,
+        topic: &Topic,
+        target: TargetTopic,
+    ) -> Result<(), SessionEnd> {
+        let name: Arc<str> = topic.name.as_str().into();
+        let compacted = may_have_holes(pipeline.route.local(), &topic.name).await;
+        if compacted {
+            check_compaction(pipeline.route, &topic.name).await.map_err(SessionEnd::Target)?;
+        }
+        let saved = pipeline.route.store().topic(&topic.name).filter(|it| it.source_id == topic.id);
+        let record = saved.unwrap_or_default();
+        let placement = choose_placement(pipeline, &self.committed, topic, &target);
+        let is_running = pipeline.writer.written.contains_key(&(name.clone(), 0));
+        let is_backfill_lost = !is_running && is_backfill_lost(pipeline, topic, &record).await?;
+        let mut adding = Adding { record, placement, is_backfill_lost, refill_room: REFILL_RANGES };
+        for partition in &topic.partitions {
+            let key: Key = (name.clone(), partition.index);
+            if let Some(written) = pipeline.writer.written.get_mut(&key) {
+                written.target_partitions = target.partitions;
+                continue;
+            }
+            let (position, gap) =
+                self.resume(pipeline, (topic, partition), &target, &mut adding).await?;
+            pipeline.reader.partitions.push(ReadPartition {
+                key: key.clone(),
+                position: position.progress.position,
+                end: pipeline.rollback.as_ref().map_or(i64::MAX, |rollback| rollback.end(&key)),
+                topic_id: topic.id,
+                leader_epoch: partition.leader_epoch,
+                compacted,
+                workarounds: pipeline.rejections.get(Lane::Live, &key),
+                gap,
+                ..ReadPartition::default()
+            });
+            let (target_topic, target_partitions) =
+                (adding.placement.topic.clone(), target.partitions);
+            pipeline
+                .writer
+                .written
+                .insert(key, Written { target_topic, target_partitions, position });
+        }
+        let Adding { mut record, mut placement, .. } = adding;
+        if is_backfill_lost {
+            placement.unconfirmed[Lane::Backfill as usize] = 0..0;
+        }
+        if !record.backfills.is_empty()
+            && !is_running
+            && let Some(id) = ensure_backfill(pipeline, topic).await?
+        {
+            record.backfilled.target_id = id;
+        }
+        record.backfilled.partitions.retain(|_, ranges| !ranges.all.is_empty());
+        record.partitions.truncate(topic.partitions.len());
+        record.history.sending_epochs = topic.partitions.iter().map(|it| it.leader_epoch).collect();
+        (record.source_id, record.target_id, record.placement) = (topic.id, target.id, placement);
+        record.carrier = pipeline.carrier.clone();
+        pipeline.route.store().set_topic(&name, record);
+        Ok(())
+    }
+
+    /// Enters a partition's position in the record. Returns it with the gap that precedes it.
+    async fn resume(
+        &mut self,
+        pipeline: &mut Pipeline<'_>,
+        (topic, partition): (&Topic, &Partition),
+        target: &TargetTopic,
+        adding: &mut Adding,
+    ) -> Result<(Position, Option<Gap>), SessionEnd> {
+        let key: Key = (topic.name.as_str().into(), partition.index);
+        let committed = self.committed.get(&(adding.placement.topic.clone(), key.1));
+        let (is_first, has_moved) =
+            (committed.is_none(), has_moved(&adding.record, committed, &adding.placement));
+        let mut resume = self.find_resume_point(pipeline, topic, partition, target).await?;
+        let progress = adding.progress(pipeline, &key, &resume, is_first).await?;
+        let Adding { record, placement, .. } = adding;
+        let position = progress.position;
+        if resume.resends_all {
+            log::warn!(
+                "mirror {}: {} was deleted and created again on the target: {}-{} is sent again \
+                 from offset {position}",
+                pipeline.route.name(),
+                placement.topic,
+                key.0,
+                key.1
+            );
+        }
+        if is_first && record.history.unmarked.contains(&key.1) {
+            let reason = Gap::RESTORED.into();
+            resume.gap.get_or_insert(Gap { from: position, to: position, reason });
+        }
+        let (stored, is_shared) =
+            (record.set_progress(key.1, &progress), placement.shared.is_some());
+        (stored.first, stored.target_next) = (resume.stored.first, resume.stored.target_next);
+        if has_moved && (stored.target_next >= 0 || position > stored.first) {
+            move_partition(pipeline, &key, record, placement).await?;
+        } else if is_first && stored.target_next < 0 && resume.gap.is_none() && !is_shared {
+            // The group may be lost before the site has saved the first commit.
+            let at = (placement.topic.as_str(), key.1);
+            stored.target_next = end_before_sending(pipeline.route.remote(), at, target).await?;
+        }
+        let target_next = record.partitions[key.1 as usize].target_next;
+        let (token, epoch, shared) = (self.token, resume.epoch, placement.shared);
+        Ok((
+            Position { topic_id: topic.id, progress, target_next, token, epoch, shared },
+            resume.gap,
+        ))
+    }
+
+    /// Determines the position at which a partition resumes.
+    async fn find_resume_point(
+        &mut self,
+        pipeline: &Pipeline<'_>,
+        topic: &Topic,
+        partition: &Partition,
+        target: &TargetTopic,
+    ) -> Result<ResumePoint, SessionEnd> {
+        let route = pipeline.route;
+        let (target_topic, index) = (route.target_name(&topic.name), partition.index);
+        let committed = self.committed.remove(&(target_topic.clone(), index));
+        let stored = route.store().partition_progress(topic, index);
+        let saved = route.store().topic(&topic.name);
+        let placement = saved.as_ref().map(|it| it.placement.clone()).unwrap_or_default();
+        let at = (target_topic.as_str(), placement.partition(index));
+        let exists = (at.1 as usize) < target.partitions;
+        let is_target_new = target.is_new
+            || target.id == TopicId::NONE
+                && committed.is_none()
+                && (!exists || ends_before(route.remote(), at, stored.target_next).await?);
+        let is_same = saved.as_ref().is_some_and(|it| !ids_differ(it.source_id, topic.id));
+        let (is_lost, is_known) = (committed.is_none() && is_same, !placement.topic.is_empty());
+        let (source_id, target_id) = (topic.id, target.id);
+        let input =
+            ResumeInput { partition: index, source_id, is_target_new, target_id, saved, committed };
+        let mut resume = resume_point(input);
+        if placement.shared.is_some() && is_lost && !resume.resends_all {
+            // Even the first transaction may have arrived without its response.
+            resume.search_from.get_or_insert(0);
+        } else if route.is_shared() && !is_known && route.store().route().site.is_some() {
+            // The route has never written there, so all records are those of other sites.
+            resume.search_from = None;
+        }
+        let key: Key = (topic.name.as_str().into(), index);
+        let has_sent =
+            stored.target_next > 0 && stored.position > placement.since(index).max(stored.first);
+        if is_lost && has_sent && exists && !resume.resends_all {
+            note_loss(pipeline, &key, at, &mut resume).await?;
+        }
+        if !has_sent && route.local().log_end(&topic.name, index).await.is_ok_and(|end| end == 0) {
+            resume.search_from = None;
+        }
+        if resume.is_superseded && pipeline.rollback.is_some() && exists {
+            let (target, origin) = (route.remote(), pipeline.reader.origin(&key));
+            let found = before_recreation(target, at, &origin, stored.target_next).await;
+            let found = found.map_err(SessionEnd::Target)?;
+            resume.stored.position = found.unwrap_or_default().max(resume.stored.position);
+        } else if let Some(from) = resume.search_from.filter(|_| !target.is_new && exists) {
+            let found = recover_position(pipeline, &key, Lane::Live, from).await;
+            let found = found.map_err(SessionEnd::Target)?.unwrap_or_default();
+            // The target's records may be those of a history that was rolled back.
+            let shared = saved_end(route, topic, partition, |it| &it.sending_epochs).await?;
+            resume.stored.position = found.min(shared.unwrap_or(found)).max(resume.stored.position);
+        }
+        Ok(resume)
+    }
+}
+
+impl Adding {
+    /// The progress of both lanes at a resume point. `is_first` says that none is committed.
+    async fn progress(
+        &mut self,
+        pipeline: &mut Pipeline<'_>,
+        key: &Key,
+        resume: &ResumePoint,
+        is_first: bool,
+    ) -> Result<Progress, SessionEnd> {
+        let (record, index) = (&mut self.record, key.1);
+        let mut ranges = record.backfilled.partitions.remove(&index).unwrap_or_default();
+        let mut progress =
+            Progress { position: resume.stored.position, backlog: resume.backlog.clone() };
+        let mut search_from =
+            record.backfills.get(&index).map(|it| it.target_start).filter(|_| is_first);
+        if resume.resends_all {
+            let mut before = record.progress(index);
+            if let Some(from) = search_from.take() {
+                recover_backfill(pipeline, key, from, &mut before).await?;
+            }
+            let sent = before.backlog.first().map_or(i64::MAX, |range| range.start);
+            ranges.start_over(if self.is_backfill_lost { 0 } else { sent });
+        } else if resume.has_lost {
+            ranges.lose(0, &mut progress);
+            ranges.refill(&mut progress, self.refill_room);
+            search_from = Some(0).filter(|_| !progress.backlog.is_empty());
+        }
+        progress
+            .truncate(pipeline.rollback.as_ref().map_or(i64::MAX, |rollback| rollback.end(key)));
+        if let Some(from) = search_from {
+            recover_backfill(pipeline, key, from, &mut progress).await?;
+        }
+        ranges.resume(&progress);
+        if self.is_backfill_lost {
+            let start = pipeline.route.local().log_start(&key.0, index).await;
+            ranges.lose(start.unwrap_or(0), &mut progress);
+            record.backfills.remove(&index);
+        }
+        self.refill_room -= ranges.refill(&mut progress, self.refill_room);
+        let committed = pipeline.writer.committed(&self.placement.topic, index);
+        let is_replaced = |it: &&Progress| {
+            record.superseded.get(&index) == Some(*it) || progress.backlog != resume.backlog
+        };
+        match committed.filter(is_replaced).filter(|committed| **committed != progress) {
+            Some(committed) => record.superseded.insert(index, committed.clone()),
+            None => record.superseded.remove(&index),
+        };
+        if !ranges.skipped.is_empty() {
+            pipeline.skipped.insert(key.clone(), ranges.skipped.clone());
+        }
+        record.backfilled.partitions.insert(index, ranges);
+        Ok(progress)
+    }
+}
+
+/// Moves a resume point back if the target has lost records that it had confirmed.
+async fn note_loss(
+    pipeline: &Pipeline<'_>,
+    key: &Key,
+    at: (&str, i32),
+    resume: &mut ResumePoint,
+) -> Result<(), SessionEnd> {
+    let found = match find_loss(pipeline, key, at, resume.stored.target_next).await {
+        Err(error) if concerns_topic(&error) && !error.is_retriable() => None,
+        found => found.map_err(SessionEnd::Target)?,
+    };
+    let Some(position) = found else { return Ok(()) };
+    let stored = &mut resume.stored;
+    (stored.position, stored.target_next) = (position.clamp(stored.first, stored.position), -1);
+    (resume.search_from, resume.has_lost) = (None, true);
+    log::warn!(
+        "mirror {}: {} has lost records, as after a restore: {}-{} is sent again from offset {}",
+        pipeline.route.name(),
+        at.0,
+        key.0,
+        key.1,
+        stored.position
+    );
+    Ok(())
+}
+
+/// The end of a target partition that the route has not written to, or -1 if it is not known.
+async fn end_before_sending(
+    client: &Client,
+    at: (&str, i32),
+    topic: &TargetTopic,
+) -> Result<i64, SessionEnd> {
+    if topic.is_new || at.1 as usize >= topic.partitions {
+        return Ok(0);
+    }
+    match client.offset_at(at.0, at.1, LATEST).await {
+        Err(error) if concerns_topic(&error) => Ok(-1),
+        end => end.map_err(SessionEnd::Target),
+    }
+}
+
+/// Whether a target partition ends before `offset`. Without topic ids, this is the only sign
+/// that the topic was recreated.
+async fn ends_before(target: &Client, at: (&str, i32), offset: i64) -> Result<bool, SessionEnd> {
+    Ok(offset > 0
+        && target.offset_at(at.0, at.1, LATEST).await.map_err(SessionEnd::Target)? < offset)
+}
+
+/// Whether the saved or the committed state puts a partition's records in another partition of the
+/// same target topic.
+fn has_moved(saved: &TopicRecord, committed: Option<&Position>, now: &Placement) -> bool {
+    let is_saved = saved.is_confirmed() && !saved.placement.is_for_other_topic(&now.topic);
+    committed.is_some_and(|it| differ(it.shared, now.shared))
+        || is_saved && differ(saved.placement.shared, now.shared)
+}

@@ -1,0 +1,136 @@
+//! Receipts, which tell the centre the outcome of each command. Their JSON is published.
+
+use serde::{Deserialize, Serialize};
+use weir_client::{Acks, Broker, Client, NewTopic, Result, TrueTime, partition_of_key};
+use weir_net::runtime;
+use weir_protocol::batch::Builder;
+
+use crate::settings::Route;
+
+/// Well below any `max.message.bytes`.
+const BATCH_BYTES: usize = 128 << 10;
+
+/// The broker's timestamps do not depend on the gateway's clock, and tell it the time.
+const TIMESTAMP_TYPE: (&str, &str) = ("message.timestamp.type", "LogAppendTime");
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub(crate) struct Receipt {
+    pub partition: i32,
+    pub offset: i64,
+    pub timestamp: Option<i64>,
+    pub outcome: Outcome,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+    #[serde(flatten)]
+    pub answer: Option<Answer>,
+}
+
+/// The variants are stored by their position.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Outcome {
+    Delivered,
+    Expired,
+    NoSubscriber,
+    /// The client or the gateway has refused it.
+    Rejected,
+    /// It may or may not have reached a client.
+    Unknown,
+    /// It waits for the true time. Another receipt follows.
+    Held,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub(crate) struct Answer {
+    pub client: String,
+    pub mqtt_topic: String,
+    pub qos: u8,
+    pub time: i64,
+}
+
+#[derive(Serialize)]
+struct Addressed<'a> {
+    site: Option<&'a str>,
+    topic: &'a str,
+    #[serde(flatten)]
+    receipt: &'a Receipt,
+}
+
+impl Receipt {
+    pub fn new(
+        (partition, offset): (i32, i64),
+        timestamp: Option<i64>,
+        outcome: Outcome,
+    ) -> Receipt {
+        Receipt { partition, offset, timestamp, outcome, reason: None, answer: None }
+    }
+}
+
+/// Writes the receipts of one route.
+pub(crate) struct ReceiptWriter {
+    topic: NewTopic,
+    site: Option<String>,
+    time: TrueTime,
+    /// The site's partition, once the topic has been found.
+    partition: Option<i32>,
+}
+
+impl ReceiptWriter {
+    /// Returns `None` if the route has no receipts.
+    pub fn new(route: &Route, time: TrueTime) -> Option<ReceiptWriter> {
+        let topic = NewTopic::new(route.receipts.as_deref()?, -1, &[TIMESTAMP_TYPE]);
+        let topic = NewTopic { replication_factor: route.replication_factor, ..topic };
+        Some(ReceiptWriter { topic, site: route.site.clone(), time, partition: None })
+    }
+
+    /// Finds the topic or creates it.
+    pub async fn prepare(&mut self, centre: &Client) -> Result<i32> {
+        if let Some(partition) = self.partition {
+            return Ok(partition);
+        }
+        let name = self.topic.name.as_str();
+        let topic = match centre.find_topic(name).await? {
+            Some(topic) => topic,
+            None => {
+                centre.ensure_topic_or_without(&self.topic, &[TIMESTAMP_TYPE.0]).await?;
+                centre.await_topic(Broker::Leader(name, 0), name).await?
+            }
+        };
+        let key = self.site.as_deref().unwrap_or_default().as_bytes();
+        Ok(*self
+            .partition
+            .insert(partition_of_key(key, topic.partitions.len().max(1) as u32) as i32))
+    }
+
+    /// Writes the receipts for commands of a topic at the centre. A retry can store them twice.
+    pub async fn write(
+        &mut self,
+        centre: &Client,
+        topic: &str,
+        receipts: &[Receipt],
+    ) -> Result<()> {
+        let (site, mut batch) = (self.site.clone(), Builder::new());
+        for (index, receipt) in receipts.iter().enumerate() {
+            let value = serde_json::to_vec(&Addressed { site: site.as_deref(), topic, receipt });
+            let (key, value) =
+                (site.as_deref().map(str::as_bytes), value.expect("it has only text keys"));
+            // Every topic accepts a record without a timestamp.
+            batch.push(self.time.now_ms().unwrap_or(-1), key, Some(&value), &[]);
+            if batch.len() >= BATCH_BYTES || index + 1 == receipts.len() {
+                self.produce(centre, std::mem::take(&mut batch)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn produce(&mut self, centre: &Client, batch: Builder) -> Result<()> {
+        let (partition, sent_at) = (self.prepare(centre).await?, runtime::now());
+        let produced =
+            centre.produce(&self.topic.name, partition, batch.build(None).into(), Acks::All);
+        let produced = produced.await.inspect_err(|_| self.partition = None)?;
+        if produced.log_append_time_ms > 0 && !self.time.is_fresh() {
+            self.time.learn(sent_at, produced.log_append_time_ms);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,246 @@
+//! Decides whether a command may be sent when its turn has come.
+//!
+//! | the command | result |
+//! |---|---|
+//! | has expired, or its recipient has answered it | skipped |
+//! | is not durable yet, or its [journal](super::journal) event is not | waits |
+//! | is mirrored and can expire, and the true time is unknown | held |
+//! | is mirrored and comes from a backup, and the mirror has not decided on it | held |
+//!
+//! A hold can last as long as the link is down. Later messages must not overtake the command, and
+//! local control must go on, so it is given up once it has kept them waiting for [`HOLD_MAX`].
+
+use super::Delivery;
+use super::entry::Entry;
+use super::journal::{Journal, Recipient};
+use super::log::Log;
+use super::message::Message;
+use super::subscriber::Subscriber;
+use crate::clock::Clock;
+use crate::slab::Key;
+use std::collections::{BTreeMap, HashMap};
+use std::ops::Range;
+use std::time::{Duration, Instant};
+use weir_client::TrueTime;
+use weir_client::commands::{Event, Tag};
+
+/// Long enough for a modem to connect after a power cut.
+const HOLD_MAX: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Default)]
+pub(crate) struct Clearances {
+    time: TrueTime,
+    /// The site's last restore, once it is known.
+    restore: Option<i32>,
+    /// By topic: the commands of the backup that are still due.
+    due: HashMap<String, Vec<(i32, Range<i64>)>>,
+    /// Whether a command has been held since the last call of [`Clearances::take_held`].
+    has_held: bool,
+    /// The start of each subscriber's hold.
+    holds: BTreeMap<Key, Instant>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Clearance<'a> {
+    /// The message, with its expiry relative to the wall clock.
+    Send(Message<'a>),
+    Skip,
+    Wait,
+    Hold,
+}
+
+/// The parts of the delivery that decide on a command.
+pub(super) struct Clearing<'a> {
+    pub clearances: &'a mut Clearances,
+    pub journal: &'a mut Journal,
+    pub log: &'a Log,
+    /// Whether nothing can be written, so that waiting for storage would be in vain.
+    pub is_unwritable: bool,
+    pub clock: Clock,
+}
+
+impl Clearances {
+    pub fn new(time: TrueTime) -> Clearances {
+        Clearances { time, ..Clearances::default() }
+    }
+
+    pub fn time(&self) -> &TrueTime {
+        &self.time
+    }
+
+    pub fn restore(&self) -> Option<i32> {
+        self.restore
+    }
+
+    pub fn set_restore(&mut self, restore: i32) {
+        self.restore = Some(restore);
+    }
+
+    pub fn take_held(&mut self) -> bool {
+        std::mem::take(&mut self.has_held)
+    }
+
+    /// Applies a stored event, if it is the mirror's decision after the last restore.
+    pub fn read(&mut self, event: Event) {
+        if let Event::Resumed { topic, restore, due } = event
+            && Some(restore) == self.restore
+        {
+            self.due.insert(topic, due);
+        }
+    }
+
+    pub(super) fn end_hold(&mut self, key: Key) {
+        self.holds.remove(&key);
+    }
+
+    /// Whether a command is still to be sent, as far as restores are concerned.
+    fn is_due(&self, Tag { id, restore, .. }: &Tag) -> Option<bool> {
+        if *restore >= self.restore? {
+            return Some(true);
+        }
+        let mut due = self.due.get(&id.topic)?.iter();
+        Some(due.any(|(partition, it)| *partition == id.partition && it.contains(&id.offset)))
+    }
+
+    /// Checks the expiry of a message, and for a command in the log also its age against restores.
+    fn check<'a>(&self, entry: &'a Entry, wall_ms: i64) -> Clearance<'a> {
+        let mut message = entry.message();
+        let Some(tag) = message.tag() else {
+            let has_expired = message.has_expired(wall_ms);
+            return if has_expired { Clearance::Skip } else { Clearance::Send(message) };
+        };
+        if let Some(deadline_ms) = tag.deadline_ms {
+            let Some(now_ms) = self.time.now_ms() else { return Clearance::Hold };
+            if now_ms >= deadline_ms {
+                return Clearance::Skip;
+            }
+            let seconds = ((deadline_ms - now_ms) / 1_000).clamp(1, u32::MAX.into());
+            (message.time, message.expiry) = (wall_ms, Some(seconds as u32));
+        }
+        match command_offset(entry, &message).map_or(Some(true), |_| self.is_due(&tag)) {
+            Some(true) => Clearance::Send(message),
+            Some(false) => Clearance::Skip,
+            None => Clearance::Hold,
+        }
+    }
+}
+
+impl Clearing<'_> {
+    /// Decides on a message, which need not be a command.
+    pub fn clear<'a>(&mut self, entry: &'a Entry, to: Recipient) -> Clearance<'a> {
+        let clearance = self.clearances.check(entry, self.clock.wall_ms);
+        if clearance == Clearance::Hold && !std::mem::replace(&mut self.clearances.has_held, true) {
+            self.journal.wake();
+        }
+        let Clearance::Send(timed) = clearance else { return clearance };
+        let Some(offset) = command_offset(entry, &timed) else { return clearance };
+        let message = entry.message();
+        if self.journal.is_answered((offset, &message), to.name) {
+            return Clearance::Skip;
+        }
+        if !message.is_tracked(to.qos) {
+            return clearance;
+        }
+        let needs_event = message.tag().is_some() || to.qos == 2 && !to.is_persistent;
+        let is_stored = offset < self.log.durable()
+            && (!needs_event || self.journal.announce((offset, &message), to));
+        let may_go = is_stored || self.is_unwritable || self.log.cut_id().is_some();
+        if may_go { clearance } else { Clearance::Wait }
+    }
+
+    /// Decides on a subscriber's next message. Never returns [`Clearance::Hold`].
+    pub fn clear_next<'a>(
+        &mut self,
+        (key, subscriber): (Key, &Subscriber),
+        entry: &'a Entry,
+        qos: u8,
+    ) -> Clearance<'a> {
+        match self.clear(entry, subscriber.as_recipient(qos)) {
+            Clearance::Hold if self.gives_up(key, subscriber, entry) => Clearance::Skip,
+            Clearance::Hold => Clearance::Wait,
+            Clearance::Wait => {
+                // The commands that can follow at once share the flush.
+                for item in subscriber.queue.items().take(subscriber.window_capacity()) {
+                    self.clear(&item.entry, subscriber.as_recipient(item.terms.qos));
+                }
+                Clearance::Wait
+            }
+            clearance => {
+                self.clearances.end_hold(key);
+                clearance
+            }
+        }
+    }
+
+    fn gives_up(&mut self, key: Key, subscriber: &Subscriber, entry: &Entry) -> bool {
+        let now = self.clock.now;
+        let held = now.saturating_duration_since(*self.clearances.holds.entry(key).or_insert(now));
+        let is_delayed = |it: &super::queue::Item| {
+            matches!(self.clearances.check(&it.entry, self.clock.wall_ms), Clearance::Send(_))
+        };
+        let lifetime = entry.message().expiry.map(|seconds| Duration::from_secs(seconds.into()));
+        let gives_up = lifetime.is_some_and(|lifetime| held >= lifetime)
+            || held >= HOLD_MAX && subscriber.queue.items().any(is_delayed);
+        if gives_up {
+            weir_protocol::limit_reached!(
+                "mqtt: a command for {:?} is dropped after {} s, because the gateway could not \
+                 find out whether it is still due. That needs the link to the centre",
+                subscriber.client_id,
+                held.as_secs()
+            );
+        }
+        gives_up
+    }
+}
+
+impl Delivery {
+    pub fn journal(&mut self) -> &mut Journal {
+        &mut self.tracking.journal
+    }
+
+    pub fn is_journal_settled(&self) -> bool {
+        self.tracking.journal.is_settled() || self.log.cut_id().is_some()
+    }
+
+    /// Whether a subscriber's session must not be stored yet. A crash between the two writes would
+    /// leave a completed command without its receipt.
+    pub fn is_ahead_of_journal(&self, key: Key) -> bool {
+        self.tracking.journal.has_unwritten_answer(key) && self.log.cut_id().is_none()
+    }
+
+    pub fn clearances(&mut self) -> &mut Clearances {
+        &mut self.tracking.clearances
+    }
+
+    /// Notes a message that was sent to a subscriber, in case it is a command.
+    pub(super) fn note_sent(
+        &mut self,
+        packet: (Key, u16),
+        entry: &Entry,
+        to: Recipient,
+        at: Clock,
+    ) {
+        if entry.message().is_tracked(to.qos) {
+            self.tracking.journal.sent(packet, entry, to);
+            if to.qos == 0 {
+                self.note_answer(packet, false, at);
+            }
+        }
+    }
+
+    /// Stores a client's answer to a command without delay, so that no restart repeats it.
+    pub(super) fn note_answer(&mut self, packet: (Key, u16), is_rejected: bool, clock: Clock) {
+        let Some(subscriber) = self.subscribers.get(packet.0) else { return };
+        let time_ms = || self.tracking.clearances.time.now_ms().unwrap_or(clock.wall_ms);
+        if self.tracking.journal.answered(packet, &subscriber.client_id, is_rejected, time_ms) {
+            self.outlet.unwritten.extend(subscriber.is_persistent.then_some(subscriber.session));
+            self.groups.hurry_commits();
+        }
+    }
+}
+
+/// The offset of a command in the delivery log. A retained or replayed one has none: its subscriber
+/// has asked for the past.
+fn command_offset(entry: &Entry, message: &Message) -> Option<i64> {
+    entry.origin().log_offset().filter(|_| message.is_command())
+}

@@ -1,0 +1,120 @@
+//! Writes and reads the [journal of commands](weir_client::commands), and looks after held
+//! commands. Without commands it does nothing.
+
+use super::clock;
+use super::context::Context;
+use std::rc::Rc;
+use std::time::Duration;
+use weir_client::commands::{Event, JOURNAL};
+use weir_client::{Client, Error};
+use weir_net::runtime;
+
+/// Interval at which held commands are checked, and a failed write is retried.
+const RETRY_EVERY: Duration = Duration::from_millis(500);
+
+struct Task<'a> {
+    context: &'a Context,
+    client: Client,
+    has_topic: bool,
+    /// The offset up to which the journal has been searched for the mirror's decisions.
+    searched_to: i64,
+}
+
+/// Serves the journal forever.
+pub(super) async fn run(context: Rc<Context>) {
+    let client = context.new_client();
+    let mut task = Task { context: &context, client, has_topic: false, searched_to: 0 };
+    // A gateway that is cut off later could not look this up.
+    let mut needs_restore = !context.peek().delivery().downlinks().is_empty();
+    loop {
+        let has_held = context.peek().delivery().clearances().take_held();
+        if has_held || std::mem::take(&mut needs_restore) {
+            task.find_decisions(has_held)
+                .await
+                .unwrap_or_else(|error| log::debug!("mqtt: {error}"));
+            context.hub().resume_commands(clock());
+        }
+        let has_failed =
+            task.write().await.inspect_err(|error| log::debug!("mqtt: {error}")).is_err();
+        if has_failed {
+            task.has_topic = false;
+            context.peek().delivery().journal().written(None);
+            context.hub().resume_commands(clock());
+        }
+        match has_failed || has_held {
+            true => task.pause(has_failed).await,
+            false => context.journal_wanted(None).await,
+        }
+    }
+}
+
+/// Stands in for [`run`] during a cut, when a held command can only be given up.
+pub(super) async fn run_alone(context: Rc<Context>) {
+    context.hub().resume_commands(clock());
+    loop {
+        context.journal_wanted(None).await;
+        while context.peek().delivery().clearances().take_held() {
+            context.hub().resume_commands(clock());
+            runtime::sleep(RETRY_EVERY).await;
+        }
+    }
+}
+
+/// Applies the events from an offset on, and returns the next one. `failed` is the gateway whose
+/// clients are expected to return.
+pub(super) async fn load(context: &Context, from: i64, failed: Option<i32>) -> Result<i64, Error> {
+    let each = |record| {
+        if let Some(Event::Delivery(event)) = Event::decode(&record) {
+            context.peek().delivery().journal().read(&event, failed);
+        }
+    };
+    context.client().read_to_end(JOURNAL, 0, Some(from), each).await
+}
+
+impl Task<'_> {
+    async fn write(&mut self) -> Result<(), Error> {
+        loop {
+            let events = self.context.peek().unwritten_events();
+            if events.is_empty() {
+                return Ok(());
+            }
+            if !self.has_topic {
+                self.client.open_journal().await?;
+                self.has_topic = true;
+            }
+            self.client.write_journal(&events).await?;
+            self.context.peek().delivery().journal().written(Some(events.len()));
+            self.context.hub().resume_commands(clock());
+        }
+    }
+
+    /// Waits for the next attempt, and meanwhile writes the events of other commands.
+    async fn pause(&mut self, has_failed: bool) {
+        let until = runtime::now() + RETRY_EVERY;
+        while !has_failed && runtime::now() < until && self.write().await.is_ok() {
+            self.context.journal_wanted(Some(until)).await;
+        }
+        runtime::sleep_until(until).await;
+    }
+
+    /// Looks up the site's last restore, and if `is_needed` what the mirror has decided since.
+    async fn find_decisions(&mut self, is_needed: bool) -> Result<(), Error> {
+        let known = self.context.peek().delivery().clearances().restore();
+        let restore = match known {
+            Some(restore) => restore,
+            None => self.client.last_restore().await?,
+        };
+        self.context.peek().delivery().clearances().set_restore(restore);
+        if restore > 0 && is_needed {
+            let each = |record| {
+                let mut hub = self.context.peek();
+                Event::decode(&record)
+                    .into_iter()
+                    .for_each(|it| hub.delivery().clearances().read(it));
+            };
+            let from = Some(self.searched_to);
+            self.searched_to = self.client.read_to_end(JOURNAL, 0, from, each).await?;
+        }
+        Ok(())
+    }
+}
