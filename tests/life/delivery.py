@@ -47,6 +47,10 @@ class Message:
         """Whether it may have entered the broker more than once."""
         return self.record.may_repeat
 
+    def judge_repeat(self, life, receiver, first, again):
+        if not (self.may_repeat(life) or receiver.may_get_again(first, again)):
+            raise Broken(f"{receiver} got {self} twice", PROMISE)
+
     def may_be_late_for(self, life, session):
         """Whether it may reach a session that it was not offered to."""
         return False
@@ -62,8 +66,6 @@ class Session:
     subscriptions: dict = field(default_factory=dict)
     # The same for all subscriptions that it has ever had.
     past_subscriptions: dict = field(default_factory=dict)
-    # The filter of every SUBSCRIBE, including repeated ones.
-    subscribed_filters: list = field(default_factory=list)
     # Every message that it may receive, with the filters that oblige the broker to send it.
     offered: dict = field(default_factory=dict)
     # The connection that was reading when a message with QoS 0 was offered.
@@ -74,7 +76,6 @@ class Session:
     def subscribe(self, topic_filter, serial):
         self.subscriptions.setdefault(topic_filter, serial)
         self.past_subscriptions[topic_filter] = self.subscriptions[topic_filter]
-        self.subscribed_filters.append(topic_filter)
 
     def unsubscribe(self, topic_filter):
         """Messages that are waiting may still be sent (MQTT 5.0, 3.10.4)."""
@@ -151,6 +152,10 @@ class Receiver:
         """Whether the broker may send one message in both of these arrivals."""
         raise NotImplementedError
 
+    def may_get_command_again(self, first, again):
+        """The same for a command, unless a restore lies between them."""
+        return self.may_get_again(first, again)
+
     def forget_order(self):
         self._latest.clear()
 
@@ -214,11 +219,7 @@ class Receiver:
         life.history.delivered.add(message)
         first = self.received.setdefault(message, arrival)
         if first is not arrival:
-            # After a crash, each SUBSCRIBE of a clean session replays the unacknowledged commands.
-            subscribes = len(session.matching(message.topic, session.subscribed_filters))
-            is_replayed = subscribes > 1 and message.may_be_late_for(life, session)
-            if not (message.may_repeat(life) or is_replayed or self.may_get_again(first, arrival)):
-                self._fail(f"{message} twice")
+            message.judge_repeat(life, self, first, arrival)
         elif self.is_ordered and session.offered.get(message):
             self._judge_order(message, arrival)
 

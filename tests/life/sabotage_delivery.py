@@ -1,4 +1,4 @@
-"""Deliberate violations of Complete, one for each check of MQTT delivery."""
+"""Deliberate violations of Complete and CommandsOnce, one for each check of MQTT delivery."""
 
 from . import waiting
 from .clients.mqtt_wire import MqttConnection
@@ -120,6 +120,13 @@ def deliver_an_aborted_command(life):
     inject(life, subscriber, (f"down/{JOURNAL}", record.value, 1, False))
 
 
+def repeat_a_command(life):
+    subscriber = add_subscriber(life, ["down/#"])
+    record = write_command(life, WireProducer(life))
+    for _ in range(2):
+        inject(life, subscriber, (f"down/{JOURNAL}", record.value, 1, False))
+
+
 def deliver_a_forged_record(life):
     subscriber = add_subscriber(life, ["plant/#"])
     messages.write_with_mqtt_headers(life)
@@ -202,3 +209,4 @@ BY_NAME = {
     f"Complete/{name}": (violate, {"subscribers", *needs.split()})
     for name, (violate, needs) in _VIOLATIONS.items()
 }
+BY_NAME["CommandsOnce"] = repeat_a_command, {"subscribers", "downlink"}

@@ -1,5 +1,7 @@
 """Deliberate violations of the mirror's promises, one for each check."""
 
+import json
+
 from .clients.producers import WireProducer, build_batch, produce_fields, produced_partition
 from .features import audit, mirror, orders, producers, topics
 from .model import JOURNAL
@@ -71,6 +73,21 @@ def return_an_order(life):
     wait_until(lambda: orders.read_if_exists(life.centre, target, 0)[0], "nothing goes up")
 
 
+def forge_a_receipt(life):
+    while not any(life.orders):
+        orders.give_orders(life)
+    number = next(number for number, records in enumerate(life.orders) if records)
+    offset = orders.read_if_exists(life.centre, life.orders_topic.name, number)[0][0].offset
+    receipt = {"partition": number, "offset": offset, "outcome": "expired"}
+    eventually(lambda: assert_has_receipts(life))
+    append(life.centre, life.prefix + orders.RECEIPTS, [(None, json.dumps(receipt).encode(), [])])
+
+
+def assert_has_receipts(life):
+    if not orders.read_receipts(life):
+        raise NotYet("no receipt arrives")
+
+
 def assert_has_orders(life, count):
     if len(orders.read_if_exists(life.kafka, life.orders_topic.name, 0)[0]) < count:
         raise NotYet("the orders do not arrive")
@@ -98,5 +115,6 @@ BY_NAME = {
     "UpstreamExactlyOnce/group": (move_a_group_too_far, {"mirror"}),
     "UpstreamExactlyOnce/order": (give_an_order_twice, {"mirror", "down"}),
     "UpstreamExactlyOnce/loop": (return_an_order, {"mirror", "down"}),
+    "CommandsOnce/receipt": (forge_a_receipt, {"mirror", "down", "subscribers"}),
     "Bounded/budget": (exceed_the_monthly_budget, {"mirror", "budget"}),
 }

@@ -2,7 +2,9 @@
 
 use crate::NEEDS_HINT;
 use std::io::{ErrorKind, Read, Write};
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 /// The exit code and output of a program.
@@ -135,4 +137,15 @@ impl Drop for Background {
         self.0.kill().ok();
         self.0.wait().ok();
     }
+}
+
+/// A library for `LD_PRELOAD` that shifts a program's wall clock by `CLOCK_SHIFT_SECONDS`.
+pub fn shifted_clock() -> &'static Path {
+    static LIBRARY: OnceLock<PathBuf> = OnceLock::new();
+    LIBRARY.get_or_init(|| {
+        let library = crate::folder("shifted-clock").join("clock.so");
+        let source = crate::root().join("tests/clients/shifted_clock.c");
+        run(command("cc -shared -fPIC -o").arg(&library).arg(source)).success();
+        library
+    })
 }

@@ -105,6 +105,8 @@ fn every_check_of_the_mirror_finds_a_deliberate_violation() {
         ("UpstreamExactlyOnce/order", "orders-0 has"),
         ("UpstreamExactlyOnce/loop", "has returned to its origin"),
         ("Bounded/budget", "bytes of a budget"),
+        ("CommandsOnce", "twice"),
+        ("CommandsOnce/receipt", "but its receipts say"),
     ];
     std::thread::scope(|scope| {
         for some in violations.chunks(3) {

@@ -15,6 +15,7 @@ mod board_scripts;
 mod boards;
 mod client;
 mod command_line;
+mod commands_once;
 mod compaction;
 mod connectors;
 mod console;

@@ -121,7 +121,7 @@ fn commands_reach_devices_unless_they_have_expired(centre: &Cluster) {
     wait_for_status(&gateway, "down", |it| it["expired"] == 2 && it["records"] == 1);
     assert!(wait_for_records(&gateway, ("cmd", 0), 1)[0].is_external);
     let acls = gateway.weir(&["mirror", "acls", "down"]).success();
-    assert!(acls.contains("Describe, Read") && !acls.contains("group"), "{acls}");
+    assert!(acls.contains("Describe, Read") && acls.contains("weir.commands"), "{acls}");
 
     // This one reaches the gateway in time, but expires while the device is offline.
     disconnect(pump);
@@ -130,7 +130,7 @@ fn commands_reach_devices_unless_they_have_expired(centre: &Cluster) {
     centre.send("cmd", "second", &[]);
     wait_for_status(&gateway, "down", |it| it["partitions"][0]["source_position"] == 5);
     wait_within(LIMIT, || (now_ms() > deadline).then_some(())).unwrap();
-    assert_eq!(receive_new(&mut subscriber(&gateway, "pump", false), &["first"]), "second");
+    assert_eq!(receive(&mut subscriber(&gateway, "pump", false)), "second");
 
     // A device without a session gets what waited at the centre during a restart.
     gateway.kill();
@@ -138,7 +138,7 @@ fn commands_reach_devices_unless_they_have_expired(centre: &Cluster) {
     gateway.start();
     wait_for_status(&gateway, "down", |it| it["partitions"][0]["source_position"] == 6);
     let mut valve = subscriber(&gateway, "valve", true);
-    assert_eq!(receive_new(&mut valve, &["first", "second"]), "third");
+    assert_eq!(receive(&mut valve), "third");
 }
 
 fn nothing_loops_without_a_prefix(centre: &Cluster) {
@@ -325,11 +325,6 @@ fn receive(device: &mut Mqtt) -> String {
     let (id, payload) = body.strip_prefix(b"\0\x08set/pump").unwrap().split_at(2);
     device.send(&packet(PUBACK, id)).unwrap();
     String::from_utf8(payload.to_vec()).unwrap()
-}
-
-/// QoS 1 may repeat commands after a reconnect.
-fn receive_new(device: &mut Mqtt, earlier: &[&str]) -> String {
-    std::iter::repeat_with(|| receive(device)).find(|it| !earlier.contains(&it.as_str())).unwrap()
 }
 
 fn now_ms() -> i64 {

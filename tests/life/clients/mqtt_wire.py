@@ -10,7 +10,7 @@ import socket
 import struct
 import threading
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from paho.mqtt.packettypes import PacketTypes as Type
 from paho.mqtt.properties import Properties, VariableByteIntegers
@@ -39,6 +39,7 @@ class Arrival:
     shadowed_by: bytes | None = None
     # Set once the broker is known to have read the acknowledgement.
     is_confirmed: bool = False
+    at: float = field(default_factory=time.monotonic)
 
 
 class MqttConnection:

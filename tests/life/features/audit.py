@@ -94,5 +94,5 @@ def assert_same_place(life, group, partition, offset):
 
 def run(life, verb, *arguments):
     """Any gateway of a site takes these commands, not only the one that runs the route."""
-    words = "mirror", verb, mirror.ROUTE, *arguments
+    words = "mirror", verb, life.route["name"], *arguments
     return life.some_gateway().cli(*words, login=life.site.admin, check=False)

@@ -4,9 +4,11 @@ import time
 
 from ..delivery import Message, offer
 from ..registry import Event, feature, hook
+from ..waiting import Broken
 
 feature("downlink", 0.5)
 
+PROMISE = "CommandsOnce"
 # A command counts as published when the downlink reads it. Without a fault, that is at most this
 # many seconds after consumers can read it, even on a new topic.
 LAG_SECONDS = 6
@@ -34,8 +36,14 @@ class Command(Message):
         """Deleting a record makes no difference once the downlink has read it."""
         return self.record in life.lasting_commands or self in life.history.delivered
 
-    def may_repeat(self, life):
-        return life.has_crashed_since(self.record.sent_at)
+    def judge_repeat(self, life, receiver, first, again):
+        is_forgotten = life.restored_at > first.at and self.is_forgotten_by_a_restore()
+        if not (is_forgotten or receiver.may_get_command_again(first, again)):
+            raise Broken(f"{receiver} got {self} twice", PROMISE)
+
+    def is_forgotten_by_a_restore(self):
+        """Only the card knows what has become of a local producer's command."""
+        return True
 
     def may_be_late_for(self, life, session):
         # After a restart, clients with clean sessions get what may not have been acknowledged.

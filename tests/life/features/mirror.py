@@ -10,7 +10,7 @@ from ..clients.producers import WireProducer
 from ..clients.wire import Cluster
 from ..gateways import Site, host_port
 from ..link import Link
-from ..registry import Event, Moment, action, checker, feature, hook
+from ..registry import Event, Moment, action, checker, feature, hook, trouble
 from ..waiting import Broken, NotYet, eventually
 from .producers import new_producer, write, write_readable
 from .topics import NAMES
@@ -51,12 +51,14 @@ def prepare_cluster_header(life):
 
 @hook(Event.CONFIGURE, needs="mirror")
 def start_centre(life):
-    centre, link = life.options.centre, life.options.link
+    centre, link, life.centre_site = life.options.centre, life.options.link, None
     if not centre:
         site = Site("centre", 1, life.options.weir, life.directory, life.addresses)
         centre, link = site.gateways[0].kafka, life.addresses.take()
         site.config["kafka"] = {"advertise": host_port(link)}
+        site.config["auth"] = {"anonymous": True}
         site.start(site.gateways)
+        life.centre_site = site
     life.link, life.centre_address = Link(link, centre), centre
     life.centre = Cluster(lambda: [centre], direct=True)
     # Several lives may share one Apache Kafka.
@@ -105,7 +107,7 @@ def strand_a_record(life):
     life.link.cut()
     # A route that has spent its budget does not try the link.
     if write_readable(life) and "bytes_per_month" not in life.route:
-        look_for_trouble(life, Trouble("MIRROR DOWN", ROUTE))
+        look_for_trouble(life, Trouble("MIRROR DOWN", life.route["name"]))
 
 
 @action(0.4, needs="mirror trouble")
@@ -114,9 +116,16 @@ def pause_mirror(life):
     for verb in "pause", "resume":
         life.note(f"{verb} the mirror")
         for gateway in life.site.running:
-            gateway.cli("mirror", verb, ROUTE, login=life.site.admin)
+            gateway.cli("mirror", verb, life.route["name"], login=life.site.admin)
         if verb == "pause":
-            look_for_trouble(life, Trouble("MIRROR PAUSED", ROUTE))
+            look_for_trouble(life, Trouble("MIRROR PAUSED", life.route["name"]))
+
+
+@trouble(needs="mirror")
+def a_copy_may_lack_compaction(life):
+    """The centre's topic is older than the compaction of its source."""
+    if life.ledger.compacted:
+        yield Trouble("MIRROR AT RISK", is_certain=False)
 
 
 @action(2, needs="mirror")
@@ -229,7 +238,7 @@ def the_centre_shows_no_lag(life):
 def route_statuses(life):
     """Lists each running gateway with its status of the route."""
     routes = [(g, route) for g in life.site.running for route in g.api("mirror")["routes"]]
-    if found := [(gateway, route) for gateway, route in routes if route["name"] == ROUTE]:
+    if found := [(gateway, route) for gateway, route in routes if route["name"] == life.route["name"]]:
         return found
     raise NotYet("no gateway lists the route")
 

@@ -4,10 +4,11 @@ Each route also selects a topic that the other one writes, so only loop preventi
 from coming back.
 """
 
+import json
 from types import SimpleNamespace
 
 from ..clients.producers import WireProducer
-from ..delivery import Message, offer, review
+from ..delivery import offer, review
 from ..model import JOURNAL, Topic
 from ..registry import Event, Moment, action, checker, feature, hook
 from ..waiting import Broken, NotYet, eventually
@@ -17,21 +18,28 @@ from .subscribers import add_subscriber
 feature("down", 0.4)
 
 ORDERS = "orders"
+RECEIPTS = "receipts"
 PARTITIONS = 2
 MQTT_TOPIC = downlinks.PREFIX + ORDERS
 
 
-class Order(Message):
+class Order(downlinks.Command):
     """It waits at the centre for as long as the link is down."""
 
-    is_prompt = False
+    def __init__(self, life, record, number):
+        super().__init__(life, record, 1)
+        self.sequences = [(ORDERS, number)]
+        # Whether a restore has come before its receipt, or after it.
+        self.was_open = self.was_closed = False
 
     def is_required(self, life):
         # A full log may delete it before the downlink has read it.
-        return not life.has_filled_log or self in life.history.delivered
+        is_kept = not life.has_filled_log or self in life.history.delivered
+        return is_kept and not self.was_closed
 
-    def may_repeat(self, life):
-        return life.has_crashed_since(self.record.sent_at)
+    def is_forgotten_by_a_restore(self):
+        """With QoS 1, an acknowledgement that the centre has not heard of is lost with the card."""
+        return self.was_open
 
     def may_be_late_for(self, life, session):
         return True
@@ -47,6 +55,7 @@ def configure_downward_route(life):
     life.route["topics"].append(orders)
     route = {"name": ORDERS, "direction": "down", "bootstrap": life.route["bootstrap"]}
     route |= {"topics": [orders, exactly(life.prefix + JOURNAL)]}
+    route |= {"receipts": life.prefix + RECEIPTS}
     life.site.config["mirror"].append(route)
     downlink = {"topic": life.prefix + ORDERS, "to": MQTT_TOPIC, "qos": 1}
     life.site.config.setdefault("mqtt.downlink", []).append(downlink)
@@ -72,7 +81,7 @@ def give_orders(life):
         if "subscribers" in life.features:
             review(life)
             for record in records:
-                offer(life, Order(life, record, MQTT_TOPIC, 1, [(ORDERS, number)]))
+                offer(life, Order(life, record, number))
     producer.send(life.orders_topic, number, records)
     if ending:
         producer.end(commit=ending == "commit")
@@ -95,6 +104,53 @@ def the_gateways_have_each_order_once(life):
         if found != expected:
             kind = NotYet if found == expected[: len(found)] else Broken
             raise kind(f"{ORDERS}-{number} has {found}, not {expected}", mirror.PROMISE)
+
+
+@hook(Event.CARDS_LOST, needs="mirror down subscribers")
+def note_which_orders_are_closed(life):
+    closed = read_receipts(life)
+    for order in life.messages.values():
+        if isinstance(order, Order):
+            order.was_closed |= order.record in closed
+            order.was_open |= order.record not in closed
+
+
+@checker(downlinks.PROMISE, Moment.END, needs="mirror down subscribers")
+def receipts_are_true(life):
+    review(life)
+    receipts = read_receipts(life)
+    for record in (record for records in life.orders for record in records):
+        order = life.messages[record]
+        clients = {name for name, receiver in life.receivers.items() if order in receiver.received}
+        claimed = {it["client"] for it in receipts.get(record, []) if it["outcome"] == "delivered"}
+        # The bridge and the members of a shared subscription have other names.
+        if wrong := claimed & {subscriber.name for subscriber in life.subscribers} - clients:
+            raise NotYet(f"{order} has a receipt for {wrong}, but has reached {clients}")
+        outcomes = {receipt["outcome"] for receipt in receipts.get(record, [])}
+        if "expired" in outcomes or clients and outcomes == {"no_subscriber"}:
+            raise NotYet(f"{order} has reached {clients}, but its receipts say {outcomes}")
+        if clients and not outcomes and not life.has_filled_log and is_acknowledged(life, order):
+            raise NotYet(f"{order} has reached {clients}, but has no receipt")
+
+
+def is_acknowledged(life, order):
+    arrivals = [subscriber.received.get(order) for subscriber in life.subscribers]
+    return any(it and it.is_confirmed and not life.has_crashed_since(it.at) for it in arrivals)
+
+
+def read_receipts(life):
+    """Returns the receipts at the centre, by the record of their order."""
+    orders, receipts, topic = {}, {}, life.prefix + RECEIPTS
+    for number in range(PARTITIONS):
+        for stored in read_if_exists(life.centre, life.orders_topic.name, number)[0]:
+            orders[number, stored.offset] = life.ledger.identify(stored.value)
+    for number in range(len(life.centre.metadata([topic]).topics[0].partitions)):
+        for stored in life.centre.read(topic, number).records:
+            receipt = json.loads(stored.value)
+            if not (record := orders.get((receipt["partition"], receipt["offset"]))):
+                raise Broken(f"there is no order for {receipt}", downlinks.PROMISE)
+            receipts.setdefault(record, []).append(receipt)
+    return receipts
 
 
 @checker(mirror.PROMISE, Moment.END, needs="mirror down")

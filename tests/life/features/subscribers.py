@@ -14,6 +14,8 @@ feature("subscribers", 1)
 GUEST_FILTERS = ["plant/#", "plant/+/temp", "home/#", "home/+/lamp"]
 FILTERS = [*GUEST_FILTERS, "plant/a/#", "+/hall/#", "down/#", "down/t-journal", "will/+", "in/#"]
 SUBSCRIBERS_MAX = 7
+# The time in which a gateway stores the acknowledgement of a command.
+JOURNAL_SECONDS = 1
 
 
 class Subscriber(Receiver):
@@ -134,6 +136,12 @@ class Subscriber(Receiver):
             # QoS 2 is exactly once as long as the gateway that has its state can hand it over.
             return has_crashed and "site" in life.features and again.connection != first.connection
         return has_crashed or again.connection != first.connection and not first.is_confirmed
+
+    def may_get_command_again(self, first, again):
+        # A crash cuts off an acknowledgement that has been read but not written yet.
+        is_cut_off = any(first.at < at < first.at + JOURNAL_SECONDS for at in self.life.crash_times)
+        is_lost = is_cut_off or not first.is_confirmed
+        return first.qos == 1 and again.connection != first.connection and is_lost
 
     def forget_packet_identifiers(self):
         self._unreleased.clear()

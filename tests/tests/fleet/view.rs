@@ -5,16 +5,14 @@ mod serve;
 
 use crate::fleet::harness::{LIMIT, fleet, fleet_json};
 use serde_json::{Value, json};
-use std::path::PathBuf;
 use std::process::Command;
-use std::sync::OnceLock;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use weir_client::compress::compress;
 use weir_client::{Acks, Client};
 use weir_mirror::fleet::record::{Signed, SiteKey, TOPIC};
 use weir_protocol::batch::{Builder, Codec, seal};
 use weir_tests::tools::{self, Output};
-use weir_tests::{Gateway, folder, numbered, release_binary, root, wait_for};
+use weir_tests::{Gateway, numbered, release_binary, wait_for};
 
 const DAY_MS: i64 = 86_400_000;
 /// The pause between checks that start a process.
@@ -103,15 +101,9 @@ fn weir_fleet(args: &[&str]) -> Command {
 
 /// Runs `weir fleet --json` on a machine whose clock is wrong.
 fn with_shifted_clock(days: i64, args: &[&str]) -> Value {
-    static LIBRARY: OnceLock<PathBuf> = OnceLock::new();
-    let library = LIBRARY.get_or_init(|| {
-        let library = folder("fleet-clock").join("clock.so");
-        let source = root().join("tests/clients/fleet_clock.c");
-        tools::run(tools::command("cc -shared -fPIC -o").arg(&library).arg(source)).success();
-        library
-    });
     let mut command = weir_fleet(args);
-    command.env("LD_PRELOAD", library).env("CLOCK_SHIFT_SECONDS", (days * 86_400).to_string());
+    command.env("LD_PRELOAD", tools::shifted_clock());
+    command.env("CLOCK_SHIFT_SECONDS", (days * 86_400).to_string());
     let output = tools::run(command.arg("--json"));
     serde_json::from_str(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"))
 }
