@@ -78,6 +78,7 @@ class Life:
         eventually(lambda: self.run_checkers(Moment.QUIET))
         self.site.stop(self.site.gateways, signal.SIGTERM)
         self.check(Moment.STOPPED)
+        self.emit(Event.ENDED)
 
     def note(self, text):
         """Adds a line to the trace, which a failure prints, and rearms the watchdog."""

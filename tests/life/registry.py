@@ -17,6 +17,7 @@ class Event(enum.Enum):
     CARDS_LOST = "after a restore, before the restored gateways start"
     RESTORED = "after restored gateways have started"
     WIND_DOWN = "after the last action, before the last check"
+    ENDED = "after the last check, with the gateways stopped; the model no longer applies"
 
 
 class Moment(enum.Enum):

@@ -6,6 +6,7 @@ use weir_client::{Client, LATEST, Partition, Topic};
 use weir_protocol::types::TopicId;
 
 use crate::backfill::{ensure_backfill, recover_backfill};
+use crate::context::RouteContext;
 use crate::gap::Gap;
 use crate::partitioning::{choose_placement, move_partition};
 use crate::pipeline::Pipeline;
@@ -13,7 +14,7 @@ use crate::placement::{Placement, differ};
 use crate::position::{Position, Positions};
 use crate::progress::{Key, Lane, Progress};
 use crate::reader::{ReadPartition, may_have_holes};
-use crate::recover::{before_recreation, find_loss, recover_position};
+use crate::recover::{STEP_OFFSETS, before_recreation, find_loss, recover_position};
 use crate::refill::{REFILL_RANGES, is_backfill_lost};
 use crate::resume::{ResumeInput, ResumePoint, resume_point};
 use crate::retention::check_compaction;
@@ -138,15 +139,10 @@ impl Admission {
             let reason = Gap::RESTORED.into();
             resume.gap.get_or_insert(Gap { from: position, to: position, reason });
         }
-        let (stored, is_shared) =
-            (record.set_progress(key.1, &progress), placement.shared.is_some());
+        let stored = record.set_progress(key.1, &progress);
         (stored.first, stored.target_next) = (resume.stored.first, resume.stored.target_next);
         if has_moved && (stored.target_next >= 0 || position > stored.first) {
             move_partition(pipeline, &key, record, placement).await?;
-        } else if is_first && stored.target_next < 0 && resume.gap.is_none() && !is_shared {
-            // The group may be lost before the site has saved the first commit.
-            let at = (placement.topic.as_str(), key.1);
-            stored.target_next = end_before_sending(pipeline.route.remote(), at, target).await?;
         }
         let target_next = record.partitions[key.1 as usize].target_next;
         let (token, epoch, shared) = (self.token, resume.epoch, placement.shared);
@@ -178,6 +174,9 @@ impl Admission {
                 && (!exists || ends_before(route.remote(), at, stored.target_next).await?);
         let is_same = saved.as_ref().is_some_and(|it| !ids_differ(it.source_id, topic.id));
         let (is_lost, is_known) = (committed.is_none() && is_same, !placement.topic.is_empty());
+        let has_begun = saved.as_ref().is_some_and(|it| !it.history.sending_epochs.is_empty())
+            && stored.target_next < 0
+            && !route.is_shared();
         let (source_id, target_id) = (topic.id, target.id);
         let input =
             ResumeInput { partition: index, source_id, is_target_new, target_id, saved, committed };
@@ -195,8 +194,9 @@ impl Admission {
         if is_lost && has_sent && exists && !resume.resends_all {
             note_loss(pipeline, &key, at, &mut resume).await?;
         }
-        if !has_sent && route.local().log_end(&topic.name, index).await.is_ok_and(|end| end == 0) {
-            resume.search_from = None;
+        if is_lost && has_begun && exists && !resume.resends_all && resume.search_from.is_none() {
+            let from = (&key, resume.stored.position);
+            resume.search_from = before_first_commit(route, from, at).await?;
         }
         if resume.is_superseded && pipeline.rollback.is_some() && exists {
             let (target, origin) = (route.remote(), pipeline.reader.origin(&key));
@@ -295,19 +295,19 @@ async fn note_loss(
     Ok(())
 }
 
-/// The end of a target partition that the route has not written to, or -1 if it is not known.
-async fn end_before_sending(
-    client: &Client,
+/// The target offset from which to search for a first transaction that has arrived, but that the
+/// site has not saved. A topic that is not shared ends with it. Its earlier records may be those of
+/// another card, and are not worth their traffic.
+async fn before_first_commit(
+    route: &RouteContext,
+    (key, position): (&Key, i64),
     at: (&str, i32),
-    topic: &TargetTopic,
-) -> Result<i64, SessionEnd> {
-    if topic.is_new || at.1 as usize >= topic.partitions {
-        return Ok(0);
+) -> Result<Option<i64>, SessionEnd> {
+    if route.local().log_end(&key.0, key.1).await.is_ok_and(|end| end <= position) {
+        return Ok(None);
     }
-    match client.offset_at(at.0, at.1, LATEST).await {
-        Err(error) if concerns_topic(&error) => Ok(-1),
-        end => end.map_err(SessionEnd::Target),
-    }
+    let end = route.remote().offset_at(at.0, at.1, LATEST).await.map_err(SessionEnd::Target)?;
+    Ok((end > 0).then_some((end - STEP_OFFSETS).max(0)))
 }
 
 /// Whether a target partition ends before `offset`. Without topic ids, this is the only sign

@@ -25,7 +25,7 @@ use crate::store::TopicRecord;
 
 /// A partition is searched backwards from its end, in at most `STEPS` steps of `STEP_OFFSETS`.
 const STEPS: i64 = 20;
-const STEP_OFFSETS: i64 = 1_000;
+pub(crate) const STEP_OFFSETS: i64 = 1_000;
 const SEARCH_OFFSETS: i64 = STEPS * STEP_OFFSETS;
 
 /// Maximum wait for other sites' open transactions, which hide the records after them.

@@ -5,8 +5,12 @@ from coming back.
 """
 
 import json
+import shutil
+import signal
+from collections import deque
 from types import SimpleNamespace
 
+from ..clients.mqtt_wire import MqttConnection
 from ..clients.producers import WireProducer
 from ..delivery import offer, review
 from ..model import JOURNAL, Topic
@@ -160,6 +164,42 @@ def nothing_returns_to_its_origin(life):
             stored, _ = read_if_exists(cluster, life.prefix + topic, number)
             if stored:
                 raise Broken(f"{stored[0]} of {topic}-{number} has returned to its origin")
+
+
+@hook(Event.ENDED, needs="mirror down")
+def replace_all_cards(life):
+    """A device that comes late gets the order that was waiting, and no earlier one."""
+    site, config = life.site, life.site.config
+    life.note("replace all cards")
+    kept = "flash", "fleet", "mirror", "mqtt.downlink"
+    site.config, site.admin = {name: config[name] for name in kept if name in config}, None
+    for gateway in site.gateways:
+        shutil.rmtree(gateway.data)
+    waiting = [life.ledger.new_record(ORDERS, b"valve") for _ in range(PARTITIONS)]
+    producer = WireProducer(SimpleNamespace(kafka=life.centre, restores=0))
+    for number, record in enumerate(waiting):
+        producer.send(life.orders_topic, number, [record])
+    site.start(site.gateways)
+    eventually(lambda: assert_has_copied(life, waiting), downlinks.PROMISE)
+    inbox = deque()
+    device = MqttConnection(life.some_gateway().mqtt, 5, inbox)
+    device.connect("late")
+    device.subscribe(MQTT_TOPIC, 1)
+
+    def assert_arrived():
+        arrived = [life.ledger.identify(arrival.payload) for arrival in list(inbox)]
+        if sorted(arrived, key=lambda record: record.serial) != waiting:
+            raise NotYet(f"with new cards, a device gets {arrived} and not {waiting}")
+
+    eventually(assert_arrived, downlinks.PROMISE)
+    site.stop(site.gateways, signal.SIGTERM)
+
+
+def assert_has_copied(life, last_records):
+    for number, record in enumerate(last_records):
+        stored, _ = read_if_exists(life.kafka, life.orders_topic.name, number)
+        if not stored or stored[-1].value != record.value:
+            raise NotYet(f"the new cards lack {record}")
 
 
 def create_at_centre(life, name):
