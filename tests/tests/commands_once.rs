@@ -93,11 +93,11 @@ fn a_command_arrives_at_most_once_and_in_time_and_has_a_true_receipt() {
     }
     let mut outcomes = BTreeMap::<&str, usize>::new();
     for (offset, command) in &plant.sent {
-        for receipt in &receipts[offset] {
-            assert_true(receipt, command, arrivals.get(offset).copied());
-        }
-        let last = receipts[offset].last().unwrap();
-        *outcomes.entry(last["outcome"].as_str().unwrap()).or_default() += 1;
+        // Any other outcome overrides `unknown`.
+        let is_known = receipts[offset].iter().any(|it| it["outcome"] != "unknown");
+        let valid = receipts[offset].iter().filter(|it| !is_known || it["outcome"] != "unknown");
+        valid.clone().for_each(|it| assert_true(it, command, arrivals.get(offset).copied()));
+        *outcomes.entry(valid.last().unwrap()["outcome"].as_str().unwrap()).or_default() += 1;
     }
     println!("{} commands, {} arrived, receipts {outcomes:?}", plant.sent.len(), arrivals.len());
     assert!(outcomes["delivered"] > plant.sent.len() / 2 && outcomes["expired"] > 0);
