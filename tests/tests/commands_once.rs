@@ -95,9 +95,10 @@ fn a_command_arrives_at_most_once_and_in_time_and_has_a_true_receipt() {
     for (offset, command) in &plant.sent {
         // Any other outcome overrides `unknown`.
         let is_known = receipts[offset].iter().any(|it| it["outcome"] != "unknown");
-        let valid = receipts[offset].iter().filter(|it| !is_known || it["outcome"] != "unknown");
+        let mut valid =
+            receipts[offset].iter().filter(|it| !is_known || it["outcome"] != "unknown");
         valid.clone().for_each(|it| assert_true(it, command, arrivals.get(offset).copied()));
-        *outcomes.entry(valid.last().unwrap()["outcome"].as_str().unwrap()).or_default() += 1;
+        *outcomes.entry(valid.next_back().unwrap()["outcome"].as_str().unwrap()).or_default() += 1;
     }
     println!("{} commands, {} arrived, receipts {outcomes:?}", plant.sent.len(), arrivals.len());
     assert!(outcomes["delivered"] > plant.sent.len() / 2 && outcomes["expired"] > 0);
