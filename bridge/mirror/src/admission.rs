@@ -19,7 +19,7 @@ use crate::refill::{REFILL_RANGES, is_backfill_lost};
 use crate::resume::{ResumeInput, ResumePoint, resume_point};
 use crate::retention::check_compaction;
 use crate::rollback::saved_end;
-use crate::session_end::{SessionEnd, concerns_topic};
+use crate::session_end::{SessionEnd, is_refusal};
 use crate::store::{TopicRecord, ids_differ};
 use crate::topics::TargetTopic;
 use crate::writer::Written;
@@ -277,7 +277,7 @@ async fn note_loss(
     resume: &mut ResumePoint,
 ) -> Result<(), SessionEnd> {
     let found = match find_loss(pipeline, key, at, resume.stored.target_next).await {
-        Err(error) if concerns_topic(&error) && !error.is_retriable() => None,
+        Err(error) if is_refusal(&error) => None,
         found => found.map_err(SessionEnd::Target)?,
     };
     let Some(position) = found else { return Ok(()) };

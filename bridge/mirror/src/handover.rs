@@ -22,7 +22,7 @@ use crate::placement::differ;
 use crate::position::Positions;
 use crate::position::group::decode_all;
 use crate::rollback::end_of;
-use crate::session_end::{SessionEnd, concerns_topic};
+use crate::session_end::{SessionEnd, is_refusal};
 use crate::store::{AllRecords, Carrier, PartitionProgress, TopicRecord, ids_differ};
 
 /// The timeout of a producer that only fences its predecessor.
@@ -83,7 +83,7 @@ impl Handover<'_> {
         let mut id = TopicId::NONE;
         if !candidates.is_empty() || own.as_ref().is_some_and(has_moved) {
             id = match route.remote().topic_id(&target).await {
-                Err(error) if concerns_topic(&error) && !error.is_retriable() => TopicId::NONE,
+                Err(error) if is_refusal(&error) => TopicId::NONE,
                 found => found.map_err(SessionEnd::Target)?,
             };
         }
@@ -248,7 +248,7 @@ impl Handover<'_> {
             target.committed(&carrier.group, None, true).await
         };
         match read.await {
-            Err(error) if concerns_topic(&error) && !error.is_retriable() => Ok(Positions::new()),
+            Err(error) if is_refusal(&error) => Ok(Positions::new()),
             committed => Ok(decode_all(&committed.map_err(SessionEnd::Target)?)),
         }
     }

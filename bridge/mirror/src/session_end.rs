@@ -19,3 +19,8 @@ pub(super) enum SessionEnd {
 pub(super) fn concerns_topic(error: &Error) -> bool {
     matches!(error.kind, ErrorKind::Code(_) | ErrorKind::Unsupported)
 }
+
+/// Whether the target has rejected a request, and would do so again.
+pub(super) fn is_refusal(error: &Error) -> bool {
+    concerns_topic(error) && !error.is_retriable()
+}

@@ -12,7 +12,7 @@ use super::{Ledger, Receipt};
 use crate::inbound::positions::{InboundPositions, TopicOffsets};
 use crate::inbound::session::InboundSession;
 use crate::inbound::state::InboundEnd;
-use crate::session_end::concerns_topic;
+use crate::session_end::{concerns_topic, is_refusal};
 use crate::store::notes_group;
 
 /// Kafka expires offsets after seven days without a commit.
@@ -70,7 +70,7 @@ impl InboundSession<'_> {
                     commands.group.get_or_insert(group);
                 }
                 Ok(_) => {}
-                Err(error) if concerns_topic(&error) && !error.is_retriable() => {
+                Err(error) if is_refusal(&error) => {
                     refusal.get_or_insert(error);
                 }
                 Err(error) => return self.go_without_notes(error),
