@@ -126,6 +126,8 @@ pub(crate) enum Blocked {
     DuplicateId,
     /// The client's session is moving here from another gateway.
     RemoteSession,
+    /// Another gateway's merge may have stored the publish that the client resends.
+    Merge,
     /// A subscription waits for a sync.
     Subscription,
     /// A shared subscription waits for its group's offset.

@@ -44,6 +44,8 @@ pub(crate) enum Action {
     MoveSession(Rc<str>, Box<ToRead>),
     /// Read the other gateways' sessions to their ends.
     CheckSessions,
+    /// Find the unreleased publishes that merges have written.
+    SearchMerges,
 }
 
 /// The outcome of an [`Action::Read`].
@@ -73,6 +75,7 @@ impl Hub {
             .or_else(|| self.delivery.groups_mut().next_new().map(Action::JoinGroup))
             .or_else(|| self.remote.next_read().map(|(id, it)| Action::MoveSession(id, it.into())))
             .or_else(|| self.remote.checks().begin(self.clock.now).then_some(Action::CheckSessions))
+            .or_else(|| self.notices.announced().begin_search().then_some(Action::SearchMerges))
     }
 
     /// Handles the result of an [`Action::Open`]. Returns `false` if it must be retried.

@@ -273,7 +273,7 @@ impl Hub {
                 self.acknowledge(key, number);
             }
             // A reason code would free an identifier that the queued record still uses.
-            AckToken::ExactlyOnce { session, packet_identifier } => {
+            AckToken::ExactlyOnce { session, packet_identifier, .. } => {
                 let session = self.sessions.get_mut(session);
                 let exchange = session.and_then(|it| it.open.get_mut(&packet_identifier));
                 if let Some((key, _)) = exchange.and_then(|it| it.waiting.take())

@@ -64,7 +64,10 @@ impl Hub {
             AckToken::Publish { connection, number, .. } => {
                 self.acknowledge_or_end(connection, number, rejected, now);
             }
-            AckToken::ExactlyOnce { session, packet_identifier, .. } => {
+            AckToken::ExactlyOnce { session, packet_identifier, part } => {
+                let session_now = self.sessions.get_mut(session);
+                let exchange = session_now.and_then(|it| it.open.get_mut(&packet_identifier));
+                exchange.into_iter().for_each(|exchange| exchange.note_stored(part));
                 self.complete_exchange(session, packet_identifier, rejected, now);
             }
             AckToken::Session { session, version } => match rejected {

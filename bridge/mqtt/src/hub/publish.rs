@@ -4,9 +4,10 @@ use super::store::Storing;
 use super::{Hub, Step};
 use crate::connection::Blocked;
 use crate::delivery::Safeguard;
-use crate::ingest::{AckToken, PartitionHandle, TopicNumber};
+use crate::ingest::{AckToken, Part, PartitionHandle, TopicNumber};
+use crate::notices::Merged;
 use crate::packet::{Incoming, MqttError, Publish, Version, is_reserved, reason, response};
-use crate::session::{Exchange, Position, Session, exchange};
+use crate::session::{Exchange, Missing, Position, Session, exchange};
 use crate::slab::Key;
 use crate::topics::{Internal, Target};
 use std::rc::Rc;
@@ -272,17 +273,24 @@ impl Hub {
         if is_persistent && !self.has_positions(session_key, storing.target.partition) {
             return Step::Wait(Blocked::Session);
         }
+        let merged = self.find_in_merges(message);
         let both = self.sessions.get_mut(session_key).zip(self.connections.get_mut(key));
         let Some((session, connection)) = both else { return Step::Handled };
         let packet_identifier = message.publish.packet_identifier;
         let missing = session.open.get(&packet_identifier).and_then(|exchange| exchange.missing);
+        let (missing, is_complete) = match merged {
+            Merged::No => (missing, false),
+            Merged::Unknown => return Step::Wait(Blocked::Merge),
+            Merged::Yes(lacks) => (lacks, lacks.is_none() || missing == Some(Missing::Record)),
+        };
         let identity = is_persistent.then(|| exchange(session.id, session.next, packet_identifier));
         let waiting = Some((key, connection.acks_mut().push(response::PUBREC, packet_identifier)));
         let exchange = Exchange { waiting, ..Exchange::new(session.next, missing) };
         session.next += 1;
-        let token = AckToken::ExactlyOnce { session: session_key, packet_identifier };
+        let part = Part::RetainedCopy;
+        let token = AckToken::ExactlyOnce { session: session_key, packet_identifier, part };
         let storing = Storing { identity: identity.as_deref(), missing, token, ..storing };
-        let records = self.push(message, storing);
+        let records = if is_complete { 0 } else { self.push(message, storing) };
         if let Some(session) = self.sessions.get_mut(session_key) {
             let pending = records.max(1);
             session.open.insert(packet_identifier, Exchange { pending, ..exchange });

@@ -5,6 +5,7 @@
 //! | the site's copy | the local session | result |
 //! |---|---|---|
 //! | none was ever held there | any | it stays |
+//! | is only a claim | was not used since | it is handed over as usual |
 //! | exists, or has ended | was not used during the cut | it is dropped |
 //! | its client was heard later | was used | it is dropped, and its connection is closed |
 //! | otherwise | was used | it gets a higher epoch, which ends the copy |
@@ -17,9 +18,9 @@ use crate::clock::Clock;
 use crate::cut::{Correction, Offsets};
 use crate::delivery::{Heard, RetainedRequest, SiteLog, plain_filter};
 use crate::ingest::{TopicMetadata, TopicNumber, TopicSpec};
-use crate::notices::Notices;
-use crate::packet::{MqttError, is_sys, reason};
-use crate::session::{Entry, RemoteSessions, Role, Session, SessionRecord};
+use crate::notices::{Merged, Notices, fingerprint};
+use crate::packet::{Incoming, MqttError, Publish, is_sys, reason};
+use crate::session::{Entry, Missing, RemoteSessions, Role, Session, SessionRecord};
 use crate::slab::Key;
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -58,12 +59,31 @@ enum Contest {
     None,
     Won,
     Lost,
+    /// Another gateway has asked for the session, but does not hold it yet.
+    Claimed,
 }
 
 impl Hub {
     /// Forgets the notices, so that a merge reads them from the start.
     pub fn forget_notices(&mut self) {
         self.notices = Notices::new(self.ingest.node(), self.notices.is_site());
+    }
+
+    /// Whether a merge has stored a QoS 2 publish. During a cut, this gateway's own merge finds out.
+    pub(super) fn find_in_merges(&mut self, message: &Incoming) -> Merged {
+        if self.notices.announced().is_empty() || self.cut().is_some() {
+            return Merged::No;
+        }
+        let Publish { packet_identifier, payload, dup, .. } = *message.publish;
+        let client_id = message.client_id.as_bytes();
+        let fingerprint = fingerprint(client_id, packet_identifier, message.topic, payload);
+        self.notices.announced().check(fingerprint, dup, self.clock.now)
+    }
+
+    /// Handles the result of an [`super::Action::SearchMerges`].
+    pub fn merges_searched(&mut self, found: Option<HashMap<u64, Option<Missing>>>) {
+        self.notices.announced().end_search(found);
+        self.unblock();
     }
 
     /// The ends of the local store. That of the retained messages is where their index ends.
@@ -94,7 +114,8 @@ impl Hub {
     /// The subscribers whose clients have moved to another gateway.
     pub fn moved_subscribers(&self, site: &SiteSessions) -> SmallSet<Key> {
         let sessions = self.sessions.iter().map(|(_, session)| session);
-        let moved = sessions.filter(|session| self.contest(session, site) == Contest::Lost);
+        let has_moved = |contest| matches!(contest, Contest::Lost | Contest::Claimed);
+        let moved = sessions.filter(|session| has_moved(self.contest(session, site)));
         moved.filter_map(|session| session.subscriber).collect()
     }
 
@@ -102,20 +123,24 @@ impl Hub {
         let copy = site.remote.leader(&session.client_id);
         let copy = copy.filter(|copy| copy.owner == session.owner || copy.session_id == session.id);
         let rank = (session.epoch, self.ingest.node());
-        if copy.is_none() && !site.remote.was_held_above(session.id, rank) {
+        let was_held = site.remote.was_held_above(session.id, rank);
+        if copy.is_none() && !was_held {
             return Contest::None;
         }
+        // A claim depends on this gateway's record, and ends if that is deleted.
+        let is_claimed = !was_held && copy.is_some_and(|copy| copy.role == Role::Claimant);
+        let lost = if is_claimed { Contest::Claimed } else { Contest::Lost };
         let seen_ms = site.correction.apply(self.seen_ms(session));
         let is_used = session.connection.is_some()
             || self.cut().is_some_and(|cut| session.seen_ms >= cut.since_ms);
         let is_stale = |copy: &Entry| copy.rank() < rank && copy.client_seen_ms == 0;
         match copy {
             Some(copy) if is_stale(copy) => Contest::Won,
-            Some(copy) if copy.client_seen_ms > seen_ms => Contest::Lost,
+            Some(copy) if copy.client_seen_ms > seen_ms => lost,
             // Its client may have waited silently for an acknowledgement until it was sent away.
             Some(_) if self.site.was_connected(session.id) => Contest::Won,
             _ if is_used => Contest::Won,
-            _ => Contest::Lost,
+            _ => lost,
         }
     }
 
@@ -146,6 +171,7 @@ impl Hub {
             match contest {
                 Contest::Lost => self.abandon(key, None),
                 Contest::Won => self.keep_contested(key, &copies, since),
+                Contest::Claimed => self.remote.mark_changed(&session.client_id),
                 Contest::None => {}
             }
             self.return_session(key, retained_from);

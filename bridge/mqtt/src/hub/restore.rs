@@ -175,9 +175,9 @@ impl Restored {
         // Earlier releases wrote no entries, and their sessions have no position in the log.
         let has_entries = session.positions.iter().any(|(topic, ..)| topic == LOG);
         let other = if topic == LOG { Missing::Record } else { Missing::Entry };
-        // Its other part was found by an earlier start.
+        // Its other part was durable when the session was written.
         let is_completion = session.open.contains(&(identifier, sequence, false))
-            && session.partial.iter().any(|(partial, _)| *partial == identifier);
+            && session.partial.iter().any(|it| it.0 == identifier && it.1 != other);
         match open.iter_mut().find(|found| found.packet_identifier == identifier) {
             Some(found) if found.sequence == sequence => {
                 _ = found.missing.take_if(|it| *it != other)
@@ -299,7 +299,8 @@ impl Hub {
             let clock = self.site.clock(self.clock);
             let subscriber = self.delivery.restore((key, client_id), stored, clock);
             self.sessions.get_mut(key)?.subscriber = Some(subscriber);
-            if self.sessions.is_from_backup() {
+            // The client may still wait for the PUBRELs of a copy of the session that has ended.
+            if self.sessions.is_from_backup() || self.site.may_be_cut(now) {
                 self.delivery.move_identifiers(subscriber, self.sessions.next_id());
             }
             for path in self.delivery.paths_of(subscriber).filter(|path| !is_sys(path)) {

@@ -8,7 +8,7 @@ use crate::clock::Clock;
 use crate::connection::Blocked;
 use crate::delivery::{Message, Outputs, Safeguard, entry};
 use crate::encoding::{Form, Header};
-use crate::ingest::{AckToken, LEFT_OUT, PartitionHandle, Record};
+use crate::ingest::{AckToken, LEFT_OUT, Part, PartitionHandle, Record};
 use crate::packet::sparkplug::{certificate_of, is_certificate};
 use crate::packet::{Incoming, Value, is_gateways, property};
 use crate::session::Missing;
@@ -105,6 +105,7 @@ impl Hub {
         }
         let (key, is_standalone) = (self.topics.record_key(message), !self.shares_log());
         let identity = identity.map(|identity| (headers::EXCHANGE, identity));
+        let token = for_part(token, Part::Record);
         let write = |value: &[u8], headers: &[Header]| {
             let value = (!target.tombstone).then_some(value);
             let record = Record { timestamp: self.clock.wall_ms, key, value, headers };
@@ -149,9 +150,12 @@ impl Hub {
         let message = certificate.map_or(message, |topic| message.certificate(topic));
         let identified = storing.identity.map(|identity| {
             let client_id = incoming.client_id.as_bytes();
-            [(headers::EXCHANGE, Some(identity.as_bytes())), (headers::CLIENT_ID, Some(client_id))]
+            let identity = (headers::EXCHANGE, Some(identity.as_bytes()));
+            [identity, (headers::CLIENT_ID, Some(client_id)), (headers::DUP, Some(b"1"))]
         });
-        let headers = identified.as_ref().map_or(&[][..], |headers| headers);
+        // A merge compares the entry of a resend with those of the site.
+        let count = 2 + usize::from(incoming.publish.dup && self.cut().is_some());
+        let headers = identified.as_ref().map_or(&[][..], |headers| &headers[..count]);
         let stored_in = self.ingest.name(storing.target.partition).0;
         if self.cut().is_some() {
             let stored_in = stored_in.to_string();
@@ -188,6 +192,7 @@ impl Hub {
         let (log, is_standalone) = (self.internal_partition(Internal::Log), !self.shares_log());
         // Subscribers are waiting to read the entry, and sessions store its offset.
         let token = if token == AckToken::Lazy { AckToken::Untracked } else { token };
+        let token = for_part(token, Part::Entry);
         let record = Record { timestamp: wall_ms, key: b"", value: Some(value), headers };
         match copy {
             Some(copy) => self.ingest.push_after(copy, is_standalone, log, &record, token, now),
@@ -209,6 +214,13 @@ impl Hub {
         });
         partition
     }
+}
+
+fn for_part(mut token: AckToken, stored: Part) -> AckToken {
+    if let AckToken::ExactlyOnce { part, .. } = &mut token {
+        *part = stored;
+    }
+    token
 }
 
 /// Builds the record of a retained message. `copied` is a header that identifies the record that it

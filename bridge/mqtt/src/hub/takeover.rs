@@ -76,7 +76,10 @@ impl Hub {
         if let Some(session) = self.sessions.of_client(client_id) {
             return session.moves_to.is_none();
         }
-        if self.remote.leader(client_id).is_none() && self.remote.given(client_id).is_none() {
+        // A cut ends this gateway's claims, also those for which a session was handed over.
+        let is_abandoned = self.cut().is_some() && self.remote.has_copy(client_id);
+        let is_given = self.remote.given(client_id).is_some() || is_abandoned;
+        if self.remote.leader(client_id).is_none() && !is_given {
             return !self.remote.is_claimed(client_id);
         }
         match self.remote.contested_until(client_id, self.clock.now) {

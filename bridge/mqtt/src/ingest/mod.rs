@@ -60,6 +60,14 @@ const PRODUCE_VERSION: i16 = 11;
 /// Record header that holds the original size of a value that was dropped as too large.
 pub(crate) const LEFT_OUT: &str = "mqtt.left_out_bytes";
 
+/// One of the records that a publish is stored as.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Part {
+    RetainedCopy,
+    Record,
+    Entry,
+}
+
 /// Identifies the sender to notify when a record becomes durable or is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AckToken {
@@ -76,6 +84,7 @@ pub(crate) enum AckToken {
     ExactlyOnce {
         session: Key,
         packet_identifier: u16,
+        part: Part,
     },
     /// One version of a session's record.
     Session {

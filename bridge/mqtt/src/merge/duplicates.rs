@@ -5,20 +5,22 @@
 //! | any | has its [`Mark`], from an earlier attempt |
 //! | was in doubt when the cut began | has its producer and sequence |
 //! | a QoS 2 publish without a PUBREL | is the same publish, resent to another gateway |
-//! | the entry of a QoS 2 publish, in doubt | is its entry, written after a resend elsewhere |
 //! | a QoS 2 publish that was resent here | is the same publish |
+//! | the entry of either | is an entry of the same publish |
 //! | a QoS 1 publish that was not acknowledged | is the same publish, resent to another gateway |
 //! | a will, and its client's first record on that topic | is that will, from an adopted session |
 //!
-//! Each record of the site cancels at most one local record.
+//! Each record of the site cancels at most one local record. Records and entries are compared
+//! separately, because a crash can have left the site with one and not the other.
 
 use super::has_room;
 use crate::cut::{Cut, Mark, hash};
 use crate::delivery::{Safeguard, entry, header_of, mark_of};
 use crate::ingest::stamp_of;
+use crate::notices;
 use crate::session::{WILL, parse_exchange};
 use std::collections::{BTreeSet, HashMap, HashSet};
-use weir_client::headers;
+use weir_client::{headers, record_timestamp};
 use weir_protocol::batch::{Header, Record};
 
 #[derive(Debug, Default)]
@@ -30,16 +32,27 @@ pub(crate) struct Duplicates {
     /// The local offsets of records in doubt, by the hashes of their stamps, and their producers.
     doubts: HashMap<u64, i64>,
     producers: HashSet<i64>,
-    /// The local offsets of the QoS 2 entries among them, by their [`entry_fingerprint`].
-    entries: HashMap<u64, i64>,
+    /// The entries that the site may have too, by their [`entry_fingerprint`]: their local offsets,
+    /// and whether they were resent here.
+    entries: HashMap<u64, (i64, bool)>,
     /// The publishes that another gateway may have too, by their fingerprints.
     candidates: HashMap<u64, Vec<Candidate>>,
     /// The hashes of each client and topic so far.
     published: HashSet<u64>,
     /// The local offsets of the duplicates.
     found: HashSet<i64>,
-    /// The hashes of the local and the site's identities of QoS 2 publishes and wills among them.
-    twins: HashMap<u64, u64>,
+    /// The QoS 2 publishes and wills among them, by the hashes of their local identities.
+    twins: HashMap<u64, Twin>,
+    /// Whether a QoS 2 publish that was resent here has been noted since the last search.
+    has_resent: bool,
+}
+
+/// The site's record of a local publish.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Twin {
+    /// The hash of its identity.
+    pub identity: u64,
+    pub time_ms: i64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -53,6 +66,10 @@ struct Candidate {
 /// The topic that a local record belongs to.
 pub(crate) fn topic_of<'a>(record: &Record<'a>) -> Option<&'a str> {
     std::str::from_utf8(header_of(record, headers::LOCAL_TO)?).ok()?.split('/').next()
+}
+
+pub(crate) fn is_resent(record: &Record) -> bool {
+    header_of(record, headers::DUP).is_some()
 }
 
 /// A hash of a publish that does not change when it is resent.
@@ -72,10 +89,10 @@ fn fingerprint(record: &Record) -> u64 {
 
 /// The same for an entry of the delivery log, if it is a persistent session's QoS 2 publish.
 fn entry_fingerprint(record: &Record) -> Option<u64> {
-    let (session, _, identifier) = parse_exchange(header_of(record, headers::EXCHANGE)?)?;
+    let (.., identifier) = parse_exchange(header_of(record, headers::EXCHANGE)?)?;
     let message = entry::decode(record.value?).filter(|_| identifier != WILL)?;
-    let (session, identifier) = (session.to_be_bytes(), identifier.to_be_bytes());
-    Some(hash(&[&session, &identifier, message.topic.as_bytes(), message.payload]))
+    let client_id = header_of(record, headers::CLIENT_ID)?;
+    Some(notices::fingerprint(client_id, identifier, message.topic, message.payload))
 }
 
 impl Duplicates {
@@ -97,7 +114,7 @@ impl Duplicates {
         self.note_doubt(record, offset);
         let names = [headers::CLIENT_ID, headers::TOPIC].map(|it| header(it).unwrap_or_default());
         let is_first = has_room(self.published.len()) && self.published.insert(hash(&names));
-        let (identity, is_resent) = (header(headers::EXCHANGE), header(headers::DUP).is_some());
+        let (identity, is_resent) = (header(headers::EXCHANGE), is_resent(record));
         let is_original = match identity.and_then(parse_exchange) {
             Some((.., WILL)) if is_first => false,
             Some((.., WILL)) => return,
@@ -107,8 +124,9 @@ impl Duplicates {
             _ => return,
         };
         if has_room(self.candidates.len()) {
-            let candidate =
-                Candidate { offset, identity: identity.map(|it| hash(&[it])), is_original };
+            let identity = identity.map(|it| hash(&[it]));
+            self.has_resent |= is_resent && identity.is_some();
+            let candidate = Candidate { offset, identity, is_original };
             self.candidates.entry(fingerprint(record)).or_default().push(candidate);
         }
     }
@@ -125,17 +143,26 @@ impl Duplicates {
         }
     }
 
-    /// Notes a local entry that is in doubt.
-    pub fn note_doubtful_entry(&mut self, record: &Record, offset: i64) {
-        self.note_doubt(record, offset);
-        self.entries.extend(entry_fingerprint(record).map(|it| (it, offset)));
+    /// Returns whether the site's earlier records must be searched for the original of a resend.
+    pub fn take_resent(&mut self) -> bool {
+        std::mem::take(&mut self.has_resent)
     }
 
-    /// Returns the local offset of an entry in doubt that the site's entry replaces. The gateway
-    /// that a device moves to writes only the entry if it finds the publish's record.
-    pub fn resolve_resent_entry(&mut self, record: &Record) -> Option<i64> {
+    /// Notes a local entry that the site may have too, and returns its fingerprint.
+    pub fn local_entry(&mut self, record: &Record, offset: i64) -> Option<u64> {
+        let (fingerprint, is_resent) = (entry_fingerprint(record)?, is_resent(record));
+        self.has_resent |= is_resent;
+        self.entries.insert(fingerprint, (offset, is_resent));
+        Some(fingerprint)
+    }
+
+    /// Returns the local offset of the entry that a site's entry replaces. One that `is_earlier`
+    /// can only be the original of a resend.
+    pub fn resolve_entry(&mut self, record: &Record, is_earlier: bool) -> Option<i64> {
         let is_possible = !self.entries.is_empty() && Safeguard::Duplicates.holds();
-        let offset = self.entries.remove(&is_possible.then(|| entry_fingerprint(record))??)?;
+        let fingerprint = is_possible.then(|| entry_fingerprint(record))??;
+        let (offset, _) = *self.entries.get(&fingerprint).filter(|it| it.1 || !is_earlier)?;
+        self.entries.remove(&fingerprint);
         self.found.insert(offset).then_some(offset)
     }
 
@@ -167,11 +194,21 @@ impl Duplicates {
         if let Some(Mark { offset, .. }) = mark_of(record).filter(|it| it.cut == self.cut.id) {
             return self.found.extend((offset >= self.merged_to).then_some(offset));
         }
-        if self.resolve_doubt(partition, batch, record).is_some() {
-            return;
+        if self.resolve_doubt(partition, batch, record).is_none() {
+            self.cancel(batch, record, is_resent(record));
         }
+    }
+
+    /// Notes a record of the site for the second time. It can only be the original of a resend.
+    pub fn site_again(&mut self, batch: &Header, record: &Record) {
+        let is_own = mark_of(record).is_some_and(|mark| mark.cut == self.cut.id);
+        if !batch.is_external() && !is_own && Safeguard::Duplicates.holds() {
+            self.cancel(batch, record, false);
+        }
+    }
+
+    fn cancel(&mut self, batch: &Header, record: &Record, is_resent: bool) {
         let identity = header_of(record, headers::EXCHANGE);
-        let is_resent = header_of(record, headers::DUP).is_some();
         if self.candidates.is_empty() || !is_resent && identity.is_none() {
             return;
         }
@@ -180,7 +217,9 @@ impl Duplicates {
             |it: &Candidate| (is_resent || !it.is_original) && !self.found.contains(&it.offset);
         if let Some(candidate) = candidates.iter().rposition(fits).map(|at| candidates.remove(at)) {
             self.found.insert(candidate.offset);
-            self.twins.extend(candidate.identity.zip(identity.map(|it| hash(&[it]))));
+            let time_ms = record_timestamp(batch, record.timestamp_delta);
+            let twin = identity.map(|it| Twin { identity: hash(&[it]), time_ms });
+            self.twins.extend(candidate.identity.zip(twin));
         }
     }
 
@@ -188,13 +227,12 @@ impl Duplicates {
         self.found.contains(&offset)
     }
 
-    /// The hash of the identity under which the site has a local publish.
-    pub fn twin_of(&self, local: &Record) -> Option<u64> {
+    pub fn twin_of(&self, local: &Record) -> Option<Twin> {
         self.twins.get(&hash(&[header_of(local, headers::EXCHANGE)?])).copied()
     }
 
     /// The hashes of the site's identities of all local publishes that it has.
     pub fn twins(&self) -> HashSet<u64> {
-        self.twins.values().copied().collect()
+        self.twins.values().map(|twin| twin.identity).collect()
     }
 }

@@ -1,7 +1,7 @@
 //! Performs the hub's [`Action`]s, and gives it their results.
 
 use super::context::{Context, all_topics};
-use super::{clock, shared, takeover};
+use super::{clock, merge, shared, takeover};
 use crate::delivery::entry::Source;
 use crate::delivery::{LOG, RETAINED, Read, ReplayPlan, replay};
 use crate::hub::{Action, ReadResult};
@@ -78,6 +78,7 @@ pub(crate) async fn perform(context: Rc<Context>, action: Action) {
         }
         Action::JoinGroup(name) => shared::serve(&context, &name).await,
         Action::CheckSessions => takeover::check(&context).await,
+        Action::SearchMerges => merge::search_resends(&context).await,
         Action::MoveSession(id, to_read) => takeover::read(&context, &id, *to_read).await,
     }
 }

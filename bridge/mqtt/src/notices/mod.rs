@@ -14,13 +14,15 @@
 
 mod coverage;
 mod records;
+mod unreleased;
 
 pub(crate) use records::{Cursor, Position};
+pub(crate) use unreleased::{Announced, Merged, Unreleased, fingerprint};
 
 use super::delivery::filters::{FilterSet, is_match};
 use super::delivery::groups::shared_filter;
 use super::delivery::{Safeguard, each_record};
-use records::{GATEWAY, GROUP, Notice, decode, encode};
+use records::{GATEWAY, GROUP, Notice, UNRELEASED, decode, encode};
 use std::collections::{BTreeSet, HashMap};
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
@@ -54,6 +56,7 @@ pub(crate) struct Notices {
     present: SmallSet<NodeId>,
     groups: BTreeSet<String>,
     positions: HashMap<String, Position>,
+    unreleased: Announced,
     /// The filters of all notices and groups.
     interest: FilterSet,
     /// Keys and values to write besides the notice.
@@ -108,8 +111,11 @@ impl Notices {
             if batch.is_external() {
                 return ControlFlow::Continue(());
             }
-            if let Some(node) = key.strip_prefix(GATEWAY).and_then(|node| node.parse().ok()) {
-                self.read_notice(NodeId(node), record.value.and_then(decode), offset, now);
+            let node_after = |prefix| key.strip_prefix(prefix)?.parse().ok().map(NodeId);
+            if let Some(node) = node_after(GATEWAY) {
+                self.read_notice(node, record.value.and_then(decode), offset, now);
+            } else if let Some(node) = node_after(UNRELEASED) {
+                self.unreleased.read(node, record.value.and_then(decode), now);
             } else if let Some(name) = key.strip_prefix(GROUP) {
                 groups_changed |= match record.value {
                     Some(_) => self.groups.insert(name.into()),
@@ -371,6 +377,22 @@ impl Notices {
 
     pub fn stop_importing(&mut self) {
         self.is_dirty |= std::mem::take(&mut self.own.imports);
+    }
+
+    pub fn announced(&mut self) -> &mut Announced {
+        &mut self.unreleased
+    }
+
+    /// The key and value of this gateway's announcement.
+    pub fn announcement(&self, unreleased: &Unreleased) -> (String, Vec<u8>) {
+        (format!("{UNRELEASED}{}", self.node.0), encode(unreleased))
+    }
+
+    /// Withdraws this gateway's announcement, since its merge has finished.
+    pub fn withdraw_announcement(&mut self) {
+        if self.unreleased.has(self.node) {
+            self.write(format!("{UNRELEASED}{}", self.node.0), None);
+        }
     }
 
     pub fn groups(&self) -> &BTreeSet<String> {

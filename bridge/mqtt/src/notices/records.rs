@@ -7,6 +7,7 @@
 //! | `group/NAME` | nothing more: the shared subscription NAME keeps its place |
 //! | `downlink/TOPIC`, `import/TOPIC` | the [`Position`] of a feed |
 //! | `merge/N` | empty: gateway N waits for its turn to merge a cut, or has it |
+//! | `unreleased/N` | the [`Unreleased`](super::Unreleased) publishes of gateway N's merge |
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -15,6 +16,7 @@ const FORMAT: u8 = 1;
 
 pub(super) const GATEWAY: &str = "gateway/";
 pub(super) const GROUP: &str = "group/";
+pub(super) const UNRELEASED: &str = "unreleased/";
 
 /// The state that a gateway publishes to the others, and reads back after a restart.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -58,7 +58,7 @@ pub(crate) use wills::{DueWill, Wills};
 
 use super::connection::access::Owner;
 use super::packet::{Version, Will};
-use crate::ingest::PartitionHandle;
+use crate::ingest::{Part, PartitionHandle};
 use crate::lazy_box::LazyBox;
 use crate::slab::Key;
 use serde::{Deserialize, Serialize};
@@ -191,6 +191,16 @@ impl Exchange {
     pub fn new(sequence: u64, missing: Option<Missing>) -> Exchange {
         Exchange { sequence, pending: 1, missing, is_restored: false, rounds: 0, waiting: None }
     }
+
+    /// Notes that one part is durable. A session's positions may pass it from now on, so its record
+    /// must say that only the other part is to be searched for.
+    pub fn note_stored(&mut self, part: Part) {
+        self.missing = match part {
+            Part::Record => Some(Missing::Entry),
+            Part::Entry => self.missing.or(Some(Missing::Record)),
+            Part::RetainedCopy => self.missing,
+        };
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -230,11 +240,14 @@ impl Session {
         found: &[UnreleasedPublish],
         now: Instant,
     ) -> Session {
-        let durable = record.open.iter().filter(|(_, _, durable)| *durable);
-        let known = durable.map(|&(packet_identifier, sequence, _)| {
+        let known = record.open.iter().filter_map(|&(packet_identifier, sequence, is_durable)| {
             let partial = record.partial.iter().find(|(other, _)| *other == packet_identifier);
             let missing = partial.map(|(_, missing)| *missing);
-            UnreleasedPublish { packet_identifier, sequence, missing }
+            (is_durable || missing.is_some()).then_some(UnreleasedPublish {
+                packet_identifier,
+                sequence,
+                missing,
+            })
         });
         let (mut open, mut sent) = (LazyBox::<BTreeMap<_, _>>::default(), None);
         for publish in known.chain(found.iter().copied()) {

@@ -1,6 +1,7 @@
 //! Merges the three parts of a cut's messages: their records, their retained copies, and their
 //! entries in the delivery log.
 
+use super::search::Search;
 use super::site::{self, visit};
 use super::writer::Writer;
 use crate::cut::{Correction, Cut, Mark, Offsets, hash};
@@ -9,7 +10,7 @@ use crate::delivery::{
 };
 use crate::encoding::Header;
 use crate::ingest::Record as NewRecord;
-use crate::merge::{Conflicts, Duplicates, topic_of};
+use crate::merge::{Conflicts, Duplicates, is_resent, topic_of};
 use crate::net::context::Context;
 use crate::session::{WILL, parse_exchange};
 use crate::slab::Key;
@@ -20,10 +21,6 @@ use weir_client::{Error, ErrorKind, headers, record_timestamp};
 use weir_protocol::batch::{self, Record};
 use weir_protocol::local;
 use weir_protocol::small::SmallSet;
-
-/// The site's topics are searched from this long before the cut: a publish may have been stored
-/// that much earlier than it was resent.
-const SEARCH_MARGIN_MS: i64 = 60_000;
 
 /// The number of reads from the local store after which the progress is stored.
 const READS_PER_STEP: usize = 4;
@@ -39,8 +36,7 @@ pub(super) struct Messages {
     entries: Duplicates,
     conflicts: Conflicts,
     newest: Newest,
-    /// The offsets that are searched next in the partitions of users' topics.
-    searched: HashMap<(String, i32), i64>,
+    search: Search,
     /// The site's log and retained messages, as far as they were read.
     site: SiteLog,
     /// The times of the site's retained messages since the cut began, by their keys' hashes.
@@ -66,7 +62,7 @@ impl Messages {
             next = visit(&fetched, next, &mut |_, record, offset| {
                 has_more = header_of(record, headers::LOCAL_TO).is_some();
                 if has_more {
-                    entries.note_doubtful_entry(record, offset);
+                    entries.note_doubt(record, offset);
                 }
             });
         }
@@ -78,7 +74,7 @@ impl Messages {
             entries,
             conflicts: Conflicts::default(),
             newest: Newest::default(),
-            searched: HashMap::new(),
+            search: Search::new(&cut, correction, log_from),
             site: SiteLog {
                 unread: log_from..log_from,
                 retained: Retained::default(),
@@ -93,7 +89,7 @@ impl Messages {
     /// another gateway. Returns the number of local records that it has read.
     pub async fn pass(&mut self, context: &Context, moved: &SmallSet<Key>) -> Result<i64, Error> {
         let (ends, before) = (context.peek().indexed_ends(), self.next);
-        self.search_topics(context, ends.records).await?;
+        self.find_duplicates(context, ends).await?;
         self.merge_records(context, ends.records).await?;
         self.merge_retained(context, ends.retained).await?;
         self.merge_entries(context, ends.log, moved).await?;
@@ -114,43 +110,21 @@ impl Messages {
         (self.site, self.conflicts)
     }
 
-    /// Finds the duplicates among the local records below `end`.
-    async fn search_topics(&mut self, context: &Context, end: i64) -> Result<(), Error> {
-        let (unreleased, mut next) = (context.peek().unreleased(), self.next.records);
-        let mut first_ms = self.cut.since_ms;
-        if next >= end {
-            return Ok(());
+    /// Finds the duplicates among the local records and entries below `ends`.
+    async fn find_duplicates(&mut self, context: &Context, ends: Offsets) -> Result<(), Error> {
+        let Messages { search, records, entries, conflicts, writer, site, next, .. } = self;
+        let unreleased = context.peek().unreleased();
+        if next.records < ends.records {
+            search.read_records(context, next.records..ends.records, &unreleased, records).await?;
+            search.open_topics(context, records, writer).await?;
         }
-        while next < end {
-            let mut each = |batch: &batch::Header, record: &Record, offset| {
-                first_ms = first_ms.min(record_timestamp(batch, record.timestamp_delta));
-                self.records.local(record, offset, &unreleased);
-            };
-            read_local(context, local::RECORDS, &mut next, end, &mut each).await?;
+        search.read_entries(context, next.log..ends.log, &unreleased, entries).await?;
+        search.announce(context).await?;
+        if next.records < ends.records {
+            search.search_topics(context, records).await?;
         }
-        // Each gateway gives its records the time of its own clock.
-        let spread_ms = context.store().0.site().clock_spread_ms;
-        let from_ms = first_ms + self.correction.by_ms.min(0) - spread_ms - SEARCH_MARGIN_MS;
-        let mut topics = self.records.topics().clone();
-        topics.insert(self.writer.default_topic().into());
-        for topic in topics {
-            let spec = context.peek().user_topic(&topic);
-            for index in 0..self.writer.open(context, &spec).await? {
-                let mut next = match self.searched.get(&(topic.clone(), index)) {
-                    Some(next) => *next,
-                    None => {
-                        let end = context.client().log_end(&topic, index).await?;
-                        let found =
-                            context.client().offset_at(&topic, index, from_ms.max(0)).await?;
-                        if found < 0 { end } else { found }
-                    }
-                };
-                let mut each = |batch: &_, record: &Record, _| {
-                    self.records.site((&topic, index), batch, record)
-                };
-                site::records(context, (&topic, index), &mut next, &mut each).await?;
-                self.searched.insert((topic.clone(), index), next);
-            }
+        if entries.take_resent() {
+            search.search_log(context, site.unread.clone(), entries, conflicts).await?;
         }
         Ok(())
     }
@@ -287,8 +261,12 @@ impl Messages {
         let message = Message { time: self.correction.apply(message.time), ..message };
         let exchange = header_of(record, headers::EXCHANGE).and_then(parse_exchange);
         let (twin, is_will) = (self.records.twin_of(record), matches!(exchange, Some((.., WILL))));
-        let is_superseded = self.conflicts.local(&message, offset, twin, is_will);
-        if offset < self.cut.log_merged_to || twin.is_some() || self.entries.contains(offset) {
+        let identity = twin.map(|twin| twin.identity);
+        let is_superseded = self.conflicts.local(&message, offset, identity, is_will);
+        // The gateway that has had the resend is responsible for the entry.
+        let is_logged =
+            twin.is_some_and(|twin| !is_resent(record) || self.search.may_be_trimmed(twin.time_ms));
+        if offset < self.cut.log_merged_to || is_logged || self.entries.contains(offset) {
             return;
         }
         if is_superseded {
@@ -317,7 +295,7 @@ impl Messages {
             } else if let Some(message) = record.value.and_then(entry::decode) {
                 let earlier = context.peek().offset_before_cut(&message);
                 let earlier = earlier.filter(|earlier| *earlier >= diverged_at);
-                if let Some(earlier) = earlier.or_else(|| self.entries.resolve_resent_entry(record))
+                if let Some(earlier) = earlier.or_else(|| self.entries.resolve_entry(record, false))
                 {
                     self.conflicts.repeated(earlier, offset);
                 }
@@ -336,7 +314,7 @@ impl Messages {
 }
 
 /// Reads a local partition once, calls `each` with its records in `next..end`, and moves `next`.
-async fn read_local(
+pub(super) async fn read_local(
     context: &Context,
     index: i32,
     next: &mut i64,

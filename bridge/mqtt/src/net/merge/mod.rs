@@ -3,7 +3,8 @@
 //! ```text
 //! turn      one gateway merges at a time        writer    produces to the site
 //! site      reads the site's partitions         messages  records, retained messages and entries
-//! sessions  the site's copies of sessions
+//! sessions  the site's copies of sessions       resends   finds merged publishes for the hub
+//! search    finds the messages that the site has already
 //! ```
 //!
 //! A pass reads what the site has stored since the cut began, and then appends the local records
@@ -14,10 +15,14 @@
 //! by a power cut, is repeated without writing anything twice.
 
 mod messages;
+mod resends;
+mod search;
 mod sessions;
 mod site;
 mod turn;
 mod writer;
+
+pub(super) use resends::search as search_resends;
 
 use super::context::{Context, all_topics};
 use super::copier::LOGGING_EPOCH;
@@ -150,5 +155,6 @@ async fn finish(context: Rc<Context>, ends: Offsets) {
         log::debug!("mqtt: {error}");
         runtime::sleep(Duration::from_secs(1)).await;
     }
+    context.hub().notices().withdraw_announcement();
     unfinished::forget(&context).await;
 }

@@ -8,7 +8,7 @@
 
 use super::site;
 use crate::net::context::Context;
-use crate::notices::TOPIC;
+use crate::notices::{TOPIC, Unreleased};
 use std::time::{Duration, Instant};
 use weir_client::{Acks, Error};
 use weir_net::runtime;
@@ -66,8 +66,19 @@ pub(super) async fn release(context: &Context) {
     }
 }
 
+/// Announces the unreleased publishes that this turn is going to merge.
+pub(super) async fn announce(context: &Context, unreleased: &Unreleased) -> Result<(), Error> {
+    let (key, value) = context.peek().notices().announcement(unreleased);
+    produce(context, &key, &[Some(&value)]).await
+}
+
 async fn write(context: &Context, values: &[Option<&[u8]>]) -> Result<(), Error> {
-    let (key, mut batch) = (format!("{KEY}{}", context.peek().ingest().node().0), Builder::new());
+    let key = format!("{KEY}{}", context.peek().ingest().node().0);
+    produce(context, &key, values).await
+}
+
+async fn produce(context: &Context, key: &str, values: &[Option<&[u8]>]) -> Result<(), Error> {
+    let mut batch = Builder::new();
     values
         .iter()
         .for_each(|value| batch.push(runtime::wall_ms(), Some(key.as_bytes()), *value, &[]));

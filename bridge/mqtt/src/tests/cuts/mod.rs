@@ -2,12 +2,13 @@
 //!
 //! ```text
 //! scene  the site and its faults      client  a device      checker  the promise
-//! cases  single situations
+//! cases  single situations            interrupted  faults at each step of a merge or publish
 //! ```
 
 mod cases;
 mod checker;
 mod client;
+mod interrupted;
 mod scene;
 
 use super::seeds::for_each_seed;

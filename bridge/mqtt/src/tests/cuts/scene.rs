@@ -56,14 +56,41 @@ impl Scene {
             }
             let step = std::time::Duration::from_millis(1 + self.rng.below(80));
             self.world.wait_at_most(step, |_| false);
-            for clients in [&mut self.sensors, &mut self.subscribers] {
-                for (at, client) in clients.iter_mut().enumerate() {
-                    client.poll(&mut self.world);
-                    let gateway = if at < GATEWAYS { at } else { self.rng.below(3) as usize };
-                    if client.at.is_none() && self.world.serves(gateway) {
-                        client.connect(&mut self.world, gateway);
-                    }
+            self.poll_clients();
+        }
+    }
+
+    /// Runs a random number of rounds below `count`. Time passes only if nothing else can happen.
+    pub fn passes_rounds(&mut self, count: u64) {
+        let count = self.rng.below(count);
+        println!("{}: {count} rounds pass", runtime::wall_ms());
+        for _ in 0..count {
+            let mut is_first = true;
+            let step = std::time::Duration::from_millis(100);
+            self.world.wait_closely(step, |_| !std::mem::take(&mut is_first));
+            self.poll_clients();
+        }
+    }
+
+    fn poll_clients(&mut self) {
+        for clients in [&mut self.sensors, &mut self.subscribers] {
+            for (at, client) in clients.iter_mut().enumerate() {
+                client.poll(&mut self.world);
+                let gateway = if at < GATEWAYS { at } else { self.rng.below(3) as usize };
+                if client.at.is_none() && self.world.serves(gateway) {
+                    client.connect(&mut self.world, gateway);
                 }
+            }
+        }
+    }
+
+    /// Moves all mobile clients to a gateway.
+    pub fn gather_at(&mut self, gateway: usize) {
+        println!("{}: the mobile clients move to gateway {gateway}", runtime::wall_ms());
+        for client in self.sensors[GATEWAYS..].iter_mut().chain(&mut self.subscribers[GATEWAYS..]) {
+            if client.at.is_none_or(|(at, _)| at != gateway) && self.world.serves(gateway) {
+                client.close(&mut self.world);
+                client.connect(&mut self.world, gateway);
             }
         }
     }

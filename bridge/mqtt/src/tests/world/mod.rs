@@ -171,7 +171,15 @@ impl World {
 
     /// Shuts a gateway's MQTT broker down in order, and then ends the process.
     pub fn stop(&mut self, index: usize) {
+        self.begin_stop(index);
+        self.finish_stop(index);
+    }
+
+    pub fn begin_stop(&mut self, index: usize) {
         self.gateway(index).stop();
+    }
+
+    pub fn finish_stop(&mut self, index: usize) {
         self.wait("the MQTT broker stops", |world| world.gateway(index).has_stopped());
         self.kill(index);
     }
@@ -232,14 +240,34 @@ impl World {
         true
     }
 
+    /// Like [`World::wait_at_most`], but looks after each round, also while no time passes.
+    pub fn wait_closely(
+        &mut self,
+        timeout: Duration,
+        mut holds: impl FnMut(&mut World) -> bool,
+    ) -> bool {
+        let end = runtime::now() + timeout;
+        while !holds(self) {
+            if !self.round() {
+                let Some(next) = self.next_deadline(end) else { return false };
+                self.cluster.advance_to(next);
+            }
+        }
+        true
+    }
+
+    fn next_deadline(&self, end: Instant) -> Option<Instant> {
+        let gateways = self.running().into_iter().filter_map(|index| self.gateways[index].as_ref());
+        let deadlines = gateways.filter_map(Gateway::deadline).chain(self.cluster.next_deadline());
+        deadlines.min().filter(|next| *next <= end)
+    }
+
     /// Advances to the next deadline. Returns false if there is none until `end`.
     fn step(&mut self, end: Instant) -> bool {
         if self.pump() {
             return true;
         }
-        let gateways = self.running().into_iter().filter_map(|index| self.gateways[index].as_ref());
-        let deadlines = gateways.filter_map(Gateway::deadline).chain(self.cluster.next_deadline());
-        let Some(next) = deadlines.min().filter(|next| *next <= end) else { return false };
+        let Some(next) = self.next_deadline(end) else { return false };
         self.cluster.advance_to(next);
         self.pump();
         true
@@ -248,18 +276,22 @@ impl World {
     /// Runs everything that can run without time passing. Returns whether anything did.
     pub fn pump(&mut self) -> bool {
         for round in 0..ROUNDS_MAX {
-            let mut has_moved = self.write_sockets();
-            for (gateway, machine) in self.gateways.iter().zip(&self.cluster.machines) {
-                if let Some(gateway) = gateway.as_ref().filter(|_| machine.is_running()) {
-                    crate::net::CLOCK_OFFSET_MS.set(machine.clock_offset_ms);
-                    has_moved |= gateway.run();
-                }
-            }
-            has_moved |= self.cluster.run();
-            if !has_moved {
+            if !self.round() {
                 return round > 0;
             }
         }
         panic!("a gateway spins: it stays busy although no time passes");
+    }
+
+    /// Runs each gateway and node once. Returns whether anything happened.
+    pub fn round(&mut self) -> bool {
+        let mut has_moved = self.write_sockets();
+        for (gateway, machine) in self.gateways.iter().zip(&self.cluster.machines) {
+            if let Some(gateway) = gateway.as_ref().filter(|_| machine.is_running()) {
+                crate::net::CLOCK_OFFSET_MS.set(machine.clock_offset_ms);
+                has_moved |= gateway.run();
+            }
+        }
+        has_moved | self.cluster.run()
     }
 }

@@ -1,0 +1,213 @@
+//! Does the reading by which a merge finds its [duplicates](crate::merge::Duplicates), and
+//! announces the publishes that devices may still resend.
+
+use super::messages::read_local;
+use super::writer::Writer;
+use super::{site, turn};
+use crate::cut::{Correction, Cut, hash};
+use crate::delivery::{LOG, header_of, mark_of};
+use crate::merge::{Conflicts, Duplicates, is_resent};
+use crate::net::context::Context;
+use crate::notices::Unreleased;
+use crate::session::parse_exchange;
+use std::collections::{BTreeMap, HashSet};
+use std::ops::Range;
+use std::time::Duration;
+use weir_client::{Error, headers, record_timestamp};
+use weir_net::runtime;
+use weir_protocol::batch::{Header, Record};
+use weir_protocol::local;
+
+/// The site is searched from this long before the cut: a publish may have been stored that much
+/// earlier than it was resent.
+const MARGIN_MS: i64 = 60_000;
+
+/// The number of unreleased publishes that fit into an announcement.
+const ANNOUNCED_MAX: usize = 10_000;
+
+/// Time in which the other gateways read an announcement, and store the resends that they have
+/// accepted before it.
+const ANNOUNCED_WITHIN: Duration = Duration::from_millis(200);
+
+/// The session ids and sequences of QoS 2 publishes.
+type Exchanges = HashSet<(u64, u64)>;
+
+pub(super) struct Search {
+    correction: Correction,
+    /// The time of the cut's start or of its earliest record.
+    first_ms: i64,
+    /// The offsets that have been searched in the partitions of users' topics.
+    searched: BTreeMap<(String, i32), Range<i64>>,
+    unreleased: Unreleased,
+    /// The number of its publishes that were announced.
+    announced_count: usize,
+    /// A record with an earlier time may have had an entry that the site has trimmed.
+    trimmed_ms: i64,
+}
+
+impl Search {
+    /// The site's log may have entries of the cut from `log_from` on.
+    pub fn new(cut: &Cut, correction: Correction, log_from: i64) -> Search {
+        let positions = vec![(LOG.into(), 0, log_from)];
+        Search {
+            correction,
+            first_ms: cut.since_ms,
+            searched: BTreeMap::new(),
+            unreleased: Unreleased { cut: cut.id, publishes: Vec::new(), positions },
+            announced_count: 0,
+            trimmed_ms: i64::MIN,
+        }
+    }
+
+    pub fn may_be_trimmed(&self, record_ms: i64) -> bool {
+        record_ms < self.trimmed_ms
+    }
+
+    pub async fn read_records(
+        &mut self,
+        context: &Context,
+        Range { start: mut next, end }: Range<i64>,
+        unreleased: &Exchanges,
+        records: &mut Duplicates,
+    ) -> Result<(), Error> {
+        let mut each = |batch: &Header, record: &Record, offset| {
+            self.first_ms = self.first_ms.min(record_timestamp(batch, record.timestamp_delta));
+            records.local(record, offset, unreleased);
+        };
+        while next < end {
+            read_local(context, local::RECORDS, &mut next, end, &mut each).await?;
+        }
+        Ok(())
+    }
+
+    /// Notes the entries of publishes that are unreleased or were resent here.
+    pub async fn read_entries(
+        &mut self,
+        context: &Context,
+        Range { start: mut next, end }: Range<i64>,
+        unreleased: &Exchanges,
+        entries: &mut Duplicates,
+    ) -> Result<(), Error> {
+        let mut each = |_: &_, record: &Record, offset| {
+            let Some(identity) = header_of(record, headers::EXCHANGE) else { return };
+            let exchange = parse_exchange(identity);
+            let is_open = exchange.is_some_and(|it| unreleased.contains(&(it.0, it.1)));
+            if (is_open || is_resent(record))
+                && let Some(fingerprint) = entries.local_entry(record, offset)
+                && is_open
+            {
+                self.unreleased.publishes.push((fingerprint, hash(&[identity])));
+            }
+        };
+        while next < end {
+            read_local(context, local::LOG, &mut next, end, &mut each).await?;
+        }
+        Ok(())
+    }
+
+    /// Opens the topics of the local records, and finds where their search begins.
+    pub async fn open_topics(
+        &mut self,
+        context: &Context,
+        records: &Duplicates,
+        writer: &mut Writer,
+    ) -> Result<(), Error> {
+        let mut topics = records.topics().clone();
+        topics.insert(writer.default_topic().into());
+        for topic in topics {
+            let spec = context.peek().user_topic(&topic);
+            for index in 0..writer.open(context, &spec).await? {
+                if !self.searched.contains_key(&(topic.clone(), index)) {
+                    let first = self.first_offset(context, (&topic, index)).await?;
+                    self.unreleased.positions.push((topic.clone(), index, first));
+                    self.searched.insert((topic.clone(), index), first..first);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn first_offset(
+        &self,
+        context: &Context,
+        (topic, index): (&str, i32),
+    ) -> Result<i64, Error> {
+        // Each gateway gives its records the time of its own clock.
+        let spread_ms = context.store().0.site().clock_spread_ms;
+        let from_ms = self.first_ms + self.correction.by_ms.min(0) - spread_ms - MARGIN_MS;
+        let end = context.client().log_end(topic, index).await?;
+        let found = context.client().offset_at(topic, index, from_ms.max(0)).await?;
+        Ok(if found < 0 { end } else { found })
+    }
+
+    /// Announces the unreleased publishes, if there are new ones. Those of later passes are too
+    /// recent to have been resent, so only the first announcement is waited for.
+    pub async fn announce(&mut self, context: &Context) -> Result<(), Error> {
+        let (publishes, before) = (&mut self.unreleased.publishes, self.announced_count);
+        if publishes.len() == before {
+            return Ok(());
+        }
+        if publishes.len() > ANNOUNCED_MAX {
+            publishes.drain(..publishes.len() - ANNOUNCED_MAX);
+            weir_protocol::limit_reached!(
+                "mqtt: the merge has over {ANNOUNCED_MAX} QoS 2 publishes without a PUBREL. The \
+                 older ones may be stored twice if their devices resend them to another gateway"
+            );
+        }
+        self.announced_count = publishes.len();
+        turn::announce(context, &self.unreleased).await?;
+        if before == 0 {
+            runtime::sleep(ANNOUNCED_WITHIN).await;
+        }
+        Ok(())
+    }
+
+    pub async fn search_topics(
+        &mut self,
+        context: &Context,
+        records: &mut Duplicates,
+    ) -> Result<(), Error> {
+        let has_resent = records.take_resent();
+        for ((topic, index), searched) in &mut self.searched {
+            let (partition, known_to) = ((topic.as_str(), *index), searched.end);
+            let mut each = |batch: &_, record: &Record, offset| match offset < known_to {
+                true => records.site_again(batch, record),
+                false => records.site(partition, batch, record),
+            };
+            let mut next = if has_resent { searched.start } else { known_to };
+            site::records(context, partition, &mut next, &mut each).await?;
+            searched.end = next.max(known_to);
+        }
+        Ok(())
+    }
+
+    /// Searches the site's log for the originals of resent publishes. `read` is the part of it
+    /// that the merge has read; it reads the rest later.
+    pub async fn search_log(
+        &mut self,
+        context: &Context,
+        read: Range<i64>,
+        entries: &mut Duplicates,
+        conflicts: &mut Conflicts,
+    ) -> Result<(), Error> {
+        let (start, cut) = (context.client().log_start(LOG, 0).await?, self.unreleased.cut);
+        let (mut next, mut first_ms) = (self.first_offset(context, (LOG, 0)).await?, None);
+        let is_trimmed = start > 0 && next <= start;
+        let mut each = |batch: &Header, record: &Record, offset| {
+            first_ms.get_or_insert(record_timestamp(batch, record.timestamp_delta));
+            if offset < read.end
+                && mark_of(record).is_none_or(|mark| mark.cut != cut)
+                && let Some(local) = entries.resolve_entry(record, true)
+                && read.contains(&offset)
+            {
+                conflicts.repeated(local, offset);
+            }
+        };
+        site::records(context, (LOG, 0), &mut next, &mut each).await?;
+        if is_trimmed {
+            let spread_ms = context.store().0.site().clock_spread_ms;
+            self.trimmed_ms = first_ms.unwrap_or(i64::MAX).saturating_add(spread_ms);
+        }
+        Ok(())
+    }
+}
