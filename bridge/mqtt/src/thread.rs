@@ -31,6 +31,10 @@ use weir_schema::Registry;
 /// notified.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Time that a shutdown waits before that for devices to acknowledge the commands in flight, which
+/// the next start would otherwise repeat.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// The initial state of the MQTT thread.
@@ -219,6 +223,9 @@ async fn watch_schemas(context: Rc<Context>, registry: Registry) {
 /// Stops reading, stores the accepted messages, disconnects the clients and publishes their wills.
 /// Wills for which there is no time are published after the next start.
 pub(crate) async fn wind_down(context: &Context) {
+    context.hub().delivery().clearances().stop();
+    let answered = context.until(&|hub| !hub.delivery().journal().awaits_answers());
+    future::or(answered, runtime::sleep(ANSWER_TIMEOUT)).await;
     let finish = async {
         context.hub().connections().stop_reading();
         context.until(&|hub| hub.is_idle()).await;

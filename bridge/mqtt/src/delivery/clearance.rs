@@ -4,6 +4,7 @@
 //! |---|---|
 //! | has expired, or its recipient has answered it | skipped |
 //! | is not durable yet, or its [journal](super::journal) event is not | waits |
+//! | has its turn while the gateway shuts down | waits for the next start |
 //! | is mirrored and can expire, and the true time is unknown | held |
 //! | is mirrored and comes from a backup, and the mirror has not decided on it | held |
 //!
@@ -38,6 +39,7 @@ pub(crate) struct Clearances {
     has_held: bool,
     /// The start of each subscriber's hold.
     holds: BTreeMap<Key, Instant>,
+    is_stopping: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,6 +76,11 @@ impl Clearances {
 
     pub fn set_restore(&mut self, restore: i32) {
         self.restore = Some(restore);
+    }
+
+    /// Sends no more commands, since their answers would come too late.
+    pub fn stop(&mut self) {
+        self.is_stopping = true;
     }
 
     pub fn take_held(&mut self) -> bool {
@@ -140,6 +147,9 @@ impl Clearing<'_> {
         }
         if !message.is_tracked(to.qos) {
             return clearance;
+        }
+        if self.clearances.is_stopping {
+            return Clearance::Wait;
         }
         let needs_event = message.tag().is_some() || to.qos == 2 && !to.is_persistent;
         let is_stored = offset < self.log.durable()

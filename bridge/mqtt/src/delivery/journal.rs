@@ -90,6 +90,11 @@ impl Journal {
         self.unwritten.is_empty() || self.is_failing
     }
 
+    /// Whether a connected client has not answered a command yet.
+    pub fn awaits_answers(&self) -> bool {
+        !self.in_flight.is_empty()
+    }
+
     /// Whether an answer of a subscriber waits for a write that can succeed.
     pub(super) fn has_unwritten_answer(&self, key: Key) -> bool {
         self.answers.contains_key(&key) && !self.is_failing

@@ -117,6 +117,22 @@ fn only_unacknowledged_commands_are_redelivered_and_only_once() {
     assert_eq!(one.listener.drain(&mut world), ["2", "3"]);
 }
 
+#[test]
+fn a_shutdown_waits_for_the_answer_to_a_command_and_sends_no_further_one() {
+    let (mut world, mut one) = (world(), Actuator::new("device", &KEYS));
+    one.connect(&mut world);
+    world.write("commands", "pump", "1", &[]);
+    one.listener.listen(&mut world, false);
+    world.begin_stop(0);
+    world.write("commands", "pump", "2", &[]);
+    one.listener.listen(&mut world, true);
+    world.finish_stop(0);
+    assert_eq!(std::mem::take(&mut one.listener.got), [("site/pump/set".into(), "1".into())]);
+    world.start(0);
+    one.connect(&mut world);
+    assert_eq!(one.listener.drain(&mut world), ["2"]);
+}
+
 /// The commands that a device with overlapping filters gets after a crash, when it has acknowledged
 /// the first of two and another device has acknowledged neither.
 fn redelivered_beside_a_silent_device() -> Vec<String> {
