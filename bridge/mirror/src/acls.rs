@@ -5,7 +5,7 @@ use weir_client::matches_pattern;
 
 use crate::pattern::{alternatives, names};
 use crate::progress::Lane;
-use crate::settings::{Direction, Order, Partitioning, Route};
+use crate::settings::{Direction, Partitioning, Route};
 use crate::status::RouteStatus;
 use crate::store::{notes_group, site_prefix};
 
@@ -60,14 +60,12 @@ pub fn rights(route: &RouteStatus) -> Vec<Right> {
             topics: route.topics.clone(),
             prefix: route.prefix.clone(),
             partition: Partitioning::Site,
-            // The status does not include the order, and a backlog may remain from an earlier one.
-            order: Order::LiveFirst,
             ..Route::default()
         }));
         return rights;
     }
     let topics: Vec<(String, bool)> = match route.prefix.as_str() {
-        "" => route.topics.iter().flat_map(|pattern| alternatives(pattern)).collect(),
+        "" => route.topics.iter().flat_map(|it| alternatives(it)).flat_map(with_backfill).collect(),
         prefix => vec![(prefix.to_string(), true)],
     };
     rights.extend(topics.into_iter().map(|topic| topic_right(topic, TOPIC)));
@@ -102,10 +100,7 @@ fn topic_rights(route: &Route) -> Vec<Right> {
                 topics.push((route.prefix.clone(), true));
                 continue;
             }
-            let has_backfill = route.order == Order::LiveFirst && !is_prefix && name != "*";
-            let name = format!("{}{name}", route.prefix);
-            topics.extend(has_backfill.then(|| (Lane::Backfill.topic(&name), false)));
-            topics.push((name, is_prefix));
+            topics.extend(with_backfill((format!("{}{name}", route.prefix), is_prefix)));
         }
     }
     for topic in topics {
@@ -115,6 +110,13 @@ fn topic_rights(route: &Route) -> Vec<Right> {
         }
     }
     rights
+}
+
+/// Adds the backfill topic of a literal name. A route needs it in any order, because an earlier
+/// order may have left a backlog, and copies there that are checked and verified.
+fn with_backfill((name, is_prefix): (String, bool)) -> impl Iterator<Item = (String, bool)> {
+    let backfill = (!is_prefix && name != "*").then(|| (Lane::Backfill.topic(&name), false));
+    backfill.into_iter().chain([(name, is_prefix)])
 }
 
 /// A warning if the site's ACLs would also cover the topics of a site with a longer name, as the
@@ -205,7 +207,13 @@ mod tests {
         };
         assert_eq!(named(&route(&["a", "b.*"], "gw1.")), [("gw1.".to_string(), true)]);
         let topics = ["plant-a", "plant-.*|mills?", "(a|b)"];
-        let expected = [("plant-a", false), ("plant-", true), ("mill", true), ("*", false)];
+        let expected = [
+            ("plant-a.backfill", false),
+            ("plant-a", false),
+            ("plant-", true),
+            ("mill", true),
+            ("*", false),
+        ];
         let expected = expected.map(|(name, is_prefix)| (name.to_string(), is_prefix));
         assert_eq!(named(&route(&topics, "")), expected);
         let down = route(&["gw1.commands", r"gw1\.set-.*"], "centre.");
@@ -222,7 +230,6 @@ mod tests {
         let route = |prefix: &str, partition| Route {
             site: Some("pump1".into()),
             topics: vec!["sensors".into(), r"plant\..*".into()],
-            order: Order::LiveFirst,
             prefix: prefix.into(),
             partition,
             ..Route::default()

@@ -151,8 +151,7 @@ impl InboundSession<'_> {
             let found =
                 self.route.remote().list_offsets(&queries).await.map_err(InboundEnd::Centre)?;
             let offsets = found.iter().map(|found| found.offset.max(0)).collect();
-            let progress = committed.or_new(topic, self.route.target_name(&topic.name));
-            let progress = TopicOffsets { offsets, ..progress };
+            let progress = TopicOffsets { offsets, ..self.progress_in(topic) };
             changes.topics.insert(topic.name.clone(), progress);
         }
         changes.subscription = Some(current);
@@ -174,8 +173,7 @@ impl InboundSession<'_> {
                 };
                 self.checked.insert(key.clone(), partition.leader_epoch);
                 let Some(position) = fork else { continue };
-                let mut progress =
-                    self.writer.committed().or_new(&topic, self.route.target_name(&key.0));
+                let mut progress = self.progress_in(&topic);
                 progress.rewind(key.1, position);
                 self.write_notes(&key.0, &mut progress, false).await?;
                 self.writer.defer(&key.0, progress);

@@ -74,9 +74,7 @@ impl InboundSession<'_> {
 
     /// The progress in a topic, among the changes of a transaction.
     fn changed<'a>(&self, changes: &'a mut InboundPositions, name: &str) -> &'a mut TopicOffsets {
-        let new =
-            || self.writer.committed().or_new(&self.topics[name], self.route.target_name(name));
-        changes.topics.entry(name.into()).or_insert_with(new)
+        changes.topics.entry(name.into()).or_insert_with(|| self.progress_in(&self.topics[name]))
     }
 
     async fn copy(

@@ -17,6 +17,7 @@ use weir_net::runtime::{self, LocalBoxed, wall_ms};
 use weir_protocol::small::SmallMap;
 
 use super::key::Key;
+use super::positions::TopicOffsets;
 use super::state::{Inbound, InboundEnd};
 use super::timekeeping::NO_TIME;
 use super::writer::LocalWriter;
@@ -177,6 +178,11 @@ impl<'a> InboundSession<'a> {
         if self.pending.is_empty() { self.route.remote() } else { self.inbound.spare() }.clone()
     }
 
+    /// The committed progress in a topic, or that of a new one.
+    pub fn progress_in(&self, topic: &Topic) -> TopicOffsets {
+        self.writer.committed().or_new(topic, self.route.target_name(&topic.name))
+    }
+
     async fn check(&mut self) -> Result<(), InboundEnd> {
         self.inbound.check_site().await?;
         self.inbound.measure_rates();
@@ -191,6 +197,8 @@ impl<'a> InboundSession<'a> {
             for key in self.inbound.time.held() {
                 self.is_outdated |= self.blocked.remove(key).is_some();
             }
+            let handle = self.route.handle();
+            handle.update(|status| _ = status.last_error.take_if(|it| it.ends_with(NO_TIME)));
         }
         Ok(())
     }

@@ -115,7 +115,7 @@ impl InboundSession<'_> {
         journal: i64,
     ) -> Result<(), Error> {
         let (route, writer) = (self.route, self.note_writer(restore));
-        let mut progress = self.writer.committed().or_new(topic, route.target_name(&topic.name));
+        let mut progress = self.progress_in(topic);
         let is_new = progress.ledger.is_none();
         let mut ledger = progress.ledger.take().unwrap_or_default();
         let note = |partition| {
