@@ -68,6 +68,17 @@ pub(crate) fn topic_of<'a>(record: &Record<'a>) -> Option<&'a str> {
     std::str::from_utf8(header_of(record, headers::LOCAL_TO)?).ok()?.split('/').next()
 }
 
+/// Whether a local record or entry belongs to a QoS 2 publish that has had no PUBREL. One that was
+/// in doubt counts too, because its session may have moved away before the cut began.
+pub(crate) fn is_unreleased(record: &Record, unreleased: &HashSet<(u64, u64)>) -> bool {
+    let is_in_doubt = || {
+        let stamp = header_of(record, headers::LOCAL_TO);
+        stamp.is_some_and(|stamp| stamp.contains(&b'/') && !stamp.ends_with(b"/"))
+    };
+    let exchange = header_of(record, headers::EXCHANGE).and_then(parse_exchange);
+    exchange.is_some_and(|it| unreleased.contains(&(it.0, it.1)) || is_in_doubt())
+}
+
 pub(crate) fn is_resent(record: &Record) -> bool {
     header_of(record, headers::DUP).is_some()
 }
@@ -119,7 +130,7 @@ impl Duplicates {
             Some((.., WILL)) if is_first => false,
             Some((.., WILL)) => return,
             Some(_) if is_resent => false,
-            Some((session, sequence, _)) if unreleased.contains(&(session, sequence)) => true,
+            Some(_) if is_unreleased(record, unreleased) => true,
             None if !self.cut.acknowledges && header(headers::QOS) == Some(b"1") => true,
             _ => return,
         };

@@ -15,7 +15,7 @@ mod duplicates;
 
 pub(crate) use conflicts::Conflicts;
 pub(crate) use delivered::{Delivered, LAST_ENTRIES};
-pub(crate) use duplicates::{Duplicates, is_resent, topic_of};
+pub(crate) use duplicates::{Duplicates, is_resent, is_unreleased, topic_of};
 
 /// The number of hashes in each table, which is far more than a gateway has sensors.
 const TRACKED_MAX: usize = 100_000;

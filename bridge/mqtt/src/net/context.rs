@@ -1,13 +1,15 @@
 //! The state that the hub's tasks share: the hub, a Kafka client and the executor.
 
-use super::local_store::LocalStore;
+use super::local_store::{LocalStore, headers};
 use super::signal::Signal;
 use crate::cut::Cut;
+use crate::delivery::LOG;
 use crate::hub::Hub;
 use smol::{LocalExecutor, Task};
 use std::cell::{Cell, RefCell, RefMut};
 use std::rc::{Rc, Weak};
 use std::time::{Duration, Instant};
+use weir_client::Fetched;
 use weir_client::{Client, Error, FetchFrom, FetchLimits, LATEST, OwnedRecord, RecordCursor};
 use weir_client::{Settings, Topic};
 use weir_net::runtime;
@@ -23,6 +25,9 @@ pub(crate) struct Context {
     hub: Rc<RefCell<Hub>>,
     client: Client,
     store: LocalStore,
+    /// The last entries that were read from the site's delivery log. A cut can begin before this
+    /// gateway's replica has them.
+    last_entries: RefCell<Option<Fetched>>,
     /// Counts the times that the gateway has left or joined its site, each of which ends the tasks
     /// of an era.
     era: Cell<u64>,
@@ -47,6 +52,7 @@ impl Context {
             hub,
             client,
             store,
+            last_entries: RefCell::default(),
             era,
             era_tasks,
             executor,
@@ -158,8 +164,23 @@ impl Context {
         let Some(starts) = starts else {
             return fetch_one(&self.client, from, Duration::ZERO, max_bytes).await;
         };
-        let offset = from.offset;
-        Ok(RecordCursor::new(self.store.read_topic(starts, from, max_bytes).await?, offset))
+        let (offset, is_before_cut) = (from.offset, from.topic == LOG && from.offset < starts.log);
+        let mut fetched = self.store.read_topic(starts, from, max_bytes).await?;
+        if is_before_cut
+            && fetched.records.is_empty()
+            && let Some(last) = &*self.last_entries.borrow()
+            && headers(last).any(|batch| (offset..starts.log).contains(&batch.last_offset().0))
+        {
+            let log_start_offset = headers(last).next().map_or(0, |batch| batch.base_offset.0);
+            fetched = Fetched { log_start_offset, ..last.clone() };
+        }
+        Ok(RecordCursor::new(fetched, offset))
+    }
+
+    pub fn keep_entries(&self, fetched: &Fetched) {
+        if !fetched.records.is_empty() {
+            self.last_entries.replace(Some(fetched.clone()));
+        }
     }
 
     /// Reads a partition from an offset to its end, in the same way. Returns that end.

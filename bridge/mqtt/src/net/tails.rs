@@ -93,6 +93,9 @@ async fn read(context: &Context, client: &Client, tail: Tail, wait: Duration) ->
         context.hub().tail_moved(tail, offsets, clock());
         runtime::sleep(PAUSE).await;
     } else {
+        if tail == Tail::Log {
+            context.keep_entries(cursor.response());
+        }
         context.hub().tail_read(tail, cursor.response(), sent_at, clock());
     }
     Ok(())

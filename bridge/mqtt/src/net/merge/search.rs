@@ -6,10 +6,9 @@ use super::writer::Writer;
 use super::{site, turn};
 use crate::cut::{Correction, Cut, hash};
 use crate::delivery::{LOG, header_of, mark_of};
-use crate::merge::{Conflicts, Duplicates, is_resent};
+use crate::merge::{Conflicts, Duplicates, is_resent, is_unreleased};
 use crate::net::context::Context;
 use crate::notices::Unreleased;
-use crate::session::parse_exchange;
 use std::collections::{BTreeMap, HashSet};
 use std::ops::Range;
 use std::time::Duration;
@@ -90,8 +89,7 @@ impl Search {
     ) -> Result<(), Error> {
         let mut each = |_: &_, record: &Record, offset| {
             let Some(identity) = header_of(record, headers::EXCHANGE) else { return };
-            let exchange = parse_exchange(identity);
-            let is_open = exchange.is_some_and(|it| unreleased.contains(&(it.0, it.1)));
+            let is_open = is_unreleased(record, unreleased);
             if (is_open || is_resent(record))
                 && let Some(fingerprint) = entries.local_entry(record, offset)
                 && is_open

@@ -4,7 +4,7 @@
 //! before it writes its own, or an older message could follow a newer one.
 //!
 //! A request is a record in the topic of [notices](crate::notices), and a tombstone withdraws it.
-//! One that is not renewed, or whose gateway is offline, does not count.
+//! One that is not renewed, or whose gateway stays offline, does not count.
 
 use super::site;
 use crate::net::context::Context;
@@ -18,6 +18,11 @@ use weir_protocol::small::SmallMap;
 const KEY: &str = "merge/";
 const RENEW_EVERY: Duration = Duration::from_secs(3);
 pub(super) const VALID_FOR: Duration = Duration::from_secs(10);
+
+/// Time after a gateway has gone offline within which its stalled writes can still arrive. By then
+/// its peers have closed their silent connections.
+const SILENCED_WITHIN: Duration = Duration::from_millis(2_500);
+
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 
 /// Returns when it is this gateway's turn.
@@ -26,7 +31,7 @@ pub(super) async fn wait(context: &Context) -> Result<(), Error> {
     let own = context.peek().ingest().node().0;
     // By gateway: the offset of its request, and when that was last renewed.
     let mut requests: SmallMap<i32, (i64, Instant)> = SmallMap::new();
-    let (mut next, mut renewed_at) = (0, runtime::now());
+    let (mut next, mut renewed_at, mut seen_at) = (0, runtime::now(), SmallMap::new());
     loop {
         let mut each = |_: &_, record: &Record, offset| {
             let key = record.key.and_then(|key| std::str::from_utf8(key).ok());
@@ -38,8 +43,14 @@ pub(super) async fn wait(context: &Context) -> Result<(), Error> {
         };
         site::records(context, (TOPIC, 0), &mut next, &mut each).await?;
         let online = context.client().cluster(Some(&[])).await?.brokers;
+        for node in requests.keys() {
+            if online.contains_key(node) || !seen_at.contains_key(node) {
+                seen_at.insert(*node, runtime::now());
+            }
+        }
         let valid = requests.iter().filter(|(node, (_, at))| {
-            **node == own || online.contains_key(*node) && runtime::elapsed(*at) < VALID_FOR
+            let may_write = runtime::elapsed(seen_at[*node]) < SILENCED_WITHIN;
+            **node == own || may_write && runtime::elapsed(*at) < VALID_FOR
         });
         if valid.min_by_key(|(_, (first, _))| *first).is_none_or(|(node, _)| *node == own) {
             return Ok(());
