@@ -75,7 +75,7 @@ impl World {
                 let bytes = &self.medium[at as usize..][..len as usize];
                 return IoResult::Read(Bytes::copy_from_slice(bytes));
             }
-            Io::Unpack { .. } | Io::Pack { .. } => return IoResult::Failed,
+            Io::Unpack { .. } | Io::Compress { .. } | Io::Pack { .. } => return IoResult::Failed,
             Io::Flush { .. } => {}
         }
         IoResult::Done

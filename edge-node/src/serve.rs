@@ -277,7 +277,9 @@ fn settings(
     sockets: &Sockets,
     local_access: Arc<Local>,
 ) -> Result<(Settings, String), String> {
-    let (flush_cap, flushes) = flush_cap(&config.flash, &store.counters, &store.device_kind);
+    let (flush_cap, flushes) = flush_cap(&config.flash, &store.counters, store.medium);
+    let (card, budget) = storage::card_budget(&config.flash, store.medium);
+    let (life, keeps_until_full) = (store.counters.life, config.flash.keep_until_full);
     let advertise = match &config.kafka.advertise {
         Some(address) => address.clone(),
         None => advertise("clients", "kafka", &config.kafka.listen, &sockets.kafka),
@@ -304,7 +306,7 @@ fn settings(
         history: store.history(),
         medium_bytes: store.bytes,
         flush_cap,
-        upkeep: MaintenanceSettings { card: config.flash.card, life: store.counters.life, scrub },
+        upkeep: MaintenanceSettings { card, budget, life, scrub, keeps_until_full },
         checkpoint_bytes: config.flash.checkpoint_bytes.unwrap_or(checkpoint_bytes),
         flush_window: Nanos(config.flash.window.as_nanos() as u64),
         flush_interval: Nanos(config.flash.interval.as_nanos() as u64),

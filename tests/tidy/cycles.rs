@@ -17,7 +17,13 @@ struct Layered {
 const LOG: Layered = Layered {
     folder: "core/log/src",
     path: "crate::",
-    layers: &[&["api", "faults", "policy", "stats"], &["store"], &["maintenance"], &[""]],
+    layers: &[
+        &["api", "faults", "policy", "stats"],
+        &["pack"],
+        &["store"],
+        &["maintenance"],
+        &[""],
+    ],
     files_min: 40,
 };
 

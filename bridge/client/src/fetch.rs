@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use weir_net::budget::{Pool, Shortage};
 use weir_net::runtime::Boxed;
+use weir_protocol::client_ids::SENSOR_RACK;
 use weir_protocol::error::ErrorCode;
 use weir_protocol::small::SmallMap;
 use weir_protocol::types::TopicId;
@@ -168,7 +169,8 @@ impl Client {
             let options = RequestOptions { newest, held: limits.max_wait, omits_client_id: false };
             let mut requests = Vec::new();
             for (&leader, wants) in &leaders {
-                let request = fetch_request(wants, id, limits);
+                let mut request = fetch_request(wants, id, limits);
+                request.rack_id.extend(self.sensor.map(|hash| format!("{SENSOR_RACK}{hash}")));
                 requests.push(async move {
                     let request = Charged(&request, intake);
                     let response = self.exchange(Broker::Node(leader), &request, options);

@@ -192,6 +192,8 @@ pub enum Broker<'a> {
 pub struct Client {
     inner: Arc<Inner>,
     charging: Charging,
+    /// The hash of the only sensor whose records its fetches need.
+    sensor: Option<u32>,
 }
 
 struct Inner {
@@ -231,18 +233,25 @@ impl Client {
         Client {
             inner: Arc::new(Inner { settings, trust, tokens, state }),
             charging: Charging::Off,
+            sensor: None,
         }
     }
 
     /// Returns a clone whose responses and decompressed batches count against [`Client::budget`].
     /// Its fetches wait for memory, so the caller must hold no records of an earlier fetch.
     pub fn budgeted(&self) -> Client {
-        Client { inner: self.inner.clone(), charging: Charging::Waiting }
+        Client { charging: Charging::Waiting, ..self.clone() }
     }
 
     /// Like [`Client::budgeted`], for a caller that holds records: its fetches never wait.
     pub fn budgeted_without_waiting(&self) -> Client {
-        Client { inner: self.inner.clone(), charging: Charging::Immediate }
+        Client { charging: Charging::Immediate, ..self.clone() }
+    }
+
+    /// Returns a client whose fetches may leave out the records of all sensors but this one.
+    pub fn for_sensor(&self, name: &str) -> Client {
+        let sensor = Some(weir_protocol::client_ids::sensor_hash(name.as_bytes()));
+        Client { sensor, ..self.clone() }
     }
 
     /// The local node's memory budget. It is unlimited for a client of another process.

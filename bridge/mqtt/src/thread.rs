@@ -228,6 +228,7 @@ pub(crate) async fn wind_down(context: &Context) {
     future::or(answered, runtime::sleep(ANSWER_TIMEOUT)).await;
     let finish = async {
         context.hub().connections().stop_reading();
+        context.hub().ingest().stop_waiting();
         context.until(&|hub| hub.is_idle()).await;
         context.hub().shut_down(runtime::now());
         future::yield_now().await;

@@ -27,10 +27,14 @@ pub enum Io {
     Zero { op: OpId, at: u64, len: u32 },
     /// Decompresses a batch's records and returns the complete uncompressed batch
     /// ([`weir_protocol::batch::repack`]). Fails if the data is invalid or expands beyond
-    /// `bytes_max`. Unordered, like a read.
-    Unpack { op: OpId, batch: Bytes, bytes_max: usize },
+    /// `bytes_max`. For a pack, returns its batches or those of one `sensor`
+    /// ([`crate::pack::unpack`]). Unordered, like a read.
+    Unpack { op: OpId, batch: Bytes, bytes_max: usize, sensor: Option<u32> },
     /// Compresses the records of an uncompressed batch and returns the complete batch.
-    Pack { op: OpId, batch: Bytes, codec: Codec },
+    Compress { op: OpId, batch: Bytes, codec: Codec },
+    /// Returns the pack of consecutive batches ([`crate::pack::pack`]). Fails if they are better
+    /// left alone.
+    Pack { op: OpId, batches: Bytes },
 }
 
 impl Io {
@@ -42,6 +46,7 @@ impl Io {
             | Io::Verify { op, .. }
             | Io::Zero { op, .. }
             | Io::Unpack { op, .. }
+            | Io::Compress { op, .. }
             | Io::Pack { op, .. } => *op,
         }
     }
@@ -142,8 +147,22 @@ pub struct FlushCap {
 pub struct MaintenanceSettings {
     /// Lets the wear governor set the flush cap.
     pub card: Option<Card>,
+    pub budget: CardBudget,
     pub life: LifetimeCounters,
     pub scrub: Option<ScrubPlan>,
+    /// For the log's owner: see [`Policy::keeps_until_full`](crate::Policy::keeps_until_full).
+    pub keeps_until_full: bool,
+}
+
+/// The source of a card's endurance, and whether it limits the flushes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum CardBudget {
+    #[default]
+    Rated,
+    /// From the card's size.
+    Estimated,
+    /// The same, but only for a forecast.
+    Off,
 }
 
 /// A record batch to append. The log stamps base offset and leader epoch into the copy on flash.

@@ -1,15 +1,29 @@
-//! A test codec that flips every byte, so that the core cannot read the records itself.
+//! The codecs of tests. Compression flips every byte, so that the core cannot read the records
+//! itself. The streams of packs are run-length encoded.
 
-use super::IoResult;
+use super::{CodecError, IoResult, pack};
 use alloc::vec::Vec;
-use weir_protocol::batch::{Codec, HEADER_BYTES, repack};
+use weir_protocol::batch::{Codec, HEADER_BYTES, Header, repack};
 
-pub fn pack(batch: &[u8], codec: Codec) -> IoResult {
+pub struct RunLengths;
+
+pub fn compress(batch: &[u8], codec: Codec) -> IoResult {
     flipped(batch, codec)
 }
 
+pub fn pack(batches: &[u8]) -> IoResult {
+    pack::pack(batches, &mut RunLengths)
+}
+
 pub fn unpack(batch: &[u8]) -> IoResult {
-    flipped(batch, Codec::None)
+    unpack_sensor(batch, None)
+}
+
+pub fn unpack_sensor(batch: &[u8], sensor: Option<u32>) -> IoResult {
+    match Header::parse(batch).is_ok_and(|header| pack::is_pack(&header)) {
+        true => pack::unpack(batch, sensor, &mut RunLengths),
+        false => flipped(batch, Codec::None),
+    }
 }
 
 fn flipped(batch: &[u8], codec: Codec) -> IoResult {
@@ -18,5 +32,20 @@ fn flipped(batch: &[u8], codec: Codec) -> IoResult {
     match repack(batch, codec, &section) {
         Some(batch) => IoResult::Read(batch.into()),
         None => IoResult::Failed,
+    }
+}
+
+impl pack::Compressor for RunLengths {
+    fn compress(&mut self, plain: &[u8]) -> Option<Vec<u8>> {
+        let runs = plain.chunk_by(|a, b| a == b).flat_map(|run| run.chunks(u8::MAX.into()));
+        Some(runs.flat_map(|run| [run.len() as u8, run[0]]).collect())
+    }
+
+    fn decompress(&mut self, stored: &[u8], plain_bytes: usize) -> Result<Vec<u8>, CodecError> {
+        let mut plain = Vec::with_capacity(plain_bytes);
+        for run in stored.chunks_exact(2) {
+            plain.resize(plain.len() + usize::from(run[0]), run[1]);
+        }
+        if plain.len() == plain_bytes { Ok(plain) } else { Err(CodecError::Invalid) }
     }
 }

@@ -206,6 +206,7 @@ pub fn open(medium_bytes: u64, perform: Perform<'_>) -> Result<Log, OpenError> {
     let mut now = Time::ZERO;
     let mut log = Log::open(settings(Start::Recover, medium_bytes, node));
     log.set_startup(Startup::Strict);
+    log.jobs.is_offline = true;
     loop {
         match log.poll_event() {
             Some(Event::Ready) => return Ok(log),
@@ -265,7 +266,7 @@ impl Overlay<'_> {
                 IoResult::Done
             }
             Io::Flush { .. } | Io::Zero { .. } => IoResult::Done,
-            Io::Unpack { .. } | Io::Pack { .. } => IoResult::Failed,
+            Io::Unpack { .. } | Io::Compress { .. } | Io::Pack { .. } => IoResult::Failed,
         }
     }
 }
@@ -381,6 +382,7 @@ fn frame_item(frame: &FrameHeader, body: &Bytes) -> Item {
         kind: match frame.kind {
             Kind::Truncate if frame.is_deletion() => "deletion",
             Kind::Truncate if Truncation::of(frame).restart => "restart",
+            Kind::Replace if batch.as_ref().is_some_and(crate::pack::is_pack) => "pack",
             kind => kind.name(),
         },
         partition: frame.partition.0,

@@ -15,13 +15,15 @@
 //! - An *extent* is a contiguous sequence of one partition's frames. A sealed slot's *footer* lists
 //!   its extents.
 //! - A *hole* is a frame that marks offsets as having no records, for example after compaction.
+//! - A *pack* is a frame that holds many batches in a compact form. Readers get the batches.
 //! - A *checkpoint* is a copy of the index on flash. Recovery replays only the groups after it.
 //!
 //! | from the bottom up | |
 //! |---|---|
 //! | `api`, `policy`, `stats` | settings, requests, events and statistics |
+//! | `pack` | the format of packs |
 //! | `store` | the data on flash, and how it is written, found and read |
-//! | `maintenance` | background jobs: retention, cleaning, compaction, repair |
+//! | `maintenance` | background jobs: retention, cleaning, compaction, packing, repair |
 //! | `inspect` | inspection and repair of a log that no node has open |
 
 #![no_std]
@@ -37,6 +39,7 @@ mod faults;
 pub mod flip;
 pub mod inspect;
 mod maintenance;
+pub mod pack;
 mod policy;
 mod stats;
 mod store;
@@ -271,6 +274,19 @@ impl Log {
         self.store.fetch(spec)
     }
 
+    /// Like [`Log::fetch`]. With the hash of a sensor's name, it leaves out other sensors' records
+    /// that are packed, as if compaction had removed them.
+    pub fn fetch_sensor(
+        &mut self,
+        spec: FetchSpec,
+        sensor: Option<u32>,
+    ) -> Result<ReadOutcome<Batches>, FetchError> {
+        match sensor {
+            Some(sensor) => self.store.fetch_sensor(spec, sensor),
+            None => self.store.fetch(spec),
+        }
+    }
+
     /// Finds the first record whose timestamp is at least `timestamp`.
     pub fn find_timestamp(
         &mut self,
@@ -322,6 +338,17 @@ impl Log {
     /// wear governor does not limit flushes.
     pub fn set_maintenance(&mut self, now: Time, maintenance: MaintenanceSettings) {
         self.jobs.configure(now, &mut self.store, maintenance);
+    }
+
+    /// Lets the log pack old batches from now on. Releases before cluster level 11 cannot read
+    /// packs.
+    pub fn start_packing(&mut self) {
+        self.jobs.start_packing();
+    }
+
+    /// Whether half of the slots are in use, so that packing should not wait much longer.
+    pub fn needs_packing(&self) -> bool {
+        self.store.space().available() <= self.store.space().count() / 2
     }
 
     /// Stops starting cleaning and compaction, so that the log becomes idle. They resume after the

@@ -130,19 +130,37 @@ pub struct Policy {
     /// Whether the newest records stay when the disk budget runs out: see
     /// [`kept_tail_bytes`](weir_protocol::limits::kept_tail_bytes).
     pub keeps_tail: bool,
+    /// Whether records that are older than `retention.ms` stay until their space is needed.
+    pub keeps_until_full: bool,
 }
 
 impl Policy {
     /// Creates the policy of a user topic, deriving the lane from retention and cleanup.
     pub fn new(retention: Retention, cleanup: Cleanup) -> Policy {
         let lane = RetentionClass::of_policy(retention, cleanup);
-        Policy { lane, retention, cleanup, keeps_tail: false }
+        Policy { lane, retention, cleanup, keeps_tail: false, keeps_until_full: false }
+    }
+
+    /// The age at which records expire although there is space, or -1.
+    pub(crate) fn expiry_ms(&self) -> i64 {
+        if self.keeps_until_full { -1 } else { self.retention.ms }
+    }
+
+    /// Whether the records stay unchanged until they expire, and belong to a user.
+    pub(crate) fn may_pack(&self) -> bool {
+        self.cleanup == Cleanup::DELETE && !self.keeps_tail && self.lane != RetentionClass::Meta
     }
 
     /// The policy of the node's own partitions, and of a partition found during recovery until its
     /// policy is known: nothing expires.
     pub const fn forever(lane: RetentionClass) -> Policy {
         let cleanup = Cleanup { delete: false, compact: None };
-        Policy { lane, retention: Retention::FOREVER, cleanup, keeps_tail: false }
+        Policy {
+            lane,
+            retention: Retention::FOREVER,
+            cleanup,
+            keeps_tail: false,
+            keeps_until_full: false,
+        }
     }
 }

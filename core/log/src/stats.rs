@@ -53,6 +53,8 @@ pub struct Stats {
     pub rewritten_bytes: u64,
     pub repaired_bytes: u64,
     pub compaction: CompactionStats,
+    pub packing: PackingStats,
+    pub history: HistoryStats,
     /// Jumps of the wall clock in either direction. They do not affect retention.
     pub clock_jumps: u64,
     /// The state of the disk budget, and the numbers of free slots at which early expiry and
@@ -78,6 +80,8 @@ pub struct Stats {
     pub card: Option<Card>,
     /// The card's predicted total lifetime at the current write rate.
     pub forecast_days: Option<u64>,
+    /// The same for a card whose flushes are not budgeted, from its estimated endurance.
+    pub unbudgeted_days: Option<u64>,
     pub scrub: ScrubStats,
 }
 
@@ -92,6 +96,30 @@ pub struct CompactionStats {
     /// The number of keys in the current or last job's map, and the map's capacity.
     pub map_keys: u32,
     pub map_keys_max: u32,
+}
+
+/// How far back the records of the users' topics reach, apart from compacted ones.
+#[derive(Clone, Copy, Debug, Default, serde::Serialize, serde::Deserialize)]
+#[serde(default)]
+pub struct HistoryStats {
+    /// The time since the oldest record arrived, at least.
+    pub seconds: Option<u64>,
+    /// The age that the oldest record will have in the long run, at the last day's rate.
+    pub forecast_seconds: Option<u64>,
+    /// Whether that is set by retention, and not by the size of the log.
+    pub is_limited_by_retention: bool,
+    /// Whether there are records beyond their retention, which give way when the log is full.
+    pub has_spare: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, serde::Serialize, serde::Deserialize)]
+#[serde(default)]
+pub struct PackingStats {
+    /// False until the cluster level allows packs.
+    pub is_enabled: bool,
+    /// Bytes of the batches that were packed since startup, and of their packs.
+    pub plain_bytes: u64,
+    pub packed_bytes: u64,
 }
 
 /// Memory usage of the index.

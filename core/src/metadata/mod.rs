@@ -128,6 +128,16 @@ pub struct Image {
 }
 
 impl Image {
+    /// Whether a user's topic deletes records after seven days only because nobody has chosen a
+    /// time.
+    pub fn has_kafkas_retention(&self, topic: &Topic) -> bool {
+        let is_chosen =
+            [&topic.configs, &self.defaults].iter().any(|it| it.contains_key("retention.ms"));
+        !is_chosen
+            && !topic.name.starts_with("__")
+            && topic.policy.cleanup == weir_log::Cleanup::DELETE
+    }
+
     /// Creates an empty image. `own_defaults` are the topic defaults from this gateway's
     /// `weir.toml`.
     pub fn new(own_defaults: Configs) -> Image {

@@ -30,6 +30,7 @@ use read::{code_of, read_one};
 use weir_log::{Batches, FetchError, FetchSpec, Log, PartitionView, ReadOutcome, RequestId};
 use weir_protocol::auth::Operation;
 use weir_protocol::batch::Header;
+use weir_protocol::client_ids::SENSOR_RACK;
 use weir_protocol::error::ErrorCode;
 use weir_protocol::limits::{self, FETCH_PARTITIONS_MAX};
 use weir_protocol::rng::Rng;
@@ -83,6 +84,8 @@ struct Target {
     requested: RequestedPartition,
     /// Whether to stop at the last stable offset.
     read_committed: bool,
+    /// The only sensor whose records the client needs: see [`SENSOR_RACK`].
+    sensor: Option<u32>,
     /// The partition, or the error to return for it.
     partition: Result<PartitionNumber, ErrorCode>,
     /// Records below this offset have already been subtracted from `bytes_missing`.
@@ -186,7 +189,8 @@ impl Target {
         let epoch = requested.current_leader_epoch;
         let partition = partition
             .and_then(|number| replicas.check_reader(number, nearby, epoch).map(|()| number));
-        Target { counted: Offset(requested.from), requested, read_committed, partition }
+        let counted = Offset(requested.from);
+        Target { counted, requested, read_committed, sensor: None, partition }
     }
 
     /// Whether the partition is unknown, or the client is not authorized to read it.
@@ -265,12 +269,14 @@ impl Fetches {
         let permissions = cx.clients.permissions(caller);
         let (known, replicas) = ((permissions, cx.image), &*cx.replicas);
         let (nearby, committed) = (caller.version >= NEARBY, request.isolation_level == 1);
+        let sensor = request.rack_id.strip_prefix(SENSOR_RACK).and_then(|hash| hash.parse().ok());
         let mut fetch = Fetch {
             caller,
             kind,
             targets: requested
                 .into_iter()
                 .map(|requested| Target::new(known, replicas, nearby, committed, requested))
+                .map(|target| Target { sensor, ..target })
                 .collect(),
             rack: request.rack_id,
             bytes_max: usize::try_from(request.max_bytes).unwrap_or(0).min(bytes_max),

@@ -14,6 +14,7 @@
 //!
 //! Partitions with followers are not flushed lazily. A follower that holds back its flush would
 //! delay the high watermark, and a leader that holds back records would lose them in a failover.
+//! There the MQTT broker holds QoS 0 messages back instead, for as long as the leader allows.
 
 use super::Node;
 use super::connections::Caller;
@@ -97,6 +98,24 @@ impl Node {
             return self.log.flush_by(now);
         }
         self.with_fetches(|fetches, cx| fetches.request_flush(cx, now, number));
+    }
+
+    /// The time for which an MQTT broker may hold back further records for these partitions, if
+    /// none of its clients waits for them. It is sent as the throttle time, which that broker does
+    /// not otherwise use.
+    pub(super) fn patience_ms(
+        &self,
+        caller: Caller,
+        appended: &[(PartitionNumber, Offset)],
+    ) -> i32 {
+        let is_awaited = |&(number, _): &(PartitionNumber, Offset)| {
+            self.shares.is_waiting_for(number)
+                || self.fetches.has_eager_consumer(&self.connections, number)
+        };
+        match self.connections.is_for_devices(caller.conn) && !appended.iter().any(is_awaited) {
+            true => (self.settings.flush_interval.0 / 1_000_000) as i32,
+            false => 0,
+        }
     }
 
     /// Holds a request that depends on end offsets until its partitions' lazily appended records

@@ -226,6 +226,8 @@ impl Node {
             true => Policy { cleanup: topic.policy.cleanup, ..INTERNAL },
             false => Policy {
                 keeps_tail: topic.name == MQTT_DELIVERY,
+                keeps_until_full: self.settings.upkeep.keeps_until_full
+                    && self.image.has_kafkas_retention(topic),
                 ..Policy::new(topic.policy.retention, topic.policy.cleanup)
             },
         };

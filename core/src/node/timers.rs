@@ -6,7 +6,7 @@ use weir_protocol::types::{Nanos, Time};
 /// The interval between retention checks. Kafka uses five minutes, but a gateway's disk is small.
 pub(super) const EXPIRE_EVERY: Nanos = Nanos(10_000_000_000);
 
-/// The interval at which the producers of all partitions are counted.
+/// The interval at which the producers of all partitions are counted, and packing may begin.
 const LIMIT_PRODUCERS_EVERY: Nanos = Nanos(500_000_000);
 
 #[derive(Debug)]
@@ -49,6 +49,7 @@ impl Node {
         if now >= self.timers.limit_producers && matches!(self.phase, Phase::Serving) {
             self.timers.limit_producers = now + LIMIT_PRODUCERS_EVERY;
             self.log.limit_producers(self.coordinators.memory);
+            self.maintain_packing(now);
         }
         if now < self.timers.expire {
             return;

@@ -9,7 +9,7 @@ use crate::checks::Violation;
 use crate::plan::Plan;
 use crate::runner::{self, Tally, outcome, repeat, say_line};
 use crate::{cleaning, cluster, compacting, crash_points, damage, gathering};
-use crate::{large_batches, life, log_tests, node_tests, replica};
+use crate::{large_batches, life, log_tests, node_tests, packing, replica};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -24,7 +24,8 @@ const FULL_CUTS: u64 = 1_000_000;
 const FULL_CRASH_POINTS: u64 = 100_000;
 
 /// Runs one seed. Each twenty seeds are divided as follows:
-/// - Eight: a log with repeated power cuts.
+/// - Seven: a log with repeated power cuts.
+/// - One: a log that packs all the time: see [`packing::campaign`].
 /// - Two: a nearly full log that is being cleaned.
 /// - One: alternately a fragmented log that is being gathered, and a full one that is truncated.
 /// - Four: a log on a device that loses flushed data.
@@ -35,15 +36,22 @@ const FULL_CRASH_POINTS: u64 = 100_000;
 ///
 /// Runs with large batches are slow, so they replace only one seed in 200.
 pub fn run(seed: u64) -> Result<Tally, Violation> {
+    // A log does not pack while it may be rolled back to an older release.
+    run_packing(seed, !(seed / 20).is_multiple_of(4))
+}
+
+fn run_packing(seed: u64, packs: bool) -> Result<Tally, Violation> {
     let often = |plan: &mut Plan| {
         let mut rng = Rng::new(seed ^ 0xca3);
         plan.boots = 10 + rng.below(50) as u32;
         plan.life_us = [1_000, 5_000, 20_000, 100_000][rng.below(4) as usize];
+        plan.packs = packs;
     };
     match seed % 20 {
         0 if seed.is_multiple_of(200) => {
             large_batches::random(seed, seed.is_multiple_of(400)).map(|(tally, _)| tally)
         }
+        7 => packing::campaign(seed),
         0..8 => log_tests::random(seed, often),
         8..10 => cleaning::random(seed, often),
         10 if (seed / 20).is_multiple_of(2) => gathering::random(seed, often),
@@ -134,7 +142,7 @@ impl Campaign {
         format!(
             "campaign {:5.0} s: {} power cuts ({:.0} a second; once a day, {:.0} years; {} of them \
              at exhaustive crash points, of which {} while slots were cleaned and {} while a topic \
-             was compacted), {} seeds, {:.1} simulated hours, {} harms, {} acknowledged",
+             was compacted), {} seeds, {:.1} simulated hours, {} harms, {} MB packed, {} acknowledged",
             seconds,
             total.cuts,
             total.cuts as f64 / seconds,
@@ -145,6 +153,7 @@ impl Campaign {
             state.seeds,
             total.simulated_hours(),
             total.harms,
+            total.packed_bytes / 1_000_000,
             total.acknowledged,
         )
     }
@@ -171,19 +180,19 @@ fn a_campaign_loses_nothing() {
 /// Two segments of a slot had the same number, and the footer of the first hid the second.
 #[test]
 fn records_in_a_slot_whose_header_was_torn_twice_are_recovered() {
-    run(3_029).expect("the campaign passes");
+    run_packing(3_029, false).expect("the campaign passes");
 }
 
 /// The footer that recovery built from a misdirected write named wrong positions.
 #[test]
 fn records_after_a_misdirected_group_are_recovered() {
-    run(3_693).expect("the campaign passes");
+    run_packing(3_693, false).expect("the campaign passes");
 }
 
 /// Frames that recovery had salvaged were dropped by the recovery after the next.
 #[test]
 fn frames_salvaged_from_a_damaged_group_survive_later_restarts() {
-    run(5_312).expect("the campaign passes");
+    run_packing(5_312, false).expect("the campaign passes");
 }
 
 #[test]
@@ -200,5 +209,5 @@ fn the_same_seed_gives_the_same_trace() {
 /// undid their expiry.
 #[test]
 fn batches_whose_expiry_is_undone_do_not_count_as_dropped() {
-    run(1_188).expect("the campaign passes");
+    run_packing(1_188, false).expect("the campaign passes");
 }

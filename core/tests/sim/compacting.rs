@@ -3,7 +3,7 @@
 
 use crate::checks::{AckedIsDurable, AlwaysStarts, CompactionKeepsLatest, Verdict, Violation};
 use crate::crash_points::cut_each;
-use crate::disk::{Disk, Moment, Started, flip};
+use crate::disk::{Disk, Moment, Started};
 use crate::faults::Faults;
 use crate::flash::{Flash, Tear};
 use crate::plan::Bug;
@@ -12,7 +12,7 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use weir_log::{
     Append, AppendError, Batches, Cleanup, Compaction, Event, FLUSH_WINDOW, FetchError, FetchSpec,
-    IoResult, Log, Policy, ReadOutcome, RequestId, Retention, Settings, Start,
+    IoResult, Log, Policy, ReadOutcome, RequestId, Retention, Settings, Start, flip,
 };
 use weir_protocol::batch::{self, Builder, Codec, HEADER_BYTES, Header};
 use weir_protocol::rng::Rng;
@@ -244,7 +244,7 @@ impl Run {
         }
         let plain = builder.build(None);
         let batch = match self.rng.percent(50) {
-            true => read(flip(&plain, Codec::Lz4)),
+            true => read(flip::compress(&plain, Codec::Lz4)),
             false => plain.into(),
         };
         let base_offset = self.log.partition(PARTITION).expect("it was made known").log_end;
@@ -384,7 +384,7 @@ fn read(result: IoResult) -> bytes::Bytes {
 fn records(header: &Header, batch: bytes::Bytes) -> Vec<(i64, Change)> {
     let plain = match header.codec() {
         Some(Codec::None) => batch,
-        _ => read(flip(&batch, Codec::None)),
+        _ => read(flip::unpack(&batch)),
     };
     let number = |bytes: &[u8]| u64::from_be_bytes(bytes[..8].try_into().unwrap());
     let records = batch::records(&plain[HEADER_BYTES..], header.records_count).map(|record| {

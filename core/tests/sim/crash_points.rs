@@ -9,6 +9,7 @@
 //! | cleaning: from the first copy out of a slot until the slot is reused | 600 |
 //! | key compaction: from the first read until a checkpoint covers it (`compacting`) | 700 |
 //! | gathering: while scattered records are being merged (`gathering`) | 800 |
+//! | packing: until two checkpoints cover the first packs (`packing`) | 2,900 |
 //!
 //! Torn sectors: for a small write, each sector is tried as the only one written and as the only
 //! one missing; large writes are sampled. A default run uses few seeds, and one such sample during
@@ -24,6 +25,7 @@ use crate::runner::Tally;
 use crate::scrub::scrub;
 use crate::world::World;
 use std::collections::BTreeMap;
+use weir_log::Stats;
 use weir_protocol::rng::Rng;
 use weir_protocol::types::{Nanos, PartitionNumber};
 
@@ -76,13 +78,21 @@ pub fn run(seed: u64, plan: &Plan, steps: u32, double: u64) -> Result<Tally, Vio
 
 /// Cuts a log at each boundary from the first copy out of a slot until the freed slots are reused.
 /// See [`cut_each`] for `sample`.
-pub fn run_cleaning(mut run: LogRun, sample: u64) -> Result<Tally, Violation> {
+pub fn run_cleaning(run: LogRun, sample: u64) -> Result<Tally, Violation> {
+    let tally =
+        run_during(run, sample, |stats| (stats.cleaned_bytes > 0, stats.slots_cleaned > 0))?;
+    Ok(Tally { cleaning_points: tally.crash_points, ..tally })
+}
+
+/// Cuts a log at each boundary of some background work, until two checkpoints cover it. `progress`
+/// says whether the work has begun, and whether it is done.
+pub fn run_during(
+    mut run: LogRun,
+    sample: u64,
+    progress: impl Fn(&Stats) -> (bool, bool),
+) -> Result<Tally, Violation> {
     let mut rng = Rng::new(run.world.rng.next_u64());
     let plan = run.plan.clone();
-    let cleaned = |run: &LogRun| {
-        let stats = run.log.as_ref().expect("it is open").stats();
-        (stats.cleaned_bytes, stats.slots_cleaned, stats.checkpoints)
-    };
     run.boot_or_format()?;
     let mut until = None;
     for _ in 0..CLEANED_AFTER_MAX {
@@ -92,11 +102,12 @@ pub fn run_cleaning(mut run: LogRun, sample: u64) -> Result<Tally, Violation> {
                 run.step()?;
             }
         }
-        let (copied, slots, checkpoints) = cleaned(&run);
-        if copied > 0 && run.snapshots.is_none() && until.is_none() {
+        let stats = run.log.as_ref().expect("it is open").stats();
+        let ((has_begun, is_done), checkpoints) = (progress(&stats), stats.checkpoints);
+        if has_begun && run.snapshots.is_none() && until.is_none() {
             run.snapshots = Some(Vec::new());
         }
-        if slots >= 1 && until.is_none() {
+        if is_done && until.is_none() {
             until = Some(checkpoints + 2);
         }
         let moments = run.snapshots.as_ref().map_or(0, Vec::len);
@@ -105,7 +116,7 @@ pub fn run_cleaning(mut run: LogRun, sample: u64) -> Result<Tally, Violation> {
         }
     }
     let snapshots = run.snapshots.take().unwrap_or_default();
-    let mut tally = cut_each(
+    cut_each(
         &mut rng,
         &snapshots,
         sample,
@@ -115,9 +126,7 @@ pub fn run_cleaning(mut run: LogRun, sample: u64) -> Result<Tally, Violation> {
             run.cut(tear);
             settle(run)
         },
-    )?;
-    tally.cleaning_points = tally.crash_points;
-    Ok(tally)
+    )
 }
 
 /// Cuts a script at each of its boundaries, and scrubs the log after each recovery.

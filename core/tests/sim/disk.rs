@@ -12,8 +12,8 @@ use crate::trace::Trace;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
-use weir_log::{Io, IoResult};
-use weir_protocol::batch::{self, Codec, HEADER_BYTES};
+use weir_log::{Io, IoResult, flip};
+use weir_protocol::batch;
 use weir_protocol::rng::Rng;
 use weir_protocol::types::{Nanos, OpId};
 
@@ -54,9 +54,10 @@ pub struct Disk {
     /// The number of writes whose flush was acknowledged but not performed, by a faulty device or
     /// by [`Bug::AcknowledgeBeforeFlush`].
     owed: usize,
-    /// For [`Bug::CachedScrub`]: the flipped bits, and the reads that a cache serves.
+    /// For [`Bug::CachedScrub`]: the flipped bits.
     rotten: Vec<(u64, u32)>,
-    cached: BTreeSet<OpId>,
+    /// The reads that bypass the cache.
+    direct: BTreeSet<OpId>,
     /// Reads that met a bad sector, with [`Bug::FailWholeReads`].
     failed: Vec<Range<u64>>,
 }
@@ -96,7 +97,7 @@ impl Disk {
             failing: BTreeMap::new(),
             owed: 0,
             rotten: Vec::new(),
-            cached: BTreeSet::new(),
+            direct: BTreeSet::new(),
             failed: Vec::new(),
         }
     }
@@ -115,8 +116,7 @@ impl Disk {
                 self.start_next(rng)
             }
             Io::Verify { op, at, len } => {
-                let cached = self.bug == Bug::CachedScrub;
-                self.cached.extend(cached.then_some(op));
+                self.direct.insert(op);
                 self.submit(Io::Read { op, at, len, parts: Vec::new() }, rng)
             }
             Io::Read { op, at, len, parts } => {
@@ -125,16 +125,20 @@ impl Disk {
                 self.reads.insert(op, (at, len, parts));
                 Some((self.takes(rng, 80, 400), op))
             }
-            Io::Unpack { op, batch, bytes_max } => {
-                let unpacked = flip(&batch, Codec::None);
+            Io::Unpack { op, batch, bytes_max, sensor } => {
+                let unpacked = flip::unpack_sensor(&batch, sensor);
                 let fits = batch.len() <= bytes_max;
                 self.codecs.insert(op, if fits { unpacked } else { IoResult::Failed });
                 Some((self.takes(rng, 20, 2_000), op))
             }
-            Io::Pack { op, batch, codec } => {
+            Io::Compress { op, batch, codec } => {
                 let batch = if self.bug == Bug::LosePacked { without_last(batch) } else { batch };
-                self.codecs.insert(op, flip(&batch, codec));
+                self.codecs.insert(op, flip::compress(&batch, codec));
                 Some((self.takes(rng, 20, 2_000), op))
+            }
+            Io::Pack { op, batches } => {
+                self.codecs.insert(op, flip::pack(&batches));
+                Some((self.takes(rng, 200, 8_000), op))
             }
         }
     }
@@ -152,8 +156,10 @@ impl Disk {
             *failures = if fails { *failures + 1 } else { 0 };
             self.stats.errors += u64::from(fails);
             let mut bytes = self.flash.read(at, u64::from(len));
-            if self.cached.remove(&op) {
-                self.undo_rot(at, &mut bytes);
+            match self.direct.remove(&op) {
+                true if self.bug == Bug::CachedScrub => self.undo_rot(at, &mut bytes),
+                true => self.flash.read_direct(at, &mut bytes),
+                false => {}
             }
             let unreadable = self.is_unreadable(at, len, &parts);
             let fails = fails || unreadable || self.failed.iter().any(|whole| whole.contains(&at));
@@ -264,6 +270,7 @@ impl Disk {
         self.harm.stopped();
         self.queue.clear();
         self.reads.clear();
+        self.direct.clear();
         self.codecs.clear();
         self.busy = None;
     }
@@ -298,7 +305,9 @@ impl Disk {
                 self.trace.note(u64::from(crc32c::crc32c(bytes)));
             }
             Io::Flush { op } => self.trace.note(!op.0),
-            Io::Unpack { batch, .. } | Io::Pack { batch, .. } => {
+            Io::Unpack { batch, .. }
+            | Io::Compress { batch, .. }
+            | Io::Pack { batches: batch, .. } => {
                 self.trace.note(u64::from(crc32c::crc32c(batch)));
             }
             Io::Read { at, len, .. } | Io::Zero { at, len, .. } | Io::Verify { at, len, .. } => {
@@ -335,7 +344,11 @@ impl Disk {
                 }
                 (*op, fails, self.takes(rng, 100, 2_000))
             }
-            Io::Read { .. } | Io::Verify { .. } | Io::Unpack { .. } | Io::Pack { .. } => {
+            Io::Read { .. }
+            | Io::Verify { .. }
+            | Io::Unpack { .. }
+            | Io::Compress { .. }
+            | Io::Pack { .. } => {
                 unreachable!("reads and codecs go beside the queue")
             }
         };
@@ -410,13 +423,6 @@ fn without_last(batch: Bytes) -> Bytes {
     less.expect("they are records").map_or(batch, Bytes::from)
 }
 
-/// The simulation's codec, which inverts every byte. It only needs to be opaque to the core.
-pub fn flip(batch: &[u8], codec: Codec) -> IoResult {
-    let section = batch.get(HEADER_BYTES..).unwrap_or_default();
-    let section: Vec<u8> = section.iter().map(|byte| !byte).collect();
-    batch::repack(batch, codec, &section).map_or(IoResult::Failed, |b| IoResult::Read(b.into()))
-}
-
 /// Formats an operation without its bytes.
 struct Brief<'a>(&'a Io);
 
@@ -429,7 +435,10 @@ impl std::fmt::Debug for Brief<'_> {
             Io::Verify { op, at, len } => write!(f, "{op:?} verify {at} +{len}"),
             Io::Zero { op, at, len } => write!(f, "{op:?} zero {at} +{len}"),
             Io::Unpack { op, batch, .. } => write!(f, "{op:?} unpack {}", batch.len()),
-            Io::Pack { op, batch, codec } => write!(f, "{op:?} pack {} {codec:?}", batch.len()),
+            Io::Compress { op, batch, codec } => {
+                write!(f, "{op:?} compress {} {codec:?}", batch.len())
+            }
+            Io::Pack { op, batches } => write!(f, "{op:?} pack {}", batches.len()),
         }
     }
 }

@@ -84,6 +84,14 @@ impl Flash {
         out
     }
 
+    /// Reads as direct I/O does: pending writes show, but those that a failed flush dropped do not.
+    pub fn read_direct(&self, at: u64, out: &mut [u8]) {
+        let mut medium = self.medium.clone();
+        self.pending.iter().for_each(|write| medium.apply(write, 0, write.len));
+        out.fill(0);
+        medium.read(at, out);
+    }
+
     /// Whether a sector of these bytes cannot be read.
     pub fn is_unreadable(&self, at: u64, len: u64) -> bool {
         len > 0 && self.unreadable.range(at / SECTOR..=(at + len - 1) / SECTOR).next().is_some()

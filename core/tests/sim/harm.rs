@@ -5,6 +5,8 @@
 //! for the fields.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use weir_log::pack;
+use weir_protocol::batch::Header;
 use weir_protocol::types::PartitionNumber;
 
 const BLOCK: usize = 4096;
@@ -121,9 +123,13 @@ impl Harm {
         let until = from + FRAME_HEADER_BYTES as u64 + u64::from(body_bytes);
         let base = u64::from(u32_at(header, 8)) << 32 | u64::from(u32_at(header, 12));
         let number = PartitionNumber(u32_at(header, 4));
-        // Batches and replacements. A hole covers any batch that started at one of its offsets.
+        // Batches and replacements. A hole or a pack covers any batch that started at one of its
+        // offsets.
+        let body = Header::parse(&header[FRAME_HEADER_BYTES..]);
         let begins = match (header[0], body_bytes) {
-            (4, 0) => 1 + u64::from(u32_at(header, 16)),
+            (4, _) if body_bytes == 0 || body.is_ok_and(|body| pack::is_pack(&body)) => {
+                1 + u64::from(u32_at(header, 16))
+            }
             (1 | 4, _) => 1,
             _ => 0,
         };

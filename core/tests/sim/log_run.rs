@@ -87,6 +87,7 @@ pub struct LogRun {
     pub damages: Vec<Damage>,
     pub slots_cleaned: u64,
     pub runs_gathered: u64,
+    packed_bytes: u64,
     pub uncopied_writes: u64,
     pub flash_usage: KindToFlash,
     /// The state at each disk operation boundary, if crash points are being recorded.
@@ -134,6 +135,7 @@ impl LogRun {
             damages: Vec::new(),
             slots_cleaned: 0,
             runs_gathered: 0,
+            packed_bytes: 0,
             uncopied_writes: 0,
             flash_usage: KindToFlash::default(),
             snapshots: None,
@@ -254,6 +256,9 @@ impl LogRun {
                 ));
             }
         }
+        if self.plan.packs {
+            self.log.as_mut().expect("it is open").start_packing();
+        }
         self.resolved = true;
         self.disk.harm.started();
         self.pump()?;
@@ -292,6 +297,7 @@ impl LogRun {
         let stats = self.log.as_ref().map(Log::stats).unwrap_or_default();
         self.slots_cleaned += stats.slots_cleaned;
         self.runs_gathered += stats.index.runs_gathered;
+        self.packed_bytes += stats.packing.plain_bytes;
         self.log = None;
         self.ready = false;
         self.resolved = false;
@@ -485,6 +491,7 @@ impl LogRun {
         Tally {
             cuts: self.disk.stats.cuts,
             harms: self.disk.harm.count,
+            packed_bytes: self.packed_bytes,
             simulated_ns: self.world.now.since(self.began).0,
             payload_bytes: self.appended_bytes,
             written_bytes: self.disk.stats.written_bytes,

@@ -46,6 +46,7 @@ mod mutations;
 mod node_audit;
 mod node_run;
 mod node_tests;
+mod packing;
 mod plan;
 mod population;
 mod producer;

@@ -40,6 +40,8 @@ pub struct Plan {
     pub no_checkpoints: bool,
     /// Whether partitions are occasionally truncated.
     pub truncates: bool,
+    /// Whether a log on its own packs. In a node, the cluster level decides.
+    pub packs: bool,
     /// The number of users, which call every API.
     pub users: u32,
     /// The number of transactional producers.
@@ -172,6 +174,7 @@ impl Plan {
             bug: Bug::None,
             no_checkpoints: false,
             truncates: rng.percent(60),
+            packs: false,
             users: 0,
             transactors: 0,
             coordinated: false,

@@ -20,6 +20,8 @@ pub struct Tally {
     pub compaction_points: u64,
     /// The number of times that flushed data was damaged.
     pub harms: u64,
+    /// The bytes of batches that a log on its own packed.
+    pub packed_bytes: u64,
     pub simulated_ns: u64,
     pub payload_bytes: u64,
     pub written_bytes: u64,
@@ -35,6 +37,7 @@ impl Tally {
         self.cleaning_points += other.cleaning_points;
         self.compaction_points += other.compaction_points;
         self.harms += other.harms;
+        self.packed_bytes += other.packed_bytes;
         self.simulated_ns += other.simulated_ns;
         self.payload_bytes += other.payload_bytes;
         self.written_bytes += other.written_bytes;

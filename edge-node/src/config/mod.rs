@@ -5,6 +5,7 @@ mod bridge;
 mod cluster;
 mod connect;
 mod environment;
+mod flash;
 mod fleet;
 mod footprint;
 mod login;
@@ -28,6 +29,7 @@ pub use schemas::Schemas;
 pub use security::{Auth, Tls};
 
 use address::{KAFKA, LISTEN};
+pub use flash::{Flash, Flushes};
 use footprint::Footprint;
 use section::{Errors, Section, nearest};
 use std::collections::BTreeMap;
@@ -35,10 +37,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tree::{Source, Table};
 use weir_admin::connectors::Connect;
-use weir_admin::text::units;
 use weir_core::metadata::configs;
-use weir_core::node::FLUSH_INTERVAL;
-use weir_log::{Card, FLUSH_WINDOW, YEAR_SECONDS};
 use weir_mirror::Route;
 use weir_mqtt::settings;
 use weir_net::text;
@@ -96,36 +95,6 @@ pub struct Http {
     pub listen_tls: Option<Address>,
     /// Host names that browsers may use in addition to the gateway's own, such as a proxy's.
     pub host_names: Vec<String>,
-}
-
-#[derive(Clone, Debug)]
-pub struct Flash {
-    /// A file or a block device. Defaults to `flash.log` in the data directory.
-    pub path: Option<PathBuf>,
-    /// The total disk budget. The default depends on the free space.
-    pub bytes: Option<u64>,
-    pub slot_bytes: Option<u32>,
-    pub flushes: Flushes,
-    /// The longest time that a commit waits for more records, unless the flush cap delays it
-    /// further.
-    pub window: Duration,
-    /// The longest time that records may stay in memory when no client waits for them.
-    pub interval: Duration,
-    /// The bytes written between checkpoints, which startup must replay. The default depends on the
-    /// memory.
-    pub checkpoint_bytes: Option<u64>,
-    /// The card's stated endurance, and how long it should last.
-    pub card: Option<Card>,
-    /// The duration of one scrub pass over the entire log. `None` disables the scrub.
-    pub scrub: Option<Duration>,
-}
-
-/// `flash.flushes_per_second`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Flushes {
-    ByDevice,
-    Unlimited,
-    PerSecond(u32),
 }
 
 impl Config {
@@ -225,7 +194,7 @@ fn read(values: Table) -> Result<Config, String> {
         queries: queries::queries(root.section("queries")),
         tls: security::tls(root.section("tls")),
         auth: security::auth(root.section("auth")),
-        flash: flash(root.section("flash")),
+        flash: flash::flash(root.section("flash")),
         topic_defaults: root.section("topic_defaults").into_strings(topic_config),
     };
     root.finish();
@@ -254,17 +223,6 @@ fn topic_config(name: &str, value: &str) -> Result<(), String> {
     }
     configs::validate(name, value)
 }
-
-/// The default time for one pass of the scrub, in days.
-const SCRUB_DAYS: f64 = 7.0;
-/// The longest flush window, which delays every acknowledgement.
-const FLUSH_WINDOW_MAX: Duration = Duration::from_secs(1);
-
-const FLUSH_INTERVAL_MAX: Duration = Duration::from_secs(60);
-/// The default target lifetime of a card, in years.
-const CARD_YEARS: f64 = 10.0;
-/// The wear of one commit per second for a year. Each programs at least a 16 KiB flash page.
-const TERABYTES_OF_A_YEAR_OF_COMMITS: f64 = 0.52;
 
 /// Also returns the configured roles. The effective roles depend on `[cluster]`.
 fn node(mut section: Section) -> (Node, Option<Roles>) {
@@ -309,60 +267,4 @@ fn http(mut section: Section) -> Http {
     let host_names = section.strings("host_names").unwrap_or_default();
     section.finish();
     Http { listen, listen_tls, host_names }
-}
-
-fn flash(mut section: Section) -> Flash {
-    let path = section.path("path");
-    let bytes = section.bytes("bytes", 16 << 20..=u64::MAX);
-    let slot = |text: &str| {
-        let bytes = units::parse_bytes(text)?;
-        let fits = (64 << 10..=64 << 20).contains(&bytes) && bytes.is_power_of_two();
-        fits.then_some(bytes as u32)
-    };
-    let slot_bytes = section.text("slot_bytes", "a power of two from 64KiB to 64MiB", slot);
-    let per_second = |text: &str| match text {
-        "unlimited" | "0" => Some(Flushes::Unlimited),
-        number => number.parse().ok().map(Flushes::PerSecond),
-    };
-    let flushes = section
-        .text("flushes_per_second", "a whole number or \"unlimited\"", per_second)
-        .unwrap_or(Flushes::ByDevice);
-    let window = section.duration("flush_window", Duration::ZERO..=FLUSH_WINDOW_MAX);
-    let window = window.unwrap_or(Duration::from_nanos(FLUSH_WINDOW.0));
-    let interval = section.duration("flush_interval", Duration::ZERO..=FLUSH_INTERVAL_MAX);
-    let interval = interval.unwrap_or(Duration::from_nanos(FLUSH_INTERVAL.0));
-    let checkpoint_bytes = section.bytes("checkpoint_bytes", 1 << 20..=4 << 30);
-    let card = card(&mut section, flushes);
-    let days = section.float("scrub_days", 0.0..=3_650.0).unwrap_or(SCRUB_DAYS);
-    let scrub = (days > 0.0).then(|| Duration::from_secs_f64(days * 86_400.0));
-    section.finish();
-    Flash { path, bytes, slot_bytes, flushes, window, interval, checkpoint_bytes, card, scrub }
-}
-
-/// Reads the card's endurance and target lifetime, from which the wear governor sets the flush cap.
-fn card(section: &mut Section, flushes: Flushes) -> Option<Card> {
-    let tbw = section.float("card_tbw", 0.1..=1e6);
-    let years = section.float("card_years", 0.1..=100.0);
-    if tbw.is_none() && years.is_some() {
-        section.fail("card_years needs card_tbw, the card's rated endurance in terabytes written");
-    }
-    let years = years.unwrap_or(CARD_YEARS);
-    let tbw = tbw?;
-    if flushes != Flushes::ByDevice {
-        section
-            .fail("card_tbw and flushes_per_second both limit the flush rate: remove one of them");
-    }
-    let least = years * TERABYTES_OF_A_YEAR_OF_COMMITS;
-    if tbw < least {
-        section.fail(&format!(
-            "card_tbw {tbw} is too low to last {years} years at one commit per second, which \
-             writes {TERABYTES_OF_A_YEAR_OF_COMMITS} TB a year: use a card rated for at least \
-             {least:.1} TB, or set at most {:.1} card_years",
-            tbw / TERABYTES_OF_A_YEAR_OF_COMMITS
-        ));
-    }
-    Some(Card {
-        endurance_bytes: (tbw * 1e12) as u64,
-        wanted_seconds: (years * YEAR_SECONDS as f64) as u64,
-    })
 }

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
+use weir_log::YEAR_SECONDS;
 
 /// Loads a file with this text, together with flags and environment variables.
 fn check(toml: &str, environment: &[(&str, &str)], flags: &[&str]) -> Result<Config, String> {

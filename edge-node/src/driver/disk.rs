@@ -1,5 +1,5 @@
-//! Disk threads: one writes and flushes in order; a small pool reads, and compresses and
-//! decompresses batches for the node.
+//! Disk threads: one writes and flushes in order; a small pool reads, and runs the
+//! [codecs](super::codecs) for the node.
 //!
 //! Zeros are written with direct I/O: through the page cache, they would all be part of the next
 //! commit's flush. The log requests little at a time, just ahead of its own writes there.
@@ -11,6 +11,7 @@
 //! An idle writer checks whether the card has turned read-only, without touching the flash, so that
 //! the status says so before a reading is refused.
 
+use super::codecs;
 use super::inbox::Inbox;
 use super::page_cache::{DirtyWrites, UnreadWrites, start_writeback};
 use super::reserve::{Reserve, is_full};
@@ -18,7 +19,7 @@ use crate::machine::spawn_thread;
 use crate::storage::Extent;
 use crate::storage::read_up_to;
 use async_channel::{Receiver, Sender};
-use log::{debug, error, info};
+use log::{error, info};
 use rustix::fs::{Advice, StatVfsMountFlags, fadvise, fstatvfs};
 use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};
@@ -31,11 +32,9 @@ use std::slice;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
-use weir_client::compress::{self, DecompressError};
 use weir_core::node::Input;
 use weir_log::{Io, IoResult};
 use weir_net::runtime::lock;
-use weir_protocol::batch::{self, Codec, HEADER_BYTES, Header};
 use weir_protocol::types::OpId;
 
 /// Two readers, so that a read from a slow card does not delay one from the page cache.
@@ -107,7 +106,11 @@ impl Disk {
             }
             match io {
                 Io::Write { .. } | Io::Flush { .. } | Io::Zero { .. } => queue.push_back(io),
-                Io::Read { .. } | Io::Verify { .. } | Io::Unpack { .. } | Io::Pack { .. } => {
+                Io::Read { .. }
+                | Io::Verify { .. }
+                | Io::Unpack { .. }
+                | Io::Compress { .. }
+                | Io::Pack { .. } => {
                     self.readers.try_send(io).expect("readers live as long as their queue");
                 }
             }
@@ -185,7 +188,11 @@ impl Writer {
                     Io::Zero { op, at, len } => {
                         done.push(outcome(op, at, "zeroing", self.zero(at, len)));
                     }
-                    Io::Read { .. } | Io::Verify { .. } | Io::Unpack { .. } | Io::Pack { .. } => {
+                    Io::Read { .. }
+                    | Io::Verify { .. }
+                    | Io::Unpack { .. }
+                    | Io::Compress { .. }
+                    | Io::Pack { .. } => {
                         unreachable!("reads go to the readers")
                     }
                 }
@@ -352,43 +359,17 @@ fn read_jobs((file, direct): (&File, Option<&File>), inbox: &Inbox, jobs: &Recei
         let result = match io {
             Io::Read { at, len, parts, .. } => read(at, "read", read_parts(file, len, at, &parts)),
             Io::Verify { at, len, .. } => read(at, "verifying", verify(file, direct, len, at)),
-            Io::Unpack { batch, bytes_max, .. } => unpack(&batch, bytes_max),
-            Io::Pack { batch, codec, .. } => pack(&batch, codec),
+            Io::Unpack { batch, bytes_max, sensor, .. } => {
+                codecs::unpack(&batch, bytes_max, sensor)
+            }
+            Io::Compress { batch, codec, .. } => codecs::compress(&batch, codec),
+            Io::Pack { batches, .. } => codecs::pack(&batches),
             Io::Write { .. } | Io::Flush { .. } | Io::Zero { .. } => {
                 unreachable!("what changes the disk goes to the writer")
             }
         };
         inbox.push(Input::Done { op, result });
     }
-}
-
-fn unpack(batch: &[u8], bytes_max: usize) -> IoResult {
-    let codec = Header::parse(batch).ok().and_then(|header| header.codec());
-    let Some((codec, packed)) = codec.zip(batch.get(HEADER_BYTES..)) else {
-        return IoResult::Failed;
-    };
-    match compress::decompress(codec, packed, bytes_max) {
-        Ok(section) => repack(batch, Codec::None, &section),
-        Err(DecompressError::NoMemory) => IoResult::NoMemory,
-        Err(error) => {
-            debug!("cannot decompress a batch: {error}");
-            IoResult::Failed
-        }
-    }
-}
-
-fn pack(batch: &[u8], codec: Codec) -> IoResult {
-    let Some(plain) = batch.get(HEADER_BYTES..) else { return IoResult::Failed };
-    // Any bytes can be compressed, so an encoder fails only for lack of memory.
-    compress::compress(codec, plain).map_or(IoResult::NoMemory, |it| repack(batch, codec, &it))
-}
-
-fn repack(batch: &[u8], codec: Codec, section: &[u8]) -> IoResult {
-    // The copy below would abort the process if it could not be allocated.
-    if Vec::<u8>::new().try_reserve_exact(HEADER_BYTES + section.len()).is_err() {
-        return IoResult::NoMemory;
-    }
-    batch::repack(batch, codec, section).map_or(IoResult::Failed, |it| IoResult::Read(it.into()))
 }
 
 /// Reads from the device itself. Without direct I/O it drops the cached pages first, which misses

@@ -3,6 +3,7 @@
 use super::*;
 use bytes::Bytes;
 use futures_lite::future::{block_on, poll_fn};
+use weir_protocol::batch::{self, Codec, Header};
 
 /// Performs operations on a new file. Returns their results and the file's contents.
 fn perform(name: &str, operations: Vec<Io>) -> (Vec<(OpId, IoResult)>, Vec<u8>) {
@@ -124,13 +125,13 @@ fn batches_are_packed_and_unpacked_with_every_codec_and_never_beyond_the_bound()
     builder.push(7, Some(b"key"), Some(&[b'v'; 100_000]), &[]);
     let plain = Bytes::from(builder.build(None));
     for (number, codec) in (0..).zip([Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd]) {
-        let pack = Io::Pack { op: OpId(1), batch: plain.clone(), codec };
+        let pack = Io::Compress { op: OpId(1), batch: plain.clone(), codec };
         let (results, _) = perform(&format!("pack-{number}"), vec![pack]);
         let IoResult::Read(packed) = &results[0].1 else { panic!("{codec:?}") };
         assert_eq!(Header::parse(packed).unwrap().codec(), Some(codec));
         assert!(packed.len() < 10_000);
         let unpack = |bytes_max| {
-            let io = Io::Unpack { op: OpId(2), batch: packed.clone(), bytes_max };
+            let io = Io::Unpack { op: OpId(2), batch: packed.clone(), bytes_max, sensor: None };
             perform(&format!("unpack-{number}"), vec![io]).0.remove(0).1
         };
         assert_eq!(unpack(200_000), IoResult::Read(plain.clone()), "{codec:?}");

@@ -8,6 +8,7 @@
 mod access_copy;
 mod budget;
 mod clock;
+mod codecs;
 mod disk;
 mod frames;
 mod holds;

@@ -86,7 +86,7 @@ impl Listening {
             }
             Start::Recover => format!("existing log of {}", format_bytes(store.bytes)),
         };
-        let (data, device_kind) = (config.node.data.display(), store.device_kind.name());
+        let (data, device_kind) = (config.node.data.display(), store.medium.kind.name());
         text += &format!("  data   {data}: {log} on {device_kind}\n         {flushes}\n");
         if config.node.roles.broker {
             let is_closed = config.auth.anonymous == Some(false);

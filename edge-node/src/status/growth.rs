@@ -37,7 +37,9 @@ impl Growth {
         let filled = samples.front()?.saturating_sub(log.slots_free);
         let left = log.slots_free.saturating_sub(log.slots_expire_below);
         let is_known = elapsed >= FORECAST_FROM && filled >= FORECAST_SLOTS;
-        is_known.then(|| u64::from(left) * elapsed.as_secs() / u64::from(filled))
+        // Records beyond their retention make room without any loss.
+        (is_known && !log.history.has_spare)
+            .then(|| u64::from(left) * elapsed.as_secs() / u64::from(filled))
     }
 }
 

@@ -19,8 +19,10 @@ mod tests;
 pub use process::Process;
 
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
+use weir_admin::text::units::format_age;
 use weir_core::node::{GroupStatus, Phase, TopicStatus};
-use weir_log::Stats;
+use weir_log::{Stats, YEAR_SECONDS};
 use weir_mirror::{Direction, RouteStatus, State};
 use weir_net::text::{Replacement, first_chars, is_control_or_bidi, replace_controls};
 use weir_protocol::small::SmallMap;
@@ -330,6 +332,17 @@ pub fn direction_name(route: &RouteStatus) -> &'static str {
 /// The duration of the last flush, for display; `None` if there has been none.
 pub fn last_flush(log: &Stats) -> Option<String> {
     (log.flushes > 0).then(|| format!("{:.1} ms", log.flush_ns_last as f64 / 1e6))
+}
+
+/// How far back the records reach, and how far they will at the present rate, for display.
+pub fn history_spans(log: &Stats) -> [Option<String>; 2] {
+    let span = |seconds: u64| match seconds as f64 / YEAR_SECONDS as f64 {
+        100.0.. => "over 100 years".into(),
+        years @ 2.0.. => format!("{years:.1} years"),
+        _ => format_age(Duration::from_secs(seconds)),
+    };
+    let limit = if log.history.is_limited_by_retention { " (retention)" } else { "" };
+    [log.history.seconds.map(span), log.history.forecast_seconds.map(|it| span(it) + limit)]
 }
 
 /// The size of the flash log.

@@ -139,6 +139,7 @@ fn each_warning_is_reported() {
 fn past_events_are_reported_but_leave_the_gateway_healthy() {
     for (pointer, label, words) in [
         ("/log/clock_jumps", "CLOCK JUMPS", "2 times"),
+        ("/log/unbudgeted_days", "CARD LIFE", "only 0.0 years"),
         ("/log/full_refusals", "WRITES REFUSED", "refused 2 writes"),
         ("/mirror/routes/0/thinned", "MIRROR THINNED", "in place of 2 records"),
         ("/repairs", "REPAIRED", "2 ranges restored"),

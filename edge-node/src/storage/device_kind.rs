@@ -18,27 +18,57 @@ pub enum DeviceKind {
     Unknown,
 }
 
-impl DeviceKind {
-    /// Detects the type of a block device, or of the device that holds a file or directory.
-    pub fn of(path: &Path) -> DeviceKind {
-        let Ok(stat) = stat(path) else { return DeviceKind::Unknown };
+/// The times that a card of unknown make can be written in full. The TLC flash of cheap cards is
+/// commonly specified for 500 to 1,000 cycles, and a high-endurance card for about 900: SanDisk
+/// rates one of 32 GB for 2,500 hours at 26 Mbit/s.
+const CYCLES: u64 = 500;
+
+/// A whole disk or card, not one of its partitions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Medium {
+    pub kind: DeviceKind,
+    /// Zero if unknown.
+    pub bytes: u64,
+}
+
+impl Medium {
+    const UNKNOWN: Medium = Medium { kind: DeviceKind::Unknown, bytes: 0 };
+
+    /// Examines a block device, or the device that holds a file or directory.
+    pub fn of(path: &Path) -> Medium {
+        let Ok(stat) = stat(path) else { return Medium::UNKNOWN };
         let device = if is_block_device(path) { stat.st_rdev } else { stat.st_dev };
         let device = format!("{}:{}", major(device), minor(device));
         // There is no block device with tmpfs, overlayfs or a network file system.
         let device = fs::canonicalize(Path::new("/sys/dev/block").join(device));
-        device.map_or(DeviceKind::Unknown, DeviceKind::of_device)
+        device.map_or(Medium::UNKNOWN, Medium::of_device)
     }
 
-    fn of_device(mut device: PathBuf) -> DeviceKind {
+    /// A cautious estimate of the bytes that can be written, if this is a card or a stick.
+    pub fn endurance_bytes(self) -> Option<u64> {
+        let wears = self.kind.flushes_per_second().is_some() && self.bytes > 0;
+        wears.then(|| self.bytes.saturating_mul(CYCLES))
+    }
+
+    fn of_device(mut device: PathBuf) -> Medium {
         if device.join("partition").exists() {
             device.pop();
         }
-        let name = device.file_name().unwrap_or_default().to_string_lossy();
         // A mapped disk counts as the disk below it (dm-crypt, LVM, RAID).
         let below = fs::read_dir(device.join("slaves")).into_iter().flatten().flatten().next();
         if let Some(below) = below.and_then(|entry| fs::canonicalize(entry.path()).ok()) {
-            return DeviceKind::of_device(below);
+            return Medium::of_device(below);
         }
+        // The kernel counts in sectors of 512 bytes, whatever the device uses.
+        let sectors = fs::read_to_string(device.join("size")).unwrap_or_default();
+        let bytes = sectors.trim().parse::<u64>().unwrap_or(0).saturating_mul(512);
+        Medium { kind: DeviceKind::of_disk(&device), bytes }
+    }
+}
+
+impl DeviceKind {
+    fn of_disk(device: &Path) -> DeviceKind {
+        let name = device.file_name().unwrap_or_default().to_string_lossy();
         let read = |file: &str| {
             fs::read_to_string(device.join(file)).map(|text| text.trim().to_string()).ok()
         };
@@ -106,20 +136,25 @@ mod tests {
             fs::create_dir_all(&device).unwrap();
             fs::write(device.join("partition"), "1").unwrap();
             fs::write(file, text).unwrap();
-            assert_eq!(DeviceKind::of_device(device), device_kind, "{path}");
+            assert_eq!(Medium::of_device(device).kind, device_kind, "{path}");
         }
         let usb = root.join("usb1/1-1/host0/block/sdb");
         fs::create_dir_all(usb.join("queue")).unwrap();
         fs::write(usb.join("queue/rotational"), "1\n").unwrap();
         for (removable, device_kind) in [("0\n", DeviceKind::Hdd), ("1\n", DeviceKind::UsbStick)] {
             fs::write(usb.join("removable"), removable).unwrap();
-            assert_eq!(DeviceKind::of_device(usb.clone()), device_kind);
+            assert_eq!(Medium::of_device(usb.clone()).kind, device_kind);
         }
         let mapped = root.join("virtual/block/dm-0");
         fs::create_dir_all(mapped.join("slaves")).unwrap();
         std::os::unix::fs::symlink(root.join("mmcblk0/mmcblk0p2"), mapped.join("slaves/mmcblk0p2"))
             .unwrap();
-        assert_eq!(DeviceKind::of_device(mapped), DeviceKind::SdCard);
+        fs::write(root.join("mmcblk0/size"), "62500000\n").unwrap();
+        let card = Medium::of_device(mapped);
+        assert_eq!(
+            (card.kind, card.endurance_bytes()),
+            (DeviceKind::SdCard, Some(16_000_000_000_000))
+        );
         fs::remove_dir_all(root).unwrap();
     }
 }

@@ -25,10 +25,10 @@ mod size;
 mod state_files;
 
 pub use device::{is_read_only, length, read_up_to};
-pub use device_kind::DeviceKind;
+pub use device_kind::Medium;
 pub use format::{Formatting, format};
 pub use messages::explain_open_error;
-pub use size::{check_free_space, flush_cap, free_bytes};
+pub use size::{card_budget, check_free_space, flush_cap, free_bytes};
 pub use state_files::{
     StoredCounters, is_restored, mark_restored, replace, store_name, sync_directory_of,
 };
@@ -76,7 +76,7 @@ pub struct Store {
     pub extent: Extent,
     /// Length of the log at startup.
     pub bytes: u64,
-    pub device_kind: DeviceKind,
+    pub medium: Medium,
     pub counters: StoredCounters,
     /// When the log was last written to, in milliseconds since 1970.
     pub written_ms: Option<i64>,
@@ -128,7 +128,7 @@ impl Store {
         let handle = file.try_clone().map_err(|error| advice(&error, "open", &path))?;
         let store = Store {
             directory: directory.to_path_buf(),
-            device_kind: DeviceKind::of(if bytes > 0 { &path } else { directory_of(&path) }),
+            medium: Medium::of(if bytes > 0 { &path } else { directory_of(&path) }),
             path,
             log: handle,
             _lock: lock,

@@ -2,11 +2,11 @@
 
 use super::{advice, directory_of, random};
 use crate::config::{self, Flushes};
-use crate::storage::DeviceKind;
+use crate::storage::Medium;
 use rustix::fs::{StatVfs, statvfs};
 use std::path::Path;
 use weir_admin::text::units::format_bytes;
-use weir_log::{FlushCap, Start, YEAR_SECONDS};
+use weir_log::{Card, CardBudget, FlushCap, Start, YEAR_SECONDS};
 
 /// The slots of the smallest log: an open slot and its successor for each busy lane, the reserve,
 /// and some spare slots.
@@ -119,19 +119,32 @@ fn slot_bytes(bytes: u64) -> u64 {
     }
 }
 
+/// Returns the card's endurance, as configured or estimated, and whether it limits the flushes.
+/// `flushes_per_second` overrides an estimate.
+pub fn card_budget(flash: &config::Flash, medium: Medium) -> (Option<Card>, CardBudget) {
+    let wanted_seconds = flash.auto_seconds.unwrap_or(10 * YEAR_SECONDS);
+    let estimate = medium.endurance_bytes().map(|it| Card { endurance_bytes: it, wanted_seconds });
+    match (flash.card, flash.auto_seconds, flash.flushes) {
+        (Some(card), ..) => (Some(card), CardBudget::Rated),
+        (None, Some(_), Flushes::ByDevice) => (estimate, CardBudget::Estimated),
+        _ => (estimate, CardBudget::Off),
+    }
+}
+
 /// Returns the flush cap at startup, and its description for the startup message. The wear governor
 /// adjusts the cap of a card later.
 pub fn flush_cap(
     flash: &config::Flash,
     counters: &super::StoredCounters,
-    device_kind: &DeviceKind,
+    medium: Medium,
 ) -> (Option<FlushCap>, String) {
     let cap = |per_second: u32| FlushCap { per_second, burst: per_second.saturating_mul(5) };
     let said = |cap: Option<FlushCap>, why: &str| match cap {
         Some(cap) => (Some(cap), format!("at most {} flushes a second{why}", cap.per_second)),
         None => (None, format!("flushes are not capped{why}")),
     };
-    match (flash.flushes, flash.card) {
+    let (card, budget) = card_budget(flash, medium);
+    match (flash.flushes, card.filter(|_| budget != CardBudget::Off)) {
         (Flushes::Unlimited, _) => said(None, " (flash.flushes_per_second)"),
         (Flushes::PerSecond(rate), _) => said(Some(cap(rate)), " (flash.flushes_per_second)"),
         (Flushes::ByDevice, Some(card)) => {
@@ -141,9 +154,9 @@ pub fn flush_cap(
                 card.wanted_seconds as f64 / YEAR_SECONDS as f64,
                 counters.life.programmed_bytes as f64 / 1e12,
             );
-            said(Some(cap(card.flushes_per_second(&counters.life, 0))), &why)
+            said(Some(card.flush_cap(budget, &counters.life, 0)), &why)
         }
-        (Flushes::ByDevice, None) => said(device_kind.flushes_per_second().map(cap), ""),
+        (Flushes::ByDevice, None) => said(medium.kind.flushes_per_second().map(cap), ""),
     }
 }
 
@@ -180,6 +193,8 @@ mod tests {
             interval: std::time::Duration::ZERO,
             checkpoint_bytes: None,
             card: None,
+            auto_seconds: None,
+            keep_until_full: false,
             scrub: None,
         };
         for slot_bytes in [None, Some(64 << 10), Some(1 << 20), Some(16 << 20)] {

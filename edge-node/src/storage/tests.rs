@@ -1,5 +1,6 @@
 //! Tests which data directories and logs are accepted, and which are rejected and left untouched.
 
+use super::device_kind::DeviceKind;
 use super::*;
 use crate::config::{Flash, Flushes};
 use std::os::unix::fs::FileExt;
@@ -17,6 +18,8 @@ fn flash(bytes: u64) -> Flash {
         interval: Duration::ZERO,
         checkpoint_bytes: None,
         card: None,
+        auto_seconds: None,
+        keep_until_full: false,
         scrub: None,
     }
 }
@@ -184,11 +187,18 @@ fn formatting_needs_confirmation_to_overwrite() {
 fn the_cap_comes_from_the_card_the_configuration_or_the_device() {
     let card = Card { endurance_bytes: 30_000_000_000_000, wanted_seconds: 10 * YEAR_SECONDS };
     let counters = StoredCounters::default();
-    let (cap, said) =
-        flush_cap(&Flash { card: Some(card), ..flash(0) }, &counters, &DeviceKind::SdCard);
+    let [sd, ssd] =
+        [DeviceKind::SdCard, DeviceKind::Ssd].map(|kind| Medium { kind, bytes: 32_000_000_000 });
+    let (cap, said) = flush_cap(&Flash { card: Some(card), ..flash(0) }, &counters, sd);
     assert_eq!(cap, Some(FlushCap { per_second: 5, burst: 25 }));
     assert!(said.contains("30.0 TB in 10.0 years"), "{said}");
-    let (cap, _) = flush_cap(&flash(0), &counters, &DeviceKind::SdCard);
+    let (cap, _) = flush_cap(&flash(0), &counters, sd);
     assert_eq!(cap, Some(FlushCap { per_second: 20, burst: 100 }));
-    assert_eq!(flush_cap(&flash(0), &counters, &DeviceKind::Ssd).0, None);
+    assert_eq!(flush_cap(&flash(0), &counters, ssd).0, None);
+
+    let auto = Flash { auto_seconds: Some(10 * YEAR_SECONDS), ..flash(0) };
+    assert_eq!(flush_cap(&auto, &counters, sd).0, Some(FlushCap { per_second: 3, burst: 360 }));
+    assert_eq!(flush_cap(&auto, &counters, ssd).0, None);
+    let overridden = Flash { flushes: Flushes::Unlimited, ..auto };
+    assert_eq!(flush_cap(&overridden, &counters, sd).0, None);
 }

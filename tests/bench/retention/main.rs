@@ -167,7 +167,7 @@ impl World {
                 self.counts.read += bytes.len() as u64;
                 return IoResult::Read(Bytes::copy_from_slice(bytes));
             }
-            Io::Unpack { .. } | Io::Pack { .. } => return IoResult::Failed,
+            Io::Unpack { .. } | Io::Compress { .. } | Io::Pack { .. } => return IoResult::Failed,
         }
         IoResult::Done
     }

@@ -58,6 +58,23 @@ fn a_card_acknowledges_alone_only_if_its_settings_say_so() {
 }
 
 #[test]
+fn a_card_that_is_in_use_keeps_its_flush_limit_and_its_retention() {
+    let variables = |settings: &str| {
+        let card = Card::new("spare");
+        let packaged = "[flash]\ncard_tbw = \"auto\"\nkeep_until_full = true\n";
+        card.write("run/gateway/default.toml", packaged);
+        card.save("gateway.conf", settings);
+        assert_eq!(card.setup("configure"), "");
+        card.read("run/gateway/weir.env")
+    };
+    let old = variables("open=no\n");
+    assert_has(&old, &["WEIR_FLASH_FLUSHES_PER_SECOND=", "WEIR_FLASH_KEEP_UNTIL_FULL=false"]);
+    let new = variables("spare_card=yes\nkeep_until_full=yes\n");
+    assert_has(&new, &["WEIR_FLASH_CARD_TBW=auto", "WEIR_FLASH_KEEP_UNTIL_FULL=true"]);
+    assert!(!new.contains("FLUSHES_PER_SECOND"), "{new}");
+}
+
+#[test]
 fn an_invalid_setting_is_reported_and_ignored() {
     let card = Card::new("invalid");
     card.save("gateway.conf", "");

@@ -15,11 +15,19 @@ use super::message::{Audience, Message};
 use super::outlet::Readiness;
 use super::queue::{Item, Terms};
 use super::sending::readiness_for;
+use super::sharing::Need;
 use super::{Delivery, Outputs, Safeguard};
 use crate::slab::Key;
 
 /// The size of a backlog from which on its subscriber loses QoS 0 messages.
 const QOS_0_BACKLOG_BYTES_MAX: u64 = 8 << 20;
+
+/// A message that the log must keep.
+pub(crate) struct Logged {
+    pub entry: Entry,
+    /// Whether it has QoS 0, and is kept only for shared subscriptions that have no member.
+    pub can_wait: bool,
+}
 
 impl Delivery {
     /// Whether any session, shared subscription or returning client could want a message.
@@ -29,21 +37,21 @@ impl Delivery {
 
     /// Delivers a message on a standalone gateway. Returns its entry if the log must keep it. The
     /// caller appends these in order.
-    pub fn publish(&mut self, message: Message, outputs: &mut Outputs) -> Option<Entry> {
+    pub fn publish(&mut self, message: Message, outputs: &mut Outputs) -> Option<Logged> {
         let is_mirrored = message.is_command() && message.tag().is_some();
         if !self.has_audience() && !is_mirrored {
             return None;
         }
         let mut arrival = Arrival::new(message, Origin::in_log(self.log.end()), outputs.clock.now);
-        let needs_log = self.distribute(&mut arrival, outputs)
-            || self.groups.has_match(message.topic)
+        let is_awaited = self.distribute(&mut arrival, outputs)
             || matches!(message.audience, Audience::Group(_))
             || is_mirrored
             || message.is_command() && (!self.found.is_empty() || self.commands.return_now());
-        needs_log.then(|| {
+        let need = self.share_new(&mut arrival, is_awaited, outputs);
+        (need != Need::Nothing).then(|| {
             self.commands.logged(&message, self.log.end());
             self.log.push(arrival.entry());
-            arrival.entry()
+            Logged { entry: arrival.entry(), can_wait: need == Need::Later }
         })
     }
 

@@ -11,7 +11,8 @@
 //! | done | all earlier messages are done | the group's offset passes it |
 //!
 //! A group reads the durable part of the delivery log. Only the offset of a message in flight is
-//! kept, so a member that never acknowledges costs no more than its window.
+//! kept, so a member that never acknowledges costs no more than its window. On a standalone gateway,
+//! a group that keeps up gets QoS 0 messages without the log.
 //!
 //! [`crate::net::shared`] stores the offsets, and [`super::stripes`] divides the messages
 //! among gateways. QoS 2 is granted as 1, because exactly-once delivery would tie a message to one
@@ -25,6 +26,7 @@ use super::stripes::{Done, Progress, Stripes};
 use super::withheld::Withheld;
 use crate::slab::Key;
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 use weir_client::CommittedOffset;
@@ -68,6 +70,8 @@ pub(crate) struct Groups {
     stored: Vec<String>,
     /// The filters of these and of `by_name`.
     filters: FilterSet,
+    /// The filters of the stored groups that are not in `by_name`.
+    dormant: FilterSet,
 }
 
 #[derive(Debug, Default)]
@@ -91,9 +95,30 @@ pub(super) struct Group {
     /// Time since which messages have waited without any member having capacity.
     pub held_up: Option<Instant>,
     pub withheld: Withheld,
+    /// The newest entries, if the group has no use for them. Its offset passes them only once they
+    /// are durable.
+    passed: Range<i64>,
 }
 
 impl Group {
+    /// Whether the group has delivered everything before a new entry's offset.
+    pub fn is_next(&self, offset: i64) -> bool {
+        self.has_read_to(offset) && !self.is_paused && self.waiting.is_empty()
+    }
+
+    fn has_read_to(&self, offset: i64) -> bool {
+        let from = if self.passed.end == offset { self.passed.start } else { offset };
+        self.progress.as_ref().is_some_and(|progress| progress.first() >= from)
+    }
+
+    /// Skips a new entry, if the group has read all earlier ones.
+    pub fn pass(&mut self, offset: i64) {
+        if self.has_read_to(offset) {
+            let start = if self.passed.end == offset { self.passed.start } else { offset };
+            self.passed = start..offset + 1;
+        }
+    }
+
     pub fn done(&mut self, offset: i64) {
         self.progress.iter_mut().for_each(|progress| _ = progress.left.remove(&offset));
     }
@@ -146,8 +171,8 @@ impl Groups {
         }
         let filter = shared_filter(name).filter(|_| self.admits_group(name))?;
         let group = Group { filter: filter.into(), ..Group::default() };
-        self.filters.insert(filter);
         self.by_name.insert(name.into(), group);
+        self.collect_filters();
         self.new.push(name.into());
         Some(false)
     }
@@ -187,6 +212,12 @@ impl Groups {
         let names =
             self.stored.iter().map(String::as_str).chain(self.by_name.keys().map(|it| &**it));
         self.filters = names.filter_map(shared_filter).collect();
+        let dormant = self.stored.iter().filter(|name| !self.by_name.contains_key(name.as_str()));
+        self.dormant = dormant.filter_map(|name| shared_filter(name)).collect();
+    }
+
+    pub(super) fn has_dormant_match(&self, topic: &str) -> bool {
+        self.dormant.has_match(topic)
     }
 
     pub(super) fn has_filters(&self) -> bool {
@@ -345,7 +376,8 @@ impl Groups {
                 continue;
             }
             let is_for_another = matches!(message.audience, Audience::Group(it) if *it != **name);
-            let is_done = arrival.mark.is_some_and(|mark| mark.has_receiver(name));
+            let is_done = arrival.mark.is_some_and(|mark| mark.has_receiver(name))
+                || group.passed.contains(&offset);
             if is_for_another || is_done || !is_match(&group.filter, message.topic) {
                 progress.left.remove(&offset);
                 continue;
@@ -379,6 +411,9 @@ impl Groups {
 
     /// Moves groups back whose offsets lie beyond the end of the log.
     pub(super) fn log_ends_at(&mut self, end: i64) {
+        for group in self.by_name.values_mut().filter(|group| group.passed.end > end) {
+            group.passed = 0..0;
+        }
         for progress in self.progresses().filter(|progress| progress.next > end) {
             *progress = Progress::new(progress.stripes, Done::below(end));
         }

@@ -1,10 +1,11 @@
 //! Hands out the messages of shared subscriptions to members in turn.
 
 use super::clearance::{Clearance, Clearing};
-use super::entry::Entry;
+use super::entry::{Arrival, Entry};
+use super::filters::is_match;
 use super::groups::Group;
 use super::journal::Recipient;
-use super::message::PacketFields;
+use super::message::{Audience, PacketFields};
 use super::outlet::{Readiness, log_too_large};
 use super::queue::{ITEM_BYTES, Terms};
 use super::{Delivery, Outputs};
@@ -25,7 +26,53 @@ enum Turn {
     Withheld,
 }
 
+/// The use that subscribers have for a message's entry in the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Need {
+    Nothing,
+    /// When a member joins.
+    Later,
+    Now,
+}
+
 impl Delivery {
+    /// Hands a new QoS 0 message straight to the groups that have nothing older to deliver, which
+    /// spares a flush. `is_awaited` says that the log gets it anyway.
+    pub(super) fn share_new(
+        &mut self,
+        arrival: &mut Arrival,
+        is_awaited: bool,
+        outputs: &mut Outputs,
+    ) -> Need {
+        let (message, offset) = (arrival.message, arrival.origin.offset);
+        let mut need = if is_awaited { Need::Now } else { Need::Nothing };
+        if !self.groups.has_match(message.topic) {
+            return need;
+        }
+        if message.qos > 0 || message.is_command() || matches!(message.audience, Audience::Group(_))
+        {
+            return Need::Now;
+        }
+        if self.groups.has_dormant_match(message.topic) {
+            need = need.max(Need::Later);
+        }
+        let (mut by_name, mut served) = (std::mem::take(&mut self.groups.by_name), Vec::new());
+        for (name, group) in by_name.iter_mut() {
+            let is_served = !is_match(&group.filter, message.topic)
+                || group.is_next(offset)
+                    && self.send_to_next_member((name, group), &arrival.entry(), outputs)
+                        == Turn::Done;
+            match is_served {
+                true => served.push(group),
+                false if group.members.is_empty() => need = need.max(Need::Later),
+                false => need = Need::Now,
+            }
+        }
+        served.into_iter().filter(|_| need != Need::Nothing).for_each(|group| group.pass(offset));
+        self.groups.by_name = by_name;
+        need
+    }
+
     pub(super) fn hand_out(&mut self, outputs: &mut Outputs) {
         if self.groups.is_empty() {
             return;

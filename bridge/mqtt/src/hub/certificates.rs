@@ -82,8 +82,8 @@ impl Hub {
             return;
         }
         let (delivery, mut outputs) = self.outputs();
-        if let Some(entry) = delivery.publish(certificate, &mut outputs) {
-            self.push_entry((entry.bytes(), &[]), copy, AckToken::Untracked);
+        if let Some(logged) = delivery.publish(certificate, &mut outputs) {
+            self.push_entry((logged.entry.bytes(), &[]), copy, AckToken::Untracked);
         }
     }
 

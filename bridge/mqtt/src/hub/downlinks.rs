@@ -99,8 +99,8 @@ impl Hub {
             return is_needed;
         }
         let (delivery, mut outputs) = self.outputs();
-        let Some(entry) = delivery.publish(message, &mut outputs) else { return false };
-        self.push_entry((entry.bytes(), &headers), copy, AckToken::Untracked);
+        let Some(logged) = delivery.publish(message, &mut outputs) else { return false };
+        self.push_entry((logged.entry.bytes(), &headers), copy, AckToken::Untracked);
         true
     }
 

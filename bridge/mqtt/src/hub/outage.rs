@@ -289,6 +289,7 @@ impl Hub {
             }
             AckToken::Untracked
             | AckToken::Lazy
+            | AckToken::Patient
             | AckToken::Session { .. }
             | AckToken::Will { .. } => {}
         }

@@ -60,7 +60,7 @@ impl Hub {
             }
         };
         match token {
-            AckToken::Untracked | AckToken::Lazy => {}
+            AckToken::Untracked | AckToken::Lazy | AckToken::Patient => {}
             AckToken::Publish { connection, number, .. } => {
                 self.acknowledge_or_end(connection, number, rejected, now);
             }

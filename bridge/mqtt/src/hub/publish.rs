@@ -6,6 +6,7 @@ use crate::connection::Blocked;
 use crate::delivery::Safeguard;
 use crate::ingest::{AckToken, Part, PartitionHandle, TopicNumber};
 use crate::notices::Merged;
+use crate::packet::sparkplug::certificate_of;
 use crate::packet::{Incoming, MqttError, Publish, Version, is_reserved, reason, response};
 use crate::session::{Exchange, Missing, Position, Session, exchange};
 use crate::slab::Key;
@@ -109,7 +110,7 @@ impl Hub {
             Ok(target) => target,
             Err(why) => return Ok(Step::Wait(why)),
         };
-        let token = if is_lazy { AckToken::Lazy } else { AckToken::Untracked };
+        let token = self.token_for_qos_0(&message);
         let storing = Storing { target, publisher, identity: None, missing: None, token };
         match publish.qos {
             0 => _ = self.push(&message, storing),
@@ -121,6 +122,19 @@ impl Hub {
             self.stats.counters().source(source, |status| status.messages += 1);
         }
         Ok(Step::Handled)
+    }
+
+    /// On a site, subscribers wait until retained messages and certificates are stored.
+    fn token_for_qos_0(&self, message: &Incoming) -> AckToken {
+        if message.publish.qos > 0 {
+            AckToken::Untracked
+        } else if !self.notices.is_site() {
+            AckToken::Lazy
+        } else if message.publish.retain || certificate_of(message.topic).is_some() {
+            AckToken::Untracked
+        } else {
+            AckToken::Patient
+        }
     }
 
     fn at_least_once(&mut self, key: Key, message: &Incoming, storing: Storing) {

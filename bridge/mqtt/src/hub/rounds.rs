@@ -168,9 +168,10 @@ impl Hub {
         let now = self.clock.now;
         loop {
             self.rounds.sync = match self.rounds.sync {
-                Sync::Idle if self.delivery.syncs().begin() => Sync::Announcing(
-                    self.synced_partitions().map(|partition| self.ingest.pushed(partition)),
-                ),
+                Sync::Idle if self.delivery.syncs().begin() => {
+                    self.ingest.stop_waiting();
+                    Sync::Announcing(self.synced_partitions().map(|it| self.ingest.pushed(it)))
+                }
                 Sync::Announcing(_) | Sync::ToQuery | Sync::Querying if self.is_isolated() => {
                     reading(0, 0, now)
                 }

@@ -157,11 +157,16 @@ impl Hub {
         let count = 2 + usize::from(incoming.publish.dup && self.cut().is_some());
         let headers = identified.as_ref().map_or(&[][..], |headers| &headers[..count]);
         let stored_in = self.ingest.name(storing.target.partition).0;
+        // Subscribers are waiting to read the entry, and sessions store its offset.
+        let mut token = match storing.token {
+            AckToken::Lazy | AckToken::Patient => AckToken::Untracked,
+            token => token,
+        };
         if self.cut().is_some() {
             let stored_in = stored_in.to_string();
             self.skip_if_delivered(incoming);
             let message = Message { stored_in: Some(&stored_in), ..message };
-            self.log_alone(message, headers, copy, storing.token);
+            self.log_alone(message, headers, copy, token);
             return true;
         }
         let message = Message { stored_in: Some(stored_in), ..message };
@@ -173,10 +178,13 @@ impl Hub {
             let clock = self.site.clock(self.clock);
             let (connections, access) = (&mut self.connections, self.auth.access());
             entry = self.delivery.publish(message, &mut Outputs { connections, access, clock });
-            entry.as_ref().map(|entry| entry.bytes())
+            if entry.as_ref().is_some_and(|it| it.can_wait) && token == AckToken::Untracked {
+                token = AckToken::Patient;
+            }
+            entry.as_ref().map(|logged| logged.entry.bytes())
         };
         let Some(value) = value else { return false };
-        self.push_entry((value, headers), copy, storing.token);
+        self.push_entry((value, headers), copy, token);
         true
     }
 
@@ -190,8 +198,6 @@ impl Hub {
     ) {
         let Clock { now, wall_ms } = self.site.clock(self.clock);
         let (log, is_standalone) = (self.internal_partition(Internal::Log), !self.shares_log());
-        // Subscribers are waiting to read the entry, and sessions store its offset.
-        let token = if token == AckToken::Lazy { AckToken::Untracked } else { token };
         let token = for_part(token, Part::Entry);
         let record = Record { timestamp: wall_ms, key: b"", value: Some(value), headers };
         match copy {

@@ -26,6 +26,9 @@ const SLOW: Duration = Duration::from_secs(1);
 /// followers.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(40);
 
+/// The queued bytes at which patient records are sent.
+const PATIENT_BYTES_MAX: usize = 128 << 10;
+
 #[derive(Debug)]
 pub(super) struct BrokerQueue {
     pub node: NodeId,
@@ -90,8 +93,37 @@ impl Ingest {
 
     /// Whether a broker has a request to send now.
     pub fn has_request(&self, broker: usize) -> bool {
-        self.may_send(broker)
-            && self.brokers[broker].listed.iter().any(|number| self.partitions[*number].is_ready())
+        self.may_send(broker) && self.ready(broker).next().is_some()
+    }
+
+    /// Returns the time until which a broker's next request should wait for more records, or `None`
+    /// to send it immediately.
+    pub fn sends_at(&self, broker: usize) -> Option<Instant> {
+        let BrokerQueue { pace, requests, .. } = &self.brokers[broker];
+        let waits = self.ready(broker).map(Partition::waits_until);
+        let patient = self.is_patient(broker).then(|| waits.min().flatten()).flatten();
+        pace.next(requests.len()).max(patient)
+    }
+
+    /// Whether patient records stay behind when the next request is sent, because it causes no
+    /// flush that they could share.
+    pub(super) fn may_stay_behind(&self, broker: usize, now: Instant) -> bool {
+        let waits = |it: &Partition| it.waits_until().is_some_and(|until| now < until);
+        self.is_patient(broker) && self.ready(broker).all(|it| waits(it) || it.is_next_lazy())
+    }
+
+    fn is_patient(&self, broker: usize) -> bool {
+        !self.brokers[broker].pace.is_waited_for() && self.queued_bytes() < PATIENT_BYTES_MAX
+    }
+
+    fn ready(&self, broker: usize) -> impl Iterator<Item = &Partition> {
+        let listed = self.brokers[broker].listed.iter().map(|number| &self.partitions[*number]);
+        listed.filter(|partition| partition.is_ready())
+    }
+
+    /// Sends the records that are waiting for others.
+    pub fn stop_waiting(&mut self) {
+        self.partitions.iter_mut().for_each(|it| it.patience.allowed(Duration::ZERO));
     }
 
     pub(super) fn may_send(&self, broker: usize) -> bool {

@@ -17,6 +17,7 @@ mod opening;
 mod outage;
 mod pace;
 mod partition;
+mod patience;
 mod rebuild;
 mod request;
 mod sealed;
@@ -75,6 +76,8 @@ pub(crate) enum AckToken {
     /// A QoS 0 publish on a standalone gateway. Nothing depends on its being durable, so it counts
     /// as done once the node has accepted it, and the node may flush it lazily.
     Lazy,
+    /// A QoS 0 publish that may wait for others before it is sent: see [`patience`].
+    Patient,
     /// A QoS 1 publish, identified by its sequence number on the connection.
     Publish {
         connection: Key,
@@ -246,13 +249,6 @@ impl Ingest {
         self.brokers[broker].pace.expedite();
     }
 
-    /// Returns the time until which a broker's next request should wait for more records, or `None`
-    /// to send it immediately.
-    pub fn sends_at(&self, broker: usize) -> Option<Instant> {
-        let BrokerQueue { pace, requests, .. } = &self.brokers[broker];
-        pace.next(requests.len())
-    }
-
     /// Whether no record is queued or in flight, except for unwritable and paused partitions.
     pub fn is_idle(&self) -> bool {
         let is_drained = self.brokers.iter().all(|broker| broker.requests.is_empty());
@@ -271,15 +267,21 @@ impl Ingest {
             return None;
         }
         let (mut included, mut bytes) = (Vec::new(), 0);
+        let (may_wait, mut has_more) = (self.may_stay_behind(broker, now), false);
         let mut listed = std::mem::take(&mut self.brokers[broker].listed);
         listed.retain(|number| {
             let partition = &mut self.partitions[*number];
             partition.listed = partition.is_ready();
+            if may_wait && partition.waits_until().is_some_and(|until| now < until) {
+                return partition.listed;
+            }
             if partition.listed && bytes < REQUEST_BYTES {
+                partition.patience.sent(now);
                 bytes += partition.send().len();
                 included.push(*number);
                 partition.listed = partition.is_ready();
             }
+            has_more |= partition.listed;
             partition.listed
         });
         self.brokers[broker].listed = listed;
@@ -287,7 +289,7 @@ impl Ingest {
             return None;
         }
         let BrokerQueue { pace, listed, .. } = &mut self.brokers[broker];
-        pace.sent(now, !listed.is_empty());
+        pace.sent(now, has_more);
         if listed.iter().any(|number| self.partitions[*number].has_full_batch()) {
             pace.batch_filled();
         }
@@ -319,6 +321,8 @@ impl Ingest {
         }
         self.brokers[broker].pace.on_response(now.saturating_duration_since(sent.at));
         let mut result = ProduceResult::default();
+        let patience = Duration::from_millis(response.throttle_time_ms.max(0) as u64);
+        sent.partitions.iter().for_each(|it| self.partitions[*it].patience.allowed(patience));
         let mut missing = sent.partitions;
         for topic in response.responses {
             let known = self.by_name.get(&topic.name).map(|known| known.0);

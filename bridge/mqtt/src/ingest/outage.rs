@@ -124,7 +124,9 @@ impl Ingest {
                 tokens.extend(partition.batches().flat_map(|(_, tokens)| tokens));
             }
         }
-        tokens.retain(|token| !matches!(token, AckToken::Lazy | AckToken::Untracked));
+        tokens.retain(|token| {
+            !matches!(token, AckToken::Lazy | AckToken::Patient | AckToken::Untracked)
+        });
         tokens
     }
 

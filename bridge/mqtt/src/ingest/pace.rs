@@ -56,6 +56,10 @@ impl Pace {
         self.is_waited_for = true;
     }
 
+    pub fn is_waited_for(&self) -> bool {
+        self.is_waited_for
+    }
+
     pub fn batch_filled(&mut self) {
         self.has_full_batch = true;
     }

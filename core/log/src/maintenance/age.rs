@@ -31,6 +31,8 @@ pub(super) struct ExpiryCandidate {
     last_seq: u64,
     /// A lower bound on the age of the newest of these records.
     pub age_ms: i64,
+    /// Whether the records have outlived their retention only because there was space.
+    pub is_spare: bool,
     may_be_copied: bool,
 }
 
@@ -121,8 +123,10 @@ pub(super) fn candidates(store: &Store) -> Vec<ExpiryCandidate> {
         let may_be_copied = lane == RetentionClass::Compacted as u8 || lane != partition.lane as u8;
         let arrived = partition.arrivals.by(end).unwrap_or(i64::MAX);
         let age_ms = store.clock().open_ms.saturating_sub(arrived).max(0);
+        let is_overdue = age_ms >= partition.policy.retention.ms && rank == Rank::Unheld;
+        let is_spare = partition.policy.keeps_until_full && is_overdue;
         let candidate =
-            ExpiryCandidate { number, rank, end, bytes, last_seq, age_ms, may_be_copied };
+            ExpiryCandidate { number, rank, end, bytes, last_seq, age_ms, is_spare, may_be_copied };
         (end <= partition.final_end()).then_some(candidate)
     };
     store.partitions().iter().filter_map(candidate).collect()

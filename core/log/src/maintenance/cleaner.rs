@@ -35,6 +35,7 @@
 
 use crate::maintenance::age::kept_tail;
 use crate::maintenance::rewrite::{Request, Response, Task};
+use crate::pack::Contents;
 use crate::policy::{Rank, RetentionClass};
 use crate::store::Store;
 use crate::store::index::space::{Rejected, SlotState};
@@ -394,7 +395,7 @@ fn slot_contents(store: &Store) -> Vec<SlotContents> {
             contents.busy |= busy;
             contents.stays |=
                 !retention.yields_to_pressure || index >= tail || end > partition.final_end();
-            let expires = match retention.ms {
+            let expires = match partition.policy.expiry_ms() {
                 ms if ms >= 0 && end <= partition.held_above(Rank::Unheld) => {
                     let arrived = partition.arrivals.by(end).unwrap_or(store.clock().open_ms);
                     arrived.saturating_add(ms)
@@ -444,35 +445,37 @@ fn copy_frames(
         let header = FrameHeader::verify(&extent[at..], seed)?;
         let body = extent.slice(at + FRAME_HEADER_BYTES..at + header.frame_bytes());
         at += header.frame_bytes();
-        // The frame's live offsets, and the run that contains them.
-        let base = live.from.max(header.base_offset);
-        let end = live.until.min(header.end_offset());
-        let overlaps = |&&(from, until): &&(Offset, Offset)| from < end && base < until;
-        let Some(&(from, until)) = runs.iter().find(overlaps).filter(|_| base < end) else {
-            continue;
-        };
-        let header = header.copy();
         let max_timestamp = BatchHeader::parse(&body).map_or(-1, |batch| batch.max_timestamp);
-        let frame = Pending { header, max_timestamp, body };
-        // The rest of a batch that a truncation has split is a hole.
-        let whole = !frame.body.is_empty() && frame.end_offset() <= until.min(live.until);
-        let epoch = frame.header.leader_epoch;
-        let hole = || Pending::hole(live.partition, base.max(from), end.min(until), epoch);
-        let Some(frame) = (if whole { Some(frame) } else { hole() }) else { continue };
-        let FrameHeader { base_offset, last_offset_delta, .. } = frame.header;
-        if frame.body.is_empty()
-            && let Some(last) = copies.last_mut()
-            && last.body.is_empty()
-            && last.header.partition == frame.header.partition
-            && last.header.leader_epoch == epoch
-            && last.end_offset() == base_offset
-            && let Some(delta) = last.header.last_offset_delta.checked_add(1)
-            && let Some(delta) = delta.checked_add(last_offset_delta)
-        {
-            last.header.last_offset_delta = delta;
-            continue;
+        let frame = Pending { header: header.copy(), max_timestamp, body };
+        let is_batch = !frame.body.is_empty() && Contents::of(&frame.body).is_none();
+        // Only a truncation can split a batch, but any parts of a pack can be superseded.
+        for &(from, until) in runs {
+            let base = header.base_offset.max(live.from).max(from);
+            let end = header.end_offset().min(live.until).min(until);
+            if base < end && is_batch && end == header.end_offset() {
+                copies.push(frame);
+                break;
+            } else if let Some(part) = (base < end).then(|| frame.part(base..end)).flatten() {
+                push_part(copies, part);
+            }
         }
-        copies.push(frame);
     }
     Some(())
+}
+
+/// Adds the copy of a part of a frame. A hole lengthens the one before it.
+fn push_part(copies: &mut Vec<Pending>, part: Pending) {
+    let FrameHeader { base_offset, last_offset_delta, leader_epoch, partition, .. } = part.header;
+    if part.body.is_empty()
+        && let Some(last) = copies.last_mut()
+        && last.body.is_empty()
+        && (last.header.partition, last.header.leader_epoch) == (partition, leader_epoch)
+        && last.end_offset() == base_offset
+        && let Some(delta) = last.header.last_offset_delta.checked_add(1)
+        && let Some(delta) = delta.checked_add(last_offset_delta)
+    {
+        last.header.last_offset_delta = delta;
+    } else {
+        copies.push(part);
+    }
 }

@@ -239,7 +239,7 @@ impl Task for Defragmenter {
                 work.done = (partition, end);
             }
             work.stretch = Some(stretch);
-            return Request::Read(FetchSpec::of(partition, from..end, bytes_max));
+            return Request::ReadStored(FetchSpec::of(partition, from..end, bytes_max));
         }
         Request::Nothing
     }

@@ -82,7 +82,7 @@ impl Task for Measurer {
             self.turn_bytes = 0;
             return Request::Yield;
         }
-        Request::Read(FetchSpec::of(*number, unread.clone(), TURN_BYTES))
+        Request::ReadStored(FetchSpec::of(*number, unread.clone(), TURN_BYTES))
     }
 
     fn on_response(&mut self, _: &Store, response: Response) -> Request {

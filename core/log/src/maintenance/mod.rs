@@ -10,22 +10,26 @@
 //! | `cleaner` | frees slots that are mostly dead, by copying their live records |
 //! | `defrag` | defragments partitions to keep the index within its limit |
 //! | `compaction` | key compaction |
+//! | `packing` | replaces old batches with packs |
 //! | `probe` | determines which offsets are lost around a failed read |
 //! | `transactions` | reads partitions again whose transaction state is incomplete |
 //! | `scrub`, `verify` | reads all slots in use periodically, to find bit rot |
 //! | `wear` | limits flushes, to extend the card's lifetime |
 //! | `outlook` | estimates the space that is left for records that a mirror has not sent |
+//! | `history` | estimates how far back the records reach, now and at the present rate |
 //! | `pressure` | tracks and reports how much of the disk budget is left |
 //!
-//! The three jobs that rewrite records share one mechanism: see `rewrite`. When free slots are low,
+//! The four jobs that rewrite records share one mechanism: see `rewrite`. When free slots are low,
 //! `reclaim` decides which job reclaims space.
 
 mod age;
 mod cleaner;
 mod compaction;
 mod defrag;
+mod history;
 mod measure;
 pub mod outlook;
+mod packing;
 mod pressure;
 mod probe;
 mod reclaim;
@@ -43,6 +47,7 @@ use crate::maintenance::cleaner::Cleaner;
 use crate::maintenance::compaction::{Compactor, Urgency};
 use crate::maintenance::defrag::Defragmenter;
 use crate::maintenance::measure::Measurer;
+use crate::maintenance::packing::Packer;
 use crate::maintenance::probe::Prober;
 use crate::maintenance::reclaim_schedule::ReclaimSchedule;
 use crate::maintenance::retention::Expiry;
@@ -59,6 +64,8 @@ use weir_protocol::types::{Offset, PartitionNumber, Time, WallTime};
 pub struct Jobs {
     /// Whether new jobs are suppressed for shutdown.
     pub winding_down: bool,
+    /// Whether a tool has the log open, which cannot unpack and serves no consumer.
+    pub is_offline: bool,
     pressure: Pressure,
     reclaim: ReclaimSchedule,
     pub retention: Expiry,
@@ -66,6 +73,7 @@ pub struct Jobs {
     cleaner: Worker<Cleaner>,
     defragmenter: Worker<Defragmenter>,
     compactor: Worker<Compactor>,
+    packer: Worker<Packer>,
     pub prober: Prober,
     transactions: TransactionReader,
     pub scrub: Scrub,
@@ -95,13 +103,16 @@ impl Jobs {
                 self.rewritten(store, number);
             }
         }
+        if self.packing_due(store).is_some_and(|at| at <= now) {
+            self.pack(now, store);
+        }
         if self.reclaim.is_due(now, store) || self.cleaner.due().is_some() {
             self.reclaim_space(now, store);
         }
         if self.defragmenter.due().is_some() {
             self.defragment(now, store);
         }
-        if (store.is_running() || store.is_fenced()) && !self.winding_down {
+        if (store.is_running() || store.is_fenced()) && !self.winding_down && !self.is_offline {
             self.transactions.advance(store);
         }
         while store.is_running() && store.closes_at().is_some_and(|at| at <= now) {
@@ -116,7 +127,8 @@ impl Jobs {
     pub fn deadline(&self, store: &Store) -> Option<Time> {
         // The scrub would take the footers that are waiting to be written for damaged ones.
         let scrub = self.scrub.due().filter(|_| !store.is_read_only());
-        let due = [scrub, self.compaction_due(store), self.measuring_due(store)];
+        let due =
+            [scrub, self.compaction_due(store), self.measuring_due(store), self.packing_due(store)];
         due.into_iter().flatten().min()
     }
 
@@ -165,6 +177,7 @@ impl Jobs {
     ) -> Option<Event> {
         let response = self.measurer.handle(now, store, request_id, response)?;
         let response = self.compactor.handle(now, store, request_id, response)?;
+        let response = self.packer.handle(now, store, request_id, response)?;
         match self.defragmenter.handle(now, store, request_id, response)? {
             Response::Batches(result) => Some(Event::Fetched { request_id, result }),
             Response::Repacked(batch) => Some(Event::Unpacked { request_id, batch }),
@@ -182,6 +195,9 @@ impl Jobs {
         }
         let is_dirty = self.compactor.task.note_fresh(committed.compacted_bytes);
         self.wear.govern(now, store);
+        if self.packer.task.note_commit(now, store) {
+            self.want_packing();
+        }
         if self.retention.apply_for_slot(now, store) || !self.measurer.task.is_idle() {
             self.start_measuring(store);
         }
@@ -208,6 +224,7 @@ impl Jobs {
         self.retention.apply(now, store);
         self.cleaner.task.recheck();
         self.compactor.task.recheck();
+        self.want_packing();
         self.reclaim.recheck();
         self.reclaim_space(now, store);
         self.start_compaction(store, Urgency::Usual);
@@ -273,6 +290,39 @@ impl Jobs {
         if store.is_running() && !self.is_paused(store) && room && capped {
             self.defragmenter.advance(now, store);
         }
+    }
+
+    pub fn start_packing(&mut self) {
+        if self.packer.task.enable() {
+            self.want_packing();
+        }
+    }
+
+    fn want_packing(&mut self) {
+        if self.packer.task.want() {
+            self.packer.begin();
+        }
+    }
+
+    fn pack(&mut self, now: Time, store: &mut Store) {
+        self.packer.advance(now, store);
+        if let Some(number) = self.packer.task.number() {
+            self.rewritten(store, number);
+        }
+        if self.packer.task.finish(store) {
+            self.want_packing();
+        }
+        if !self.packer.task.is_promising() {
+            self.reclaim.recheck();
+        }
+    }
+
+    fn packing_due(&self, store: &Store) -> Option<Time> {
+        // Packs would discard the copies that other jobs have queued.
+        let yields = !self.cleaner.task.is_idle() || store.is_copying();
+        let may_run = store.is_running() && !store.is_read_only() && !self.is_paused(store);
+        let due = self.packer.due().filter(|_| may_run && !yields)?;
+        Some(due.max(self.packer.task.waits_until(store)))
     }
 
     /// Starts measuring a run that retention is waiting for, or resumes after a commit.
@@ -347,11 +397,15 @@ impl Jobs {
         if self.compactor.task.dropped(number) {
             self.compactor.forget();
         }
+        if self.packer.task.number() == Some(number) {
+            // It may be waiting for packs that are never written. Its next turn ends the job.
+            self.packer.begin();
+        }
     }
 
     pub fn configure(&mut self, now: Time, store: &mut Store, settings: MaintenanceSettings) {
         self.scrub.set_plan(now, store, settings.scrub);
-        self.wear = Wear::new(now, settings.card, settings.life);
+        self.wear = Wear::new(now, &settings);
         self.wear.set_cap(store);
     }
 
@@ -360,7 +414,9 @@ impl Jobs {
         stats.slots_cleaned = self.cleaner.task.slots_cleaned;
         stats.index.runs_gathered = self.defragmenter.task.runs_merged;
         stats.compaction = self.compactor.task.stats;
+        stats.packing.is_enabled = self.packer.task.is_enabled();
         stats.expired_early_records = self.retention.expired_early_records;
+        stats.history = history::history(store);
         stats.scrub = self.scrub.stats.clone();
         self.wear.add_stats(store, stats);
     }

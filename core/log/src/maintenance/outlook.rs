@@ -81,7 +81,8 @@ fn measure(store: &Store, kept: &[u64]) -> (u64, u64) {
 /// The time until `retention.ms` or `retention.bytes` reaches the record at `from`.
 fn expires_in_ms(partition: &Partition, from: Offset, waiting_ms: u64) -> Option<u64> {
     let retention = partition.policy.retention;
-    let by_time = u64::try_from(retention.ms).ok().map(|ms| ms.saturating_sub(waiting_ms));
+    let by_time =
+        u64::try_from(partition.policy.expiry_ms()).ok().map(|ms| ms.saturating_sub(waiting_ms));
     let by_bytes = u64::try_from(retention.bytes).ok().filter(|_| waiting_ms > 0).map(|max| {
         let runs = partition.runs.iter().enumerate();
         let bytes = runs.map(|(index, run)| run.live_bytes(partition.run_end(index), from));

@@ -4,11 +4,13 @@
 //! |---|---|---|
 //! | 1 | before the first warning | log starts and checkpoints free slots without live records |
 //! | 2 | the same | compaction of partitions that are due, or of all if much is dirty |
-//! | 3 | the same | cleaning, of fuller slots as fewer are free |
+//! | 3 | the same | cleaning, of fuller slots as fewer are free; or else spare records expire |
 //! | 4 | at `Space::pressure` | the oldest records without a hold expire early |
 //! | 5 | the same | cleaning of slots that are up to 7/8 live |
 //! | 6 | the same | held records expire early, the lowest priority first |
 //! | 7 | an append was rejected | compaction of all dirty partitions, and sealing of open slots |
+//!
+//! Step 4 waits while batches are being packed, unless producers are about to be rejected.
 //!
 //! When an internal topic is out of space, small internal topics are compacted before step 2.
 //!
@@ -24,6 +26,7 @@
 
 use crate::maintenance::compaction::Urgency;
 use crate::maintenance::reclaim_schedule::Survey;
+use crate::maintenance::retention::has_spare;
 use crate::maintenance::{Jobs, cleaner, pressure};
 use crate::store::Store;
 use weir_protocol::types::Time;
@@ -44,20 +47,35 @@ impl Jobs {
         let is_tight = store.space().available() <= store.space().tight();
         let is_mostly_empty = is_tight && self.survey(store).is_mostly_empty;
         let would_warn = is_mostly_empty && store.space().available() <= store.space().low();
-        let is_cleaning = self.clean(now, store, would_warn.then_some(cleaner::HARD));
+        let can_spare = is_tight && store.partitions().values().any(|it| has_spare(store, it));
+        let is_cleaning =
+            self.clean(now, store, (would_warn || can_spare).then_some(cleaner::HARD));
         if !is_cleaning {
             self.defragment(now, store);
         }
         let is_rewriting = !self.compactor.task.is_idle() || store.is_copying();
         let is_moving = is_rewriting && store.has_space_to_move() && !self.is_paused(store);
         let is_passing = is_mostly_empty && (is_freeing || is_cleaning || is_moving);
-        pressure::note(&mut self.pressure, store.space(), is_passing);
+        if can_spare
+            && !is_freeing
+            && !is_cleaning
+            && let Some(age_ms) = self.retention.expire_spare(now, store)
+        {
+            return self.cleaner.task.note_wrapping(store, age_ms);
+        }
+        let is_making_room = can_spare
+            && (is_freeing || is_cleaning)
+            && store.space().available() > store.space().reserve();
+        pressure::note(&mut self.pressure, store.space(), is_passing || is_making_room);
 
         let is_short = store.space().available() <= store.space().pressure();
         if !is_short || is_freeing || is_cleaning || is_passing {
             return;
         }
         let has_time = !starved.any() && store.space().available() > store.space().reserve();
+        if has_time && self.packer.task.is_promising() && !self.is_paused(store) {
+            return;
+        }
         if let Some(age_ms) = self.retention.expire_unheld(now, store) {
             return self.cleaner.task.note_wrapping(store, age_ms);
         }

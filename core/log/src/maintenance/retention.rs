@@ -12,6 +12,9 @@
 //! records expire in the order of their [`Rank`], and within a rank the oldest go first (`age`).
 //! Held records and kept tails that remain in a slot are moved by the cleaner.
 //!
+//! If a partition keeps its records until the log is full, those older than `retention.ms` are
+//! *spare*. They expire just before the first warning about space, and do not count as lost.
+//!
 //! Expiry causes no commits: see [`Store::expire`].
 
 use crate::maintenance::age::{Ages, candidates};
@@ -84,7 +87,12 @@ impl Expiry {
 
     /// Expires the oldest records that have no hold. Returns their age in milliseconds, if any.
     pub fn expire_unheld(&mut self, now: Time, store: &mut Store) -> Option<i64> {
-        self.expire_oldest(now, store, Rank::Unheld)
+        self.expire_oldest(now, store, Rank::Unheld, false)
+    }
+
+    /// Like [`Expiry::expire_unheld`], for spare records.
+    pub fn expire_spare(&mut self, now: Time, store: &mut Store) -> Option<i64> {
+        self.expire_oldest(now, store, Rank::Unheld, true)
     }
 
     /// Expires the oldest records of the lowest rank. Returns whether there were any, or whether
@@ -100,7 +108,7 @@ impl Expiry {
             return false;
         };
         let before = self.expired_early_records;
-        self.expire_oldest(now, store, rank);
+        self.expire_oldest(now, store, rank, false);
         self.last_loss = Some((rank, store.clock().open_ms));
         let records = self.expired_early_records - before;
         const GAP: &str = "The target gets a gap marker for them. Restore the link";
@@ -141,19 +149,28 @@ impl Expiry {
     /// Expires the oldest records of one rank, a slot at a time. Where they share their slots with
     /// records that stay, it continues until about half a slot has expired, because a commit for
     /// each small share would not keep up with the producers.
-    fn expire_oldest(&mut self, now: Time, store: &mut Store, rank: Rank) -> Option<i64> {
+    fn expire_oldest(
+        &mut self,
+        now: Time,
+        store: &mut Store,
+        rank: Rank,
+        only_spare: bool,
+    ) -> Option<i64> {
         let (mut bytes, mut age_ms, mut ages) = (0, None, Ages::default());
         while bytes < u64::from(store.geometry().slot_bytes) / 2 {
             let mut candidates = candidates(store);
-            let is_shared = candidates.iter().any(|candidate| candidate.rank != rank);
-            candidates.retain(|candidate| candidate.rank == rank);
+            let count = candidates.len();
+            candidates.retain(|it| it.rank == rank && (it.is_spare || !only_spare));
+            let is_shared = candidates.len() < count;
             if candidates.is_empty() {
                 break;
             }
             let were_moved = ages.retain_oldest(store, &mut candidates);
             for candidate in candidates {
                 let before = store.partitions()[&candidate.number].log_start;
-                self.expired_early_records += (candidate.end.0 - before.0) as u64;
+                if !candidate.is_spare {
+                    self.expired_early_records += (candidate.end.0 - before.0) as u64;
+                }
                 store.expire(now, candidate.number, candidate.end);
                 bytes += u64::from(candidate.bytes);
                 age_ms = Some(candidate.age_ms);
@@ -166,11 +183,20 @@ impl Expiry {
     }
 }
 
+/// Whether a partition begins with spare records.
+pub(super) fn has_spare(store: &Store, partition: &Partition) -> bool {
+    let Partition { policy, log_start, .. } = *partition;
+    let since = store.clock().open_ms.saturating_sub(policy.retention.ms);
+    policy.keeps_until_full
+        && partition.arrivals.before(since) > log_start
+        && partition.rank_at(log_start) == Rank::Unheld
+}
+
 /// The first offset that retention keeps, if that is beyond the log start.
 fn retention_point(store: &Store, number: PartitionNumber) -> Option<Offset> {
     let partition = &store.partitions()[&number];
     let retention = partition.policy.retention;
-    let by_time = match retention.ms {
+    let by_time = match partition.policy.expiry_ms() {
         ms if ms >= 0 => partition.arrivals.before(store.clock().open_ms.saturating_sub(ms)),
         _ => Offset::ZERO,
     };

@@ -1,4 +1,4 @@
-//! The mechanism that cleaning, defragmentation and key compaction use to rewrite records on flash.
+//! The mechanism that cleaning, defragmentation, key compaction and packing use to rewrite records.
 //!
 //! A [`Task`] reads the store without changing it and returns its next [`Request`]. A
 //! [`Worker`] performs the request and passes back the result. All background writes take this
@@ -31,8 +31,12 @@ pub enum Request {
         len: u32,
     },
     Read(FetchSpec),
+    /// Read without unpacking packs.
+    ReadStored(FetchSpec),
     Unpack(Bytes),
-    Pack(Bytes, Codec),
+    Compress(Bytes, Codec),
+    Pack(Bytes),
+    WritePacks(PartitionNumber, Vec<Replacement>),
     /// Queue copies that supersede their originals. Request a commit if `commits` is set, and
     /// otherwise join the next one.
     Copy {
@@ -189,18 +193,31 @@ impl Request {
                 WaitState::Slot
             }
             Request::Unpack(batch) => WaitState::Response(store.unpack(batch, UNPACKED_BYTES_MAX)),
-            Request::Pack(batch, codec) => WaitState::Response(store.pack(batch, codec)),
-            Request::Read(spec) => match store.fetch(spec) {
-                Ok(ReadOutcome::Later(request_id)) => WaitState::Response(request_id),
-                Ok(ReadOutcome::Now(batches)) => return Continue(Response::Batches(Ok(batches))),
-                Err(error) => return Continue(Response::Batches(Err(error))),
-            },
-            Request::Replace(number, replacements) => {
-                match store.replace(now, number, replacements, RewriteReason::Compaction) {
-                    Ok(request_id) => WaitState::Response(request_id),
-                    Err(error) => return Continue(Response::Replaced(Err(error))),
-                }
+            Request::Compress(batch, codec) => WaitState::Response(store.compress(batch, codec)),
+            Request::Pack(batches) => WaitState::Response(store.pack(batches)),
+            Request::Read(spec) => return reading(store.fetch(spec)),
+            Request::ReadStored(spec) => return reading(store.fetch_stored(spec)),
+            Request::Replace(number, batches) => {
+                return replacing(store.replace(now, number, batches, RewriteReason::Compaction));
+            }
+            Request::WritePacks(number, packs) => {
+                return replacing(store.replace(now, number, packs, RewriteReason::Packing));
             }
         })
+    }
+}
+
+fn reading(result: Result<ReadOutcome<Batches>, FetchError>) -> ControlFlow<WaitState, Response> {
+    match result {
+        Ok(ReadOutcome::Later(request_id)) => Break(WaitState::Response(request_id)),
+        Ok(ReadOutcome::Now(batches)) => Continue(Response::Batches(Ok(batches))),
+        Err(error) => Continue(Response::Batches(Err(error))),
+    }
+}
+
+fn replacing(result: Result<RequestId, ReplaceError>) -> ControlFlow<WaitState, Response> {
+    match result {
+        Ok(request_id) => Break(WaitState::Response(request_id)),
+        Err(error) => Continue(Response::Replaced(Err(error))),
     }
 }

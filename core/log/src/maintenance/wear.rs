@@ -13,7 +13,7 @@
 //! Write amplification is assumed to be part of the rated endurance, which manufacturers specify
 //! for workloads like this one.
 
-use crate::api::FlushCap;
+use crate::api::{CardBudget, FlushCap, MaintenanceSettings};
 use crate::stats::{Card, LifetimeCounters, Stats};
 use crate::store::Store;
 use crate::store::disk::PAGE_BYTES;
@@ -32,15 +32,36 @@ const SAVED_FACTOR: u64 = 4;
 
 const PER_SECOND_MAX: u64 = 100_000;
 
+/// After this many flushes, their mean cost replaces the assumption that each takes one page.
+const MEASURED_FLUSHES: u64 = 100_000;
+
+/// A forecast from an estimated endurance waits this long, because a start writes more than the usual load.
+const SETTLED: Nanos = Nanos(3_600_000_000_000);
+
 impl Card {
+    /// The flush cap with its burst. An estimated budget is low, so it saves up for longer.
+    pub fn flush_cap(
+        &self,
+        budget: CardBudget,
+        life: &LifetimeCounters,
+        payload_per_second: u64,
+    ) -> FlushCap {
+        let per_second = self.flushes_per_second(life, payload_per_second);
+        let seconds = if budget == CardBudget::Estimated { 120 } else { 5 };
+        FlushCap { per_second, burst: per_second.saturating_mul(seconds) }
+    }
+
     /// The flush cap for a card that also stores this many payload bytes per second.
     pub fn flushes_per_second(&self, life: &LifetimeCounters, payload_per_second: u64) -> u32 {
         let left = self.endurance_bytes.saturating_sub(life.programmed_bytes);
         let rest = self.wanted_seconds.saturating_sub(life.seconds).max(REST_SECONDS_MIN);
         let even = self.endurance_bytes / self.wanted_seconds.max(1);
         let allowed = (left / rest).min(even * SAVED_FACTOR);
-        let pages = allowed.saturating_sub(payload_per_second) / PAGE_BYTES;
-        pages.clamp(1, PER_SECOND_MAX) as u32
+        // A commit may touch two pages, and its blocks were zeroed first.
+        let overhead = life.programmed_bytes.saturating_sub(life.payload_bytes);
+        let cost = if life.flushes >= MEASURED_FLUSHES { overhead / life.flushes } else { 0 };
+        let cost = cost.clamp(PAGE_BYTES, 2 * PAGE_BYTES);
+        (allowed.saturating_sub(payload_per_second) / cost).clamp(1, PER_SECOND_MAX) as u32
     }
 
     /// The card's total lifetime if it continues to be programmed at this rate.
@@ -72,6 +93,7 @@ impl Rate {
 #[derive(Debug, Default)]
 pub struct Wear {
     card: Option<Card>,
+    budget: CardBudget,
     /// The lifetime counters as of this restart.
     before: LifetimeCounters,
     since: Time,
@@ -81,8 +103,9 @@ pub struct Wear {
 }
 
 impl Wear {
-    pub fn new(now: Time, card: Option<Card>, life: LifetimeCounters) -> Wear {
-        Wear { card, before: life, since: now, sampled_at: now, ..Wear::default() }
+    pub fn new(now: Time, settings: &MaintenanceSettings) -> Wear {
+        let MaintenanceSettings { card, budget, life, .. } = *settings;
+        Wear { card, budget, before: life, since: now, sampled_at: now, ..Wear::default() }
     }
 
     /// Samples the write counters and updates the cap, if that is due.
@@ -100,9 +123,12 @@ impl Wear {
     }
 
     pub fn set_cap(&self, store: &mut Store) {
-        if let Some(card) = self.card {
-            let per_second = card.flushes_per_second(&self.life(store), self.payload.per_second);
-            store.set_flush_cap(FlushCap { per_second, burst: per_second.saturating_mul(5) });
+        if let Some(card) = self.card.filter(|_| self.budget != CardBudget::Off) {
+            store.set_flush_cap(card.flush_cap(
+                self.budget,
+                &self.life(store),
+                self.payload.per_second,
+            ));
         }
     }
 
@@ -121,11 +147,18 @@ impl Wear {
     pub fn add_stats(&self, store: &Store, stats: &mut Stats) {
         stats.life = self.life(store);
         stats.write_amplification = stats.life.write_amplification();
-        stats.card = self.card;
         let rate = self.programmed.per_second;
         stats.programmed_bytes_per_second = rate;
         let forecast = self.card.map(|card| card.forecast_seconds(&stats.life, rate));
-        stats.forecast_days = forecast.map(|seconds| seconds / DAY_SECONDS);
+        let days = forecast.map(|seconds| seconds / DAY_SECONDS);
+        match self.budget {
+            CardBudget::Rated => (stats.card, stats.forecast_days) = (self.card, days),
+            _ if self.sampled_at.since(self.since) < SETTLED => {
+                stats.card = self.card.filter(|_| self.budget == CardBudget::Estimated);
+            }
+            CardBudget::Estimated => (stats.card, stats.forecast_days) = (self.card, days),
+            CardBudget::Off => stats.unbudgeted_days = days,
+        }
     }
 }
 
@@ -151,7 +184,8 @@ mod tests {
             life.payload_bytes += rate * DAY_SECONDS;
             payload.sample(life.payload_bytes, 86_400_000, 86_400_000);
             let flushes = u64::from(card.flushes_per_second(&life, payload.per_second));
-            life.programmed_bytes += (rate + flushes * PAGE_BYTES) * DAY_SECONDS;
+            life.programmed_bytes += (rate + flushes * PAGE_BYTES * 5 / 4) * DAY_SECONDS;
+            life.flushes += flushes * DAY_SECONDS;
             life.seconds += DAY_SECONDS;
         }
         life

@@ -31,7 +31,7 @@ pub enum Purpose {
     Verify,
     /// A read of a slot's footer, or of its groups if the footer is invalid.
     Footer(u32),
-    /// Decompression for a timestamp search.
+    /// Decompression for a timestamp search, or the unpacking of a pack for any read.
     Unpacked(RequestId),
     /// Decompression or compression for maintenance or the log's owner.
     Repacked(RequestId),
@@ -200,14 +200,25 @@ impl Disk {
         self.queue.push_back(Io::Zero { op, at, len });
     }
 
-    pub fn unpack(&mut self, purpose: Purpose, batch: Bytes, bytes_max: usize) {
+    pub fn unpack(
+        &mut self,
+        purpose: Purpose,
+        batch: Bytes,
+        bytes_max: usize,
+        sensor: Option<u32>,
+    ) {
         let op = self.register(purpose);
-        self.codec_queue.push_back(Io::Unpack { op, batch, bytes_max });
+        self.codec_queue.push_back(Io::Unpack { op, batch, bytes_max, sensor });
     }
 
-    pub fn pack(&mut self, purpose: Purpose, batch: Bytes, codec: Codec) {
+    pub fn pack(&mut self, purpose: Purpose, batches: Bytes) {
         let op = self.register(purpose);
-        self.codec_queue.push_back(Io::Pack { op, batch, codec });
+        self.codec_queue.push_back(Io::Pack { op, batches });
+    }
+
+    pub fn compress(&mut self, purpose: Purpose, batch: Bytes, codec: Codec) {
+        let op = self.register(purpose);
+        self.codec_queue.push_back(Io::Compress { op, batch, codec });
     }
 
     pub fn poll(&mut self) -> Option<Io> {

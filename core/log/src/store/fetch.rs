@@ -21,7 +21,8 @@ use crate::store::layout::frame_seed;
 use crate::store::layout::group::SlotPosition;
 use crate::store::reader::requests::{INDEX, PendingRead, ReadRequest, ReadResult};
 use crate::store::reader::span::Span;
-use crate::store::reader::walk::{Hit, Walk};
+use crate::store::reader::walk::{Found, Hit, Walk};
+use crate::store::unpack::{Reached, skip};
 use crate::store::{Notice, Phase, Store};
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -29,7 +30,7 @@ use weir_protocol::batch::Header as BatchHeader;
 use weir_protocol::limits::UNPACKED_BYTES_MAX;
 use weir_protocol::types::{Offset, PartitionNumber};
 
-enum NextStep {
+pub(super) enum NextStep {
     Done(ReadResult),
     Footer(u32),
     Read(Span),
@@ -40,7 +41,19 @@ enum NextStep {
 
 impl Store {
     pub fn fetch(&mut self, spec: FetchSpec) -> Result<ReadOutcome<Batches>, FetchError> {
-        match self.submit_read(ReadRequest::Fetch(spec))? {
+        self.submit_fetch(ReadRequest::Fetch(spec))
+    }
+
+    /// Like [`Store::fetch`], but returns packs instead of their batches.
+    pub fn fetch_stored(&mut self, spec: FetchSpec) -> Result<ReadOutcome<Batches>, FetchError> {
+        self.submit_fetch(ReadRequest::Stored(spec))
+    }
+
+    pub(super) fn submit_fetch(
+        &mut self,
+        request: ReadRequest,
+    ) -> Result<ReadOutcome<Batches>, FetchError> {
+        match self.submit_read(request)? {
             ReadOutcome::Now(found) => Ok(ReadOutcome::Now(found.into_batches())),
             ReadOutcome::Later(request_id) => Ok(ReadOutcome::Later(request_id)),
         }
@@ -59,7 +72,7 @@ impl Store {
         };
         let request_id = self.reads.next_ticket();
         // Only a few searches run concurrently.
-        if matches!(request, ReadRequest::Find { .. }) && !self.reads.searches.begin(request_id) {
+        if request.is_search() && !self.reads.searches.begin(request_id) {
             self.reads.open.insert(request_id, PendingRead::new(request));
         } else {
             self.wait_for(request_id, request, step);
@@ -88,8 +101,13 @@ impl Store {
                 job.span = Some(span);
             }
             NextStep::Unpack(batch) => {
-                job.unpacking = BatchHeader::parse(&batch).ok();
-                self.disk.unpack(Purpose::Unpacked(request_id), batch, UNPACKED_BYTES_MAX);
+                job.unpacking = BatchHeader::parse(&batch).ok().map(|it| (it, Reached::of(&batch)));
+                self.disk.unpack(
+                    Purpose::Unpacked(request_id),
+                    batch,
+                    UNPACKED_BYTES_MAX,
+                    request.sensor(),
+                );
             }
             NextStep::Done(_) | NextStep::SkipTo(_) => unreachable!("an answer is not waited for"),
         }
@@ -124,8 +142,10 @@ impl Store {
         if request_id == INDEX {
             return self.notices.push_back(Notice::Index);
         }
-        let Some(PendingRead { request, .. }) = self.reads.open.remove(&request_id) else { return };
-        let ReadRequest::Fetch(spec) = request else {
+        let Some(PendingRead { mut request, .. }) = self.reads.open.remove(&request_id) else {
+            return;
+        };
+        let Some(spec) = request.spec().copied() else {
             return self.complete_read(request_id, request, Err(error));
         };
         if error == FetchError::Device {
@@ -149,11 +169,13 @@ impl Store {
     ) {
         self.reads.open.remove(&request_id);
         match request {
-            ReadRequest::Fetch(_) => self.notices.push_back(Notice::Fetched {
-                request_id,
-                result: found.map(ReadResult::into_batches),
-                unreadable_until: None,
-            }),
+            ReadRequest::Fetch(_) | ReadRequest::Stored(_) | ReadRequest::Sensor(..) => {
+                self.notices.push_back(Notice::Fetched {
+                    request_id,
+                    result: found.map(ReadResult::into_batches),
+                    unreadable_until: None,
+                })
+            }
             ReadRequest::Find { .. } => {
                 let result = found.map(ReadResult::into_hit);
                 self.emit(Event::Found { request_id, result });
@@ -168,7 +190,7 @@ impl Store {
         let Some(span) = job.span.take() else { return };
         let mut request = job.request;
         let IoResult::Read(bytes) = result else {
-            if let (ReadRequest::Fetch(spec), [first, _, ..]) = (&mut request, &span.extents[..]) {
+            if let (Some(spec), [first, _, ..]) = (request.spec(), &span.extents[..]) {
                 // The unreadable block may be in a later extent or a gap, so retry the first alone.
                 spec.bytes_max = first.bytes as usize;
                 return self.proceed(request_id, request);
@@ -188,13 +210,7 @@ impl Store {
         let chunks: Vec<Bytes> = span.extents.iter().map(chunk).collect();
         let seed = frame_seed(&self.geometry.store, span.seg_seq);
         match self.evaluate_chunks(&request, &span, &chunks, Some(seed)) {
-            Ok(NextStep::Done(found)) => self.complete_read(request_id, request, Ok(found)),
-            Ok(NextStep::SkipTo(next)) => {
-                request.advance(next);
-                self.proceed(request_id, request);
-            }
-            Ok(step @ NextStep::Unpack(_)) => self.wait_for(request_id, request, step),
-            Ok(_) => unreachable!("chunks are answered, unpacked or passed over"),
+            Ok(step) => self.follow(request_id, request, step),
             // An unreadable block may be readable next time, so do not report it as damage.
             Err(FetchError::Damaged { until }) if unreadable => {
                 self.fail_read(request_id, FetchError::Device, Some(until));
@@ -203,12 +219,29 @@ impl Store {
         }
     }
 
+    /// Takes the step that follows from a pending read's data.
+    pub(super) fn follow(
+        &mut self,
+        request_id: RequestId,
+        mut request: ReadRequest,
+        step: NextStep,
+    ) {
+        match step {
+            NextStep::Done(found) => self.complete_read(request_id, request, Ok(found)),
+            NextStep::SkipTo(next) => {
+                request.advance(next);
+                self.proceed(request_id, request);
+            }
+            step => self.wait_for(request_id, request, step),
+        }
+    }
+
     /// The range of offsets in which the result may lie.
     pub(super) fn bounds(&self, request: &ReadRequest) -> Result<(Offset, Offset), FetchError> {
         let partition =
             self.partitions.get(&request.partition()).ok_or(FetchError::UnknownPartition)?;
         match request {
-            ReadRequest::Fetch(spec) => {
+            ReadRequest::Fetch(spec) | ReadRequest::Stored(spec) | ReadRequest::Sensor(spec, _) => {
                 if spec.from < partition.log_start || spec.from > partition.log_end {
                     return Err(FetchError::OutOfRange);
                 }
@@ -225,12 +258,14 @@ impl Store {
         let number = request.partition();
         let partition = &self.partitions[&number];
         let run = match request {
-            ReadRequest::Fetch(_) => partition.run_at(from),
+            ReadRequest::Fetch(_) | ReadRequest::Stored(_) | ReadRequest::Sensor(..) => {
+                partition.run_at(from)
+            }
             ReadRequest::Find { timestamp, .. } => (0..partition.runs.len()).find(|&run| {
                 partition.run_end(run) > from && partition.runs.at(run).max_timestamp >= *timestamp
             }),
         };
-        if let (ReadRequest::Fetch(_), Some(until)) = (request, partition.damage_at(from)) {
+        if let Some(until) = partition.damage_at(from).filter(|_| !request.is_search()) {
             return Err(FetchError::Damaged { until });
         }
         let Some(run) = run.filter(|_| from < durable_end) else {
@@ -242,7 +277,8 @@ impl Store {
         let (seg_seq, flushed_end) = (index.seg_seq, index.flushed_end);
         let part = index.parts.get(&number);
         let chosen = part.ok_or(run_end).and_then(|part| {
-            request.choose(part, from.max(base), durable_end.min(run_end), flushed_end)
+            let ends = (flushed_end, partition.packed_end);
+            request.choose(part, from.max(base), durable_end.min(run_end), ends)
         });
         let (extents, end) = match chosen {
             Ok(chosen) if from >= base => chosen,
@@ -253,6 +289,10 @@ impl Store {
         // written.
         let end = end.min(run_end).min(durable_end);
         let span = Span { slot, seg_seq, end, extents };
+        // A job must not make the tail cache grow as if consumers were reading.
+        if matches!(request, ReadRequest::Stored(_)) {
+            return Ok(NextStep::Read(span));
+        }
         let cached = |it: &Extent| self.tail.get(SlotPosition { slot, at: it.at }, it.bytes);
         let cached: Vec<Bytes> = span.extents.iter().map_while(cached).collect();
         if cached.is_empty() {
@@ -265,21 +305,25 @@ impl Store {
     pub fn shrink_caches(&mut self) {
         self.tail.forget_old();
         self.footers.forget_unused();
+        self.packs.forget_unused();
     }
 
     /// Handles records that are missing at the requested offset: a fetch fails, a search skips
     /// them.
-    fn handle_missing(
+    pub(super) fn handle_missing(
         &mut self,
         request: &ReadRequest,
         until: Offset,
     ) -> Result<NextStep, FetchError> {
         let (from, _) = self.bounds(request)?;
         let until = until.max(from.plus(1));
-        let ReadRequest::Fetch(spec) = request else { return Ok(NextStep::SkipTo(until)) };
-        let partition = self.partitions.get_mut(&spec.partition).expect("it has bounds");
+        if request.is_search() {
+            return Ok(NextStep::SkipTo(until));
+        }
+        let number = request.partition();
+        let partition = self.partitions.get_mut(&number).expect("it has bounds");
         if partition.suspect.replace(from) != Some(from) {
-            log::error!("partition {}: damaged data at offset {from}", spec.partition.0);
+            log::error!("partition {}: damaged data at offset {from}", number.0);
         }
         partition.note_damage(until);
         Err(FetchError::Damaged { until })
@@ -297,19 +341,27 @@ impl Store {
         let end = end.min(span.end);
         let walk = Walk { partition: request.partition(), from, end, seed };
         match request {
-            ReadRequest::Fetch(spec) => match walk.batches(spec, span, chunks) {
-                Ok((batches, next)) if batches.is_empty() && next > from => {
-                    Ok(NextStep::SkipTo(next))
+            ReadRequest::Fetch(spec) | ReadRequest::Stored(spec) | ReadRequest::Sensor(spec, _) => {
+                match walk.batches(spec, request.sensor(), span, chunks) {
+                    Ok(Found::Pack(pack)) if !matches!(request, ReadRequest::Stored(_)) => {
+                        self.enter(request, pack)
+                    }
+                    Ok(Found::Pack(pack)) => Ok(NextStep::Done(ReadResult::Batches([pack].into()))),
+                    Ok(Found::Batches(batches, next)) if batches.is_empty() && next > from => {
+                        Ok(skip(request, from..next))
+                    }
+                    Ok(Found::Batches(batches, _)) => {
+                        Ok(NextStep::Done(ReadResult::Batches(batches)))
+                    }
+                    Err(until) => self.handle_missing(request, until),
                 }
-                Ok((batches, _)) => Ok(NextStep::Done(ReadResult::Batches(batches))),
-                Err(until) => self.handle_missing(request, until),
-            },
-            ReadRequest::Find { timestamp, .. } => Ok(match walk.hit(*timestamp, chunks) {
-                Hit::Record(hit) => NextStep::Done(ReadResult::Hit(Some(hit))),
-                Hit::Packed(batch) => NextStep::Unpack(batch),
+            }
+            ReadRequest::Find { timestamp, .. } => match walk.hit(*timestamp, chunks) {
+                Hit::Record(hit) => Ok(NextStep::Done(ReadResult::Hit(Some(hit)))),
+                Hit::Packed(batch) => self.enter(request, batch),
                 // The span ends after the offset that it was chosen for, even after a trim.
-                Hit::Nothing => NextStep::SkipTo(span.end),
-            }),
+                Hit::Nothing => Ok(NextStep::SkipTo(span.end)),
+            },
         }
     }
 }

@@ -65,14 +65,21 @@ impl Store {
     pub fn unpack(&mut self, batch: Bytes, bytes_max: usize) -> RequestId {
         let request_id = self.reads.next_ticket();
         let bytes_max = bytes_max.min(UNPACKED_BYTES_MAX);
-        self.disk.unpack(Purpose::Repacked(request_id), batch, bytes_max);
+        self.disk.unpack(Purpose::Repacked(request_id), batch, bytes_max, None);
         request_id
     }
 
     /// Like [`Store::unpack`], to compress a batch.
-    pub fn pack(&mut self, batch: Bytes, codec: Codec) -> RequestId {
+    pub fn compress(&mut self, batch: Bytes, codec: Codec) -> RequestId {
         let request_id = self.reads.next_ticket();
-        self.disk.pack(Purpose::Repacked(request_id), batch, codec);
+        self.disk.compress(Purpose::Repacked(request_id), batch, codec);
+        request_id
+    }
+
+    /// Like [`Store::unpack`], to make a pack of consecutive batches.
+    pub fn pack(&mut self, batches: Bytes) -> RequestId {
+        let request_id = self.reads.next_ticket();
+        self.disk.pack(Purpose::Repacked(request_id), batches);
         request_id
     }
 

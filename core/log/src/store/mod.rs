@@ -19,6 +19,7 @@
 //! | `reserve` | reserving the last free slots, and freeing slots |
 //! | `write`, `commit` | closing and completing a commit |
 //! | `fetch`, `search`, `load` | reads, searches by timestamp, and the footers that they need |
+//! | `unpack` | reads that reach a pack |
 //! | `start` | from recovery to a running store |
 //! | `transactions` | partitions whose transactions must be read again |
 //! | `damage` | quarantine of lost offsets, repair of headers and footers |
@@ -46,6 +47,7 @@ mod start;
 mod transactions;
 mod trim;
 mod truncate;
+pub mod unpack;
 mod write;
 
 use crate::api::{
@@ -60,6 +62,7 @@ use crate::store::index::partition::Partition;
 use crate::store::index::space::{Rejected, Space};
 use crate::store::layout::Geometry;
 use crate::store::reader::footers::Footers;
+use crate::store::reader::packs::Packs;
 use crate::store::reader::requests::PendingReads;
 use crate::store::reader::tail::TailCache;
 use crate::store::recovery::Recovery;
@@ -108,6 +111,7 @@ pub struct Store {
     checkpointer: Checkpointer,
     tail: TailCache,
     footers: Footers,
+    packs: Packs,
     reads: PendingReads,
     /// Whether some partition may need its transaction state rebuilt.
     transactions_unread: bool,
@@ -198,7 +202,7 @@ impl Store {
             Purpose::Zero => {}
             Purpose::Data(request_id) => self.data_done(request_id, result, unreadable),
             Purpose::Footer(slot) => self.footer_done(slot, result, unreadable),
-            Purpose::Unpacked(request_id) => self.unpacked(request_id, &result),
+            Purpose::Unpacked(request_id) => self.unpacked(request_id, result),
             Purpose::Slot => self.notices.push_back(Notice::Slot(result.bytes())),
             Purpose::Verify => {
                 self.notices.push_back(Notice::Verified { bytes: result.bytes(), unreadable });

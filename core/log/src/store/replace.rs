@@ -1,4 +1,4 @@
-//! Replaces records on flash. Used by the cleaner, by key compaction, by recovery when it copies a
+//! Replaces records on flash. Used by the cleaner, by key compaction, by packing, by recovery when it copies a
 //! nearly empty slot, and to restore lost records from another gateway.
 //!
 //! A replace frame covers a range of offsets and supersedes everything in that range. A frame with
@@ -28,9 +28,10 @@
 
 use crate::api::{ReplaceError, Replacement, RequestId};
 use crate::faults::Fault;
+use crate::pack::Contents;
 use crate::policy::RetentionClass;
 use crate::store::index::runs::Run;
-use crate::store::index::sizes::Sizes;
+use crate::store::index::sizes::{Change, Sizes};
 use crate::store::layout::footer::FrameEntry;
 use crate::store::layout::frame::Kind;
 use crate::store::layout::group::SlotPosition;
@@ -97,7 +98,9 @@ impl Store {
         let bytes: usize = frames.iter().map(|frame| frame.header.frame_bytes()).sum();
         let has_space = match reason {
             RewriteReason::Compaction => bytes <= self.move_space_bytes(),
-            RewriteReason::Repair => self.space.free() > self.space.meta_reserve(),
+            RewriteReason::Repair | RewriteReason::Packing => {
+                self.space.free() > self.space.meta_reserve()
+            }
         };
         if !has_space || self.is_index_full() {
             return Err(ReplaceError::Full);
@@ -109,6 +112,9 @@ impl Store {
         if reason == RewriteReason::Compaction {
             // Consumers must not wait for a marker that is being removed.
             self.forget_markers(number, &frames);
+        }
+        if reason != RewriteReason::Packing {
+            self.partitions.entry(number).and_modify(|it| it.changes = it.changes.wrapping_add(1));
         }
         let request_id = self.reads.next_ticket();
         self.moves.rewrites.insert(number, Rewrite { request_id, reason, left: frames.len() });
@@ -170,6 +176,13 @@ impl Store {
             partition.appended_bytes =
                 partition.appended_bytes.saturating_sub(started.appended_bytes);
         }
+    }
+
+    /// Records that a partition's batches below `end` are packed or left alone, unless it has had
+    /// further `changes`. Returns whether it did.
+    pub fn note_packed(&mut self, number: PartitionNumber, changes: u32, end: Offset) -> bool {
+        let partition = self.partitions.get_mut(&number).filter(|it| it.changes == changes);
+        partition.map(|it| it.packed_end = it.packed_end.max(end)).is_some()
     }
 
     /// Caps the estimated size of each run below `end` at the total that compaction counted. Split
@@ -271,20 +284,26 @@ impl Store {
         let bytes = frame.header.frame_bytes() as u64;
         let rewrite = self.moves.rewrites.get(&number);
         let is_compacting = rewrite.is_some_and(|it| it.reason == RewriteReason::Compaction);
-        match frame.header.copied {
-            false if is_compacting => self.stats.rewritten_bytes += bytes,
-            false => self.stats.repaired_bytes += bytes,
-            true => self.stats.cleaned_bytes += bytes,
+        let change = Change::of(&frame.header, Contents::of(&frame.body).map(|it| it.plain_bytes));
+        match change {
+            Change::Rewritten if is_compacting => self.stats.rewritten_bytes += bytes,
+            Change::Rewritten => self.stats.repaired_bytes += bytes,
+            Change::Moved => self.stats.cleaned_bytes += bytes,
+            Change::Packed(plain_bytes) => {
+                self.stats.packing.plain_bytes += u64::from(plain_bytes);
+                self.stats.packing.packed_bytes += bytes;
+            }
         }
         if let Some(partition) = self.partitions.get_mut(&number) {
             let end_offset = until.min(frame.end_offset());
             let entry = FrameEntry { end_offset, ..frame.entry(position.at) };
-            let moved = frame.header.copied && !self.faults.has(Fault::GuessMoved);
-            if !frame.header.copied {
+            if change == Change::Rewritten {
                 partition.learn(&entry, BatchHeader::parse(&frame.body).ok().as_ref());
                 self.transactions_unread = true;
             }
-            let changes = partition.replace_runs(position.slot, &entry, moved);
+            let change =
+                if self.faults.has(Fault::GuessMoved) { Change::Rewritten } else { change };
+            let changes = partition.replace_runs(position.slot, &entry, change);
             if self.faults.has(Fault::GuessMoved) {
                 partition.sizes = Sizes::default();
             }

@@ -30,17 +30,20 @@ impl Store {
         }
     }
 
-    /// Continues a search once its batch has been decompressed, or that has failed.
-    pub(super) fn unpacked(&mut self, request_id: RequestId, result: &IoResult) {
+    /// Continues a read once its batch has been decompressed or its pack unpacked, or that has failed.
+    pub(super) fn unpacked(&mut self, request_id: RequestId, result: IoResult) {
         let Some(job) = self.reads.open.get_mut(&request_id) else { return };
         // The partition was truncated in the meantime.
-        let Some(packed) = job.unpacking.take() else { return self.resume(request_id) };
+        let Some((packed, pack)) = job.unpacking.take() else { return self.resume(request_id) };
         let mut request = job.request;
+        if let Some(pack) = pack {
+            return self.pack_done((request_id, request), pack, result);
+        }
         let ReadRequest::Find { partition, timestamp, .. } = request else { return };
         let Ok((from, end)) = self.bounds(&request) else { return self.resume(request_id) };
         let walk = Walk { partition, from, end, seed: None };
         let hit = match result {
-            IoResult::Read(batch) => walk.in_batch(batch, timestamp),
+            IoResult::Read(batch) => walk.in_batch(&batch, timestamp),
             _ => Some(TimestampHit {
                 offset: packed.base_offset.max(from),
                 timestamp: packed.max_timestamp,

@@ -9,7 +9,6 @@ use crate::store::recovery::Recovery;
 use crate::store::recovery::resume::{space_of, writer_of};
 use crate::store::recovery::steps::Evacuation;
 use crate::store::writer::checkpoint::Checkpointer;
-use crate::store::writer::pending::Pending;
 use crate::store::{Phase, Store};
 use alloc::vec::Vec;
 use weir_protocol::types::Time;
@@ -167,9 +166,7 @@ impl Store {
             let counts = runs.find(|&(from, until)| from <= begin && begin < until.min(end));
             let until = counts.zip(newest_until).map(|((_, until), newest)| until.min(newest));
             let Some(until) = until else { continue };
-            let epoch = header.leader_epoch;
-            let frame =
-                if end > until { Pending::hole(number, base, until, epoch) } else { Some(frame) };
+            let frame = if end > until { frame.part(base..until) } else { Some(frame) };
             if let Some(frame) = frame {
                 self.moves.queue.push_back((lane, frame));
                 self.writer.wake(now);

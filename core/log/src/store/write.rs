@@ -367,6 +367,7 @@ impl Store {
         for (&number, partition) in &self.partitions {
             image::put_partition(&newest, number, partition, &mut stream);
         }
+        image::put_packed_ends(&self.partitions, &mut stream);
         let bytes_max = PART_BYTES_MAX.min(self.geometry.slot_bytes as usize / 4);
         // Written before the root, so that they exist whenever recovery finds the checkpoint.
         let arrivals = self.arrivals_to_log(true).into_iter().map(Pending::arrivals);

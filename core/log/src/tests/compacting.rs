@@ -75,7 +75,7 @@ fn append(
     }
     let plain = builder.build(None);
     let batch = match rng.percent(50) {
-        true => match flip::pack(&plain, Codec::Snappy) {
+        true => match flip::compress(&plain, Codec::Snappy) {
             IoResult::Read(batch) => batch,
             other => panic!("{other:?}"),
         },

@@ -16,6 +16,7 @@ mod large_commits;
 mod malformed;
 mod oldest_first;
 mod overwritten;
+mod packing;
 mod probes;
 mod read_only;
 mod rebuilt_footers;
@@ -152,8 +153,9 @@ impl World {
                 }
                 (op, IoResult::Done)
             }
-            Io::Unpack { op, batch, .. } => (op, flip::unpack(&batch)),
-            Io::Pack { op, batch, codec } => (op, flip::pack(&batch, codec)),
+            Io::Unpack { op, batch, sensor, .. } => (op, flip::unpack_sensor(&batch, sensor)),
+            Io::Compress { op, batch, codec } => (op, flip::compress(&batch, codec)),
+            Io::Pack { op, batches } => (op, flip::pack(&batches)),
             Io::Read { op, at, len, .. } | Io::Verify { op, at, len } => {
                 self.reads += 1;
                 (op, IoResult::Read(self.read(at, len)))
@@ -271,7 +273,15 @@ impl World {
     }
 
     fn fetch(&mut self, spec: FetchSpec) -> Result<Batches, FetchError> {
-        let request_id = match self.log.fetch(spec)? {
+        let outcome = self.log.fetch(spec);
+        self.fetched(outcome)
+    }
+
+    fn fetched(
+        &mut self,
+        outcome: Result<ReadOutcome<Batches>, FetchError>,
+    ) -> Result<Batches, FetchError> {
+        let request_id = match outcome? {
             ReadOutcome::Now(batches) => return Ok(batches),
             ReadOutcome::Later(request_id) => request_id,
         };

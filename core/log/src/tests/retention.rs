@@ -215,7 +215,7 @@ fn a_timestamp_search_finds_the_first_record_that_is_not_older() {
         let a = world.add(1, RetentionClass::Short);
         for _ in 0..100 {
             let plain = batch(&["t", "t", &"t".repeat(2000)], world.end(a).0, None);
-            let IoResult::Read(flipped) = flip::pack(&plain, Codec::Lz4) else { panic!() };
+            let IoResult::Read(flipped) = flip::compress(&plain, Codec::Lz4) else { panic!() };
             world.append_batch(a, if packed { flipped } else { plain }).unwrap();
             world.run();
         }
@@ -236,7 +236,7 @@ fn concurrent_searches_are_queued_and_all_complete() {
     let mut world = World::with(128 << 10, 0);
     let a = world.add(1, RetentionClass::Short);
     let plain = batch(&["t"; 50], 0, None);
-    let IoResult::Read(flipped) = flip::pack(&plain, Codec::Zstd) else { panic!() };
+    let IoResult::Read(flipped) = flip::compress(&plain, Codec::Zstd) else { panic!() };
     world.append_batch(a, flipped).unwrap();
     world.run();
     for at in 0..50 {
@@ -313,7 +313,7 @@ fn write_amplification_covers_the_devices_lifetime() {
         payload_bytes: 1 << 20,
         ..LifetimeCounters::default()
     };
-    world.log.set_maintenance(world.now, MaintenanceSettings { card: None, life, scrub: None });
+    world.log.set_maintenance(world.now, MaintenanceSettings { life, ..Default::default() });
     fill(&mut world, a, 10);
     let Stats { written_bytes, payload_bytes, life, write_amplification, .. } = world.log.stats();
     assert!(written_bytes > payload_bytes && payload_bytes > 30_000);

@@ -5,6 +5,7 @@ use super::footers::by_footers;
 use super::*;
 use crate::store::index::image;
 use crate::store::index::partition::Partition;
+use crate::store::index::sizes::Change;
 use crate::store::layout::footer::FrameEntry;
 use crate::store::layout::frame::Truncation;
 use core::ops::Range;
@@ -50,9 +51,9 @@ impl Model {
         self.partition.log_end = Offset(self.sizes.len() as i64);
     }
 
-    fn replace(&mut self, at: usize, slot: u32, moved: bool) {
+    fn replace(&mut self, at: usize, slot: u32, change: Change) {
         self.slots[at] = slot;
-        self.partition.replace_runs(slot, &self.frame(at), moved);
+        self.partition.replace_runs(slot, &self.frame(at), change);
     }
 
     fn truncate(&mut self, rng: &mut Rng, at: usize) {
@@ -78,7 +79,7 @@ impl Model {
         let at = rng.below(self.sizes.len() as u64) as usize;
         match rng.below(10) {
             0..4 => self.append(rng),
-            4..9 if at < self.sizes.len() => self.replace(at, slot, true),
+            4..9 if at < self.sizes.len() => self.replace(at, slot, Change::Moved),
             _ if at < self.sizes.len() && rng.percent(20) => self.truncate(rng, at),
             _ => {}
         }
@@ -105,7 +106,7 @@ fn moves_and_truncations_keep_all_runs_reliable() {
             assert_eq!(model.partition.reliable_runs().0, 0);
             model.check(seed);
         }
-        (0..model.sizes.len()).for_each(|at| model.replace(at, 200, true));
+        (0..model.sizes.len()).for_each(|at| model.replace(at, 200, Change::Moved));
         assert_eq!(model.partition.bytes, u64::from(model.sizes.iter().sum::<u32>()));
     }
 }
@@ -119,7 +120,7 @@ fn reliable_runs_are_not_overestimated_while_batches_are_rewritten_and_measured(
             match rng.below(10) {
                 0 if at < model.sizes.len() => {
                     model.sizes[at] = model.sizes[at] * rng.below(4) as u32 / 2;
-                    model.replace(at, slot, false);
+                    model.replace(at, slot, Change::Rewritten);
                 }
                 1..5 => model.measure(),
                 _ => model.change(rng, slot),

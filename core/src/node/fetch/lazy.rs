@@ -1,6 +1,7 @@
 //! Flushes lazily appended records early when a fetch needs them: see [`crate::node::lazy`].
 
 use super::{Fetch, Fetches, may_wait};
+use crate::node::connections::Connections;
 use crate::node::lazy::FLUSH_WAIT_MAX;
 use crate::node::read_context::ReadContext;
 use weir_protocol::types::{ConnId, PartitionNumber, Time};
@@ -24,6 +25,20 @@ impl Fetches {
         for fetch in fetches {
             flush_for_reader(cx, now, fetch.caller.conn, fetch.bytes_missing);
         }
+    }
+
+    /// Whether a client waits for the partition's next record, and not for a batch of them.
+    pub(in crate::node) fn has_eager_consumer(
+        &self,
+        connections: &Connections,
+        number: PartitionNumber,
+    ) -> bool {
+        let keys = self.by_partition.get(&number).into_iter().flat_map(|it| it.keys());
+        keys.filter_map(|key| self.waiting.get(key)).any(|fetch| {
+            let conn = fetch.caller.conn;
+            let is_own = connections.is_background(conn) || connections.is_for_devices(conn);
+            !is_own && fetch.bytes_missing <= 1
+        })
     }
 
     /// Parks a fetch until more records are readable. They may have been appended already.

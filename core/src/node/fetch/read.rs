@@ -44,7 +44,8 @@ pub(super) fn read_one(
         ..PartitionResult::default()
     };
     while from < end && (bytes_max > 0 || at_least_one) {
-        match log.fetch(FetchSpec { partition, from, end, bytes_max, at_least_one }) {
+        let spec = FetchSpec { partition, from, end, bytes_max, at_least_one };
+        match log.fetch_sensor(spec, target.sensor) {
             Ok(answer) => return Ok((found, answer)),
             Err(FetchError::Damaged { until })
                 if until > from && !replicas.may_be_repaired(partition, until) =>

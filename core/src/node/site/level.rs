@@ -15,6 +15,7 @@
 //! | 8 | share groups (KIP-932): their records in `__consumer_offsets` |
 //! | 9 | streams groups (KIP-1071): their records in `__consumer_offsets` |
 //! | 10 | mirror positions in their second format; snapshots record compacted topics |
+//! | 11 | packs in each gateway's log |
 //!
 //! | data | level used |
 //! |---|---|
@@ -40,7 +41,7 @@ use crate::metadata::Record;
 use crate::peer;
 use crate::quorum::Position;
 use alloc::vec::Vec;
-use weir_log::OpenError;
+use weir_log::{OpenError, Start};
 use weir_protocol::types::{Nanos, NodeId, Time};
 
 const CHECK_EVERY_MS: u64 = 500;
@@ -68,6 +69,9 @@ pub(in crate::node) const SHARES_LEVEL: u16 = 8;
 
 /// The level that enables streams groups.
 pub(in crate::node) const STREAMS_LEVEL: u16 = 9;
+
+/// The level from which each gateway packs its old batches.
+const PACKS_LEVEL: u16 = 11;
 
 /// The capabilities of a gateway's release. Simulations use this to model older releases.
 #[derive(Clone, Copy, Debug)]
@@ -141,6 +145,17 @@ impl Node {
         self.site.level.proposed = Some(level);
         self.publish_peers();
         self.change(now, Change::Record(Record::Level { level }));
+    }
+
+    /// Lets the log pack once the level rules out the releases that cannot read packs. A log that
+    /// this run has formatted does not wait for that while it fills up, since it has no earlier
+    /// release to go back to.
+    pub(in crate::node) fn maintain_packing(&mut self, now: Time) {
+        if self.image.level() >= PACKS_LEVEL {
+            self.log.start_packing();
+        } else if self.settings.start != Start::Recover && self.log.needs_packing() {
+            self.require_level(now, PACKS_LEVEL);
+        }
     }
 
     /// Returns the highest level that every gateway supports, or `None` while any of them is

@@ -232,8 +232,9 @@ impl World {
                 bytes[..have.len()].copy_from_slice(have);
                 (op, IoResult::Read(bytes.into()))
             }
-            Io::Unpack { op, batch, .. } => (op, flip::unpack(&batch)),
-            Io::Pack { op, batch, codec } => (op, flip::pack(&batch, codec)),
+            Io::Unpack { op, batch, sensor, .. } => (op, flip::unpack_sensor(&batch, sensor)),
+            Io::Compress { op, batch, codec } => (op, flip::compress(&batch, codec)),
+            Io::Pack { op, batches } => (op, flip::pack(&batches)),
             Io::Flush { op } => (op, IoResult::Done),
         }
     }

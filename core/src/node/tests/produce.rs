@@ -111,7 +111,9 @@ fn invalid_batches_are_rejected_with_kafkas_codes() {
 
 /// Compresses a batch as a producer would.
 fn packed(batch: Vec<u8>) -> Vec<u8> {
-    let IoResult::Read(packed) = flip::pack(&batch, Codec::Gzip) else { panic!("a whole batch") };
+    let IoResult::Read(packed) = flip::compress(&batch, Codec::Gzip) else {
+        panic!("a whole batch")
+    };
     packed.to_vec()
 }
 

@@ -121,7 +121,8 @@ impl History {
     /// Reads until the history is up to date, or for about `time`.
     pub async fn read(&mut self, client: &Client, time: Duration) -> Result<()> {
         let filter = Prefilter::sensor(&self.request.topic, &self.request.sensor);
-        let (client, deadline, now) = (&client.budgeted(), Instant::now() + time, Moment::now().0);
+        let client = &filter.narrow(client).budgeted();
+        let (deadline, now) = (Instant::now() + time, Moment::now().0);
         let turn = &mut Turn { client, filter, deadline, pace: Pace::new(), now };
         let topic = client.topic(&self.request.topic).await?;
         if topic.id != self.topic_id || topic.partitions.len() < self.walks.len() {

@@ -3,10 +3,10 @@
 //! The batch is searched for the sensor's name as plain bytes. Only the records that contain it are
 //! parsed, and [`name_in`] has the last word on each.
 
-use crate::readings::name_in;
+use crate::readings::{NAME_BYTES_MAX, name_in};
 use bytes::Bytes;
 use memchr::memmem::Finder;
-use weir_client::{OpenBatch, RecordRef};
+use weir_client::{Client, OpenBatch, RecordRef};
 use weir_mirror::HEADER_SITE;
 use weir_protocol::batch;
 use weir_protocol::bytes::SliceReader;
@@ -54,6 +54,15 @@ impl Prefilter {
             last_level: finder(last_level),
             site_header: Finder::new(HEADER_SITE),
         }
+    }
+
+    /// Returns a client that lets the gateway skip other sensors, if this one's name is what its
+    /// records store.
+    pub fn narrow(&self, client: &Client) -> Client {
+        let is_stored = !self.is_topic
+            && (1..NAME_BYTES_MAX).contains(&self.name.len())
+            && !self.name.contains(char::REPLACEMENT_CHARACTER);
+        if is_stored { client.for_sensor(&self.name) } else { client.clone() }
     }
 
     /// Returns the sensor's records in a batch.

@@ -29,7 +29,7 @@ use weir_protocol::batch::Headers;
 
 const HEADER_MQTT_TOPIC: &str = "mqtt.topic";
 /// Longer than any MQTT topic. A key can have megabytes.
-const NAME_BYTES_MAX: usize = 128 << 10;
+pub(crate) const NAME_BYTES_MAX: usize = 128 << 10;
 
 /// Returns the topics that may hold readings: all but the internal ones and a fleet's reports.
 pub async fn sensor_topics(client: &Client) -> Result<Vec<String>> {

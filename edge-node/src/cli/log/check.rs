@@ -194,7 +194,9 @@ impl LogFile {
             Io::Write { at, bytes, .. } => done(self.file.write_all_at(bytes, *at)),
             Io::Zero { at, len, .. } => done(self.file.write_all_at(&vec![0; *len as usize], *at)),
             Io::Flush { .. } => done(self.file.sync_data()),
-            Io::Unpack { .. } | Io::Pack { .. } => done(Err(ErrorKind::Unsupported.into())),
+            Io::Unpack { .. } | Io::Compress { .. } | Io::Pack { .. } => {
+                done(Err(ErrorKind::Unsupported.into()))
+            }
         }
     }
 }

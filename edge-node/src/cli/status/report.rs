@@ -181,6 +181,10 @@ fn flash(out: &mut Lines, status: &Status) {
         format_count(log.flushes),
         last_flush(log).map(|time| format!(", last flush {time}")).unwrap_or_default(),
     ));
+    if let [Some(held), forecast] = crate::status::history_spans(log) {
+        let forecast = forecast.map(|span| format!("; at the present rate it will hold {span}"));
+        out.push(format!("history: the log holds {held}{}", forecast.unwrap_or_default()));
+    }
     if let Some(seconds) = status.log_full_in_seconds {
         let left = format_age(Duration::from_secs(seconds));
         out.push(format!("log: full in {left} at the last hour's rate"));

@@ -126,6 +126,7 @@ fn log(snapshot: &Snapshot) -> Markup {
         days if days >= 730 => format!("{} years", days / 365),
         days => format_age(Duration::from_secs(days * DAY_SECONDS)),
     });
+    let [held, forecast] = crate::status::history_spans(log).map(|it| it.unwrap_or("–".into()));
     card(
         "Log",
         &format_bytes(used),
@@ -133,6 +134,8 @@ fn log(snapshot: &Snapshot) -> Markup {
             meter #log min="0" max=(all) value=(used) aria-label="Log usage" {}
             (facts(&[
                 ("capacity", format_bytes(all)),
+                ("history", held),
+                ("history at this rate", forecast),
                 ("full in", full.map_or("–".into(), format_age)),
                 ("flushes per second", rate(flushes)),
                 ("last flush", last_flush(log).unwrap_or("–".into())),

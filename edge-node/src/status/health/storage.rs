@@ -11,6 +11,8 @@ use weir_log::{Pressure, Stats};
 const FULL_WITHIN_SECONDS: u64 = 86_400;
 /// A card with a shorter expected lifetime is reported.
 const LIFETIME_DAYS_MIN: u64 = 365;
+/// A card whose flushes are not budgeted gets advice if it may last less than this.
+const TEN_YEARS_DAYS: u64 = 3_650;
 /// A commit that takes this long is reported. Cards pause for a few seconds to collect garbage.
 const COMMIT_MS_MAX: u64 = 20_000;
 
@@ -141,6 +143,13 @@ impl Findings {
         if let Some(days) = forecast_days.filter(|days| *days < LIFETIME_DAYS_MIN) {
             let summary = format!("At this write rate, the card will last {}.", count(days, "day"));
             self.warning("CARD WEAR", summary, "Set flash.card_tbw or plan to replace the card.");
+        }
+        if let Some(days) = status.node.log.unbudgeted_days.filter(|days| *days < TEN_YEARS_DAYS) {
+            let years = days as f64 / 365.25;
+            let summary =
+                format!("At this write rate, a card of this size may last only {years:.1} years.");
+            let advice = "Set flash.card_tbw = \"auto\" and remove flash.flushes_per_second.";
+            self.notice("CARD LIFE", summary, advice);
         }
     }
 

@@ -18,6 +18,7 @@
 
 mod errors;
 
+use super::patience::Patience;
 use super::rebuild::restamped;
 use super::sealed::{Sealed, builder_for};
 use super::{AckToken, Outcome};
@@ -76,6 +77,7 @@ pub(super) struct Partition {
     sealed_bytes: usize,
     /// Total size of this partition's records that are deferred until others are durable.
     pub deferred_bytes: usize,
+    pub patience: Patience,
 }
 
 /// The place where a partition's records are written: see [`super::local`].
@@ -150,6 +152,7 @@ impl Partition {
             batch_bytes: 0,
             sealed_bytes: 0,
             deferred_bytes: 0,
+            patience: Patience::default(),
         }
     }
 
@@ -158,6 +161,7 @@ impl Partition {
         if self.open.len() >= BATCH_BYTES {
             self.close();
         }
+        self.patience.pushed(self.open.is_empty(), token == AckToken::Patient);
         if self.open.is_empty() {
             self.since = Some(now);
             self.open = builder_for(record, self.batch_bytes);
@@ -203,6 +207,15 @@ impl Partition {
         self.retry.is_none()
             && self.in_flight < in_flight_max
             && (self.queue.len() > self.in_flight || !self.open.is_empty())
+    }
+
+    /// The time until which the next batch may wait for more records.
+    pub fn waits_until(&self) -> Option<Instant> {
+        self.patience.until().filter(|_| self.sends_all() && self.home == Home::Site)
+    }
+
+    pub fn is_next_lazy(&self) -> bool {
+        self.sends_all() && self.tokens.iter().all(|token| *token == AckToken::Lazy)
     }
 
     /// Whether the next batch to be sent is full or sealed.

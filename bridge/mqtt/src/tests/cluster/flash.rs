@@ -31,7 +31,9 @@ impl Flash {
             Io::Read { at, len, .. } | Io::Verify { at, len, .. } => {
                 return IoResult::Read(self.read(at as usize, len as usize).into());
             }
-            Io::Pack { .. } | Io::Unpack { .. } => panic!("no test compresses its batches"),
+            Io::Compress { .. } | Io::Pack { .. } | Io::Unpack { .. } => {
+                panic!("no test compresses its batches")
+            }
         }
         IoResult::Done
     }

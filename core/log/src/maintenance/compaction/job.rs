@@ -362,7 +362,7 @@ impl Job {
         let own = header.codec().filter(|own| *own != Codec::None);
         let codec = if codec == Codec::None { own.unwrap_or(Codec::Zstd) } else { codec };
         self.current = Some(current);
-        Some(Request::Pack(rewritten, codec))
+        Some(Request::Compress(rewritten, codec))
     }
 
     /// Drops all records of a batch. The batch itself stays if it is pinned.

@@ -120,7 +120,9 @@ impl World {
             match job.next(&self.partition) {
                 Request::Read(spec) => self.read(&mut job, spec.from, spec.end),
                 Request::Unpack(batch) => job.repacked(flip::unpack(&batch).bytes()),
-                Request::Pack(batch, codec) => job.repacked(flip::pack(&batch, codec).bytes()),
+                Request::Compress(batch, codec) => {
+                    job.repacked(flip::compress(&batch, codec).bytes())
+                }
                 Request::Yield => {}
                 Request::Replace(_, replacements) => {
                     for replacement in replacements {
@@ -210,7 +212,7 @@ impl World {
 fn packed(batch: &[u8], codec: Codec) -> Bytes {
     match codec {
         Codec::None => Bytes::copy_from_slice(batch),
-        _ => flip::pack(batch, codec).bytes().unwrap(),
+        _ => flip::compress(batch, codec).bytes().unwrap(),
     }
 }
 

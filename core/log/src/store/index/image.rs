@@ -31,6 +31,7 @@
 //!              varlong bytes minus the previous,
 //!              varlong base offset minus the previous, minus the previous such difference,
 //!              varlong its slot's largest timestamp minus its own; each if it is not 0
+//!          only once the log has packs, for each partition: varlong end of the packed range
 //! ```
 //!
 //! One corrupt part invalidates the whole checkpoint. Recovery then falls back to the previous
@@ -171,6 +172,17 @@ pub fn put_partition(
     }
 }
 
+fn has_packs(partitions: &BTreeMap<PartitionNumber, Partition>) -> bool {
+    partitions.values().any(|partition| partition.packed_end > Offset::ZERO)
+}
+
+/// Ends the stream. Until the log packs, it stays readable for older releases.
+pub fn put_packed_ends(partitions: &BTreeMap<PartitionNumber, Partition>, out: &mut Vec<u8>) {
+    if has_packs(partitions) {
+        partitions.values().for_each(|partition| put_varlong(out, partition.packed_end.0));
+    }
+}
+
 pub fn root(as_of: u64, parts: &[PartPosition], last: &[u8]) -> Bytes {
     let mut out = Vec::with_capacity(16 + parts.len() * 24 + last.len());
     out.push(VERSION);
@@ -240,6 +252,12 @@ pub fn parse(as_of: u64, stream: Bytes) -> Result<Image> {
         let number = PartitionNumber(input.uvarint()?);
         let partition = parse_partition(input, &image.slots)?;
         image.partitions.insert(number, partition);
+    }
+    if input.remaining() > 0 {
+        for partition in image.partitions.values_mut() {
+            partition.packed_end = Offset(input.varlong()?);
+        }
+        has_packs(&image.partitions).then_some(()).ok_or(Malformed)?;
     }
     input.finish()?;
     Ok(image)

@@ -5,6 +5,7 @@ pub mod clock;
 pub mod holds;
 pub mod image;
 pub mod partition;
+mod remap;
 pub mod runs;
 pub mod sizes;
 pub mod space;

@@ -44,6 +44,10 @@ pub struct Partition {
     /// Bytes that were appended since the last compaction began; `u64::MAX` if it ran before the
     /// last restart.
     pub appended_bytes: u64,
+    /// Records below this offset have been packed or left alone. It may lie beyond the log end.
+    pub packed_end: Offset,
+    /// Counts the truncations and the rewrites other than packing.
+    pub changes: u32,
     pub bytes: u64,
     pub sizes: Sizes,
     pub max_timestamp: i64,
@@ -74,6 +78,8 @@ impl Partition {
             cleaned: Offset::ZERO,
             dirty_since: None,
             appended_bytes: u64::MAX,
+            packed_end: Offset::ZERO,
+            changes: 0,
             bytes: 0,
             sizes: Sizes::default(),
             max_timestamp: -1,
@@ -161,101 +167,6 @@ impl Partition {
         true
     }
 
-    /// Remaps the entry's offsets to `slot`. Returns the change in the number of runs for each
-    /// affected slot. A batch that was only `moved` keeps its size; see `sizes` for the rest of its
-    /// run.
-    pub fn replace_runs(&mut self, slot: u32, entry: &FrameEntry, moved: bool) -> Vec<(u32, i32)> {
-        let mut changes = Vec::new();
-        let (base, end) = (entry.base_offset, entry.end_offset.min(self.log_end));
-        if end <= self.log_start_durable || base >= end {
-            return changes;
-        }
-        self.written_end = self.written_end.max(end);
-        let first = self.runs.below(base);
-        let last = self.runs.below(end);
-        // The preceding run may extend into the range, and the last affected run beyond it.
-        let there = |index: usize| (self.runs.at(index), self.run_data_end(index));
-        let before = first.checked_sub(1).map(there).filter(|&(_, old_end)| old_end > base);
-        let rest = last.checked_sub(1).map(there).filter(|&(_, old_end)| old_end > end);
-        let from = before.map_or(base, |(run, _)| run.base_offset);
-        self.sizes.note_replaced(from..rest.map_or(end, |(_, old_end)| old_end), moved);
-        self.clear_damage(base, end);
-        let concerned = (first..last).map(|index| self.runs.at(index));
-        let concerned: Vec<Run> = before.map(|(run, _)| run).into_iter().chain(concerned).collect();
-        let bytes: u64 = concerned.iter().map(|run| u64::from(run.bytes)).sum();
-        let left = |run: &Run| run.bytes.saturating_sub(entry.batch_bytes);
-        let kept = before.map(|(run, end)| {
-            let share = run.share(run.base_offset, base, end);
-            Run { bytes: if moved { left(&run) } else { share }, ..run }
-        });
-        let same = |run: &Run| before.is_some_and(|(before, _)| before == *run);
-        let rest = rest.map(|(run, old_end)| {
-            let bytes = match moved {
-                false => run.share(end, old_end, old_end),
-                true if same(&run) => 0,
-                true => left(&run),
-            };
-            Run { base_offset: end, bytes, ..run }
-        });
-        self.bytes -= bytes;
-        if let Some(kept) = kept {
-            self.bytes += u64::from(kept.bytes);
-            changes.push((kept.slot, 0));
-            self.runs.set(first - 1, kept);
-        }
-        changes.extend((first..last).map(|index| (self.runs.at(index).slot, -1)));
-        self.runs.remove(first..last.max(first));
-        self.max_timestamp = self.max_timestamp.max(entry.max_timestamp);
-        for (index, run) in [Some(Run::of(slot, entry)), rest].into_iter().flatten().enumerate() {
-            self.bytes += u64::from(run.bytes);
-            changes.push((run.slot, 1));
-            self.runs.insert(first + index, run);
-        }
-        if let Some(from) = concerned.last().filter(|_| moved) {
-            let left = [kept, rest].into_iter().flatten().map(|run| u64::from(run.bytes));
-            let missing = u64::from(entry.batch_bytes).saturating_sub(bytes - left.sum::<u64>());
-            self.deduct_bytes(from.slot, first, missing);
-        }
-        // Compaction will split the rest further. Joined with a long hole, it would seem to have
-        // almost no bytes per offset, and removed records would still count as live.
-        if moved || rest.is_none() {
-            changes.extend(self.join_runs(first + 1));
-        }
-        changes.extend(self.join_runs(first));
-        changes
-    }
-
-    /// Deducts bytes from earlier runs in a slot, when a moved batch is larger than the estimate
-    /// for its run.
-    fn deduct_bytes(&mut self, slot: u32, moved: usize, mut more: u64) {
-        for index in (0..moved).rev() {
-            if more == 0 {
-                return;
-            }
-            let run = self.runs.at(index);
-            if run.slot == slot {
-                let fewer = more.min(run.bytes.into()) as u32;
-                self.runs.set(index, Run { bytes: run.bytes - fewer, ..run });
-                self.bytes -= u64::from(fewer);
-                more -= u64::from(fewer);
-            }
-        }
-    }
-
-    fn join_runs(&mut self, index: usize) -> Option<(u32, i32)> {
-        let before = index.checked_sub(1)?;
-        let (first, run) = (self.runs.at(before), self.runs.get(index)?);
-        let adjoins = self.run_data_end(before) == run.base_offset;
-        if first.slot != run.slot || !adjoins {
-            return None;
-        }
-        let bytes = first.bytes + run.bytes;
-        let max_timestamp = first.max_timestamp.max(run.max_timestamp);
-        self.runs.set(before, Run { bytes, max_timestamp, ..first });
-        self.runs.remove(index..index + 1);
-        Some((run.slot, -1))
-    }
-
     /// Returns the index of the first reliable run, and the bytes from there to the log end.
     pub fn reliable_runs(&self) -> (usize, u64) {
         let first = self.runs.below(self.sizes.estimated_end());
@@ -297,8 +208,7 @@ impl Partition {
     /// Restores epoch and producer state from a batch that replaces a lost one.
     pub fn learn(&mut self, entry: &FrameEntry, batch: Option<&Header>) {
         let (base, end) = (entry.base_offset, entry.end_offset);
-        let is_lost = self.damaged.iter().any(|&(from, until)| from < end && base < until);
-        if end <= self.log_start_durable || !is_lost {
+        if end <= self.log_start_durable || !self.is_lost(base..end) {
             return;
         }
         if let (Some(epoch), false) = (entry.epoch(), entry.is_hole()) {
@@ -312,8 +222,25 @@ impl Partition {
         }
     }
 
+    pub fn is_lost(&self, offsets: Range<Offset>) -> bool {
+        self.damaged.iter().any(|&(from, until)| from < offsets.end && offsets.start < until)
+    }
+
+    /// Estimates the bytes of final records from an offset on. Stops counting at `enough`.
+    pub fn final_bytes_from(&self, from: Offset, enough: u64) -> u64 {
+        let (from, end, mut bytes) = (from.max(self.log_start), self.final_end(), 0);
+        for index in self.run_at(from).unwrap_or(0)..self.runs.below(end) {
+            let (run, run_end) = (self.runs.at(index), self.run_end(index));
+            bytes += u64::from(run.share(from.max(run.base_offset), end.min(run_end), run_end));
+            if bytes >= enough {
+                break;
+            }
+        }
+        bytes
+    }
+
     /// Removes restored offsets from the damaged ranges.
-    fn clear_damage(&mut self, base: Offset, end: Offset) {
+    pub(super) fn clear_damage(&mut self, base: Offset, end: Offset) {
         self.suspect = self.suspect.filter(|at| *at < base || *at >= end);
         self.damaged = without(&self.damaged, (base, end));
     }
@@ -436,6 +363,8 @@ impl Partition {
         truncation.clip(&mut self.damaged);
         self.suspect = self.suspect.filter(|at| *at < from);
         self.cleaned = from.clamp(Offset::ZERO, self.cleaned.max(Offset::ZERO));
+        self.packed_end = self.packed_end.min(from).max(Offset::ZERO);
+        self.changes = self.changes.wrapping_add(1);
         self.max_timestamp = self.runs.iter().map(|run| run.max_timestamp).max().unwrap_or(-1);
         self.log_end =
             if truncation.restart { truncation.end } else { truncation.end.max(self.log_start) };

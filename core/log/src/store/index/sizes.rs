@@ -4,15 +4,37 @@
 //! parts are not known. Retention must never expire records early, so it only counts *reliable*
 //! runs: those from which the size up to the log end is never overestimated.
 //!
-//! - Moves and truncations keep runs reliable. When records are moved from the middle of a run, all
+//! - Moves, packs and truncations keep runs reliable. When records are moved from the middle of a run, all
 //!   remaining bytes are counted before them; after a truncation, bytes that may have been removed
 //!   are not counted.
 //! - Compaction, repairs and recovery from footers divide bytes in proportion to offsets. That is
 //!   good enough to choose slots for cleaning, but can be far too high. The affected runs and all
 //!   earlier ones are *estimated* until they have been read and measured, from the last backwards.
 
+use crate::store::layout::frame::FrameHeader;
 use core::ops::Range;
 use weir_protocol::types::Offset;
+
+/// The effect of a replace frame on the size of its offsets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Change {
+    Moved,
+    /// The frame is a new pack of this many bytes of batches.
+    Packed(u32),
+    /// The size of the records that it replaces is not known.
+    Rewritten,
+}
+
+impl Change {
+    /// `plain_bytes` are those of the frame's batches, if it is a pack.
+    pub fn of(header: &FrameHeader, plain_bytes: Option<u32>) -> Change {
+        match plain_bytes {
+            _ if header.copied => Change::Moved,
+            Some(plain_bytes) => Change::Packed(plain_bytes),
+            None => Change::Rewritten,
+        }
+    }
+}
 
 #[derive(Clone, Debug, Default)]
 pub struct Sizes {

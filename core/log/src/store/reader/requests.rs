@@ -4,6 +4,7 @@ use crate::api::{Batches, FetchSpec, RequestId, TimestampHit};
 use crate::store::layout::extent::Extent;
 use crate::store::layout::footer::PartitionIndex;
 use crate::store::reader::span::Span;
+use crate::store::unpack::Reached;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use weir_protocol::batch::Header as BatchHeader;
@@ -20,6 +21,10 @@ pub const INDEX: RequestId = RequestId(0);
 #[derive(Clone, Copy, Debug)]
 pub enum ReadRequest {
     Fetch(FetchSpec),
+    /// A job's fetch, which gets packs as they are, narrowed to the requested offsets.
+    Stored(FetchSpec),
+    /// A fetch that needs only one sensor's records from packs.
+    Sensor(FetchSpec, Only),
     /// A timestamp search. `from` advances past extents that turn out to have no match.
     Find {
         partition: PartitionNumber,
@@ -28,24 +33,58 @@ pub enum ReadRequest {
     },
 }
 
+#[derive(Clone, Copy, Debug)]
+pub struct Only {
+    pub sensor: u32,
+    /// A fetch that has found nothing up to this offset is answered.
+    pub stop_at: Offset,
+}
+
 impl ReadRequest {
+    pub fn sensor(&self) -> Option<u32> {
+        match self {
+            ReadRequest::Sensor(_, only) => Some(only.sensor),
+            _ => None,
+        }
+    }
+
     pub fn partition(&self) -> PartitionNumber {
         match self {
-            ReadRequest::Fetch(spec) => spec.partition,
+            ReadRequest::Fetch(spec) | ReadRequest::Stored(spec) | ReadRequest::Sensor(spec, _) => {
+                spec.partition
+            }
             ReadRequest::Find { partition, .. } => *partition,
         }
     }
 
+    /// The request of a fetch; `None` for a search.
+    pub fn spec(&mut self) -> Option<&mut FetchSpec> {
+        match self {
+            ReadRequest::Fetch(spec) | ReadRequest::Stored(spec) | ReadRequest::Sensor(spec, _) => {
+                Some(spec)
+            }
+            ReadRequest::Find { .. } => None,
+        }
+    }
+
+    pub fn is_search(&self) -> bool {
+        matches!(self, ReadRequest::Find { .. })
+    }
+
     pub fn nothing(&self) -> ReadResult {
         match self {
-            ReadRequest::Fetch(_) => ReadResult::Batches(Vec::new()),
+            ReadRequest::Fetch(_) | ReadRequest::Stored(_) | ReadRequest::Sensor(..) => {
+                ReadResult::Batches(Vec::new())
+            }
             ReadRequest::Find { .. } => ReadResult::Hit(None),
         }
     }
 
     pub fn advance(&mut self, next: Offset) {
         match self {
-            ReadRequest::Fetch(spec) => spec.from = next,
+            ReadRequest::Fetch(spec) | ReadRequest::Stored(spec) | ReadRequest::Sensor(spec, _) => {
+                spec.from = next
+            }
             ReadRequest::Find { from, .. } => *from = next,
         }
     }
@@ -57,16 +96,19 @@ impl ReadRequest {
         part: &PartitionIndex,
         from: Offset,
         end: Offset,
-        flushed_end: u32,
+        (flushed_end, packed_end): (u32, Offset),
     ) -> Result<(Vec<Extent>, Offset), Offset> {
         let following = |offset| part.next_base(offset).unwrap_or(end).min(end);
         match self {
-            ReadRequest::Fetch(spec) => {
+            ReadRequest::Fetch(spec) | ReadRequest::Stored(spec) | ReadRequest::Sensor(spec, _) => {
                 let found = part.extent_at(from, flushed_end);
                 let (first, mut until) = found.ok_or_else(|| following(from))?;
                 let begin = part.extents.at(first);
                 let mut chosen = alloc::vec![begin];
-                let mut bytes = begin.bytes as usize;
+                // A fetch that reaches a pack ends with it, and further extents would be wasted.
+                let offsets = begin.end_offset.0.saturating_sub(begin.base_offset.0);
+                let may_be_packed = from < packed_end && offsets > i64::from(begin.bytes / 64);
+                let mut bytes = if may_be_packed { spec.bytes_max } else { begin.bytes as usize };
                 for number in first + 1..part.extents.len() {
                     let extent = part.extents.at(number);
                     let fits = bytes < spec.bytes_max
@@ -105,7 +147,8 @@ impl ReadRequest {
 pub struct PendingRead {
     pub request: ReadRequest,
     pub span: Option<Span>,
-    pub unpacking: Option<BatchHeader>,
+    /// The batch or pack that the driver is working on.
+    pub unpacking: Option<(BatchHeader, Option<Reached>)>,
 }
 
 impl PendingRead {

@@ -1,5 +1,6 @@
 //! Scans a slot group by group when it has no valid footer.
 
+use crate::pack;
 use crate::store::index::image::ROOT;
 use crate::store::index::partition::Partition;
 use crate::store::layout::footer::{FrameEntry, SlotIndex};
@@ -133,6 +134,8 @@ pub struct Outline {
 enum More {
     /// The header of a batch from an idempotent producer.
     Sequenced(BatchHeader),
+    /// The bytes of a pack's batches, and whether any of them is transactional.
+    Pack(u32, bool),
     Arrivals(Bytes),
 }
 
@@ -149,6 +152,10 @@ impl Outline {
         let more = match header.kind {
             // Copy the body, so that it does not keep the entire read buffer alive.
             Kind::Arrivals => Some(More::Arrivals(Bytes::copy_from_slice(body))),
+            Kind::Replace if batch.as_ref().is_some_and(pack::is_pack) => {
+                let is_transactional = batch.is_some_and(|it| it.is_transactional());
+                Some(More::Pack(pack::Contents::of(body)?.plain_bytes, is_transactional))
+            }
             _ => batch.filter(|batch| batch.producer_id >= 0).map(More::Sequenced),
         };
         Some(Outline { header, begin, max_timestamp, more: more.map(Box::new) })
@@ -158,7 +165,7 @@ impl Outline {
     pub fn memory_bytes(&self) -> usize {
         let more = match self.more.as_deref() {
             None => 0,
-            Some(More::Sequenced(_)) => size_of::<More>() + 16,
+            Some(More::Sequenced(_) | More::Pack(..)) => size_of::<More>() + 16,
             Some(More::Arrivals(body)) => size_of::<More>() + body.len() + 32,
         };
         size_of::<Outline>() + more
@@ -167,6 +174,15 @@ impl Outline {
     pub fn sequenced(&self) -> Option<&BatchHeader> {
         match self.more.as_deref() {
             Some(More::Sequenced(batch)) => Some(batch),
+            _ => None,
+        }
+    }
+
+    pub fn pack(&self) -> Option<(u32, bool)> {
+        match self.more.as_deref() {
+            Some(More::Pack(plain_bytes, is_transactional)) => {
+                Some((*plain_bytes, *is_transactional))
+            }
             _ => None,
         }
     }

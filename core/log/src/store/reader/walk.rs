@@ -1,7 +1,8 @@
 //! Scans the frames of extents for the batches that a fetch returns.
 
 use crate::api::{Batches, FetchSpec, TimestampHit};
-use crate::store::layout::frame::{FRAME_HEADER_BYTES, FrameHeader};
+use crate::pack;
+use crate::store::layout::frame::{FRAME_HEADER_BYTES, FrameHeader, Kind};
 use crate::store::reader::scan::search_frames;
 use crate::store::reader::span::Span;
 use bytes::Bytes;
@@ -13,8 +14,17 @@ use weir_protocol::types::{LeaderEpoch, Offset, PartitionNumber};
 pub enum Hit {
     Nothing,
     Record(TimestampHit),
-    /// This batch may have a match, but must be decompressed first.
+    /// This batch or pack may have a match, but must be unpacked first.
     Packed(Bytes),
+}
+
+/// The result of scanning extents for a fetch.
+pub enum Found {
+    /// The batches that fit and the offset that the scan reached, which is beyond `from` even if it
+    /// found only holes.
+    Batches(Batches, Offset),
+    /// The first records are in a pack, which is narrowed to the offsets that the fetch may get.
+    Pack(Bytes),
 }
 
 pub struct Walk {
@@ -36,22 +46,22 @@ impl Walk {
         (batch && header.partition == self.partition).then_some(header)
     }
 
-    /// Returns the batches that fit and the offset that the scan reached, which is beyond `from`
-    /// even if it found only holes. If the data at `from` is damaged, `Err` holds the end of the
-    /// damage.
+    /// If the data at `from` is damaged, `Err` holds the end of the damage. Packs that lack a
+    /// given `sensor` are passed like holes.
     pub fn batches(
         &self,
         spec: &FetchSpec,
+        sensor: Option<u32>,
         span: &Span,
         chunks: &[Bytes],
-    ) -> Result<(Batches, Offset), Offset> {
+    ) -> Result<Found, Offset> {
         let mut batches = Batches::new();
         let mut total = 0;
         // A result never spans lost offsets, so that the reader gets an error for them.
         let mut expected = self.from;
         let lost = |batches: Batches, until: Offset| match batches.is_empty() {
             true => Err(until.min(self.end).max(self.from.plus(1))),
-            false => Ok((batches, self.from)),
+            false => Ok(Found::Batches(batches, self.from)),
         };
         let mut next = self.from;
         for (number, chunk) in chunks.iter().enumerate() {
@@ -76,27 +86,45 @@ impl Walk {
                 // Later offsets are either superseded by the next extent, or truncated. In the
                 // second case, the rest of the batch is a hole.
                 let current_until = next.min(self.end);
+                let is_pack = header.kind == Kind::Replace
+                    && pack::Contents::of(&chunk[body.clone()]).is_some();
+                if is_pack
+                    && sensor.is_none_or(|sensor| pack::may_hold(&chunk[body.clone()], sensor))
+                    && let Some(pack) =
+                        pack::window(&chunk.slice(body.clone()), expected..current_until)
+                {
+                    let is_first = batches.is_empty();
+                    return Ok(if is_first {
+                        Found::Pack(pack)
+                    } else {
+                        Found::Batches(batches, expected)
+                    });
+                }
                 if header.end_offset() > current_until {
-                    if body.is_empty() || header.end_offset() > next {
+                    if body.is_empty() || is_pack || header.end_offset() > next {
                         expected = current_until;
                     }
                     if next < self.end {
                         break;
                     }
-                    return Ok((batches, expected));
+                    return Ok(Found::Batches(batches, expected));
                 }
-                if !body.is_empty() {
+                if !body.is_empty() && !is_pack {
                     total += body.len();
                     let fits = total <= spec.bytes_max || (batches.is_empty() && spec.at_least_one);
                     if !fits {
-                        return Ok((batches, self.from));
+                        return Ok(Found::Batches(batches, self.from));
                     }
                     batches.push(chunk.slice(body));
                 }
                 expected = header.end_offset();
             }
         }
-        if expected == self.from { lost(batches, next) } else { Ok((batches, expected)) }
+        if expected == self.from {
+            lost(batches, next)
+        } else {
+            Ok(Found::Batches(batches, expected))
+        }
     }
 
     /// Finds the next intact frame after a damaged one. Cached data is never damaged.
@@ -114,23 +142,29 @@ impl Walk {
                 if header.end_offset() <= self.from {
                     continue;
                 }
-                if header.end_offset() > self.end {
+                let pack = pack::window(&body, self.from..self.end);
+                if header.end_offset() > self.end && pack.is_none() {
                     return Hit::Nothing;
                 }
-                // A hole has no batch header.
-                let Ok(batch) = BatchHeader::parse(&body) else { continue };
-                if batch.max_timestamp < timestamp {
-                    continue;
-                }
-                if batch.codec() != Some(Codec::None) {
-                    return Hit::Packed(body);
-                }
-                if let Some(hit) = self.in_batch(&body, timestamp) {
-                    return Hit::Record(hit);
+                match self.hit_in(pack.unwrap_or(body), timestamp) {
+                    Hit::Nothing => {}
+                    hit => return hit,
                 }
             }
         }
         Hit::Nothing
+    }
+
+    /// Searches the body of one frame.
+    pub fn hit_in(&self, body: Bytes, timestamp: i64) -> Hit {
+        // A hole has no batch header.
+        match BatchHeader::parse(&body).ok().filter(|batch| batch.max_timestamp >= timestamp) {
+            None => Hit::Nothing,
+            Some(batch) if batch.codec() != Some(Codec::None) || pack::is_pack(&batch) => {
+                Hit::Packed(body)
+            }
+            Some(_) => self.in_batch(&body, timestamp).map_or(Hit::Nothing, Hit::Record),
+        }
     }
 
     /// Finds the first record of an uncompressed batch whose timestamp is at least `timestamp`.

@@ -8,6 +8,7 @@ use crate::faults::{Fault, Faults};
 use crate::policy::RetentionClass;
 use crate::store::index::image::Image;
 use crate::store::index::partition::Partition;
+use crate::store::index::sizes::Change;
 use crate::store::layout::arrivals::StoredClock;
 use crate::store::layout::extent::Extent;
 use crate::store::layout::footer::{FrameEntry, PartitionIndex, SlotIndex};
@@ -224,6 +225,12 @@ impl Replay {
         }
         skip_to(number, partition, entry.base_offset, !by_fragments);
         let new = entry.base_offset >= partition.log_end;
+        // A pack stands in for batches whose transactions recovery has not seen.
+        if outline.pack().is_some_and(|(_, is_transactional)| is_transactional)
+            && (new || partition.is_lost(entry.base_offset..entry.end_offset))
+        {
+            partition.producers.transactions.rebuild(partition.log_end.max(entry.end_offset));
+        }
         if let Some(epoch) = entry.epoch().filter(|_| new) {
             let start = outline.header.epoch_start().max(partition.log_start);
             partition.note_epoch_anywhere(epoch, start.min(entry.base_offset));
@@ -249,7 +256,8 @@ impl Replay {
             if !outline.header.copied {
                 partition.learn(&entry, outline.sequenced());
             }
-            for (slot, more) in partition.replace_runs(slot, &entry, outline.header.copied) {
+            let change = Change::of(&outline.header, outline.pack().map(|(bytes, _)| bytes));
+            for (slot, more) in partition.replace_runs(slot, &entry, change) {
                 if more <= 0 {
                     let moved = self.moved.entry(slot).or_default();
                     *moved = source.group_seq.max(*moved);

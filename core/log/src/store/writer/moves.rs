@@ -22,6 +22,7 @@ pub enum RewriteReason {
     Compaction,
     /// Lost records are restored from another gateway.
     Repair,
+    Packing,
 }
 
 #[derive(Debug)]

@@ -1,11 +1,13 @@
 //! A pending frame, waiting to be written in a commit group.
 
 use crate::api::Append;
+use crate::pack;
 use crate::store::index::partition::Partition;
 use crate::store::layout::footer::FrameEntry;
 use crate::store::layout::frame::{DELETED, EpochAge, FrameHeader, Kind, Truncation};
 use alloc::vec::Vec;
 use bytes::Bytes;
+use core::ops::Range;
 use weir_protocol::batch::Header as BatchHeader;
 use weir_protocol::types::{LeaderEpoch, Offset, PartitionNumber};
 
@@ -112,6 +114,16 @@ impl Pending {
         Some(hole.copied())
     }
 
+    /// Returns the copy of a frame that is current only at some of its offsets: a narrower pack, or
+    /// a hole for the rest of a batch that a truncation has split.
+    pub fn part(&self, offsets: Range<Offset>) -> Option<Pending> {
+        let FrameHeader { partition, leader_epoch, .. } = self.header;
+        match pack::window(&self.body, offsets.clone()) {
+            Some(pack) => Some(Pending::replacement(partition, pack).copied()),
+            None => Pending::hole(partition, offsets.start, offsets.end, leader_epoch),
+        }
+    }
+
     /// Creates holes for a range, one for each leader epoch in it. Recovery without a checkpoint
     /// needs the epochs to recognize records that were appended after a truncation.
     pub fn holes(
@@ -143,10 +155,9 @@ impl Pending {
             Kind::Batch => (base_offset < truncation.from()).then_some(self),
             Kind::LogStart => (!truncation.restart).then_some(self),
             Kind::Replace if self.end_offset() > truncation.from() => {
-                let epoch = self.header.leader_epoch;
-                let mut hole = Pending::hole(partition, base_offset, truncation.from(), epoch)?;
-                hole.header.copied = copied;
-                Some(hole)
+                let mut rest = self.part(base_offset..truncation.from())?;
+                rest.header.copied = copied;
+                Some(rest)
             }
             // An earlier truncation at a higher offset is replaced by the later one, because
             // recovery may find only one of the two frames.

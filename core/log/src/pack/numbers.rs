@@ -1,0 +1,128 @@
+//! The decimal numbers in a text, and the *template* that remains without them.
+//!
+//! A template is the pieces of text around the numbers, each with its length. Signs and exponents
+//! are text, so any bytes can be split and joined again.
+
+use super::streams::{bytes, put_bytes};
+use alloc::vec::Vec;
+use weir_protocol::bytes::{Malformed, SliceReader};
+
+/// The digits of one number. A longer run of digits is several numbers.
+const DIGITS_MAX: usize = 18;
+
+/// The rest of a text with more numbers is part of its template.
+const NUMBERS_MAX: usize = 512;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Number {
+    /// The value without its decimal point.
+    pub digits: i64,
+    /// The number of digits after the point.
+    pub scale: u8,
+    /// Leading zeros fill it up to this many digits.
+    pub width: u8,
+}
+
+impl Number {
+    /// The digits that this number would have with another scale, by which it predicts the next.
+    #[inline]
+    pub fn rescaled(self, scale: u8) -> i64 {
+        match scale.checked_sub(self.scale) {
+            Some(0) => self.digits,
+            Some(more) => self.digits.wrapping_mul(10i64.pow(more.into())),
+            None => self.digits / 10i64.pow((self.scale - scale).into()),
+        }
+    }
+
+    /// Takes the width of the previous number if that gives the same text. `width` must be the
+    /// number of digits in the text.
+    pub fn after(self, previous: Number) -> Number {
+        let needed = self.digits.checked_ilog10().map_or(0, |log| log as u8).max(self.scale) + 1;
+        let width = match self.width > needed {
+            true => self.width,
+            false if previous.width <= self.width => previous.width,
+            false => 0,
+        };
+        Number { width, ..self }
+    }
+
+    /// The format as it is stored: 0 if it is that of the previous number.
+    pub fn format(self, previous: Number) -> i64 {
+        let is_same = (self.scale, self.width) == (previous.scale, previous.width);
+        if is_same {
+            0
+        } else {
+            1 + i64::from(self.scale) + DIGITS_MAX as i64 * i64::from(self.width)
+        }
+    }
+
+    /// Reverses [`Number::format`], given the difference from the prediction.
+    #[inline]
+    pub fn following(self, format: usize, difference: i64) -> Result<Number, Malformed> {
+        let (scale, width) = match format.checked_sub(1) {
+            None => (self.scale, self.width),
+            Some(it) if it / DIGITS_MAX > DIGITS_MAX => return Err(Malformed),
+            Some(it) => ((it % DIGITS_MAX) as u8, (it / DIGITS_MAX) as u8),
+        };
+        Ok(Number { digits: self.rescaled(scale).wrapping_add(difference), scale, width })
+    }
+
+    #[inline]
+    fn print(self, out: &mut Vec<u8>) {
+        let (mut text, mut rest) = ([b'0'; 20], self.digits as u64);
+        let mut start = text.len();
+        while rest > 0 {
+            start -= 1;
+            (text[start], rest) = (b'0' + (rest % 10) as u8, rest / 10);
+        }
+        let point = text.len() - usize::from(self.scale);
+        out.extend_from_slice(&text[start.min(point - 1).min(20 - usize::from(self.width))..point]);
+        if self.scale > 0 {
+            out.push(b'.');
+            out.extend_from_slice(&text[point..]);
+        }
+    }
+}
+
+/// Splits a text. The width of each number is its count of digits.
+pub fn split(mut text: &[u8], template: &mut Vec<u8>, numbers: &mut Vec<Number>) {
+    let run = |text: &[u8], max| text.iter().take(max).take_while(|it| it.is_ascii_digit()).count();
+    while numbers.len() < NUMBERS_MAX
+        && let Some(start) = text.iter().position(u8::is_ascii_digit)
+    {
+        put_bytes(template, &text[..start]);
+        let (whole, rest) = text[start..].split_at(run(&text[start..], DIGITS_MAX));
+        let fraction = rest.strip_prefix(b".").unwrap_or_default();
+        let fraction = &fraction[..run(fraction, DIGITS_MAX - whole.len())];
+        let all = whole.iter().chain(fraction);
+        numbers.push(Number {
+            digits: all.fold(0, |digits, digit| digits * 10 + i64::from(digit - b'0')),
+            scale: fraction.len() as u8,
+            width: (whole.len() + fraction.len()) as u8,
+        });
+        text = &rest[fraction.len() + usize::from(!fraction.is_empty())..];
+    }
+    put_bytes(template, text);
+}
+
+/// The number of numbers in a template.
+pub fn count_in(template: &[u8]) -> Result<usize, Malformed> {
+    let (mut pieces, mut count) = (SliceReader::new(template), 0);
+    bytes(&mut pieces)?;
+    while !pieces.rest().is_empty() && count < NUMBERS_MAX {
+        bytes(&mut pieces)?;
+        count += 1;
+    }
+    Ok(count)
+}
+
+/// Reverses [`split`].
+pub fn join(template: &[u8], numbers: &[Number], out: &mut Vec<u8>) -> Result<(), Malformed> {
+    let mut pieces = SliceReader::new(template);
+    for number in numbers {
+        out.extend_from_slice(bytes(&mut pieces)?);
+        number.print(out);
+    }
+    out.extend_from_slice(bytes(&mut pieces)?);
+    Ok(())
+}

@@ -1,0 +1,104 @@
+//! The streams of a pack. Each is stored as a varlong of its size, and unless that is 0, a varlong
+//! of its stored size and the stored bytes. It is compressed if the two sizes differ. All integers
+//! in the streams are varlongs.
+//!
+//! | stream | has |
+//! |---|---|
+//! | 0 batches | for each batch: see `encode` |
+//! | 1 series | for each record: 0 for the series that followed last time, else its number plus 1 |
+//! | 2 times | for each record: its timestamp minus the prediction |
+//! | 3 labels, 4 values | for each record: the form of its key and headers; of its value |
+//! | 5 text | new templates |
+//! | 6 bytes | fields that are not text, and batches that are kept as they are |
+//! | 7 formats | for each number: 0, or a new format |
+//! | 8 to 11 | the numbers in keys and headers, by their position modulo 4 |
+//! | 12 to 27 | the numbers in values, by their position modulo 16 |
+
+use super::{Compressor, PLAIN_BYTES_MAX};
+use crate::api::CodecError;
+use alloc::borrow::Cow;
+use alloc::vec::Vec;
+use weir_protocol::bytes::{Malformed, SliceReader, put_varlong};
+
+pub const BATCHES: usize = 0;
+pub const SERIES: usize = 1;
+pub const TIMES: usize = 2;
+pub const TEXT: usize = 5;
+pub const BYTES: usize = 6;
+pub const FORMATS: usize = 7;
+pub const COUNT: usize = 28;
+
+pub const LABELS: Place = Place { forms: 3, numbers: 8, columns: 4, may_be_binary: false };
+pub const KEYS: Place = Place { may_be_binary: true, ..LABELS };
+pub const VALUES: Place = Place { forms: 4, numbers: 12, columns: 16, may_be_binary: true };
+
+/// The limit on the streams of a pack together. Batches whose streams exceed it are not packed.
+const TOTAL_BYTES_MAX: usize = 2 * PLAIN_BYTES_MAX;
+
+/// A shorter stream would not pay for the header of its compression.
+const COMPRESSED_BYTES_MIN: usize = 24;
+
+pub type Writers = [Vec<u8>; COUNT];
+pub type Readers<'a> = [SliceReader<'a>; COUNT];
+
+/// The streams of one kind of field.
+#[derive(Clone, Copy, Debug)]
+pub struct Place {
+    pub forms: usize,
+    numbers: usize,
+    columns: usize,
+    /// Headers are always treated as text, although they have lengths between their texts.
+    pub may_be_binary: bool,
+}
+
+impl Place {
+    /// The stream of a field's number at this position. The column counts are powers of two.
+    pub fn column(self, position: usize) -> usize {
+        self.numbers + (position & (self.columns - 1))
+    }
+}
+
+/// Returns a stream as it is stored.
+pub fn compress(plain: &[u8], compressor: &mut dyn Compressor) -> Result<Vec<u8>, CodecError> {
+    let mut out = Vec::new();
+    put_varlong(&mut out, plain.len() as i64);
+    if !plain.is_empty() {
+        let is_long = plain.len() >= COMPRESSED_BYTES_MIN;
+        let compressed = is_long.then(|| compressor.compress(plain).ok_or(CodecError::NoMemory));
+        let compressed = compressed.transpose()?.filter(|it| it.len() < plain.len());
+        put_bytes(&mut out, compressed.as_deref().unwrap_or(plain));
+    }
+    Ok(out)
+}
+
+pub fn decompress<'a>(
+    stored: &'a [u8],
+    compressor: &mut dyn Compressor,
+) -> Result<Vec<Cow<'a, [u8]>>, CodecError> {
+    let (mut input, mut left) = (SliceReader::new(stored), TOTAL_BYTES_MAX);
+    let mut next = |_| {
+        let len = count(&mut input)?;
+        left = left.checked_sub(len).ok_or(Malformed)?;
+        let stored = if len == 0 { &[] } else { bytes(&mut input)? };
+        match stored.len() == len {
+            true => Ok(Cow::Borrowed(stored)),
+            false => compressor.decompress(stored, len).map(Cow::Owned),
+        }
+    };
+    (0..COUNT).map(&mut next).collect()
+}
+
+pub fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
+    put_varlong(out, bytes.len() as i64);
+    out.extend_from_slice(bytes);
+}
+
+#[inline]
+pub fn bytes<'a>(input: &mut SliceReader<'a>) -> Result<&'a [u8], Malformed> {
+    input.nullable_bytes()?.ok_or(Malformed)
+}
+
+#[inline]
+pub fn count(input: &mut SliceReader<'_>) -> Result<usize, Malformed> {
+    usize::try_from(input.varlong()?).map_err(|_| Malformed)
+}

@@ -1,0 +1,125 @@
+//! The section `[flash]`: the log's place and size, its flushes, and the card's lifetime.
+
+use super::section::Section;
+use std::path::PathBuf;
+use std::time::Duration;
+use weir_admin::text::units;
+use weir_core::node::FLUSH_INTERVAL;
+use weir_log::{Card, FLUSH_WINDOW, YEAR_SECONDS};
+
+/// The default time for one pass of the scrub, in days.
+const SCRUB_DAYS: f64 = 7.0;
+/// The longest flush window, which delays every acknowledgement.
+const FLUSH_WINDOW_MAX: Duration = Duration::from_secs(1);
+
+const FLUSH_INTERVAL_MAX: Duration = Duration::from_secs(60);
+/// The default target lifetime of a card, in years.
+const CARD_YEARS: f64 = 10.0;
+/// The wear of one commit per second for a year. Each programs at least a 16 KiB flash page.
+const TERABYTES_OF_A_YEAR_OF_COMMITS: f64 = 0.52;
+
+#[derive(Clone, Debug)]
+pub struct Flash {
+    /// A file or a block device. Defaults to `flash.log` in the data directory.
+    pub path: Option<PathBuf>,
+    /// The total disk budget. The default depends on the free space.
+    pub bytes: Option<u64>,
+    pub slot_bytes: Option<u32>,
+    pub flushes: Flushes,
+    /// The longest time that a commit waits for more records, unless the flush cap delays it
+    /// further.
+    pub window: Duration,
+    /// The longest time that records may stay in memory when no client waits for them.
+    pub interval: Duration,
+    /// The bytes written between checkpoints, which startup must replay. The default depends on the
+    /// memory.
+    pub checkpoint_bytes: Option<u64>,
+    /// The card's stated endurance, and how long it should last.
+    pub card: Option<Card>,
+    /// With `card_tbw = "auto"`, the seconds that a card of any size should last.
+    pub auto_seconds: Option<u64>,
+    pub keep_until_full: bool,
+    /// The duration of one scrub pass over the entire log. `None` disables the scrub.
+    pub scrub: Option<Duration>,
+}
+
+/// `flash.flushes_per_second`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Flushes {
+    ByDevice,
+    Unlimited,
+    PerSecond(u32),
+}
+
+pub(super) fn flash(mut section: Section) -> Flash {
+    let path = section.path("path");
+    let bytes = section.bytes("bytes", 16 << 20..=u64::MAX);
+    let slot = |text: &str| {
+        let bytes = units::parse_bytes(text)?;
+        let fits = (64 << 10..=64 << 20).contains(&bytes) && bytes.is_power_of_two();
+        fits.then_some(bytes as u32)
+    };
+    let slot_bytes = section.text("slot_bytes", "a power of two from 64KiB to 64MiB", slot);
+    let per_second = |text: &str| match text {
+        "unlimited" | "0" => Some(Flushes::Unlimited),
+        number => number.parse().ok().map(Flushes::PerSecond),
+    };
+    let flushes = section
+        .text("flushes_per_second", "a whole number or \"unlimited\"", per_second)
+        .unwrap_or(Flushes::ByDevice);
+    let window = section.duration("flush_window", Duration::ZERO..=FLUSH_WINDOW_MAX);
+    let window = window.unwrap_or(Duration::from_nanos(FLUSH_WINDOW.0));
+    let interval = section.duration("flush_interval", Duration::ZERO..=FLUSH_INTERVAL_MAX);
+    let interval = interval.unwrap_or(Duration::from_nanos(FLUSH_INTERVAL.0));
+    let checkpoint_bytes = section.bytes("checkpoint_bytes", 1 << 20..=4 << 30);
+    let (card, auto_seconds) = card(&mut section, flushes);
+    let keep_until_full = section.boolean("keep_until_full").unwrap_or(false);
+    let days = section.float("scrub_days", 0.0..=3_650.0).unwrap_or(SCRUB_DAYS);
+    let scrub = (days > 0.0).then(|| Duration::from_secs_f64(days * 86_400.0));
+    section.finish();
+    Flash {
+        path,
+        bytes,
+        slot_bytes,
+        flushes,
+        window,
+        interval,
+        checkpoint_bytes,
+        card,
+        auto_seconds,
+        keep_until_full,
+        scrub,
+    }
+}
+
+/// Reads the card's endurance and target lifetime, from which the wear governor sets the flush cap.
+/// Returns a rated card, or only the lifetime if the endurance is to be estimated.
+fn card(section: &mut Section, flushes: Flushes) -> (Option<Card>, Option<u64>) {
+    let terabytes = |text: &str| match text {
+        "auto" => Some(None),
+        number => number.parse().ok().filter(|tbw| (0.1..=1e6).contains(tbw)).map(Some),
+    };
+    let tbw: Option<Option<f64>> =
+        section.text("card_tbw", "a number from 0.1 to 1000000, or \"auto\"", terabytes);
+    let years = section.float("card_years", 0.1..=100.0);
+    if tbw.is_none() && years.is_some() {
+        section.fail("card_years needs card_tbw, the card's rated endurance in terabytes written");
+    }
+    let years = years.unwrap_or(CARD_YEARS);
+    let wanted_seconds = (years * YEAR_SECONDS as f64) as u64;
+    let Some(Some(tbw)) = tbw else { return (None, tbw.map(|_| wanted_seconds)) };
+    if flushes != Flushes::ByDevice {
+        section
+            .fail("card_tbw and flushes_per_second both limit the flush rate: remove one of them");
+    }
+    let least = years * TERABYTES_OF_A_YEAR_OF_COMMITS;
+    if tbw < least {
+        section.fail(&format!(
+            "card_tbw {tbw} is too low to last {years} years at one commit per second, which \
+             writes {TERABYTES_OF_A_YEAR_OF_COMMITS} TB a year: use a card rated for at least \
+             {least:.1} TB, or set at most {:.1} card_years",
+            tbw / TERABYTES_OF_A_YEAR_OF_COMMITS
+        ));
+    }
+    (Some(Card { endurance_bytes: (tbw * 1e12) as u64, wanted_seconds }), None)
+}
