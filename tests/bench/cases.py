@@ -3,6 +3,7 @@ import functools
 import json
 import pathlib
 
+import compact
 import cut
 import device
 import export
@@ -124,6 +125,7 @@ RATE = ["records/s", "CPU s/M"]
 ALL = {
     "station": ("A day of a station with 200 sensors that each publish every 10 s", [],
                 {"": with_broker(Kafka)(station.measure)}),
+    "compact": ("Bytes at rest for each reading", [], {"": with_broker(Kafka)(compact.measure)}),
     "disk": ("The disk alone", [], {f"{kib:,} KiB a flush": functools.partial(device.disk_alone, kib=kib)
                                     for kib in (256, 2048, 4096)}),
     "produce": ("Kafka produce, acks=all, franz-go", RATE, subjects(producers.shapes(
@@ -204,7 +206,7 @@ ALL = {
 }
 ALL |= three.ALL | cut.ALL | growth.ALL
 # Cases that count rather than time, and those that repeat by themselves.
-ONE_ROUND = {"failover", "failover-controller", "retention", "instructions", "sessions", "offline", "idle-sessions",
+ONE_ROUND = {"compact", "failover", "failover-controller", "retention", "instructions", "sessions", "offline", "idle-sessions",
              "link", "schemas", "queries", "station", "transactions"}
 # Cases that need neither the load generators nor the brokers that the benchmark builds.
-NO_TOOLS = {"export", "fleet", "history", "instructions", "mirror", "schemas", "queries", "station"}
+NO_TOOLS = {"compact", "export", "fleet", "history", "instructions", "mirror", "schemas", "queries", "station"}

@@ -1,8 +1,10 @@
-"""Measures how soon the console shows a sensor's day, on a log of 1 GB that was written over a month or in one day."""
+"""Measures how soon the console shows a sensor's day, on a log of 1 GB that was written over a month or in one day,
+and then packed."""
 import functools
 import json
 import os
 import pathlib
+import random
 import re
 import struct
 import threading
@@ -13,6 +15,7 @@ import produce
 from brokers import Weir
 from device import forget
 from produce import crc32c, varint
+from tools import start_packing
 
 LOG_BYTES = int(os.environ.get("WEIR_BENCH_LOG_BYTES", "1000000000"))
 BATCH_RECORDS = int(os.environ.get("WEIR_BENCH_BATCH_RECORDS", "50"))
@@ -44,13 +47,15 @@ def multiply(left: int, right: int) -> int:
     return product
 
 
-def record(delta: int, name: str) -> bytes:
+def record(delta: int, name: str, turn: int) -> bytes:
     """A Zigbee2MQTT reading, as the default rule stores it."""
     def sized(text: str) -> bytes:
         return varint(len(text)) + text.encode()
 
-    value = {"battery": 97, "humidity": 48.31, "last_seen": "2026-11-21T10:05:34.123Z", "linkquality": 120,
-             "power_outage_count": 4, "pressure": 1013.2, "temperature": 20 + delta / 10, "voltage": 2995}
+    noise = random.Random(f"{name}/{turn}")
+    value = {"battery": 97, "humidity": round(noise.uniform(47, 49), 2), "linkquality": noise.randrange(110, 130),
+             "last_seen": f"2026-11-21T10:05:{turn * 7:02}.{noise.randrange(1000):03}Z",
+             "power_outage_count": 4, "pressure": 1013.2, "temperature": round(noise.uniform(20, 21), 1), "voltage": 2995}
     headers = ["mqtt.topic", name, "mqtt.client_id", "zigbee2mqtt", "mqtt.qos", "0"]
     body = b"\0\0" + varint(delta) + sized(name) + sized(json.dumps(value, separators=(",", ":")))
     body += varint(len(headers) // 2) + b"".join(map(sized, headers))
@@ -61,8 +66,8 @@ class Template:
     """A batch that can be given any timestamp. Python is too slow to checksum a gigabyte, so the checksum of the
     header is combined with that of the records, as in zlib's `crc32_combine`."""
 
-    def __init__(self, names: list[str]) -> None:
-        self.names, self.records = names, b"".join(record(delta, name) for delta, name in enumerate(names))
+    def __init__(self, names: list[str], turn: int) -> None:
+        self.names, self.records = names, b"".join(record(delta, name, turn) for delta, name in enumerate(names))
         self.crc, self.shift = crc32c(self.records), 1 << 31
         for _ in self.records:
             self.shift = self.shift >> 8 ^ produce.TABLE[self.shift & 0xFF]
@@ -78,7 +83,8 @@ def fill(client: produce.Client, span_ms: int) -> dict[str, list[int]]:
     """Writes the log, and returns the timestamps of the two sensors. One falls silent after a third of the time."""
     def templates(names: list[str]) -> list[list[Template]]:
         own = [[name for name in names if partition_of(name.encode()) == at] for at in range(PARTITIONS)]
-        return [[Template(it[at:at + BATCH_RECORDS]) for at in range(0, len(it), BATCH_RECORDS)] for it in own]
+        return [[Template(it[at:at + BATCH_RECORDS], turn) for turn in range(8) for at in range(0, len(it), BATCH_RECORDS)]
+                for it in own]
 
     names = [f"zigbee2mqtt/room-{number}" for number in range(SENSORS)]
     early, late = templates([SILENT, *names]), templates(names)
@@ -148,6 +154,7 @@ def measure(folder: pathlib.Path, days: int) -> dict[str, dict[str, float]]:
         client.wait_leaders(0)
         times = fill(client, days * DAY_MS)
         client.socket.close()
+        start_packing(broker)
         rows = {}
         # A restart empties the gateway's caches. The second run finds what the first read in the page cache.
         for label, name in [("active", ACTIVE), ("silent for 20 days", SILENT)][:2 if days > 1 else 1]:

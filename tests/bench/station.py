@@ -20,7 +20,7 @@ import urllib.request
 from brokers import Kafka, Weir
 from link import MirroringWeir
 from produce import string
-from tools import output
+from tools import output, start_packing
 
 SECONDS = int(os.environ.get("WEIR_BENCH_STATION_SECONDS", "600"))
 WARM_UP_S = 90
@@ -51,7 +51,7 @@ SETUPS = {
     "QoS 0, a consumer that waits up to 2 s for more": Setup(0, BATCHING),
     "QoS 0, a consumer with default settings": Setup(0, ()),
     "QoS 1": Setup(1, ()),
-    "QoS 1, at most 2 flushes/s": Setup(1, (), 2),
+    "QoS 1, at most 2 flushes/s, which a new card of 32 GB allows": Setup(1, (), 2),
 }
 
 
@@ -85,6 +85,7 @@ class Station:
         self.gateway = StationWeir(folder, configuration, setup.flushes_per_second)
         stack.callback(self.gateway.stop)
         self.gateway.wait_ready()
+        start_packing(self.gateway)
         self.sensors = [stack.enter_context(connect_sensor(self.gateway.mqtt, f"sensor-{number:03}"))
                         for number in range(SENSORS)]
         self.publish()

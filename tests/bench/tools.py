@@ -2,10 +2,11 @@
 import json
 import os
 import subprocess
+import time
 
 import device
 import produce
-from brokers import CACHE, ROOT, TARGET
+from brokers import CACHE, ROOT, TARGET, Weir
 
 
 def output(command, timeout=600):
@@ -32,6 +33,16 @@ def topic(broker, partitions, name="bench"):
     client = produce.Client(broker.kafka, name, partitions, 100)
     client.wait_leaders(0)
     client.socket.close()
+
+
+def start_packing(broker: Weir) -> dict[str, int]:
+    """Raises the cluster level, as a first ACL does, and returns the counters of packing once they stand still."""
+    output([Weir.version[0], "acl", "add", "nobody", "read", "--mqtt", "unused", "--bootstrap", f"127.0.0.1:{broker.kafka}"])
+    before = None
+    while (packing := broker.log()["packing"]) != before:
+        before = packing
+        time.sleep(2)
+    return packing
 
 
 def spent(broker):

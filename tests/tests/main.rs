@@ -29,6 +29,7 @@ mod ecosystem;
 mod entrances;
 mod fleet;
 mod floating_address;
+mod flushes;
 mod headers;
 mod import;
 mod java_tools;

@@ -13,6 +13,7 @@
 //! | `cluster-level-8` | a share group |
 //! | `cluster-level-9` | a streams group with a member |
 //! | `cluster-level-10` | the saved positions of a mirror |
+//! | `cluster-level-11` | packed readings |
 //! | `f7e68136` | that release's schemas, query state and mirror positions |
 //!
 //! The module `backups` covers the fixtures that contain backups. A new format gets its own test
@@ -23,6 +24,7 @@
 mod backups;
 mod f7e68136;
 mod mirrors;
+mod packs;
 mod rolling;
 mod surface;
 
