@@ -22,7 +22,7 @@ fn publish(sensor: &mut Mqtt, numbers: Range<u32>) {
 }
 
 fn connect(gateway: &Gateway, name: &str) -> Mqtt {
-    Mqtt::connect(gateway.mqtt_port, false, name, true).unwrap().0
+    Mqtt::connect_to(&gateway.mqtt_address(), false, name, true).unwrap().0
 }
 
 /// Expects these readings, in order.

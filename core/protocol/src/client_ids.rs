@@ -10,8 +10,8 @@ pub const MIRROR_CLIENT_ID: &str = "weir-mirror";
 /// The client id of the sinks, which poll end offsets as the mirrors do.
 pub const SINK_CLIENT_ID: &str = "weir-sink";
 
-/// A fetch whose rack is this, followed by a decimal [`sensor_hash`], needs only the records of that
-/// sensor. Weir leaves the others out where they are packed, and other brokers ignore it.
+/// A fetch whose rack is this, followed by a decimal [`sensor_hash`], needs only the records of
+/// that sensor. Weir leaves the others out where they are packed, and other brokers ignore it.
 pub const SENSOR_RACK: &str = "weir.sensor=";
 
 /// Identifies a sensor by its name: its MQTT topic, or else its key. Packs store these values.

@@ -11,6 +11,23 @@ use weir_protocol::types::{Offset, PartitionNumber};
 type Read = Result<Batches, FetchError>;
 
 impl LogRun {
+    /// Checks that the policy allows the log's own move of a log start offset.
+    pub fn trimmed(&mut self, number: PartitionNumber, log_start: Offset) -> Verdict {
+        let partition = self.partitions.get_mut(&number).expect("only known ones are trimmed");
+        let retention = partition.policy.retention;
+        let early = partition.history.expired_early(log_start.0, self.world.now, retention);
+        if early && !retention.yields_to_pressure && !partition.history.blurred {
+            let view = self.log.as_ref().and_then(|log| log.partition(number));
+            let (bytes, max) = (view.map_or(0, |view| view.bytes), retention.bytes);
+            return CommittedStays::fails(format!(
+                "{number:?} lost what is below {log_start} too early: {bytes} bytes of {max}"
+            ));
+        }
+        let start = &mut partition.history.log_start_max;
+        *start = (*start).max(log_start.0);
+        Ok(())
+    }
+
     /// Reads every partition and checks it against its history. Stops early if a crash is due.
     pub fn audit_all(&mut self) -> Verdict {
         // Drain appends in flight, which would otherwise be acknowledged during the audit.

@@ -142,7 +142,8 @@ impl Campaign {
         format!(
             "campaign {:5.0} s: {} power cuts ({:.0} a second; once a day, {:.0} years; {} of them \
              at exhaustive crash points, of which {} while slots were cleaned and {} while a topic \
-             was compacted), {} seeds, {:.1} simulated hours, {} harms, {} MB packed, {} acknowledged",
+             was compacted), {} seeds, {:.1} simulated hours, {} harms, {} MB packed, \
+             {} acknowledged",
             seconds,
             total.cuts,
             total.cuts as f64 / seconds,

@@ -22,7 +22,7 @@ use weir_log::{
     Batches, Damage, Event as LogEvent, FLUSH_WINDOW, FetchError, FetchSpec, Log, OpenError,
     Policy, RequestId, Settings, Start,
 };
-use weir_protocol::types::{Nanos, NodeId, Offset, OpId, PartitionNumber, Time};
+use weir_protocol::types::{Nanos, NodeId, OpId, PartitionNumber, Time};
 
 /// A recovery that takes longer counts as hung, even on a disk that stalls.
 const START_TIME_MAX: Nanos = Nanos(600_000_000_000);
@@ -460,23 +460,6 @@ impl LogRun {
             partition.history.acked.insert(base, id);
             partition.producer.pending.retain(|pending| *pending != id);
         }
-        Ok(())
-    }
-
-    /// Checks that the policy allows the log's own move of a log start offset.
-    fn trimmed(&mut self, number: PartitionNumber, log_start: Offset) -> Verdict {
-        let partition = self.partitions.get_mut(&number).expect("only known ones are trimmed");
-        let retention = partition.policy.retention;
-        let early = partition.history.expired_early(log_start.0, self.world.now, retention);
-        if early && !retention.yields_to_pressure && !partition.history.blurred {
-            let view = self.log.as_ref().and_then(|log| log.partition(number));
-            let (bytes, max) = (view.map_or(0, |view| view.bytes), retention.bytes);
-            return CommittedStays::fails(format!(
-                "{number:?} lost what is below {log_start} too early: {bytes} bytes of {max}"
-            ));
-        }
-        let start = &mut partition.history.log_start_max;
-        *start = (*start).max(log_start.0);
         Ok(())
     }
 

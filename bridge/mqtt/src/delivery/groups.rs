@@ -11,8 +11,8 @@
 //! | done | all earlier messages are done | the group's offset passes it |
 //!
 //! A group reads the durable part of the delivery log. Only the offset of a message in flight is
-//! kept, so a member that never acknowledges costs no more than its window. On a standalone gateway,
-//! a group that keeps up gets QoS 0 messages without the log.
+//! kept, so a member that never acknowledges costs no more than its window. On a standalone
+//! gateway, a group that keeps up gets QoS 0 messages without the log.
 //!
 //! [`crate::net::shared`] stores the offsets, and [`super::stripes`] divides the messages
 //! among gateways. QoS 2 is granted as 1, because exactly-once delivery would tie a message to one

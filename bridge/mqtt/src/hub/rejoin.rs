@@ -69,7 +69,7 @@ impl Hub {
         self.notices = Notices::new(self.ingest.node(), self.notices.is_site());
     }
 
-    /// Whether a merge has stored a QoS 2 publish. During a cut, this gateway's own merge finds out.
+    /// Whether a merge has stored a QoS 2 publish. During a cut, its own merge finds out.
     pub(super) fn find_in_merges(&mut self, message: &Incoming) -> Merged {
         if self.notices.announced().is_empty() || self.cut().is_some() {
             return Merged::No;

@@ -35,7 +35,7 @@ const PER_SECOND_MAX: u64 = 100_000;
 /// After this many flushes, their mean cost replaces the assumption that each takes one page.
 const MEASURED_FLUSHES: u64 = 100_000;
 
-/// A forecast from an estimated endurance waits this long, because a start writes more than the usual load.
+/// A forecast from an estimated endurance waits this long, since a start writes more than usual.
 const SETTLED: Nanos = Nanos(3_600_000_000_000);
 
 impl Card {

@@ -19,25 +19,17 @@ use crate::store::index::runs::Run;
 use crate::store::layout::extent::Extent;
 use crate::store::layout::frame_seed;
 use crate::store::layout::group::SlotPosition;
-use crate::store::reader::requests::{INDEX, PendingRead, ReadRequest, ReadResult};
+use crate::store::reader::packs::Reached;
+use crate::store::reader::requests::{INDEX, NextStep, PendingRead, ReadRequest, ReadResult};
 use crate::store::reader::span::Span;
 use crate::store::reader::walk::{Found, Hit, Walk};
-use crate::store::unpack::{Reached, skip};
+use crate::store::unpack::skip;
 use crate::store::{Notice, Phase, Store};
 use alloc::vec::Vec;
 use bytes::Bytes;
 use weir_protocol::batch::Header as BatchHeader;
 use weir_protocol::limits::UNPACKED_BYTES_MAX;
 use weir_protocol::types::{Offset, PartitionNumber};
-
-pub(super) enum NextStep {
-    Done(ReadResult),
-    Footer(u32),
-    Read(Span),
-    Unpack(Bytes),
-    /// Nothing was found; continue at this offset.
-    SkipTo(Offset),
-}
 
 impl Store {
     pub fn fetch(&mut self, spec: FetchSpec) -> Result<ReadOutcome<Batches>, FetchError> {

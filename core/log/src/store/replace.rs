@@ -1,5 +1,5 @@
-//! Replaces records on flash. Used by the cleaner, by key compaction, by packing, by recovery when it copies a
-//! nearly empty slot, and to restore lost records from another gateway.
+//! Replaces records on flash. Used by the cleaner, by key compaction, by packing, by recovery when
+//! it copies a nearly empty slot, and to restore lost records from another gateway.
 //!
 //! A replace frame covers a range of offsets and supersedes everything in that range. A frame with
 //! an empty body is a *hole*: its offsets no longer have records. Readers get the old records until

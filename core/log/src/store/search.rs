@@ -30,7 +30,7 @@ impl Store {
         }
     }
 
-    /// Continues a read once its batch has been decompressed or its pack unpacked, or that has failed.
+    /// Continues a read once its batch or pack has been unpacked, or that has failed.
     pub(super) fn unpacked(&mut self, request_id: RequestId, result: IoResult) {
         let Some(job) = self.reads.open.get_mut(&request_id) else { return };
         // The partition was truncated in the meantime.

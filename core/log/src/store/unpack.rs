@@ -1,10 +1,9 @@
-//! Serves fetches and timestamp searches from [packs](crate::pack). Each result comes from one pack.
+//! Serves fetches and timestamp searches from [packs](crate::pack), one pack at a time.
 
 use crate::api::{Batches, FetchError, FetchSpec, IoResult, ReadOutcome, RequestId};
-use crate::pack::Contents;
 use crate::store::Store;
-use crate::store::fetch::NextStep;
-use crate::store::reader::requests::{Only, ReadRequest, ReadResult};
+use crate::store::reader::packs::Reached;
+use crate::store::reader::requests::{NextStep, Only, ReadRequest, ReadResult};
 use crate::store::reader::walk::{Hit, Walk};
 use bytes::Bytes;
 use core::ops::Range;
@@ -13,23 +12,6 @@ use weir_protocol::types::{LeaderEpoch, Offset};
 
 /// The offsets after which a fetch of a sensor reports that it has found nothing so far.
 const SKIPPED_MAX: i64 = 100_000;
-
-/// A pack that a read has reached, narrowed to the offsets for which it is current.
-#[derive(Clone, Copy, Debug)]
-pub struct Reached {
-    contents: Contents,
-    start: Offset,
-    end: Offset,
-}
-
-impl Reached {
-    /// Returns `None` if the body is no pack.
-    pub fn of(body: &[u8]) -> Option<Reached> {
-        let header = BatchHeader::parse(body).ok()?;
-        let (start, end) = (header.base_offset, header.last_offset().plus(1));
-        Some(Reached { contents: Contents::of(body)?, start, end })
-    }
-}
 
 impl Store {
     pub fn fetch_sensor(

@@ -17,6 +17,7 @@ mod clock;
 mod manage;
 mod overview;
 mod reader;
+pub mod sensors;
 mod site;
 mod table;
 mod watch;

@@ -2,7 +2,7 @@
 //! entries in the delivery log.
 
 use super::search::Search;
-use super::site::{self, visit};
+use super::site::{self, read_local, visit};
 use super::writer::Writer;
 use crate::cut::{Correction, Cut, Mark, Offsets, hash};
 use crate::delivery::{
@@ -311,27 +311,6 @@ impl Messages {
         };
         site::records(context, (LOG, 0), &mut self.site.unread.end, &mut each).await
     }
-}
-
-/// Reads a local partition once, calls `each` with its records in `next..end`, and moves `next`.
-pub(super) async fn read_local(
-    context: &Context,
-    index: i32,
-    next: &mut i64,
-    end: i64,
-    each: &mut dyn FnMut(&batch::Header, &Record, i64),
-) -> Result<(), Error> {
-    if *next < end {
-        let fetched = context.store().read(index, *next, Duration::ZERO).await?;
-        let mut below_end = |batch: &_, record: &Record, offset| {
-            if offset < end {
-                each(batch, record, offset);
-            }
-        };
-        let after = visit(&fetched, *next, &mut below_end);
-        *next = if fetched.records.is_empty() { end } else { after.min(end) };
-    }
-    Ok(())
 }
 
 /// The headers with which a local record enters the site.

@@ -1,7 +1,7 @@
 //! Does the reading by which a merge finds its [duplicates](crate::merge::Duplicates), and
 //! announces the publishes that devices may still resend.
 
-use super::messages::read_local;
+use super::site::read_local;
 use super::writer::Writer;
 use super::{site, turn};
 use crate::cut::{Correction, Cut, hash};

@@ -1,4 +1,4 @@
-//! Reads the site's partitions for a merge.
+//! Reads the site's partitions and the local ones for a merge.
 
 use crate::delivery::each_record;
 use crate::net::context::{Context, fetch_one};
@@ -85,4 +85,25 @@ pub(super) async fn common_end(
         None => None,
     };
     Ok(start.min(epoch_end.unwrap_or(start)).min(client.log_end(topic, 0).await?))
+}
+
+/// Reads a local partition once, calls `each` with its records in `next..end`, and moves `next`.
+pub(super) async fn read_local(
+    context: &Context,
+    index: i32,
+    next: &mut i64,
+    end: i64,
+    each: &mut dyn FnMut(&Header, &Record, i64),
+) -> Result<(), Error> {
+    if *next < end {
+        let fetched = context.store().read(index, *next, Duration::ZERO).await?;
+        let mut below_end = |batch: &_, record: &Record, offset| {
+            if offset < end {
+                each(batch, record, offset);
+            }
+        };
+        let after = visit(&fetched, *next, &mut below_end);
+        *next = if fetched.records.is_empty() { end } else { after.min(end) };
+    }
+    Ok(())
 }

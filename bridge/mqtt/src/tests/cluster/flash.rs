@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use weir_log::{Io, IoResult};
+use weir_log::{Io, IoResult, flip};
 
 const PAGE_BYTES: usize = 16 << 10;
 
@@ -31,9 +31,9 @@ impl Flash {
             Io::Read { at, len, .. } | Io::Verify { at, len, .. } => {
                 return IoResult::Read(self.read(at as usize, len as usize).into());
             }
-            Io::Compress { .. } | Io::Pack { .. } | Io::Unpack { .. } => {
-                panic!("no test compresses its batches")
-            }
+            Io::Pack { ref batches, .. } => return flip::pack(batches),
+            Io::Unpack { ref batch, sensor, .. } => return flip::unpack_sensor(batch, sensor),
+            Io::Compress { .. } => panic!("no test compresses its batches"),
         }
         IoResult::Done
     }

@@ -4,9 +4,9 @@
 //! parts are not known. Retention must never expire records early, so it only counts *reliable*
 //! runs: those from which the size up to the log end is never overestimated.
 //!
-//! - Moves, packs and truncations keep runs reliable. When records are moved from the middle of a run, all
-//!   remaining bytes are counted before them; after a truncation, bytes that may have been removed
-//!   are not counted.
+//! - Moves, packs and truncations keep runs reliable. When records are moved from the middle of a
+//!   run, all remaining bytes are counted before them; after a truncation, bytes that may have been
+//!   removed are not counted.
 //! - Compaction, repairs and recovery from footers divide bytes in proportion to offsets. That is
 //!   good enough to choose slots for cleaning, but can be far too high. The affected runs and all
 //!   earlier ones are *estimated* until they have been read and measured, from the last backwards.

@@ -4,12 +4,30 @@
 use crate::pack::Contents;
 use alloc::collections::VecDeque;
 use bytes::Bytes;
-use weir_protocol::types::PartitionNumber;
+use weir_protocol::batch::Header as BatchHeader;
+use weir_protocol::types::{Offset, PartitionNumber};
 
 /// Each holds up to [`crate::pack::PLAIN_BYTES_MAX`].
 const PACKS_MAX: usize = 4;
 
 pub type PackId = (PartitionNumber, Contents);
+
+/// A pack that a read has reached, narrowed to the offsets for which it is current.
+#[derive(Clone, Copy, Debug)]
+pub struct Reached {
+    pub contents: Contents,
+    pub start: Offset,
+    pub end: Offset,
+}
+
+impl Reached {
+    /// Returns `None` if the body is no pack.
+    pub fn of(body: &[u8]) -> Option<Reached> {
+        let header = BatchHeader::parse(body).ok()?;
+        let (start, end) = (header.base_offset, header.last_offset().plus(1));
+        Some(Reached { contents: Contents::of(body)?, start, end })
+    }
+}
 
 #[derive(Debug, Default)]
 pub struct Packs {

@@ -3,10 +3,11 @@
 use crate::api::{Batches, FetchSpec, RequestId, TimestampHit};
 use crate::store::layout::extent::Extent;
 use crate::store::layout::footer::PartitionIndex;
+use crate::store::reader::packs::Reached;
 use crate::store::reader::span::Span;
-use crate::store::unpack::Reached;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
+use bytes::Bytes;
 use weir_protocol::batch::Header as BatchHeader;
 use weir_protocol::limits::SEARCHES_READING_MAX;
 use weir_protocol::small::SmallSet;
@@ -141,6 +142,15 @@ impl ReadRequest {
             }
         }
     }
+}
+
+pub enum NextStep {
+    Done(ReadResult),
+    Footer(u32),
+    Read(Span),
+    Unpack(Bytes),
+    /// Nothing was found; continue at this offset.
+    SkipTo(Offset),
 }
 
 #[derive(Debug)]

@@ -6,6 +6,7 @@ use crate::store::layout::frame::{FRAME_HEADER_BYTES, FrameHeader, Kind};
 use crate::store::reader::scan::search_frames;
 use crate::store::reader::span::Span;
 use bytes::Bytes;
+use core::ops::Range;
 use weir_protocol::batch;
 use weir_protocol::batch::{Codec, Header as BatchHeader};
 use weir_protocol::types::{LeaderEpoch, Offset, PartitionNumber};
@@ -55,8 +56,7 @@ impl Walk {
         span: &Span,
         chunks: &[Bytes],
     ) -> Result<Found, Offset> {
-        let mut batches = Batches::new();
-        let mut total = 0;
+        let (mut batches, mut total) = (Batches::new(), 0);
         // A result never spans lost offsets, so that the reader gets an error for them.
         let mut expected = self.from;
         let lost = |batches: Batches, until: Offset| match batches.is_empty() {
@@ -86,19 +86,13 @@ impl Walk {
                 // Later offsets are either superseded by the next extent, or truncated. In the
                 // second case, the rest of the batch is a hole.
                 let current_until = next.min(self.end);
-                let is_pack = header.kind == Kind::Replace
-                    && pack::Contents::of(&chunk[body.clone()]).is_some();
-                if is_pack
-                    && sensor.is_none_or(|sensor| pack::may_hold(&chunk[body.clone()], sensor))
-                    && let Some(pack) =
-                        pack::window(&chunk.slice(body.clone()), expected..current_until)
-                {
-                    let is_first = batches.is_empty();
-                    return Ok(if is_first {
-                        Found::Pack(pack)
-                    } else {
-                        Found::Batches(batches, expected)
-                    });
+                let is_pack = is_pack(&header, &chunk[body.clone()]);
+                let wanted =
+                    || wanted_part(chunk.slice(body.clone()), sensor, expected..current_until);
+                match is_pack.then(wanted).flatten() {
+                    Some(pack) if batches.is_empty() => return Ok(Found::Pack(pack)),
+                    Some(_) => return Ok(Found::Batches(batches, expected)),
+                    None => {}
                 }
                 if header.end_offset() > current_until {
                     if body.is_empty() || is_pack || header.end_offset() > next {
@@ -120,10 +114,9 @@ impl Walk {
                 expected = header.end_offset();
             }
         }
-        if expected == self.from {
-            lost(batches, next)
-        } else {
-            Ok(Found::Batches(batches, expected))
+        match expected == self.from {
+            true => lost(batches, next),
+            false => Ok(Found::Batches(batches, expected)),
         }
     }
 
@@ -183,4 +176,14 @@ impl Walk {
             })
             .find(|hit| hit.timestamp >= timestamp && hit.offset >= self.from)
     }
+}
+
+fn is_pack(header: &FrameHeader, body: &[u8]) -> bool {
+    header.kind == Kind::Replace && pack::Contents::of(body).is_some()
+}
+
+/// Narrows a pack to some offsets. Returns `None` if it has nothing for the reader there.
+fn wanted_part(pack: Bytes, sensor: Option<u32>, offsets: Range<Offset>) -> Option<Bytes> {
+    let may_hold = sensor.is_none_or(|sensor| pack::may_hold(&pack, sensor));
+    may_hold.then(|| pack::window(&pack, offsets)).flatten()
 }

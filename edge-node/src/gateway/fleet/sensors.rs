@@ -5,8 +5,6 @@
 //! its longest recent pause. `fleet.sensor_timeout` sets a fixed time instead, and then one reading
 //! that is not retained is enough.
 
-mod table;
-
 use crate::config::Config;
 use crate::gateway::observer::Observer;
 use crate::status::{Kind, Status, health};
@@ -15,7 +13,7 @@ use std::cell::RefCell;
 use std::convert::Infallible;
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
-use table::{Reading, Table};
+use weir_admin::fleet::sensors::{Reading, Table};
 use weir_admin::readings::{name_of, sensor_topics};
 use weir_admin::records::{Offsets, offsets_at, partitions_of};
 use weir_admin::text::moment::Moment;
