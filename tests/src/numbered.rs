@@ -57,10 +57,10 @@ pub fn stamped_batch(numbers: Range<u32>, large: bool, stamp: Option<ProducerSta
     let mut builder = Builder::new();
     for number in numbers {
         // Padding that does not compress to nothing, or no batch would be large enough to pass
-        // through.
+        // through, and no log would fill up.
         let mut rng = Rng::new(u64::from(number));
         let padding: String = (0..if large { 1_000 } else { 90 })
-            .map(|_| char::from(b'!' + rng.below(64) as u8))
+            .map(|_| char::from(b'!' + rng.below(94) as u8))
             .collect();
         let value = format!("{number}:{padding}");
         builder.push(first_timestamp() + i64::from(number), None, Some(value.as_bytes()), &[]);

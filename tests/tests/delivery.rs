@@ -70,8 +70,11 @@ fn a_small_queue_survives_a_crash_after_kafka_producers_have_filled_the_disk() {
     mosquitto(&gateway, &format!("{HUB} -E"));
     publish(&gateway, "plant/a", "open");
     let kcat = format!("kcat -b {} -P -t bulk", gateway.bootstrap());
-    let records = format!("{}\n", "x".repeat(50_000)).repeat(800);
-    run_with_input(&mut command(&kcat), records.as_bytes()).success();
+    // Noise, because records that pack would not fill the disk.
+    let mut noise = weir_protocol::rng::Rng::new(1);
+    let records: Vec<u8> = (0..2_000_000).map(|_| b' ' + noise.below(224) as u8).collect();
+    let lines = records.chunks(50_000).collect::<Vec<_>>().repeat(20).join(&b'\n');
+    run_with_input(&mut command(&kcat), &lines).success();
     assert!(gateway.status()["log"]["expired_early_records"].as_u64().unwrap() > 400);
     gateway.kill();
     gateway.start();

@@ -241,7 +241,7 @@ impl Delivery {
     /// Stores a client's answer to a command without delay, so that no restart repeats it.
     pub(super) fn note_answer(&mut self, packet: (Key, u16), is_rejected: bool, clock: Clock) {
         let Some(subscriber) = self.subscribers.get(packet.0) else { return };
-        let time_ms = || self.tracking.clearances.time.now_ms().unwrap_or(clock.wall_ms);
+        let time_ms = || self.tracking.clearances.time.now_ms().unwrap_or(-clock.wall_ms);
         if self.tracking.journal.answered(packet, &subscriber.client_id, is_rejected, time_ms) {
             self.outlet.unwritten.extend(subscriber.is_persistent.then_some(subscriber.session));
             self.groups.hurry_commits();

@@ -146,6 +146,10 @@ impl Node {
         let Feature { min, max, current, level, .. } = known.unwrap_or_default();
         let (version, node) = (update.max_version_level, self.settings.node.0);
         let kind = if update.allow_downgrade { SAFE_DOWNGRADE } else { update.upgrade_type };
+        // An upgrade goes to the newest level, so it may have passed the one that was requested.
+        if update.feature == LEVEL_FEATURE && kind == UPGRADE && (min..current).contains(&version) {
+            return Ok(None);
+        }
         Err(if !(UPGRADE..=UNSAFE_DOWNGRADE).contains(&kind) {
             "The controller does not support the given upgrade type.".into()
         } else if version < 0 {

@@ -200,6 +200,7 @@ fn a_feature_is_upgraded_with_the_cluster_level_and_never_downgraded() {
         assert_eq!(world.call(2, update("group.version", 1, 1)).error_code, ErrorCode::NONE);
         assert_eq!(world.node.image.level(), crate::peer::VERSION);
     }
+    assert_eq!(world.call(2, update("weir.level", 10, 1)).error_code, ErrorCode::NONE);
     for (request, why) in [
         (update("unknown", 1, 1), "does not support this feature"),
         (update("group.version", 2, 1), "only supports versions 0-1"),

@@ -8,6 +8,7 @@ use std::ops::Range;
 use std::time::Duration;
 use weir_client::{Acks, OwnedRecord};
 use weir_protocol::batch::{Builder, Codec, ProducerStamp, seal};
+use weir_protocol::rng::Rng;
 use weir_tests::{Gateway, numbered, wait_for, wait_within};
 
 const READINGS_PER_BATCH: usize = 10;
@@ -24,7 +25,7 @@ impl Series {
 
     /// Writes `count` more readings as an idempotent producer, so that retries do no harm.
     pub fn write(&mut self, bootstrap: &str, topic: &str, count: u32, padding_bytes: usize) {
-        let (client, padding) = (numbered::client(bootstrap), "x".repeat(padding_bytes));
+        let (client, mut noise) = (numbered::client(bootstrap), Rng::new(self.0.end.into()));
         let numbers = self.0.end..self.0.end + count;
         smol::block_on(async {
             // A mirror without a topic is a problem, and a site writes to only one of its two.
@@ -35,9 +36,11 @@ impl Series {
             for first in numbers.clone().step_by(READINGS_PER_BATCH) {
                 let mut builder = Builder::new();
                 for number in (first..numbers.end).take(READINGS_PER_BATCH) {
-                    let value = format!("{number}:{padding}");
+                    // Noise, because padding that packs would not fill the log.
+                    let mut value = format!("{number}:").into_bytes();
+                    value.extend((0..padding_bytes).map(|_| noise.below(128) as u8));
                     let timestamp = numbered::first_timestamp();
-                    builder.push(timestamp, Some(b"pump"), Some(value.as_bytes()), &[]);
+                    builder.push(timestamp, Some(b"pump"), Some(&value), &[]);
                 }
                 let stamp = ProducerStamp {
                     producer_id: producer.producer_id,

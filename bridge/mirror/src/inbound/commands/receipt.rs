@@ -64,6 +64,22 @@ impl Receipt {
     ) -> Receipt {
         Receipt { partition, offset, timestamp, outcome, reason: None, answer: None }
     }
+
+    fn has_unconfirmed_time(&self) -> bool {
+        self.answer.as_ref().is_some_and(|answer| answer.time < 0)
+    }
+
+    /// Corrects an answer's time that the gateway's clock gave while the true time was unknown. The
+    /// clock may have been set since, so the result is kept between the command and the present.
+    fn dated(&self, gateway_ms: i64, true_ms: Option<i64>) -> Receipt {
+        let mut receipt = self.clone();
+        if let Some(answer) = receipt.answer.as_mut().filter(|answer| answer.time < 0) {
+            let corrected = true_ms.map_or(0, |ms| ms - gateway_ms) - answer.time;
+            let earliest = self.timestamp.unwrap_or(0);
+            answer.time = corrected.max(earliest).min(true_ms.unwrap_or(i64::MAX));
+        }
+        receipt
+    }
 }
 
 /// Writes the receipts of one route.
@@ -110,7 +126,14 @@ impl ReceiptWriter {
         receipts: &[Receipt],
     ) -> Result<()> {
         let (site, mut batch) = (self.site.clone(), Builder::new());
+        if self.time.now_ms().is_none() && receipts.iter().any(Receipt::has_unconfirmed_time) {
+            let asked_at = runtime::now();
+            if let Ok(Some(ms)) = centre.controller_time().await {
+                self.time.learn(asked_at, ms);
+            }
+        }
         for (index, receipt) in receipts.iter().enumerate() {
+            let receipt = &receipt.dated(runtime::wall_ms(), self.time.now_ms());
             let value = serde_json::to_vec(&Addressed { site: site.as_deref(), topic, receipt });
             let (key, value) =
                 (site.as_deref().map(str::as_bytes), value.expect("it has only text keys"));
@@ -132,5 +155,25 @@ impl ReceiptWriter {
             self.time.learn(sent_at, produced.log_append_time_ms);
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_from_a_wrong_clock_is_corrected() {
+        let time = |time, gateway_ms, true_ms| {
+            let answer = Answer { client: "pump".into(), mqtt_topic: "set".into(), qos: 2, time };
+            let receipt = Receipt::new((0, 0), Some(5_000), Outcome::Delivered);
+            let receipt = Receipt { answer: Some(answer), ..receipt };
+            receipt.dated(gateway_ms, true_ms).answer.map(|answer| answer.time)
+        };
+        assert_eq!(time(5_200, 300, Some(6_000)), Some(5_200), "it was confirmed");
+        assert_eq!(time(-100, 300, Some(6_000)), Some(5_800));
+        assert_eq!(time(-9_100, 9_300, Some(6_000)), Some(5_800));
+        assert_eq!(time(-100, 6_000, Some(6_000)), Some(5_000), "the clock was set since");
+        assert_eq!(time(-100, 300, None), Some(5_000));
     }
 }
