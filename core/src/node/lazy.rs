@@ -101,8 +101,8 @@ impl Node {
     }
 
     /// The time for which an MQTT broker may hold back further records for these partitions, if
-    /// none of its clients waits for them. It is sent as the throttle time, which that broker does
-    /// not otherwise use.
+    /// none of its clients waits for them. It is sent as a negative throttle time, because
+    /// that broker's other clients pause for a positive one.
     pub(super) fn patience_ms(
         &self,
         caller: Caller,

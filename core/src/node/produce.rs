@@ -156,7 +156,7 @@ impl Node {
         };
         let mut response = leader.produce(request);
         let (waits, lazy, followed) = (leader.waits, leader.lazy, leader.followed);
-        response.throttle_time_ms = self.patience_ms(caller, &waits);
+        response.throttle_time_ms = -self.patience_ms(caller, &waits);
         lazy.into_iter().for_each(|(number, end)| self.appended_lazily(now, number, end));
         let others = !followed.is_empty();
         for (number, base_offset, batch) in followed {
