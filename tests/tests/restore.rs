@@ -228,6 +228,30 @@ fn a_topic_that_was_replaced_after_the_backup_is_not_sent_again() {
 }
 
 #[test]
+fn a_topic_that_the_centre_got_again_after_the_backup_is_not_sent_a_third_time() {
+    for is_copy in [false, true] {
+        let mut station = Station::new(&format!("restore-resent-{is_copy}"));
+        station.mirror(0..100);
+        let (data, image) = (station.gateway.data(), station.gateway.folder().join("image"));
+        assert!(station.gateway.stop().success());
+        copy(&data, &image);
+        station.gateway.start();
+        station.backup();
+        station.centre.weir(&["topic", "delete", &format!("gw.{TOPIC}")]).success();
+        station.mirror(100..200);
+        station.wait_for(0);
+        if is_copy {
+            station.gateway.kill();
+            copy(&image, &data);
+        } else {
+            station.restore();
+        }
+        station.write_offline(200..350);
+        station.check(350, usize::from(!is_copy));
+    }
+}
+
+#[test]
 fn a_card_that_is_copied_back_loses_and_repeats_nothing_at_the_centre() {
     for (is_stopped, markers) in [(false, 1), (true, 0)] {
         let mut station = Station::new(&format!("copied-back-{is_stopped}"));

@@ -222,7 +222,7 @@ mod tests {
         assert!(rights(&down).iter().all(|right| right.operations == ["Describe", "Read"]));
         let plain = RouteStatus { transactional: false, ..route(&["a"], "") };
         let resources: Vec<&str> = rights(&plain).iter().map(|right| right.resource).collect();
-        assert_eq!(resources, ["group", "topic"]);
+        assert_eq!(resources, ["group", "topic", "topic"], "a and its backfill topic");
     }
 
     #[test]

@@ -62,7 +62,8 @@ impl Admission {
         let record = saved.unwrap_or_default();
         let placement = choose_placement(pipeline, &self.committed, topic, &target);
         let is_running = pipeline.writer.written.contains_key(&(name.clone(), 0));
-        let is_backfill_lost = !is_running && is_backfill_lost(pipeline, topic, &record).await?;
+        let is_backfill_lost =
+            !is_running && is_backfill_lost(pipeline.route, topic, &record).await?;
         let mut adding = Adding { record, placement, is_backfill_lost, refill_room: REFILL_RANGES };
         for partition in &topic.partitions {
             let key: Key = (name.clone(), partition.index);

@@ -17,6 +17,7 @@ use weir_client::{
 use weir_net::runtime;
 
 use crate::backlog::log_range;
+use crate::context::RouteContext;
 use crate::gap::{GAP, Gap, is_marker_key};
 use crate::origin::{HEADER_CLUSTER, HEADER_OFFSET, HEADER_PARTITION, HEADER_TOPIC, Origin};
 use crate::pipeline::Pipeline;
@@ -92,14 +93,25 @@ pub(crate) async fn find_loss(
     at: Partition<'_>,
     target_next: i64,
 ) -> Result<Option<i64>> {
-    let (target, origin, last) =
-        (pipeline.route.remote(), pipeline.reader.origin(key), target_next - 1);
-    let site = origin.cluster.split('.').next().unwrap_or_default();
-    let origin: Origins = (&origin, &|it| it.starts_with(site));
+    let (target, origin) = (pipeline.route.remote(), pipeline.reader.origin(key));
     let range = log_range(target, at).await?;
-    if last < range.start {
+    if target_next <= range.start || has_record(pipeline.route, &origin, at, target_next).await? {
         return Ok(None);
     }
+    let origin: Origins = (&origin, &|it| is_same_site(it, &origin));
+    let found = search(target, at, origin, range.start.max(range.end - SEARCH_OFFSETS)..range.end);
+    Ok(Some(found.await?.unwrap_or(0)))
+}
+
+/// Whether the target has a record of this site just before `target_next`.
+pub(crate) async fn has_record(
+    route: &RouteContext,
+    origin: &Origin,
+    at: Partition<'_>,
+    target_next: i64,
+) -> Result<bool> {
+    let (target, last) = (route.remote(), target_next - 1);
+    let origin: Origins = (origin, &|it| is_same_site(it, origin));
     let from = FetchFrom::new(at.0, at.1, last);
     let cursor = RecordCursor::fetch_with_retries(target, from, FetchLimits::immediate(1)).await?;
     let mut is_lost = cursor.is_out_of_range() || cursor.response().high_watermark <= last;
@@ -112,13 +124,14 @@ pub(crate) async fn find_loss(
                 && it.headers.iter().any(|(name, _)| name == HEADER_OFFSET)
                 && source_position_after(it, origin).is_none()
         };
-        is_lost |= pipeline.route.is_shared() && batch.open()?.decode(last)?.iter().any(is_foreign);
+        is_lost |= route.is_shared() && batch.open()?.decode(last)?.iter().any(is_foreign);
     }
-    if !is_lost {
-        return Ok(None);
-    }
-    let found = search(target, at, origin, range.start.max(range.end - SEARCH_OFFSETS)..range.end);
-    Ok(Some(found.await?.unwrap_or(0)))
+    Ok(!is_lost)
+}
+
+/// A restore adds a suffix to the value of `weir.cluster`.
+fn is_same_site(cluster: &str, origin: &Origin) -> bool {
+    cluster.starts_with(origin.cluster.split('.').next().unwrap_or_default())
 }
 
 /// Returns the source position after the last record with this origin in a range of the target's

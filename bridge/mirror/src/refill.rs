@@ -11,6 +11,7 @@ use std::ops::Range;
 use weir_client::Topic;
 use weir_protocol::types::TopicId;
 
+use crate::context::RouteContext;
 use crate::pipeline::Pipeline;
 use crate::progress::{Lane, Progress};
 use crate::session_end::{SessionEnd, concerns_topic};
@@ -75,6 +76,20 @@ impl TopicRecord {
         self.backfilled.partitions.values().any(|ranges| !ranges.all.is_empty())
     }
 
+    /// Forgets what the live lane has sent, because it went to another topic than this one.
+    pub fn start_over(&mut self, target_id: TopicId, is_backfill_lost: bool) {
+        for (index, ranges) in self.backfilled.partitions.iter_mut() {
+            let unsent = self.backfills.get(index).and_then(|it| it.backlog.first());
+            let sent = unsent.map_or(i64::MAX, |range| range.start);
+            ranges.start_over(if is_backfill_lost { 0 } else { sent });
+        }
+        for stored in &mut self.partitions {
+            (stored.position, stored.target_next) = (stored.first, -1);
+        }
+        self.backfills.clear();
+        self.target_id = target_id;
+    }
+
     /// Whether a new session must turn more lost ranges into a backlog.
     pub fn awaits_refill(&self) -> bool {
         self.backfills.is_empty()
@@ -84,21 +99,21 @@ impl TopicRecord {
 
 /// Whether the backfill topic that a record describes has been deleted.
 pub(crate) async fn is_backfill_lost(
-    pipeline: &Pipeline<'_>,
+    route: &RouteContext,
     topic: &Topic,
     record: &TopicRecord,
 ) -> Result<bool, SessionEnd> {
     if !record.has_backfilled() {
         return Ok(false);
     }
-    let name = Lane::Backfill.topic(&pipeline.route.target_name(&topic.name));
-    let id: Option<TopicId> = match pipeline.route.remote().find_topic(&name).await {
+    let name = Lane::Backfill.topic(&route.target_name(&topic.name));
+    let id: Option<TopicId> = match route.remote().find_topic(&name).await {
         Err(error) if concerns_topic(&error) => return Ok(false),
         found => found.map_err(SessionEnd::Target)?.map(|it| it.id),
     };
     let is_lost = id.is_none_or(|id| ids_differ(record.backfilled.target_id, id));
     if is_lost {
-        let route = pipeline.route.name();
+        let route = route.name();
         log::warn!("mirror {route}: {name} was deleted on the target: its records are sent again");
     }
     Ok(is_lost)

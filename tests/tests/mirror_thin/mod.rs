@@ -222,10 +222,12 @@ fn rows_outlast_retention_and_a_full_log_and_cover_the_readings_that_did_not() {
     gateway.weir(&["topic", "alter", "minutes", "--config", "retention.ms=1"]).success();
     smol::block_on(create_with(&from, "bulk", 1, &[]));
     // The mirror has reported its holds on all topics once it forecasts a loss.
-    let (small, large) = (batch(0..100, false), batch(0..500, true));
+    // Each batch has new noise, because the log would pack repeats and then move the readings.
+    let (mut next, large) = (0, batch(0..500, true));
     let fill = |batch| smol::block_on(from.produce("bulk", 0, batch, Acks::All)).unwrap();
     wait_for("a forecast", LIMIT, || {
-        fill(small.clone());
+        next += 10;
+        fill(batch(next - 10..next, true));
         route_status(&gateway)["loss_in_seconds"].as_u64()
     });
     wait_for("the readings to be dropped", LIMIT, || {

@@ -5,6 +5,7 @@ use weir_client::{Acks, Broker, Client, NewTopic, Result, TrueTime, partition_of
 use weir_net::runtime;
 use weir_protocol::batch::Builder;
 
+use crate::inbound::timekeeping::Timekeeper;
 use crate::settings::Route;
 
 /// Well below any `max.message.bytes`.
@@ -86,7 +87,7 @@ impl Receipt {
 pub(crate) struct ReceiptWriter {
     topic: NewTopic,
     site: Option<String>,
-    time: TrueTime,
+    timekeeper: Timekeeper,
     /// The site's partition, once the topic has been found.
     partition: Option<i32>,
 }
@@ -96,7 +97,8 @@ impl ReceiptWriter {
     pub fn new(route: &Route, time: TrueTime) -> Option<ReceiptWriter> {
         let topic = NewTopic::new(route.receipts.as_deref()?, -1, &[TIMESTAMP_TYPE]);
         let topic = NewTopic { replication_factor: route.replication_factor, ..topic };
-        Some(ReceiptWriter { topic, site: route.site.clone(), time, partition: None })
+        let timekeeper = Timekeeper::new(time);
+        Some(ReceiptWriter { topic, site: route.site.clone(), timekeeper, partition: None })
     }
 
     /// Finds the topic or creates it.
@@ -126,19 +128,18 @@ impl ReceiptWriter {
         receipts: &[Receipt],
     ) -> Result<()> {
         let (site, mut batch) = (self.site.clone(), Builder::new());
-        if self.time.now_ms().is_none() && receipts.iter().any(Receipt::has_unconfirmed_time) {
-            let asked_at = runtime::now();
-            if let Ok(Some(ms)) = centre.controller_time().await {
-                self.time.learn(asked_at, ms);
-            }
+        let time = self.timekeeper.time().clone();
+        if time.now_ms().is_none() && receipts.iter().any(Receipt::has_unconfirmed_time) {
+            // Receipts are written even if the time stays unknown.
+            _ = self.timekeeper.ask(centre).await;
         }
         for (index, receipt) in receipts.iter().enumerate() {
-            let receipt = &receipt.dated(runtime::wall_ms(), self.time.now_ms());
+            let receipt = &receipt.dated(runtime::wall_ms(), time.now_ms());
             let value = serde_json::to_vec(&Addressed { site: site.as_deref(), topic, receipt });
             let (key, value) =
                 (site.as_deref().map(str::as_bytes), value.expect("it has only text keys"));
             // Every topic accepts a record without a timestamp.
-            batch.push(self.time.now_ms().unwrap_or(-1), key, Some(&value), &[]);
+            batch.push(time.now_ms().unwrap_or(-1), key, Some(&value), &[]);
             if batch.len() >= BATCH_BYTES || index + 1 == receipts.len() {
                 self.produce(centre, std::mem::take(&mut batch)).await?;
             }
@@ -151,8 +152,9 @@ impl ReceiptWriter {
         let produced =
             centre.produce(&self.topic.name, partition, batch.build(None).into(), Acks::All);
         let produced = produced.await.inspect_err(|_| self.partition = None)?;
-        if produced.log_append_time_ms > 0 && !self.time.is_fresh() {
-            self.time.learn(sent_at, produced.log_append_time_ms);
+        let time = self.timekeeper.time();
+        if produced.log_append_time_ms > 0 && !time.is_fresh() {
+            time.learn(sent_at, produced.log_append_time_ms);
         }
         Ok(())
     }
