@@ -58,6 +58,7 @@ mod mqtt_figures;
 mod mqtt_sources;
 mod mqtt_statements;
 mod package;
+mod packing;
 mod permissions;
 mod power_cut;
 mod queries;

@@ -27,7 +27,7 @@ pub enum Io {
     Zero { op: OpId, at: u64, len: u32 },
     /// Decompresses a batch's records and returns the complete uncompressed batch
     /// ([`weir_protocol::batch::repack`]). Fails if the data is invalid or expands beyond
-    /// `bytes_max`. For a pack, returns its batches or those of one `sensor`
+    /// `bytes_max`. For packs, returns their batches or those of one `sensor`
     /// ([`crate::pack::unpack`]). Unordered, like a read.
     Unpack { op: OpId, batch: Bytes, bytes_max: usize, sensor: Option<u32> },
     /// Compresses the records of an uncompressed batch and returns the complete batch.

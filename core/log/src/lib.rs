@@ -188,10 +188,10 @@ impl Log {
         self.store.committed_at()
     }
 
-    /// Whether appending this many bytes may fail because pending frames need the free slots. This
-    /// clears by itself once less than one group is pending.
+    /// Whether appending this many bytes may fail because pending frames need the free slots, or
+    /// may delete records that packing would make room for. Both clear by themselves.
     pub fn is_too_busy_for(&self, bytes: usize) -> bool {
-        self.store.is_too_busy_for(bytes)
+        self.store.is_too_busy_for(bytes) || self.jobs.is_packing_outrun(&self.store)
     }
 
     /// Adds a write barrier: recovery never finds records appended after this call without those
@@ -346,9 +346,10 @@ impl Log {
         self.jobs.start_packing();
     }
 
-    /// Whether half of the slots are in use, so that packing should not wait much longer.
+    /// Whether half of the slots are in use, or fewer in a tiny log, so that packing must begin.
     pub fn needs_packing(&self) -> bool {
-        self.store.space().available() <= self.store.space().count() / 2
+        let space = self.store.space();
+        space.available() <= (space.count() / 2).max(space.tight() + 2)
     }
 
     /// Stops starting cleaning and compaction, so that the log becomes idle. They resume after the

@@ -468,6 +468,7 @@ impl Node {
             self.on_quorum_durable(now);
         }
         self.on_lazy_durable(now);
+        self.maintain_packing(now);
     }
 
     fn reply<M: Message>(&mut self, caller: Caller, response: M) {

@@ -24,8 +24,8 @@ const FULL_CUTS: u64 = 1_000_000;
 const FULL_CRASH_POINTS: u64 = 100_000;
 
 /// Runs one seed. Each twenty seeds are divided as follows:
-/// - Seven: a log with repeated power cuts.
-/// - One: a log that packs all the time: see [`packing::campaign`].
+/// - Six: a log with repeated power cuts.
+/// - Two: a log that packs all the time: see [`packing::campaign`].
 /// - Two: a nearly full log that is being cleaned.
 /// - One: alternately a fragmented log that is being gathered, and a full one that is truncated.
 /// - Four: a log on a device that loses flushed data.
@@ -51,8 +51,8 @@ fn run_packing(seed: u64, packs: bool) -> Result<Tally, Violation> {
         0 if seed.is_multiple_of(200) => {
             large_batches::random(seed, seed.is_multiple_of(400)).map(|(tally, _)| tally)
         }
-        7 => packing::campaign(seed),
-        0..8 => log_tests::random(seed, often),
+        6..8 => packing::campaign(seed),
+        0..6 => log_tests::random(seed, often),
         8..10 => cleaning::random(seed, often),
         10 if (seed / 20).is_multiple_of(2) => gathering::random(seed, often),
         10 => gathering::crowded(seed),

@@ -25,6 +25,7 @@ struct Group {
     header_end: u64,
     end: u64,
     frames: Vec<(u64, u64, Key)>,
+    packs: u64,
     /// Partitions that it truncates.
     cuts: Vec<PartitionNumber>,
     /// Damage so far, which also affects the frames that are still to be written.
@@ -126,10 +127,10 @@ impl Harm {
         // Batches and replacements. A hole or a pack covers any batch that started at one of its
         // offsets.
         let body = Header::parse(&header[FRAME_HEADER_BYTES..]);
+        let is_pack = header[0] == 4 && body.is_ok_and(|body| pack::is_pack(&body));
+        group.packs += u64::from(is_pack);
         let begins = match (header[0], body_bytes) {
-            (4, _) if body_bytes == 0 || body.is_ok_and(|body| pack::is_pack(&body)) => {
-                1 + u64::from(u32_at(header, 16))
-            }
+            (4, _) if body_bytes == 0 || is_pack => 1 + u64::from(u32_at(header, 16)),
             (1 | 4, _) => 1,
             _ => 0,
         };
@@ -189,9 +190,16 @@ impl Harm {
     }
 
     /// The batches of a group, from its first frame to its end.
-    pub fn keys_within(&self, (at, end): (u64, u64)) -> Vec<Key> {
-        let group = self.groups.range(..at).next_back().filter(|(_, group)| group.end == end);
-        group.into_iter().flat_map(|(_, group)| &group.frames).map(|(_, _, key)| *key).collect()
+    pub fn keys_within(&self, frames: (u64, u64)) -> Vec<Key> {
+        self.group(frames).into_iter().flat_map(|it| &it.frames).map(|(_, _, key)| *key).collect()
+    }
+
+    pub fn packs_within(&self, frames: (u64, u64)) -> u64 {
+        self.group(frames).map_or(0, |group| group.packs)
+    }
+
+    fn group(&self, (at, end): (u64, u64)) -> Option<&Group> {
+        self.groups.range(..at).next_back().map(|(_, it)| it).filter(|group| group.end == end)
     }
 
     /// Records that the device may hold other bytes in this range than were written.

@@ -40,7 +40,8 @@ pub struct Plan {
     pub no_checkpoints: bool,
     /// Whether partitions are occasionally truncated.
     pub truncates: bool,
-    /// Whether a log on its own packs. In a node, the cluster level decides.
+    /// Whether a log on its own packs. In a node, the cluster level decides, and this aims the
+    /// damage at packs.
     pub packs: bool,
     /// The number of users, which call every API.
     pub users: u32,

@@ -33,6 +33,9 @@ def choose_log_size(life):
     life.site.config["flash"] = {"bytes": f"{life.log_mib}MiB"}
     if slot:
         life.site.config["flash"]["slot_bytes"] = slot
+    if life.seed % 2:
+        # The settings of new packages and cards.
+        life.site.config["flash"] |= {"keep_until_full": True, "card_tbw": "auto"}
     # With a fixed name, the gateway would create the topic itself when it starts.
     rule = {"filter": "camera/{name}/#", "topic": "bulk-{name}"}
     life.site.config.setdefault("mqtt.rule", []).append(rule)

@@ -83,6 +83,7 @@ pub struct Jobs {
 impl Jobs {
     /// Runs jobs that are due, and closes commits that are due.
     pub fn run(&mut self, now: Time, store: &mut Store) {
+        self.packer.task.note_time(now);
         if self.measuring_due(store).is_some_and(|at| at <= now) {
             self.measure(now, store);
         }
@@ -296,6 +297,10 @@ impl Jobs {
         if self.packer.task.enable() {
             self.want_packing();
         }
+    }
+
+    pub fn is_packing_outrun(&self, store: &Store) -> bool {
+        self.packer.task.is_outrun(store) && store.is_running() && !self.is_paused(store)
     }
 
     fn want_packing(&mut self) {

@@ -51,6 +51,8 @@ pub struct Packer {
     /// A time and the appended bytes then, by which the rate is measured.
     sample: (Time, u64),
     busy_until: Time,
+    /// Whether that time was still ahead at the last turn.
+    is_busy: bool,
 }
 
 #[derive(Debug)]
@@ -141,6 +143,16 @@ impl Packer {
             self.sample = (now, appended);
         }
         appended - self.looked_at_bytes >= plain_bytes_max(store) as u64 / 4
+    }
+
+    pub fn note_time(&mut self, now: Time) {
+        self.is_busy = now < self.busy_until;
+    }
+
+    /// Whether producers are about to fill the log with records that it could still pack. They are
+    /// held back for no longer than [`BUSY_FOR`] at a time.
+    pub fn is_outrun(&self, store: &Store) -> bool {
+        self.is_busy && self.is_promising() && store.space().available() <= store.space().tight()
     }
 
     /// The time before which packing leaves the machine to the clients.

@@ -1,5 +1,6 @@
 //! Turns the streams of a pack into batches. See `encode` for the fields of a batch.
 
+use super::fields::Field;
 use super::model::{Model, Timing};
 use super::sensors::Name;
 use super::streams::{self, BATCHES, BYTES, KEYS, LABELS, Readers, SERIES, TIMES, VALUES};
@@ -19,6 +20,8 @@ struct Decoder<'a> {
     bytes_max: usize,
     /// The only sensor whose records are wanted.
     sensor: Option<u32>,
+    /// The buffers for a key and headers that the last unwanted series has left.
+    spare: Option<(Field, Field)>,
 }
 
 pub fn batches(
@@ -36,6 +39,7 @@ pub fn batches(
         leader_epoch,
         bytes_max: contents.plain_bytes as usize,
         sensor,
+        spare: None,
     };
     while !decoder.input[BATCHES].rest().is_empty() {
         match decoder.input[BATCHES].varint()? {
@@ -73,10 +77,12 @@ impl Decoder<'_> {
         out.extend_from_slice(&[0; HEADER_BYTES]);
         let mut kept = 0;
         for offset_delta in 0..records_count {
+            let known = self.model.series_count();
             let time = self.begin_record()?;
             let base = *base_timestamp.get_or_insert(time.wrapping_sub(first_delta));
             newest = newest.max(time);
-            kept += i32::from(self.record(time.wrapping_sub(base), offset_delta, out)?);
+            let is_new = self.model.series_count() > known;
+            kept += i32::from(self.record(time.wrapping_sub(base), offset_delta, is_new, out)?);
         }
         let max_timestamp = newest.wrapping_add(self.input[BATCHES].varlong()?);
         if kept == 0 {
@@ -118,6 +124,7 @@ impl Decoder<'_> {
         &mut self,
         timestamp_delta: i64,
         offset_delta: i32,
+        is_new: bool,
         out: &mut Vec<u8>,
     ) -> Result<bool, Malformed> {
         let (series, input) = (self.model.series(), &mut self.input);
@@ -127,13 +134,17 @@ impl Decoder<'_> {
             self.fields.skip(&mut series.value, VALUES, input)?;
             return Ok(false);
         }
+        if let Some(spare) = self.spare.take_if(|_| is_new) {
+            (series.key, series.headers) = spare;
+        }
         let key = self.fields.take(&mut series.key, KEYS, input)?;
         let headers = self.fields.take(&mut series.headers, LABELS, input)?.ok_or(Malformed)?;
-        let value = self.fields.take(&mut series.value, VALUES, input)?;
         if self.sensor.is_some_and(|sensor| sensor != Name::of(key, headers).sensor()) {
             series.is_unwanted = true;
-            return Ok(false);
+            self.spare = Some((series.key.release(), series.headers.release()));
+            return self.fields.skip(&mut series.value, VALUES, input).map(|()| false);
         }
+        let value = self.fields.take(&mut series.value, VALUES, input)?;
         let length = |field: Option<&[u8]>| field.map_or(-1, |bytes| bytes.len() as i64);
         let size = |field: Option<&[u8]>| varlong_len(length(field)) + field.map_or(0, <[u8]>::len);
         let deltas = varlong_len(timestamp_delta) + varlong_len(offset_delta.into());

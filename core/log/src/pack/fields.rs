@@ -13,7 +13,7 @@
 //! changed, that is the number of the last field that changed to it.
 
 use super::numbers::{self, Number};
-use super::streams::{self, BYTES, FORMATS, Place, Readers, TEXT, Writers, put_bytes};
+use super::streams::{self, BYTES, FORMATS, Place, Readers, Skipped, TEXT, Writers, put_bytes};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use weir_protocol::bytes::{Malformed, put_varlong};
@@ -34,6 +34,8 @@ pub struct Field {
     bytes: Vec<u8>,
     template: Option<usize>,
     numbers: Vec<Number>,
+    /// Whether the decoder has made `bytes` from these numbers, and can change them in place.
+    is_joined: bool,
 }
 
 #[derive(Debug, Default)]
@@ -47,7 +49,9 @@ pub struct Encoder {
 
 #[derive(Debug, Default)]
 pub struct Decoder<'a> {
-    templates: Vec<(&'a [u8], Vec<Number>)>,
+    /// Each with the last field that changed to it.
+    templates: Vec<(&'a [u8], Field)>,
+    skipped: Skipped,
 }
 
 impl Encoder {
@@ -130,7 +134,7 @@ impl Encoder {
 
 impl<'a> Decoder<'a> {
     /// Reads the next contents of a field into it, and returns them.
-    #[inline]
+    #[inline(always)]
     pub fn take<'b>(
         &mut self,
         field: &'b mut Field,
@@ -142,22 +146,31 @@ impl<'a> Decoder<'a> {
             NULL => return Ok(None),
             BINARY => {
                 let bytes = streams::bytes(&mut input[BYTES])?;
+                field.is_joined = false;
                 if !xor_if_as_long(&mut field.bytes, bytes) {
                     field.bytes.clear();
                     field.bytes.extend_from_slice(bytes);
                 }
             }
+            SAME_TEMPLATE => {
+                self.skipped.pass(input)?;
+                field.take_numbers(place, input)?;
+                field.join(self.templates[field.template.ok_or(Malformed)?].0)?;
+            }
             form => {
-                let template = self.take_numbers(form, field, place, input)?;
-                field.bytes.clear();
-                numbers::join(template, &field.numbers, &mut field.bytes)?;
+                let number = self.change_template(form, place, true, input)?;
+                let last = &self.templates[number].1;
+                field.bytes.clone_from(&last.bytes);
+                field.numbers.clone_from(&last.numbers);
+                (field.template, field.is_joined) = (Some(number), true);
             }
         }
         Ok(Some(&field.bytes))
     }
 
-    /// Passes a field whose contents are never needed. Other series may continue from its numbers.
-    #[inline]
+    /// Passes a field whose contents are never needed, and keeps only its template. Other series
+    /// continue from its numbers only if the template changes.
+    #[inline(always)]
     pub fn skip(
         &mut self,
         field: &mut Field,
@@ -167,41 +180,71 @@ impl<'a> Decoder<'a> {
         match streams::count(&mut input[place.forms])? {
             SAME | NULL => Ok(()),
             BINARY => streams::bytes(&mut input[BYTES]).map(drop),
-            form => self.take_numbers(form, field, place, input).map(drop),
+            SAME_TEMPLATE => {
+                let template = &self.templates[field.template.ok_or(Malformed)?];
+                self.skipped.add(template.1.numbers.len(), place, input)
+            }
+            form => {
+                field.template = Some(self.change_template(form, place, false, input)?);
+                Ok(())
+            }
         }
     }
 
-    /// Returns the field's template.
-    fn take_numbers(
+    /// Reads the numbers of a field that changes to a template, and returns the template's number.
+    fn change_template(
         &mut self,
         form: usize,
-        field: &mut Field,
         place: Place,
+        is_wanted: bool,
         input: &mut Readers<'a>,
-    ) -> Result<&'a [u8], Malformed> {
-        let number = match form {
-            SAME_TEMPLATE => field.template.ok_or(Malformed)?,
-            NEW_TEMPLATE => {
-                let text = streams::bytes(&mut input[TEXT])?;
-                self.templates
-                    .push((text, alloc::vec![Number::default(); numbers::count_in(text)?]));
-                self.templates.len() - 1
+    ) -> Result<usize, Malformed> {
+        let number = form.checked_sub(KNOWN_TEMPLATE).unwrap_or(self.templates.len());
+        if form == NEW_TEMPLATE {
+            let text = streams::bytes(&mut input[TEXT])?;
+            let numbers = alloc::vec![Number::default(); numbers::count_in(text)?];
+            self.templates.push((text, Field { numbers, ..Field::default() }));
+        }
+        let (text, last) = self.templates.get_mut(number).ok_or(Malformed)?;
+        self.skipped.pass(input)?;
+        last.is_joined &= is_wanted;
+        last.take_numbers(place, input)?;
+        if is_wanted {
+            last.join(text)?;
+        }
+        Ok(number)
+    }
+}
+
+impl Field {
+    /// Returns the buffers of a field that is only skipped from now on, for another one to use.
+    pub fn release(&mut self) -> Field {
+        let kept = Field { template: self.template, ..Field::default() };
+        let Field { mut bytes, numbers, .. } = core::mem::replace(self, kept);
+        bytes.clear();
+        Field { bytes, numbers, ..Field::default() }
+    }
+
+    /// The bytes stay joined if the new numbers fit into the places of the previous ones.
+    fn take_numbers(&mut self, place: Place, input: &mut Readers<'_>) -> Result<(), Malformed> {
+        let mut formats = input[FORMATS];
+        for (position, number) in self.numbers.iter_mut().enumerate() {
+            let format = streams::count(&mut formats)?;
+            let difference = input[place.column(position)].varlong()?;
+            if format != 0 || difference != 0 {
+                *number = number.following(format, difference)?;
+                self.is_joined = self.is_joined && number.overwrite(&mut self.bytes);
             }
-            known => known - KNOWN_TEMPLATE,
-        };
-        let (template, first) = self.templates.get_mut(number).ok_or(Malformed)?;
-        if form != SAME_TEMPLATE {
-            field.template = Some(number);
-            field.numbers.clone_from(first);
         }
-        for (position, previous) in field.numbers.iter_mut().enumerate() {
-            let format = streams::count(&mut input[FORMATS])?;
-            *previous = previous.following(format, input[place.column(position)].varlong()?)?;
+        input[FORMATS] = formats;
+        Ok(())
+    }
+
+    fn join(&mut self, template: &[u8]) -> Result<(), Malformed> {
+        match core::mem::replace(&mut self.is_joined, true) {
+            true => Ok(()),
+            false => numbers::join(template, &mut self.numbers, &mut self.bytes),
         }
-        if form != SAME_TEMPLATE {
-            first.clone_from(&field.numbers);
-        }
-        Ok(template)
     }
 }
 

@@ -43,10 +43,10 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use core::ops::Range;
 use model::Timing;
-use weir_protocol::batch::{HEADER_BYTES, Header};
+use weir_protocol::batch::{self, HEADER_BYTES, Header};
 use weir_protocol::bytes::{Malformed, SliceReader};
 use weir_protocol::checksum::crc32c;
-use weir_protocol::types::Offset;
+use weir_protocol::types::{LeaderEpoch, Offset};
 
 /// The most bytes of batches in one pack. Larger packs gain little, and cost a reader more memory
 /// and damage more records.
@@ -99,9 +99,49 @@ pub fn pack(batches: &[u8], compressor: &mut dyn Compressor) -> IoResult {
 }
 
 /// Performs an [`Io::Unpack`](crate::Io::Unpack) of a pack: returns all its batches, also those
-/// outside its window. The records of other sensors than a given one may be left out.
-pub fn unpack(pack: &[u8], sensor: Option<u32>, compressor: &mut dyn Compressor) -> IoResult {
-    io_result(expand(pack, sensor, compressor))
+/// outside its window.
+///
+/// For a sensor, further packs may follow the first. The result then has the batches within the
+/// windows of at least the first one, and may leave out the records of other sensors. Its last
+/// batch, which may be empty, ends where the last window does.
+pub fn unpack(packs: &[u8], sensor: Option<u32>, compressor: &mut dyn Compressor) -> IoResult {
+    let Some(sensor) = sensor else { return io_result(expand(packs, None, compressor)) };
+    let (mut found, mut covered) = (Vec::new(), None);
+    for (header, pack) in split(packs) {
+        let window = header.base_offset..header.last_offset().plus(1);
+        let batches = match expand(pack, Some(sensor), compressor) {
+            Ok(batches) if found.try_reserve(batches.len() + HEADER_BYTES).is_ok() => batches,
+            // The next read begins with this pack.
+            _ if covered.is_some() => break,
+            result => return io_result(result.and(Err(CodecError::NoMemory))),
+        };
+        let mut next = window.start;
+        for (header, batch) in split(&batches).filter(|it| window.contains(&it.0.last_offset())) {
+            found.extend_from_slice(batch);
+            next = header.last_offset().plus(1);
+        }
+        covered = Some(next..window.end);
+        if found.len() >= PLAIN_BYTES_MAX / 4 {
+            break;
+        }
+    }
+    if let Some(rest) = covered.filter(|it| !it.is_empty()) {
+        found.extend(empty(rest));
+    }
+    IoResult::Read(found.into())
+}
+
+/// A batch without records that stands for offsets which a sensor's reader does not need.
+pub(crate) fn empty(offsets: Range<Offset>) -> Vec<u8> {
+    batch::empty(offsets.start, offsets.end, LeaderEpoch(-1)).1
+}
+
+/// Splits consecutive batches or packs.
+pub(crate) fn split(mut rest: &[u8]) -> impl Iterator<Item = (Header, &[u8])> {
+    core::iter::from_fn(move || {
+        let header = Header::parse(rest).ok()?;
+        Some((header, rest.split_off(..header.batch_bytes as usize)?))
+    })
 }
 
 /// Whether a pack may have records that the reader of a sensor needs.

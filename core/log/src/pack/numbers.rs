@@ -21,11 +21,14 @@ pub struct Number {
     pub scale: u8,
     /// Leading zeros fill it up to this many digits.
     pub width: u8,
+    /// The length and the end of its text, where [`join`] has last written it.
+    len: u8,
+    end: u32,
 }
 
 impl Number {
     /// The digits that this number would have with another scale, by which it predicts the next.
-    #[inline]
+    #[inline(always)]
     pub fn rescaled(self, scale: u8) -> i64 {
         match scale.checked_sub(self.scale) {
             Some(0) => self.digits,
@@ -64,22 +67,32 @@ impl Number {
             Some(it) if it / DIGITS_MAX > DIGITS_MAX => return Err(Malformed),
             Some(it) => ((it % DIGITS_MAX) as u8, (it / DIGITS_MAX) as u8),
         };
-        Ok(Number { digits: self.rescaled(scale).wrapping_add(difference), scale, width })
+        Ok(Number { digits: self.rescaled(scale).wrapping_add(difference), scale, width, ..self })
+    }
+
+    /// Replaces the number that it follows in a joined text. Returns `false` if it does not fit.
+    #[inline]
+    pub fn overwrite(self, text: &mut [u8]) -> bool {
+        let end = self.end as usize;
+        let place = text.get_mut(end.wrapping_sub(self.len.into())..end);
+        place.filter(|it| it.len() == self.text_len()).map(|it| self.print(it)).is_some()
     }
 
     #[inline]
-    fn print(self, out: &mut Vec<u8>) {
-        let (mut text, mut rest) = ([b'0'; 20], self.digits as u64);
-        let mut start = text.len();
-        while rest > 0 {
-            start -= 1;
-            (text[start], rest) = (b'0' + (rest % 10) as u8, rest / 10);
-        }
-        let point = text.len() - usize::from(self.scale);
-        out.extend_from_slice(&text[start.min(point - 1).min(20 - usize::from(self.width))..point]);
-        if self.scale > 0 {
-            out.push(b'.');
-            out.extend_from_slice(&text[point..]);
+    fn text_len(self) -> usize {
+        let log = (self.digits as u64).checked_ilog10().unwrap_or(0) as usize;
+        let digits = (log.max(self.scale.into()) + 1).max(self.width.into());
+        digits + usize::from(self.scale > 0)
+    }
+
+    #[inline]
+    fn print(self, text: &mut [u8]) {
+        let (mut rest, point) = (self.digits as u64, usize::from(self.scale));
+        for (from_end, byte) in text.iter_mut().rev().enumerate() {
+            match from_end == point && point > 0 {
+                true => *byte = b'.',
+                false => (*byte, rest) = (b'0' + (rest % 10) as u8, rest / 10),
+            }
         }
     }
 }
@@ -99,6 +112,7 @@ pub fn split(mut text: &[u8], template: &mut Vec<u8>, numbers: &mut Vec<Number>)
             digits: all.fold(0, |digits, digit| digits * 10 + i64::from(digit - b'0')),
             scale: fraction.len() as u8,
             width: (whole.len() + fraction.len()) as u8,
+            ..Number::default()
         });
         text = &rest[fraction.len() + usize::from(!fraction.is_empty())..];
     }
@@ -117,11 +131,16 @@ pub fn count_in(template: &[u8]) -> Result<usize, Malformed> {
 }
 
 /// Reverses [`split`].
-pub fn join(template: &[u8], numbers: &[Number], out: &mut Vec<u8>) -> Result<(), Malformed> {
+pub fn join(template: &[u8], numbers: &mut [Number], out: &mut Vec<u8>) -> Result<(), Malformed> {
     let mut pieces = SliceReader::new(template);
+    out.clear();
+    out.reserve(template.len() + 4 * numbers.len());
     for number in numbers {
         out.extend_from_slice(bytes(&mut pieces)?);
-        number.print(out);
+        let (start, len) = (out.len(), number.text_len());
+        out.resize(start + len, 0);
+        number.print(&mut out[start..]);
+        (number.len, number.end) = (len as u8, out.len() as u32);
     }
     out.extend_from_slice(bytes(&mut pieces)?);
     Ok(())

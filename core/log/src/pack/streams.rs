@@ -53,9 +53,65 @@ pub struct Place {
 
 impl Place {
     /// The stream of a field's number at this position. The column counts are powers of two.
+    #[inline(always)]
     pub fn column(self, position: usize) -> usize {
         self.numbers + (position & (self.columns - 1))
     }
+}
+
+/// The numbers of values that a reader does not need. They are passed together, without being
+/// decoded, once it needs a later number.
+#[derive(Debug, Default)]
+pub struct Skipped {
+    numbers: usize,
+    /// A value has a number in every column so many times, and then one in the first few.
+    rounds: usize,
+    by_rest: [usize; VALUES.columns],
+}
+
+impl Skipped {
+    /// Skips the numbers of one field. Those of keys and headers, which are rare, do not wait.
+    #[inline(always)]
+    pub fn add(
+        &mut self,
+        numbers: usize,
+        place: Place,
+        input: &mut Readers<'_>,
+    ) -> Result<(), Malformed> {
+        if place.forms != VALUES.forms {
+            skip_varlongs(&mut input[FORMATS], numbers)?;
+            return (0..numbers).try_for_each(|at| skip_varlongs(&mut input[place.column(at)], 1));
+        }
+        self.numbers += numbers;
+        self.rounds += numbers / VALUES.columns;
+        self.by_rest[numbers % VALUES.columns] += 1;
+        Ok(())
+    }
+
+    #[inline]
+    pub fn pass(&mut self, input: &mut Readers<'_>) -> Result<(), Malformed> {
+        if self.numbers == 0 {
+            return Ok(());
+        }
+        let Skipped { numbers, rounds: mut count, by_rest } = core::mem::take(self);
+        for (position, values) in by_rest.into_iter().enumerate().rev() {
+            skip_varlongs(&mut input[VALUES.column(position)], count)?;
+            count += values;
+        }
+        skip_varlongs(&mut input[FORMATS], numbers)
+    }
+}
+
+fn skip_varlongs(input: &mut SliceReader<'_>, mut count: usize) -> Result<(), Malformed> {
+    // Each has at least one byte, and each byte with the high bit is followed by one more.
+    while count > 0 {
+        let (words, rest) = input.slice(count)?.as_chunks::<8>();
+        let high_bits = |word: &[u8; 8]| u64::from_le_bytes(*word) & 0x8080_8080_8080_8080;
+        let words = words.iter().map(high_bits).filter(|bits| *bits != 0);
+        count = words.map(|bits| bits.count_ones() as usize).sum::<usize>()
+            + rest.iter().filter(|byte| **byte >= 0x80).count();
+    }
+    Ok(())
 }
 
 /// Returns a stream as it is stored.
@@ -98,7 +154,7 @@ pub fn bytes<'a>(input: &mut SliceReader<'a>) -> Result<&'a [u8], Malformed> {
     input.nullable_bytes()?.ok_or(Malformed)
 }
 
-#[inline]
+#[inline(always)]
 pub fn count(input: &mut SliceReader<'_>) -> Result<usize, Malformed> {
     usize::try_from(input.varlong()?).map_err(|_| Malformed)
 }

@@ -133,6 +133,31 @@ fn the_records_of_one_sensor_are_those_of_the_whole_pack() {
 }
 
 #[test]
+fn a_sensor_is_found_among_others_with_any_number_of_numbers() {
+    for seed in 0..50 {
+        let mut rng = Rng::new(seed);
+        let lengths = [(); 5].map(|()| rng.below(40));
+        let reading = |offset: i64| {
+            let (sensor, mut builder) = (rng.below(5) as usize, Builder::new());
+            let count = lengths[sensor] + u64::from(rng.percent(5));
+            let number = |_| format!("{}.5,", rng.below(20_000) >> rng.below(15));
+            let value: alloc::string::String = (0..count).map(number).collect();
+            builder.push(offset, Some(&[b'a' + sensor as u8]), Some(value.as_bytes()), &[]);
+            let mut batch = builder.build(None);
+            batch::stamp(&mut batch, Offset(offset), 5);
+            (sensor, batch)
+        };
+        let all: Vec<(usize, Vec<u8>)> = (0..300).map(reading).collect();
+        let batches = |is_wanted: fn(usize) -> bool| -> Vec<u8> {
+            all.iter().filter(|it| is_wanted(it.0)).flat_map(|it| it.1.clone()).collect()
+        };
+        let pack = round_trip(&batches(|_| true));
+        let part = expand(&pack, Some(sensor_hash(b"c")), &mut RunLengths).unwrap();
+        assert!(part == batches(|sensor| sensor == 2), "seed {seed}");
+    }
+}
+
+#[test]
 fn a_pack_may_have_more_series_and_templates_than_it_remembers() {
     let letters =
         |number: i64| (0..3).map(move |at| (b'a' + (number >> (5 * at) & 31) as u8) as char);

@@ -20,7 +20,7 @@ use crate::store::layout::extent::Extent;
 use crate::store::layout::frame_seed;
 use crate::store::layout::group::SlotPosition;
 use crate::store::reader::packs::Reached;
-use crate::store::reader::requests::{INDEX, NextStep, PendingRead, ReadRequest, ReadResult};
+use crate::store::reader::requests::{INDEX, Mode, NextStep, PendingRead, ReadRequest, ReadResult};
 use crate::store::reader::span::Span;
 use crate::store::reader::walk::{Found, Hit, Walk};
 use crate::store::unpack::skip;
@@ -33,12 +33,12 @@ use weir_protocol::types::{Offset, PartitionNumber};
 
 impl Store {
     pub fn fetch(&mut self, spec: FetchSpec) -> Result<ReadOutcome<Batches>, FetchError> {
-        self.submit_fetch(ReadRequest::Fetch(spec))
+        self.submit_fetch(ReadRequest::Fetch(spec, Mode::Batches))
     }
 
     /// Like [`Store::fetch`], but returns packs instead of their batches.
     pub fn fetch_stored(&mut self, spec: FetchSpec) -> Result<ReadOutcome<Batches>, FetchError> {
-        self.submit_fetch(ReadRequest::Stored(spec))
+        self.submit_fetch(ReadRequest::Fetch(spec, Mode::Stored))
     }
 
     pub(super) fn submit_fetch(
@@ -161,13 +161,11 @@ impl Store {
     ) {
         self.reads.open.remove(&request_id);
         match request {
-            ReadRequest::Fetch(_) | ReadRequest::Stored(_) | ReadRequest::Sensor(..) => {
-                self.notices.push_back(Notice::Fetched {
-                    request_id,
-                    result: found.map(ReadResult::into_batches),
-                    unreadable_until: None,
-                })
-            }
+            ReadRequest::Fetch(..) => self.notices.push_back(Notice::Fetched {
+                request_id,
+                result: found.map(ReadResult::into_batches),
+                unreadable_until: None,
+            }),
             ReadRequest::Find { .. } => {
                 let result = found.map(ReadResult::into_hit);
                 self.emit(Event::Found { request_id, result });
@@ -233,7 +231,7 @@ impl Store {
         let partition =
             self.partitions.get(&request.partition()).ok_or(FetchError::UnknownPartition)?;
         match request {
-            ReadRequest::Fetch(spec) | ReadRequest::Stored(spec) | ReadRequest::Sensor(spec, _) => {
+            ReadRequest::Fetch(spec, _) => {
                 if spec.from < partition.log_start || spec.from > partition.log_end {
                     return Err(FetchError::OutOfRange);
                 }
@@ -250,9 +248,7 @@ impl Store {
         let number = request.partition();
         let partition = &self.partitions[&number];
         let run = match request {
-            ReadRequest::Fetch(_) | ReadRequest::Stored(_) | ReadRequest::Sensor(..) => {
-                partition.run_at(from)
-            }
+            ReadRequest::Fetch(..) => partition.run_at(from),
             ReadRequest::Find { timestamp, .. } => (0..partition.runs.len()).find(|&run| {
                 partition.run_end(run) > from && partition.runs.at(run).max_timestamp >= *timestamp
             }),
@@ -282,7 +278,7 @@ impl Store {
         let end = end.min(run_end).min(durable_end);
         let span = Span { slot, seg_seq, end, extents };
         // A job must not make the tail cache grow as if consumers were reading.
-        if matches!(request, ReadRequest::Stored(_)) {
+        if matches!(request, ReadRequest::Fetch(_, Mode::Stored)) {
             return Ok(NextStep::Read(span));
         }
         let cached = |it: &Extent| self.tail.get(SlotPosition { slot, at: it.at }, it.bytes);
@@ -333,12 +329,16 @@ impl Store {
         let end = end.min(span.end);
         let walk = Walk { partition: request.partition(), from, end, seed };
         match request {
-            ReadRequest::Fetch(spec) | ReadRequest::Stored(spec) | ReadRequest::Sensor(spec, _) => {
+            ReadRequest::Fetch(spec, mode) => {
                 match walk.batches(spec, request.sensor(), span, chunks) {
-                    Ok(Found::Pack(pack)) if !matches!(request, ReadRequest::Stored(_)) => {
-                        self.enter(request, pack)
-                    }
-                    Ok(Found::Pack(pack)) => Ok(NextStep::Done(ReadResult::Batches([pack].into()))),
+                    Ok(Found::Pack(pack)) => match mode {
+                        Mode::Batches => self.enter(request, pack),
+                        Mode::Stored => Ok(NextStep::Done(ReadResult::Batches([pack].into()))),
+                        Mode::Sensor(only) => {
+                            let wanted = (spec, only.sensor);
+                            Ok(NextStep::Unpack(walk.with_next_packs(pack, wanted, span, chunks)))
+                        }
+                    },
                     Ok(Found::Batches(batches, next)) if batches.is_empty() && next > from => {
                         Ok(skip(request, from..next))
                     }

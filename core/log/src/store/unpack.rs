@@ -1,14 +1,14 @@
-//! Serves fetches and timestamp searches from [packs](crate::pack), one pack at a time.
+//! Serves fetches and timestamp searches from [packs](crate::pack).
 
 use crate::api::{Batches, FetchError, FetchSpec, IoResult, ReadOutcome, RequestId};
+use crate::pack::{empty, split};
 use crate::store::Store;
 use crate::store::reader::packs::Reached;
-use crate::store::reader::requests::{NextStep, Only, ReadRequest, ReadResult};
+use crate::store::reader::requests::{Mode, NextStep, Only, ReadRequest, ReadResult};
 use crate::store::reader::walk::{Hit, Walk};
 use bytes::Bytes;
 use core::ops::Range;
-use weir_protocol::batch::{self, Header as BatchHeader};
-use weir_protocol::types::{LeaderEpoch, Offset};
+use weir_protocol::types::Offset;
 
 /// The offsets after which a fetch of a sensor reports that it has found nothing so far.
 const SKIPPED_MAX: i64 = 100_000;
@@ -20,7 +20,8 @@ impl Store {
         sensor: u32,
     ) -> Result<ReadOutcome<Batches>, FetchError> {
         let stop_at = spec.end.min(spec.from.plus(SKIPPED_MAX));
-        self.submit_fetch(ReadRequest::Sensor(spec, Only { sensor, stop_at }))
+        let only = Only { sensor, stop_at };
+        self.submit_fetch(ReadRequest::Fetch(spec, Mode::Sensor(only)))
     }
 
     /// Continues a read in a batch that the driver must unpack first, unless it is a cached pack.
@@ -30,7 +31,7 @@ impl Store {
         body: Bytes,
     ) -> Result<NextStep, FetchError> {
         let cached = |it: Reached| Some((it, self.packs.take((request.partition(), it.contents))?));
-        match Reached::of(&body).filter(|_| request.sensor().is_none()).and_then(cached) {
+        match Reached::of(&body).and_then(cached) {
             Some((pack, batches)) => self.read_in(request, pack, batches),
             None => Ok(NextStep::Unpack(body)),
         }
@@ -64,16 +65,18 @@ impl Store {
         let (from, end) = self.bounds(request)?;
         // The read may have passed holes that supersede the pack's first batches.
         let from = from.max(pack.start);
-        let walk =
-            Walk { partition: request.partition(), from, end: end.min(pack.end), seed: None };
+        // A sensor's batches may come from several packs.
+        let last = request.sensor().and_then(|_| split(&batches).last());
+        let end = end.min(last.map_or(pack.end, |(header, _)| header.last_offset().plus(1)));
+        let walk = Walk { partition: request.partition(), from, end, seed: None };
         let mut wanted = split(&batches)
             .skip_while(|(header, _)| header.last_offset() < from)
             .take_while(|(header, _)| header.last_offset() < walk.end)
-            .map(|(_, batch)| batch)
+            .map(|(_, batch)| batches.slice_ref(batch))
             .peekable();
         let step = match request {
             _ if wanted.peek().is_none() => None,
-            ReadRequest::Fetch(spec) | ReadRequest::Stored(spec) | ReadRequest::Sensor(spec, _) => {
+            ReadRequest::Fetch(spec, _) => {
                 Some(NextStep::Done(ReadResult::Batches(fitting(spec, &mut wanted))))
             }
             ReadRequest::Find { timestamp, .. } => {
@@ -87,40 +90,20 @@ impl Store {
         if wanted.peek().is_some() && request.sensor().is_none() {
             self.packs.put((request.partition(), pack.contents), batches.clone());
         }
-        Ok(match step {
-            Some(NextStep::Done(ReadResult::Batches(mut found))) if wanted.peek().is_none() => {
-                // The sensor's reader need not come back for the rest of the pack.
-                let last = found.last().and_then(|batch| BatchHeader::parse(batch).ok());
-                let next = last.map(|it| it.last_offset().plus(1)).filter(|it| *it < walk.end);
-                found.extend(request.sensor().and(next).map(|next| empty(next..walk.end)));
-                NextStep::Done(ReadResult::Batches(found))
-            }
-            Some(step) => step,
-            None => skip(request, from..walk.end.max(from)),
-        })
+        Ok(step.unwrap_or_else(|| skip(request, from..walk.end.max(from))))
     }
 }
 
 /// Continues a read after offsets that have nothing for it.
 pub(super) fn skip(request: &ReadRequest, offsets: Range<Offset>) -> NextStep {
     match request {
-        ReadRequest::Sensor(_, only) if offsets.end >= only.stop_at && !offsets.is_empty() => {
-            NextStep::Done(ReadResult::Batches([empty(offsets)].into()))
+        ReadRequest::Fetch(_, Mode::Sensor(only))
+            if offsets.end >= only.stop_at && !offsets.is_empty() =>
+        {
+            NextStep::Done(ReadResult::Batches([empty(offsets).into()].into()))
         }
         _ => NextStep::SkipTo(offsets.end),
     }
-}
-
-fn empty(offsets: Range<Offset>) -> Bytes {
-    batch::empty(offsets.start, offsets.end, LeaderEpoch(-1)).1.into()
-}
-
-fn split(batches: &Bytes) -> impl Iterator<Item = (BatchHeader, Bytes)> {
-    let mut rest = batches.clone();
-    core::iter::from_fn(move || {
-        let header = BatchHeader::parse(&rest).ok()?;
-        Some((header, rest.split_to(header.batch_bytes as usize)))
-    })
 }
 
 /// Takes the batches that fit into a fetch.

@@ -151,6 +151,9 @@ impl Node {
     /// this run has formatted does not wait for that while it fills up, since it has no earlier
     /// release to go back to.
     pub(in crate::node) fn maintain_packing(&mut self, now: Time) {
+        if !matches!(self.phase, Phase::Serving) {
+            return;
+        }
         if self.image.level() >= PACKS_LEVEL {
             self.log.start_packing();
         } else if self.settings.start != Start::Recover && self.log.needs_packing() {

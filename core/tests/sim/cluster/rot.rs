@@ -30,6 +30,7 @@ pub struct Repairs {
     /// The gateways on which each batch has rotted.
     rotted: BTreeMap<Key, BTreeSet<usize>>,
     rotted_bytes: u64,
+    rotted_packs: u64,
     /// The bytes of groups that recovery did not find, whichever part of them rotted.
     missing_bytes: u64,
     /// The bytes repaired by processes that have since ended.
@@ -235,6 +236,9 @@ impl Cluster {
             |key: &Key| rotted.get(key).is_none_or(|on| on.contains(&index) || on.len() < most);
         let mut groups = harm.groups_of_records();
         groups.retain(|group| harm.keys_within(*group).iter().all(may));
+        if self.plan.store.packs && groups.iter().any(|group| harm.packs_within(*group) > 0) {
+            groups.retain(|group| harm.packs_within(*group) > 0);
+        }
         let Some(last) = groups.len().checked_sub(1) else { return };
         let group = groups[self.world.rng.below(last as u64 + 1) as usize];
         self.rot_group(index, group);
@@ -244,8 +248,12 @@ impl Cluster {
     fn rot_group(&mut self, index: usize, (at, end): (u64, u64)) {
         let byte = at + self.world.rng.below(end - at);
         log::debug!("{:?} gateway {} rots at {byte}, of {at} to {end}", self.world.now, index + 1);
-        self.repairs.rotted_bytes += end - at;
-        for key in self.gateways[index].disk.harm.keys_within((at, end)) {
+        let harm = &self.gateways[index].disk.harm;
+        // A pack is repaired with its batches, which take up to half a slot.
+        let packs = harm.packs_within((at, end));
+        self.repairs.rotted_bytes += end - at + packs * u64::from(self.plan.store.slot_bytes) / 2;
+        self.repairs.rotted_packs += packs;
+        for key in harm.keys_within((at, end)) {
             self.repairs.rotted.entry(key).or_default().insert(index);
         }
         let disk = &mut self.gateways[index].disk;
@@ -307,6 +315,21 @@ impl Cluster {
 fn records_lost_on_one_gateway_are_repaired_from_another() {
     let total = seeds("records_lost_on_one_gateway", 10, |seed| random(seed, |_| {}));
     assert!(total.harms > 0, "no damage was ever met, so nothing is proved");
+}
+
+/// Each gateway chooses its own packs, and a restart or a repair moves their boundaries.
+#[test]
+fn a_lost_pack_is_repaired_from_a_gateway_that_has_packed_differently() {
+    let total = seeds("a_lost_pack_is_repaired", 4, |seed| {
+        let mut cluster = calm(seed, |plan| {
+            (plan.store.packs, plan.store.slot_bytes, plan.store.slots) = (true, 32 << 10, 1_000);
+            (plan.store.partitions, plan.store.value_bytes_max, plan.pace) = (2, 1_000, 2);
+        });
+        cluster
+            .run_changing_rot([Beside::Nothing, Beside::Starts, Beside::Cuts][seed as usize % 3])?;
+        Ok(Tally { harms: cluster.repairs.rotted_packs, ..cluster.tally() })
+    });
+    assert!(total.harms > 0, "no pack was damaged, so nothing is proved");
 }
 
 #[test]

@@ -425,6 +425,8 @@ impl Cluster {
             tally.cuts += gateway.disk.stats.cuts;
             tally.written_bytes += gateway.disk.stats.written_bytes;
             tally.trace ^= gateway.disk.trace.0;
+            let node = gateway.node.as_ref();
+            tally.packed_bytes += node.map_or(0, |node| node.status().log.packing.plain_bytes);
         }
         for history in self.crowd.shared.histories.values() {
             tally.acknowledged += history.acked.len() as u64;

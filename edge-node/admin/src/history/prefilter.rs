@@ -3,7 +3,7 @@
 //! The batch is searched for the sensor's name as plain bytes. Only the records that contain it are
 //! parsed, and [`name_in`] has the last word on each.
 
-use crate::readings::{NAME_BYTES_MAX, name_in};
+use crate::readings::{name_in, narrow_to};
 use bytes::Bytes;
 use memchr::memmem::Finder;
 use weir_client::{Client, OpenBatch, RecordRef};
@@ -56,13 +56,9 @@ impl Prefilter {
         }
     }
 
-    /// Returns a client that lets the gateway skip other sensors, if this one's name is what its
-    /// records store.
+    /// Returns a client that lets the gateway skip other sensors.
     pub fn narrow(&self, client: &Client) -> Client {
-        let is_stored = !self.is_topic
-            && (1..NAME_BYTES_MAX).contains(&self.name.len())
-            && !self.name.contains(char::REPLACEMENT_CHARACTER);
-        if is_stored { client.for_sensor(&self.name) } else { client.clone() }
+        if self.is_topic { client.clone() } else { narrow_to(client, &self.name) }
     }
 
     /// Returns the sensor's records in a batch.

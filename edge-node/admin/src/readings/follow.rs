@@ -4,6 +4,7 @@
 //! first. Partitions take turns. A cancelled read can be resumed.
 
 use super::cursor::{Cursor, Followed};
+use super::narrow_to;
 use super::table::{Arrival, Limits, Source, Table};
 use super::topics::Topics;
 use super::view::{Reader, View};
@@ -298,7 +299,13 @@ impl Readings {
 
     /// Fetches once. An unreachable broker makes its partitions unavailable, which is not an error.
     async fn fetch(&mut self, positions: &[FetchFrom]) -> Result<Vec<RecordCursor>> {
-        match RecordCursor::fetch_all(&self.client, &BTreeMap::new(), positions, FETCH).await {
+        let is_name =
+            |it: &str| !it.contains(['+', '#']) && positions.iter().all(|at| at.topic != it);
+        let client = match &self.filters[..] {
+            [filter] if is_name(filter) => narrow_to(&self.client, filter),
+            _ => self.client.clone(),
+        };
+        match RecordCursor::fetch_all(&client, &BTreeMap::new(), positions, FETCH).await {
             Err(error) if error.is_retriable() && !error.is_memory() => log::debug!("{error}"),
             fetched => return Ok(fetched?),
         }

@@ -29,7 +29,7 @@ use weir_protocol::batch::Headers;
 
 const HEADER_MQTT_TOPIC: &str = "mqtt.topic";
 /// Longer than any MQTT topic. A key can have megabytes.
-pub(crate) const NAME_BYTES_MAX: usize = 128 << 10;
+const NAME_BYTES_MAX: usize = 128 << 10;
 
 /// Returns the topics that may hold readings: all but the internal ones and a fleet's reports.
 pub async fn sensor_topics(client: &Client) -> Result<Vec<String>> {
@@ -57,6 +57,14 @@ pub fn name_of(record: &OwnedRecord) -> Option<String> {
     let site = record.headers.iter().rfind(|(name, _)| name == HEADER_SITE);
     let name = header.map_or(key, |(_, value)| value.as_deref())?;
     Some(with_site(name, key, site.and_then(|(_, site)| site.as_deref())))
+}
+
+/// Returns a client that lets the gateway skip other sensors, if records store this name as it is.
+/// It must not be the name of a Kafka topic, which stands for the records without a name.
+pub(crate) fn narrow_to(client: &Client, name: &str) -> Client {
+    let is_stored =
+        (1..NAME_BYTES_MAX).contains(&name.len()) && !name.contains(char::REPLACEMENT_CHARACTER);
+    if is_stored { client.for_sensor(name) } else { client.clone() }
 }
 
 /// Like [`name_of`], without copying the record's headers.

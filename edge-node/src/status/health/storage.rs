@@ -84,6 +84,11 @@ impl Findings {
                 self.critical("DISK BUDGET USED UP", summary, advice);
             }
         }
+        if !log.packing.is_enabled && log.pressure != Pressure::Roomy {
+            let summary = "Old readings are not packed, because the cluster level is below 11.";
+            let advice = "Upgrade all gateways of the site, and keep them online for ten minutes.";
+            self.notice("NOT PACKING", summary.into(), advice);
+        }
         if log.index.runs_max > 0 && log.index.runs >= log.index.runs_max {
             let summary = "The log's index is full, so producers are refused.";
             self.critical("INDEX FULL", summary, "Lower retention.ms or use fewer partitions.");

@@ -16,22 +16,30 @@ use weir_protocol::types::{Offset, PartitionNumber};
 /// The maximum size of one read, unless a single batch is larger.
 pub const READ_BYTES_MAX: u32 = 1 << 20;
 
+/// The size of a read of packs for one sensor, which needs little of each.
+const SENSOR_READ_BYTES: usize = 128 << 10;
+
 /// The reserved id that [`Store::load_index`](crate::store::Store::load_index) waits under.
 pub const INDEX: RequestId = RequestId(0);
 
 #[derive(Clone, Copy, Debug)]
 pub enum ReadRequest {
-    Fetch(FetchSpec),
-    /// A job's fetch, which gets packs as they are, narrowed to the requested offsets.
-    Stored(FetchSpec),
-    /// A fetch that needs only one sensor's records from packs.
-    Sensor(FetchSpec, Only),
+    Fetch(FetchSpec, Mode),
     /// A timestamp search. `from` advances past extents that turn out to have no match.
     Find {
         partition: PartitionNumber,
         timestamp: i64,
         from: Offset,
     },
+}
+
+/// The form in which a fetch gets packed records.
+#[derive(Clone, Copy, Debug)]
+pub enum Mode {
+    Batches,
+    /// The packs as they are, narrowed to the requested offsets. Only jobs use this.
+    Stored,
+    Sensor(Only),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -44,16 +52,14 @@ pub struct Only {
 impl ReadRequest {
     pub fn sensor(&self) -> Option<u32> {
         match self {
-            ReadRequest::Sensor(_, only) => Some(only.sensor),
+            ReadRequest::Fetch(_, Mode::Sensor(only)) => Some(only.sensor),
             _ => None,
         }
     }
 
     pub fn partition(&self) -> PartitionNumber {
         match self {
-            ReadRequest::Fetch(spec) | ReadRequest::Stored(spec) | ReadRequest::Sensor(spec, _) => {
-                spec.partition
-            }
+            ReadRequest::Fetch(spec, _) => spec.partition,
             ReadRequest::Find { partition, .. } => *partition,
         }
     }
@@ -61,9 +67,7 @@ impl ReadRequest {
     /// The request of a fetch; `None` for a search.
     pub fn spec(&mut self) -> Option<&mut FetchSpec> {
         match self {
-            ReadRequest::Fetch(spec) | ReadRequest::Stored(spec) | ReadRequest::Sensor(spec, _) => {
-                Some(spec)
-            }
+            ReadRequest::Fetch(spec, _) => Some(spec),
             ReadRequest::Find { .. } => None,
         }
     }
@@ -74,18 +78,14 @@ impl ReadRequest {
 
     pub fn nothing(&self) -> ReadResult {
         match self {
-            ReadRequest::Fetch(_) | ReadRequest::Stored(_) | ReadRequest::Sensor(..) => {
-                ReadResult::Batches(Vec::new())
-            }
+            ReadRequest::Fetch(..) => ReadResult::Batches(Vec::new()),
             ReadRequest::Find { .. } => ReadResult::Hit(None),
         }
     }
 
     pub fn advance(&mut self, next: Offset) {
         match self {
-            ReadRequest::Fetch(spec) | ReadRequest::Stored(spec) | ReadRequest::Sensor(spec, _) => {
-                spec.from = next
-            }
+            ReadRequest::Fetch(spec, _) => spec.from = next,
             ReadRequest::Find { from, .. } => *from = next,
         }
     }
@@ -101,18 +101,23 @@ impl ReadRequest {
     ) -> Result<(Vec<Extent>, Offset), Offset> {
         let following = |offset| part.next_base(offset).unwrap_or(end).min(end);
         match self {
-            ReadRequest::Fetch(spec) | ReadRequest::Stored(spec) | ReadRequest::Sensor(spec, _) => {
+            ReadRequest::Fetch(spec, mode) => {
                 let found = part.extent_at(from, flushed_end);
                 let (first, mut until) = found.ok_or_else(|| following(from))?;
                 let begin = part.extents.at(first);
                 let mut chosen = alloc::vec![begin];
-                // A fetch that reaches a pack ends with it, and further extents would be wasted.
+                // A fetch of all records ends with a pack, and further extents would be wasted.
                 let offsets = begin.end_offset.0.saturating_sub(begin.base_offset.0);
                 let may_be_packed = from < packed_end && offsets > i64::from(begin.bytes / 64);
-                let mut bytes = if may_be_packed { spec.bytes_max } else { begin.bytes as usize };
+                let bytes_max = match mode {
+                    _ if !may_be_packed => spec.bytes_max,
+                    Mode::Sensor(_) => SENSOR_READ_BYTES,
+                    Mode::Batches | Mode::Stored => 0,
+                };
+                let mut bytes = begin.bytes as usize;
                 for number in first + 1..part.extents.len() {
                     let extent = part.extents.at(number);
-                    let fits = bytes < spec.bytes_max
+                    let fits = bytes < bytes_max
                         && extent.base_offset == until
                         && until < end
                         && chosen.last().is_some_and(|last| extent.at >= last.end())

@@ -3,6 +3,7 @@
 use crate::api::{Batches, FetchSpec, TimestampHit};
 use crate::pack;
 use crate::store::layout::frame::{FRAME_HEADER_BYTES, FrameHeader, Kind};
+use crate::store::reader::packs::Reached;
 use crate::store::reader::scan::search_frames;
 use crate::store::reader::span::Span;
 use bytes::Bytes;
@@ -10,6 +11,9 @@ use core::ops::Range;
 use weir_protocol::batch;
 use weir_protocol::batch::{Codec, Header as BatchHeader};
 use weir_protocol::types::{LeaderEpoch, Offset, PartitionNumber};
+
+/// The most packs that are unpacked together for one sensor.
+const SENSOR_PACKS_MAX: usize = 16;
 
 /// The result of searching extents for a timestamp.
 pub enum Hit {
@@ -118,6 +122,25 @@ impl Walk {
             true => lost(batches, next),
             false => Ok(Found::Batches(batches, expected)),
         }
+    }
+
+    /// Appends the next packs that may hold a sensor to the first one, because a round trip for
+    /// each would cost more than unpacking it.
+    pub fn with_next_packs(
+        &self,
+        first: Bytes,
+        (spec, sensor): (&FetchSpec, u32),
+        span: &Span,
+        chunks: &[Bytes],
+    ) -> Bytes {
+        let next = |previous: &Bytes| {
+            let from = Reached::of(previous).map(|it| it.end).filter(|from| *from < self.end)?;
+            let found = Walk { from, ..*self }.batches(spec, Some(sensor), span, chunks);
+            let Ok(Found::Pack(pack)) = found else { return None };
+            Reached::of(&pack).is_some_and(|it| it.start >= from).then_some(pack)
+        };
+        let packs = core::iter::successors(Some(first), next).take(SENSOR_PACKS_MAX);
+        packs.collect::<Batches>().concat().into()
     }
 
     /// Finds the next intact frame after a damaged one. Cached data is never damaged.
