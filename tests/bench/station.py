@@ -71,7 +71,7 @@ def connect_sensor(port: int, client_id: str) -> socket.socket:
 class StationWeir(MirroringWeir):
     def __init__(self, folder: pathlib.Path, configuration: str, flushes_per_second: int) -> None:
         self.flushes_per_second = flushes_per_second
-        super().__init__(folder, configuration, "2GiB")
+        super().__init__(folder, configuration, "8GiB")
 
 
 class Station:
@@ -79,7 +79,8 @@ class Station:
 
     def __init__(self, stack: contextlib.ExitStack, folder: pathlib.Path, centre: Kafka, setup: Setup) -> None:
         self.qos, self.published, self.values = setup.qos, 0, random.Random(1)
-        configuration = (f'[fleet]\nname = "{folder.name}"\n[[mirror]]\nname = "central"\n'
+        configuration = (f'[flash]\nkeep_until_full = true\n[fleet]\nname = "{folder.name}"\n'
+                         '[[mirror]]\nname = "central"\n'
                          f'bootstrap = ["127.0.0.1:{centre.kafka}"]\ntopics = ["sensors", "alarms"]\n'
                          f'prefix = "{folder.name}."\nlink = "metered"\n')
         self.gateway = StationWeir(folder, configuration, setup.flushes_per_second)
@@ -129,7 +130,8 @@ class Station:
         a_day = {name: value * DAY_S / grown["time"] for name, value in grown.items()}
         return {"flushes/s": grown["flushes"] / grown["time"], "written GB/day": a_day["written"] / 1e9,
                 "programmed GB/day": a_day["programmed"] / 1e9, "card life, years": ENDURANCE / a_day["programmed"] / 365,
-                "CPU %": 100 * grown["cpu"] / grown["time"], "peak MiB": self.gateway.rss_mib("VmHWM")}
+                "CPU %": 100 * grown["cpu"] / grown["time"], "peak MiB": self.gateway.rss_mib("VmHWM"),
+                "history in 8 GiB, days": (self.gateway.log()["history"]["forecast_seconds"] or 0) / DAY_S}
 
 
 def play(stations: list[Station], seconds: int) -> None:

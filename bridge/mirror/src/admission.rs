@@ -177,7 +177,8 @@ impl Admission {
         let (is_lost, is_known) = (committed.is_none() && is_same, !placement.topic.is_empty());
         let has_begun = saved.as_ref().is_some_and(|it| !it.history.sending_epochs.is_empty())
             && stored.target_next < 0
-            && !route.is_shared();
+            && placement.shared.is_none()
+            && (is_known || !route.is_shared());
         let (source_id, target_id) = (topic.id, target.id);
         let input =
             ResumeInput { partition: index, source_id, is_target_new, target_id, saved, committed };
@@ -321,7 +322,9 @@ async fn ends_before(target: &Client, at: (&str, i32), offset: i64) -> Result<bo
 /// Whether the saved or the committed state puts a partition's records in another partition of the
 /// same target topic.
 fn has_moved(saved: &TopicRecord, committed: Option<&Position>, now: &Placement) -> bool {
-    let is_saved = saved.is_confirmed() && !saved.placement.is_for_other_topic(&now.topic);
+    // A first transaction may have arrived without being saved as confirmed.
+    let has_begun = saved.is_confirmed() || !saved.placement.topic.is_empty();
+    let is_saved = has_begun && !saved.placement.is_for_other_topic(&now.topic);
     committed.is_some_and(|it| differ(it.shared, now.shared))
         || is_saved && differ(saved.placement.shared, now.shared)
 }

@@ -98,9 +98,18 @@ pub(crate) async fn find_loss(
     if target_next <= range.start || has_record(pipeline.route, &origin, at, target_next).await? {
         return Ok(None);
     }
-    let origin: Origins = (&origin, &|it| is_same_site(it, &origin));
-    let found = search(target, at, origin, range.start.max(range.end - SEARCH_OFFSETS)..range.end);
-    Ok(Some(found.await?.unwrap_or(0)))
+    last_position(target, &origin, at, range).await.map(Some)
+}
+
+/// Returns the position after this site's last record near the end of a range, or 0.
+pub(crate) async fn last_position(
+    target: &Client,
+    origin: &Origin,
+    at: Partition<'_>,
+    Range { start, end }: Range<i64>,
+) -> Result<i64> {
+    let origin: Origins = (origin, &|it| is_same_site(it, origin));
+    Ok(search(target, at, origin, start.max(end - SEARCH_OFFSETS)..end).await?.unwrap_or(0))
 }
 
 /// Whether the target has a record of this site just before `target_next`.

@@ -58,6 +58,12 @@ impl BackfilledRanges {
         progress.backlog.clear();
     }
 
+    /// Notes that a new backfill topic has only the ranges before `sent`.
+    pub fn lose_from(&mut self, sent: i64) {
+        (self.lost, self.skipped) = (self.all.clone(), Vec::new());
+        clip(&mut self.lost, sent..i64::MAX);
+    }
+
     /// Makes up to `room` lost ranges the backlog, unless there is one. Returns their number.
     pub fn refill(&mut self, progress: &mut Progress, room: usize) -> usize {
         let count = if progress.backlog.is_empty() { room.min(self.lost.len()) } else { 0 };

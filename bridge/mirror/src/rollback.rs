@@ -14,22 +14,22 @@
 //! After `weir restore`, the records before the fork are still sent under the old identity. Its
 //! positions then show that they have arrived, in case the same backup is restored once more.
 
+mod new_targets;
+
 use std::collections::HashMap;
 
 use weir_client::{EARLIEST, EpochEnd, ErrorKind, Partition, Topic};
 use weir_protocol::small::SmallMap;
 use weir_protocol::types::TopicId;
 
+use self::new_targets::follow_new_targets;
 use crate::backlog::mirrored_topics;
 use crate::context::RouteContext;
 use crate::identity::{Identity, suffix};
-use crate::origin::Origin;
 use crate::placement::{SitePartition, differ};
 use crate::position::{Position, Positions};
 use crate::progress::{Key, Progress};
-use crate::recover::has_record;
-use crate::refill::is_backfill_lost;
-use crate::session_end::{SessionEnd, concerns_topic, is_refusal};
+use crate::session_end::SessionEnd;
 use crate::store::{PartitionProgress, TopicHistory, TopicRecord, ids_differ};
 
 /// The differences between the source's history and the one that was mirrored to the target.
@@ -66,10 +66,6 @@ struct Found {
 }
 
 impl Found {
-    fn has_records(&self) -> bool {
-        self.position.target_next > 0
-    }
-
     fn is_beyond_its_epoch(&self) -> bool {
         self.epoch_end.is_some_and(|end| end.offset < self.position.progress.position)
     }
@@ -104,7 +100,9 @@ impl Rollback {
         }
         let mut forks = HashMap::new();
         for topic in &topics {
-            follow_new_target(route, topic, &positions).await?;
+            let own = positions.iter().filter(|(key, _)| *key.0 == topic.name);
+            let own: Vec<_> = own.map(|(key, found)| (key.1, &found.position)).collect();
+            Box::pin(follow_new_targets(route, topic, &own)).await?;
             for partition in &topic.partitions {
                 let key: Key = (topic.name.as_str().into(), partition.index);
                 let position = positions.get(&key);
@@ -223,43 +221,6 @@ impl Fork {
         });
         Fork { offset, progress, stored, is_loss, is_target_ahead, site_partition }
     }
-}
-
-/// Voids a topic's saved progress if the lost history has already sent to a newer target topic, as
-/// after a deletion there or a change of the prefix. The committed positions then apply alone.
-async fn follow_new_target(
-    route: &RouteContext,
-    topic: &Topic,
-    positions: &HashMap<Key, Found>,
-) -> Result<(), SessionEnd> {
-    let saved = route.store().topic(&topic.name).filter(|it| !ids_differ(it.source_id, topic.id));
-    let sent = positions.iter().filter(|(key, it)| *key.0 == topic.name && it.has_records());
-    let Some(mut record) = saved.filter(|_| sent.clone().next().is_some()) else { return Ok(()) };
-    let name = route.target_name(&topic.name);
-    let target = match route.remote().find_topic(&name).await {
-        Err(error) if concerns_topic(&error) => None,
-        found => found.map_err(SessionEnd::Target)?,
-    };
-    let Some(target) = target.filter(|it| ids_differ(record.target_id, it.id)) else {
-        return Ok(());
-    };
-    // A position may have outlived the topic that it was committed for.
-    for (key, Found { position, .. }) in sent {
-        let (cluster, topic) = (record.carrier.origin.as_str().into(), key.0.clone());
-        let origin = Origin { cluster, topic, partition: key.1, ..Origin::default() };
-        let at = (name.as_str(), position.shared.map_or(key.1, |shared| shared.index));
-        if at.1 as usize >= target.partitions.len() {
-            return Ok(());
-        }
-        match has_record(route, &origin, at, position.target_next).await {
-            Ok(true) => {}
-            Err(error) if !is_refusal(&error) => return Err(SessionEnd::Target(error)),
-            _ => return Ok(()),
-        }
-    }
-    record.start_over(target.id, is_backfill_lost(route, topic, &record).await?);
-    route.store().set_topic(&topic.name, record);
-    Ok(())
 }
 
 /// Whether the route has taken a topic from another one that had already dealt with the restore.

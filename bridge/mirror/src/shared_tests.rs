@@ -189,6 +189,19 @@ fn a_lost_position_is_recovered_from_under_the_records_of_other_sites() {
 }
 
 #[test]
+fn an_unconfirmed_first_transaction_is_found_after_a_change_to_a_shared_topic() {
+    let (mut site, target) = (Site::new("pump", 2), Centre::named("centre", 1));
+    site.write_all(5);
+    target.script(|script| script.lose_response = Some(ApiKey::EndTxn));
+    let process = Process::with(&site.source, &target, route(site.name, Partitioning::Source));
+    wait("the first records", || count(&target) == 10, String::new);
+    drop(process);
+    target.forget_positions();
+    site.write_all(5);
+    site.check(&target, &shared(&site.source, &target, site.name), "after the change");
+}
+
+#[test]
 fn a_recreated_shared_topic_is_noticed_although_others_have_filled_it() {
     let (mut site, target) = (Site::new("pump", 2), Centre::named("centre", 1));
     target.create("m.t", 1);

@@ -2,7 +2,9 @@
 
 use crate::mirror::way::{ROUTE, TOPIC, Way};
 use std::ops::Range;
+use weir_client::Broker;
 use weir_mirror::State;
+use weir_protocol::wire::topics::{DeleteTopicState, DeleteTopicsRequest};
 use weir_tests::numbered::create;
 
 /// A backlog of this many records has about 1 MB.
@@ -72,6 +74,30 @@ pub fn a_backfill_survives_kills_expiry_and_a_restore(mut way: Way) {
     way.check_lanes(ROUTE, 0, count + BACKLOG);
 }
 
+pub fn a_restore_does_not_repeat_the_refill_of_a_backfill_topic(mut way: Way) {
+    begin(&mut way);
+    let count = 100 + BACKLOG;
+    outage(&way, 100..count);
+    reconnect_slowly(&way);
+    wait_for_backfill(&way);
+    way.link.repair();
+    way.check_lanes(ROUTE, 0, count);
+    restore_after(&mut way, |way| {
+        assert!(way.gateway.stop().success());
+        let topic = format!("{}.backfill", way.target(TOPIC));
+        let topic_names = vec![topic.clone()];
+        let topics = vec![DeleteTopicState { name: Some(topic.clone()), ..Default::default() }];
+        let request = DeleteTopicsRequest { topics, topic_names, timeout_ms: 30_000 };
+        smol::block_on(way.to.request(Broker::Any, &request)).unwrap();
+        let is_gone = || smol::block_on(way.to.find_topic(&topic)).is_ok_and(|it| it.is_none());
+        way.wait("the topic is deleted", || is_gone().then_some(()));
+        way.gateway.start();
+        way.check_lanes(ROUTE, 0, count);
+    });
+    way.write(count..count + 10);
+    way.check_lanes(ROUTE, 0, count + 10);
+}
+
 fn begin(way: &mut Way) {
     // Only origin headers can tell what has arrived once the positions have expired.
     way.start("order = 'live-first'\npass_through_bytes = 0\ntransaction_bytes = 65536");
@@ -109,12 +135,18 @@ fn expire(way: &mut Way, stop: fn(&mut Way)) {
 
 /// Restores a backup that is older than the backfill's position at the centre.
 fn restore(way: &mut Way) {
+    restore_after(way, |way| {
+        if way.route(ROUTE).backfill_lag > i64::from(BACKLOG) / 2 {
+            wait_for_backfill(way);
+        }
+    });
+}
+
+fn restore_after(way: &mut Way, since_backup: impl FnOnce(&mut Way)) {
     let (backup, data) = (way.gateway.folder().join("backup"), way.gateway.data());
     let (backup, data) = (backup.to_str().unwrap(), data.to_str().unwrap());
     way.gateway.weir(&["backup", backup]).success();
-    if way.route(ROUTE).backfill_lag > i64::from(BACKLOG) / 2 {
-        wait_for_backfill(way);
-    }
+    since_backup(way);
     way.gateway.kill();
     std::fs::remove_dir_all(data).unwrap();
     way.gateway.weir(&["restore", backup, "--data", data]).success();

@@ -23,6 +23,7 @@ const SCENARIOS: &[Scenario] = &[
     ("faults", faults::each_record_arrives_once_and_in_order),
     ("live-first-outage", live_first::new_records_overtake_only_a_large_backlog),
     ("live-first-recovery", live_first::a_backfill_survives_kills_expiry_and_a_restore),
+    ("live-first-refill", live_first::a_restore_does_not_repeat_the_refill_of_a_backfill_topic),
     ("rate-limit", rates::the_rate_limit_holds_over_any_ten_seconds),
     ("rate-share", rates::a_backlog_does_not_starve_other_routes),
     ("gap", refusals::trimmed_records_leave_a_gap_marker_and_provenance_is_told),

@@ -1,11 +1,12 @@
 //! Turns the streams of a pack into batches. See `encode` for the fields of a batch.
 
-use super::fields::Field;
+use super::fields::{Fields, Template};
 use super::model::{Model, Timing};
 use super::sensors::Name;
 use super::streams::{self, BATCHES, BYTES, KEYS, LABELS, Readers, SERIES, TIMES, VALUES};
 use super::{Contents, fields, write_header};
 use alloc::borrow::Cow;
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 use weir_protocol::batch::{HEADER_BYTES, Header};
 use weir_protocol::bytes::{Malformed, SliceReader, put_varlong, varlong_len};
@@ -20,8 +21,15 @@ struct Decoder<'a> {
     bytes_max: usize,
     /// The only sensor whose records are wanted.
     sensor: Option<u32>,
-    /// The buffers for a key and headers that the last unwanted series has left.
-    spare: Option<(Field, Field)>,
+    series: Vec<Series>,
+    /// The buffers that the last unwanted series has left.
+    spare: Option<Box<Fields>>,
+}
+
+enum Series {
+    Wanted(Box<Fields>),
+    /// The templates of its key, headers and value.
+    Unwanted([Template; 3]),
 }
 
 pub fn batches(
@@ -39,6 +47,7 @@ pub fn batches(
         leader_epoch,
         bytes_max: contents.plain_bytes as usize,
         sensor,
+        series: Vec::new(),
         spare: None,
     };
     while !decoder.input[BATCHES].rest().is_empty() {
@@ -77,12 +86,18 @@ impl Decoder<'_> {
         out.extend_from_slice(&[0; HEADER_BYTES]);
         let mut kept = 0;
         for offset_delta in 0..records_count {
-            let known = self.model.series_count();
             let time = self.begin_record()?;
             let base = *base_timestamp.get_or_insert(time.wrapping_sub(first_delta));
             newest = newest.max(time);
-            let is_new = self.model.series_count() > known;
-            kept += i32::from(self.record(time.wrapping_sub(base), offset_delta, is_new, out)?);
+            if let Some(Series::Unwanted([key, headers, value])) =
+                self.series.get_mut(self.model.current())
+            {
+                self.fields.skip(key, KEYS, &mut self.input)?;
+                self.fields.skip(headers, LABELS, &mut self.input)?;
+                self.fields.skip(value, VALUES, &mut self.input)?;
+            } else {
+                kept += i32::from(self.record(time.wrapping_sub(base), offset_delta, out)?);
+            }
         }
         let max_timestamp = newest.wrapping_add(self.input[BATCHES].varlong()?);
         if kept == 0 {
@@ -119,30 +134,29 @@ impl Decoder<'_> {
         Ok(time)
     }
 
-    /// Returns whether the record is wanted.
+    /// Decodes a record of a series that is new or wanted. Returns whether it is wanted.
     fn record(
         &mut self,
         timestamp_delta: i64,
         offset_delta: i32,
-        is_new: bool,
         out: &mut Vec<u8>,
     ) -> Result<bool, Malformed> {
-        let (series, input) = (self.model.series(), &mut self.input);
-        if series.is_unwanted {
-            self.fields.skip(&mut series.key, KEYS, input)?;
-            self.fields.skip(&mut series.headers, LABELS, input)?;
-            self.fields.skip(&mut series.value, VALUES, input)?;
-            return Ok(false);
+        let (number, input) = (self.model.current(), &mut self.input);
+        if number == self.series.len() {
+            self.series.push(Series::Wanted(self.spare.take().unwrap_or_default()));
         }
-        if let Some(spare) = self.spare.take_if(|_| is_new) {
-            (series.key, series.headers) = spare;
-        }
+        let Series::Wanted(series) = &mut self.series[number] else { return Ok(false) };
         let key = self.fields.take(&mut series.key, KEYS, input)?;
         let headers = self.fields.take(&mut series.headers, LABELS, input)?.ok_or(Malformed)?;
         if self.sensor.is_some_and(|sensor| sensor != Name::of(key, headers).sensor()) {
-            series.is_unwanted = true;
-            self.spare = Some((series.key.release(), series.headers.release()));
-            return self.fields.skip(&mut series.value, VALUES, input).map(|()| false);
+            let mut value = series.value.release();
+            self.fields.skip(&mut value, VALUES, input)?;
+            let unwanted =
+                Series::Unwanted([series.key.release(), series.headers.release(), value]);
+            if let Series::Wanted(spare) = core::mem::replace(&mut self.series[number], unwanted) {
+                self.spare = Some(spare);
+            }
+            return Ok(false);
         }
         let value = self.fields.take(&mut series.value, VALUES, input)?;
         let length = |field: Option<&[u8]>| field.map_or(-1, |bytes| bytes.len() as i64);

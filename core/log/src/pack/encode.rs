@@ -13,6 +13,7 @@
 //!
 //! A batch is kept as it is if it is compressed, or if compaction has removed records from it.
 
+use super::fields::Fields;
 use super::model::{Model, SERIES_MAX, Timing};
 use super::sensors::{self, Name};
 use super::streams::{self, BATCHES, BYTES, KEYS, LABELS, SERIES, TIMES, VALUES, Writers};
@@ -26,6 +27,7 @@ use weir_protocol::bytes::{Malformed, SliceReader, put_varlong};
 pub struct Encoder<'a> {
     model: Model,
     fields: fields::Encoder,
+    series: Vec<Fields>,
     names: Vec<Name<'a>>,
     numbers_by_name: BTreeMap<Name<'a>, usize>,
     out: Writers,
@@ -61,9 +63,18 @@ fn records(batch: &[u8]) -> impl Iterator<Item = Record<'_>> {
 
 impl<'a> Encoder<'a> {
     pub fn new(first: &Header) -> Encoder<'a> {
-        let (fields, names, numbers_by_name, out, by_interval) = Default::default();
+        let (fields, series, names, numbers_by_name, out, by_interval) = Default::default();
         let model = Model::new(first.base_offset);
-        Encoder { model, fields, names, numbers_by_name, out, by_interval, is_opaque: false }
+        Encoder {
+            model,
+            fields,
+            series,
+            names,
+            numbers_by_name,
+            out,
+            by_interval,
+            is_opaque: false,
+        }
     }
 
     pub fn batch(&mut self, header: &Header, batch: &'a [u8]) {
@@ -118,7 +129,10 @@ impl<'a> Encoder<'a> {
         put_varlong(&mut self.out[TIMES], error(Timing::ByPrevious));
         put_varlong(&mut self.by_interval, error(Timing::ByInterval));
         self.model.note_time(time);
-        let series = self.model.series();
+        if number == self.series.len() {
+            self.series.push(Fields::default());
+        }
+        let series = &mut self.series[number];
         self.fields.put(record.key, &mut series.key, KEYS, &mut self.out);
         self.fields.put(Some(record.headers), &mut series.headers, LABELS, &mut self.out);
         self.fields.put(record.value, &mut series.value, VALUES, &mut self.out);

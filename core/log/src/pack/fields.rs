@@ -28,11 +28,22 @@ const KNOWN_TEMPLATE: usize = 5;
 /// Fields with further templates are stored as bytes, which bounds the memory.
 const TEMPLATES_MAX: usize = 2_048;
 
+/// The number of a field's last template.
+pub type Template = Option<usize>;
+
+/// The last record of a series.
+#[derive(Debug, Default)]
+pub struct Fields {
+    pub key: Field,
+    pub headers: Field,
+    pub value: Field,
+}
+
 /// The last contents of a field in a series.
 #[derive(Debug, Default)]
 pub struct Field {
     bytes: Vec<u8>,
-    template: Option<usize>,
+    template: Template,
     numbers: Vec<Number>,
     /// Whether the decoder has made `bytes` from these numbers, and can change them in place.
     is_joined: bool,
@@ -168,12 +179,12 @@ impl<'a> Decoder<'a> {
         Ok(Some(&field.bytes))
     }
 
-    /// Passes a field whose contents are never needed, and keeps only its template. Other series
-    /// continue from its numbers only if the template changes.
+    /// Passes a field whose contents are never needed. Other series continue from its numbers only
+    /// if its template changes.
     #[inline(always)]
     pub fn skip(
         &mut self,
-        field: &mut Field,
+        template: &mut Template,
         place: Place,
         input: &mut Readers<'a>,
     ) -> Result<(), Malformed> {
@@ -181,11 +192,11 @@ impl<'a> Decoder<'a> {
             SAME | NULL => Ok(()),
             BINARY => streams::bytes(&mut input[BYTES]).map(drop),
             SAME_TEMPLATE => {
-                let template = &self.templates[field.template.ok_or(Malformed)?];
-                self.skipped.add(template.1.numbers.len(), place, input)
+                let (_, last) = &self.templates[template.ok_or(Malformed)?];
+                self.skipped.add(last.numbers.len(), place, input)
             }
             form => {
-                field.template = Some(self.change_template(form, place, false, input)?);
+                *template = Some(self.change_template(form, place, false, input)?);
                 Ok(())
             }
         }
@@ -217,12 +228,10 @@ impl<'a> Decoder<'a> {
 }
 
 impl Field {
-    /// Returns the buffers of a field that is only skipped from now on, for another one to use.
-    pub fn release(&mut self) -> Field {
-        let kept = Field { template: self.template, ..Field::default() };
-        let Field { mut bytes, numbers, .. } = core::mem::replace(self, kept);
-        bytes.clear();
-        Field { bytes, numbers, ..Field::default() }
+    /// Empties a field that is only skipped from now on, so that another series can use its buffers.
+    pub fn release(&mut self) -> Template {
+        self.bytes.clear();
+        self.template.take()
     }
 
     /// The bytes stay joined if the new numbers fit into the places of the previous ones.
@@ -232,8 +241,8 @@ impl Field {
             let format = streams::count(&mut formats)?;
             let difference = input[place.column(position)].varlong()?;
             if format != 0 || difference != 0 {
-                *number = number.following(format, difference)?;
-                self.is_joined = self.is_joined && number.overwrite(&mut self.bytes);
+                let previous = core::mem::replace(number, number.following(format, difference)?);
+                self.is_joined = self.is_joined && number.overwrite(previous, &mut self.bytes);
             }
         }
         input[FORMATS] = formats;

@@ -1,6 +1,5 @@
 //! The state from which the encoder and the decoder of a pack make the same predictions.
 
-use super::fields::Field;
 use alloc::vec::Vec;
 use weir_protocol::types::Offset;
 
@@ -19,12 +18,7 @@ pub enum Timing {
 }
 
 #[derive(Debug, Default)]
-pub struct Series {
-    pub key: Field,
-    pub headers: Field,
-    pub value: Field,
-    /// Whether the decoder skips its records.
-    pub is_unwanted: bool,
+struct Series {
     time: Option<i64>,
     interval: Option<i64>,
     /// The series that followed this one last time.
@@ -65,6 +59,7 @@ impl Model {
     }
 
     /// The series that is expected next. The number after the last one means a new series.
+    #[inline(always)]
     pub fn expected_series(&self) -> usize {
         self.series.get(self.current).and_then(|it| it.next).unwrap_or(self.series.len())
     }
@@ -85,16 +80,11 @@ impl Model {
         true
     }
 
-    /// The series of the record that was begun.
-    pub fn series(&mut self) -> &mut Series {
-        &mut self.series[self.current]
-    }
-
     #[inline]
     pub fn expected_time(&self, timing: Timing) -> i64 {
         let series = &self.series[self.current];
-        match (timing, series.time.zip(series.interval.or(self.interval))) {
-            (Timing::ByInterval, Some((time, interval))) => time.wrapping_add(interval),
+        match (timing, series.time, series.interval.or(self.interval)) {
+            (Timing::ByInterval, Some(time), Some(interval)) => time.wrapping_add(interval),
             _ => self.time,
         }
     }

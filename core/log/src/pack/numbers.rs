@@ -28,7 +28,7 @@ pub struct Number {
 
 impl Number {
     /// The digits that this number would have with another scale, by which it predicts the next.
-    #[inline(always)]
+    #[inline]
     pub fn rescaled(self, scale: u8) -> i64 {
         match scale.checked_sub(self.scale) {
             Some(0) => self.digits,
@@ -60,25 +60,37 @@ impl Number {
     }
 
     /// Reverses [`Number::format`], given the difference from the prediction.
-    #[inline]
+    #[inline(always)]
     pub fn following(self, format: usize, difference: i64) -> Result<Number, Malformed> {
         let (scale, width) = match format.checked_sub(1) {
-            None => (self.scale, self.width),
+            None => return Ok(Number { digits: self.digits.wrapping_add(difference), ..self }),
             Some(it) if it / DIGITS_MAX > DIGITS_MAX => return Err(Malformed),
             Some(it) => ((it % DIGITS_MAX) as u8, (it / DIGITS_MAX) as u8),
         };
         Ok(Number { digits: self.rescaled(scale).wrapping_add(difference), scale, width, ..self })
     }
 
-    /// Replaces the number that it follows in a joined text. Returns `false` if it does not fit.
-    #[inline]
-    pub fn overwrite(self, text: &mut [u8]) -> bool {
-        let end = self.end as usize;
-        let place = text.get_mut(end.wrapping_sub(self.len.into())..end);
-        place.filter(|it| it.len() == self.text_len()).map(|it| self.print(it)).is_some()
+    /// Replaces the number that it follows in a joined text, from the last digit to the first one
+    /// that differs. Returns `false` if it does not fit.
+    #[inline(always)]
+    pub fn overwrite(self, previous: Number, text: &mut [u8]) -> bool {
+        if self.text_len() != usize::from(self.len) || self.scale != previous.scale {
+            return false;
+        }
+        let (mut new, mut old) = (self.digits as u64, previous.digits as u64);
+        let mut at = self.end as usize;
+        while new != old {
+            at = at.wrapping_sub(1);
+            match text.get_mut(at) {
+                Some(b'.') => {}
+                Some(byte) => (*byte, new, old) = (b'0' | (new % 10) as u8, new / 10, old / 10),
+                None => return false,
+            }
+        }
+        true
     }
 
-    #[inline]
+    #[inline(always)]
     fn text_len(self) -> usize {
         let log = (self.digits as u64).checked_ilog10().unwrap_or(0) as usize;
         let digits = (log.max(self.scale.into()) + 1).max(self.width.into());
