@@ -251,6 +251,21 @@ fn a_topic_that_the_centre_got_again_after_the_backup_is_not_sent_a_third_time()
     }
 }
 
+/// A query does that with the input that it had not read at the time of the backup.
+#[test]
+fn verification_names_records_that_were_written_again_after_a_restore() {
+    let mut station = Station::new("restore-rewritten");
+    station.mirror(0..100);
+    station.backup();
+    station.mirror(100..130);
+    station.restore();
+    station.write_offline(100..150);
+    station.wait_for(149);
+    let report = station.gateway.weir(&["mirror", "verify"]).success();
+    assert!(report.contains("30 records from offset 100 on were written again"), "{report}");
+    assert!(report.contains("150 records verified"), "{report}");
+}
+
 #[test]
 fn a_card_that_is_copied_back_loses_and_repeats_nothing_at_the_centre() {
     for (is_stopped, markers) in [(false, 1), (true, 0)] {

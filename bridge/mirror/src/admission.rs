@@ -16,11 +16,11 @@ use crate::progress::{Key, Lane, Progress};
 use crate::reader::{ReadPartition, may_have_holes};
 use crate::recover::{STEP_OFFSETS, before_recreation, find_loss, recover_position};
 use crate::refill::{REFILL_RANGES, is_backfill_lost};
-use crate::resume::{ResumeInput, ResumePoint, resume_point};
+use crate::resume::{ResumeInput, ResumePoint, recreated, resume_point};
 use crate::retention::check_compaction;
 use crate::rollback::saved_end;
-use crate::session_end::{SessionEnd, is_refusal};
-use crate::store::{TopicRecord, ids_differ};
+use crate::session_end::{SessionEnd, concerns_topic, is_refusal};
+use crate::store::{Predecessor, TopicRecord, ids_differ};
 use crate::topics::TargetTopic;
 use crate::writer::Written;
 
@@ -136,6 +136,7 @@ impl Admission {
                 key.1
             );
         }
+        note_predecessor(pipeline.route, (record, placement), key.1, resume.gap.as_ref()).await?;
         if is_first && record.history.unmarked.contains(&key.1) {
             let reason = Gap::RESTORED.into();
             resume.gap.get_or_insert(Gap { from: position, to: position, reason });
@@ -179,6 +180,8 @@ impl Admission {
             && stored.target_next < 0
             && placement.shared.is_none()
             && (is_known || !route.is_shared());
+        let predecessor = saved.as_ref().and_then(|it| it.predecessors.get(&index).copied());
+        let predecessor = predecessor.filter(|_| is_lost && has_begun);
         let (source_id, target_id) = (topic.id, target.id);
         let input =
             ResumeInput { partition: index, source_id, is_target_new, target_id, saved, committed };
@@ -198,7 +201,8 @@ impl Admission {
         }
         if is_lost && has_begun && exists && !resume.resends_all && resume.search_from.is_none() {
             let from = (&key, resume.stored.position);
-            resume.search_from = before_first_commit(route, from, at).await?;
+            let from = before_first_commit(route, from, at).await?;
+            resume.search_from = from.max(predecessor.map(|it| it.target_end));
         }
         if resume.is_superseded && pipeline.rollback.is_some() && exists {
             let (target, origin) = (route.remote(), pipeline.reader.origin(&key));
@@ -206,11 +210,10 @@ impl Admission {
             let found = found.map_err(SessionEnd::Target)?;
             resume.stored.position = found.unwrap_or_default().max(resume.stored.position);
         } else if let Some(from) = resume.search_from.filter(|_| !target.is_new && exists) {
-            let found = recover_position(pipeline, &key, Lane::Live, from).await;
-            let found = found.map_err(SessionEnd::Target)?.unwrap_or_default();
-            // The target's records may be those of a history that was rolled back.
-            let shared = saved_end(route, topic, partition, |it| &it.sending_epochs).await?;
-            resume.stored.position = found.min(shared.unwrap_or(found)).max(resume.stored.position);
+            match find_position(pipeline, (topic, partition), from).await? {
+                Some(found) => resume.stored.position = found.max(resume.stored.position),
+                None => resume.gap = predecessor.map(|it| recreated(it.position)).or(resume.gap),
+            }
         }
         Ok(resume)
     }
@@ -269,6 +272,38 @@ impl Adding {
         record.backfilled.partitions.insert(index, ranges);
         Ok(progress)
     }
+}
+
+/// Searches the target's records, from an offset on, for a position that it has not committed.
+async fn find_position(
+    pipeline: &Pipeline<'_>,
+    (topic, partition): (&Topic, &Partition),
+    from: i64,
+) -> Result<Option<i64>, SessionEnd> {
+    let key: Key = (topic.name.as_str().into(), partition.index);
+    let found = recover_position(pipeline, &key, Lane::Live, from).await;
+    let Some(found) = found.map_err(SessionEnd::Target)? else { return Ok(None) };
+    // The target's records may be those of a history that was rolled back.
+    let shared = saved_end(pipeline.route, topic, partition, |it| &it.sending_epochs).await?;
+    Ok(Some(found.min(shared.unwrap_or(found))))
+}
+
+/// Saves where a recreated topic begins at the target, so that a search for its first transaction
+/// does not find the records of the earlier topic. `marker` is the one between the two.
+async fn note_predecessor(
+    route: &RouteContext,
+    (record, placement): (&mut TopicRecord, &Placement),
+    index: i32,
+    marker: Option<&Gap>,
+) -> Result<(), SessionEnd> {
+    record.predecessors.remove(&index);
+    let Some(marker) = marker.filter(|_| placement.shared.is_none()) else { return Ok(()) };
+    let target_end = match route.remote().offset_at(&placement.topic, index, LATEST).await {
+        Err(error) if concerns_topic(&error) => 0,
+        end => end.map_err(SessionEnd::Target)?,
+    };
+    record.predecessors.insert(index, Predecessor { position: marker.from, target_end });
+    Ok(())
 }
 
 /// Moves a resume point back if the target has lost records that it had confirmed.

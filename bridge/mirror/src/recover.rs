@@ -154,7 +154,10 @@ async fn search(
     while start < end {
         let from = (end - STEP_OFFSETS).max(start);
         let mut found = None;
-        let visit = |record: &OwnedRecord| found = source_position_after(record, origin).max(found);
+        let visit = |record: &OwnedRecord| match source_position_after(record, origin) {
+            Some(_) if starts_topic(record) => found = Some(0),
+            position => found = position.max(found),
+        };
         scan(target, at, from..end, visit).await?;
         if let Some(position) = found {
             log::warn!(
@@ -190,14 +193,19 @@ pub(super) async fn before_recreation(
         let Some(position) = source_position_after(record, origin).filter(|_| !is_over) else {
             return;
         };
-        let is_reason = |value: &[u8]| value == Gap::RECREATED.as_bytes();
-        is_over =
-            record.headers.iter().any(|it| it.0 == GAP && it.1.as_deref().is_some_and(is_reason));
+        is_over = starts_topic(record);
         found = found.max(Some(position));
     };
     let end = range.end.min(from + SEARCH_OFFSETS);
     scan(target, at, from..end, visit).await?;
     Ok(found)
+}
+
+/// Whether a record is the gap marker after which the offsets of a recreated topic begin.
+fn starts_topic(record: &OwnedRecord) -> bool {
+    let is_reason = |value: &[u8]| value == Gap::RECREATED.as_bytes();
+    is_marker_key(record.key.as_deref())
+        && record.headers.iter().any(|it| it.0 == GAP && it.1.as_deref().is_some_and(is_reason))
 }
 
 /// Visits the committed records of a partition at the target.

@@ -96,7 +96,7 @@ pub(super) fn resume_point(input: ResumeInput) -> ResumePoint {
 
 /// The gap marker between the records of a deleted topic and those of its successor. Its range is
 /// empty, because the number of unsent records is no longer known.
-fn recreated(position: i64) -> Gap {
+pub(super) fn recreated(position: i64) -> Gap {
     Gap { from: position, to: position, reason: Gap::RECREATED.into() }
 }
 

@@ -14,6 +14,7 @@ use weir_client::{
 };
 use weir_protocol::batch::Builder;
 use weir_protocol::rng::Rng;
+use weir_protocol::wire::ApiKey;
 
 use crate::gap::{GAP, Gap};
 use crate::settings::Route;
@@ -290,6 +291,39 @@ fn two_gateways_of_one_site_are_not_mistaken_for_copies() {
             process.wait("the identity", |route| !route.transactional_id.is_empty());
             assert_eq!(process.handle.snapshot().routes[0].transactional_id, "weir.site.r");
         }
+    }
+}
+
+#[test]
+fn the_records_of_a_deleted_topic_are_not_taken_for_those_of_its_successor() {
+    for has_arrived in [false, true] {
+        let (source, target) = (Centre::named("site", 1), Centre::named("centre", 1));
+        let start = || Process::with(&source, &target, Route::default());
+        source.create("t", 1);
+        produce(&source, "t", "old", 0..20);
+        let process = start();
+        process.wait("the old records", |route| route.records == 20);
+        process.stop();
+        source.create("t", 1);
+        produce(&source, "t", "new", 0..5);
+        target.script(|script| match has_arrived {
+            true => script.lose_response = Some(ApiKey::EndTxn),
+            false => drop(script.denied.insert("m.t".into())),
+        });
+        let process = start();
+        process.wait("the first transaction", |route| match has_arrived {
+            true => target.records("m.t", 0).len() > 20,
+            false => route.last_error.is_some(),
+        });
+        drop(process);
+        target.forget_positions();
+        target.script(|script| script.denied.clear());
+        produce(&source, "t", "new", 5..30);
+        let _process = start();
+        wait("the rest", || target.values("m.t", 0).contains(&"new:29".into()), String::new);
+        let values = target.values("m.t", 0);
+        assert!(values[20].contains(Gap::RECREATED), "{values:?}");
+        assert_eq!(values[21..], (0..30).map(|it| format!("new:{it}")).collect::<Vec<_>>());
     }
 }
 

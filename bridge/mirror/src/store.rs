@@ -11,8 +11,8 @@
 //!
 //! Route and topic records are followed by their history, also encoded with postcard. A topic's
 //! history is followed by its backfills, and a route's by its floor for thinning. Last come the
-//! topic's placement, carrier, superseded positions and backfilled ranges, and the site's name in
-//! the route's identity. Earlier releases ignore what they do not know.
+//! topic's placement, carrier, superseded positions, backfilled ranges and predecessors, and the
+//! site's name in the route's identity. Earlier releases ignore what they do not know.
 //!
 //! The target's committed positions take precedence, but they expire after seven days
 //! (`offsets.retention.minutes`); the saved ones then show what the target had confirmed. The topic
@@ -31,7 +31,8 @@ mod encoding;
 mod records;
 
 pub(crate) use records::{
-    BackfilledRanges, Carrier, Floor, PartitionProgress, RouteRecord, TopicHistory, TopicRecord,
+    BackfilledRanges, Carrier, Floor, PartitionProgress, Predecessor, RouteRecord, TopicHistory,
+    TopicRecord,
 };
 
 use std::cell::RefCell;

@@ -23,6 +23,12 @@ impl Coverage {
         self.is_coarse
     }
 
+    /// Removes the offsets from this one on.
+    pub fn truncate(&mut self, offset: i64) {
+        self.ranges.split_off(&offset);
+        self.ranges.values_mut().next_back().into_iter().for_each(|end| *end = offset.min(*end));
+    }
+
     /// At the limit, the set closes a hole: the lowest if it lies before `exact_from`, or else the
     /// highest. The first hole from `exact_from` on is therefore always kept.
     pub fn insert(&mut self, Range { mut start, mut end }: Range<i64>, exact_from: i64) {

@@ -33,6 +33,8 @@ pub(super) struct Sides {
     /// Read only. Any gateway of the site has it, not just the one that runs the mirror.
     store: RouteStore,
     site: String,
+    /// The first leader epoch after each restore.
+    restores: Vec<i32>,
     _memory: Reservation,
 }
 
@@ -86,8 +88,10 @@ impl Sides {
                 route.name
             ));
         }
+        let any = cluster.brokers.keys().next().copied().unwrap_or_default();
+        let restores = gateway.client.restore_epochs(any).await.unwrap_or_default();
         let site = cluster.cluster_id.unwrap_or_else(|| "unknown".into());
-        Ok(Sides { route, gateway, centre, store, site, _memory })
+        Ok(Sides { route, gateway, centre, store, site, restores, _memory })
     }
 
     /// Whether a group holds the positions of one of this site's mirrors.
@@ -95,6 +99,17 @@ impl Sides {
         let named = group.strip_prefix("weir.site.").and_then(|rest| rest.split_once('.'));
         let rest = [group.strip_prefix("weir."), named.map(|(_, rest)| rest)];
         rest.into_iter().flatten().any(|rest| rest.starts_with(&format!("{}.", self.site)))
+    }
+
+    /// The offsets at which a partition was cut off by restores, in ascending order.
+    pub async fn forks(&self, partition: &Mirrored) -> Vec<i64> {
+        let mut forks = Vec::new();
+        for epoch in &self.restores {
+            let end =
+                self.gateway.client.epoch_end(partition.topic(), partition.index(), epoch - 1);
+            forks.extend(end.await.ok().flatten().map(|end| end.offset));
+        }
+        forks
     }
 
     pub fn report_progress(&self, done: usize, all: usize) {

@@ -18,6 +18,7 @@ use super::report::{Difference, DifferenceKind, GapMarker, PartitionReport};
 use super::request::{Result, Verify};
 use super::search::{self, Before};
 use super::sides::{Lane, Mirrored, Sides};
+use crate::gap::Gap;
 use crate::reader::{is_compacted, was_compacted};
 
 const GAPS_LISTED_MAX: usize = 100;
@@ -52,6 +53,9 @@ struct Comparison<'a> {
     provisional: Option<Difference>,
     strays: HashMap<(u64, Option<i64>), Location>,
     suspects: Vec<(usize, Entry)>,
+    /// The offsets at which restores have cut off the log, each with the number of records that
+    /// were verified from there to the next.
+    forks: Vec<(i64, u64)>,
 }
 
 /// The state of the pass over one topic at the centre.
@@ -81,6 +85,7 @@ pub(super) async fn compare(
     }
     let to = partition.position.min(until);
     let mut comparison = Comparison::new(partition, from..until, to);
+    comparison.forks = sides.forks(partition).await.into_iter().map(|it| (it, 0)).collect();
     if start > partition.first && from == start {
         comparison.note(format!("the gateway no longer has the records before offset {start}"));
     }
@@ -135,6 +140,7 @@ impl<'a> Comparison<'a> {
             provisional: None,
             strays: HashMap::new(),
             suspects: Vec::new(),
+            forks: Vec::new(),
         }
     }
 
@@ -222,6 +228,7 @@ impl<'a> Comparison<'a> {
             self.found(DifferenceKind::Reordered, offset, Some(copy));
         } else if (self.report.from..self.report.to).contains(&offset) {
             self.report.verified += 1;
+            self.forks.iter_mut().rfind(|it| it.0 <= offset).into_iter().for_each(|it| it.1 += 1);
         }
         self.copied.insert(first..offset + 1, self.removed_until);
         pass.last = pass.last.max(Some(offset));
@@ -230,8 +237,12 @@ impl<'a> Comparison<'a> {
     fn visit_marker(&mut self, pass: &mut Pass, marker: &GapMarker) {
         if marker.starts_topic() && pass.lane == 0 {
             let notes = std::mem::take(&mut self.report.notes);
+            let forks = self.forks.iter().map(|(offset, _)| (*offset, 0)).collect();
             *self = Comparison::new(self.partition, self.window.clone(), self.report.to);
-            self.report.notes = notes;
+            (self.report.notes, self.forks) = (notes, forks);
+        }
+        if marker.reason == Gap::RESTORED && pass.lane == 0 {
+            self.forget_lost_history(marker.from);
         }
         if marker.starts_history() {
             self.provisional = None;
@@ -243,6 +254,23 @@ impl<'a> Comparison<'a> {
         self.report.gap_count += 1;
         if self.report.gaps.len() < GAPS_LISTED_MAX {
             self.report.gaps.push(marker.clone());
+        }
+    }
+
+    /// Takes back the matches from beyond the fork that a restore's marker stands for. They were
+    /// sent before the restore, and only equal the records that a query has since written again.
+    fn forget_lost_history(&mut self, marker_offset: i64) {
+        let first = self.forks.partition_point(|(offset, _)| *offset < marker_offset);
+        let Some(&(fork, _)) = self.forks.get(first) else { return };
+        let count: u64 = self.forks[first..].iter_mut().map(|it| std::mem::take(&mut it.1)).sum();
+        self.copied.truncate(fork);
+        self.report.verified -= count;
+        self.report.others += count;
+        if count > 0 {
+            self.note(format!(
+                "{count} records from offset {fork} on were written again after a restore, so the \
+                 centre also has their lost twins"
+            ));
         }
     }
 

@@ -13,7 +13,8 @@ pub(super) fn encode(record: &impl Serialize) -> Vec<u8> {
 
 pub(super) fn encode_topic(topic: &TopicRecord) -> Vec<u8> {
     let TopicRecord { history, backfills, placement, carrier, superseded, backfilled, .. } = topic;
-    encode(&(topic, history, backfills, placement, carrier, superseded, backfilled))
+    let predecessors = &topic.predecessors;
+    encode(&(topic, history, backfills, placement, carrier, superseded, backfilled, predecessors))
 }
 
 pub(super) fn decode_route(value: &[u8]) -> Option<RouteRecord> {
@@ -26,6 +27,7 @@ pub(super) fn decode_topic(value: &[u8]) -> Option<TopicRecord> {
     let (record, mut rest) = decode(value)?;
     let (history, backfills, placement) = (part(&mut rest), part(&mut rest), part(&mut rest));
     let (carrier, superseded, backfilled) = (part(&mut rest), part(&mut rest), part(&mut rest));
+    let record = TopicRecord { predecessors: part(&mut rest), ..record };
     Some(TopicRecord { history, backfills, placement, carrier, superseded, backfilled, ..record })
 }
 
@@ -67,9 +69,11 @@ mod tests {
 
         let more = b"\x01c\x01r\x01g\x01o\x01\x00\x0a\x00";
         let stored = [&shared[..], more, &[4; 16], b"\x01\x00\x01\x02\x06\x00\x00"].concat();
+        let stored = [&stored[..], b"\x01\x00\x04\x0e"].concat();
         let topic = decode_topic(&stored).unwrap();
         assert_eq!((&*topic.carrier.group, topic.superseded[&0].position), ("g", 5));
         assert_eq!(topic.backfilled.partitions[&0].all.first(), Some(&(1..3)));
+        assert_eq!((topic.predecessors[&0].position, topic.predecessors[&0].target_end), (2, 7));
         assert_eq!(encode_topic(&topic), stored);
     }
 }

@@ -102,6 +102,16 @@ pub(crate) struct TopicRecord {
     pub superseded: SmallMap<i32, Progress>,
     #[serde(skip)]
     pub backfilled: Backfilled,
+    /// By partition, until the target has confirmed anything of a recreated topic.
+    #[serde(skip)]
+    pub predecessors: SmallMap<i32, Predecessor>,
+}
+
+/// The end of an earlier source topic with the same name, whose records have the same headers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Predecessor {
+    pub position: i64,
+    pub target_end: i64,
 }
 
 /// The route that has last sent a topic, and its destination. Empty in earlier releases.
