@@ -131,6 +131,10 @@ impl Outbound {
             SessionEnd::Again => {}
             SessionEnd::OverBudget => self.route.account().wait().await,
             SessionEnd::Paused => {
+                // A power cut must not undo a pause that the status has shown.
+                if let Some(paused) = self.route.handle().requested_pause() {
+                    self.save_paused(paused).await;
+                }
                 self.route.handle().set_state(State::Paused);
                 self.route.handle().sleep(PAUSED_WAIT).await;
             }
