@@ -10,6 +10,7 @@ fn healthy() -> Value {
     (status.accepts_clients, status.node.phase) = (true, Phase::Serving);
     (status.node.clock_trusted, status.node.controller_reachable) = (true, true);
     (status.node.log.slots, status.node.log.slots_free) = (100, 60);
+    status.node.log.packing.is_enabled = true;
     let route =
         RouteStatus { name: "central".into(), state: State::Streaming, ..Default::default() };
     status.mirror.routes.push(route);
@@ -160,6 +161,14 @@ fn normal_states_are_not_problems() {
     ]);
     assert_eq!(labels(&status), [""; 0]);
     assert_eq!(labels(&changed(&[("/mqtt", Value::Null)])), [""; 0]);
+}
+
+#[test]
+fn a_log_that_may_not_pack_says_so_once_it_is_short_of_space() {
+    let not_packing = ("/log/packing/is_enabled", false.into());
+    assert!(labels(&changed(std::slice::from_ref(&not_packing))).is_empty());
+    let short = changed(&[not_packing, ("/log/pressure", "low".into())]);
+    assert_eq!(labels(&short), ["DISK BUDGET LOW", "NOT PACKING"]);
 }
 
 #[test]

@@ -51,8 +51,9 @@ pub struct Packer {
     /// A time and the appended bytes then, by which the rate is measured.
     sample: (Time, u64),
     busy_until: Time,
-    /// Whether that time was still ahead at the last turn.
-    is_busy: bool,
+    /// Whether producers could be held back at the last turn, and when they were last let go.
+    may_hold_back: bool,
+    released_at: Time,
 }
 
 #[derive(Debug)]
@@ -146,13 +147,19 @@ impl Packer {
     }
 
     pub fn note_time(&mut self, now: Time) {
-        self.is_busy = now < self.busy_until;
+        // Devices and replication are not held back, and may keep the gateway busy for ever.
+        if now.since(self.released_at) >= BUSY_FOR {
+            self.released_at = now;
+        }
+        self.may_hold_back = now < self.busy_until && now != self.released_at;
     }
 
     /// Whether producers are about to fill the log with records that it could still pack. They are
     /// held back for no longer than [`BUSY_FOR`] at a time.
     pub fn is_outrun(&self, store: &Store) -> bool {
-        self.is_busy && self.is_promising() && store.space().available() <= store.space().tight()
+        self.may_hold_back
+            && self.is_promising()
+            && store.space().available() <= store.space().tight()
     }
 
     /// The time before which packing leaves the machine to the clients.

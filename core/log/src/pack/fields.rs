@@ -228,7 +228,7 @@ impl<'a> Decoder<'a> {
 }
 
 impl Field {
-    /// Empties a field that is only skipped from now on, so that another series can use its buffers.
+    /// Empties a field that is only skipped from now on, so that another series can reuse it.
     pub fn release(&mut self) -> Template {
         self.bytes.clear();
         self.template.take()

@@ -94,7 +94,11 @@ fn all_acknowledged_changes_survive_each_restart() {
 #[test]
 fn users_call_every_api_that_is_not_excluded_for_a_reason() {
     let mut asked = BTreeSet::new();
-    for seed in 1..=20 {
+    for seed in 1..=100 {
+        // Users choose their requests at random, so a rare one can take further seeds.
+        if seed > 20 && asked.len() + LEFT_OUT.len() >= SUPPORTED.len() {
+            break;
+        }
         let mut run = NodeRun::new(seed, plan(seed));
         // Other tests report the run's violations.
         drop(run.run());
