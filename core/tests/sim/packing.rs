@@ -77,3 +77,9 @@ fn packing_survives_a_cut_at_every_write_and_flush() {
 fn a_batch_before_the_window_of_a_pack_is_not_served() {
     log_tests::random(348, packs_often).expect("the seed passes");
 }
+
+/// A checkpoint's arrival times were written after a later truncation, and undid it for retention.
+#[test]
+fn records_after_a_truncation_do_not_expire_by_the_times_of_those_that_it_removed() {
+    log_tests::random(1_566, packs_often).expect("the seed passes");
+}

@@ -67,6 +67,7 @@ impl Store {
         partition.durable_end = truncation.end.min(partition.durable_end);
         let uncut_moves = self.faults.has(Fault::UncutMoves);
         let keep = |frame: &mut Pending| {
+            frame.truncate_arrivals(number, from);
             let uncut = uncut_moves && frame.header.kind == Kind::Replace;
             if frame.header.partition != number || uncut {
                 return true;

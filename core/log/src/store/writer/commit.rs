@@ -108,9 +108,13 @@ impl Truncations {
 
     /// The part of a failed frame that survives truncation and must be rewritten.
     pub fn left_of(&self, frame: &Pending) -> Option<Pending> {
+        let mut frame = frame.clone();
+        for (number, truncation) in self.by_partition.iter() {
+            frame.truncate_arrivals(*number, truncation.from());
+        }
         match self.by_partition.get(&frame.header.partition) {
-            Some(truncation) => frame.clone().left_by(truncation),
-            None => Some(frame.clone()),
+            Some(truncation) => frame.left_by(truncation),
+            None => Some(frame),
         }
     }
 }

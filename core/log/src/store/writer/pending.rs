@@ -2,7 +2,9 @@
 
 use crate::api::Append;
 use crate::pack;
+use crate::store::index::arrivals::Arrivals;
 use crate::store::index::partition::Partition;
+use crate::store::layout::arrivals;
 use crate::store::layout::footer::FrameEntry;
 use crate::store::layout::frame::{DELETED, EpochAge, FrameHeader, Kind, Truncation};
 use alloc::vec::Vec;
@@ -185,5 +187,25 @@ impl Pending {
 
     pub fn arrivals(body: Bytes) -> Pending {
         Pending::with_body(Kind::Arrivals, PartitionNumber(u32::MAX), Offset::ZERO, body)
+    }
+
+    /// Applies a truncation to the arrival times in a frame. The truncate frame may be written
+    /// before it, and the old times would then make the next records at those offsets expire early.
+    pub fn truncate_arrivals(&mut self, number: PartitionNumber, from: Offset) {
+        if self.header.kind != Kind::Arrivals {
+            return;
+        }
+        let (clock, all) = arrivals::parse(self.body.clone()).expect("this process encoded it");
+        let mut frames = arrivals::Frames::new(&clock, usize::MAX);
+        for (partition, marks) in all {
+            let mut left = Arrivals { marks, ..Arrivals::default() };
+            if partition == number {
+                left.truncate(from);
+            }
+            if !left.marks.is_empty() {
+                frames.put(partition, left.marks.into_iter());
+            }
+        }
+        *self = Pending::arrivals(frames.finish().concat().into());
     }
 }
