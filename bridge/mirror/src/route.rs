@@ -101,9 +101,7 @@ impl Outbound {
 
     async fn session(&mut self) -> SessionEnd {
         // The route may have been resumed while its pause was being saved.
-        if let Some(paused) = self.route.handle().requested_pause() {
-            self.save_paused(paused).await;
-        }
+        self.save_requested_pause().await;
         let route = &*self.route;
         let session = async {
             self.route.handle().set_state(State::Connecting);
@@ -132,9 +130,7 @@ impl Outbound {
             SessionEnd::OverBudget => self.route.account().wait().await,
             SessionEnd::Paused => {
                 // A power cut must not undo a pause that the status has shown.
-                if let Some(paused) = self.route.handle().requested_pause() {
-                    self.save_paused(paused).await;
-                }
+                self.save_requested_pause().await;
                 self.route.handle().set_state(State::Paused);
                 self.route.handle().sleep(PAUSED_WAIT).await;
             }
@@ -157,10 +153,8 @@ impl Outbound {
         let Role { is_first, cluster } =
             STANDBY.check(self.route.local()).await.map_err(SessionEnd::Source)?;
         self.source_seen = true;
-        if let Some(paused) = self.route.handle().requested_pause() {
-            // Save it on a standby gateway too: the gateway that runs the route reads it.
-            self.save_paused(paused).await;
-        }
+        // Save it on a standby gateway too: the gateway that runs the route reads it.
+        self.save_requested_pause().await;
         if !is_first {
             return Err(SessionEnd::NotFirst);
         }
@@ -249,7 +243,9 @@ impl Outbound {
         Ok(())
     }
 
-    async fn save_paused(&self, paused: bool) {
+    /// Saves a pause or a resume that was requested on this gateway, if there is one.
+    async fn save_requested_pause(&self) {
+        let Some(paused) = self.route.handle().requested_pause() else { return };
         match self.route.store().save_paused(paused).await {
             Ok(()) => self.route.handle().saved(paused),
             Err(error) => log::warn!(
