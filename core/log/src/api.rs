@@ -4,6 +4,7 @@ use crate::stats::{Card, Damage, LifetimeCounters, ScrubPlan};
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use core::fmt;
 use core::ops::Range;
 use weir_protocol::batch::{Codec, Header as BatchHeader};
 use weir_protocol::types::{LeaderEpoch, Nanos, NodeId, Offset, OpId, PartitionNumber};
@@ -188,6 +189,17 @@ pub enum AppendError {
     Fenced,
 }
 
+impl fmt::Display for AppendError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            AppendError::UnknownPartition => "the log has no such partition",
+            AppendError::Full => "the log is full",
+            AppendError::TooLarge => "the batch is larger than flash.slot_bytes allows",
+            AppendError::Fenced => "the device accepts no writes",
+        })
+    }
+}
+
 /// Replaces records of a partition: see [`Log::replace`](super::Log::replace).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Replacement {
@@ -205,6 +217,17 @@ pub enum ReplaceError {
     /// There is no space for the replacements.
     Full,
     Fenced,
+}
+
+impl fmt::Display for ReplaceError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            ReplaceError::UnknownPartition => "the log has no such partition",
+            ReplaceError::Busy => "the partition is already being rewritten",
+            ReplaceError::Full => "the log is full",
+            ReplaceError::Fenced => "the device accepts no writes",
+        })
+    }
 }
 
 /// A read request. Only complete batches are returned, so the first may start before `from`.
@@ -249,6 +272,17 @@ pub enum FetchError {
     },
     /// The device failed to read.
     Device,
+}
+
+impl fmt::Display for FetchError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            FetchError::UnknownPartition => "the log has no such partition",
+            FetchError::OutOfRange => "the offset is out of range",
+            FetchError::Damaged { .. } => "its records are damaged",
+            FetchError::Device => "the device reports a read error",
+        })
+    }
 }
 
 /// Complete record batches in offset order, as slices of the read buffer. May be empty.

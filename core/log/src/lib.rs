@@ -107,6 +107,11 @@ impl Log {
         self.dispatch(now);
     }
 
+    /// Whether [`Log::done`] has left an event for [`Log::poll_event`].
+    pub fn has_events(&self) -> bool {
+        !self.events.is_empty()
+    }
+
     /// Passes the store's notices to the jobs.
     fn dispatch(&mut self, now: Time) {
         while let Some(notice) = self.store.poll_notice() {

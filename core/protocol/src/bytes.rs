@@ -102,7 +102,7 @@ impl Reader {
     /// Kafka's unsigned varint (KIP-482): at most five bytes, value below 2^32.
     pub fn uvarint(&mut self) -> Result<u32> {
         let mut value = 0u32;
-        for shift in [0, 7, 14, 21, 28] {
+        for shift in (0..5).map(|index| 7 * index) {
             let byte = self.u8()?;
             if shift == 28 && byte > 0x0f {
                 return Err(Malformed);

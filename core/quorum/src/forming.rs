@@ -87,7 +87,7 @@ impl fmt::Display for Obstacle {
             ),
             Obstacle::NotMember(cluster) => write!(
                 f,
-                "this node's store is not a member of cluster {cluster:?} yet: the controller adds \
+                "this node's store is not a member of cluster {cluster} yet: the controller adds \
                  it, unless it holds another cluster's data"
             ),
             Obstacle::NotVoter => f.write_str("this node is not in the voter list: add it"),

@@ -414,7 +414,7 @@ impl Quorum {
     /// Persists the formation and joins the new cluster.
     fn form(&mut self, now: Time, formation: Formation) {
         if formation.voters.len() > 1 {
-            log::info!("cluster {:?} has formed", formation.cluster);
+            log::info!("cluster {} has formed", formation.cluster);
         }
         self.journal.set_initial_members(formation.members());
         let election_state = ElectionState { term: 0, vote: None, formation };

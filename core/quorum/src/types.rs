@@ -9,7 +9,7 @@ use bytes::Bytes;
 use core::fmt;
 use serde::{Deserialize, Serialize};
 use weir_protocol::limits::{OBSERVERS_MAX, VOTERS_MAX};
-use weir_protocol::types::NodeId;
+use weir_protocol::types::{NodeId, TopicId};
 
 /// The id of one store: KIP-858's directory id. A wiped store has another one.
 #[derive(Serialize, Deserialize, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -24,6 +24,13 @@ impl fmt::Debug for Directory {
 /// The id of a cluster, derived from the directory ids of its founding voters.
 #[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ClusterId(pub [u8; 16]);
+
+/// The spelling that Kafka's clients and the status show.
+impl fmt::Display for ClusterId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", TopicId(self.0))
+    }
+}
 
 impl fmt::Debug for ClusterId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -261,4 +268,20 @@ pub enum ProposalError {
     /// The only voter cannot be removed.
     LastVoter,
     TooMany,
+}
+
+impl fmt::Display for ProposalError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            ProposalError::NotLeader => "this gateway is no longer the controller",
+            ProposalError::TooLarge => "the change is too large",
+            ProposalError::Busy => "too many earlier changes are not committed yet",
+            ProposalError::ChangeInProgress => "another change of members is in progress",
+            ProposalError::AlreadyMember => "the gateway is already a member",
+            ProposalError::UnknownMember => "the gateway is not a member",
+            ProposalError::NotCaughtUp => "the gateway has not caught up yet",
+            ProposalError::LastVoter => "the only voter cannot be removed",
+            ProposalError::TooMany => "the quorum has reached its maximum size",
+        })
+    }
 }

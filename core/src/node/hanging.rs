@@ -168,7 +168,7 @@ impl Node {
             ..WritableTxnMarker::default()
         };
         if let Err(code) = self.write_marker(now, &marker, &name, index) {
-            log::warn!("{name}-{index}: could not write the abort marker: {code:?}");
+            log::warn!("{name}-{index}: could not write the abort marker: {code}");
         }
     }
 

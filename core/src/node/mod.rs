@@ -350,7 +350,13 @@ impl Node {
             Input::PeerUp { node, hello } => self.on_peer_up(now, node, *hello),
             Input::PeerDown { node } => self.on_peer_down(now, node),
             Input::Peer { from, message } => self.on_peer(now, from, message),
-            Input::Done { op, result } => self.log.done(now, op, result),
+            Input::Done { op, result } => {
+                self.log.done(now, op, result);
+                // A write concerns nothing but the log until its flush is done.
+                if !self.log.has_events() {
+                    return;
+                }
+            }
             Input::Tick => {}
             Input::WallClock { now: reading, trusted } => {
                 self.clock.update(now, reading, trusted);

@@ -151,7 +151,7 @@ impl Node {
             }
             Err(FetchError::Device) if reading.failures < READ_RETRIES_MAX => reading.failures += 1,
             Err(error) => {
-                log::error!("partition {} of the flash log cannot be read: {error:?}", partition.0);
+                log::error!("partition {} of the flash log cannot be read: {error}", partition.0);
                 self.start.metadata_damaged |= partition.is_reserved();
                 reading.from = reading.end;
             }

@@ -298,6 +298,11 @@ impl Leader {
         lagging.chain(self.needs_alter_partition(now).then_some(due)).min()
     }
 
+    /// Whether there is neither a follower nor a change of the in-sync replicas to look after.
+    pub fn is_alone(&self, now: Time) -> bool {
+        self.remotes.is_empty() && !self.needs_alter_partition(now)
+    }
+
     /// Returns the request to send to the controller now, if any: a new one or a retry.
     pub fn alter_partition(&mut self, now: Time) -> Option<AlterPartition> {
         self.raise_high_watermark(now);

@@ -214,7 +214,7 @@ impl core::fmt::Display for InvalidRange {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         match self {
             InvalidRange::Covers(until) => write!(f, "the range claims to end at {until}"),
-            InvalidRange::Malformed(error) => write!(f, "a batch is malformed: {error:?}"),
+            InvalidRange::Malformed(error) => write!(f, "a batch is malformed ({})", error.code()),
             InvalidRange::Misplaced(base, end) => {
                 write!(f, "the batch from {base} to {end} is out of order or out of range")
             }

@@ -180,7 +180,12 @@ impl Jobs {
         let response = self.compactor.handle(now, store, request_id, response)?;
         let response = self.packer.handle(now, store, request_id, response)?;
         match self.defragmenter.handle(now, store, request_id, response)? {
-            Response::Batches(result) => Some(Event::Fetched { request_id, result }),
+            Response::Batches(result) => {
+                if let Ok(batches) = &result {
+                    self.packer.task.note_read(now, batches);
+                }
+                Some(Event::Fetched { request_id, result })
+            }
             Response::Repacked(batch) => Some(Event::Unpacked { request_id, batch }),
             Response::Replaced(replaced) => {
                 replaced.ok().map(|partition| Event::Replaced { partition })
@@ -323,11 +328,11 @@ impl Jobs {
     }
 
     fn packing_due(&self, store: &Store) -> Option<Time> {
+        let due = self.packer.due()?;
         // Packs would discard the copies that other jobs have queued.
         let yields = !self.cleaner.task.is_idle() || store.is_copying();
         let may_run = store.is_running() && !store.is_read_only() && !self.is_paused(store);
-        let due = self.packer.due().filter(|_| may_run && !yields)?;
-        Some(due.max(self.packer.task.waits_until(store)))
+        (may_run && !yields).then(|| due.max(self.packer.task.waits_until(store)))
     }
 
     /// Starts measuring a run that retention is waiting for, or resumes after a commit.

@@ -12,9 +12,9 @@
 //! records stay as they are, for the readers that are a little behind. Smaller packs are made only
 //! if many partitions together keep a log short of space.
 //!
-//! Batches that do not shrink by a quarter are left alone, and so is a growing amount after them:
-//! a topic of photos is hardly read. Compacted and internal topics are never packed, and records
-//! that expire within hours only when space is short.
+//! Batches that are larger than a pack or do not shrink by a quarter are left alone, and so is a
+//! growing amount after them: a topic of photos is hardly read. Compacted and internal topics are
+//! never packed, and records that expire within hours only when space is short.
 
 use crate::api::{Batches, CodecError, FetchError, FetchSpec, Replacement};
 use crate::maintenance::rewrite::{Request, Response, Task};
@@ -34,7 +34,8 @@ const PACKS_MAX: usize = 16;
 /// After repeated failures, one part in 2 to the power of this is still tried.
 const FAILURES_MAX: u8 = 4;
 
-/// The gateway is busy if it appends this much within this time, and stays so for a while.
+/// The gateway is busy if it appends this much within this time, or reads it for clients that are
+/// catching up. It stays so for a while.
 const BUSY_BYTES: u64 = 1 << 20;
 const BUSY_WITHIN: Nanos = Nanos(250_000_000);
 const BUSY_FOR: Nanos = Nanos(1_000_000_000);
@@ -51,12 +52,30 @@ pub struct Packer {
     failed_jobs: u32,
     /// The log's appended bytes at the last look.
     looked_at_bytes: u64,
-    /// A time and the appended bytes then, by which the rate is measured.
-    sample: (Time, u64),
-    busy_until: Time,
+    appends: Load,
+    reads: Load,
+    read_bytes: u64,
     /// Whether producers could be held back at the last turn, and when they were last let go.
     may_hold_back: bool,
     released_at: Time,
+}
+
+/// Follows a growing count of bytes, to tell whether it keeps the gateway busy.
+#[derive(Debug, Default)]
+struct Load {
+    /// A time and the count then, by which the rate is measured.
+    sample: (Time, u64),
+    busy_until: Time,
+}
+
+impl Load {
+    fn note(&mut self, now: Time, bytes: u64) {
+        if bytes - self.sample.1 >= BUSY_BYTES {
+            let is_busy = now.since(self.sample.0) < BUSY_WITHIN;
+            self.busy_until = if is_busy { now + BUSY_FOR } else { Time::ZERO };
+            self.sample = (now, bytes);
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -143,12 +162,14 @@ impl Packer {
     /// Notes a commit, and returns whether enough was appended for another look.
     pub fn note_commit(&mut self, now: Time, store: &Store) -> bool {
         let appended = store.written().payload_bytes;
-        if appended - self.sample.1 >= BUSY_BYTES {
-            let is_busy = now.since(self.sample.0) < BUSY_WITHIN;
-            self.busy_until = if is_busy { now + BUSY_FOR } else { Time::ZERO };
-            self.sample = (now, appended);
-        }
+        self.appends.note(now, appended);
         appended - self.looked_at_bytes >= plain_bytes_max(store) as u64 / 4
+    }
+
+    /// Notes batches that were read from the disk for a client.
+    pub fn note_read(&mut self, now: Time, batches: &Batches) {
+        self.read_bytes += batches.iter().map(|batch| batch.len() as u64).sum::<u64>();
+        self.reads.note(now, self.read_bytes);
     }
 
     pub fn note_time(&mut self, now: Time) {
@@ -156,7 +177,7 @@ impl Packer {
         if now.since(self.released_at) >= BUSY_FOR {
             self.released_at = now;
         }
-        self.may_hold_back = now < self.busy_until && now != self.released_at;
+        self.may_hold_back = now < self.appends.busy_until && now != self.released_at;
     }
 
     /// Whether producers are about to fill the log with records that it could still pack. They are
@@ -169,7 +190,11 @@ impl Packer {
 
     /// The time before which packing leaves the machine to the clients.
     pub fn waits_until(&self, store: &Store) -> Time {
-        if is_short(store) { Time::ZERO } else { self.busy_until }
+        if is_short(store) {
+            Time::ZERO
+        } else {
+            self.appends.busy_until.max(self.reads.busy_until)
+        }
     }
 
     /// Ends a job that has nothing left to do. Returns whether there may be more to pack.
@@ -218,17 +243,26 @@ impl Packer {
 }
 
 impl Job {
-    /// Adds the batches that can join the pack.
-    fn add(&mut self, batches: &Batches, bytes_max: usize) {
+    /// Adds the batches that can join the pack. Stops after one that is too large for any pack, and
+    /// returns its base offset.
+    fn add(&mut self, batches: &Batches, bytes_max: usize) -> Option<Offset> {
         for batch in batches {
-            let Ok(header) = Header::parse(batch) else { return self.state = State::Abandoned };
+            let Ok(header) = Header::parse(batch) else {
+                self.state = State::Abandoned;
+                return None;
+            };
             let is_left = pack::is_pack(&header) || batch.len() > bytes_max;
             let fits = |first: &Header| {
                 first.partition_leader_epoch == header.partition_leader_epoch
                     && self.plain.len() + batch.len() <= bytes_max
             };
             if self.first.as_ref().is_some_and(|first| is_left || !fits(first)) {
-                return self.state = State::Full;
+                self.state = State::Full;
+                return None;
+            }
+            self.next = header.last_offset().plus(1);
+            if is_left && !pack::is_pack(&header) {
+                return Some(header.base_offset);
             }
             if !is_left {
                 // A copy, because the batch keeps all blocks of its read in memory.
@@ -236,11 +270,17 @@ impl Job {
                 self.plain.extend_from_slice(batch);
                 self.first.get_or_insert(header);
             }
-            self.next = header.last_offset().plus(1);
         }
         if self.first.is_none() {
             self.state = State::Pausing;
         }
+        None
+    }
+
+    /// Leaves the batches since `from` as they are, and more of them with each failure in a row.
+    fn skip_unpackable(&mut self, from: Offset, failures: &mut u8) {
+        self.next = self.next.plus((self.next.0 - from.0).saturating_mul((1 << *failures) - 1));
+        (*failures, self.state) = (FAILURES_MAX.min(*failures + 1), State::Pausing);
     }
 
     /// Ends the pack, and continues at an offset after it.
@@ -306,7 +346,11 @@ impl Task for Packer {
             Response::Batches(Ok(batches)) if batches.is_empty() => {
                 job.skip_to(job.read_end);
             }
-            Response::Batches(Ok(batches)) => job.add(&batches, plain_bytes_max(store)),
+            Response::Batches(Ok(batches)) => {
+                if let Some(from) = job.add(&batches, plain_bytes_max(store)) {
+                    job.skip_unpackable(from, self.failures.entry(job.number).or_default());
+                }
+            }
             Response::Batches(Err(FetchError::Damaged { until })) => job.skip_to(until),
             // A sector may stay unreadable, so the rest of its slot is left alone.
             Response::Batches(Err(FetchError::Device)) => {
@@ -322,10 +366,8 @@ impl Task for Packer {
                 job.packs.push(Replacement::Batch(pack));
             }
             Response::Repacked(Err(CodecError::Invalid)) => {
-                let failures = self.failures.entry(job.number).or_default();
-                let offsets = job.next.0 - job.first.take().map_or(job.next, |it| it.base_offset).0;
-                job.next = job.next.plus(offsets.saturating_mul((1 << *failures) - 1));
-                (*failures, job.state) = (FAILURES_MAX.min(*failures + 1), State::Pausing);
+                let from = job.first.take().map_or(job.next, |it| it.base_offset);
+                job.skip_unpackable(from, self.failures.entry(job.number).or_default());
             }
             Response::Replaced(Ok(_)) => (job.state, self.failed_jobs) = (State::Finished, 0),
             _ => {

@@ -82,6 +82,46 @@ fn a_reader_of_one_sensor_gets_only_its_records_from_packs() {
 }
 
 #[test]
+fn packing_waits_for_a_client_that_is_catching_up() {
+    let mut world = World::shaped(SLOT_BYTES, 128, 256 << 10, 0);
+    world.log.set_partition(A, Policy::new(WEEK, Cleanup::DELETE));
+    add_readings(&mut world, 5_000, "bay");
+    let plain_bytes = world.log.partition(A).unwrap().bytes;
+    (0..6).for_each(|_| _ = read_all(&mut world, None));
+    world.log.start_packing();
+    assert!(world.log.poll_io(world.now).is_none());
+    world.now = world.now.plus_ms(1_000);
+    world.run();
+    assert!(world.log.partition(A).unwrap().bytes < plain_bytes / 3);
+}
+
+#[test]
+fn a_topic_whose_batches_are_larger_than_a_pack_is_hardly_read() {
+    let mut world = World::shaped(SLOT_BYTES, 256, 256 << 10, 0);
+    world.log.set_partition(A, Policy::new(WEEK, Cleanup::DELETE));
+    for offset in 0..100 {
+        let mut builder = Builder::new();
+        builder.push(0, None, Some(&alloc::vec![7; SLOT_BYTES as usize * 5 / 8]), &[]);
+        world.append_batch(A, builder.build(None).into()).unwrap();
+        world.log.set_high_watermark(A, Offset(offset + 1));
+        world.run();
+    }
+    let read_bytes = alloc::rc::Rc::new(core::cell::Cell::new(0));
+    let count = read_bytes.clone();
+    world.intercept = Box::new(move |io| {
+        if let Io::Read { len, .. } = io {
+            count.set(count.get() + u64::from(*len));
+        }
+        None
+    });
+    world.now = world.now.plus_ms(1_000);
+    world.log.start_packing();
+    world.run();
+    let bytes = world.log.partition(A).unwrap().bytes;
+    assert!((1..bytes / 4).contains(&read_bytes.get()), "{read_bytes:?} of {bytes}");
+}
+
+#[test]
 fn a_full_log_packs_before_it_deletes() {
     let mut world = packing(24, Policy::new(WEEK, Cleanup::DELETE));
     let batches = add_readings(&mut world, 20_000, "bay");

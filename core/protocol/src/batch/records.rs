@@ -39,6 +39,13 @@ pub struct Headers<'a> {
 }
 
 impl<'a> Headers<'a> {
+    /// Encodes headers into `buffer`, for use in many records.
+    pub fn encode(headers: &[(&str, Option<&[u8]>)], buffer: &'a mut Vec<u8>) -> Headers<'a> {
+        buffer.clear();
+        put_headers(buffer, headers);
+        Headers { count: headers.len() as i32, raw: buffer }
+    }
+
     pub fn is_empty(&self) -> bool {
         self.count == 0
     }
@@ -164,6 +171,11 @@ pub(super) fn put_record(
     put_nullable(out, record.value);
     put_varlong(out, headers_count);
     out.extend_from_slice(record.headers.raw);
+    put_headers(out, headers);
+}
+
+#[inline]
+fn put_headers(out: &mut Vec<u8>, headers: &[(&str, Option<&[u8]>)]) {
     for (key, value) in headers {
         put_nullable(out, Some(key.as_bytes()));
         put_nullable(out, *value);

@@ -15,10 +15,12 @@
 //! Why a wrapper: `LiteMap` has no set and no ranges, and its `collect` and serde support compile
 //! a sorting algorithm for each type, which costs half as much as a B-tree.
 
+mod order;
 mod set;
 #[cfg(test)]
 mod tests;
 
+pub use order::OrderBy;
 pub use set::SmallSet;
 
 use core::borrow::Borrow;

@@ -89,6 +89,10 @@ impl Writer {
 
     pub(super) fn into_frame(mut self) -> Frame {
         let size = u32::try_from(self.len() - 4).expect("a frame is far below 2 GiB");
+        if self.done.is_empty() {
+            self.open[..4].copy_from_slice(&size.to_be_bytes());
+            return Frame([Bytes::from(self.open)].into());
+        }
         self.close();
         if let Some(Chunk::Own(first)) = self.done.first_mut() {
             first[..4].copy_from_slice(&size.to_be_bytes());

@@ -7,7 +7,7 @@ use super::{Partition, Partitions};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec;
 use alloc::vec::Vec;
-use weir_protocol::small::SmallMap;
+use weir_protocol::small::{OrderBy, SmallMap};
 use weir_protocol::types::TopicId;
 
 /// The assignors by name, the default first.
@@ -66,7 +66,7 @@ fn uniform(
     };
     // Topics with few readers first: the others have more choice.
     let mut by_readers: Vec<(&TopicId, &Vec<usize>)> = readers.iter().collect();
-    by_readers.sort_by_key(|(_, readers)| readers.len());
+    by_readers.order_by_key(|(_, readers)| readers.len());
     for (topic, readers) in &by_readers {
         for partition in (0..topics[*topic]).map(|index| (**topic, index)) {
             if !owners.contains_key(&partition)

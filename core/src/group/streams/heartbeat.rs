@@ -15,7 +15,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use weir_protocol::error::ErrorCode;
 use weir_protocol::limits::GROUP_MEMBERS_MAX;
-use weir_protocol::small::SmallMap;
+use weir_protocol::small::{OrderBy, SmallMap};
 use weir_protocol::types::{Time, TopicId};
 use weir_protocol::wire::streams_group::{
     Status, StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse, TaskIds, Topology,
@@ -376,7 +376,7 @@ impl Subscription {
     fn updated_by(&self, caller: &Caller, request: &StreamsGroupHeartbeatRequest) -> Subscription {
         let known = self.process.as_deref().cloned().unwrap_or_default();
         let tags = request.client_tags.clone().map(|mut tags| {
-            tags.sort_unstable_by(|one, other| one.key.cmp(&other.key));
+            tags.order_by(|one, other| one.key.cmp(&other.key));
             tags
         });
         let process = Process {

@@ -12,6 +12,7 @@ use super::super::Image;
 use super::Controller;
 use super::goal::{Fate, Goal};
 use alloc::vec::Vec;
+use weir_protocol::small::OrderBy;
 use weir_protocol::types::{NodeId, Time};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,7 +50,7 @@ impl Controller {
                 && (has_vacancy || staying == 0 || goal.voters.contains(node))
         };
         let mut able: Vec<NodeId> = observers.iter().copied().filter(is_able).collect();
-        able.sort_by_key(|node| !goal.voters.contains(node));
+        able.order_by_key(|node| !goal.voters.contains(node));
         // Two voters are worse than one, since the failure of either stops both.
         let is_better = staying == 0 || voters.len() > 1 || able.len() > 1;
         if let Some(node) = able.first()

@@ -32,6 +32,7 @@ const INT: i8 = 3;
 const LONG: i8 = 5;
 
 const MAY_FAIL: &str = "weir.may.fail";
+const LEVELS: &str = "weir.levels";
 
 type Described = Result<Vec<DescribeConfigsResourceResult>, MetadataError>;
 
@@ -71,6 +72,9 @@ impl Node {
             let unmerged = ("weir.unmerged", self.has_unmerged().to_string(), BOOLEAN, about);
             known.extend(own.then(|| broker_config(unmerged, Source::StaticBroker)));
         }
+        if own && resource.configuration_keys.iter().flatten().any(|key| key == LEVELS) {
+            known.extend(self.release_configs());
+        }
         // The restore point is the site's, so gateways that have joined since report it too.
         known.extend(node.and(self.image.restore_config()).map(|value| {
             let about = "The first producer id and the first leader epoch after each restore.";
@@ -88,6 +92,22 @@ impl Node {
             broker_config((name, value.clone(), LONG, documentation), Source::DynamicBroker)
         }));
         wanted(known)
+    }
+
+    /// The read-only configs from which `weir cluster status` learns what holds the cluster level
+    /// back. They are described only on request.
+    fn release_configs(&self) -> [DescribeConfigsResourceResult; 4] {
+        let levels = self.supported_levels().map(|(node, level)| format!("{}:{level}", node.0));
+        let levels = levels.collect::<Vec<_>>().join(",");
+        let on_trial = self.settings.release.is_on_trial.to_string();
+        let wait_ms = self.level_wait_ms().map_or("-1".into(), |ms| ms.to_string());
+        [
+            ("weir.version", env!("CARGO_PKG_VERSION").into(), STRING, "This gateway's version."),
+            (LEVELS, levels, STRING, "The highest cluster level of each connected gateway."),
+            ("weir.on.trial", on_trial, BOOLEAN, "Whether a gateway is trying an update."),
+            ("weir.level.wait.ms", wait_ms, LONG, "The time until this gateway raises the level."),
+        ]
+        .map(|described| broker_config(described, Source::StaticBroker))
     }
 
     pub(in crate::node) fn on_list_config_resources(

@@ -408,10 +408,7 @@ impl Node {
                 self.coordinators.reading = Some(Reading { reply_to: None, failures, ..reading });
             }
             Err(error) => {
-                log::error!(
-                    "partition {} of an internal topic cannot be read: {error:?}",
-                    number.0
-                );
+                log::error!("partition {} of an internal topic cannot be read: {error}", number.0);
                 coordinator.skip_to(end);
             }
         }

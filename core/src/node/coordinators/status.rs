@@ -4,6 +4,7 @@ use super::super::{GroupStatus, MemberStatus, Node, OffsetStatus};
 use super::CoordinatorState;
 use crate::group::{GroupView, Groups, MemberView};
 use alloc::vec::Vec;
+use weir_protocol::small::OrderBy;
 use weir_protocol::types::TopicId;
 
 impl Node {
@@ -16,7 +17,7 @@ impl Node {
         let all =
             groups.flat_map(|groups| groups.views().map(|view| self.group_status(groups, view)));
         let mut all: Vec<GroupStatus> = all.collect();
-        all.sort_by(|one, other| one.id.cmp(&other.id));
+        all.order_by(|one, other| one.id.cmp(&other.id));
         all
     }
 

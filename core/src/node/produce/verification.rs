@@ -183,7 +183,7 @@ fn rejection_for(version: i16, code: ErrorCode) -> Option<BatchRejection> {
         code if is_transient(code) => {
             let message = format!(
                 "Unable to verify the partition has been added to the transaction. Underlying \
-                 error: {code:?}"
+                 error: {code}"
             );
             BatchRejection::new(ErrorCode::NOT_ENOUGH_REPLICAS, &message)
         }

@@ -90,19 +90,19 @@ impl Produces {
         durable: Offset,
         high_watermark: Offset,
     ) -> Vec<(Caller, Completion)> {
-        let mut completions = self.moved(Acks::Leader, number, durable);
-        completions.extend(self.moved(Acks::All, number, high_watermark));
+        let mut completions = Vec::new();
+        self.moved((number, Acks::Leader), durable, &mut completions);
+        self.moved((number, Acks::All), high_watermark, &mut completions);
         completions
     }
 
     fn moved(
         &mut self,
-        acks: Acks,
-        number: PartitionNumber,
+        key: (PartitionNumber, Acks),
         end: Offset,
-    ) -> Vec<(Caller, Completion)> {
-        let mut completions = Vec::new();
-        let Some(queue) = self.by_partition.get_mut(&(number, acks)) else { return completions };
+        completions: &mut Vec<(Caller, Completion)>,
+    ) {
+        let Some(queue) = self.by_partition.get_mut(&key) else { return };
         while queue.front().is_some_and(|(wanted, _)| *wanted <= end) {
             let Some((_, id)) = queue.pop_front() else { break };
             let Some(waiting) = self.waiting.get_mut(&id) else { continue };
@@ -115,9 +115,8 @@ impl Produces {
             }
         }
         if queue.is_empty() {
-            self.by_partition.remove(&(number, acks));
+            self.by_partition.remove(&key);
         }
-        completions
     }
 
     fn take(&mut self, id: u64) -> Option<Waiting> {

@@ -190,13 +190,18 @@ enum FetchedBatchError {
 
 impl FetchedBatchError {
     fn log(&self, PartitionNumber(number): PartitionNumber) {
+        let warn = |why: &dyn core::fmt::Display| {
+            log::warn!("partition {number}: cannot append the leader's records: {why}");
+        };
         match self {
             FetchedBatchError::Log(AppendError::TooLarge) => log::warn!(
                 "partition {number}: the leader sent a batch that is larger than a slot of this \
                  log, so this replica stays out of sync until the batch expires. Recreate this \
                  gateway's log with the leader's flash.slot_bytes, or lower max.message.bytes"
             ),
-            _ => log::warn!("partition {number}: cannot append the leader's records: {self:?}"),
+            FetchedBatchError::Log(error) => warn(error),
+            FetchedBatchError::Malformed => warn(&"a batch is malformed"),
+            FetchedBatchError::NotBehindOurLog => warn(&"they do not continue this replica's log"),
         }
     }
 }

@@ -218,6 +218,9 @@ impl Node {
     /// time, as in Kafka's `AlterPartitionManager`: each becomes a metadata log entry with its own
     /// flush, and a returning gateway rejoins a thousand ISRs almost simultaneously.
     pub(super) fn alter_partition(&mut self, now: Time) {
+        if self.replicas.altering.is_empty() && self.replicas.altering_next.is_empty() {
+            return;
+        }
         let mut altering = core::mem::take(&mut self.replicas.altering);
         if self.replicas.altering_until.is_some_and(|until| now < until) {
             for number in altering {

@@ -416,14 +416,19 @@ impl Node {
         };
         leading.leader.advance(now, state);
         let high_watermark = leading.leader.high_watermark();
+        let is_alone = leading.parked.is_empty() && leading.leader.is_alone(now);
         self.replicas.unflushed.durable(number, state.durable);
         self.set_high_watermark(number, high_watermark);
         let answers = self.produces.advanced(number, state.durable, high_watermark);
         self.respond_to_produces(answers);
         self.advance_deletions(number);
         self.advance_markers(number);
-        self.serve_parked(now, number);
-        self.replicas.altering.insert(number);
+        if is_alone {
+            self.replicas.schedule.set(number, None);
+        } else {
+            self.serve_parked(now, number);
+            self.replicas.altering.insert(number);
+        }
         self.advance_coordinator(now, number);
     }
 

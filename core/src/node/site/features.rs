@@ -1,4 +1,4 @@
-//! Kafka's features (KIP-584), as `kafka-features` shows and changes them.
+//! Kafka's features (KIP-584), as `weir cluster status` and `kafka-features` show and change them.
 //!
 //! Each feature follows from the cluster level (see `level`). So an upgrade raises the cluster to
 //! the newest level that all gateways support, without the usual wait, and there is no downgrade.
@@ -95,7 +95,8 @@ impl Node {
             Ok(Some(level)) if !request.validate_only || self.connected_level() < level => {
                 Err(failed(&format!(
                     "The feature requires cluster level {level}: every gateway must be connected \
-                     and run a release that supports it."
+                     and run a release that supports it, and none may be trying an update. See \
+                     `weir cluster status`."
                 )))
             }
             outcome => outcome,

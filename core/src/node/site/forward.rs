@@ -182,11 +182,11 @@ impl Node {
             false if identity.access_level == AccessLevel::Administrator => Message::Request(frame),
             false => {
                 log::warn!(
-                    "{} from {:?} is refused: the controller (gateway {}) runs an older release \
-                     that does not support ACLs",
+                    "{} from {user:?} is refused: the controller (gateway {}) runs an older \
+                     release that does not support ACLs",
                     caller.api.name(),
-                    identity.principal.name(),
-                    peer.0
+                    peer.0,
+                    user = identity.principal.name()
                 );
                 return self.close(caller);
             }

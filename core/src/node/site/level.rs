@@ -181,6 +181,19 @@ impl Node {
         (is_settled && members.chain(registered).all(is_here)).then(|| self.connected_level())
     }
 
+    /// Returns the level of this gateway's release, and that of each connected peer's.
+    pub(in crate::node) fn supported_levels(&self) -> impl Iterator<Item = (NodeId, u16)> {
+        let peers = self.site.peers.values().map(|hello| (hello.node, hello.version));
+        peers.chain([(self.settings.node, self.settings.release.level)])
+    }
+
+    /// Returns the time left until the level is raised. Only the controller knows it.
+    pub(in crate::node) fn level_wait_ms(&self) -> Option<u64> {
+        let (_, since) = self.site.level.known.filter(|(level, _)| *level > self.image.level())?;
+        let due = since + self.settings.release.raise_delay;
+        Some(due.0.saturating_sub(self.site.level.next.0) / 1_000_000)
+    }
+
     /// Returns the highest level that this gateway and all connected peers support.
     pub(in crate::node) fn connected_level(&self) -> u16 {
         let own = self.settings.release.level;

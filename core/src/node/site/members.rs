@@ -64,7 +64,7 @@ impl Node {
             match step.take(quorum, now) {
                 Ok(()) => log::info!("metadata quorum: {step}"),
                 Err(ProposalError::NotCaughtUp | ProposalError::ChangeInProgress) => {}
-                Err(why) => log::warn!("metadata quorum: {step}, which failed: {why:?}"),
+                Err(why) => log::warn!("metadata quorum: {step}, which failed: {why}"),
             }
             self.poll_quorum(now);
         }

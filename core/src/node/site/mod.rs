@@ -161,9 +161,7 @@ impl Site {
     /// Proposes records to the quorum. They take effect when they are committed.
     pub fn propose(&mut self, now: Time, records: &[Record]) -> Option<Position> {
         let proposed = self.quorum.as_mut()?.propose(now, payload(records));
-        proposed
-            .inspect_err(|why| log::error!("the metadata quorum refused a change: {why:?}"))
-            .ok()
+        proposed.inspect_err(|why| log::error!("the metadata quorum refused a change: {why}")).ok()
     }
 }
 
@@ -228,7 +226,7 @@ impl Node {
                     let log = &mut self.log;
                     let persisted = self.site.quorum_store.persist(now, log, token, &what);
                     if let Some(error) = persisted.err().filter(|_| !self.is_read_only()) {
-                        log::error!("cannot write the metadata log: {error:?}");
+                        log::error!("cannot write the metadata log: {error}");
                     }
                 }
                 quorum::Output::Send { to, message } => {

@@ -241,7 +241,7 @@ impl Task for Compactor {
                 self.job = None;
             }
             Response::Replaced(Err(error)) => {
-                log::warn!("partition {}: compaction failed: {error:?}", job.number.0);
+                log::warn!("partition {}: compaction failed: {error}", job.number.0);
                 self.job = None;
             }
             Response::Replaced(Ok(_)) | Response::Index | Response::Slot(_) => {}
