@@ -267,6 +267,9 @@ impl TopicMap {
         ingest: &Ingest,
     ) -> Result<PartitionHandle, Blocked> {
         let partition = ingest.partition_for(topic, self.record_key(message));
+        if ingest.has_capacity_everywhere() {
+            return Ok(partition);
+        }
         let retained =
             message.publish.retain.then(|| self.internal_partition(Internal::Retained, ingest));
         let full = retained.into_iter().chain([partition]).find(|it| !ingest.has_capacity(*it));

@@ -8,6 +8,10 @@ use crate::packet::{reason, response};
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
+/// The smallest common limit on a client's publishes in flight: `MAX_INFLIGHT_DEFAULT` in Paho's
+/// `MqttConnectOptions` for Java.
+const WINDOW_MIN: u16 = 10;
+
 /// A queue of PUBACKs and PUBRECs. Each is identified by a sequence number that wraps around.
 #[derive(Debug, Default)]
 pub(crate) struct PendingAcks {
@@ -16,6 +20,9 @@ pub(crate) struct PendingAcks {
     first: u32,
     /// Time at which a publish was last acknowledged.
     sent_at: Option<Instant>,
+    /// The length of the queue after the latest publish, and after the last one before `sent_at`.
+    in_flight: u16,
+    window: u16,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -62,17 +69,30 @@ impl PendingAcks {
         }
     }
 
-    /// Whether a publish was acknowledged less than `window` before `now`.
-    pub fn sent_within(&self, window: Duration, now: Instant) -> bool {
-        self.sent_at.is_some_and(|at| now < at + window)
+    /// Whether the client seems to wait for acknowledgements: within `reaction_time` of the last
+    /// one, it has as many publishes in flight as before. A large window takes longer to refill, so
+    /// any publish counts then.
+    pub fn is_awaited(&self, reaction_time: Duration, now: Instant) -> bool {
+        (self.in_flight >= self.window || self.window >= WINDOW_MIN)
+            && self.sent_at.is_some_and(|at| now < at + reaction_time)
     }
 
-    /// Notes that one record of a publish is durable. Removes the acknowledgements that are now
-    /// due, writes them to `out` if there is one, and returns their number.
-    pub(super) fn complete(&mut self, number: u32, mut out: Option<&mut Vec<u8>>) -> u64 {
+    /// Whether so many publishes are in flight that the client may have more waiting.
+    pub fn may_have_backlog(&self) -> bool {
+        self.in_flight >= WINDOW_MIN
+    }
+
+    /// Notes that one record of a publish is durable.
+    pub fn note_durable(&mut self, number: u32) {
         if let Some(ack) = self.get_mut(number) {
             ack.records = ack.records.saturating_sub(1);
         }
+    }
+
+    /// Like [`PendingAcks::note_durable`]. Then removes the acknowledgements that are due, writes
+    /// them to `out` if there is one, and returns their number.
+    pub(super) fn complete(&mut self, number: u32, mut out: Option<&mut Vec<u8>>) -> u64 {
+        self.note_durable(number);
         let mut count = 0;
         while let Some(PendingAck { packet_identifier, kind, records: 0, reason }) =
             self.queue.front().copied()
@@ -88,7 +108,7 @@ impl PendingAcks {
     }
 
     pub(super) fn note_sent(&mut self, at: Option<Instant>) {
-        self.sent_at = at;
+        (self.sent_at, self.window) = (at, self.in_flight);
     }
 
     /// Frees the queue if it is empty.
@@ -101,6 +121,7 @@ impl PendingAcks {
     fn push_back(&mut self, ack: PendingAck) -> u32 {
         let number = self.first.wrapping_add(self.queue.len() as u32);
         self.queue.push_back(ack);
+        self.in_flight = self.queue.len().try_into().unwrap_or(u16::MAX);
         number
     }
 
@@ -113,6 +134,22 @@ impl PendingAcks {
 mod tests {
     use super::*;
     use response::{PUBACK, PUBREC};
+
+    #[test]
+    fn a_client_waits_only_if_it_promptly_refills_its_window() {
+        let (mut acks, now, soon) =
+            (PendingAcks::default(), Instant::now(), Duration::from_millis(1));
+        let mut round = |publishes: u16, delay: Duration| {
+            let numbers: Vec<u32> = (1..=publishes).map(|id| acks.push(PUBACK, id)).collect();
+            let is_waiting = acks.is_awaited(soon, now + delay);
+            numbers.into_iter().for_each(|number| _ = acks.complete(number, None));
+            acks.note_sent(Some(now));
+            is_waiting
+        };
+        assert_eq!([6, 6, 1, 1].map(|count| round(count, soon / 2)), [false, true, false, true]);
+        assert!(!round(20, 2 * soon));
+        assert!(round(1, soon / 2), "mosquitto_pub has begun to refill its window of 20");
+    }
 
     #[test]
     fn acknowledgements_keep_their_order_when_the_sequence_wraps_around() {

@@ -139,6 +139,8 @@ pub(crate) enum Blocked {
     /// The client has sent DISCONNECT. Its socket is closed when this many session records are
     /// durable, counted modulo 2³².
     Closing(u32),
+    /// A large publish waits briefly for room in a subscriber's queue.
+    Subscriber,
     /// The client is not reading its output.
     Output,
     /// The gateway is shutting down.

@@ -21,6 +21,8 @@ pub(crate) struct Socket {
     /// Set once the connection has been upgraded to a WebSocket.
     frames: Option<Box<Frames>>,
     out: Vec<u8>,
+    /// The bytes at the front of `out` that have been written already.
+    sent: u32,
     awaits_upgrade: bool,
     /// Readiness as reported by the edge-triggered reactor. A flag stays set until an operation
     /// would block.
@@ -176,7 +178,11 @@ impl Socket {
     }
 
     pub fn output_len(&self) -> usize {
-        self.out.len()
+        self.unsent().len()
+    }
+
+    fn unsent(&self) -> &[u8] {
+        &self.out[self.sent as usize..]
     }
 
     pub fn output_capacity(&self) -> usize {
@@ -185,6 +191,7 @@ impl Socket {
 
     pub fn discard_output(&mut self) {
         self.out.clear();
+        self.sent = 0;
     }
 
     /// Whether any output, including that of the TLS layer, has not been written yet.
@@ -222,9 +229,9 @@ impl Socket {
     pub(super) fn shut_down(&mut self) -> bool {
         if let Some(frames) = &self.frames {
             // The output is already written, so the socket has space for four bytes.
-            self.out = frames.close().to_vec();
+            (self.out, self.sent) = (frames.close().to_vec(), 0);
             let _ = self.write();
-            self.out.clear();
+            self.discard_output();
         }
         let Some(stream) = &self.stream else { return false };
         self.tls.close(stream);
@@ -238,22 +245,10 @@ impl Socket {
         }
     }
 
-    /// Writes the output as it is, until it is empty or a write fails. The remainder is moved to
-    /// the front only once, although TLS accepts a large message in parts.
+    /// Writes the output as it is, until it is empty or a write fails.
     fn write(&mut self) -> (usize, io::Result<()>) {
         let Some(stream) = &self.stream else { return (0, Ok(())) };
-        let mut written = 0;
-        let result = loop {
-            let rest = &self.out[written..];
-            if rest.is_empty() {
-                break self.tls.flush(stream);
-            }
-            match self.tls.write(stream, &[IoSlice::new(rest)]) {
-                Ok(more) => written += more,
-                Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) => break Err(error),
-            }
-        };
+        let (written, result) = write_all(&mut self.tls, stream, &self.out[self.sent as usize..]);
         self.consume(written);
         (written, result)
     }
@@ -261,18 +256,29 @@ impl Socket {
     /// Writes the output followed by `payload`. Returns the number of bytes written in total, and
     /// of the payload.
     fn write_through(&mut self, payload: &[u8]) -> (usize, usize) {
-        let is_direct = self.is_writable && self.plain_stream().is_some();
+        let is_direct = self.is_writable && self.frames.is_none();
         let Some(stream) = self.stream.as_ref().filter(|_| is_direct) else { return (0, 0) };
         // After an error everything stays in the output, and the next flush reports it.
-        let slices = [IoSlice::new(&self.out), IoSlice::new(payload)];
-        let written = self.tls.write(stream, &slices).unwrap_or(0);
-        let of_output = written.min(self.out.len());
+        let unsent = &self.out[self.sent as usize..];
+        let slices = [IoSlice::new(unsent), IoSlice::new(payload)];
+        let mut written = self.tls.write(stream, &slices).unwrap_or(0);
+        let of_output = written.min(unsent.len());
+        // TLS accepts a large message in parts.
+        if self.tls.is_encrypted() && of_output == unsent.len() {
+            written += write_all(&mut self.tls, stream, &payload[written - of_output..]).0;
+        }
         self.consume(of_output);
         (written, written - of_output)
     }
 
-    /// Removes `bytes` bytes that were written from the output.
+    /// Removes `bytes` bytes that were written from the output. The rest is moved to the front only
+    /// once it is the smaller part, or a slow reader of a large message would cost quadratic time.
     fn consume(&mut self, bytes: usize) {
+        let bytes = std::mem::take(&mut self.sent) as usize + bytes;
+        if bytes < self.out.len() / 2 {
+            self.sent = bytes as u32;
+            return;
+        }
         self.out.drain(..bytes);
         // Most devices get a few bytes now and then, which cost next to nothing to allocate again.
         if self.out.is_empty() && self.out.capacity() <= 64 {
@@ -282,6 +288,19 @@ impl Socket {
             frames.written(bytes);
         }
     }
+}
+
+/// Writes until all bytes are written or a write fails, and returns how many were.
+fn write_all(tls: &mut MaybeTls, stream: &TcpStream, bytes: &[u8]) -> (usize, io::Result<()>) {
+    let mut written = 0;
+    while written < bytes.len() {
+        match tls.write(stream, &[IoSlice::new(&bytes[written..])]) {
+            Ok(more) => written += more,
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
+            Err(error) => return (written, Err(error)),
+        }
+    }
+    (written, tls.flush(stream))
 }
 
 #[cfg(test)]
@@ -310,7 +329,7 @@ mod tests {
             connection.send_payload(&payload);
             expected.push(number);
             expected.extend_from_slice(&payload);
-            assert!(connection.socket.out.len() < expected.len(), "nothing was sent directly");
+            assert!(connection.socket.output_len() < expected.len(), "nothing was sent directly");
             (&client).take(20_000).read_to_end(&mut received).unwrap();
         }
         assert!(!connection.socket.out.is_empty(), "the socket never filled up");

@@ -193,10 +193,10 @@ impl Clearing<'_> {
             || held >= HOLD_MAX && subscriber.queue.items().any(is_delayed);
         if gives_up {
             weir_protocol::limit_reached!(
-                "mqtt: a command for {:?} is dropped after {} s, because the gateway could not \
-                 find out whether it is still due. That needs the link to the centre",
-                subscriber.client_id,
-                held.as_secs()
+                "mqtt: a command for {client:?} is dropped after {} s, because the gateway could \
+                 not find out whether it is still due. That needs the link to the centre",
+                held.as_secs(),
+                client = subscriber.client_id
             );
         }
         gives_up

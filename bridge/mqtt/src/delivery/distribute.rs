@@ -8,6 +8,9 @@
 //!
 //! So a standalone gateway writes nothing extra for clean sessions that keep up. A command always
 //! joins the queue, because it needs [clearance](super::clearance).
+//!
+//! A large message waits briefly for room in a queue. Otherwise a subscriber that is a little
+//! slower than its publisher would get a backlog, and each message would be stored twice.
 
 use super::entry::{Arrival, Entry, Origin};
 use super::filters::Subscription;
@@ -18,9 +21,15 @@ use super::sending::readiness_for;
 use super::sharing::Need;
 use super::{Delivery, Outputs, Safeguard};
 use crate::slab::Key;
+use std::time::{Duration, Instant};
 
 /// The size of a backlog from which on its subscriber loses QoS 0 messages.
 const QOS_0_BACKLOG_BYTES_MAX: u64 = 8 << 20;
+
+/// The size from which a message waits for room, and for how long: about the time that a memory
+/// card takes to write it and read it back.
+const WAITING_BYTES_MIN: usize = 512 << 10;
+const ROOM_WITHIN: Duration = Duration::from_millis(100);
 
 /// A message that the log must keep.
 pub(crate) struct Logged {
@@ -33,6 +42,27 @@ impl Delivery {
     /// Whether any session, shared subscription or returning client could want a message.
     pub fn has_audience(&self) -> bool {
         self.subscribers.len() > 0 || self.groups.has_filters() || self.commands.return_now()
+    }
+
+    /// The time until which a publish of `size` should wait, because it would start a backlog for a
+    /// clean session. A subscriber that makes no room by then gets its backlog, and delays no more.
+    pub fn awaits_room(&mut self, topic: &str, size: usize, now: Instant) -> Option<Instant> {
+        if size < WAITING_BYTES_MIN {
+            return None;
+        }
+        let (mut found, mut until) = (Vec::new(), None);
+        self.filters.matches(topic, &mut found);
+        for Subscription { subscriber, .. } in found {
+            let Some(subscriber) = self.subscribers.get_mut(subscriber) else { continue };
+            let is_logged = subscriber.is_persistent || subscriber.queue.backlog().is_some();
+            let is_full = !is_logged && !self.outlet.capacity.admits(subscriber, size);
+            if let Some(online) = &mut subscriber.online {
+                online.awaited_until =
+                    is_full.then(|| online.awaited_until.unwrap_or(now + ROOM_WITHIN));
+                until = until.max(online.awaited_until);
+            }
+        }
+        until.filter(|until| now < *until)
     }
 
     /// Delivers a message on a standalone gateway. Returns its entry if the log must keep it. The

@@ -11,6 +11,7 @@ use super::subscriber::Subscriber;
 use super::window::Sent;
 use super::{Delivery, Outputs};
 use crate::clock::Clock;
+use crate::connection::Blocked;
 use crate::connection::Connection;
 use crate::packet::{Acknowledged, Acknowledgement};
 use crate::slab::Key;
@@ -195,6 +196,7 @@ impl Delivery {
     /// Does the work that needs no I/O. Call it before the outputs are written.
     pub fn run_pending(&mut self, outputs: &mut Outputs) {
         if self.outlet.capacity.take_released() {
+            outputs.connections.resume(|it| it.blocked() == Some(Blocked::Subscriber));
             self.resume(outputs);
         }
         self.read_recent(outputs);

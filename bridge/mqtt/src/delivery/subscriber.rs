@@ -58,6 +58,8 @@ pub(super) struct Online {
     /// Topics with a live retained message in the queue, and the newest job before it. That job and
     /// earlier ones skip the topic, since the client is about to get a newer message.
     pub superseded: HashMap<Box<str>, u64>,
+    /// The time until which large publishes wait for room in its queue.
+    pub awaited_until: Option<std::time::Instant>,
 }
 
 /// A subscriber's connection, and the limits of its client.
@@ -208,7 +210,14 @@ impl Subscriber {
     /// Retained messages come last, so that no waiting message replaces a newer state.
     pub fn connect(&mut self, link: Link, log_end: i64, mut sync: impl FnMut() -> u64) {
         let (staged, superseded) = (VecDeque::new(), HashMap::new());
-        let online = Online { link, since: log_end, staged, last_job: None, superseded };
+        let online = Online {
+            link,
+            since: log_end,
+            staged,
+            last_job: None,
+            superseded,
+            awaited_until: None,
+        };
         (self.online, self.stalled_bytes) = (Some(Box::new(online)), 0);
         let mut history = Vec::new();
         for mut job in self.queue.take_jobs() {

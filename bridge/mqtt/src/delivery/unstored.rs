@@ -132,9 +132,9 @@ impl Delivery {
             || !self.outlet.capacity.admits(subscriber, size)
         {
             weir_protocol::limit_reached!(
-                "mqtt: QoS 0 messages for client {:?} are being dropped: it is behind, and they \
-                 cannot wait in the delivery log until storage accepts writes again",
-                subscriber.client_id
+                "mqtt: QoS 0 messages for client {client:?} are being dropped: it is behind, and \
+                 they cannot wait in the delivery log until storage accepts writes again",
+                client = subscriber.client_id
             );
             self.outlet.counts.dropped += 1;
             return;

@@ -32,9 +32,8 @@ impl Withheld {
         self.count += 1;
         if !std::mem::replace(&mut self.is_logged, true) {
             log::warn!(
-                "mqtt: no member of {name} on this gateway may read {:?}. Such messages wait for \
-                 an authorized member; if none will join, subscribe with a narrower filter",
-                topic
+                "mqtt: no member of {name} on this gateway may read {topic:?}. Such messages wait \
+                 for an authorized member; if none will join, subscribe with a narrower filter"
             );
         }
         if self.count == COUNT_MAX {

@@ -97,7 +97,7 @@ impl Site {
     }
 
     pub fn clock(&self, own: Clock) -> Clock {
-        Clock { wall_ms: self.time_at(own.now, own), ..own }
+        self.time.map_or(own, |_| Clock { wall_ms: self.time_at(own.now, own), ..own })
     }
 
     fn time_at(&self, at: Instant, own: Clock) -> i64 {

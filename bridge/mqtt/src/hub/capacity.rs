@@ -98,11 +98,11 @@ impl Hub {
             return Ok(Some(max));
         }
         limit_reached!(
-            "mqtt: client {:?} is rejected: it requests a keep-alive of {} seconds, and only MQTT \
-             5 clients can be given another one. Set its keep-alive to between 1 and {max} \
+            "mqtt: client {client:?} is rejected: it requests a keep-alive of {} seconds, and only \
+             MQTT 5 clients can be given another one. Set its keep-alive to between 1 and {max} \
              seconds, or change mqtt.keep_alive_max",
-            connect.client_id,
-            connect.keep_alive
+            connect.keep_alive,
+            client = connect.client_id
         );
         let why = "its keep-alive is 0 or exceeds mqtt.keep_alive_max";
         Err(MqttError::new(reason::CLIENT_IDENTIFIER_NOT_VALID, why))

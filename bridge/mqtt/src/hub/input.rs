@@ -9,7 +9,7 @@ use super::{Hub, Step};
 use crate::clock::Clock;
 use crate::connection::oversize::Oversize;
 use crate::connection::{Blocked, OUTPUT_BYTES_MAX};
-use crate::packet::{Framed, MqttError, Publish, Version, claimed_client_id, frame, reason};
+use crate::packet::{Burst, Framed, MqttError, Publish, Version, claimed_client_id, frame, reason};
 use crate::slab::Key;
 use crate::topics::Internal;
 use std::sync::atomic::Ordering::Relaxed;
@@ -60,7 +60,7 @@ impl Hub {
         self.reject(key, rejection, self.clock.now);
     }
 
-    /// Handles one packet, or one chunk of an oversized packet.
+    /// Handles one packet, a burst of publishes, or one chunk of an oversized packet.
     fn next_packet(&mut self, key: Key, bytes: &[u8]) -> Progress {
         let Some(connection) = self.connections.get(key) else { return Ok(None) };
         if let (Some(version), true) = (connection.version(), connection.has_oversize()) {
@@ -88,9 +88,13 @@ impl Hub {
                 Ok(must_wait.then_some((Step::Wait(Blocked::Memory), 0)))
             }
             Ok(Framed::Complete { first, body, packet }) => {
+                let mut burst = Burst::default();
                 let step = match (version, source) {
                     (Some(version), _) if first >> 4 == 3 => {
-                        self.publish(key, &Publish::parse(version, first, body)?)
+                        let publish = Publish::parse(version, first, body)?;
+                        let input = &bytes[packet.len()..];
+                        burst = Burst::after(&publish, (first, body), input, bytes_max);
+                        self.publish(key, &publish, &mut burst)
                     }
                     (Some(_), Some(source)) => self.source_packet(key, source, first, body),
                     _ => self.packet(key, version, first, body, packet),
@@ -101,7 +105,7 @@ impl Hub {
                 } else {
                     self.connections.hold_input(key, bytes.len());
                 }
-                Ok(Some((step, packet.len())))
+                Ok(Some((step, packet.len() + burst.taken_bytes())))
             }
             Err(rejection) => match version {
                 Some(version)
@@ -136,7 +140,7 @@ impl Hub {
         let (mut step, mut skipped) = (Step::Handled, 0);
         let is_complete = oversize.is_complete();
         if is_complete {
-            step = self.publish(key, &oversize.publish(version)?)?;
+            step = self.publish(key, &oversize.publish(version)?, &mut Burst::default())?;
             self.stats.traffic().packets_received += u64::from(step == Step::Handled);
         } else {
             skipped = oversize.skip(bytes);

@@ -19,6 +19,7 @@
 //! source     subscriptions at brokers     republish  messages to those brokers
 //! presence   clients without a stored session, on a site
 //! schemas    encoded records and dead letters
+//! burst      publishes to one topic that arrive together
 //! capacity   limits on sessions, retained messages and wills
 //! events     the history of each client   inspect    what an operator is shown
 //! manage     an administrator's actions   outage     a full disk or a read-only card
@@ -29,6 +30,7 @@
 
 mod actions;
 mod alone;
+mod burst;
 mod capacity;
 mod certificates;
 mod connect;

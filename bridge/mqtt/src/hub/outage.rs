@@ -114,10 +114,10 @@ impl Hub {
             return Err(NO_STORAGE);
         }
         limit_reached!(
-            "mqtt: a publish of client {:?} is {}: the disk is full or the card is read-only. Free \
-             disk space or replace the card",
-            message.client_id,
-            if is_ignored { "not acknowledged" } else { "refused" }
+            "mqtt: a publish of client {client:?} is {}: the disk is full or the card is \
+             read-only. Free disk space or replace the card",
+            if is_ignored { "not acknowledged" } else { "refused" },
+            client = message.client_id
         );
         if is_ignored {
             connection.require_reconnect();

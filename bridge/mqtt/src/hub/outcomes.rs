@@ -41,13 +41,28 @@ impl Hub {
             let limit = format!("max.message.bytes of topic {topic}");
             self.stats.left_out(&mqtt_topic, bytes, &limit, clock.now);
         }
-        for (token, outcome) in done {
-            self.outcome(token, outcome, clock.now);
+        // A client's consecutive publishes are acknowledged together with the last of them.
+        let may_combine = self.cut().is_none();
+        for run in done.chunk_by(|a, b| may_combine && are_durable_from_one_client(*a, *b)) {
+            let [earlier @ .., (token, outcome)] = run else { continue };
+            self.note_durable(earlier);
+            self.outcome(*token, *outcome, clock.now);
         }
         self.follow_outage();
         self.publish_wills(clock);
         self.unblock();
         Ok(())
+    }
+
+    /// Notes that records of one client's QoS 1 publishes are durable, and sends nothing yet.
+    fn note_durable(&mut self, records: &[(AckToken, Outcome)]) {
+        let Some((AckToken::Publish { connection, .. }, _)) = records.first() else { return };
+        let Some(connection) = self.connections.get_mut(*connection) else { return };
+        for (token, _) in records {
+            if let AckToken::Publish { number, .. } = token {
+                connection.acks_mut().note_durable(*number);
+            }
+        }
     }
 
     pub(super) fn outcome(&mut self, token: AckToken, outcome: Outcome, now: Instant) {
@@ -190,6 +205,16 @@ impl Hub {
             let reason = reason::IMPLEMENTATION_SPECIFIC_ERROR;
             self.reject(key, MqttError::new(reason, "the log rejected its session"), now);
         }
+    }
+}
+
+fn are_durable_from_one_client(a: (AckToken, Outcome), b: (AckToken, Outcome)) -> bool {
+    match (a, b) {
+        (
+            (AckToken::Publish { connection: a, .. }, Outcome::Durable),
+            (AckToken::Publish { connection: b, .. }, Outcome::Durable),
+        ) => a == b,
+        _ => false,
     }
 }
 

@@ -7,7 +7,7 @@ use crate::delivery::Safeguard;
 use crate::ingest::{AckToken, Part, PartitionHandle, TopicNumber};
 use crate::notices::Merged;
 use crate::packet::sparkplug::certificate_of;
-use crate::packet::{Incoming, MqttError, Publish, Version, is_reserved, reason, response};
+use crate::packet::{Burst, Incoming, MqttError, Publish, Version, is_reserved, reason, response};
 use crate::session::{Exchange, Missing, Position, Session, exchange};
 use crate::slab::Key;
 use crate::topics::{Internal, Target};
@@ -16,13 +16,18 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use weir_protocol::auth::MqttAction;
 
-/// A client that publishes within this time of an acknowledgement is assumed to have waited for it,
-/// so its record is sent without delay.
+/// A client that refills its window within this time of an acknowledgement is assumed to have
+/// waited for it, so its records are sent without delay.
 pub(super) const REACTION_TIME: Duration = Duration::from_millis(1);
 
 impl Hub {
-    /// Handles a PUBLISH.
-    pub(crate) fn publish(&mut self, key: Key, publish: &Publish) -> Result<Step, MqttError> {
+    /// Handles a PUBLISH, and as much of the burst behind it as needs no further decision.
+    pub(crate) fn publish(
+        &mut self,
+        key: Key,
+        publish: &Publish,
+        burst: &mut Burst,
+    ) -> Result<Step, MqttError> {
         let named = self.alias(key, publish)?;
         let topic = named.as_deref().unwrap_or(publish.topic);
         let source = self.connections.get(key).and_then(|connection| connection.source());
@@ -48,6 +53,13 @@ impl Hub {
         if Safeguard::Publish.holds() && !self.may_publish(key, topic, publish) {
             return Ok(self.deny(key, topic, publish));
         }
+        if !self.notices.is_site()
+            && let size = topic.len() + publish.properties.len() + publish.payload.len()
+            && let Some(until) = self.delivery.awaits_room(topic, size, self.clock.now)
+        {
+            self.tick_by(Some(until));
+            return Ok(Step::Wait(Blocked::Subscriber));
+        }
         let unretained = Publish { retain: false, ..*publish };
         let publish = if self.may_retain(topic, publish) {
             publish
@@ -58,7 +70,7 @@ impl Hub {
         } else {
             &unretained
         };
-        self.store_publish(key, topic, publish)
+        self.store_publish(key, topic, publish, burst)
     }
 
     /// Produces an authorized publish, after any will of the same client.
@@ -67,6 +79,7 @@ impl Hub {
         key: Key,
         topic: &str,
         publish: &Publish,
+        burst: &mut Burst,
     ) -> Result<Step, MqttError> {
         let Some(connection) = self.connections.get(key) else { return Ok(Step::Handled) };
         let source = connection.source();
@@ -119,6 +132,7 @@ impl Hub {
         if let Some(source) = source {
             self.stats.counters().source(source, |status| status.messages += 1);
         }
+        self.store_burst(key, &message, storing, burst);
         Ok(Step::Handled)
     }
 
@@ -135,18 +149,27 @@ impl Hub {
         }
     }
 
-    fn at_least_once(&mut self, key: Key, message: &Incoming, storing: Storing) {
+    pub(super) fn at_least_once(&mut self, key: Key, message: &Incoming, storing: Storing) {
         let Some(connection) = self.connections.get_mut(key) else { return };
         let number =
             connection.acks_mut().push(response::PUBACK, message.publish.packet_identifier);
-        if connection.acks().sent_within(REACTION_TIME, self.clock.now) {
-            self.ingest.expedite(storing.target.partition);
-            self.ingest.expedite(self.internal_partition(Internal::Log));
-        }
+        self.set_pace(key, storing.target.partition);
         let token = AckToken::Publish { connection: key, number };
         let records = self.push(message, Storing { token, ..storing });
         if let Some(connection) = self.connections.get_mut(key) {
             connection.acks_mut().set_records(number, records);
+        }
+    }
+
+    /// Tells the ingest whether a client's QoS 1 publishes may wait for those of others.
+    pub(super) fn set_pace(&mut self, key: Key, partition: PartitionHandle) {
+        let Some(acks) = self.connections.get(key).map(|it| it.acks()) else { return };
+        for partition in [partition, self.internal_partition(Internal::Log)] {
+            if acks.is_awaited(REACTION_TIME, self.clock.now) {
+                self.ingest.expedite(partition);
+            } else if acks.may_have_backlog() {
+                self.ingest.note_bulk(partition);
+            }
         }
     }
 

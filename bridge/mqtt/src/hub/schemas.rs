@@ -119,10 +119,10 @@ impl Hub {
         }
         self.stats.counters().subject(&subject.name, |status| status.dead_letters += 1);
         weir_protocol::limit_reached!(
-            "mqtt: a message for {:?} is stored in the dead-letter topic {}: {:?}",
-            message.topic,
+            "mqtt: a message for {topic:?} is stored in the dead-letter topic {}: {text:?}",
             self.ingest.name(target.partition).0,
-            self.topics.encoder().reason()
+            topic = message.topic,
+            text = self.topics.encoder().reason()
         );
     }
 }

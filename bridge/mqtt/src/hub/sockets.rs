@@ -9,6 +9,7 @@ use crate::status::{ClientStatus, Waiting};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 use weir_net::runtime::lock;
+use weir_protocol::small::OrderBy;
 
 /// Number of connections beyond the limit that are accepted only to be rejected with a CONNACK.
 const SURPLUS_MAX: usize = 64;
@@ -114,7 +115,7 @@ impl Hub {
             silent_seconds: now.saturating_duration_since(it.last_seen()).as_secs(),
         };
         let mut clients: Vec<ClientStatus> = open.take(CLIENTS_MAX).map(status).collect();
-        clients.sort_by(|one, other| one.client_id.cmp(&other.client_id));
+        clients.order_by(|one, other| one.client_id.cmp(&other.client_id));
         clients
     }
 }

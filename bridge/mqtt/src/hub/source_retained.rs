@@ -42,7 +42,7 @@ impl Hub {
                 self.acknowledge_unstored(key, publish, None);
                 Step::Handled
             }
-            _ => self.store_publish(key, topic, &kept)?,
+            _ => self.store_publish(key, topic, &kept, &mut Default::default())?,
         };
         if step == Step::Handled {
             let is_retained = retain && publish.left_out.is_none() && !self.has_outage();

@@ -56,6 +56,9 @@ impl Hub {
         message: &Incoming,
         target: Target,
     ) -> Result<Target, Blocked> {
+        if self.ingest.has_capacity_everywhere() {
+            return Ok(target);
+        }
         let (log, retained) =
             (self.internal_partition(Internal::Log), self.internal_partition(Internal::Retained));
         let certificate = certificate_of(message.topic);
@@ -88,7 +91,7 @@ impl Hub {
         let copy = copy.filter(|_| Safeguard::CopyFirst.holds());
         // Another broker's status messages are stored but not delivered.
         if missing != Some(Missing::Record)
-            && (self.notices.is_site() || self.delivery.has_audience())
+            && self.may_be_delivered()
             && publish.left_out.is_none()
             && !is_gateways(message.topic)
         {
@@ -122,6 +125,11 @@ impl Hub {
             self.topics.encoder().with_record(target.form, (publish.payload, headers), write);
         });
         records + 1
+    }
+
+    /// Whether any subscriber, at this gateway or another, could want a message.
+    pub(super) fn may_be_delivered(&self) -> bool {
+        self.notices.is_site() || self.delivery.has_audience()
     }
 
     fn count_publish(&mut self, message: &Incoming, target: Target) {

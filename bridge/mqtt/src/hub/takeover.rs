@@ -101,6 +101,9 @@ impl Hub {
     }
 
     pub(super) fn advance_claims(&mut self) -> Option<Instant> {
+        if !self.remote.has_claims() {
+            return None;
+        }
         let done = self.ingest.done(self.internal_partition(Internal::Sessions));
         self.remote.advance(done, self.clock.now)
     }

@@ -81,7 +81,7 @@ impl Hub {
     pub(super) fn expire_if_due(&mut self, key: Key, now: Instant) {
         let Some(session) = self.sessions.get(key) else { return };
         if expires_at(session).is_some_and(|end| end <= now) {
-            log::info!("mqtt: a session has expired (client {:?})", session.client_id);
+            log::info!("mqtt: a session has expired (client {id:?})", id = session.client_id);
             // A client that has chosen a shorter interval no longer wants its messages.
             if let Some(subscriber) = session.subscriber
                 && session.expiry >= self.settings.session_expiry_max

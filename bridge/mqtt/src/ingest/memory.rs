@@ -31,7 +31,7 @@ const COMMON_BYTES: usize = QUEUED_BYTES_MAX - SHARES_BYTES;
 
 /// Limits for lazy records: for a partition that is keeping up, and for all partitions together.
 const LAZY_PARTITION_BYTES: usize = 64 << 10;
-const LAZY_BYTES: usize = 512 << 10;
+const LAZY_BYTES: usize = 768 << 10;
 
 /// Size from which a record counts as large. See [`Ingest::is_busy_for`].
 const LARGE_BYTES: usize = QUEUED_BYTES_MAX / 4;
@@ -73,6 +73,11 @@ impl Ingest {
         let memory = &self.memory;
         let free = bytes < memory.share_bytes || memory.beyond_bytes < COMMON_BYTES;
         free && !memory.is_exceeded()
+    }
+
+    /// Whether so little is queued that no partition needs to be checked.
+    pub fn has_capacity_everywhere(&self) -> bool {
+        self.memory.queued_bytes < COMMON_BYTES
     }
 
     /// Whether a partition has enough queued to keep the disk busy. Publishers that do not wait for

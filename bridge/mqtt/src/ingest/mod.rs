@@ -219,6 +219,26 @@ impl Ingest {
         }
     }
 
+    /// Appends records that differ from `last`, which was just pushed, only in their values and
+    /// senders. Returns how many it has taken: those that can join the same batch.
+    pub fn push_more<'a>(
+        &mut self,
+        handle: PartitionHandle,
+        last: &Record,
+        values: impl Iterator<Item = (&'a [u8], AckToken)>,
+    ) -> usize {
+        let partition = &mut self.partitions[handle.index()];
+        if partition.home != Home::Site || partition.deferred_bytes > 0 {
+            return 0;
+        }
+        let before = partition.queued_bytes();
+        let count = partition.push_more(last, values);
+        self.memory.changed(before, partition.queued_bytes());
+        self.brokers[partition.broker].pace.pushed(count, false);
+        brokers::list(partition, handle.index(), &mut self.brokers);
+        count
+    }
+
     fn append(&mut self, handle: PartitionHandle, record: &Record, token: AckToken, now: Instant) {
         let partition = &mut self.partitions[handle.index()];
         let before = partition.queued_bytes();
@@ -238,7 +258,11 @@ impl Ingest {
                 | AckToken::Source { .. }
                 | AckToken::Receipt(_)
         );
-        self.brokers[partition.broker].pace.pushed(is_waited_for);
+        self.brokers[partition.broker].pace.pushed(1, is_waited_for);
+        // Only the hub knows how many publishes a connection has in flight.
+        if !matches!(token, AckToken::Publish { .. }) {
+            self.brokers[partition.broker].pace.note_bulk();
+        }
         brokers::list(partition, handle.index(), &mut self.brokers);
     }
 
@@ -247,6 +271,12 @@ impl Ingest {
     pub fn expedite(&mut self, handle: PartitionHandle) {
         let broker = self.partitions[handle.index()].broker;
         self.brokers[broker].pace.expedite();
+    }
+
+    /// Notes that the sender of the partition's next record may have a backlog.
+    pub fn note_bulk(&mut self, handle: PartitionHandle) {
+        let broker = self.partitions[handle.index()].broker;
+        self.brokers[broker].pace.note_bulk();
     }
 
     /// Whether no record is queued or in flight, except for unwritable and paused partitions.

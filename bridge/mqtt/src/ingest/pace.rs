@@ -5,9 +5,9 @@
 //!
 //! | in flight | newest records | the request is sent |
 //! |---|---|---|
-//! | none | a client is waiting for one, or there are many | immediately |
-//! | none | from devices that publish occasionally | [`LINGER`] after the previous one |
-//! | one or two | a client is waiting for one, or there are many | immediately |
+//! | none | a client is waiting for one, or they come in bulk | immediately |
+//! | none | from devices that publish at their own pace | [`LINGER`] after the previous one |
+//! | one or two | a client is waiting for one, or they come in bulk | immediately |
 //! | more | | a quarter of the response time after the previous one |
 //! | any number | have filled a batch, so that none could join them | immediately |
 //!
@@ -29,7 +29,7 @@ const LINGER: Duration = Duration::from_millis(15);
 /// The longest that sockets go unread, which is also how late a record's timestamp can be.
 const READ_PAUSE: Duration = Duration::from_millis(5);
 
-/// Number of records at which a request no longer waits for more.
+/// Number of records at which a request no longer waits for more, if a sender may have a backlog.
 const MANY: usize = 32;
 
 /// Number of requests in flight up to which an urgent request is sent immediately.
@@ -43,17 +43,22 @@ pub(super) struct Pace {
     /// Records since the last request.
     records: usize,
     is_waited_for: bool,
+    is_bulk: bool,
     has_full_batch: bool,
 }
 
 impl Pace {
-    pub fn pushed(&mut self, is_waited_for: bool) {
-        self.records += 1;
+    pub fn pushed(&mut self, records: usize, is_waited_for: bool) {
+        self.records += records;
         self.is_waited_for |= is_waited_for;
     }
 
     pub fn expedite(&mut self) {
         self.is_waited_for = true;
+    }
+
+    pub fn note_bulk(&mut self) {
+        self.is_bulk = true;
     }
 
     pub fn is_waited_for(&self) -> bool {
@@ -89,7 +94,7 @@ impl Pace {
     /// Returns the earliest time for the next request, given the number in flight. `None` means
     /// immediately.
     pub fn next(&self, in_flight: usize) -> Option<Instant> {
-        let is_urgent = self.is_waited_for || self.records >= MANY;
+        let is_urgent = self.is_waited_for || self.is_bulk && self.records >= MANY;
         let gap = match in_flight {
             _ if self.has_full_batch => return None,
             0 if is_urgent => return None,
@@ -120,7 +125,7 @@ mod tests {
             if now >= published {
                 published += every;
                 lingering.push(now);
-                pace.pushed(is_waited_for);
+                pace.pushed(1, is_waited_for);
             }
             if !lingering.is_empty()
                 && in_flight.len() < 5
@@ -149,11 +154,11 @@ mod tests {
     #[test]
     fn a_lone_publish_is_sent_immediately() {
         let (now, mut pace) = (Instant::now(), Pace::default());
-        pace.pushed(false);
+        pace.pushed(1, false);
         assert_eq!(pace.next(0), None);
         pace.sent(now, false);
         pace.on_response(MS);
-        pace.pushed(false);
+        pace.pushed(1, false);
         assert_eq!(pace.next(0), Some(now + LINGER));
     }
 
@@ -162,7 +167,8 @@ mod tests {
         let pause = |records: usize, is_waited_for, after_ms: u32| {
             let (sent, mut pace) = (Instant::now(), Pace::default());
             pace.sent(sent, false);
-            (0..records).for_each(|_| pace.pushed(is_waited_for));
+            pace.note_bulk();
+            pace.pushed(records, is_waited_for);
             pace.read_pause(sent + after_ms * MS).as_millis()
         };
         assert_eq!(pause(4, false, 2), 5);
@@ -177,6 +183,7 @@ mod tests {
         let (requests, longest) = play(MS / 2, MS / 10, false);
         assert!((100..=140).contains(&requests), "{requests} for 4,000 publishes in 2 s");
         assert!(longest < 17 * MS, "{longest:?}");
+        assert_eq!(play(MS / 10, MS / 10, false).0, requests, "more devices need no more flushes");
         assert_eq!(play(MS / 2, MS / 10, true).0, 4_000);
     }
 

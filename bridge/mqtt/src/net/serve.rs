@@ -171,14 +171,15 @@ impl Net {
         input: &mut Vec<u8>,
         bytes_max: usize,
     ) -> (usize, io::Result<usize>) {
-        let direct = self
-            .hub
-            .borrow_mut()
-            .connections()
-            .get(key)
-            .and_then(|it| it.socket().read_reserved(input, it.reserved_bytes()));
+        let mut hub = self.hub.borrow_mut();
+        let connection = hub.connections().get(key);
+        let reserved = connection.map_or(0, Connection::reserved_bytes);
+        let direct = connection.and_then(|it| it.socket().read_reserved(input, reserved));
+        drop(hub);
         direct.unwrap_or_else(|| {
             let (len, space) = (input.len(), bytes_max.min(READ_BYTES));
+            // Growing step by step would copy the packet several times.
+            input.reserve_exact((reserved + READ_BYTES).saturating_sub(len));
             input.resize(len + space, 0);
             (space, self.read_socket(key, &mut input[len..]))
         })

@@ -208,6 +208,11 @@ impl<'a> Properties<'a> {
         Properties(bytes)
     }
 
+    /// Their size in bytes.
+    pub fn len(&self) -> usize {
+        self.0.len()
+    }
+
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

@@ -7,6 +7,7 @@
 //! those. This takes 65 ns for 100 bytes, against 220 ns for the library, which copies the topic
 //! and counts references.
 
+mod burst;
 pub(crate) mod client;
 mod codec;
 mod fields;
@@ -16,6 +17,7 @@ pub(crate) mod sparkplug;
 mod subscribe;
 mod validate;
 
+pub(crate) use burst::Burst;
 pub(crate) use codec::{
     Auth, Connack, Connect, Packet, Password, Version, Will, auth, connack, decode, disconnect,
     pingresp, pubrel, response, suback, unsuback,

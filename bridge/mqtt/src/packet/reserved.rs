@@ -10,6 +10,9 @@ pub(crate) fn is_sys(topic: &str) -> bool {
 /// Whether only the gateway may publish to a topic. Client messages elsewhere under `$SYS` are
 /// stored but not delivered, as in the first release.
 pub(crate) fn is_reserved(topic: &str) -> bool {
+    if !topic.starts_with('$') {
+        return false;
+    }
     let below = topic.strip_prefix("$SYS/broker");
     topic == "$SYS"
         || below.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))

@@ -353,6 +353,10 @@ impl RemoteSessions {
         self.claims.get_mut(client_id).into_iter().for_each(|it| it.state = State::Writing(pushed));
     }
 
+    pub fn has_claims(&self) -> bool {
+        !self.claims.is_empty()
+    }
+
     /// Advances the claims as far as possible. Returns the time by which it must be called again.
     pub fn advance(&mut self, done: u64, now: Instant) -> Option<Instant> {
         let (mut next, queued) = (None, self.to_read.len());

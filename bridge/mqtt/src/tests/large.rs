@@ -1,8 +1,11 @@
 //! Tests oversized messages: the records that replace them, and the messages that follow.
 
+use super::subscribing::subscribed;
 use super::wire::{packet, packets, publish, text};
 use super::world::{World, header};
 use super::{DISCONNECT, PUBACK, PUBREC, acks_in, connected};
+use crate::connection::Blocked;
+use crate::delivery::LOG;
 use crate::rules::settings;
 
 /// A PUBLISH of a picture.
@@ -36,6 +39,30 @@ fn an_oversized_payload_is_dropped_and_the_device_continues() {
     let device = connected(&mut world, true, "five");
     let out = world.send(device, &picture(0, 0, 5_000));
     assert_eq!(packets(&out), [(DISCONNECT, vec![0x95])]);
+}
+
+#[test]
+fn pictures_wait_for_a_subscriber_that_reads_but_not_for_one_that_has_stalled() {
+    for reads in [true, false] {
+        let mut world = World::new();
+        let viewer = subscribed(&mut world, "viewer", "cam/#", 1);
+        let camera = connected(&mut world, false, "cam");
+        (1..=20).for_each(|id| world.send_only(camera, &picture(2, id, 600_000)));
+        let mut seen = 0;
+        let is_waiting = world.wait_closely(std::time::Duration::from_secs(5), |world| {
+            let mut hub = world.gateway(0).hub();
+            hub.connections().iter_mut().any(|(_, it)| it.blocked() == Some(Blocked::Subscriber))
+        });
+        assert!(is_waiting, "the viewer's queue never filled up");
+        for _ in 0..if reads { 200 } else { 0 } {
+            seen += packets(&world.take(viewer)).len();
+            world.pump();
+        }
+        world.passes(2);
+        assert_eq!(acks_in(&world.run(camera)).len(), 20);
+        assert_eq!(world.records(LOG).is_empty(), reads);
+        assert_eq!(seen + packets(&world.run(viewer)).len(), 20);
+    }
 }
 
 #[test]

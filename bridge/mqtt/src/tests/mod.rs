@@ -10,6 +10,7 @@ mod backlog;
 mod backpressure;
 mod before_login;
 mod bridges;
+mod bursts;
 mod cluster;
 mod cuts;
 mod delivery_log;

@@ -25,7 +25,7 @@ use super::{AckToken, Outcome};
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 use weir_net::{Backoff, runtime};
-use weir_protocol::batch::{Builder, ProducerStamp};
+use weir_protocol::batch::{Builder, Headers, ProducerStamp};
 use weir_protocol::error::ErrorCode;
 
 /// Size at which the open batch is sealed.
@@ -169,6 +169,25 @@ impl Partition {
         self.open.push(record.timestamp, Some(record.key), record.value, record.headers);
         self.tokens.push(token);
         self.pushed += 1;
+    }
+
+    /// Appends records like `last` with other values until the open batch is full, and returns
+    /// their number.
+    pub fn push_more<'a>(
+        &mut self,
+        last: &super::Record,
+        mut values: impl Iterator<Item = (&'a [u8], AckToken)>,
+    ) -> usize {
+        let (mut buffer, before) = (Vec::with_capacity(128), self.tokens.len());
+        let headers = Headers::encode(last.headers, &mut buffer);
+        while self.open.len() < BATCH_BYTES
+            && let Some((value, token)) = values.next()
+        {
+            self.open.push_with(last.timestamp, Some(last.key), Some(value), headers, &[]);
+            self.tokens.push(token);
+        }
+        self.pushed += (self.tokens.len() - before) as u64;
+        self.tokens.len() - before
     }
 
     /// Returns the number of records that are queued or in flight.
