@@ -15,6 +15,7 @@ use super::secret::Secret;
 use super::tokens::Issued;
 use weir_net::http::escaped;
 use weir_net::runtime;
+use weir_net::text::hex;
 
 const SERVICE: &str = "kafka-cluster";
 /// The `X-Amz-Expires` of a token.
@@ -93,10 +94,6 @@ impl AccessKey {
 fn sign(key: &[u8], text: &str) -> Vec<u8> {
     let key = hmac::Key::new(hmac::HMAC_SHA256, key);
     hmac::sign(&key, text.as_bytes()).as_ref().to_vec()
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Formats seconds since 1970 as `20261223T201530Z`.

@@ -69,7 +69,10 @@ impl fmt::Display for DecompressError {
             DecompressError::TooLarge { bytes_max } => {
                 write!(f, "the batch decompresses to more than {bytes_max} bytes")
             }
-            DecompressError::Corrupt(codec) => write!(f, "the batch is not valid {codec:?}"),
+            DecompressError::Corrupt(codec) => {
+                let name = ["uncompressed", "gzip", "snappy", "lz4", "zstd"][*codec as usize];
+                write!(f, "the batch is not valid {name} data")
+            }
             DecompressError::NoMemory => {
                 write!(f, "the gateway is short of memory to decompress the batch")
             }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
 use weir_protocol::error::ErrorCode;
-use weir_protocol::small::SmallMap;
+use weir_protocol::small::{OrderBy, SmallMap};
 use weir_protocol::types::TopicId;
 use weir_protocol::wire::metadata::{
     MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseTopic,
@@ -254,7 +254,7 @@ impl From<MetadataResponseTopic> for Topic {
             in_sync_replicas: p.isr_nodes,
         });
         let mut partitions: Vec<Partition> = partitions.collect();
-        partitions.sort_by_key(|p| p.index);
+        partitions.order_by_key(|p| p.index);
         Topic {
             name: topic.name.unwrap_or_default(),
             id: topic.topic_id,

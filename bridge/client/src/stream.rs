@@ -53,7 +53,12 @@ impl Stream {
         let name = server_name(host).map_err(|why| Error::new(ErrorKind::Login, why))?;
         let stream = dialer.within(timeout, TlsConnector::from(config).connect(name, socket)).await;
         let stream = stream.map_err(|error| unreachable(address, error))?;
-        log::debug!("TLS handshake with {address}: {:?}", stream.get_ref().1.handshake_kind());
+        let is_resumed =
+            stream.get_ref().1.handshake_kind() == Some(rustls::HandshakeKind::Resumed);
+        log::debug!(
+            "TLS handshake with {address}: {}",
+            if is_resumed { "resumed" } else { "full" }
+        );
         Ok(Stream::Tls(Arc::new(Mutex::new(stream))))
     }
 }
@@ -67,7 +72,9 @@ pub(super) fn unreachable(address: &str, error: io::Error) -> Error {
     rejection(address, &error).unwrap_or_else(|| {
         let is_refusal = ProxyRejection::is_cause_of(&error);
         let kind = if is_refusal { ErrorKind::Login } else { ErrorKind::Network };
-        Error::new(kind, format!("no connection to {address}: {error}"))
+        let tls = error.get_ref().and_then(|inner| inner.downcast_ref());
+        let why = tls.map_or_else(|| error.to_string(), weir_net::tls::describe);
+        Error::new(kind, format!("no connection to {address}: {why}"))
     })
 }
 

@@ -133,9 +133,10 @@ pub fn site_rights_warning(route: &Route) -> Option<String> {
         Direction::Down => "topics = ['{site}\\..*']",
     };
     Some(format!(
-        "mirror {}: an ACL for the topics that start with {:?} can also cover those of a site \
-         with a longer name. Put a dot after the name, as in {advice}",
-        route.name, right.name
+        "mirror {}: an ACL for the topics that start with {prefix:?} can also cover those of a \
+         site with a longer name. Put a dot after the name, as in {advice}",
+        route.name,
+        prefix = right.name
     ))
 }
 

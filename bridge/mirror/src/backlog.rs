@@ -19,7 +19,7 @@ use weir_client::{
 };
 use weir_net::runtime::{self, wall_ms};
 use weir_protocol::client_ids::MIRROR_CLIENT_ID;
-use weir_protocol::small::SmallMap;
+use weir_protocol::small::{OrderBy, SmallMap};
 use weir_protocol::wire::list_offsets::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };
@@ -267,7 +267,7 @@ impl Backlog {
             Some((read_at, key.clone(), position, *starts.get(key)?))
         };
         let mut wanted: Vec<_> = self.waiting.borrow().iter().filter_map(wanted).collect();
-        wanted.sort_unstable_by_key(|(read_at, ..)| *read_at);
+        wanted.order_by_key(|(read_at, ..)| *read_at);
         for (_, key, position, start) in wanted.into_iter().take(READS_MAX) {
             let timestamp = match self.time_at(&key, position.max(start)).await {
                 Ok(timestamp) => timestamp,
@@ -296,7 +296,7 @@ pub(super) fn mirrored_topics(filter: &TopicFilter, cluster: Cluster) -> Vec<Top
 }
 
 pub(super) fn sort_by_name(topics: &mut [Topic]) {
-    topics.sort_by(|a, b| a.name.cmp(&b.name));
+    topics.order_by(|a, b| a.name.cmp(&b.name));
 }
 
 /// Returns the range from a partition's log start offset to its last stable offset.

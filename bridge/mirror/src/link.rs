@@ -34,6 +34,9 @@ const REQUEST_BYTES_FIRST: usize = 64 << 10;
 /// Below this size, headers and round trips outweigh a request's payload.
 const REQUEST_BYTES_MIN: usize = 4 << 10;
 
+/// A smaller request fits one packet, which says nothing about the speed of the link.
+const MEASURED_BYTES_MIN: usize = 1_500;
+
 /// Kafka's default limit for a batch, less the header and the worst-case compression overhead.
 const BATCH_BYTES_MAX: usize = 1_000_000;
 
@@ -187,16 +190,21 @@ impl Link {
 
     pub fn request_succeeded(&self, bytes: usize, took: Duration) {
         let mut state = lock(&self.0);
-        // A small request measures latency, not bandwidth.
+        let rate = bytes as f64 / took.as_secs_f64().max(0.001);
+        let longest = if state.is_shared { SHARED_TRANSACTION_TIME } else { Duration::MAX };
+        let wanted = (rate * (state.request_timeout / 4).min(longest).as_secs_f64()) as usize;
+        // A small request mostly measures latency, so the link is at least this fast. Batches are
+        // closed by their size before compression, and a backlog of JSON has no larger requests.
         if bytes * 2 < state.request_bytes() {
+            if bytes >= MEASURED_BYTES_MIN {
+                let next = wanted.clamp(state.request_bytes, state.request_bytes * 2);
+                state.request_bytes = next.min(BATCH_BYTES_MAX);
+            }
             return;
         }
         state.request_ceiling =
             (state.request_ceiling + state.request_ceiling / 64).min(BATCH_BYTES_MAX);
-        let rate = bytes as f64 / took.as_secs_f64().max(0.001);
         state.rate = Some(rate);
-        let longest = if state.is_shared { SHARED_TRANSACTION_TIME } else { Duration::MAX };
-        let wanted = (rate * (state.request_timeout / 4).min(longest).as_secs_f64()) as usize;
         let next = wanted.clamp(state.request_bytes / 2, state.request_bytes * 2);
         state.request_bytes = next.clamp(REQUEST_BYTES_MIN, BATCH_BYTES_MAX);
     }
@@ -275,6 +283,22 @@ impl State {
 mod tests {
     use super::*;
     use crate::Partitioning;
+
+    #[test]
+    fn batches_that_compress_well_grow_as_far_as_the_link_has_proved_itself() {
+        let limit_after_backlog = |latency_ms: u64, bytes_per_ms: usize| {
+            let link = Link::new(&Route::default());
+            for _ in 0..40 {
+                let bytes = link.batch_bytes("readings") / 10;
+                let took = Duration::from_millis(latency_ms + (bytes / bytes_per_ms) as u64);
+                link.request_succeeded(bytes, took);
+            }
+            link.batch_bytes("readings")
+        };
+        assert_eq!(limit_after_backlog(100, 1_000), BATCH_BYTES_MAX);
+        assert_eq!(limit_after_backlog(100, 5), REQUEST_BYTES_FIRST);
+        assert_eq!(limit_after_backlog(5_000, 1_000), REQUEST_BYTES_FIRST);
+    }
 
     #[test]
     fn a_shared_topic_s_timeout_grows_only_while_the_link_needs_it() {

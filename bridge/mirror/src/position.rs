@@ -114,7 +114,7 @@ impl Position {
 
     /// Earlier releases use only the end of the last pair.
     fn metadata_1(&self) -> String {
-        let mut text = format!("{MAGIC_1} {:?} ", self.topic_id);
+        let mut text = format!("{MAGIC_1} {:032x} ", u128::from_be_bytes(self.topic_id.0));
         if self.target_next > 0 {
             let last = (self.progress.position - 1).max(0);
             text += &format!("{last}-{last}@{}+1", self.target_next - 1);

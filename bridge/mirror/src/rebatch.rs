@@ -420,13 +420,14 @@ impl Rebatcher {
     fn push(&mut self, header: &Header, offset: i64, record: &Record<'_>) {
         let timestamp = record_timestamp(header, record.timestamp_delta);
         let (partition, offset_text) = (self.origin.partition.to_string(), offset.to_string());
-        let timestamp_text = timestamp.to_string();
+        let timestamp_text;
         let mut headers = Vec::with_capacity(6);
         headers.extend(self.origin.headers(&partition, &offset_text));
         let untimed = self.rules.workarounds.is_untimed(offset, timestamp);
         if self.rules.workarounds.headerless.contains(&offset) {
             headers.clear();
         } else if untimed {
+            timestamp_text = timestamp.to_string();
             headers.push((HEADER_TIMESTAMP, Some(timestamp_text.as_bytes())));
         }
         let timestamp = if untimed { NO_TIMESTAMP } else { timestamp };

@@ -9,6 +9,7 @@
 use std::ops::Range;
 
 use weir_client::Topic;
+use weir_protocol::small::OrderBy;
 use weir_protocol::types::TopicId;
 
 use crate::context::RouteContext;
@@ -27,7 +28,7 @@ impl BackfilledRanges {
     /// Adds the ranges of a backlog.
     pub fn add(&mut self, backlog: &[Range<i64>]) {
         self.all.extend_from_slice(backlog);
-        self.all.sort_unstable_by_key(|range| range.start);
+        self.all.order_by_key(|range| range.start);
         self.all.dedup_by(|next, range| {
             let is_joined = next.start <= range.end;
             range.end = if is_joined { range.end.max(next.end) } else { range.end };

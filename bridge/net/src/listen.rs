@@ -28,6 +28,7 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, Instant};
+use weir_protocol::small::OrderBy;
 
 /// A flood of clients must not become a flood of log lines.
 const WARN_EVERY: Duration = Duration::from_secs(10);
@@ -87,7 +88,7 @@ pub fn bind_each(
     bind: fn(SocketAddr) -> io::Result<TcpListener>,
 ) -> io::Result<Vec<TcpListener>> {
     let mut addresses: Vec<_> = name.to_socket_addrs()?.collect();
-    addresses.sort_unstable_by_key(|address| (address.ip().is_loopback(), *address));
+    addresses.order_by_key(|address| (address.ip().is_loopback(), *address));
     addresses.dedup();
     let (mut sockets, mut failures) = (Vec::<TcpListener>::new(), Vec::new());
     let mut absent = io::ErrorKind::AddrNotAvailable.into();

@@ -56,6 +56,11 @@ pub fn clean_lossy(bytes: &[u8]) -> Result<String, String> {
     }
 }
 
+/// Returns two lower-case hexadecimal digits for each byte.
+pub fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
 /// Converts CRLF and CR to LF. Also removes a byte-order mark at the start of any line, where
 /// concatenating files leaves one.
 pub fn with_line_feeds(text: &str) -> String {

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use futures_lite::future;
 use sha1::{Digest, Sha1};
+use weir_net::text::hex;
 use weir_protocol::limits::LOG_TARGET;
 
 use super::endpoint::RejectedResponse;
@@ -237,7 +238,7 @@ impl<'a> Batcher<'a> {
         // A server that has seen the first record in another batch must not drop this one.
         if others > 0 {
             key.push_str(&format!("+{others}-"));
-            digest.finalize()[..8].iter().for_each(|byte| key.push_str(&format!("{byte:02x}")));
+            key.push_str(&hex(&digest.finalize()[..8]));
         }
         (body + close, key)
     }

@@ -11,6 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use weir_protocol::small::OrderBy;
 use weir_value::{Node, Payload};
 
 use super::template::{Conflict, FieldType};
@@ -85,7 +86,7 @@ impl Diagnosis {
         } else if let Some((_, count)) = message.split_once("beyond retention policy dropped=") {
             let time = |at: &usize| lines[*at].rsplit(' ').next()?.parse::<i64>().ok();
             refused.retain(|at| time(at).is_some());
-            refused.sort_by_key(time);
+            refused.order_by_key(time);
             refused.truncate(count.parse().unwrap_or(0));
         } else {
             return;

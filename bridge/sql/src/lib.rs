@@ -61,6 +61,7 @@ use shared::Shared;
 use weir_client::LocalNode;
 use weir_net::auth::{Authority, User};
 use weir_net::runtime::{LocalBoxed, lock, sleep};
+use weir_protocol::small::OrderBy;
 use weir_schema::{Registry, STACK_BYTES};
 
 /// The interval at which a gateway without a query thread checks for queries created elsewhere.
@@ -128,7 +129,7 @@ impl Queries {
 
     pub fn status(&self) -> Vec<QueryStatus> {
         let mut statuses: Vec<_> = self.shared.statuses().into_iter().map(|(_, it)| it).collect();
-        statuses.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+        statuses.order_by(|a, b| a.name.cmp(&b.name));
         statuses
     }
 

@@ -1,5 +1,5 @@
 //! The one decoder from a record's bytes to typed values, for SQL, sinks, the sensor history,
-//! `weir last` and exports. Its rules are the table in `edge-node/docs/payloads.md`.
+//! `weir last` and exports. Its rules are the table in `edge-node/docs/sql.md`.
 //!
 //! A [`Payload`] is the text of a record, a [`Node`] is a part of it as it was written, and a
 //! [`Value`] is what that part means. Nothing builds a tree, so reading one field of a large record

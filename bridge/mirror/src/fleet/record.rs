@@ -23,7 +23,7 @@ use bytes::Bytes;
 use ring::digest::{SHA256, digest};
 use ring::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
 use serde::{Deserialize, Serialize};
-use weir_net::text::{Replacement, is_control_bidi_or_separator, replace_controls};
+use weir_net::text::{Replacement, hex, is_control_bidi_or_separator, replace_controls};
 
 use super::orders::{ATTEMPTS_MAX, Orders, REASON_BYTES_MAX};
 
@@ -211,7 +211,8 @@ impl Report {
             problem.summary = clipped(&problem.summary, SUMMARY_BYTES_MAX);
         }
         if let Some(Orders { installed, tried, rejected, .. }) = self.orders.as_deref_mut() {
-            installed.iter_mut().for_each(short);
+            // The versions of a package and of a system, each with a date and a commit.
+            installed.iter_mut().for_each(|text| *text = clipped(text, SUMMARY_BYTES_MAX));
             tried.drain(..tried.len().saturating_sub(ATTEMPTS_MAX));
             tried.shrink_to_fit();
             let reasons = tried.iter_mut().map(|it| &mut it.why);
@@ -412,7 +413,7 @@ fn clipped(text: &str, bytes_max: usize) -> String {
 }
 
 fn fingerprint(public_key: &[u8]) -> String {
-    digest(&SHA256, public_key).as_ref().iter().take(8).map(|byte| format!("{byte:02x}")).collect()
+    hex(&digest(&SHA256, public_key).as_ref()[..8])
 }
 
 fn signed_text(key: &[u8], value: &[u8]) -> Vec<u8> {

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use weir_client::{Bootstrap, Meter, TrueTime};
 use weir_net::runtime::{self, LocalBoxed, wall_ms};
+use weir_net::text::hex;
 
 use super::identity::{Identity, IdentityStore, random};
 use super::link::{Failure, Link};
@@ -199,7 +200,7 @@ impl Reporter {
         let _ = self.identities.refresh().await;
         self.handle.update(|status| status.state = State::Starting);
         self.run = Some(Run {
-            id: id.iter().take(6).map(|byte| format!("{byte:02x}")).collect(),
+            id: hex(&id[..6]),
             sequence: 0,
             schedule: Schedule::new(self.settings.interval, runtime::now()),
             first_acknowledged: None,

@@ -240,8 +240,8 @@ impl Metered {
             Stage::Normal => log::info!("mirror {name}: within its monthly budget again: {used}"),
             Stage::Saving => log::warn!(
                 "mirror {name}: the monthly budget is running short: {used}. Records are batched \
-                 for up to {:?}",
-                self.linger_saving
+                 for up to {wait:?}",
+                wait = self.linger_saving
             ),
             Stage::Stopped => log::warn!(
                 "mirror {name}: stopped by the monthly budget: {used}. Records wait until next \

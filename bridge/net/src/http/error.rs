@@ -96,7 +96,10 @@ impl Error {
             rustls::Error::InvalidMessage(_) => {
                 Error::new(ErrorKind::NotTls, "the server does not use TLS on this port")
             }
-            _ => Error::new(ErrorKind::Tls, advice(error).unwrap_or_else(|| error.to_string())),
+            _ => Error::new(
+                ErrorKind::Tls,
+                advice(error).unwrap_or_else(|| crate::tls::describe(error)),
+            ),
         })
     }
 }

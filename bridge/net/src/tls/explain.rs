@@ -23,8 +23,6 @@ pub fn explain(error: &io::Error) -> String {
         Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
             "it does not use TLS, which this port requires".into()
         }
-        Error::InvalidMessage(why) => format!("it sent an invalid TLS message ({})", words(why)),
-        Error::PeerMisbehaved(why) => format!("it violated the TLS protocol ({})", words(why)),
         Error::AlertReceived(
             alert @ (AlertDescription::UnknownCA
             | AlertDescription::BadCertificate
@@ -34,7 +32,6 @@ pub fn explain(error: &io::Error) -> String {
              connect with a host name that the certificate lists",
             words(alert)
         ),
-        Error::AlertReceived(alert) => format!("it sent the TLS alert \"{}\"", words(alert)),
         // Clients of TLS 1.1 and older send no signature algorithms, which rustls notices first.
         Error::PeerIncompatible(
             Lacks::Tls12NotOffered
@@ -50,7 +47,6 @@ pub fn explain(error: &io::Error) -> String {
             "it has no cipher suite in common with this gateway: enable {CIPHER_SUITES} on the \
              client. If it supports only RSA, as Tasmota does, tls.certificate needs an RSA key"
         ),
-        Error::PeerIncompatible(why) => format!("it is incompatible: {}", words(why)),
         Error::InvalidCertificate(
             CertificateError::UnknownIssuer | CertificateError::BadSignature,
         ) => {
@@ -59,10 +55,25 @@ pub fn explain(error: &io::Error) -> String {
         Error::NoCertificatesPresented => {
             "it has no client certificate, which tls.require_certificate demands".into()
         }
-        Error::InvalidCertificate(why) => certificate(why),
         Error::InvalidCertRevocationList(why) => {
             format!("tls.crl cannot be used for its certificate ({})", words(why))
         }
+        _ => describe(error),
+    }
+}
+
+/// Describes what the other side of a connection did wrong. rustls's own messages contain the
+/// `Debug` form of their details.
+pub fn describe(error: &Error) -> String {
+    match error {
+        Error::InvalidMessage(why) => format!("it sent an invalid TLS message ({})", words(why)),
+        Error::PeerMisbehaved(why) => format!("it violated the TLS protocol ({})", words(why)),
+        Error::InappropriateMessage { .. } | Error::InappropriateHandshakeMessage { .. } => {
+            "it sent a TLS message out of turn".into()
+        }
+        Error::AlertReceived(alert) => format!("it sent the TLS alert \"{}\"", words(alert)),
+        Error::PeerIncompatible(why) => format!("it is incompatible: {}", words(why)),
+        Error::InvalidCertificate(why) => certificate(why),
         _ => error.to_string(),
     }
 }

@@ -18,7 +18,7 @@ mod version1;
 
 pub use certificate::{Attribute, Certificate};
 pub use clock::Clock;
-pub use explain::explain;
+pub use explain::{describe, explain};
 pub use maybe::MaybeTls;
 pub use name::common_name;
 pub use rsa_wait::RsaWaitQueue;

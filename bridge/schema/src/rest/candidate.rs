@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde::Deserialize;
 use serde_json::{Value, json};
+use weir_protocol::small::OrderBy;
 
 use super::limits::{NAME_BYTES_MAX, RESPELLED_BYTES_MAX, RESPELLED_VERSIONS_MAX};
 use super::{Call, Outcome, Response, contract, error, route};
@@ -46,7 +47,7 @@ impl<'a> Call<'a> {
             Err(invalid) => return self.reply_with_version(subject, verbatim.ok_or(invalid)?),
         };
         let mut same = candidate.same_text(self, subject, with_deleted);
-        same.sort_by_key(|version| version.is_deleted);
+        same.order_by_key(|version| version.is_deleted);
         let wanted = &candidate.definition;
         // Serializers send no metadata, but must still find versions that inherited some.
         let found = (same.iter().find(|version| contract::is_same(wanted, &version.definition)))

@@ -8,6 +8,7 @@ use super::{Relay, names};
 use crate::rest::{Response, Rights};
 use crate::state::{Definition, Entry};
 use weir_net::http::escaped;
+use weir_protocol::small::OrderBy;
 
 /// The most subjects in which an id is looked for. Each costs a request.
 const SEARCHED_MAX: usize = 100;
@@ -49,7 +50,7 @@ impl Relay<'_> {
         };
         let mut subjects: Vec<_> = listed.iter().filter_map(|it| prefix.at_gateway(it)).collect();
         subjects.retain(|subject| names::check(subject).is_ok() && Some(*subject) != hint);
-        subjects.sort_by_key(|subject| !rights.may_read(subject));
+        subjects.order_by_key(|subject| !rights.may_read(subject));
         for subject in subjects.into_iter().take(SEARCHED_MAX) {
             if self.keep_if_in(subject, &entry).await? {
                 return Ok(());

@@ -36,6 +36,19 @@ pub(super) enum Check {
     Id(u32),
 }
 
+impl std::fmt::Display for Check {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Check::Version(subject, Some(number)) => write!(f, "version {number} of {subject:?}"),
+            Check::Version(subject, None) => write!(f, "the latest version of {subject:?}"),
+            Check::Versions(subject) => write!(f, "the versions of {subject:?}"),
+            Check::Config(Some(subject)) => write!(f, "the configuration of {subject:?}"),
+            Check::Config(None) => f.write_str("the global configuration"),
+            Check::Id(id) => write!(f, "schema {id}"),
+        }
+    }
+}
+
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Outcome {
     Failed,
@@ -199,7 +212,7 @@ impl Relay<'_> {
         };
         let error = outcome.as_ref().err().map(link::message);
         let outcome = outcome.unwrap_or_else(|error| {
-            log::debug!("schemas: cannot check {check:?}: {}", link::message(&error));
+            log::debug!("schemas: cannot check {check}: {}", link::message(&error));
             if link::is_failure(&error) { Outcome::Failed } else { Outcome::Rejected }
         });
         self.upstream.checks.finish(check, outcome, error);

@@ -280,9 +280,9 @@ impl Select {
         self.busy = if has_caught_up { Duration::ZERO } else { self.busy + elapsed(start) };
         if self.busy > self.shared.timeout() && !self.has_ended && !self.collector.is_done() {
             return Err(limit_reached(format!(
-                "the SELECT has worked for more than its limit of {:?}: narrow it with SINCE or \
-                 LIMIT, or raise queries.timeout",
-                self.shared.timeout()
+                "the SELECT has worked for more than its limit of {wait:?}: narrow it with SINCE \
+                 or LIMIT, or raise queries.timeout",
+                wait = self.shared.timeout()
             )));
         }
         self.check_progress(filled.err())?;

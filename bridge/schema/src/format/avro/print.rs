@@ -9,6 +9,7 @@ use super::Avro;
 use super::logical::Logical;
 use super::tree::{Json, Member, is_integer, quote};
 use super::types::{Field, Id, Kind, Name, Type, Types, join_name, split_name};
+use weir_protocol::small::OrderBy;
 
 pub fn text(schema: &Avro, is_normalized: bool) -> String {
     Printer::run(schema, is_normalized).out
@@ -126,7 +127,7 @@ impl<'a> Printer<'a> {
             fn full<'a>((space, short): (&'a str, &'a str)) -> impl Iterator<Item = u8> {
                 space.bytes().chain([b'.']).chain(short.bytes()).skip(usize::from(space.is_empty()))
             }
-            aliases.sort_by(|a, b| full(*a).cmp(full(*b)));
+            aliases.order_by(|a, b| full(*a).cmp(full(*b)));
         }
         self.key("aliases").list(aliases, |printer, alias| printer.reference(alias, namespace));
     }
@@ -163,7 +164,7 @@ impl<'a> Printer<'a> {
     fn ordered<'m>(&self, members: &'m [Member<'m>], first: &[&str]) -> Vec<&'m Member<'m>> {
         let mut members: Vec<_> = members.iter().collect();
         if self.is_normalized {
-            members.sort_by_key(|&(key, _)| (!first.contains(&key.as_ref()), key));
+            members.order_by_key(|&(key, _)| (!first.contains(&key.as_ref()), key));
         }
         members
     }

@@ -176,7 +176,7 @@ impl<'a> Compiler<'a> {
                 "which is not in the schema or its references. A $ref is never fetched: register \
                  the other schema and add a reference with this name"
             };
-            return Err(Fault(value, format!("refers to {:?}, {place}", excerpt(uri))));
+            return Err(Fault(value, format!("refers to {text:?}, {place}", text = excerpt(uri))));
         };
         Ok(Kind::Reference(self.subschema(target, target.json)?))
     }
@@ -360,7 +360,8 @@ fn pattern<'a>(at: &'a Json, text: &str) -> Checked<'a, String> {
         }
     }
     if groups != 0 || is_in_class || is_escaped {
-        return Err(Fault(at, format!("has the invalid regular expression {:?}", excerpt(text))));
+        let text = excerpt(text);
+        return Err(Fault(at, format!("has the invalid regular expression {text:?}")));
     }
     Ok(text.into())
 }

@@ -6,6 +6,7 @@ use base64ct::{Base64, Encoding};
 use prost::Message;
 use prost_reflect::prost_types::FileDescriptorProto;
 use prost_reflect::{DescriptorPool, FileDescriptor};
+use weir_protocol::small::OrderBy;
 
 use super::guard::{ComplexityLimits, EDITIONS};
 use super::{Import, Invalid, builtin, shorten, wire};
@@ -159,7 +160,7 @@ fn header(path: &str, file: &FileDescriptorProto) -> FileDescriptorProto {
     let (public, weak) = (paths(&file.public_dependency), paths(&file.weak_dependency));
     let mut seen = HashSet::new();
     let mut imports: Vec<_> = file.dependency.iter().filter(|path| seen.insert(*path)).collect();
-    imports.sort_by_key(|path| public.contains(path));
+    imports.order_by_key(|path| public.contains(path));
     let mut header = FileDescriptorProto { name: Some(path.into()), ..<_>::default() };
     for (index, import) in (0..).zip(imports) {
         header.dependency.push(import.clone());

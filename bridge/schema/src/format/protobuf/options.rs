@@ -1,6 +1,7 @@
 //! Prints options and their values.
 
 use prost_reflect::{DynamicMessage, Kind, Value};
+use weir_protocol::small::OrderBy;
 
 use super::names::Names;
 
@@ -47,7 +48,7 @@ pub fn literals(kind: &Kind, value: &Value) -> Vec<String> {
         Value::Map(map) => {
             let Some(entry) = kind.as_message() else { return Vec::new() };
             let mut pairs: Vec<_> = map.iter().collect();
-            pairs.sort_by_key(|(key, _)| *key);
+            pairs.order_by_key(|(key, _)| *key);
             let print = |(key, value): (&prost_reflect::MapKey, &Value)| {
                 let pair = entry
                     .fields()

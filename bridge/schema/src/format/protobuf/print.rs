@@ -13,6 +13,7 @@ use prost_reflect::{
     DynamicMessage, EnumDescriptor, ExtensionDescriptor, FieldDescriptor, Kind, MessageDescriptor,
     ServiceDescriptor, Syntax, Value,
 };
+use weir_protocol::small::OrderBy;
 
 use super::compile::Compiled;
 use super::names::{Names, camel_case, join};
@@ -83,7 +84,7 @@ impl Printer {
         let declared = proto.field.iter().filter_map(|f| message.get_field_by_name(f.name()));
         let mut fields: Vec<_> = declared.map(Field::of_message).collect();
         if self.is_normalized {
-            fields.sort_by_key(|field| field.proto.number());
+            fields.order_by_key(|field| field.proto.number());
         }
         let extensions: Vec<_> = message.child_extensions().map(Field::of_extension).collect();
         let mut scope =
@@ -127,7 +128,7 @@ impl Printer {
         let with_members = |(index, oneof)| Some((oneof, members.remove(&index)?));
         let mut oneofs: Vec<_> = (0..).zip(message.oneofs()).filter_map(with_members).collect();
         if self.is_normalized {
-            oneofs.sort_by_key(|(_, fields)| fields.first().map(|field| field.proto.number()));
+            oneofs.order_by_key(|(_, fields)| fields.first().map(|field| field.proto.number()));
         }
         let mut text = String::new();
         for (oneof, fields) in oneofs {
@@ -141,7 +142,7 @@ impl Printer {
 
     fn extends(&self, scope: &mut Scope, mut extensions: Vec<Field>) -> String {
         if self.is_normalized {
-            extensions.sort_by_key(|field| (field.proto.extendee.clone(), field.proto.number()));
+            extensions.order_by_key(|field| (field.proto.extendee.clone(), field.proto.number()));
         }
         let mut text = String::new();
         let extensions: Vec<_> = extensions.iter().collect();

@@ -6,6 +6,7 @@ use prost_reflect::prost_types::FieldDescriptorProto;
 use prost_reflect::prost_types::field_descriptor_proto::{Label, Type};
 use prost_reflect::{EnumDescriptor, FileDescriptor, Kind, MessageDescriptor, Syntax};
 use weir_protocol::bytes::put_varlong;
+use weir_protocol::small::OrderBy;
 
 use super::print::scalar_name;
 use super::wire;
@@ -215,7 +216,7 @@ impl Builder {
             named
                 .push((self.field(name, f.field_descriptor_proto(), f.kind(), &file), name.into()));
         }
-        named.sort_by_key(|(field, _)| field.number);
+        named.order_by_key(|(field, _)| field.number);
         let (fields, json_names): (Vec<Field>, Vec<Box<str>>) = named.into_iter().unzip();
         // A name from the .proto wins over another field's JSON name, because decoding prints it.
         let names = fields.iter().map(|field| field.name.clone());
