@@ -69,7 +69,8 @@ def main():
     expect.set_options(timeout=120_000)
     errors = []
     with sync_playwright() as playwright:
-        browser = playwright.chromium.launch(executable_path="/usr/bin/chromium", args=["--no-sandbox"])
+        arguments = ["--no-sandbox", "--disable-gpu"]
+        browser = playwright.chromium.launch(executable_path="/usr/bin/chromium-headless-shell", args=arguments)
         # Without the content security policy, only escaping keeps a report from running as a script.
         page = browser.new_context(bypass_csp=True).new_page()
         page.set_default_timeout(120_000)

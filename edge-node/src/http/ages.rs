@@ -15,7 +15,7 @@ use weir_admin::text::moment::Moment;
 use weir_client::{Client, FetchFrom, Partition};
 use weir_core::node::{OffsetStatus, Status, TopicStatus};
 use weir_net::runtime::sleep;
-use weir_protocol::small::SmallMap;
+use weir_protocol::small::{OrderBy, SmallMap};
 use weir_protocol::types::NodeId;
 
 /// Limits of one update. The next update continues with the remaining records.
@@ -162,7 +162,7 @@ impl Ages {
             Missing { position, lag, tried }
         });
         let mut missing: Vec<Missing> = missing.filter(|it| !is_cached(it)).collect();
-        missing.sort_by_key(|missing| missing.tried);
+        missing.order_by_key(|missing| missing.tried);
         missing
     }
 
@@ -222,7 +222,7 @@ pub async fn fill_in_lags(
     }
     let names: Vec<&str> = names.into_iter().collect();
     let Ok(mut cluster) = client.cluster(Some(&names)).await else { return forget_lags(status) };
-    cluster.topics.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+    cluster.topics.order_by(|one, other| one.name.cmp(&other.name));
     let find = |offset: &OffsetStatus| {
         let at = cluster.topics.binary_search_by(|topic| topic.name.cmp(&offset.topic)).ok()?;
         let topic = &cluster.topics[at];
@@ -234,7 +234,7 @@ pub async fn fill_in_lags(
         |it: &Partition| is_certain(it) && it.leader >= 0 && it.in_sync_replicas.contains(&own.0);
     let mut remote: Vec<_> = offsets().filter_map(find).collect();
     remote.retain(|(_, it)| is_certain(it) && !is_current(it));
-    remote.sort_unstable_by_key(|(name, partition)| (*name, partition.index));
+    remote.order_by_key(|(name, partition)| (*name, partition.index));
     remote.dedup_by_key(|(name, partition)| (*name, partition.index));
     let ends = groups::ends(client, &remote, timeout).await;
     for offset in status.groups.iter_mut().flat_map(|group| &mut group.offsets) {

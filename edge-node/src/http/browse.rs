@@ -14,7 +14,9 @@ use serde_json::json;
 use smol::lock::Mutex;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
-use weir_admin::readings::{Coverage, Limits, Reader, Readings, Search, Snapshot, Topics, View};
+use weir_admin::readings::{
+    Coverage, Kinds, Limits, Reader, Readings, Search, Snapshot, Topics, View,
+};
 use weir_admin::records::PAGE_TIME;
 use weir_admin::text::moment::Moment;
 use weir_schema::Unrestricted;
@@ -22,15 +24,29 @@ use weir_schema::Unrestricted;
 const SENSORS_MAX: usize = 100_000;
 /// The cache takes an eighth of the available memory, up to this much.
 const BYTES_MAX: u64 = 32 << 20;
+/// Each device has a table of its own, because several may publish to one topic. There are this
+/// many at most, each with this fraction of the limits.
+const DEVICES_MAX: usize = 4;
+const DEVICE_DIVISOR: usize = 8;
 /// The characters of a value that the API returns.
 const VALUE_CHARS: usize = 200;
 /// The cache is dropped when it has not been used for this long.
 const CACHED_FOR: Duration = Duration::from_secs(300);
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// The latest values. Each request brings them up to date.
+/// The tables of latest values with the time of their last use, oldest first. Each request brings
+/// one up to date.
 #[derive(Default)]
-pub struct Cache(Mutex<Option<(Readings, Instant)>>);
+pub struct Cache(Mutex<Vec<(Readings, Instant)>>);
+
+/// The sensors that a request asks for.
+#[derive(Clone, Copy, Default)]
+pub struct Selection<'a> {
+    pub filter: Option<&'a str>,
+    /// The client identifier of their publisher.
+    pub device: Option<&'a str>,
+    pub kinds: Kinds,
+}
 
 /// The body of `/api/v1/last`, which can be as large as the cache and is therefore sent in chunks.
 struct Last {
@@ -44,35 +60,72 @@ struct Last {
 impl Cache {
     pub fn tidy(&self) {
         if let Some(mut cache) = self.0.try_lock() {
-            cache.take_if(|(readings, used)| {
-                used.elapsed() > CACHED_FOR || readings.is_in_the_way()
+            cache.retain(|(readings, used)| {
+                used.elapsed() <= CACHED_FOR && !readings.is_in_the_way()
             });
         }
     }
 }
 
-/// Reads the log for at most `time`, and passes `show` the sensors that the client may read and
-/// that the parameters `filter` and `silent` select.
+impl Selection<'_> {
+    /// Reads the parameters `filter`, `device`, `silent` and `auxiliary`.
+    pub fn of(query: &Query) -> Selection<'_> {
+        let kinds = match query.get("auxiliary") {
+            _ if query.flag("silent") => Kinds::Silent,
+            Some(_) if query.flag("auxiliary") => Kinds::Auxiliary,
+            Some(_) => Kinds::Sensors,
+            None => Kinds::All,
+        };
+        let filter = query.get("filter").filter(|filter| !filter.trim().is_empty());
+        Selection { filter, device: query.get("device"), kinds }
+    }
+}
+
+/// Reads the log for at most `time`, and passes `show` the selected sensors that the client may
+/// read.
 pub async fn readings<T>(
     state: &State,
     access: &Access,
-    (query, time): (&Query, Duration),
-    show: impl FnOnce(&View<'_>, &Search) -> T,
+    (Selection { filter, device, kinds }, time): (Selection<'_>, Duration),
+    show: impl FnOnce(&View<'_>) -> T,
 ) -> weir_admin::Result<T> {
     let mut cache = state.readings.0.lock().await;
-    let (readings, used) = cache.get_or_insert_with(|| (empty(state), Instant::now()));
-    *used = Instant::now();
+    let readings = table_of(state, &mut cache, device);
     let hidden_schemas = update(state, access, readings, time).await?;
-    let search = &Search::new(query.get("filter").unwrap_or(""), query.flag("silent"));
+    let search = &Search::new(filter.unwrap_or(""), kinds);
     let may_read = &|topic: &str| access.may_read(topic);
-    let reader = Reader { may_read, hidden_schemas, search, now: Moment::now().0 };
-    Ok(show(&readings.view(&reader), search))
+    // As everything else about a device, its topics are also subject to the MQTT ACLs.
+    let may_receive: &dyn Fn(&str) -> bool = &|topic| access.may_receive(topic);
+    let may_receive = device.map(|_| may_receive);
+    let reader = Reader { may_read, may_receive, hidden_schemas, search, now: Moment::now().0 };
+    Ok(show(&readings.view(&reader)))
 }
 
-fn empty(state: &State) -> Readings {
-    let bytes = (memory::available() / 8).min(BYTES_MAX) as usize;
-    let limits = Limits { sensors: SENSORS_MAX, bytes, value_chars: VALUE_CHARS };
-    Readings::new(&state.client, decoder(state, &Unrestricted), Vec::new(), limits)
+/// Finds or adds the table of one device, or that of all sensors.
+fn table_of<'a>(
+    state: &State,
+    cache: &'a mut Vec<(Readings, Instant)>,
+    device: Option<&str>,
+) -> &'a mut Readings {
+    let found = cache.iter().position(|(readings, _)| readings.device() == device);
+    let readings = found.map_or_else(|| empty(state, device), |at| cache.remove(at).0);
+    cache.push((readings, Instant::now()));
+    let mut devices = (0..cache.len()).rev().filter(|at| cache[*at].0.device().is_some());
+    if let Some(oldest) = devices.nth(DEVICES_MAX) {
+        cache.remove(oldest);
+    }
+    &mut cache.last_mut().expect("a table was just added").0
+}
+
+fn empty(state: &State, device: Option<&str>) -> Readings {
+    let divisor = if device.is_some() { DEVICE_DIVISOR } else { 1 };
+    let bytes = (memory::available() / 8).min(BYTES_MAX) as usize / divisor;
+    let limits = Limits { sensors: SENSORS_MAX / divisor, bytes, value_chars: VALUE_CHARS };
+    let readings = Readings::new(&state.client, decoder(state, &Unrestricted), Vec::new(), limits);
+    match device {
+        Some(client_id) => readings.of_device(client_id),
+        None => readings,
+    }
 }
 
 /// Returns the schemas that the client may not read: all share the cache, but not that permission.
@@ -108,8 +161,8 @@ async fn update(
 pub async fn last(call: Call) -> Reply {
     let state = call.state();
     let _turn = Turn::wait(state).await.ok_or_else(|| error(503, Turn::BUSY))?;
-    let request = (&call.parameters, PAGE_TIME);
-    let last = readings(state, &call.access, request, |view, _| Last::new(state, view)).await?;
+    let request = (Selection::of(&call.parameters), PAGE_TIME);
+    let last = readings(state, &call.access, request, |view| Last::new(state, view)).await?;
     let mut at = Some(0);
     let mut first = br#"{"sensors":["#.to_vec();
     first.append(&mut last.chunk(&mut at));
@@ -129,10 +182,13 @@ pub async fn last(call: Call) -> Reply {
 
 impl Last {
     fn new(state: &State, view: &View<'_>) -> Last {
-        let silent = view.sensors().enumerate().filter(|(_, sensor)| sensor.is_silent());
+        let positions = |holds: &dyn Fn(usize) -> bool| {
+            json!((0..view.count()).filter(|at| holds(*at)).collect::<Vec<_>>())
+        };
         let tail = format!(
-            r#"],"silent":{},"complete":{},"records":{},"more":{},"now":{}}}"#,
-            json!(silent.map(|(at, _)| at).collect::<Vec<_>>()),
+            r#"],"silent":{},"auxiliary":{},"complete":{},"records":{},"more":{},"now":{}}}"#,
+            positions(&|at| view.sensor(at).is_silent()),
+            positions(&|at| view.sensor(at).is_auxiliary()),
             *view.coverage() == Coverage::Complete,
             view.records(),
             view.is_full(),

@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 use weir_mqtt::ClientStatus;
 use weir_net::auth::Authority;
 use weir_net::runtime::unblock;
-use weir_protocol::auth::{Authorizer, Client, Operation, Principal, ResourceType};
+use weir_protocol::auth::{Authorizer, Client, MqttAction, Operation, Principal, ResourceType};
 
 /// The lifetime of a browser's session.
 const SESSION: Duration = Duration::from_secs(7 * 24 * 3_600);
@@ -103,6 +103,11 @@ impl Access {
     /// Whether the records of a topic may be shown.
     pub fn may_read(&self, topic: &str) -> bool {
         self.rights.allows(&self.client(), Operation::Read, ResourceType::Topic, topic)
+    }
+
+    /// Whether the MQTT ACLs would let this client receive a topic.
+    pub fn may_receive(&self, topic: &str) -> bool {
+        self.rights.allows_mqtt(&self.client(), "", MqttAction::Receive, topic)
     }
 
     pub fn may_produce(&self, topic: &str) -> bool {

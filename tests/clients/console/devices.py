@@ -12,7 +12,7 @@ def manage_live(browser):
     page.get_by_role("button", name="Show").click()
     expect(page.get_by_role("link", name="zigbee2mqtt")).to_have_count(0)
     page.get_by_role("link", name="DVES_4F21A0").click()
-    for text in ["cmnd/tasmotas/#", "tele/plug-1/LWT", "Connection lost"]:
+    for text in ["cmnd/tasmotas/#", "tele/plug-1/LWT", "Connection lost", "tele/plug-1/SENSOR", "Power 46"]:
         expect(page.locator("main")).to_contain_text(text)
 
     page.get_by_label("Topic", exact=True).fill("cmnd/plug-1/Backlog")

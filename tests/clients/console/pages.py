@@ -3,7 +3,7 @@
 The gateway has the topic `sensors`, a reading `21.5` of plant/line1/temp, one that
 is a script, the subscriber panel-3, the group `panel`, the query `warm`, and a mirror `central` and a sink `hook`
 whose targets are down.
-Creating the file `restart` in FOLDER makes the test restart the gateway and then delete the file.
+Creating the file `stop` or `start` in FOLDER makes the test stop or start the gateway and then delete the file.
 """
 
 import time
@@ -12,7 +12,7 @@ import urllib.request
 from pathlib import Path
 
 from browser import FOLDER, URL, audit, chromium, new_page
-from playwright.sync_api import expect
+from playwright.sync_api import Page, expect
 
 PAGES = ["", "readings", "devices", "topics", "topic?name=sensors", "groups", "groups?name=panel&to=earliest",
          "schemas", "schemas?name=sensors-value", "queries?drop=warm", "mirrors", "connectors", "site",
@@ -116,6 +116,8 @@ def work(page):
     page.get_by_role("button", name="Resume central").click()
     expect(page.get_by_role("button", name="Pause central")).to_be_visible()
 
+    expect(page.get_by_role("link", name="Users")).to_have_count(0)
+    page.get_by_text("More", exact=True).click()
     page.get_by_role("link", name="Users").click()
     page.get_by_label("User (* for all)").fill("ann")
     page.get_by_label("Resource name (* for all)").fill("sensors")
@@ -164,30 +166,46 @@ def preview(page):
     expect(editor).to_have_value("SELECT not sent yet")
 
 
+def tell_gateway_to(action: str) -> None:
+    (FOLDER / action).touch()
+    while (FOLDER / action).exists():
+        time.sleep(0.1)
+
+
 def stay(page):
     """A page stays up to date, even across a restart of the gateway, and keeps what the user has typed."""
     page.goto(f"{URL}/topic?name=sensors")
     page.get_by_label("Key", exact=True).fill("not sent yet")
     say("22.5")
     expect(page.get_by_role("cell", name="22.5", exact=True)).to_be_visible()
-    page.get_by_role("button", name="Pause").click()
+    page.get_by_label("Auto-refresh").uncheck()
     say("23.5")
     page.wait_for_timeout(2500)
     expect(page.get_by_role("cell", name="23.5", exact=True)).to_have_count(0)
-    page.get_by_role("button", name="Resume").click()
+    page.get_by_label("Auto-refresh").check()
     expect(page.get_by_role("cell", name="23.5", exact=True)).to_be_visible()
-    (FOLDER / "restart").touch()
+    tell_gateway_to("stop")
     expect(page.get_by_text("this page may be out of date")).to_be_visible()
-    while (FOLDER / "restart").exists():
-        time.sleep(0.1)
+    tell_gateway_to("start")
     say("24.5")
     expect(page.get_by_role("cell", name="24.5", exact=True)).to_be_visible()
     expect(page.get_by_text("this page may be out of date")).to_be_hidden()
     expect(page.get_by_label("Key", exact=True)).to_have_value("not sent yet")
 
 
+def on_a_phone(page: Page) -> None:
+    """A wide table and the menu fit the screen."""
+    page.goto(f"{URL}/mirrors")
+    expect(page.get_by_role("button", name="Pause central")).to_be_in_viewport(ratio=0.9)
+    page.get_by_text("More", exact=True).click()
+    expect(page.get_by_role("link", name="Connectors")).to_be_in_viewport(ratio=0.9)
+    page.keyboard.press("Escape")
+    expect(page.get_by_role("link", name="Connectors")).to_have_count(0)
+
+
 with chromium() as browser:
     look_at_all(browser)
+    on_a_phone(new_page(browser, viewport={"width": 360, "height": 700}))
     work(new_page(browser, java_script_enabled=False))
     work(new_page(browser))
     preview(new_page(browser))

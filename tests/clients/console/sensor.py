@@ -112,7 +112,7 @@ def with_javascript(browser):
     expect(page.locator("#records h3")).to_contain_text("before")
     expect(page.locator(".summary")).to_contain_text("Maximum 2150")
 
-    page.get_by_role("button", name="Pause").click()
+    page.get_by_label("Auto-refresh").uncheck()
     expect(chart).to_be_visible()
     chart.evaluate(PINCH)
     expect(reset).to_be_visible()

@@ -20,7 +20,16 @@ def follow(page, name):
 
 
 def without_javascript(page):
-    page.goto(f"{URL}/readings")
+    page.goto(URL)
+    while page.get_by_text("Still checking for silent sensors").count():
+        page.reload()
+    expect(row(page, "tele/freezer/SENSOR")).to_contain_text("silent 2 h")
+    follow(page, "Readings")
+    expect(page.locator("main")).not_to_contain_text("homeassistant")
+    follow(page, "5 discovery, status or command topics")
+    follow(page, "zigbee2mqtt/")
+    expect(link(page, "homeassistant/sensor/0x1/battery/config")).to_be_visible()
+    follow(page, "Show all sensors")
     expect(row(page, "pump/")).to_contain_text("130 sensors")
     expect(row(page, "zigbee2mqtt/")).to_contain_text("1 silent")
     follow(page, "zigbee2mqtt/")
@@ -50,11 +59,11 @@ def without_javascript(page):
 
 
 def open_and_publish(page):
-    for name in ["zigbee2mqtt/", "odd/", "tele/", "freezer/"]:
+    for name in ["zigbee2mqtt/", "odd/", "tele/"]:
         follow(page, name)
     expect(row(page, "camera")).to_contain_text("binary, 12 B: ff d8")
     expect(row(page, r"\u{202e}\u{1b}[2J")).to_contain_text("<script>")
-    message = ["-q", "1", "-t", "tele/freezer/door", "-m", "shut"]
+    message = ["-q", "1", "-t", "tele/door", "-m", "shut"]
     subprocess.run(["mosquitto_pub", "-p", ARGUMENTS[0], *message], check=True)
     expect(row(page, "door")).to_contain_text("shut")
 

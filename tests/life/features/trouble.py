@@ -182,7 +182,8 @@ def views(site, gateway):
     problems = warnings(gateway.api("status")["problems"])
     console = html.unescape(gateway.request("/", site.admin)[1])
     metrics = gateway.request("/metrics", site.admin)[1].splitlines()
-    verdicts = {not problems, "All is well." in console, "weir_healthy 1" in metrics}
+    is_healthy = "All is well." in console or "The gateway is healthy, but" in console
+    verdicts = {not problems, is_healthy, "weir_healthy 1" in metrics}
     if len(verdicts) > 1:
         raise NotYet(f"the console or the metrics of {gateway} disagree with {problems}")
     for problem in problems:

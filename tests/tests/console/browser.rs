@@ -1,22 +1,10 @@
 //! Runs the scripts of `tests/clients/console`, which drive Chromium.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
+use weir_tests::chromium::axe;
 use weir_tests::tools::python;
-use weir_tests::{Gateway, cache, installed, skipped};
-
-fn axe() -> PathBuf {
-    installed("node").join("npm/node_modules/axe-core/axe.min.js")
-}
-
-/// Reports the test as skipped if there is no browser.
-pub fn is_installed() -> bool {
-    let is_installed = axe().exists() && Path::new("/usr/bin/chromium").exists();
-    if !is_installed {
-        skipped("the console in a browser: there is no Chromium, or no npm");
-    }
-    is_installed
-}
+use weir_tests::{Gateway, cache};
 
 /// The directory with a script's screenshots. They are kept until the script runs again.
 pub fn pictures(script: &str) -> PathBuf {

@@ -122,10 +122,9 @@ fn history_and_alarms_are_recorded_unwatched_and_alarms_survive_a_restart() {
 
 #[test]
 fn the_flow_shows_rates_and_leads_to_the_trouble() {
-    if !browser::is_installed() {
+    if !weir_tests::chromium::prepare("the console") {
         return;
     }
-    weir_tests::network::use_private_loopback();
     let mut gateway = Gateway::new("console-flow").config(PLANT);
     gateway.start();
     publish(&gateway, "zigbee2mqtt/hall", r#"{"temperature":23.5,"humidity":48,"battery":97}"#);

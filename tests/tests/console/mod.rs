@@ -17,10 +17,9 @@ use weir_tests::{Gateway, Site, release_binary, wait_for};
 
 #[test]
 fn a_person_finds_readings_and_changes_topics_and_mirrors() {
-    if !browser::is_installed() {
+    if !weir_tests::chromium::prepare("the console") {
         return;
     }
-    weir_tests::network::use_private_loopback();
     // Nothing listens on port 1.
     let mirror = "mirror=[{name=\"central\",bootstrap=[\"127.0.0.1:1\"],topics=[\"sensors\"],\
                   prefix=\"gw1.\"}]";
@@ -52,9 +51,13 @@ fn a_person_finds_readings_and_changes_topics_and_mirrors() {
     let output = thread::scope(|scope| {
         let browsing = scope.spawn(|| run_for(&mut browser, Duration::from_secs(1_200)));
         while !browsing.is_finished() {
-            if pictures.join("restart").exists() {
-                gateway.restart();
-                std::fs::remove_file(pictures.join("restart")).unwrap();
+            if pictures.join("stop").exists() {
+                gateway.kill();
+                std::fs::remove_file(pictures.join("stop")).unwrap();
+            }
+            if pictures.join("start").exists() {
+                gateway.start();
+                std::fs::remove_file(pictures.join("start")).unwrap();
             }
             thread::sleep(Duration::from_millis(50));
         }
@@ -63,6 +66,22 @@ fn a_person_finds_readings_and_changes_topics_and_mirrors() {
     panel.kill().unwrap();
     panel.wait().unwrap();
     output.success();
+}
+
+#[test]
+fn a_feature_is_listed_under_more_until_it_is_used() {
+    let gateway = Gateway::started("console-tabs");
+    let has_tab = |path: &str, feature: &str| {
+        let (code, page) = gateway.http(path).unwrap();
+        assert_eq!(code, 200, "{path}");
+        page.find(&format!("href=\"{feature}\"")).unwrap() < page.find(">More<").unwrap()
+    };
+    for feature in ["schemas", "queries", "groups", "mirrors", "connectors", "site", "users"] {
+        assert!(!has_tab("/", feature) && has_tab(&format!("/{feature}"), feature), "{feature}");
+    }
+    gateway.weir(&["produce", "boiler", "--value", "61"]).success();
+    gateway.weir(&["sql", "CREATE STREAM hot AS SELECT * FROM boiler"]).success();
+    wait_for("the tab", WHOLE, || has_tab("/", "queries").then_some(()));
 }
 
 /// Ann logs in through the form, and her page receives updates until her password changes.

@@ -8,7 +8,7 @@ use weir_tests::{Gateway, free_port};
 
 #[test]
 fn a_person_filters_a_topic_and_inspects_its_records() {
-    if !browser::is_installed() {
+    if !weir_tests::chromium::prepare("the console") {
         return;
     }
     let registry = format!("schemas.listen=127.0.0.1:{}", free_port());

@@ -19,7 +19,7 @@ fn a_history_has_exactly_the_records_of_its_sensor() {
 
 #[test]
 fn a_person_explores_the_history_of_a_sensor() {
-    if !browser::is_installed() {
+    if !weir_tests::chromium::prepare("the console") {
         return;
     }
     let gateway = Gateway::started("sensor-page");

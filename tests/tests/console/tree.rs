@@ -9,7 +9,7 @@ use weir_protocol::wire::topics::{
     DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
 };
 use weir_tests::numbered::{client, create, first_timestamp};
-use weir_tests::tools::{command, rss_kib, run_for, run_with_input};
+use weir_tests::tools::{command, rss_kib, run, run_for, run_with_input};
 use weir_tests::{Gateway, Site, long, release_binary, say, skipped, wait_for};
 
 const PATIENCE: Duration = Duration::from_secs(180);
@@ -98,6 +98,11 @@ fn page(gateway: &Gateway, query: &str) -> String {
     wait_for("the page", PATIENCE, || gateway.http(&format!("/readings?{query}"))).1
 }
 
+/// Waits until a page has read enough of the log to contain a text.
+fn page_with(gateway: &Gateway, path: &str, text: &str) -> String {
+    wait_for(text, PATIENCE, || Some(gateway.http(path)?.1).filter(|page| page.contains(text)))
+}
+
 fn last(gateway: &Gateway, args: &[&str]) -> Value {
     serde_json::from_str(&gateway.weir(&[&["last", "--json"], args].concat()).success()).unwrap()
 }
@@ -142,6 +147,49 @@ fn silent_sensors_are_the_same_everywhere_and_after_a_restart() {
     let page = page(&gateway, "silent=1");
     assert!(page.contains("3 silent sensors"), "{page}");
     assert!(silent.iter().all(|name| page.contains(&format!(">{name}</a>"))), "{page}");
+    let first = page_with(&gateway, "/", "3 of 8 sensors");
+    assert!(silent.iter().all(|name| first.contains(name)) && !first.contains("All is well"));
+}
+
+#[test]
+fn discovery_topics_are_no_sensors_but_can_be_found() {
+    const CONFIG: &str = "homeassistant/sensor/0x1/battery/config";
+    let gateway = Gateway::started("tree-discovery");
+    let mut past = house(&gateway);
+    // A sensor whose will replaces its value is still a sensor.
+    past.add("meter/water", b"offline", &[0], &[]);
+    past.flush();
+    let counts = ["", "auxiliary=0", "auxiliary=1"].map(|query| listed(&gateway, query).len());
+    assert_eq!(counts, [13, 8, 5]);
+    assert_eq!(api(&gateway, "filter=battery")["auxiliary"], serde_json::json!([0]));
+    let tree = page(&gateway, "");
+    assert!(tree.contains(">8 sensors<") && !tree.contains("homeassistant"), "{tree}");
+    for query in ["auxiliary=1", "filter=battery"] {
+        assert!(page(&gateway, query).contains(CONFIG), "{query}");
+    }
+    let table = gateway.weir(&["last"]);
+    assert!(table.stdout.lines().count() == 9 && table.stderr.contains("5 discovery"), "{table:?}");
+    assert!(gateway.weir(&["last", "#"]).success().contains(CONFIG));
+    assert_eq!(last(&gateway, &[])[CONFIG]["auxiliary"], true);
+}
+
+#[test]
+fn a_device_is_shown_with_its_own_values_even_on_a_topic_that_others_use() {
+    let gateway = Gateway::started("tree-devices");
+    for n in 1..=6 {
+        let port = gateway.mqtt_port;
+        run(&mut command(&format!("mosquitto_pub -p {port} -q 1 -i pump{n} -t flow -m {n}.5")))
+            .success();
+    }
+    let mut past = Past::of(&gateway, "imported");
+    past.add("level", b"9", &[0], &[("mqtt.client_id", "pump1")]);
+    past.flush();
+    // These are more devices than the cache holds.
+    for n in (1..=6).chain([1]) {
+        assert_eq!(listed(&gateway, &format!("device=pump{n}")), [format!("sensors flow {n}.5")]);
+    }
+    assert!(page_with(&gateway, "/device?id=pump2", ">flow</a>").contains(">2.5<"));
+    assert_eq!(listed(&gateway, "filter=flow"), ["sensors flow 6.5"]);
 }
 
 #[test]
@@ -223,6 +271,7 @@ fn names_and_counts_come_only_from_topics_that_the_user_may_read() {
     let page = page(&gateway, "");
     assert!(page.contains(">2 sensors<") && page.contains(">2 silent<"), "{page}");
     assert!(!page.contains("vault") && !page.contains("hall%2Fcode"), "{page}");
+    assert!(!page_with(&gateway, "/", "2 of 2 sensors").contains("hall/code"));
 }
 
 #[test]
@@ -279,7 +328,7 @@ fn every_sensor_of_a_large_site_is_found_in_little_memory() {
 
 #[test]
 fn a_person_browses_the_tree_and_finds_the_silent_sensors() {
-    if !browser::is_installed() {
+    if !weir_tests::chromium::prepare("the console") {
         return;
     }
     let gateway = Gateway::started("tree-browser");

@@ -8,6 +8,7 @@ use serde::{Serialize, Serializer};
 use std::cmp::{Ordering, Reverse};
 use std::collections::HashMap;
 use weir_mirror::fleet::record::TOPIC;
+use weir_protocol::small::OrderBy;
 
 /// Statements about the fleet as a whole.
 #[derive(Default)]
@@ -66,7 +67,7 @@ impl Overview {
         mut findings: Findings,
     ) -> Overview {
         check_versions(&mut sites);
-        sites.sort_unstable_by(by_urgency);
+        sites.order_by(by_urgency);
         if sites.is_empty() {
             let message = "No site has reported yet, and none is expected. Set fleet.name on the \
                            gateways, and list them with `weir fleet expect`.";

@@ -13,6 +13,7 @@
 //! A sensor is saved whenever it changes its state, so that it can be missed after a restart, when
 //! retention has long deleted its readings. Candidates are not saved.
 
+use crate::readings::{is_control_topic, is_reading};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeSet, HashMap};
 use weir_mirror::fleet::Sensors;
@@ -79,6 +80,7 @@ enum State {
 pub struct Reading<'a> {
     pub name: String,
     pub topic: &'a str,
+    pub value: &'a [u8],
     pub at_ms: i64,
     pub is_retained: bool,
 }
@@ -92,14 +94,20 @@ impl Table {
     /// Applies a saved record. Call it before any reading is added.
     pub fn restore(&mut self, name: &str, sensor: Option<Sensor>) {
         self.sensors.remove(name);
+        self.unsaved.remove(name);
         let Some(mut sensor) = sensor else { return };
+        // Versions before 0.4 took these for sensors.
+        if is_control_topic(name) {
+            self.unsaved.insert(name.into());
+            return;
+        }
         if sensor.state == State::Silent && sensor.timeout_ms != self.timeout_ms {
             sensor.state = State::Live;
         }
         self.sensors.insert(name.into(), Sensor { is_restored: true, is_saved: true, ..sensor });
     }
 
-    pub fn add(&mut self, Reading { name, topic, at_ms, is_retained }: Reading<'_>) {
+    pub fn add(&mut self, Reading { name, topic, value, at_ms, is_retained }: Reading<'_>) {
         let first = || Sensor {
             topic: topic.into(),
             last_ms: at_ms,
@@ -109,7 +117,8 @@ impl Table {
         };
         let window_ms = self.window_ms();
         let Some(sensor) = self.sensors.get_mut(&name) else {
-            if self.sensors.len() < SENSORS_MAX && name.len() <= NAME_BYTES_MAX {
+            let fits = self.sensors.len() < SENSORS_MAX && name.len() <= NAME_BYTES_MAX;
+            if fits && is_reading(Some(value), is_retained) && !is_control_topic(&name) {
                 self.sensors.insert(name, first());
             }
             return;
@@ -272,7 +281,13 @@ mod tests {
         fn check(&mut self, readings: &[i64], minute: i64) -> (u32, u32) {
             for at in readings {
                 let (name, at_ms) = ("level".into(), at * MINUTE_MS);
-                self.0.add(Reading { name, topic: "tanks", at_ms, is_retained: false });
+                self.0.add(Reading {
+                    name,
+                    topic: "tanks",
+                    value: b"1",
+                    at_ms,
+                    is_retained: false,
+                });
             }
             self.0.advance(minute * MINUTE_MS);
             for (name, sensor) in self.0.unsaved() {
@@ -317,6 +332,20 @@ mod tests {
         site.restart();
         assert_eq!(site.check(&[1, 2, 3], 70), (0, 0));
         assert_eq!((site.check(&[], MONTH), site.1.len()), ((0, 0), 0));
+    }
+
+    #[test]
+    fn discovery_topics_and_wills_are_no_sensors_even_if_they_were_saved_as_such() {
+        let (mut site, discovery) = (Site::default(), "homeassistant/sensor/tank/config");
+        site.1.insert(discovery.into(), r#"{"state":"silent","readings":3}"#.into());
+        site.restart();
+        for (name, value) in [(discovery, "{}"), ("tank/status", "online")] {
+            for at_ms in [MINUTE_MS, 2 * MINUTE_MS, 3 * MINUTE_MS] {
+                let (name, value) = (name.into(), value.as_bytes());
+                site.0.add(Reading { name, topic: "tanks", value, at_ms, is_retained: true });
+            }
+        }
+        assert_eq!((site.check(&[], 60), site.1.len()), ((0, 0), 0));
     }
 
     #[test]

@@ -17,7 +17,7 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 use weir_client::{
     Client, FetchFrom, FetchLimits, Handling, OpenBatch, RecordCursor, RecordRef, RequestKind,
-    Topic,
+    Topic, headers,
 };
 use weir_protocol::auth::matches;
 use weir_protocol::batch::Record;
@@ -41,11 +41,14 @@ pub struct Readings {
     filters: Vec<String>,
     limits: Limits,
     since: Option<i64>,
+    device: Option<String>,
     table: Table,
     /// The progress in each of the table's sources. `None` marks the slot of a deleted topic.
     topics: Vec<Option<Followed>>,
     /// The partition whose turn it is to be read backwards, counted across topics.
     turn: usize,
+    /// The last time at which no new records were waiting.
+    caught_up: Instant,
 }
 
 /// A source and a partition.
@@ -61,12 +64,32 @@ impl Readings {
     ) -> Readings {
         let (client, table, topics) =
             (client.budgeted(), Table::new(limits, client.budget()), Vec::new());
-        Readings { client, decoder, filters, limits, since: None, table, topics, turn: 0 }
+        Readings {
+            client,
+            decoder,
+            filters,
+            limits,
+            since: None,
+            device: None,
+            table,
+            topics,
+            turn: 0,
+            caught_up: Instant::now(),
+        }
     }
 
     /// Does not look back beyond a time.
     pub fn since(self, time: i64) -> Readings {
         Readings { since: Some(time), ..self }
+    }
+
+    /// Reads only the records that the MQTT client with this identifier has published.
+    pub fn of_device(self, client_id: &str) -> Readings {
+        Readings { device: Some(client_id.into()), ..self }
+    }
+
+    pub fn device(&self) -> Option<&str> {
+        self.device.as_deref()
     }
 
     /// Lifts the limit that [`Readings::since`] has set.
@@ -90,6 +113,9 @@ impl Readings {
             // New records come first, but a flood of them must not stop the look back.
             if !behind.is_empty() && (idle == partitions.len() || left > time / 4) {
                 behind = self.read_new(&behind).await?;
+                if behind.is_empty() {
+                    self.caught_up = Instant::now();
+                }
             } else {
                 self.turn = (self.turn + 1) % partitions.len();
                 idle = if self.read_old(partitions[self.turn]).await? { 0 } else { idle + 1 };
@@ -105,7 +131,8 @@ impl Readings {
         let sources = self.table.sources.iter().zip(&self.topics);
         let may_read = sources.map(|(source, it)| it.is_some() && (reader.may_read)(&source.name));
         let may_read: Vec<bool> = may_read.collect();
-        View::new(&self.table, &may_read, self.coverage_of(&may_read), reader)
+        let progress = (self.coverage_of(&may_read), self.caught_up.elapsed());
+        View::new(&self.table, &may_read, progress, reader)
     }
 
     pub fn coverage(&self) -> Coverage {
@@ -416,6 +443,12 @@ impl Readings {
             if !wanted.contains(&offset) {
                 continue;
             }
+            if self.device().is_some_and(|it| publisher(batch, &record) != Some(it.as_bytes())) {
+                if pace.count(0) {
+                    pace.share_thread().await;
+                }
+                continue;
+            }
             let decoded = self.decoder.value(record.value).await?;
             let value = decoded.as_ref().map_or(record.value, |it| Some(it.json.as_bytes()));
             let arrival = Arrival {
@@ -435,4 +468,10 @@ impl Readings {
         }
         Ok(())
     }
+}
+
+/// The MQTT client that has published a record on this site. A Kafka client can write any header.
+fn publisher<'a>(batch: &OpenBatch, record: &Record<'a>) -> Option<&'a [u8]> {
+    let (_, client_id) = record.headers.iter().find(|(name, _)| *name == headers::CLIENT_ID)?;
+    client_id.filter(|_| !batch.header().is_external())
 }

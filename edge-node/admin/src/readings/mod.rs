@@ -4,6 +4,8 @@
 //! the newest backwards, so current values appear immediately and a sensor that fell silent long
 //! ago appears eventually. Nothing is stored: the result depends only on the log and the time, so
 //! it is the same after a restart, on every gateway of a site, and in `weir last`.
+//!
+//! Discovery, status and command topics are *auxiliary*: they can be found, but are not sensors.
 
 mod cadence;
 mod cursor;
@@ -16,10 +18,11 @@ mod topics;
 mod view;
 
 pub use follow::{Coverage, Readings};
+pub use role::{is_control_topic, is_reading};
 pub use summary::{Field, Summary, printable};
 pub use table::Limits;
 pub use topics::{Topics, query_outputs};
-pub use view::{Reader, Search, Sensor, Snapshot, View};
+pub use view::{Kinds, Reader, Search, Sensor, Snapshot, View};
 
 use super::Result;
 use crate::text::lossy;

@@ -1,7 +1,7 @@
 //! The table of sensors: one entry for each name in each Kafka topic, in tree order.
 
 use super::cadence::Cadence;
-use super::role::{is_control_topic, is_presence};
+use super::role::{is_control_topic, is_reading};
 use super::text::{Dictionary, Text};
 use super::{HEADER_MQTT_TOPIC, with_site};
 use crate::records::{can_spare, grow_cache, is_needed_back};
@@ -86,6 +86,7 @@ pub(super) struct Flags {
     is_control_record: bool,
     is_retained: bool,
     has_changed: bool,
+    has_reading: bool,
 }
 
 /// The headers that matter here.
@@ -183,6 +184,7 @@ impl Table {
         };
         let known = &mut self.entries[at];
         known.flags.has_changed = known.flags.has_changed || known.value_hash != value_hash(record);
+        known.flags.has_reading = known.flags.has_reading || marks.has_reading(record);
         if !known.is_replaced_by(arrival, now) {
             if arrival.timestamp <= known.timestamp {
                 known.cadence.add(arrival.timestamp);
@@ -241,7 +243,7 @@ impl Table {
         let has_room = self.bytes <= bytes_max + bytes_max / 8;
         let kept = value.filter(|_| has_room).unwrap_or_default();
         self.sources[arrival.source as usize].is_full |= !has_room;
-        let is_deletion = value.is_none_or(|it| it.is_empty() && marks.is_retained);
+        let has_reading = marks.has_reading(arrival.record);
         let topic = &self.sources[arrival.source as usize].name;
         let feed = match marks.cluster.filter(|_| is_mqtt) {
             // The suffix after a dot changes with each restore.
@@ -265,9 +267,8 @@ impl Table {
                 is_mqtt,
                 has_value: value.is_some(),
                 is_retained: marks.is_retained,
-                is_control_record: is_deletion && !marks.is_left_out
-                    || marks.is_from_centre && !is_mqtt
-                    || value.is_some_and(is_presence),
+                is_control_record: !has_reading || marks.is_from_centre && !is_mqtt,
+                has_reading,
                 ..Flags::default()
             },
         }
@@ -348,6 +349,10 @@ impl Table {
 }
 
 impl Entry {
+    pub fn is_auxiliary(&self) -> bool {
+        self.flags.is_control_topic || !self.flags.has_reading
+    }
+
     /// Whether this is a setting, a command or a will, which is not expected to repeat.
     pub fn is_setting(&self) -> bool {
         let Flags { is_control_topic, is_control_record, is_retained, has_changed, .. } =
@@ -399,6 +404,10 @@ impl<'a> Marks<'a> {
             }
         }
         marks
+    }
+
+    fn has_reading(&self, record: &Record<'_>) -> bool {
+        self.is_left_out || is_reading(record.value, self.is_retained)
     }
 }
 

@@ -6,6 +6,7 @@ use super::summary::Summary;
 use super::table::{Entry, Table};
 use super::text::{Dictionary, Text};
 use std::collections::BTreeSet;
+use std::time::Duration;
 use weir_net::filter_is_valid;
 use weir_protocol::auth::matches;
 
@@ -16,6 +17,8 @@ const SEARCH_WORDS_MAX: usize = 8;
 pub struct Reader<'a> {
     /// Whether the client may read a Kafka topic.
     pub may_read: &'a dyn Fn(&str) -> bool,
+    /// Whether the client may receive an MQTT topic, where that matters too.
+    pub may_receive: Option<&'a dyn Fn(&str) -> bool>,
     pub hidden_schemas: BTreeSet<u32>,
     pub search: &'a Search,
     pub now: i64,
@@ -28,7 +31,16 @@ pub struct Search {
     filter: Option<String>,
     /// In lower case. Each must occur in the name or the station.
     words: Vec<String>,
-    is_silent_only: bool,
+    kinds: Kinds,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub enum Kinds {
+    #[default]
+    All,
+    Sensors,
+    Silent,
+    Auxiliary,
 }
 
 /// The selected sensors in tree order: by station, then by name.
@@ -36,10 +48,14 @@ pub struct View<'a> {
     table: &'a Table,
     /// The index of each entry, and the number of silent sensors up to and including it.
     rows: Vec<(u32, u32)>,
+    sensor_count: usize,
+    auxiliary_count: usize,
     hidden_schemas: BTreeSet<u32>,
     coverage: Coverage,
     records: u64,
     is_full: bool,
+    /// Silence is measured up to this time, because later readings may not have been read yet.
+    read_until: i64,
     now: i64,
 }
 
@@ -59,17 +75,13 @@ pub struct Snapshot {
 
 impl Search {
     /// `text` is an MQTT topic filter if it has a wildcard, and otherwise a list of words.
-    pub fn new(text: &str, is_silent_only: bool) -> Search {
+    pub fn new(text: &str, kinds: Kinds) -> Search {
         let text = text.trim();
         if text.contains(['+', '#']) && filter_is_valid(text) {
-            return Search { filter: Some(text.into()), words: Vec::new(), is_silent_only };
+            return Search { filter: Some(text.into()), words: Vec::new(), kinds };
         }
         let words = text.split_whitespace().take(SEARCH_WORDS_MAX).map(str::to_lowercase);
-        Search { filter: None, words: words.collect(), is_silent_only }
-    }
-
-    pub fn selects_all(&self) -> bool {
-        self.filter.is_none() && self.words.is_empty() && !self.is_silent_only
+        Search { filter: None, words: words.collect(), kinds }
     }
 
     fn finds(&self, station: &str, text: &Text) -> bool {
@@ -91,15 +103,19 @@ impl<'a> View<'a> {
     pub(super) fn new(
         table: &'a Table,
         may_read: &[bool],
-        coverage: Coverage,
+        (coverage, lag): (Coverage, Duration),
         reader: &Reader<'_>,
     ) -> View<'a> {
+        let read_until = reader.now - lag.as_millis() as i64;
         let entry = |at: &u32| &table.entries[*at as usize];
         let is_readable = |it: &&Entry| may_read[it.source as usize] && !it.flags.is_derived;
         let (mut rows, mut silent) = (Vec::new(), 0);
+        let (mut sensor_count, mut auxiliary_count) = (0, 0);
         for twins in table.order.split_inclusive(|at| !entry(at).flags.has_twin) {
             let first = entry(&twins[0]);
-            if !reader.search.finds(&table.source(first).station, &first.text) {
+            if !reader.search.finds(&table.source(first).station, &first.text)
+                || reader.may_receive.is_some_and(|may_receive| !may_receive(first.text.name()))
+            {
                 continue;
             }
             for at in twins.iter().filter(|at| is_readable(&entry(at))) {
@@ -107,9 +123,18 @@ impl<'a> View<'a> {
                 if twins.len() > 1 && others.any(|other| supersedes(other, entry(at))) {
                     continue;
                 }
-                let is_silent = is_silent(entry(at), reader.now);
-                silent += u32::from(is_silent);
-                if is_silent || !reader.search.is_silent_only {
+                let is_silent = is_silent(entry(at), read_until);
+                let is_auxiliary = entry(at).is_auxiliary();
+                sensor_count += usize::from(!is_auxiliary);
+                auxiliary_count += usize::from(is_auxiliary);
+                let is_selected = match reader.search.kinds {
+                    Kinds::All => true,
+                    Kinds::Sensors => !is_auxiliary,
+                    Kinds::Silent => is_silent,
+                    Kinds::Auxiliary => is_auxiliary,
+                };
+                if is_selected {
+                    silent += u32::from(is_silent);
                     rows.push((*at, silent));
                 }
             }
@@ -118,16 +143,29 @@ impl<'a> View<'a> {
         View {
             table,
             rows,
+            sensor_count,
+            auxiliary_count,
             hidden_schemas: reader.hidden_schemas.clone(),
             coverage,
             records: sources.clone().map(|(source, _)| source.records).sum(),
             is_full: sources.clone().any(|(source, _)| source.is_full),
+            read_until,
             now: reader.now,
         }
     }
 
     pub fn count(&self) -> usize {
         self.rows.len()
+    }
+
+    /// The number of sensors whose names match, whichever kinds are selected.
+    pub fn sensor_count(&self) -> usize {
+        self.sensor_count
+    }
+
+    /// The number of auxiliary topics whose names match, whichever kinds are selected.
+    pub fn auxiliary_count(&self) -> usize {
+        self.auxiliary_count
     }
 
     pub fn sensor(&self, at: usize) -> Sensor<'_> {
@@ -229,12 +267,17 @@ impl<'a> Sensor<'a> {
 
     /// Whether the next reading is overdue by the sensor's own standard.
     pub fn is_silent(&self) -> bool {
-        is_silent(self.entry, self.view.now)
+        is_silent(self.entry, self.view.read_until)
     }
 
     /// Whether this is a setting, a command or a will, which is never silent.
     pub fn is_setting(&self) -> bool {
         self.entry.is_setting()
+    }
+
+    /// Whether this is a discovery, status or command topic, which does not count as a sensor.
+    pub fn is_auxiliary(&self) -> bool {
+        self.entry.is_auxiliary()
     }
 
     /// The schema that the value was decoded with.

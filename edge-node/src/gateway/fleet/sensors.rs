@@ -3,7 +3,7 @@
 //! Sensors are named as in `weir last`. A name counts as a sensor from its third reading on, which
 //! leaves out settings, commands and wills that are published once. It is silent after three times
 //! its longest recent pause. `fleet.sensor_timeout` sets a fixed time instead, and then one reading
-//! that is not retained is enough.
+//! that is not retained is enough. Discovery, status and command topics never count.
 
 use crate::config::Config;
 use crate::gateway::observer::Observer;
@@ -211,12 +211,12 @@ impl Watcher {
     }
 }
 
-fn reading<'a>(topic: &'a str, record: &OwnedRecord, at_ms: i64) -> Option<Reading<'a>> {
+fn reading<'a>(topic: &'a str, record: &'a OwnedRecord, at_ms: i64) -> Option<Reading<'a>> {
     let has = |header: &str| record.headers.iter().any(|(name, _)| name == header);
     // A mirrored record is a command from the centre, or a reading of another site.
-    (record.value.is_some() && !has(HEADER_CLUSTER)).then(|| {
+    record.value.as_deref().filter(|_| !has(HEADER_CLUSTER)).map(|value| {
         let name = name_of(record).unwrap_or_else(|| topic.into());
-        Reading { name, topic, at_ms, is_retained: has("mqtt.retain") }
+        Reading { name, topic, value, at_ms, is_retained: has("mqtt.retain") }
     })
 }
 

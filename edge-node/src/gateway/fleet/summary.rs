@@ -8,6 +8,7 @@ use weir_mirror::Direction;
 use weir_mirror::fleet::State;
 use weir_mirror::fleet::orders::{Orders, Stage};
 use weir_mirror::fleet::record::{Certificate, PROBLEMS_MAX, Problem, Report};
+use weir_protocol::small::OrderBy;
 
 /// `gateways` is the number of gateways that are up, and their total. `others` are the problems of
 /// the other gateways.
@@ -86,16 +87,16 @@ pub fn problems(status: &Status) -> Vec<Problem> {
 /// Selects the problems that fit a report, worst first. Many problems with one label must not
 /// displace another label, nor must the clock, which the centre checks itself.
 pub fn most_urgent(mut problems: Vec<Problem>) -> Vec<Problem> {
-    problems.sort_by_key(|problem| (problem.severity, problem.label == "CLOCK"));
+    problems.order_by_key(|problem| (problem.severity, problem.label == "CLOCK"));
     let mut labels = BTreeSet::new();
     let mut ranked = Vec::with_capacity(problems.len());
     for problem in problems {
         let is_repeat = !labels.insert(problem.label.clone());
         ranked.push(((problem.severity == Severity::Notice, is_repeat), problem));
     }
-    ranked.sort_by_key(|(rank, _)| *rank);
+    ranked.order_by_key(|(rank, _)| *rank);
     let mut kept: Vec<Problem> = ranked.into_iter().take(PROBLEMS_MAX).map(|(_, it)| it).collect();
-    kept.sort_by_key(|problem| problem.severity);
+    kept.order_by_key(|problem| problem.severity);
     kept
 }
 

@@ -5,7 +5,7 @@ use crate::http::response::{Reply, Response, done, error, json};
 use serde_json::json;
 use std::time::Duration;
 use weir_admin::partitions::{self, Election};
-use weir_admin::{cluster, quorum, removal};
+use weir_admin::{cluster, level, quorum, removal};
 
 /// The time allowed for an observer to catch up before it becomes a voter.
 const VOTER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -14,7 +14,7 @@ const VOTER_TIMEOUT: Duration = Duration::from_secs(10);
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub async fn status(call: Call) -> Reply {
-    Ok(json(&json!(cluster::status(call.client()).await?)))
+    Ok(json(&json!(level::describe(call.client()).await?)))
 }
 
 pub async fn drain(call: Call) -> Reply {

@@ -21,6 +21,11 @@
 
   const UNITS = {
     number: { format: number },
+    count: {
+      format: number,
+      incrs: Array.from({ length: 16 }, (_, power) => [1, 2, 5].map(step => step * 10 ** power)).flat(),
+      fromZero: true,
+    },
     bytes: {
       format: scaled(["B", "KiB", "MiB", "GiB", "TiB"].map((name, power) => [1024 ** power, name])),
       incrs: Array.from({ length: 56 }, (_, power) => 2 ** power),
@@ -134,7 +139,7 @@
         if (width > 4) this.setZoom([left, left + width].map(x => plot.posToVal(x, "x")));
       };
       return {
-        ...this.size(), ms: 1, padding: [8, 24, 0, 0], legend: { show: false }, series: [{}, ...series],
+        ...this.size(), ms: 1, padding: [8, 36, 0, 0], legend: { show: false }, series: [{}, ...series],
         scales: { x: { range: () => this.zoom ?? this.extent() }, y: { range: (_, min, max) => valueRange(unit, min, max) } },
         axes: [
           { ...axis, size: 40, values: timeLabels, space: (_, __, min, max) => max - min < 15 * SECOND ? 110 : max - min < 15 * MINUTE ? 85 : 70 },

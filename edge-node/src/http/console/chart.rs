@@ -15,6 +15,8 @@ pub struct Line<'a> {
 #[serde(rename_all = "lowercase")]
 pub enum Unit {
     Number,
+    /// A whole number, on an axis that starts at zero.
+    Count,
     Bytes,
     /// 0 or 1, drawn as steps. The words name the two states.
     States([&'static str; 2]),

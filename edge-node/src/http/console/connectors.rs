@@ -1,10 +1,10 @@
 //! The Kafka Connect pages: the connectors with their tasks, and the config of one connector.
 
-use super::parts::{button, field, required, table};
+use super::parts::{button, field, required, wide_table};
 use super::{Context, Part, Parts};
 use crate::http::api::connectors::worker;
 use maud::{Markup, html};
-use weir_admin::connectors::Connector;
+use weir_admin::connectors::{Connector, Error};
 use weir_client::escaped;
 
 pub async fn page(context: &mut Context<'_>) -> Parts {
@@ -19,14 +19,18 @@ pub async fn page(context: &mut Context<'_>) -> Parts {
     // A task's error can quote a record or a secret.
     let shows_errors = context.access.is_administrator();
     let rows = html! { @for one in connectors { (connector(one, shows_errors)) } };
-    let heads = ["Connector", "Type", "State", "Tasks", "Error", "Change"];
+    let heads = ["Connector", "Type", "State", "Tasks", "Error", "Actions"];
     Ok(vec![Part::Live(html! {
         section {
             h2 { "Kafka Connect connectors" }
             @match &found {
+                Err(Error::NotConfigured) => p {
+                    "Kafka Connect is not configured. To see and restart a worker's connectors "
+                    "here, set " code { "connect.url" } " in " code { "weir.toml" } "."
+                },
                 Err(message) => p { (message) },
                 Ok(_) if connectors.is_empty() => p { "No connectors yet." },
-                Ok(_) => (table("Connectors", &heads, rows)),
+                Ok(_) => (wide_table("Connectors", &heads, rows)),
             }
         }
     })])

@@ -26,6 +26,12 @@ function localizeTimes(part) {
   for (const time of part.querySelectorAll("time")) time.textContent = new Date(time.dateTime).toLocaleString();
 }
 
+// On a phone, each cell of a wide table is shown below the name of its column.
+function labelCells(part) {
+  for (const cell of part.querySelectorAll(".stacked td"))
+    cell.dataset.label = cell.closest("table").rows[0].cells[cell.cellIndex].textContent;
+}
+
 let chartsLoaded = null;
 
 // Loads uPlot when the first chart appears.
@@ -40,7 +46,7 @@ async function drawCharts() {
 
 drawCharts();
 
-let events = null, paused = false, silence = null;
+let events = null, silence = null;
 
 // The server sends something every 15 seconds. A link or a gateway that hangs causes no error.
 function heard() {
@@ -50,7 +56,7 @@ function heard() {
 }
 
 function follow() {
-  const wanted = !paused && !document.hidden;
+  const wanted = by("refresh").checked && !document.hidden;
   if (wanted === Boolean(events)) return;
   if (!wanted) {
     events.close();
@@ -67,6 +73,7 @@ function follow() {
       const fresh = old.cloneNode(false);
       fresh.innerHTML = html;
       localizeTimes(fresh);
+      labelCells(fresh);
       patch(old, fresh);
     }
     drawCharts();
@@ -83,14 +90,21 @@ function follow() {
 
 if (document.body.dataset.events) {
   localizeTimes(document);
-  by("pause").hidden = false;
-  by("pause").addEventListener("click", () => {
-    paused = !paused;
-    by("pause").textContent = paused ? "Resume" : "Pause";
-    follow();
-  });
+  labelCells(document);
+  by("refresh").parentElement.hidden = false;
+  by("refresh").addEventListener("change", follow);
   document.addEventListener("visibilitychange", follow);
   follow();
+}
+
+const more = by("more");
+if (more) {
+  document.addEventListener("click", event => { if (!more.contains(event.target)) more.open = false; });
+  more.addEventListener("keydown", event => {
+    if (event.key !== "Escape") return;
+    more.open = false;
+    more.firstElementChild.focus();
+  });
 }
 
 // The next user of this tab must not find the last one's SQL.

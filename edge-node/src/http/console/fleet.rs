@@ -1,7 +1,7 @@
 //! The pages of `weir fleet serve`: the list of sites, and one site in detail.
 
 use super::parts::{facts, field, switch, table, time};
-use super::{head, name, page_response};
+use super::{head, name, navigation, page_response};
 use crate::http::request::Query;
 use crate::http::response::Response;
 use maud::{DOCTYPE, Markup, html};
@@ -33,10 +33,10 @@ pub fn page(known: &Known, path: &str, query: &Query) -> Response {
                     (name())
                     span id=(IDS[0]) { (state) }
                     span #away .state.warn { "reconnecting; this page may be out of date" }
-                    button #pause type="button" hidden { "Pause" }
                 }
                 nav aria-label="Pages" {
                     a href="./" aria-current=[is_list.then_some("page")] { "Fleet" }
+                    (navigation::refresh_switch())
                 }
                 main {
                     div id=(IDS[1]) { (summary) }

@@ -2,7 +2,7 @@
 //! resets with a preview.
 
 use super::overview::trends::{self, Trends};
-use super::parts::{field, required, table};
+use super::parts::{field, required, table, wide_table};
 use super::{Context, Part, Parts};
 use crate::http::status::Snapshot;
 use crate::status::{GroupLag, Status};
@@ -28,7 +28,9 @@ pub async fn page(context: &mut Context<'_>) -> Parts {
         if let Some(others) = &mut others {
             others.retain(|other| groups.iter().all(|group| group.id != other.group));
         }
-        let list = html! { section { h2 { "Groups" } (all(&snapshot.status, others.as_deref())) } };
+        let list = html! {
+            section { h2 { "Consumer groups" } (all(&snapshot.status, others.as_deref())) }
+        };
         return Ok(vec![Part::Live(list), history]);
     };
     let shown = match groups.iter().find(|group| group.id == name) {
@@ -98,8 +100,10 @@ fn all(status: &Status, others: Option<&[Summary]>) -> Markup {
     };
     html! {
         @if !groups.is_empty() || !others.is_empty() {
-            (table("Groups", &["Group", "State", "#Members", "#Lag", "#Time lag"], rows))
-        } @else if is_complete { p { "No groups yet." } }
+            (wide_table("Groups", &["Group", "State", "#Members", "#Lag", "#Time lag"], rows))
+        } @else if is_complete {
+            p { "No groups yet. They appear here when a Kafka consumer reads with a group id." }
+        }
         @if !is_complete { p { "Groups may be missing, because a gateway does not respond." } }
         @if !others.is_empty() {
             p.soft {
@@ -129,11 +133,11 @@ fn one(group: &GroupStatus) -> Markup {
     let heads = ["Topic", "#Partition", "#Committed", "#Lag", "#Time lag"];
     html! {
         p {
-            (group.state) ", "
-            @if members.is_empty() { "no members" } @else { "members: " (members.join(", ")) }
+            "State: " (group.state) ". Members: "
+            @if members.is_empty() { "none" } @else { (members.join(", ")) } "."
         }
         @if group.offsets.is_empty() { p { "No committed offsets." } }
-        @else { (table("Offsets", &heads, offsets)) }
+        @else { (wide_table("Offsets", &heads, offsets)) }
     }
 }
 

@@ -2,7 +2,7 @@
 //! HTTP sinks, and the history of their backlog. With `name`, the history is that of one of them.
 
 use super::overview::trends::{self, Trends};
-use super::parts::{button, rate, table};
+use super::parts::{button, rate, wide_table};
 use super::{Context, Part, Parts};
 use crate::http::status::Snapshot;
 use crate::status::rates::{Counter, Rates};
@@ -29,17 +29,21 @@ pub async fn page(context: &mut Context<'_>) -> Parts {
         "#Sent",
         "#Records/s",
         "#Gaps",
-        "Change",
+        "Actions",
     ];
     Ok(vec![
         Part::Live(html! {
             section {
                 h2 { "Mirrors to central clusters" }
                 @if routes.is_empty() {
-                    p { "There is no " code { "[[mirror]]" } " in the configuration." }
-                } @else { (table("Mirrors", &heads, rows)) }
+                    p {
+                        "No mirrors yet. A mirror sends topics to a central Kafka cluster, and "
+                        "catches up after an outage. Add a " code { "[[mirror]]" } " section to "
+                        code { "weir.toml" } "."
+                    }
+                } @else { (wide_table("Mirrors", &heads, rows)) }
                 @for problem in health::mirror_problems(&snapshot.status) {
-                    p { strong { (problem.summary) } " " (problem.advice) }
+                    p.text.warning { strong { (problem.summary) } " " (problem.advice) }
                 }
             }
             (sinks(&snapshot.status, &context.state.snapshots.rates()))
@@ -68,7 +72,7 @@ fn sinks(status: &Status, rates: &Rates) -> Markup {
                 td.n { (format_count(sink.records_rejected)) }
                 td.n { (format_count(sink.records_missed)) }
                 td.text { (sink.topics.join(", ")) }
-                td { (sink.target) }
+                td.text { (sink.target) }
             }
         }
     };
@@ -87,10 +91,15 @@ fn sinks(status: &Status, rates: &Rates) -> Markup {
         section {
             h2 { "HTTP sinks" }
             @if sinks.is_empty() {
-                p { "There is no " code { "[[sink]]" } " in the configuration." }
-            } @else { (table("Sinks", &heads, html! { @for sink in sinks { (row(sink)) } })) }
+                p {
+                    "No sinks yet. A sink posts records to a database or a webhook. Add a "
+                    code { "[[sink]]" } " section to " code { "weir.toml" } "."
+                }
+            } @else {
+                (wide_table("Sinks", &heads, html! { @for sink in sinks { (row(sink)) } }))
+            }
             @for problem in health::sink_problems(status) {
-                p.text { strong { (problem.summary) } " " (problem.advice) }
+                p.text.warning { strong { (problem.summary) } " " (problem.advice) }
             }
         }
     }
@@ -118,7 +127,7 @@ fn traffic(status: &Status) -> Markup {
     html! {
         section {
             h2 { "Traffic this month" }
-            (table("Traffic this month", &heads, rows))
+            (wide_table("Traffic this month", &heads, rows))
         }
     }
 }
@@ -129,7 +138,7 @@ fn required_acls(route: &RouteStatus) -> Markup {
         @for right in rights(route) {
             tr {
                 td { (right.resource) }
-                td { (right.name) @if right.is_prefix { "*" } }
+                td.text { (right.name) @if right.is_prefix { "*" } }
                 td.text { (right.operations.join(", ")) }
                 td.text { (right.why) }
             }
@@ -139,7 +148,7 @@ fn required_acls(route: &RouteStatus) -> Markup {
     html! {
         details {
             summary { "ACLs that " (route.name) " needs at its central cluster" }
-            (table("ACLs at the central cluster", &heads, rows))
+            (wide_table("ACLs at the central cluster", &heads, rows))
             p { code { "weir mirror acls " (route.name) } " prints the commands that create them." }
         }
     }

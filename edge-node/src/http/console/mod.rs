@@ -13,6 +13,7 @@ pub mod fleet;
 mod flow;
 mod groups;
 mod mirrors;
+mod navigation;
 mod overview;
 mod parts;
 mod queries;
@@ -44,22 +45,6 @@ use weir_core::node::Phase;
 /// Forbids external resources and inline scripts, so a device's payload can never run as code.
 const POLICY: &str = "Content-Security-Policy: default-src 'self'; img-src data:; \
                       frame-ancestors 'self'; form-action 'self'; base-uri 'none'";
-
-const PAGES: [(&str, &str); 13] = [
-    ("./", "Overview"),
-    ("readings", "Readings"),
-    ("devices", "Devices"),
-    ("topics", "Topics"),
-    ("schemas", "Schemas"),
-    ("queries", "Queries"),
-    ("groups", "Groups"),
-    ("mirrors", "Mirrors"),
-    ("alarms", "Alarms"),
-    ("connectors", "Connectors"),
-    ("site", "Site"),
-    ("users", "Users"),
-    ("settings", "Settings"),
-];
 
 /// The request that a page is rendered for.
 struct Context<'a> {
@@ -117,19 +102,17 @@ enum Part {
     Still(Markup),
 }
 
-/// Whether a page shows the site's status to a client that may not see it. The pages with records
+/// Whether a tab shows the site's status to a client that may not see it. The pages with records
 /// are authorized by topic.
-fn is_forbidden(path: &str, access: &Access) -> bool {
-    let is_page = path == "/" || PAGES.iter().any(|(page, _)| path.strip_prefix('/') == Some(page));
-    let has_records = matches!(path, "/readings" | "/topics" | "/schemas" | "/queries");
-    (is_page || matches!(path, "/device" | "/retained")) && !has_records && !access.may_see_status()
+fn is_forbidden(tab: &str, access: &Access) -> bool {
+    !matches!(tab, "readings" | "topics" | "schemas" | "queries") && !access.may_see_status()
 }
 
 /// Returns `None` if there is no such page.
 async fn content(path: &str, mut context: Context<'_>) -> Option<Parts> {
-    let context = &mut context;
+    let (context, (tab, _)) = (&mut context, navigation::tab_of(path)?);
     Some(match path {
-        _ if is_forbidden(path, context.access) => Err(NO_STATUS.into()),
+        _ if is_forbidden(tab, context.access) => Err(NO_STATUS.into()),
         // These pages have no live parts.
         "/retained" | "/schemas" | "/settings" if context.memory.is_stream => Ok(Vec::new()),
         "/" => overview::page(context).await,
@@ -228,21 +211,14 @@ async fn render(
     (code, message): (u16, &str),
 ) -> Option<Response> {
     let content = content(path, Context { state, access, query, memory: &mut memory }).await?;
+    let (tab, title) = navigation::tab_of(path)?;
     let code = match code {
-        200 if is_forbidden(path, access) => 403,
+        200 if is_forbidden(tab, access) => 403,
         200 if content.is_err() => 404,
         code => code,
     };
     let parts = content.unwrap_or_else(failed);
     let snapshot = Snapshot::current(state).await;
-    let page = match path {
-        "/" => "./",
-        "/sensor" => "readings",
-        "/device" | "/retained" => "devices",
-        "/topic" | "/record" => "topics",
-        path => &path[1..],
-    };
-    let title = PAGES.iter().find(|(address, _)| *address == page).map_or("", |(_, title)| title);
     let title = query.get("name").unwrap_or(title);
     let site = snapshot.status.site();
     let title = site.map_or_else(|| title.into(), |site| format!("{title} – {site}"));
@@ -255,20 +231,13 @@ async fn render(
                     (name())
                     span #state { (condition(&snapshot, access)) }
                     span #away .state.warn { "reconnecting; this page may be out of date" }
-                    button #pause type="button" hidden { "Pause" }
                     @if let Some(user) = access.user() {
-                        span.soft { (user) " " a href="logout" { "Log out" } }
+                        span.soft.account { (user) " " a href="logout" { "Log out" } }
                     } @else if !access.is_administrator() {
-                        a href="login" { "Log in" }
+                        a.account href="login" { "Log in" }
                     }
                 }
-                nav aria-label="Pages" {
-                    @for (address, title) in PAGES {
-                        a href=(address) aria-current=[(address == page).then_some("page")] {
-                            (title)
-                        }
-                    }
-                }
+                (navigation::tabs(state, access, &snapshot.status, tab))
                 p #notice role="status" { (message) }
                 main {
                     @for (at, part) in parts.iter().enumerate() {

@@ -1,9 +1,10 @@
-//! The overview page: the gateway's problems with their remedies, the flow of its records, its
-//! history and alarms, and its current activity.
+//! The overview page: the gateway's problems with their remedies, its silent sensors, the flow of
+//! its records, its history and alarms, and its current activity.
 
 pub mod trends;
 
 use super::parts::{facts, rate};
+use super::readings::brief;
 use super::{Context, Part, Parts, alarms, flow};
 use crate::http::status::Snapshot;
 use crate::status::health::{self, Problem, Severity};
@@ -20,13 +21,15 @@ const SUMMARY_CHARACTERS_MAX: usize = 400;
 const ALARMS_MAX: usize = 5;
 
 pub async fn page(context: &mut Context<'_>) -> Parts {
+    let (silent, sensors) = brief::silent(context).await;
     let (state, snapshot) = (context.state, Snapshot::current(context.state).await);
     let (status, rates, config) =
         (&snapshot.status, state.snapshots.rates(), state.parts.running.config());
     let problems = health::problems(status);
     let trends = Trends::new(context, status, trends::BRIEF);
     Ok(vec![
-        Part::Live(health(status, &problems, context.access.is_administrator())),
+        Part::Live(health(status, &problems, silent, context.access.is_administrator())),
+        Part::Live(sensors),
         Part::Live(html! {
             section {
                 div.heading {
@@ -53,10 +56,10 @@ pub async fn page(context: &mut Context<'_>) -> Parts {
     ])
 }
 
-fn health(status: &Status, problems: &[Problem], is_administrator: bool) -> Markup {
+fn health(status: &Status, problems: &[Problem], silent: usize, is_administrator: bool) -> Markup {
     let losses = problems.iter().filter(|it| it.is_acknowledgeable && is_administrator).count();
     html! {
-        h2 { (headline(status, problems)) }
+        h2 { (headline(status, problems, silent)) }
         @for problem in problems.iter().take(PROBLEMS_MAX) {
             @let Problem { severity, summary, advice, .. } = problem;
             @let summary = excerpt(summary, SUMMARY_CHARACTERS_MAX);
@@ -89,7 +92,7 @@ fn acknowledge(label: &str, name: &str, text: &str) -> Markup {
     }
 }
 
-fn headline(status: &Status, problems: &[Problem]) -> String {
+fn headline(status: &Status, problems: &[Problem], silent: usize) -> String {
     if !health::is_healthy(problems) {
         return "This gateway needs attention.".into();
     }
@@ -97,7 +100,12 @@ fn headline(status: &Status, problems: &[Problem]) -> String {
         let age = Duration::from_millis(route.oldest_waiting_ms.filter(|ms| *ms >= 1_000)?);
         Some(format!(" Mirror {} is {} behind.", route.name, format_age(age)))
     });
-    format!("All is well.{}", behind.collect::<String>())
+    let verdict = match silent as u64 {
+        0 => "All is well.".into(),
+        1 => "The gateway is healthy, but 1 sensor is silent.".into(),
+        count => format!("The gateway is healthy, but {} sensors are silent.", format_count(count)),
+    };
+    format!("{verdict}{}", behind.collect::<String>())
 }
 
 fn card(title: &str, number: &str, more: Markup) -> Markup {
@@ -121,7 +129,7 @@ fn log(snapshot: &Snapshot) -> Markup {
     let used = all - log_free_bytes(log);
     let flushes = snapshot.rate(|status| status.node.log.flushes as f64);
     let full = snapshot.status.log_full_in_seconds.map(Duration::from_secs);
-    let lasts = log.forecast_days.map_or("not known yet".into(), |days| match days {
+    let lasts = log.forecast_days.map_or("–".into(), |days| match days {
         days if days > 36_525 => "over 100 years".into(),
         days if days >= 730 => format!("{} years", days / 365),
         days => format_age(Duration::from_secs(days * DAY_SECONDS)),
@@ -184,7 +192,7 @@ mod tests {
     fn a_problem_is_shown_with_its_remedy_and_as_text() {
         let render = |json| {
             let status = Status::from_json(json).expect("it parses");
-            health(&status, &health::problems(&status), true).into_string()
+            health(&status, &health::problems(&status), 0, true).into_string()
         };
         assert_eq!(render(json!({ "phase": "serving" })), "<h2>All is well.</h2>");
         let sources = [json!({ "name": "plant", "error": "<script>" })];

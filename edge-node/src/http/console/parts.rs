@@ -26,6 +26,11 @@ pub fn table(label: &str, heads: &[&str], rows: Markup) -> Markup {
     }
 }
 
+/// A table with more columns than fit a phone, which shows each row as a block instead.
+pub fn wide_table(label: &str, heads: &[&str], rows: Markup) -> Markup {
+    html! { div.stacked { (table(label, heads, rows)) } }
+}
+
 pub fn facts(pairs: &[(&str, String)]) -> Markup {
     html! { dl { @for (name, value) in pairs { dt { (name) } dd { (value) } } } }
 }

@@ -3,7 +3,7 @@
 //! With JavaScript, `queries.js` sends the editor's statements to the API and shows rows as they
 //! arrive. Without it, [`submit`] runs them and renders the first rows.
 
-use super::parts::{button, checkbox, rate, table};
+use super::parts::{button, checkbox, rate, table, wide_table};
 use super::{Context, Memory, Part, Parts, files, render};
 use crate::http::api::sql::Session;
 use crate::http::dispatch::Call;
@@ -44,7 +44,7 @@ pub async fn page(context: &mut Context<'_>) -> Parts {
         "#Unreadable",
         "#Missed",
         "#Memory",
-        "Change",
+        "Actions",
     ];
     Ok(vec![
         Part::Still(html! { @if let Some(query) = dropped { (confirmation(query)) } }),
@@ -54,7 +54,7 @@ pub async fn page(context: &mut Context<'_>) -> Parts {
                 h2 { "Persistent queries" }
                 @if queries.is_empty() {
                     p { "None yet. Start one with " code { "CREATE STREAM name AS SELECT ..." } }
-                } @else { (table("Persistent queries", &heads, rows)) }
+                } @else { (wide_table("Persistent queries", &heads, rows)) }
                 @for query in &queries {
                     @if let Some(error) = &query.error {
                         p.text { strong { (query.name) ":" } " " (error) }

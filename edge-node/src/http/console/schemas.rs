@@ -6,7 +6,7 @@ use crate::http::api::schemas::run;
 use crate::http::request::Query;
 use crate::http::{BUSY, UNREAD_BYTES_MAX};
 use maud::{Markup, html};
-use weir_admin::schemas::{Details, OFF, Schemas, Version, type_name};
+use weir_admin::schemas::{Details, Schemas, Version, type_name};
 use weir_client::escaped;
 use weir_schema::format::SchemaType;
 
@@ -15,9 +15,16 @@ const TYPES: [(&str, &str); 3] =
 
 pub async fn page(context: &mut Context<'_>) -> Parts {
     let Some(registry) = context.state.parts.bridge.registry() else {
-        return Ok(vec![Part::Still(
-            html! { section { h2 { "Schemas" } p { "At the moment " (OFF) "." } } },
-        )]);
+        return Ok(vec![Part::Still(html! {
+            section {
+                h2 { "Schemas" }
+                p {
+                    "The schema registry is off. To validate and decode records with Avro, "
+                    "Protobuf or JSON Schema, set " code { "schemas.listen = \"127.0.0.1:8081\"" }
+                    " in " code { "weir.toml" } " and restart the gateway."
+                }
+            }
+        })]);
     };
     let (query, form) = (context.query, &context.memory.form);
     let failed = |error: weir_admin::Error| error.to_string();

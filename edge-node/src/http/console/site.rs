@@ -1,6 +1,6 @@
 //! The site page: gateways, the quorum and partition placement.
 
-use super::parts::{button, button_of, checkbox, field, required, table};
+use super::parts::{button, button_of, checkbox, field, required, wide_table};
 use super::{Context, Part, Parts};
 use maud::{Markup, html};
 use weir_admin::cluster::{self, Gateway, Status};
@@ -11,13 +11,20 @@ pub async fn page(context: &mut Context<'_>) -> Parts {
     let rows = html! { @for gateway in &site.gateways { (row(&site, gateway)) } };
     let warnings = site.warnings();
     let heads =
-        ["#Gateway", "Address", "State", "Quorum", "#Replicas", "#Leads", "#Not in sync", "Change"];
+        ["Gateway", "Address", "State", "Quorum", "#Replicas", "#Leads", "#Not in sync", "Actions"];
     Ok(vec![
         Part::Live(html! {
             section {
                 h2 { "Gateways in this site" }
-                (table("Gateways", &heads, rows))
-                p { "The quorum has " (site.strength()) "." }
+                (wide_table("Gateways", &heads, rows))
+                @if context.state.parts.port.is_standalone() {
+                    p {
+                        "This gateway runs on its own. In a site of three, records are replicated, "
+                        "and stay available when one gateway fails."
+                    }
+                } @else {
+                    p { "The quorum has " (site.strength()) "." }
+                }
             }
             section {
                 h2 { "Partitions" }
@@ -39,8 +46,8 @@ fn row(site: &Status, gateway: &Gateway) -> Markup {
     let node = gateway.node.to_string();
     html! {
         tr {
-            td.n { (node) }
-            td { (gateway.address) }
+            td { "node " (node) }
+            td.text { (gateway.address) }
             td { (gateway.state()) }
             td { (site.role(gateway)) }
             td.n { (gateway.replicas) }
@@ -73,9 +80,9 @@ fn moves(moving: &[Reassignment]) -> Markup {
             }
         }
     };
-    table(
+    wide_table(
         "Partitions being moved",
-        &["Partition", "Replicas", "Adding", "Removing", "Change"],
+        &["Partition", "Replicas", "Adding", "Removing", "Actions"],
         rows,
     )
 }

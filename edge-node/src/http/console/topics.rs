@@ -1,6 +1,6 @@
 //! The topic list, in pages of fifty because a site may have ten thousand partitions.
 
-use super::parts::{field, rate, required, table};
+use super::parts::{field, rate, required, wide_table};
 use super::{Context, Part, Parts};
 use crate::http::status::Snapshot;
 use crate::status::{Status, TopicTotals};
@@ -24,7 +24,7 @@ pub async fn page(context: &mut Context<'_>) -> Parts {
     let from = from.min(found.len().saturating_sub(1)) / ROWS * ROWS;
     let shown = &found[from..found.len().min(from + ROWS)];
     let rows = html! { @for topic in shown { (row(&snapshot, topic)) } };
-    let heads = ["Topic", "#Partitions", "#Records", "#Bytes", "#Written/s", "#Newest"];
+    let heads = ["Topic", "#Partitions", "#Records", "#Size", "#Written/s", "#Newest"];
     Ok(vec![
         Part::Still(html! {
             section {
@@ -35,7 +35,7 @@ pub async fn page(context: &mut Context<'_>) -> Parts {
         Part::Live(html! {
             section {
                 @if found.is_empty() { p { "No topics found." } }
-                @else { (table("Topics", &heads, rows)) }
+                @else { (wide_table("Topics", &heads, rows)) }
                 (pages(found.len(), from, search))
             }
         }),

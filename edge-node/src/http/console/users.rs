@@ -1,6 +1,6 @@
 //! The page for users and ACLs: the console's counterpart of `weir user` and `weir acl`.
 
-use super::parts::{checkbox, choice, field, password, required, table};
+use super::parts::{checkbox, choice, field, password, required, table, wide_table};
 use super::{Context, Part, Parts};
 use maud::{Markup, html};
 use weir_admin::acls::{
@@ -99,7 +99,7 @@ fn acl_section(site: &[Acl], file: &[Acl]) -> Markup {
             }
         }
     };
-    let heads = ["User", "Permission", "Resource type", "Name", "Host", "Change"];
+    let heads = ["User", "Permission", "Resource type", "Name", "Host", "Actions"];
     html! {
         p {
             "An ACL closes its resource to all other users. For a resource without an ACL, "
@@ -107,7 +107,7 @@ fn acl_section(site: &[Acl], file: &[Acl]) -> Markup {
              an ACL for " code { (PLACEHOLDER) } " keeps it closed until you remove that, too."
         }
         @if !(site.is_empty() && file.is_empty()) {
-            (table("ACLs", &heads, rows))
+            (wide_table("ACLs", &heads, rows))
         }
         h3 { "New ACL" }
         form method="post" action="users?do=add&of=acls" {

@@ -209,9 +209,14 @@ fn a_viewer_sees_only_the_topics_and_users_that_its_acls_allow() {
     post("root", "acls/ann/add", &["operation=read", "topic=safe", "permission=deny"]);
     post("root", "acls/hidden-user/add", &["operation=read", "mqtt=vault/#"]);
     post("root", "acls/hidden-user/add", &["operation=write", "mqtt=vault/hidden-will"]);
+    post("root", "acls/hidden-user/add", &["operation=write", "mqtt=vault/hidden-reading"]);
     let login = Some(("hidden-user", "hidden-user"));
     let mut mqtt =
         Device { login, will: Some("vault/hidden-will"), ..device("door") }.connect(&gateway);
+    for topic in ["vault/hidden-reading", "hall/safe/hidden-stored", "hall/door"] {
+        mqtt.publish(topic, b"1", 1, 1, false).unwrap();
+        mqtt.expect(PUBACK, 1).unwrap();
+    }
     for filter in ["vault/hidden-filter/#", "hall/#"] {
         assert_eq!(subscribe(&mut mqtt, filter), 1);
     }
@@ -226,12 +231,20 @@ fn a_viewer_sees_only_the_topics_and_users_that_its_acls_allow() {
 
     let paths = ["devices", "device?id=door", "device?id=typo", "retained", "api/v1/retained"];
     let paths = [&paths[..], &["api/v1/devices/list", "api/v1/devices/door/show"]].concat();
+    let paths = [&["api/v1/last?device=door", "readings?device=door"], &paths[..]].concat();
     let all = |user| paths.iter().map(|it| http(&gateway, user, it, &[]).1).collect::<String>();
+    for user in ["root", "ann"] {
+        wait_for("the log is read", WHOLE, || {
+            http(&gateway, user, paths[0], &[]).1.contains(r#""complete":true"#).then_some(())
+        });
+    }
     let (of_root, of_ann) = (all("root"), all("ann"));
-    for name in ["user", "will", "filter/#", "denial", "mqtt", "kafka"] {
+    for name in ["user", "will", "filter/#", "denial", "mqtt", "kafka", "reading", "stored"] {
         assert!(of_root.contains(&format!("hidden-{name}")), "{name}");
     }
-    for text in ["hall/lamp", "hall/#", "Publish denied", "user name or password is wrong"] {
+    for text in
+        ["hall/lamp", "hall/door", "hall/#", "Publish denied", "user name or password is wrong"]
+    {
         assert!(of_ann.contains(text), "{text}");
     }
     assert!(!of_ann.contains("hidden-") && !of_ann.contains("do="), "{of_ann}");
@@ -261,10 +274,9 @@ fn a_site_names_the_gateway_that_has_a_session() {
 
 #[test]
 fn a_person_inspects_and_manages_a_device() {
-    if !browser::is_installed() {
+    if !weir_tests::chromium::prepare("the console") {
         return;
     }
-    weir_tests::network::use_private_loopback();
     let gateway = Gateway::started("devices-browser");
     let mut bridge = device("zigbee2mqtt").connect(&gateway);
     let state = br#"{"battery":97,"humidity":48.21,"linkquality":120,"temperature":21.37}"#;
@@ -279,6 +291,7 @@ fn a_person_inspects_and_manages_a_device() {
     drop(plug.connect(&gateway));
     events_until(&gateway, "DVES_4F21A0", "lost");
     let mut mqtt = plug.connect(&gateway);
+    retain(&mut mqtt, "tele/plug-1/SENSOR", br#"{"ENERGY":{"Power":46,"Voltage":231}}"#);
     for filter in ["cmnd/plug-1/#", "cmnd/tasmotas/#", "cmnd/DVES_4F21A0_fb/#"] {
         subscribe(&mut mqtt, filter);
     }

@@ -204,6 +204,7 @@ fn silent_sensors_and_an_expired_certificate_are_reported_without_waiting_for_th
     readings(&gateway, "hourly", false, &[210, 150, 90]);
     readings(&gateway, "setting", true, &[300]);
     readings(&gateway, "command", false, &[300]);
+    readings(&gateway, "homeassistant/sensor/dead/config", true, &[62, 61, 60]);
     readings(&gateway, "dead", true, &[62, 61, 60]);
     gateway.restart();
     let report = newest(&at, "change", "a silent sensor", |it| it.sensors_silent > 0).report;

@@ -30,6 +30,16 @@ fn a_record_is_accepted_only_as_it_was_signed() {
 }
 
 #[test]
+fn both_installed_versions_are_reported_in_full() {
+    let versions = "0.4.0+git20270101060000.4299f93b12 on 0.4.0+git20261226163030.f7e6813600";
+    let value = format!(
+        r#"{{"format":1,"site":"a","next_seconds":1,"orders":{{"installed":"{versions}"}}}}"#
+    );
+    let report = parsed(&SiteKey::from_seed(&[1; 32]).sign_value("a", value.into())).unwrap();
+    assert_eq!(report.orders.unwrap().installed.as_deref(), Some(versions));
+}
+
+#[test]
 fn unknown_fields_are_ignored_and_everything_else_has_a_limit() {
     let key = SiteKey::from_seed(&[1; 32]);
     let value = |text: &str| parsed(&key.sign_value("a", text.into()));

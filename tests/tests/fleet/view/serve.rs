@@ -5,7 +5,6 @@ use super::{DAY_MS, Hub, POLL_EVERY, healthy, now_ms, report, states, unsigned, 
 use crate::fleet::harness::LIMIT;
 use serde_json::{Value, json};
 use std::fs;
-use std::path::Path;
 use std::process::Command;
 use std::thread::sleep;
 use weir_mirror::fleet::record::TOPIC;
@@ -107,11 +106,10 @@ fn the_server_can_require_a_login_over_tls() {
 
 #[test]
 fn the_page_works_in_chromium_and_its_text_stays_text() {
-    let axe = installed("node").join("npm/node_modules/axe-core/axe.min.js");
-    if !axe.exists() || !Path::new("/usr/bin/chromium").exists() {
-        return skipped("the fleet's page in a browser: there is no Chromium, or no npm");
+    if !weir_tests::chromium::prepare("the fleet's page") {
+        return;
     }
-    weir_tests::network::use_private_loopback();
+    let axe = weir_tests::chromium::axe();
     let hub = Hub::new("view-page");
     let server = Server::start(&hub, &[]);
     let mut browser = python("fleet_page.py");

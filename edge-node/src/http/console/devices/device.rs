@@ -1,8 +1,9 @@
-//! The page of one MQTT device: its session, messages and recent events, and the actions on it.
+//! The page of one MQTT device: its readings, session and recent events, and the actions on it.
 
 use super::{confirmation, link, messages, publish_form};
 use crate::http::api::devices::broker;
 use crate::http::console::parts::{facts, table, time};
+use crate::http::console::readings::brief;
 use crate::http::console::{Context, Part, Parts};
 use maud::{Markup, html};
 use weir_admin::devices::{self, Details, NAME_CHARS_MAX, State, age, display_name, printable};
@@ -29,14 +30,15 @@ pub(in crate::http::console) async fn page(context: &mut Context<'_>) -> Parts {
             }
         }),
         Part::Live(html! {
+            @if !client_id.is_empty() { (brief::published(context, client_id).await) }
+        }),
+        Part::Live(html! {
             div.cards.wide {
                 (events(&details))
                 @if has_session { (subscriptions(&details)) }
             }
-            @if has_session {
-                (queues(&details))
-                @if !is_administrator { p.soft { "Only topics that you may read are shown." } }
-            }
+            @if has_session { (queues(&details)) }
+            @if !is_administrator { p.soft { "Only topics that you may read are shown." } }
         }),
     ];
     if is_administrator && !client_id.is_empty() {

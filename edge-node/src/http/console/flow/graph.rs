@@ -84,7 +84,8 @@ impl<'a> Graph<'a> {
             self.topics.insert(&query.output, at);
         }
         for topic in status.user_topics() {
-            if self.topics.contains_key(topic.name.as_str()) {
+            let holds_schemas = status.schemas.is_some() && topic.name == weir_schema::TOPIC;
+            if holds_schemas || self.topics.contains_key(topic.name.as_str()) {
                 continue;
             }
             let (totals, rate) =

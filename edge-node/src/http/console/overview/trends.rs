@@ -70,7 +70,7 @@ impl<'a> Trends<'a> {
             None if kind != Kind::Group || !self.is_named(name) => false,
             None => self.status.node.groups.iter().any(|group| group.id == name),
         };
-        self.chart("Consumer lag in records", Unit::Number, &is_wanted)
+        self.chart("Consumer lag in records", Unit::Count, &is_wanted)
     }
 
     pub fn backlog(&self) -> Option<Markup> {
@@ -80,7 +80,7 @@ impl<'a> Trends<'a> {
             Kind::Sink => self.status.sinks.iter().any(|sink| sink.name == name),
             _ => false,
         };
-        self.chart("Mirror and sink backlog in records", Unit::Number, &is_wanted)
+        self.chart("Mirror and sink backlog in records", Unit::Count, &is_wanted)
     }
 
     fn is_named(&self, name: &str) -> bool {

@@ -1,15 +1,16 @@
 //! The page for the latest value of every sensor: a tree of names, or a list of search results.
 
+pub mod brief;
 mod tree;
 
 use super::parts::{ago, choice, field, switch, table};
 use super::{Context, Part, Parts};
-use crate::http::browse;
+use crate::http::browse::{self, Selection};
 use crate::http::request::Query;
 use maud::{Markup, html};
 use std::ops::Range;
 use std::time::Duration;
-use weir_admin::readings::{Coverage, Field, Search, Summary, View, excerpt, printable};
+use weir_admin::readings::{Coverage, Field, Kinds, Summary, View, excerpt, printable};
 use weir_admin::records::PAGE_TIME;
 use weir_admin::text::counted;
 use weir_admin::text::units::{format_age, format_count};
@@ -21,7 +22,7 @@ const ROWS_MAX: usize = 100;
 const NAME_CHARS_MAX: usize = 120;
 /// A longer name would not fit a request, so its link searches the topic for the name's start.
 const LINKED_BYTES_MAX: usize = 2_048;
-const COLUMNS: [&str; 4] = ["Sensor", "Value", "#Age", "#Rate"];
+const AUXILIARY: &str = "discovery, status or command topic";
 const ORDERS: [(&str, &str); 3] =
     [("name", "by name"), ("silent", "oldest first"), ("new", "newest first")];
 
@@ -30,29 +31,50 @@ pub async fn page(context: &mut Context<'_>) -> Parts {
     let order = query.get("order").unwrap_or("name");
     // An open page reads in short steps, so that a click does not wait long for the cache.
     let time = if context.memory.is_stream { PAGE_TIME / 4 } else { PAGE_TIME };
-    let show = |view: &View<'_>, search: &Search| {
-        let is_tree = search.selects_all() && !matches!(order, "silent" | "new");
-        let rows = if is_tree { tree::rows(view, query) } else { list(view, query, order) };
+    let mut selection = Selection::of(query);
+    let is_search = selection.filter.is_some() || selection.device.is_some();
+    if selection.kinds == Kinds::All && !is_search {
+        selection.kinds = Kinds::Sensors;
+    }
+    let is_list =
+        is_search || selection.kinds == Kinds::Silent || matches!(order, "silent" | "new");
+    let show = |view: &View<'_>| {
+        let rows = if is_list { list(view, query, order) } else { tree::rows(view, query) };
+        let first = if selection.kinds == Kinds::Auxiliary { "Topic" } else { "Sensor" };
         let content = html! {
             section.sensors {
-                (totals(view, search.selects_all(), query))
-                @if view.count() > 0 { (table("Sensors", &COLUMNS, rows)) }
+                (totals(view, selection))
+                (gaps(view))
+                @if view.count() > 0 { (sensor_table("Sensors", first, rows)) }
             }
         };
         (matches!(view.coverage(), Coverage::Partial(_)), content)
     };
-    let found = browse::readings(context.state, context.access, (query, time), show).await;
+    let found = browse::readings(context.state, context.access, (selection, time), show).await;
     let (is_behind, content) = found.map_err(|error| error.to_string())?;
     context.memory.is_behind = is_behind;
     Ok(vec![
         Part::Still(html! {
             section.sensor-search {
-                h2 { "Latest value of every sensor" }
+                h2 {
+                    @match (selection.device, selection.kinds) {
+                        (Some(device), _) => { "Published by " (shown_name(device)) },
+                        (None, Kinds::Auxiliary) => "Discovery, status and command topics",
+                        (None, _) => "Latest value of every sensor",
+                    }
+                }
                 form action="readings" {
                     (field("filter", "Search by name", query.get("filter").unwrap_or("")))
                     (choice("order", "Order", &ORDERS, order))
-                    (switch("silent", "Silent only", query.flag("silent")))
+                    @if selection.kinds != Kinds::Auxiliary {
+                        (switch("silent", "Silent only", query.flag("silent")))
+                    }
                     button { "Show" }
+                    @for name in ["device", "auxiliary"] {
+                        @if let Some(value) = query.get(name) {
+                            input type="hidden" name=(name) value=(value);
+                        }
+                    }
                 }
             }
         }),
@@ -60,30 +82,52 @@ pub async fn page(context: &mut Context<'_>) -> Parts {
     ])
 }
 
-/// The counts above the table, and any reason why they may be too low.
-fn totals(view: &View<'_>, is_all: bool, query: &Query) -> Markup {
-    let (silent, is_silent_only) = (view.silent_before(view.count()), query.flag("silent"));
-    let filter = query.get("filter");
-    let of_filter = filter.map(|it| format!("&filter={}", escaped(it))).unwrap_or_default();
+fn sensor_table(label: &str, first_head: &str, rows: Markup) -> Markup {
+    table(label, &[first_head, "Value", "#Age", "#Rate"], rows)
+}
+
+/// The counts above the table.
+fn totals(view: &View<'_>, Selection { filter, device, kinds }: Selection<'_>) -> Markup {
+    let (silent, auxiliary) = (view.silent_before(view.count()), view.auxiliary_count());
+    let is_search = filter.is_some() || device.is_some();
+    let only = |kind: &str| {
+        let mut link = Query::default();
+        for (name, value) in [(kind, Some("1")), ("filter", filter), ("device", device)] {
+            link.push(name, value.unwrap_or(""));
+        }
+        format!("readings?{}", link.encoded())
+    };
     html! {
         p.totals {
-            @match view.count() {
-                0 if *view.coverage() != Coverage::Complete => "No sensors found so far.",
-                0 if is_all => "No sensors yet. They appear here when a device publishes.",
-                0 if filter.is_none() => "No sensor is silent.",
-                0 => "No sensor matches.",
-                count if is_silent_only => strong { (counted(count, "silent sensor")) },
-                count => {
-                    strong { (counted(count, "sensor")) }
+            @match (view.count(), kinds) {
+                (0, _) if *view.coverage() != Coverage::Complete => "No sensors found so far.",
+                (count, Kinds::Auxiliary) => strong { (counted(count, AUXILIARY)) },
+                (0, _) if is_search => "No sensor matches.",
+                (0, Kinds::Silent) => "No sensor is silent.",
+                (0, _) => "No sensors yet. They appear here when a device publishes a reading.",
+                (count, Kinds::Silent) => strong { (counted(count, "silent sensor")) },
+                _ => {
+                    strong { (counted(view.sensor_count(), "sensor")) }
                     @if silent > 0 {
-                        " " a.silent href={ "readings?silent=1" (of_filter) } {
+                        " " a.silent href=(only("silent")) {
                             (format_count(silent as u64)) " silent"
                         }
                     }
                 },
             }
-            @if !is_all { " " a href="readings" { "Show all" } }
+            @if is_search || kinds != Kinds::Sensors {
+                " " a href="readings" { "Show all sensors" }
+            }
+            @if auxiliary > 0 && matches!(kinds, Kinds::All | Kinds::Sensors) {
+                " " a.aside href=(only("auxiliary")) { (counted(auxiliary, AUXILIARY)) }
+            }
         }
+    }
+}
+
+/// Any reason why sensors may be missing.
+fn gaps(view: &View<'_>) -> Markup {
+    html! {
         @match view.coverage() {
             Coverage::Complete => {},
             Coverage::Partial(percent) => p.soft {
@@ -103,22 +147,21 @@ fn totals(view: &View<'_>, is_all: bool, query: &Query) -> Markup {
     }
 }
 
-/// One page of sensors with their full names.
+/// One page of sensors with their full names. Auxiliary topics come last.
 fn list(view: &View<'_>, query: &Query, order: &str) -> Markup {
     let time = |at: usize| match order {
         "silent" => view.sensor(at).timestamp(),
         "new" => view.sensor(at).timestamp().saturating_neg(),
         _ => 0,
     };
-    let mut sorted: Vec<(i64, usize)> = (0..view.count()).map(|at| (time(at), at)).collect();
-    sorted.sort_unstable();
+    let sorted = sorted(view, &|at| (view.sensor(at).is_auxiliary(), time(at)));
     let last_page = view.count().saturating_sub(1) / ROWS_MAX;
     let page = query.get("page").and_then(|it| it.parse().ok()).unwrap_or(1_usize);
     let page = page.saturating_sub(1).min(last_page);
     let shown = page * ROWS_MAX..view.count().min((page + 1) * ROWS_MAX);
     let link = |page: usize| {
         let mut link = Query::default();
-        for name in ["filter", "order", "silent"] {
+        for name in ["filter", "order", "silent", "device", "auxiliary"] {
             link.push(name, query.get(name).unwrap_or(""));
         }
         link.push("page", &(page + 1).to_string());
@@ -129,6 +172,13 @@ fn list(view: &View<'_>, query: &Query, order: &str) -> Markup {
         @for (_, at) in &sorted[shown.clone()] { (sensor_row(view, *at, 0, None)) }
         (pager(0, &shown, view.count(), &links))
     }
+}
+
+/// Sorts the positions in a view by a key, and then by name.
+fn sorted(view: &View<'_>, key: &dyn Fn(usize) -> (bool, i64)) -> Vec<((bool, i64), usize)> {
+    let mut sorted: Vec<_> = (0..view.count()).map(|at| (key(at), at)).collect();
+    sorted.sort_unstable();
+    sorted
 }
 
 /// The row of a sensor. In a tree, `label` is the part of its path that no branch above it shows.

@@ -36,6 +36,7 @@ struct Tree<'a> {
     choices: Vec<(&'a str, &'a str, &'a str)>,
     /// The ids of the branches around the row that is being rendered.
     path: Vec<String>,
+    is_auxiliary: bool,
     html: String,
 }
 
@@ -48,7 +49,8 @@ pub fn rows(view: &View<'_>, query: &Query) -> Markup {
         }
     }
     choices.truncate(CHOICES_MAX);
-    let mut tree = Tree { view, choices, path: Vec::new(), html: String::new() };
+    let is_auxiliary = query.flag("auxiliary");
+    let mut tree = Tree { view, choices, path: Vec::new(), is_auxiliary, html: String::new() };
     tree.children(&Branch { sensors: 0..view.count(), shared: 0, depth: 0 }, "top");
     PreEscaped(tree.html)
 }
@@ -103,11 +105,12 @@ impl Tree<'_> {
         let is_open = is_open_by_default != is_chosen;
         let link = self.link(choice, &id, (!is_chosen).then_some(""));
         let silent = view.silent_before(sensors.end) - view.silent_before(sensors.start);
+        let noun = if self.is_auxiliary { "topic" } else { "sensor" };
         let row = html! {
             tr.branch.{ "d" (depth) } id={ "b" (id) } {
                 td.name colspan="4" {
                     a href=(link) aria-expanded=(is_open) { (shown_name(label)) }
-                    " " span.soft { (counted(sensors.len(), "sensor")) }
+                    " " span.soft { (counted(sensors.len(), noun)) }
                     @if silent > 0 { " " span.silent { (format_count(silent as u64)) " silent" } }
                 }
             }
@@ -148,6 +151,9 @@ impl Tree<'_> {
             kept.retain(|it| self.path.iter().any(|around| around == it.1));
         }
         let mut query = Query::default();
+        if self.is_auxiliary {
+            query.push("auxiliary", "1");
+        }
         for (name, id, rest) in kept.into_iter().chain(rest.map(|rest| (name, id, rest))) {
             query.push(name, &[id, rest].concat());
         }

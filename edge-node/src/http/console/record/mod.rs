@@ -110,7 +110,7 @@ fn sections(record: &Record<'_>) -> Markup {
     };
     html! {
         section {
-            dl.record-facts {
+            dl {
                 dt { "Sensor" }
                 dd { (sensor_link(topic, sensor.as_bytes(), sensor.len())) }
                 dt { "Time" }
