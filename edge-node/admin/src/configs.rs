@@ -27,7 +27,7 @@ pub enum Resource<'a> {
 
 impl Resource<'_> {
     /// Returns Kafka's resource type and name.
-    fn id(self) -> (i8, String) {
+    pub(super) fn id(self) -> (i8, String) {
         match self {
             Resource::Topic(name) => (2, name.into()),
             Resource::Gateway(node) => (4, node.to_string()),

@@ -18,6 +18,7 @@ mod error;
 pub mod fleet;
 pub mod groups;
 pub mod history;
+pub mod level;
 pub mod mirror;
 pub mod mosquitto;
 pub mod partitions;

@@ -7,6 +7,7 @@ use serde::Serialize;
 use std::time::{Duration, Instant};
 use weir_client::{Broker, Client, ErrorKind};
 use weir_protocol::error::ErrorCode;
+use weir_protocol::small::OrderBy;
 use weir_protocol::types::TopicId;
 use weir_protocol::wire::quorum::{
     AddRaftVoterRequest, DescribeQuorumRequest, DescribedPartition, Listener, PartitionData,
@@ -70,7 +71,7 @@ impl Quorum {
             }
         };
         let mut members: Vec<Member> = all.into_iter().map(member).collect();
-        members.sort_by_key(|member| (member.node, !member.voter));
+        members.order_by_key(|member| (member.node, !member.voter));
         Quorum {
             leader: partition.leader_id,
             leader_epoch: partition.leader_epoch,

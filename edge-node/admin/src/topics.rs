@@ -6,6 +6,7 @@ use super::{Result, cluster};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use weir_client::{Client, EARLIEST, LATEST, Topic};
+use weir_protocol::small::OrderBy;
 use weir_protocol::types::is_reserved;
 
 /// A topic to create. Anything left unset gets the site's default.
@@ -128,7 +129,7 @@ pub async fn describe(client: &Client, names: &[String]) -> Result<Vec<Descripti
 
 async fn sorted(client: &Client, names: Option<&[&str]>) -> Result<Vec<Topic>> {
     let mut topics = cluster::metadata(client, names).await?.topics;
-    topics.sort_by(|a, b| a.name.cmp(&b.name));
+    topics.order_by(|a, b| a.name.cmp(&b.name));
     Ok(topics)
 }
 

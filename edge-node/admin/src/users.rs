@@ -15,6 +15,7 @@ use weir_net::auth::{random_salt, salted};
 use weir_protocol::auth::scram::{ITERATIONS_MIN, Mechanism};
 use weir_protocol::auth::{Acl, Permission};
 use weir_protocol::error::ErrorCode;
+use weir_protocol::small::OrderBy;
 use weir_protocol::wire::quotas::{
     AlterUserScramCredentialsRequest, DescribeUserScramCredentialsRequest, ScramCredentialDeletion,
     ScramCredentialUpsertion,
@@ -82,7 +83,7 @@ pub async fn list(client: &Client) -> Result<Vec<User>> {
         user,
     };
     let mut users: Vec<User> = users.into_iter().map(user).collect();
-    users.sort_by(|a, b| a.user.cmp(&b.user));
+    users.order_by(|a, b| a.user.cmp(&b.user));
     Ok(users)
 }
 

@@ -26,6 +26,7 @@ use weir_admin::text::counted;
 use weir_admin::text::units::format_bytes;
 use weir_log::inspect::{Item, walk};
 use weir_net::http::{Method, Response};
+use weir_protocol::small::OrderBy;
 
 /// The maximum number of rounds. Each one has less to copy, unless the gateway overwrites its
 /// entire log faster than it can be copied.
@@ -59,7 +60,8 @@ pub fn command(args: &BackupArgs) -> Outcome {
         }
         let findings = Findings::of(&backup.manifest, &mut |at, len| backup.read(at, len));
         let findings = findings.map_err(|error| {
-            format!("the backup is unusable, because its log cannot be opened: {error:?}")
+            let why = crate::storage::explain_open_error(&error, &args.folder);
+            format!("the backup is unusable, because its log cannot be opened: {why}")
         })?;
         if findings.has_new_damage() && remove_damaged_old_files(&backup, &findings, &copied) {
             continue;
@@ -242,7 +244,7 @@ fn copy(args: &BackupArgs, backup: &Backup, copied: &mut Copied) -> Result<bool,
     fs::DirBuilder::new().recursive(true).mode(0o700).create(&directory).map_err(cannot)?;
     let mut missing: Vec<&Use> = backup.missing().collect();
     // The oldest are reused first.
-    missing.sort_by_key(|one| one.seg_seq);
+    missing.order_by_key(|one| one.seg_seq);
     let bytes: u64 = missing.iter().map(|one| u64::from(one.bytes)).sum();
     check_free_space(&backup.directory, bytes)?;
     let mut progress = Progress::new("copied", bytes);

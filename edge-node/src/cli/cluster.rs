@@ -4,12 +4,14 @@ use super::args::KafkaTarget;
 use super::args::cluster::{Cluster, NodeArgs, Quorum};
 use super::connect::block_on;
 use super::output::{
-    Table, lines, listed, print, print_done, print_folded, print_json, print_notice,
+    Table, confirm, lines, listed, print, print_done, print_folded, print_json, print_notice,
+    print_notice_folded,
 };
 use super::{Failure, Outcome};
 use std::io::{IsTerminal, stderr};
 use std::time::Duration;
 use weir_admin::cluster::{self, Gateway};
+use weir_admin::level::{self, Site};
 use weir_admin::partitions::{self, Election, PartitionResult, Reassignment};
 use weir_admin::quorum::{self, Member};
 use weir_admin::removal::{self, Left};
@@ -17,7 +19,8 @@ use weir_admin::text::counted;
 
 pub fn command(command: &Cluster) -> Outcome {
     match command {
-        Cluster::Status(target) => status(target),
+        Cluster::Status { raise_level: true, yes, target } => raise_level(*yes, target),
+        Cluster::Status { target, .. } => status(target),
         Cluster::Drain { node, cancel: true, target, .. } => {
             target.run(cluster::set_draining(&target.client()?, *node, false))?;
             print_gateway(target, "in service again", *node, "")
@@ -65,10 +68,31 @@ pub fn command(command: &Cluster) -> Outcome {
 }
 
 fn status(target: &KafkaTarget) -> Outcome {
-    let status = target.run(cluster::status(&target.client()?))?;
-    if target.json {
-        return print_json(&status);
+    print_site(&target.run(level::describe(&target.client()?))?, target.json)
+}
+
+fn raise_level(is_confirmed: bool, target: &KafkaTarget) -> Outcome {
+    let client = target.client()?;
+    let mut site = target.run(level::describe(&client))?;
+    if let Some(next) = site.level().next()? {
+        print_notice_folded(&format!(
+            "Raising the cluster to level {next} cannot be undone: releases that do not support it \
+             can no longer join the site or open its logs.\n"
+        ));
+        if !is_confirmed {
+            confirm("Raise the level", "nothing was changed")?;
+        }
+        target.run(level::raise(&client, site.level()))?;
+        site = target.run(level::describe(&client))?;
     }
+    print_site(&site, target.json)
+}
+
+fn print_site(site: &Site, json: bool) -> Outcome {
+    if json {
+        return print_json(site);
+    }
+    let status = site.status();
     print(&format!(
         "cluster {}, controller {}; {}\n\n",
         status.cluster_id,
@@ -85,6 +109,14 @@ fn status(target: &KafkaTarget) -> Outcome {
         let rack = gateway.rack.as_deref().unwrap_or("-");
         let (state, role) = (gateway.state(), status.role(gateway));
         table.row(&[node, &address, &rack, &state, &role, &lag, replicas, leads, behind]);
+    }
+    table.print()?;
+    print_folded(&format!("\n{}\n", lines(&site.level().summary())))?;
+    let mut table = Table::new(&["NODE", "VERSION", "SUPPORTS"]);
+    for Gateway { node, .. } in &status.gateways {
+        let (version, level) = site.level().release(*node);
+        let level = level.map_or("unknown".into(), |level| format!("level {level}"));
+        table.row(&[node, &version.unwrap_or("unknown"), &level]);
     }
     table.print()?;
     match &status.warnings()[..] {

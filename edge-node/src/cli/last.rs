@@ -8,12 +8,13 @@ use smol::Timer;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 use weir_admin::readings::{
-    Coverage, Limits, Reader, Readings, Search, Sensor, Summary, Topics, printable, query_outputs,
+    Coverage, Kinds, Limits, Reader, Readings, Search, Sensor, Summary, Topics, View, printable,
+    query_outputs,
 };
 use weir_admin::records::Payload;
-use weir_admin::text::lossy;
 use weir_admin::text::moment::Moment;
 use weir_admin::text::units::{format_age, format_count};
+use weir_admin::text::{counted, lossy};
 use weir_client::Client;
 
 /// The maximum number of sensors held in memory.
@@ -47,14 +48,22 @@ struct Reading<'a> {
     schema_id: Option<u32>,
     interval_ms: Option<u64>,
     silent: bool,
+    auxiliary: bool,
 }
 
 pub fn command(args: &LastArgs) -> Outcome {
     let client = args.target.client()?;
     let mut readings = args.target.run(read(&client, args))?;
-    let (now, search) = (Moment::now().0, &Search::new("", args.silent == Some(None)));
-    let hidden_schemas = BTreeSet::new();
-    let view = readings.view(&Reader { may_read: &|_| true, hidden_schemas, search, now });
+    let kinds = match args.silent {
+        Some(None) => Kinds::Silent,
+        // Scripts look up any name in the JSON.
+        None if args.filters.is_empty() && !args.target.json => Kinds::Sensors,
+        _ => Kinds::All,
+    };
+    let (now, search) = (Moment::now().0, &Search::new("", kinds));
+    let (may_receive, hidden_schemas) = (None, BTreeSet::new());
+    let view =
+        readings.view(&Reader { may_read: &|_| true, may_receive, hidden_schemas, search, now });
     let is_wanted = |sensor: &Sensor| {
         args.silent.flatten().is_none_or(|it| age(sensor, now) >= it && !sensor.is_setting())
     };
@@ -62,6 +71,16 @@ pub fn command(args: &LastArgs) -> Outcome {
     if args.target.json {
         return print_json(&by_name(&sensors));
     }
+    print_table(args, &view, &sensors)?;
+    if kinds == Kinds::Sensors && view.auxiliary_count() > 0 {
+        let topics = counted(view.auxiliary_count(), "discovery, status or command topic");
+        print_notice_folded(&format!("{topics} not shown; `weir last '#'` includes them\n"));
+    }
+    Ok(())
+}
+
+fn print_table(args: &LastArgs, view: &View<'_>, sensors: &[Sensor<'_>]) -> Outcome {
+    let now = view.now();
     if sensors.is_empty() {
         return print(match args.silent {
             Some(Some(_)) => "no sensor has been silent for that long\n",
@@ -69,6 +88,7 @@ pub fn command(args: &LastArgs) -> Outcome {
             None if !args.filters.is_empty() => {
                 "no sensor matches; `weir last` shows all sensors\n"
             }
+            None if view.auxiliary_count() > 0 => "no sensors found\n",
             None if args.since.is_some() => "no records in that period\n",
             None => "no records yet\n",
         });
@@ -80,7 +100,7 @@ pub fn command(args: &LastArgs) -> Outcome {
     let has_states = sensors.iter().any(Sensor::is_silent);
     head.extend(has_states.then_some("STATE"));
     let mut table = Table::new(&head);
-    for sensor in &sensors {
+    for sensor in sensors {
         let ago = if sensor.timestamp() < 0 { "-".into() } else { format_age(age(sensor, now)) };
         let mut cells = vec![printable(sensor.name(), usize::MAX), shown(sensor), ago];
         cells.extend(has_topics.then(|| sensor.topic().into()));
@@ -124,6 +144,7 @@ fn by_name<'a>(sensors: &[Sensor<'a>]) -> BTreeMap<String, Reading<'a>> {
             schema_id: sensor.schema_id(),
             interval_ms: sensor.interval_ms(),
             silent: sensor.is_silent(),
+            auxiliary: sensor.is_auxiliary(),
         };
         let mut key = reading.name.to_string();
         while let Some(other) = found.get_mut(&key) {

@@ -14,14 +14,18 @@ mod consume;
 mod decoding;
 mod demo;
 mod device;
+mod doctor;
 mod fleet;
 mod group;
+#[cfg(test)]
+mod help_tests;
 mod http;
 mod last;
 mod log;
 mod logger;
 mod login;
 mod mirror;
+mod mqtt;
 mod output;
 mod password;
 mod produce;
@@ -29,6 +33,7 @@ mod recover;
 mod replay;
 mod restore;
 mod schema;
+mod scratch;
 mod sql;
 mod status;
 mod topic;
@@ -142,6 +147,7 @@ fn dispatch(cli: &mut Cli) -> Outcome {
         Command::Restore(args) => restore::command(args),
         Command::Log(log) => log::command(log),
         Command::Bench(bench) => bench::command(bench),
+        Command::Doctor(args) => doctor::command(args),
         Command::Cluster(command) => cluster::command(command),
         Command::User(user) => user::command(user),
         Command::Acl(acl) => acl::command(acl),
@@ -214,23 +220,5 @@ mod tests {
         assert_eq!((args.offset, args.target.json), (Some(-5), true));
         let error = parsed("weir topic create t --partitions -2").unwrap_err().to_string();
         assert!(error.contains("'-2'") && error.contains("--partitions"), "{error}");
-    }
-
-    /// Longer lines would be wrapped in the middle of an example.
-    #[test]
-    fn examples_fit_a_terminal_of_80_columns() {
-        fn check(command: &clap::Command) {
-            let helps = [command.get_after_help(), command.get_after_long_help()];
-            for line in helps
-                .into_iter()
-                .flatten()
-                .flat_map(|help| help.to_string().lines().map(String::from).collect::<Vec<_>>())
-            {
-                let is_example = line.starts_with("  ");
-                assert!(!is_example || line.chars().count() <= 80, "{line}");
-            }
-            command.get_subcommands().for_each(check);
-        }
-        check(&Cli::command());
     }
 }

@@ -1,6 +1,6 @@
 //! Prints the output of commands: tables, wrapped text, progress and JSON.
 
-use super::Outcome;
+use super::{Failure, Outcome};
 use serde::Serialize;
 use std::fmt::Display;
 use std::io::{self, ErrorKind, IsTerminal, Write};
@@ -129,6 +129,19 @@ pub fn folded(text: &str, columns: usize) -> String {
 /// command, whereas `eprint!` would panic.
 pub fn print_notice(text: &str) {
     let _ = io::stderr().write_all(text.as_bytes());
+}
+
+/// Asks on the terminal whether to do `action`. If not, it fails with the message `otherwise`.
+pub fn confirm(action: &str, otherwise: &str) -> Outcome {
+    if !io::stdin().is_terminal() {
+        return Err(Failure::Usage(format!("{otherwise}: add --yes to {}", action.to_lowercase())));
+    }
+    print_notice(&format!("{action}? [y/N] "));
+    let answer = io::stdin().lines().next().and_then(Result::ok).unwrap_or_default();
+    match &*answer.trim().to_lowercase() {
+        "y" | "yes" => Ok(()),
+        _ => Err(Failure::Failed(otherwise.into())),
+    }
 }
 
 /// A line on standard error that is redrawn at an interval. It is shown only on a terminal.

@@ -79,21 +79,22 @@ pub fn prompt_for(prompt: &str) -> Result<String, Failure> {
                    WEIR_PASSWORD_FILE to a file that contains it";
     let terminal = File::options().read(true).write(true).open("/dev/tty");
     let terminal = terminal.map_err(|_| Failure::Failed(missing.into()))?;
-    print_notice(prompt);
-    let typed = typed(&terminal);
+    let typed = typed(&terminal, prompt);
     print_notice("\n");
     checked(&typed.map_err(|error| format!("cannot read the password: {error}"))?)
 }
 
 /// Reads a line without echo. Signal keys are handled here instead of by the terminal, so that
 /// Ctrl-C cannot leave echo switched off.
-fn typed(mut terminal: &File) -> io::Result<String> {
+fn typed(mut terminal: &File, prompt: &str) -> io::Result<String> {
     let before = tcgetattr(terminal)?;
     let mut silent = before.clone();
     silent.local_modes -= LocalModes::ECHO | LocalModes::ICANON | LocalModes::ISIG;
     silent.special_codes[SpecialCodeIndex::VMIN] = 1;
     silent.special_codes[SpecialCodeIndex::VTIME] = 0;
     tcsetattr(terminal, OptionalActions::Flush, &silent)?;
+    // Any earlier, a quick answer would be echoed and then discarded.
+    print_notice(prompt);
     let mut keys = [0; 256];
     let mut line = Vec::new();
     let read = loop {

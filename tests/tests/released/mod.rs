@@ -23,6 +23,7 @@
 
 mod backups;
 mod f7e68136;
+mod level;
 mod mirrors;
 mod packs;
 mod rolling;

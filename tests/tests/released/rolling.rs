@@ -37,6 +37,9 @@ fn sessions_keep_their_waiting_messages_across_a_rolling_upgrade() {
         site.gateway(gateway).use_binary(&release_binary());
         site.make_whole(&[("sensors", GATEWAYS.len())]);
         published.extend(publish_everywhere(&mut site, gateway));
+        if gateway < 3 {
+            super::level::level_once(site.gateway(3), "held back: gateway 3 supports only level");
+        }
     }
     for gateway in GATEWAYS {
         let mut subscriber = site.mosquitto(gateway % 3 + 1, &subscribe(gateway));

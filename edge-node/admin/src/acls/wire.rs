@@ -9,6 +9,7 @@ use weir_protocol::auth::{
     ResourceType,
 };
 use weir_protocol::error::ErrorCode;
+use weir_protocol::small::OrderBy;
 use weir_protocol::wire::acls::{
     AclCreation, CreateAclsRequest, DeleteAclsFilter, DeleteAclsRequest, DescribeAclsRequest,
 };
@@ -56,7 +57,7 @@ pub async fn list(client: &Client) -> Result<Acls> {
             }));
         }
     }
-    acls.sort_by(|a, b| (&a.principal, a).cmp(&(&b.principal, b)));
+    acls.order_by(|a, b| (&a.principal, a).cmp(&(&b.principal, b)));
     acls.dedup();
     let (file, site) = acls.into_iter().partition(|acl| acl.host == ACL_FILE);
     Ok(Acls { site, file })

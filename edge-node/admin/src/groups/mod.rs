@@ -12,6 +12,7 @@ use super::Result;
 use super::error::{check_response, send};
 use serde::Serialize;
 use weir_client::{Broker, Client};
+use weir_protocol::small::OrderBy;
 use weir_protocol::wire::group::{DeleteGroupsRequest, ListGroupsRequest};
 
 #[derive(Serialize)]
@@ -47,7 +48,7 @@ pub async fn list(client: &Client) -> Result<Vec<Summary>> {
         Ok(groups)
     };
     let mut groups = client.retry(Broker::Any, attempt).await?;
-    groups.sort_by(|a, b| a.group.cmp(&b.group));
+    groups.order_by(|a, b| a.group.cmp(&b.group));
     Ok(groups)
 }
 

@@ -8,6 +8,7 @@ use crate::error::{check_response, send};
 use crate::records::partitions_of;
 use crate::text::moment::Moment;
 use weir_client::{Broker, Client, CommittedOffset, EARLIEST, LATEST};
+use weir_protocol::small::OrderBy;
 use weir_protocol::wire::share_group::{
     AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsRequestPartition,
     AlterShareGroupOffsetsRequestTopic, DescribeShareGroupOffsetsRequest,
@@ -110,7 +111,7 @@ async fn new_offsets(
             metadata: String::new(),
         });
     }
-    changed.sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
+    changed.order_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
     Ok(changed)
 }
 

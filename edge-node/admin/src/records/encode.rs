@@ -9,6 +9,7 @@ use crate::text::moment::format_time;
 use weir_net::text::UTF8_MARK;
 use weir_net::text::is_control_or_bidi;
 use weir_protocol::batch::Headers;
+use weir_protocol::small::OrderBy;
 
 const DAY_MS: u64 = 86_400_000;
 /// The most that a line takes apart from its record, including the end of a page.
@@ -219,7 +220,7 @@ fn put_headers(out: &mut Vec<u8>, headers: Headers<'_>) {
         &mut many[..]
     });
     list.iter_mut().zip(headers.iter_bytes()).for_each(|(slot, header)| *slot = header);
-    list.sort_by_key(|(name, _)| *name);
+    list.order_by_key(|(name, _)| *name);
     let groups = || list.chunk_by(|a, b| a.0 == b.0);
     let mut is_exact = true;
     out.extend_from_slice(b"{\"headers\":");

@@ -5,6 +5,9 @@ use clap::{Args, Subcommand};
 use std::path::PathBuf;
 
 #[derive(Debug, Subcommand)]
+#[command(after_help = "Examples:
+  weir user add admin
+  weir user list --user admin")]
 pub enum User {
     /// Add a user who can log in over MQTT, Kafka and HTTP
     #[command(after_help = "Prompts for the password twice, or reads one line from standard \
@@ -23,8 +26,10 @@ Examples:
         target: KafkaTarget,
     },
     /// List users
+    #[command(after_help = "Example: weir user list --user admin")]
     List(KafkaTarget),
     /// Remove users and the ACLs that grant them permissions
+    #[command(after_help = "Example: weir user remove device-7 --user admin")]
     Remove {
         /// The users
         #[arg(required = true)]
@@ -49,6 +54,9 @@ Examples:
 }
 
 #[derive(Debug, Subcommand)]
+#[command(after_help = "Examples:
+  weir acl add device-7 write --mqtt 'devices/%u/#'
+  weir acl list device-7")]
 pub enum Acl {
     /// Allow or deny a user an operation
     #[command(after_help = "Examples:
@@ -79,6 +87,7 @@ decides.")]
         target: KafkaTarget,
     },
     /// List the ACLs for Kafka resources and MQTT topics
+    #[command(after_help = "Example: weir acl list device-7 --user admin")]
     List {
         /// List only this user's ACLs
         #[arg(value_name = "USER")]

@@ -5,11 +5,33 @@ use clap::{ArgGroup, Args, Subcommand};
 use std::path::PathBuf;
 
 #[derive(Debug, Subcommand)]
+#[command(after_help = "Examples:
+  weir cluster status
+  weir cluster drain 2")]
 pub enum Cluster {
-    /// Show gateways, the metadata quorum and the state of partitions
-    Status(KafkaTarget),
+    /// Show gateways, the metadata quorum, the state of partitions and the cluster level
+    #[command(after_help = "Examples:
+  weir cluster status -b gw1.local --user admin
+  weir cluster status --raise-level
+
+The cluster level decides which formats a site may write. It rises by itself
+ten minutes after the last gateway is upgraded, and can never be lowered.")]
+    Status {
+        /// Raise the cluster level now; gateways can then no longer go back to an older release
+        #[arg(long)]
+        raise_level: bool,
+        /// Do not ask for confirmation
+        #[arg(long, short, requires = "raise_level")]
+        yes: bool,
+        #[command(flatten)]
+        target: KafkaTarget,
+    },
     /// Move all leadership off a gateway before maintenance, and wait for it to finish
-    #[command(after_help = "The gateway remains a follower but is not elected leader. Draining
+    #[command(after_help = "Examples:
+  weir cluster drain 2
+  weir cluster drain 2 --cancel
+
+The gateway remains a follower but is not elected leader. Draining
 ends with --cancel, or when the gateway restarts.")]
     Drain {
         /// The gateway's node id
@@ -25,7 +47,11 @@ ends with --cancel, or when the gateway restarts.")]
         target: KafkaTarget,
     },
     /// Move a gateway's replicas and its vote to the others, and remove it from the site
-    #[command(after_help = "The gateway may be running or lost. The command waits until everything
+    #[command(after_help = "Examples:
+  weir cluster remove 3
+  weir cluster remove 3 --cancel
+
+The gateway may be running or lost. The command waits until everything
 has moved, and the move goes on if you interrupt it.")]
     Remove {
         /// The gateway's node id
@@ -38,7 +64,9 @@ has moved, and the move goes on if you interrupt it.")]
         target: KafkaTarget,
     },
     /// Make a stopped gateway a site of its own, after the others were lost
-    #[command(after_help = "Without --yes, it only says what would be lost.")]
+    #[command(after_help = "Example: weir cluster recover --data /var/lib/weir
+
+Without --yes, it only says what would be lost.")]
     Recover(RecoverArgs),
     /// Make the preferred replicas leaders again
     #[command(after_help = "Examples:
@@ -85,10 +113,15 @@ has moved, and the move goes on if you interrupt it.")]
 }
 
 #[derive(Debug, Subcommand)]
+#[command(after_help = "Examples:
+  weir cluster quorum status
+  weir cluster quorum add 4")]
 pub enum Quorum {
     /// Show voters and observers, and how far each has replicated the metadata
+    #[command(after_help = "Example: weir cluster quorum status --bootstrap gw1.local:9092")]
     Status(KafkaTarget),
     /// Promote an observer to a voter
+    #[command(after_help = "Example: weir cluster quorum add 4 --timeout 120")]
     Add {
         /// The gateway's node id
         #[arg(value_parser = clap::value_parser!(i32).range(0..))]
@@ -100,6 +133,7 @@ pub enum Quorum {
         target: KafkaTarget,
     },
     /// Demote a voter to an observer
+    #[command(after_help = "Example: weir cluster quorum remove 3")]
     Remove(NodeArgs),
 }
 

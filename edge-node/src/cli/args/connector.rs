@@ -4,14 +4,21 @@ use super::HttpTarget;
 use clap::{Args, Subcommand};
 
 #[derive(Debug, Subcommand)]
+#[command(after_help = "Examples:
+  weir connector list
+  weir connector restart archive")]
 pub enum Connector {
     /// List connectors with their state, tasks and errors
+    #[command(after_help = "Example: weir connector list --http gw1.local:8080")]
     List(HttpTarget),
     /// Pause a connector and its tasks; their offsets are kept
+    #[command(after_help = "Example: weir connector pause archive")]
     Pause(ConnectorArgs),
     /// Resume a paused connector
+    #[command(after_help = "Example: weir connector resume archive")]
     Resume(ConnectorArgs),
     /// Restart a connector and its tasks, for example after a failure
+    #[command(after_help = "Example: weir connector restart archive")]
     Restart(ConnectorArgs),
     /// Show or change a connector's configuration
     #[command(after_help = "Example: weir connector config archive --set tasks.max=2")]

@@ -7,6 +7,9 @@ use std::path::PathBuf;
 const STATES: [&str; 5] = ["connected", "refused", "offline", "elsewhere", "disconnected"];
 
 #[derive(Debug, Subcommand)]
+#[command(after_help = "Examples:
+  weir device list --state offline
+  weir device show plug-1")]
 pub enum Device {
     /// List connected devices, offline sessions and recently refused clients
     #[command(after_help = "Example: weir device list tasmota --state offline")]
@@ -20,10 +23,13 @@ pub enum Device {
         target: HttpTarget,
     },
     /// Show a device's subscriptions, waiting messages, will and recent events
+    #[command(after_help = "Example: weir device show plug-1")]
     Show(DeviceArgs),
     /// Close a device's connection; its will is published, and it may connect again
+    #[command(after_help = "Example: weir device disconnect plug-1")]
     Disconnect(DeviceArgs),
     /// Delete a device's session with its subscriptions and waiting messages
+    #[command(after_help = "Example: weir device delete plug-1")]
     Delete(DeviceArgs),
     /// Publish an MQTT message, and wait until it is stored
     #[command(after_help = "Example: weir device publish cmnd/plug-1/POWER ON")]
@@ -37,6 +43,7 @@ pub enum Device {
         target: HttpTarget,
     },
     /// Clear the retained message of a topic
+    #[command(after_help = "Example: weir device clear tele/plug-1/LWT")]
     Clear {
         /// The MQTT topic, without wildcards
         topic: String,

@@ -77,8 +77,10 @@ pub struct FilterArgs {
 #[derive(Debug, Subcommand)]
 pub enum Fleet {
     /// List the sites, worst first (the default command)
+    #[command(after_help = "Example: weir fleet list -b centre:9092 --site 'pump-*' --problems")]
     List(FilterArgs),
     /// Show one site in detail; exits with code 1 if it has a problem
+    #[command(after_help = "Example: weir fleet show pump-07 --bootstrap centre:9092")]
     Show {
         /// The site's name
         name: String,
@@ -89,6 +91,7 @@ pub enum Fleet {
   weir fleet expect --file sites.txt")]
     Expect(Names),
     /// Remove sites from the list; one that still runs returns with its next report
+    #[command(after_help = "Example: weir fleet forget pump-07 --login centre.toml")]
     Forget {
         #[command(flatten)]
         names: Names,
@@ -97,6 +100,7 @@ pub enum Fleet {
         invalid: bool,
     },
     /// Create the fleet's topics, and correct the configs of the status topic
+    #[command(after_help = "Example: weir fleet init --login centre.toml --dry-run")]
     Init {
         /// Show what would change, without changing it
         #[arg(long)]
@@ -129,6 +133,7 @@ centre with a change goes back by itself. The exit code is 1 if a site fails.")]
   weir fleet run acknowledge 'MIRROR GAPS' --key fleet-key --site pump-07")]
     Run(RunArgs),
     /// Show the result of each site's last command
+    #[command(after_help = "Example: weir fleet results --login centre.toml --site pump-07")]
     Results {
         /// Show the results of the order with this serial instead
         serial: Option<u64>,

@@ -5,12 +5,18 @@ use clap::{Args, Subcommand};
 use weir_admin::text::moment::Moment;
 
 #[derive(Debug, Subcommand)]
+#[command(after_help = "Examples:
+  weir mirror status
+  weir mirror verify --since 6h")]
 pub enum Mirror {
     /// Show the state, lag and errors of each mirror
+    #[command(after_help = "Example: weir mirror status --http gw1.local:8080")]
     Status(HttpTarget),
     /// Pause a mirror after its current transaction, keeping its position
+    #[command(after_help = "Example: weir mirror pause central")]
     Pause(MirrorArgs),
     /// List the ACLs that a mirror needs at its central cluster, as kafka-acls commands
+    #[command(after_help = "Example: weir mirror acls central --principal User:gw1")]
     Acls {
         /// The mirror's name, as shown by `weir mirror status`
         name: String,
@@ -21,6 +27,7 @@ pub enum Mirror {
         target: HttpTarget,
     },
     /// Resume a paused mirror, or retry immediately after a failure
+    #[command(after_help = "Example: weir mirror resume central")]
     Resume(MirrorArgs),
     /// Compare the gateway's records with the centre's; exits with code 1 if they differ
     #[command(after_help = "Examples:

@@ -6,21 +6,24 @@ pub mod cluster;
 pub mod connector;
 pub mod demo;
 pub mod device;
+pub mod doctor;
 pub mod fleet;
 pub mod mirror;
 pub mod records;
 pub mod schema;
 pub mod sql;
+pub mod topics;
 
 use access::{Acl, User};
 use backup::{BackupArgs, RestoreArgs};
 use clap::builder::NonEmptyStringValueParser;
-use clap::{ArgAction, ArgGroup, Args, Parser, Subcommand};
+use clap::{ArgAction, Args, Parser, Subcommand};
 use cluster::Cluster;
 pub use connector::Connector;
 pub use demo::DemoArgs;
 pub use records::{ConsumeArgs, LastArgs, ProduceArgs};
 use std::path::PathBuf;
+pub use topics::{Group, Topic};
 
 /// An MQTT and Kafka broker for gateways, with a power-cut-safe log on flash
 ///
@@ -58,6 +61,9 @@ pub struct Cli {
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Run a gateway (the default command)
+    #[command(after_help = "Examples:
+  weir serve --config /etc/weir/weir.toml
+  weir serve --data /mnt/card/weir --set mqtt.listen=:1883")]
     Serve(ServeArgs),
     /// Watch simulated readings survive a cut link and a killed gateway
     Demo(DemoArgs),
@@ -83,6 +89,7 @@ pub enum Command {
     /// Show the status of one or more gateways
     Status(StatusArgs),
     /// Show the status of a gateway and refresh it continuously
+    #[command(after_help = "Example: weir top --http gw1.local:8080 --interval 5")]
     Top(TopArgs),
     /// Acknowledge past losses, so that the status stops warning of them
     Acknowledge(AcknowledgeArgs),
@@ -119,6 +126,8 @@ pub enum Command {
     /// Benchmark a gateway by producing or consuming at full speed
     #[command(subcommand)]
     Bench(Bench),
+    /// Check this board: flushes, sustained rate, temperature, clock and watchdog
+    Doctor(doctor::DoctorArgs),
 }
 
 #[derive(Args, Clone, Debug, Default)]
@@ -173,115 +182,9 @@ pub struct HttpTarget {
 }
 
 #[derive(Debug, Subcommand)]
-pub enum Topic {
-    /// Create topics
-    #[command(after_help = "Example: weir topic create readings -p 4 --config retention.ms=7d")]
-    Create {
-        /// Names of the new topics
-        #[arg(required = true)]
-        names: Vec<String>,
-        /// Number of partitions [default: kafka.num_partitions of the gateway]
-        #[arg(long, short, value_parser = clap::value_parser!(i32).range(1..))]
-        partitions: Option<i32>,
-        /// Number of replicas of each partition [default: kafka.default_replication_factor]
-        #[arg(long, short, value_parser = clap::value_parser!(i16).range(1..))]
-        replication_factor: Option<i16>,
-        /// Set a Kafka topic config, such as retention.ms=7d
-        #[arg(long, value_name = "NAME=VALUE")]
-        config: Vec<String>,
-        /// Succeed if the topic already exists
-        #[arg(long)]
-        if_not_exists: bool,
-        #[command(flatten)]
-        target: KafkaTarget,
-    },
-    /// List topics
-    List {
-        /// Include internal topics
-        #[arg(long, short)]
-        all: bool,
-        #[command(flatten)]
-        target: KafkaTarget,
-    },
-    /// Show partitions, offsets and configs
-    Describe {
-        /// Topics to describe [default: all]
-        names: Vec<String>,
-        #[command(flatten)]
-        target: KafkaTarget,
-    },
-    /// Add partitions or change configs
-    #[command(group = ArgGroup::new("change").required(true).multiple(true)
-        .args(["partitions", "config", "delete_config"]))]
-    Alter {
-        /// The topic
-        name: String,
-        /// The new number of partitions
-        #[arg(long, short, value_parser = clap::value_parser!(i32).range(1..))]
-        partitions: Option<i32>,
-        /// Set a Kafka topic config
-        #[arg(long, value_name = "NAME=VALUE")]
-        config: Vec<String>,
-        /// Reset a topic config to its default
-        #[arg(long, value_name = "NAME")]
-        delete_config: Vec<String>,
-        #[command(flatten)]
-        target: KafkaTarget,
-    },
-    /// Delete topics and all their records
-    Delete {
-        /// The topics
-        #[arg(required = true)]
-        names: Vec<String>,
-        #[command(flatten)]
-        target: KafkaTarget,
-    },
-}
-
-#[derive(Debug, Subcommand)]
-pub enum Group {
-    /// List consumer groups and share groups
-    List(KafkaTarget),
-    /// Show members, committed offsets, and lag in records and in time
-    Describe {
-        /// Groups to describe [default: all]
-        names: Vec<String>,
-        #[command(flatten)]
-        target: KafkaTarget,
-    },
-    /// Reset the committed offsets of a group that has no active members
-    #[command(after_help = "Examples:
-  weir group reset dashboards --topic sensors --to earliest
-  weir group reset dashboards --topic sensors:2 --to 1000
-  weir group reset dashboards --to -100 --dry-run")]
-    Reset {
-        /// The group
-        group: String,
-        /// A topic, or one partition as TOPIC:PARTITION [default: all partitions with a committed
-        /// offset]
-        #[arg(long, short)]
-        topic: Vec<String>,
-        /// The new position: earliest, latest, an offset, +N or -N records from the committed
-        /// offset, or the first record since a time, such as time:6h or time:2026-12-23T06:00 (UTC)
-        #[arg(long, value_name = "WHERE", allow_hyphen_values = true)]
-        to: String,
-        /// Show the new offsets without committing them
-        #[arg(long)]
-        dry_run: bool,
-        #[command(flatten)]
-        target: KafkaTarget,
-    },
-    /// Delete groups and their committed offsets
-    Delete {
-        /// The groups
-        #[arg(required = true)]
-        names: Vec<String>,
-        #[command(flatten)]
-        target: KafkaTarget,
-    },
-}
-
-#[derive(Debug, Subcommand)]
+#[command(after_help = "Examples:
+  weir config check --config /etc/weir/weir.toml
+  weir config import /etc/mosquitto/mosquitto.conf")]
 pub enum Config {
     /// Report every error with its line number; exits with code 2 if there are any
     #[command(after_help = "Example: weir config check --config /etc/weir/weir.toml")]
@@ -376,9 +279,16 @@ pub struct TopArgs {
 }
 
 #[derive(Debug, Subcommand)]
+#[command(after_help = "Examples:
+  weir log stat /var/lib/weir
+  weir log check /var/lib/weir")]
 pub enum Log {
     /// Verify every checksum; exits with code 1 if acknowledged data is damaged
-    #[command(after_help = "Damage is reported with its slot, position, partition and offsets.
+    #[command(after_help = "Examples:
+  weir log check /var/lib/weir
+  weir log check /dev/mmcblk0p4 --repair
+
+Damage is reported with its slot, position, partition and offsets.
 --repair rebuilds what it can and quarantines the rest: consumers skip to the
 next readable offset, and later checks pass.")]
     Check {
@@ -389,8 +299,10 @@ next readable offset, and later checks pass.")]
         args: LogArgs,
     },
     /// List slots, commit groups and frames
+    #[command(after_help = "Example: weir log dump /var/lib/weir > dump.txt")]
     Dump(LogArgs),
     /// Show how full the log is, and how much space each partition uses
+    #[command(after_help = "Example: weir log stat /var/lib/weir")]
     Stat(LogArgs),
     /// Format a block device or a file as a flash log, for use as flash.path
     #[command(after_help = "Examples:
@@ -440,10 +352,17 @@ fn size(text: &str) -> Result<u64, String> {
 }
 
 #[derive(Debug, Subcommand)]
+#[command(after_help = "Examples:
+  weir bench produce --records 100000
+  weir bench consume")]
 pub enum Bench {
     /// Write records and measure throughput and acknowledgement latency
+    #[command(after_help = "Examples:
+  weir bench produce --records 100000 --size 200
+  weir bench produce -n 1000 --batch 1 --in-flight 1   one record at a time")]
     Produce(BenchArgs),
     /// Read existing records and measure throughput
+    #[command(after_help = "Example: weir bench consume sensors --records 100000")]
     Consume(BenchArgs),
 }
 

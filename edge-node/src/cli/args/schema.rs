@@ -5,10 +5,17 @@ use clap::{Args, Subcommand};
 use std::path::PathBuf;
 
 #[derive(Debug, Subcommand)]
+#[command(after_help = "Examples:
+  weir schema add sensors-value reading.avsc
+  weir schema show sensors-value")]
 pub enum Schema {
     /// List subjects with their latest version
+    #[command(after_help = "Example: weir schema list --http gw1.local:8080")]
     List(HttpTarget),
     /// Show a version of a subject, and how it differs from the one before
+    #[command(after_help = "Examples:
+  weir schema show sensors-value
+  weir schema show sensors-value 3 --against 1")]
     Show {
         /// The subject, such as sensors-value
         subject: String,
@@ -25,8 +32,12 @@ pub enum Schema {
     #[command(after_help = "Example: weir schema add sensors-value reading.avsc")]
     Add(SchemaFile),
     /// Check whether a schema is compatible with a subject, and explain why not
+    #[command(after_help = "Example: weir schema check sensors-value reading.avsc")]
     Check(SchemaFile),
     /// Delete a subject, or one of its versions
+    #[command(after_help = "Examples:
+  weir schema delete sensors-value 2   one version
+  weir schema delete sensors-value     all versions")]
     Delete {
         /// The subject, such as sensors-value
         subject: String,

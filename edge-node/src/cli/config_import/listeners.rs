@@ -13,6 +13,7 @@ use std::path::Path;
 use weir_admin::mosquitto::{Block, Conf, Document, DynamicSecurity, Fate, Line, Policy, is_same};
 use weir_net::text;
 use weir_net::tls::{Certificate, files};
+use weir_protocol::small::OrderBy;
 
 const KEYS: [&str; 4] = ["listen", "listen_tls", "websocket", "websocket_tls"];
 
@@ -75,7 +76,7 @@ impl<'a> Listeners<'a> {
                 listener.certificate_login |= policy.anonymous && policy.acl_file.is_none();
             }
         }
-        ranked.sort_by_key(Listener::rank);
+        ranked.order_by_key(Listener::rank);
         for listener in ranked {
             match listener.obstacle(conf).map(String::from).or(listeners.conflict(&listener)) {
                 Some(why) => listener.skip(conf, &why),

@@ -3,10 +3,10 @@
 //! The topics start with `demo-PID`, so they cannot be mistaken for those of real devices.
 
 use super::group::{self, Group};
-use super::mqtt::{Broker, Protocol};
 use super::sensor::{Model, Sensor};
 use super::view;
 use super::world::{Addresses, Phase, Shared, World, failed, interrupted, until};
+use crate::cli::mqtt::{Broker, Protocol};
 use crate::cli::{DemoArgs, Failure, Outcome};
 use futures_lite::FutureExt;
 use smol::{LocalExecutor, Task, Timer};

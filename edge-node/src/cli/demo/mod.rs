@@ -10,9 +10,7 @@ mod group;
 mod ledger;
 mod link;
 mod load;
-mod mqtt;
 mod nursery;
-mod process;
 mod scene;
 mod sensor;
 mod stage;
@@ -20,7 +18,7 @@ mod story;
 mod view;
 mod world;
 
-use crate::cli::{DemoArgs, Failure, Outcome};
+use crate::cli::{DemoArgs, Failure, Outcome, scratch};
 use crate::gateway::signals::{hangups, stop_signals};
 use futures_lite::{AsyncReadExt, FutureExt};
 use signal_hook::consts::SIGHUP;
@@ -37,7 +35,7 @@ const REPEAT_WINDOW: Duration = Duration::from_secs(1);
 
 pub fn command(args: &DemoArgs) -> Outcome {
     if let Some(config) = &args.child {
-        return process::run_child(config);
+        return scratch::run_child(config);
     }
     let rate = args.rate.unwrap_or(DEFAULT_RATE);
     if rate.is_nan() {

@@ -6,7 +6,7 @@
 //! Topics and fields follow <https://www.zigbee2mqtt.io/guide/usage/mqtt_topics_and_messages.html>
 //! and the `SENSOR` telemetry that Tasmota publishes.
 
-use super::mqtt::{Broker, Connection, Message};
+use crate::cli::mqtt::{Broker, Connection, Message};
 use std::f64::consts::TAU;
 use std::io;
 use weir_admin::text::moment::format_time;

@@ -1,9 +1,9 @@
 //! Gives the console something to show besides live readings: a day of history, a silent sensor,
 //! retained messages, an offline device and a query.
 
-use super::mqtt::{Broker, Connection, Message, PUBACK, SUBACK};
 use super::nursery::{Device, FREEZER_TOPIC, HOUR_MS, PARTITIONS, TOPICS, connect_tasmota};
 use super::world::Addresses;
+use crate::cli::mqtt::{Broker, Connection, Message, PUBACK, SUBACK};
 use crate::cli::{Failure, Outcome};
 use std::io;
 use weir_admin::configs::Change;

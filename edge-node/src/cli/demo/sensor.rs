@@ -2,9 +2,9 @@
 //! until they are acknowledged.
 
 use super::ledger::Id;
-use super::mqtt::{Broker, Connection, KEEP_ALIVE, Message, PUBACK, PUBCOMP, PUBREC, Packet};
 use super::nursery::Device;
 use super::world::{Phase, Shared};
+use crate::cli::mqtt::{Broker, Connection, KEEP_ALIVE, Message, PUBACK, PUBCOMP, PUBREC, Packet};
 use futures_lite::FutureExt;
 use smol::Timer;
 use std::collections::VecDeque;

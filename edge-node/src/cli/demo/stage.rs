@@ -2,8 +2,8 @@
 
 use super::link;
 use super::nursery::FREEZER_TOPIC;
-use super::process::{Directory, Port, Process};
 use super::world::{Addresses, Shared, TICK};
+use crate::cli::scratch::{DEMO_PREFIX, Directory, Port, Process};
 use crate::cli::{Failure, Login, Outcome};
 use rustix::process::{Resource, getrlimit};
 use smol::{LocalExecutor, Task, Timer};
@@ -47,7 +47,12 @@ impl Stage {
                 "the demo needs {needed} open files, but the limit is {limit}: lower --sensors"
             )));
         }
-        Stage::within(Directory::create()?, world, executor)
+        let parent = std::env::temp_dir();
+        let directory = Directory::create(&parent, DEMO_PREFIX).map_err(|error| {
+            let parent = parent.display();
+            format!("cannot create a directory in {parent}: {error}. Set TMPDIR to another one")
+        })?;
+        Stage::within(directory, world, executor)
             .map_err(|error| Failure::Failed(format!("cannot set up the demo: {error}")))
     }
 

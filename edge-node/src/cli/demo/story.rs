@@ -4,13 +4,13 @@
 //! screen long enough to be read; `--seconds` shortens only that time.
 
 use super::group::{self, Group};
-use super::mqtt::{Broker, Protocol};
 use super::nursery::{Device, PARTITIONS, TOPICS};
 use super::sensor::{Model, Sensor};
 use super::stage::{STEP_TIMEOUT, Stage};
 use super::view::story::STEPS;
 use super::world::{Phase, Shared, Story, World, failed, interrupted, until};
 use super::{centre, scene, view};
+use crate::cli::mqtt::{Broker, Protocol};
 use crate::cli::{DemoArgs, Failure, Outcome};
 use futures_lite::FutureExt;
 use smol::{LocalExecutor, Task, Timer};

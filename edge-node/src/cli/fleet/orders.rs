@@ -2,11 +2,11 @@
 
 use super::centre::complete;
 use crate::cli::args::fleet::{ApplyArgs, Centre, OrderArgs, RunArgs, Selection, Verb};
-use crate::cli::output::{Progress, plain, plain_lines, print_either, print_notice};
+use crate::cli::output::{Progress, confirm, plain, plain_lines, print_either, print_notice};
 use crate::cli::{Failure, Outcome};
 use crate::config::load_login;
 use std::collections::BTreeMap;
-use std::io::{IsTerminal, Write, stdin, stdout};
+use std::io::{Write, stdout};
 use weir_admin::fleet::Filter;
 use weir_client::Client;
 use weir_rollout::operator::{self, Content, Plan, SiteResult};
@@ -69,7 +69,7 @@ fn send(client: &Client, mut content: Content, args: &OrderArgs, json: bool) -> 
     std::fs::File::open(key).map_err(unreadable)?;
     show(&difference);
     if !args.yes {
-        confirm()?;
+        confirm("Send this order", "nothing was sent")?;
     }
     let mut progress = Progress::new("uploaded", content.release_bytes());
     complete(client, content.upload(client, &mut move |bytes| progress.add(bytes)))?;
@@ -85,18 +85,6 @@ fn send(client: &Client, mut content: Content, args: &OrderArgs, json: bool) -> 
     let states: Vec<_> = states.iter().map(|(state, count)| format!("{count} {state}")).collect();
     print_either(json, &summary, &format!("Order {}: {}\n", summary.serial, states.join(", ")))?;
     summary.error.map_or(Ok(()), |why| Err(format!("order {}: {why}", summary.serial).into()))
-}
-
-fn confirm() -> Outcome {
-    if !stdin().is_terminal() {
-        return Err(Failure::Usage("nothing was sent: add --yes to send this order".into()));
-    }
-    print_notice("Send this order? [y/N] ");
-    let answer = stdin().lines().next().and_then(Result::ok).unwrap_or_default();
-    match &*answer.trim().to_lowercase() {
-        "y" | "yes" => Ok(()),
-        _ => Err(Failure::Failed("nothing was sent".into())),
-    }
 }
 
 fn filter(sites: &Selection) -> Filter {

@@ -13,6 +13,7 @@ use weir_admin::text::units::{format_age, format_bytes, format_count, format_tim
 use weir_log::{Stats, YEAR_SECONDS};
 use weir_mirror::MonthStatus;
 use weir_mirror::fleet::{self, State};
+use weir_protocol::small::OrderBy;
 use weir_sql::Counters;
 
 /// Beyond this many years, something other than wear ends a card's life.
@@ -140,7 +141,7 @@ impl Report<'_> {
         let mut topics: Vec<_> =
             self.status.user_topics().map(|topic| (topic, rate(&topic.name))).collect();
         // The busiest come first, because they may not all fit on the screen.
-        topics.sort_by(|(_, a), (_, b)| b.total_cmp(a));
+        topics.order_by(|(_, a), (_, b)| b.total_cmp(a));
         for (topic, rate) in topics {
             let totals = TopicTotals::of(topic);
             let figures =

@@ -13,6 +13,7 @@ use serde::Deserialize;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use weir_net::auth::files::check_hash;
+use weir_protocol::small::OrderBy;
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -86,7 +87,7 @@ impl DynamicSecurity {
         let mut names = BTreeSet::new();
         plugin.clients.retain(|client| names.insert(client.username.clone()));
         for role in &mut plugin.roles {
-            role.acls.sort_by_key(|acl| Reverse(acl.priority));
+            role.acls.order_by_key(|acl| Reverse(acl.priority));
         }
         Ok(plugin)
     }

@@ -1,8 +1,8 @@
-//! The child processes of the story, their ports and their temporary directory.
+//! The gateways that `weir demo` and `weir doctor` start, their ports and their directory.
 //!
-//! A child is an ordinary gateway with one addition: its standard input is a pipe from the demo.
-//! When that closes, the demo has died, so the child removes the directory and exits. Nothing is
-//! left behind even if the demo gets SIGKILL.
+//! A child is an ordinary gateway with one addition: its standard input is a pipe from its parent.
+//! When that closes, the parent has died, so the child removes the directory and exits. Nothing is
+//! left behind even if the parent gets SIGKILL.
 
 use crate::cli::args::ServeArgs;
 use crate::cli::output::plain;
@@ -19,7 +19,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStderr, Command, Stdio};
 use std::thread::{self, JoinHandle};
 
-const DIRECTORY_PREFIX: &str = "weir-demo-";
+pub const DEMO_PREFIX: &str = "weir-demo-";
+pub const DOCTOR_PREFIX: &str = "weir-doctor-";
 /// The number of log lines that explain why a child has failed.
 const LOG_LINES: usize = 5;
 
@@ -47,7 +48,8 @@ pub struct Process {
 /// The main function of a child.
 pub fn run_child(config: &Path) -> Outcome {
     let is_temporary = |directory: &&Path| {
-        directory.file_name().is_some_and(|it| it.to_string_lossy().starts_with(DIRECTORY_PREFIX))
+        let name = directory.file_name().unwrap_or_default().to_string_lossy();
+        name.starts_with(DEMO_PREFIX) || name.starts_with(DOCTOR_PREFIX)
     };
     let Some(directory) = config.parent().filter(is_temporary).map(Path::to_path_buf) else {
         return Err(Failure::Usage("--child is for the demo's own use".into()));
@@ -62,20 +64,15 @@ pub fn run_child(config: &Path) -> Outcome {
 }
 
 impl Directory {
-    pub fn create() -> Result<Directory, Failure> {
-        let parent = std::env::temp_dir();
-        let failure = |error: io::Error| {
-            let parent = parent.display();
-            format!("cannot create a directory in {parent}: {error}. Set TMPDIR to another one")
-        };
-        let parent = std::path::absolute(&parent).map_err(failure)?;
-        let mut name = format!("{DIRECTORY_PREFIX}{}", std::process::id());
+    pub fn create(parent: &Path, prefix: &str) -> io::Result<Directory> {
+        let parent = std::path::absolute(parent)?;
+        let mut name = format!("{prefix}{}", std::process::id());
         loop {
             match DirBuilder::new().mode(0o700).create(parent.join(&name)) {
                 Ok(()) => return Ok(Directory(parent.join(name))),
-                // A demo in another container may have the same process id.
+                // A command in another container may have the same process id.
                 Err(error) if error.kind() == ErrorKind::AlreadyExists => name.push('x'),
-                Err(error) => return Err(failure(error).into()),
+                Err(error) => return Err(error),
             }
         }
     }
@@ -112,7 +109,10 @@ impl Process {
     pub fn new(name: &'static str, directory: &Directory, settings: &str) -> io::Result<Process> {
         let config = directory.path().join(format!("{name}.toml"));
         fs::write(&config, format!("[node]\ndata = \"{name}\"\n\n{settings}"))?;
-        Ok(Process { name, program: std::env::current_exe()?, config, running: None })
+        // After a change of user, the program's directory may be out of reach.
+        let program = std::env::current_exe().ok().filter(|it| it.exists());
+        let program = program.unwrap_or("/proc/self/exe".into());
+        Ok(Process { name, program, config, running: None })
     }
 
     pub fn id(&self) -> Option<u32> {
@@ -126,7 +126,7 @@ impl Process {
         }
         let mut command = Command::new(&self.program);
         command.args(["demo", "--child"]).arg(&self.config);
-        command.current_dir(self.config.parent().expect("it is in the demo's directory"));
+        command.current_dir(self.config.parent().expect("it is in the temporary directory"));
         // Settings in the environment are meant for a real gateway, not for this one.
         for (name, _) in std::env::vars_os() {
             if name.to_string_lossy().starts_with("WEIR_") || name == "NOTIFY_SOCKET" {
