@@ -9,7 +9,7 @@ const CRATE_LINES_MAX: usize = 32_000;
 
 /// Each crate's directory, its name after `weir-`, and the crates that it may depend on. It may
 /// also use their dependencies.
-const CRATES: [(&str, &str, &[&str]); 17] = [
+const CRATES: [(&str, &str, &[&str]); 18] = [
     ("core/protocol", "protocol", &[]),
     ("core/log", "log", &["protocol"]),
     ("core/quorum", "quorum", &["protocol"]),
@@ -27,6 +27,7 @@ const CRATES: [(&str, &str, &[&str]); 17] = [
     ("edge-node/config", "config", &["core", "admin", "machine"]),
     ("edge-node/rollout", "rollout", &["config"]),
     ("edge-node", "edge-node", &["rollout"]),
+    ("edge-node/bin", "bin", &["edge-node"]),
 ];
 
 fn allowed_dependencies(name: &str) -> BTreeSet<&'static str> {

@@ -7,6 +7,7 @@ mod comments;
 mod components;
 mod crates;
 mod cycles;
+mod debug_text;
 mod layers;
 mod system_tests;
 

@@ -14,7 +14,7 @@ const SIGNS: [(&str, &[&str]); 20] = [
     ("Mosquitto::", &["mosquitto"]),
     ("\"curl", &["curl"]),
     ("\"openssl", &["openssl"]),
-    ("\"chromium", &["chromium"]),
+    ("chromium::", &["chromium", "node"]),
     ("\"strace", &["strace"]),
     ("\"shellcheck", &["shellcheck"]),
     ("\"lintian", &["lintian"]),

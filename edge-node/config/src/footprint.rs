@@ -8,6 +8,7 @@ use std::cmp::Reverse;
 use weir_admin::text::counted;
 use weir_admin::text::units::format_bytes;
 use weir_protocol::limits::Memory;
+use weir_protocol::small::OrderBy;
 
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
@@ -41,7 +42,7 @@ impl Footprint {
     pub fn new(config: &Config, memory_bytes: u64) -> Footprint {
         let mut parts = parts(config);
         parts.retain(|part| part.bytes > 0);
-        parts.sort_by_key(|part| Reverse(part.bytes));
+        parts.order_by_key(|part| Reverse(part.bytes));
         let state_bytes_max = Memory::new(memory_bytes).state_bytes() as u64;
         let exceeded_state_bytes =
             Some(state_bytes_max).filter(|it| config.queries.state_bytes > *it);

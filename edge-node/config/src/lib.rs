@@ -42,6 +42,7 @@ use weir_core::metadata::configs;
 use weir_mirror::Route;
 use weir_mqtt::settings;
 use weir_net::text;
+use weir_protocol::small::OrderBy;
 
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -257,7 +258,7 @@ fn read(values: Table) -> Result<Config, String> {
     }
     errors.extend(schemas::conflicts(&config));
     // In the order of the file's lines.
-    errors.sort_by_key(|error| error.split(':').nth(1)?.parse::<usize>().ok());
+    errors.order_by_key(|error| error.split(':').nth(1)?.parse::<usize>().ok());
     if errors.is_empty() { Ok(config) } else { Err(errors.join("\n")) }
 }
 

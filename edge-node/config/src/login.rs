@@ -146,7 +146,7 @@ mod tests {
 
     #[test]
     fn each_centre_in_the_manual_has_a_valid_configuration() {
-        let manual = include_str!("../../docs/mirror-targets.md");
+        let manual = include_str!("../../docs/mirroring.md");
         let (_, table) = manual.split_once("| service | configuration | notes |").unwrap();
         let rows = table.lines().skip(2).take_while(|line| line.starts_with('|'));
         let configurations = rows.map(|row| row.split('|').nth(2).unwrap().trim());

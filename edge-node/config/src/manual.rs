@@ -10,12 +10,9 @@ use std::collections::BTreeSet;
 const MANUAL: &[&str] = &[
     include_str!("../../docs/configuration.md"),
     include_str!("../../docs/mqtt.md"),
-    include_str!("../../docs/mqtt-rules.md"),
-    include_str!("../../docs/mqtt-bridges.md"),
+    include_str!("../../docs/mqtt-routing.md"),
     include_str!("../../docs/mirroring.md"),
-    include_str!("../../docs/mirror-targets.md"),
     include_str!("../../docs/schema-registry.md"),
-    include_str!("../../docs/central-registry.md"),
     include_str!("../../docs/queries.md"),
     include_str!("../../docs/sinks.md"),
 ];

@@ -225,8 +225,9 @@ impl Section {
         key: &'static str,
         range: RangeInclusive<Duration>,
     ) -> Option<Duration> {
-        let expected =
-            format!("a duration from {:?} to {:?}, such as \"30s\"", range.start(), range.end());
+        let show = |wait: &Duration| if wait.is_zero() { "0s".into() } else { format!("{wait:?}") };
+        let [min, max] = [range.start(), range.end()].map(show);
+        let expected = format!("a duration from {min} to {max}, such as \"30s\"");
         self.text(key, &expected, |text| units::parse_duration(text).filter(|d| range.contains(d)))
     }
 

@@ -135,7 +135,7 @@ fn an_unknown_key_is_named_with_its_line_and_the_nearest_known_one() {
 fn an_invalid_value_is_reported_with_the_expected_form() {
     for (toml, expected) in [
         ("[flash]\nbytes = \"many\"", "weir.toml:2: flash.bytes must be a size of at least 16 MiB"),
-        ("[flash]\nflush_window = \"2s\"", "a duration from 0ns to 1s, such as"),
+        ("[flash]\nflush_window = \"2s\"", "a duration from 0s to 1s, such as"),
         ("[flash]\ncheckpoint_bytes = \"1kB\"", "a size from 1 MiB to 4 GiB"),
         ("[node]\nid = -1", "from 0 to 2147483647, not \"-1\""),
         ("[node]\nid = \"a\"", "weir.toml:2: node.id"),

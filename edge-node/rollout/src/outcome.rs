@@ -4,13 +4,13 @@
 //! is `result`, a space, and the SHA-256 of this value in hex.
 
 use crate::Result;
-use crate::signature::hex;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use weir_client::OwnedRecord;
 use weir_mirror::fleet::record::{self, Key, SiteKey};
 use weir_net::runtime::wall_ms;
+use weir_net::text::hex;
 use weir_protocol::batch::Builder;
 
 /// Keeps the replies of nine gateways within Kafka's default limit for a record.
@@ -71,5 +71,5 @@ impl Reply {
 }
 
 fn signed_text(value: &[u8]) -> Vec<u8> {
-    format!("result {}", hex(digest(&SHA256, value))).into()
+    format!("result {}", hex(digest(&SHA256, value).as_ref())).into()
 }

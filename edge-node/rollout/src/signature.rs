@@ -9,7 +9,7 @@
 
 use crate::Result;
 use base64ct::{Base64, Base64Unpadded, Encoding};
-use ring::digest::{Digest, SHA256, SHA512, digest};
+use ring::digest::{SHA256, SHA512, digest};
 use ring::signature::{ED25519, UnparsedPublicKey};
 use std::path::Path;
 
@@ -76,10 +76,6 @@ pub fn signer(message: &[u8], signature: &[u8]) -> Option<Vec<u8>> {
     let bare = |typed| strings(typed).filter(|[name, _]| *name == KEY_TYPE.as_bytes());
     UnparsedPublicKey::new(&ED25519, bare(key)?[1]).verify(&signed, bare(proof)?[1]).ok()?;
     (namespace == NAMESPACE.as_bytes()).then(|| key.to_vec())
-}
-
-pub fn hex(digest: Digest) -> String {
-    digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Splits bytes that consist of exactly `N` strings.

@@ -109,6 +109,12 @@ struct TimeSources {
     battery_seconds: Option<i64>,
 }
 
+/// Whether a time server has set the clock.
+pub fn is_clock_synchronized() -> bool {
+    let sources = TimeSources::read();
+    sources.timesyncd || sources.ntp_seconds.is_some()
+}
+
 impl TimeSources {
     fn read() -> TimeSources {
         let timesyncd = Path::new(SYNCHRONIZED).exists();

@@ -130,10 +130,10 @@ impl Disk {
 }
 
 impl Jobs {
-    /// Removes all pending jobs. If there is none, waits up to `limit` for one.
-    fn take(&self, limit: Duration) -> VecDeque<Io> {
+    /// Exchanges the pending jobs for an `empty` queue. If there is none, waits up to `limit`.
+    fn take(&self, empty: &mut VecDeque<Io>, limit: Duration) {
         let waited = self.wake.wait_timeout_while(lock(&self.queue), limit, |it| it.is_empty());
-        std::mem::take(&mut *waited.expect("nobody panics while holding the queue").0)
+        std::mem::swap(empty, &mut waited.expect("nobody panics while holding the queue").0);
     }
 
     /// Waits for [`FULL_RETRY`], or until there is a new job or the gateway stops.
@@ -161,11 +161,11 @@ struct Writer {
 
 impl Writer {
     fn run(mut self) {
-        let mut done = Vec::new();
+        let (mut jobs, mut done) = (VecDeque::new(), Vec::new());
         loop {
             self.reserve_up_to(0);
             let limit = if self.reserve.is_full() { FULL_RETRY } else { IDLE_CHECK };
-            let mut jobs = self.jobs.take(limit);
+            self.jobs.take(&mut jobs, limit);
             if jobs.is_empty() {
                 self.check_idle();
             }

@@ -35,6 +35,11 @@ impl Inbox {
         }
     }
 
+    /// Appends all queued inputs to `into`.
+    pub fn take_more(&self, into: &mut Vec<Input>) {
+        into.append(&mut lock(&self.0).inputs);
+    }
+
     /// Moves all queued inputs into `into`, which must be empty. Pending while the queue is empty.
     pub fn poll_take(&self, cx: &mut Context<'_>, into: &mut Vec<Input>) -> Poll<()> {
         let mut state = lock(&self.0);

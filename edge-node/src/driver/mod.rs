@@ -23,6 +23,7 @@ mod socket;
 pub mod stream;
 
 use crate::storage::{Extent, is_read_only};
+pub use clock::is_clock_synchronized;
 pub use memory::Port;
 
 use crate::config::Address;
@@ -191,27 +192,39 @@ impl Driver {
         let mut timer_at = None;
         let mut second_at = self.clock.now();
         loop {
-            if self.clock.now() >= second_at {
-                second_at = self.clock.now().plus_ms(1_000);
+            let now = self.clock.now();
+            if now >= second_at {
+                second_at = now.plus_ms(1_000);
                 self.every_second();
             }
-            let deadline = self.handle.node.borrow().deadline().unwrap_or(second_at).min(second_at);
+            let due = self.handle.node.borrow().deadline().unwrap_or(second_at);
+            let deadline = due.min(second_at);
             if timer_at != Some(deadline) {
                 timer.set_at(self.clock.instant(deadline));
                 timer_at = Some(deadline);
             }
+            let mut has_waited = false;
             poll_fn(|cx| {
                 if self.handle.shared.inbox.poll_take(cx, &mut inputs).is_ready() {
                     return Poll::Ready(());
                 }
-                Pin::new(&mut timer).poll(cx).map(|_| timer_at = None)
+                let expired = Pin::new(&mut timer).poll(cx).map(|_| timer_at = None);
+                has_waited |= expired.is_pending();
+                expired
             })
             .await;
-            if let Some(end) = self.step(self.clock.now(), &mut inputs) {
+            if !has_waited {
+                // Let ready connections add their requests to the same commit.
+                futures_lite::future::yield_now().await;
+                self.handle.shared.inbox.take_more(&mut inputs);
+            }
+            let now = self.clock.now();
+            if due <= now {
+                inputs.push(Input::Tick);
+            }
+            if let Some(end) = self.step(now, &mut inputs) {
                 return end;
             }
-            // Let ready connections add their requests to the same commit.
-            futures_lite::future::yield_now().await;
         }
     }
 
@@ -252,9 +265,6 @@ impl Driver {
         }
         if let Some(peers) = peers {
             peers.taken();
-        }
-        if node.deadline().is_some_and(|deadline| deadline <= now) {
-            node.handle(now, Input::Tick);
         }
         end.or(self.perform(now, &mut node))
     }

@@ -36,12 +36,7 @@ impl Medium {
 
     /// Examines a block device, or the device that holds a file or directory.
     pub fn of(path: &Path) -> Medium {
-        let Ok(stat) = stat(path) else { return Medium::UNKNOWN };
-        let device = if is_block_device(path) { stat.st_rdev } else { stat.st_dev };
-        let device = format!("{}:{}", major(device), minor(device));
-        // There is no block device with tmpfs, overlayfs or a network file system.
-        let device = fs::canonicalize(Path::new("/sys/dev/block").join(device));
-        device.map_or(Medium::UNKNOWN, Medium::of_device)
+        disk_of(path).map_or(Medium::UNKNOWN, Medium::of_disk)
     }
 
     /// A cautious estimate of the bytes that can be written, if this is a card or a stick.
@@ -50,20 +45,35 @@ impl Medium {
         wears.then(|| self.bytes.saturating_mul(CYCLES))
     }
 
-    fn of_device(mut device: PathBuf) -> Medium {
-        if device.join("partition").exists() {
-            device.pop();
-        }
-        // A mapped disk counts as the disk below it (dm-crypt, LVM, RAID).
-        let below = fs::read_dir(device.join("slaves")).into_iter().flatten().flatten().next();
-        if let Some(below) = below.and_then(|entry| fs::canonicalize(entry.path()).ok()) {
-            return Medium::of_device(below);
-        }
+    /// Examines the result of [`disk_of`].
+    pub fn of_disk(device: PathBuf) -> Medium {
         // The kernel counts in sectors of 512 bytes, whatever the device uses.
         let sectors = fs::read_to_string(device.join("size")).unwrap_or_default();
         let bytes = sectors.trim().parse::<u64>().unwrap_or(0).saturating_mul(512);
         Medium { kind: DeviceKind::of_disk(&device), bytes }
     }
+}
+
+/// Returns the directory in `/sys` of the disk that holds a partition, a file or a directory.
+pub fn disk_of(path: &Path) -> Option<PathBuf> {
+    let stat = stat(path).ok()?;
+    let device = if is_block_device(path) { stat.st_rdev } else { stat.st_dev };
+    let device = format!("{}:{}", major(device), minor(device));
+    // There is no block device with tmpfs, overlayfs or a network file system.
+    let device = fs::canonicalize(Path::new("/sys/dev/block").join(device));
+    device.ok().map(whole_disk)
+}
+
+fn whole_disk(mut device: PathBuf) -> PathBuf {
+    if device.join("partition").exists() {
+        device.pop();
+    }
+    // A mapped disk counts as the disk below it (dm-crypt, LVM, RAID).
+    let below = fs::read_dir(device.join("slaves")).into_iter().flatten().flatten().next();
+    if let Some(below) = below.and_then(|entry| fs::canonicalize(entry.path()).ok()) {
+        return whole_disk(below);
+    }
+    device
 }
 
 impl DeviceKind {
@@ -136,21 +146,21 @@ mod tests {
             fs::create_dir_all(&device).unwrap();
             fs::write(device.join("partition"), "1").unwrap();
             fs::write(file, text).unwrap();
-            assert_eq!(Medium::of_device(device).kind, device_kind, "{path}");
+            assert_eq!(Medium::of_disk(whole_disk(device)).kind, device_kind, "{path}");
         }
         let usb = root.join("usb1/1-1/host0/block/sdb");
         fs::create_dir_all(usb.join("queue")).unwrap();
         fs::write(usb.join("queue/rotational"), "1\n").unwrap();
         for (removable, device_kind) in [("0\n", DeviceKind::Hdd), ("1\n", DeviceKind::UsbStick)] {
             fs::write(usb.join("removable"), removable).unwrap();
-            assert_eq!(Medium::of_device(usb.clone()).kind, device_kind);
+            assert_eq!(Medium::of_disk(usb.clone()).kind, device_kind);
         }
         let mapped = root.join("virtual/block/dm-0");
         fs::create_dir_all(mapped.join("slaves")).unwrap();
         std::os::unix::fs::symlink(root.join("mmcblk0/mmcblk0p2"), mapped.join("slaves/mmcblk0p2"))
             .unwrap();
         fs::write(root.join("mmcblk0/size"), "62500000\n").unwrap();
-        let card = Medium::of_device(mapped);
+        let card = Medium::of_disk(whole_disk(mapped));
         assert_eq!(
             (card.kind, card.endurance_bytes()),
             (DeviceKind::SdCard, Some(16_000_000_000_000))

@@ -17,6 +17,7 @@ use std::path::Path;
 use weir_log::{LifetimeCounters, Stats};
 pub use weir_machine::files::{replace, sync_directory_of};
 use weir_net::text;
+use weir_net::text::hex;
 
 pub const IDENTITY: &str = "identity.toml";
 const LIFE: &str = "life.toml";
@@ -25,7 +26,7 @@ const RETIRED: &str = "retired";
 
 /// The text form of a store's UUID.
 pub fn store_name(store: &[u8; 16]) -> String {
-    store.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex(&store[..])
 }
 
 /// Returns the id of the store that the data directory belongs to, if it is recorded.

@@ -83,6 +83,7 @@ impl Issuer {
         let certificate =
             certificate.map_err(|error| format!("{shown} cannot issue a certificate: {error}"))?;
         verify(certificate.der(), &self.certificate).map_err(|error| {
+            let error = weir_net::tls::describe(&error);
             format!(
                 "clients would reject a certificate issued with {shown} ({error}). Use a CA \
                  without name constraints, whose name has each attribute only once, or issue a \

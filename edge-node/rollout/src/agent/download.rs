@@ -3,7 +3,6 @@
 use super::context::{Context, Retry};
 use super::inbox::explain;
 use crate::order::{CHUNK_BYTES, Release};
-use crate::signature::hex;
 use crate::{Result, topic};
 use ring::digest::{self, SHA256};
 use std::fs::{self, File};
@@ -16,6 +15,7 @@ use weir_client::{Client, FetchFrom, Meter, OwnedRecord};
 use weir_machine::files::{directory_of, sync_directory_of};
 use weir_mirror::fleet::{self, budget_left};
 use weir_mirror::{Route, Status};
+use weir_net::text::hex;
 
 /// A chunk may take this long, which allows for 2 KB/s.
 const CHUNK_WITHIN_MS: u64 = 130_000;
@@ -139,7 +139,7 @@ impl Download {
             self.file.read_exact_at(chunk, at)?;
             hash.update(chunk);
         }
-        Ok(hex(hash.finish()))
+        Ok(hex(hash.finish().as_ref()))
     }
 }
 

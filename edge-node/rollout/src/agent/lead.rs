@@ -7,6 +7,7 @@ use super::queries::Queries;
 use super::store::{Lane, Store};
 use crate::Result;
 use weir_mirror::fleet::orders::{Attempt, Orders, Stage};
+use weir_protocol::small::OrderBy;
 
 #[derive(Default)]
 pub struct Lead {
@@ -79,7 +80,7 @@ pub fn describe(store: &Store) -> Orders {
         let progress = progress.filter(|it| !matches!(it.state, Stage::Kept | Stage::Failed));
         orders.tried.push(progress.unwrap_or_else(|| Attempt::new(serial, Stage::Trying, "")));
     }
-    orders.tried.sort_by_key(|attempt| attempt.serial);
+    orders.tried.order_by_key(|attempt| attempt.serial);
     orders
 }
 

@@ -1,7 +1,7 @@
 //! Reads and checks the operator's files, and uploads a release.
 
 use crate::order::{self, CHUNK_BYTES, Change, Command, FORMAT, Order, Release};
-use crate::signature::{self, hex};
+use crate::signature;
 use ring::digest::{self, SHA256};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -13,6 +13,7 @@ use weir_client::{Acks, Client};
 use weir_config::layer;
 use weir_net::runtime::wall_ms;
 use weir_net::text;
+use weir_net::text::hex;
 use weir_protocol::batch::Builder;
 
 /// The centre keeps a site's note of a command for this long.
@@ -103,7 +104,7 @@ impl Content {
             }
             progress(chunk.len() as u64);
         }
-        release.sha256 = hex(hash.finish());
+        release.sha256 = hex(hash.finish().as_ref());
         Ok(())
     }
 

@@ -17,6 +17,7 @@ use weir_client::reserved::FLEET_ORDERS;
 use weir_client::{Client, FetchFrom, OwnedRecord};
 use weir_mirror::fleet::orders::Orders;
 use weir_net::runtime::wall_ms;
+use weir_protocol::small::OrderBy;
 
 /// A serial from a clock that is far ahead would block all orders until that time.
 const SKEW_SECONDS_MAX: u64 = 3_600;
@@ -49,7 +50,7 @@ impl Plan {
         sites.retain(|site| !site.is_stray());
         check_sites(&sites)?;
         // Sites that can respond soon make the best first waves.
-        sites.sort_by_key(|site| (is_offline(site), site.name.clone()));
+        sites.order_by_key(|site| (is_offline(site), site.name.clone()));
         let target = |(site, wave): (&&Site, usize)| {
             let (name, is_offline) = (site.name.clone(), is_offline(site));
             let card = site.fingerprint.clone().filter(|_| !is_offline);

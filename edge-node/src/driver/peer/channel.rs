@@ -57,7 +57,7 @@ impl Channel {
                 // Try to send the alert that explains the failure.
                 let _ = connection.write_tls(&mut socket.get_ref());
             }
-            processed.map_err(invalid)?;
+            processed.map_err(|error| invalid(weir_net::tls::describe(&error)))?;
             if read > HANDSHAKE_BYTES_MAX {
                 return Err(invalid("the handshake is too large"));
             }

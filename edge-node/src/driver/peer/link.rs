@@ -195,7 +195,7 @@ impl Link {
                 self.report.borrow_mut().update(&payload, Instant::now());
             }
             let message = Message::decode(kind, payload)
-                .map_err(|_| invalid(format!("a malformed {kind:?} message")))?;
+                .map_err(|_| invalid(format!("a malformed message of type {}", kind as u8)))?;
             let bytes = if message == Message::Ping { 0 } else { held.bytes.take() };
             receive(message, bytes).await;
         }

@@ -21,6 +21,7 @@ use super::losses::{Loss, Subject, Tally};
 use super::{Kind, Status};
 use serde::{Deserialize, Serialize};
 use weir_admin::text::counted;
+use weir_protocol::small::OrderBy;
 
 pub const NOT_SAVED: &str =
     "The card did not accept the acknowledgement, so a restart may bring the warnings back.";
@@ -159,7 +160,7 @@ impl Findings {
     }
 
     fn by_urgency(mut self) -> Vec<Problem> {
-        self.problems.sort_by_key(|problem| problem.severity);
+        self.problems.order_by_key(|problem| problem.severity);
         self.problems
     }
 

@@ -20,6 +20,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use weir_net::auth::sealed;
+use weir_net::text::hex;
 use weir_net::tls::files;
 
 pub const CA_FILE: &str = "ca.pem";
@@ -53,7 +54,7 @@ pub fn directory(data: &Path) -> PathBuf {
 /// Returns the SHA-256 of a file's first certificate in hexadecimal.
 pub fn fingerprint(path: &Path) -> Option<String> {
     let hash = digest(&SHA256, files::certificates(path).ok()?.first()?);
-    Some(hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect())
+    Some(hex(hash.as_ref()))
 }
 
 /// Whether devices may trust a CA that was generated for this log.
