@@ -87,11 +87,14 @@ fn a_disk_that_forgets_what_it_has_flushed_is_found_out() {
 fn the_scripts_of_boards_are_clean() {
     let mut check = Command::new("shellcheck");
     check.current_dir(root()).args(["--external-sources", "--source-path=."]);
-    check.arg("--severity=warning");
+    check.args(["--severity=warning", ".github/release"]);
     let mut found = 0;
     for file in files(&root().join("boards")) {
         let text = fs::read_to_string(&file).unwrap_or_default();
         let head: Vec<&str> = text.lines().take(3).collect();
+        if text.starts_with("#!/usr/bin/env python") {
+            continue;
+        }
         if head.iter().any(|line| line.starts_with("#!") || line.contains("shellcheck shell=")) {
             check.arg(file.strip_prefix(root()).unwrap());
             found += 1;

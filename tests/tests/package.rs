@@ -90,6 +90,7 @@ fn check_contents(package: &Path, architecture: &str) {
     for path in [
         "./usr/bin/weir",
         "./usr/lib/systemd/system/weir.service",
+        "./usr/share/doc/weir/NEWS.gz",
         "./usr/share/weir/weir.toml",
         "./usr/share/weir/monitoring/alerts.yml",
         "./usr/share/weir/monitoring/fleet-grafana.json",
@@ -125,23 +126,39 @@ fn versions_increase_with_each_commit_and_survive_a_shallow_clone_or_an_archive(
     shell(
         "mkdir -p a/{boards,core,bridge,edge-node}; cp -r \"$ROOT\"/{Cargo.*,cross} a
          cp -r \"$ROOT\"/boards/package{,.d} a/boards
-         echo '$Format:%ct %H$' >a/boards/package.d/commit; git init -q a; git -C a add .",
+         echo '$Format:%ct %H %(describe:tags,match=v[0-9]*)$' >a/boards/package.d/commit
+         sed -i 's/^version = .*/version = \"0.4.0\"/' a/Cargo.toml; git init -q a; git -C a add .",
     );
     // Two commits in one second, as after a rebase, and one by a clock that is behind.
-    let mut versions = vec!["0.1.0".to_string()];
+    let mut versions = vec!["0.1.0+git20261226163030.4299f93b12".to_string()];
     versions.extend([1_700_000_000, 1_700_000_000, 1_600_000_000].map(commit));
-    assert!(versions[1].contains("+git20231114221320."), "{versions:?}");
+    assert!(versions[1].starts_with("0.4.0~git20231114221320."), "{versions:?}");
     for edit in ["echo >>a/Cargo.lock; touch -d @1700000050 a/Cargo.lock", "rm a/cross/README.md"] {
         shell(edit);
         versions.push(version("a"));
     }
-    let newest = commit(1_700_000_100);
-    shell("git clone -q --depth 1 \"file://$PWD/a\" shallow");
-    // Inside another repository, whose history must not count.
-    shell("git init -q; mkdir archive; git -C a archive HEAD | tar -x -C archive");
-    assert_eq!([version("shallow"), version("archive")], [newest.as_str(); 2]);
+    let in_every_copy = |depth: u8| {
+        shell(&format!("rm -rf shallow; git clone -q --depth {depth} \"file://$PWD/a\" shallow"));
+        // Inside another repository, whose history must not count.
+        shell("git init -q; mkdir -p archive; git -C a archive HEAD | tar -x -C archive");
+        assert_eq!([version("shallow"), version("archive")], [version("a").as_str(); 2]);
+        version("a")
+    };
+    commit(1_700_000_100);
+    versions.push(in_every_copy(1));
+    shell("git -C a tag v0.4.0");
+    versions.push(in_every_copy(1));
+    assert_eq!(versions.last().unwrap(), "0.4.0");
+    shell("echo >>a/Cargo.lock");
+    versions.push(version("a"));
+    commit(1_700_000_200);
+    versions.push(in_every_copy(2));
+    let refusal = shell("git -C a tag v0.5.0; ! a/boards/package --version 2>&1");
+    assert!(refusal.contains("tagged v0.5.0, but Cargo.toml has 0.4.0"), "{refusal}");
+    shell("git -C a tag -d v0.5.0; sed -i '/^version/s/0.4.0/0.5.0/' a/Cargo.toml");
+    versions.push(commit(1_700_000_300));
     shell("rm -rf a/.git");
-    versions.extend([newest, version("a")]);
+    versions.extend([version("a"), "0.5.0".into()]);
     for pair in versions.windows(2) {
         run(command("dpkg --compare-versions").args([&pair[0], "lt", &pair[1]])).success();
     }

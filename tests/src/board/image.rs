@@ -18,6 +18,10 @@ const DEVICE_TREE: &str = "bcm2837-rpi-3-b.dtb";
 /// Weir tells its clients where the port is that leads to it.
 const ADVERTISE: &str = "weir.advertise=127.0.0.1:KAFKA_PORT";
 
+/// Turns off the kernel's hardening and self-tests, which are slow to emulate. A Raspberry Pi 3
+/// boots with them.
+const FAST_KERNEL: &str = "mitigations=off nokaslr norandmaps init_on_alloc=0 cryptomgr.notests";
+
 /// Makes the folder again, with the disk. `words` are for the kernel's command line.
 pub fn take(image: &Path, folder: &Path, machine: Machine, words: &str) -> Result<Boot, String> {
     let error = |error: io::Error| format!("{}: {error}", folder.display());
@@ -46,9 +50,9 @@ pub fn take(image: &Path, folder: &Path, machine: Machine, words: &str) -> Resul
         done(copy.arg(folder))?;
     }
     let command_line = fs::read_to_string(folder.join("cmdline.txt")).map_err(error)?;
-    // QEMU's watchdog of a Raspberry Pi resets the board when it is set.
-    let watchdog = match machine {
-        Machine::Virt => "",
+    let for_qemu = match machine {
+        Machine::Virt => FAST_KERNEL,
+        // QEMU's watchdog of a Raspberry Pi resets the board when it is set.
         Machine::RaspberryPi3 => "systemd.watchdog_sec=0",
     };
     Ok(Boot {
@@ -56,7 +60,7 @@ pub fn take(image: &Path, folder: &Path, machine: Machine, words: &str) -> Resul
         kernel: folder.join("kernel8.img"),
         initrd: folder.join("initrd.img"),
         device_tree: Some(folder.join(DEVICE_TREE)),
-        command_line: format!("{} {ADVERTISE} {watchdog} {words}", command_line.trim()),
+        command_line: format!("{} {ADVERTISE} {for_qemu} {words}", command_line.trim()),
     })
 }
 

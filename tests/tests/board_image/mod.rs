@@ -1,6 +1,7 @@
 //! The card image: built twice, booted, powered off ten times, updated, and given invalid input.
 //! This takes over half an hour, so it runs only with `tests/run --boards` (`WEIR_TESTS_BOARDS`).
 
+mod download;
 mod manual;
 mod updates;
 
@@ -41,7 +42,7 @@ fn parts() -> Option<&'static Parts> {
         }
         let (folder, target) = (folder("board-image"), "aarch64-unknown-linux-gnu");
         let mut package = Command::new(root().join("boards/package"));
-        package.arg(target);
+        package.arg(target).env("WEIR_PAGES", program("pages"));
         if let Some(binary) = std::env::var_os("WEIR_BIN_ARM64") {
             package.arg("--binary").arg(binary);
         }
@@ -179,10 +180,13 @@ fn a_raspberry_pi_3_boots_the_image_and_survives_a_pulled_plug() {
 #[test]
 fn a_flashed_card_serves_only_those_who_log_in() {
     let Some(parts) = parts() else { return };
-    let mut guest = parts.guest("closed", parts.plain_image(), "");
+    let mut guest = download::flashed_card(parts);
     guest.power_on().unwrap();
     guest.wait_for_console("memory in use", BOOT_MAX).unwrap();
     let console = guest.console();
+    assert!(console.contains("gateway pump-08: Weir is ready"), "{console}");
+    assert!(!console.contains("PROBLEMS"), "{console}");
+    assert!(parts.ask(&guest, "weir-update status").contains("signatures: required"));
     let (_, password) = console.rsplit_once("user:    admin, password ").expect(&console);
     let password = password.split(' ').next().unwrap();
     let card = "cat /boot/firmware/login.txt; ls /boot/firmware; ss -ltnH";
@@ -204,6 +208,7 @@ fn a_flashed_card_serves_only_those_who_log_in() {
     for gone in [password, "login.txt", "password.txt"] {
         assert!(!left.contains(gone), "{left}");
     }
+    download::check_the_board(parts, &guest);
 }
 
 /// A package whose weir starts well enough to be installed, and never becomes ready.
@@ -267,6 +272,7 @@ fn an_update_is_kept_when_it_becomes_ready_and_rolled_back_when_not() {
 fn a_hanging_kernel_is_reset(parts: &Parts, guest: &mut Guest) {
     let armed = parts.ask(guest, "cd /sys/class/watchdog/watchdog0; cat state timeout");
     assert_eq!(armed, "active\n14\n");
+    download::check_the_board(parts, guest);
     let hang = "echo 0 >/proc/sys/kernel/panic; sync; \
                 (sleep 2; echo c >/proc/sysrq-trigger) >/dev/null 2>&1 &";
     parts.ask(guest, hang);

@@ -15,9 +15,9 @@ const STEP_MAX: Duration = Duration::from_secs(1_500);
 const READY: &str = "memory in use";
 /// Part of `weir fleet show` once a release is kept.
 const KEPT: &str = "release of order";
-/// Kernel arguments that more than halve an emulated boot. The drop-in limits udev to the network
+/// Arguments for systemd that shorten an emulated boot. The drop-in limits udev to the network
 /// port: `ExecStart=udevadm trigger -c add -s net`.
-const FAST_BOOT: &str = "mitigations=off nokaslr norandmaps init_on_alloc=0 cryptomgr.notests \
+const FAST_BOOT: &str = "\
     systemd.mask=systemd-resolved.service systemd.mask=systemd-timesyncd.service \
     systemd.set_credential_binary=systemd.unit-dropin.systemd-udev-trigger.service:\
     W1NlcnZpY2VdCkV4ZWNTdGFydD0KRXhlY1N0YXJ0PXVkZXZhZG0gdHJpZ2dlciAtYyBhZGQgLXMgbmV0Cg==";

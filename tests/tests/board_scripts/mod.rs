@@ -8,6 +8,7 @@ mod update;
 use card::{Card, assert_has, utf16};
 use std::fs;
 use weir_tests::pki::Pki;
+use weir_tests::root;
 
 const PSK: &str = "f42c6fc52df0ebef9ebb4b90b38a5f902e83fe1b135a70e23aed762e9710a12e";
 const WIFI: &str = "etc/wpa_supplicant/wpa_supplicant-wlan0.conf";
@@ -226,6 +227,32 @@ fn the_files_of_raspberry_pi_imager_are_parsed_and_not_run() {
         let psk = format!("psk={psk}\n");
         assert_has(&card.read(WIFI), &["country=DE\n", "ssid=416c27732022247822\n", &psk]);
         assert!(!card.path("ran").exists());
+    }
+}
+
+/// `imager/` holds the output of `src/customization_generator.cpp` at two tags of
+/// raspberrypi/rpi-imager, for the `init_format` in a release's manifest.
+#[test]
+fn the_output_of_imager_2_configures_a_published_card() {
+    // The networks are named `Café "#1":` and ` guests `.
+    let private = ("keys", 2, ["ssid=436166c3a920222331223a\n", "psk=f2d1b82e572d4462"]);
+    let open = ("open", 0, ["ssid=2067756573747320\n", "key_mgmt=NONE"]);
+    for version in ["2.0.0", "2.0.11"] {
+        for (case, keys, wifi) in [private, open] {
+            let card = Card::new("imager-2");
+            let key = card.key("key");
+            let files = root().join(format!("tests/tests/board_scripts/imager/{version}-{case}"));
+            card.save("gateway.conf", "hostname=weir\n");
+            for name in ["user-data", "network-config"] {
+                card.save(name, fs::read_to_string(files.join(name)).unwrap().replace("KEY", &key));
+            }
+            let problems = card.setup("authorized_keys wireless");
+            // A password for ssh is not supported, which the card reports.
+            assert_eq!(problems.lines().count(), usize::from(keys == 0), "{problems}");
+            assert_eq!(card.read("etc/hostname"), "pump-08\n");
+            assert_eq!(card.read("run/gateway/authorized_keys").matches(&key).count(), keys);
+            assert_has(&card.read(WIFI), &[wifi[0], wifi[1], "country=DE\n"]);
+        }
     }
 }
 

@@ -1,12 +1,28 @@
-//! `boards/release` with binaries that are already built, verified as its manual page describes.
+//! `boards/release` with binaries that are already built, and the workflow that publishes it.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 use weir_tests::arm::{AMD64, ARM64, ARMV6, ARMV7, built, script, stripped};
-use weir_tests::tools::{command, run, run_for, run_with_input};
-use weir_tests::{boards, cache, folder, program, skipped};
+use weir_tests::tools::{Output, command, run, run_for, run_with_input};
+use weir_tests::{boards, cache, folder, installed, program, root, skipped};
+
+/// Runs a script of `tests/clients/release`.
+fn check_with(script: &str, args: &[&Path]) {
+    let mut check = Command::new(installed("release").join("release/bin/python3"));
+    check.arg(root().join("tests/clients/release").join(script)).args(args);
+    check.env("WEIR_CROSS_CACHE", cache().join("cross"));
+    run_for(&mut check, Duration::from_secs(900)).success();
+}
+
+/// Runs the commands under "Verify" in the manual.
+fn verify(downloads: &Path) -> Output {
+    let page = fs::read_to_string(root().join("boards/README.md")).unwrap();
+    let (_, section) = page.split_once("## Verify\n").unwrap();
+    let commands = section.split("```").nth(1).unwrap().strip_prefix("sh").unwrap();
+    run(Command::new("bash").args(["-c", commands]).current_dir(downloads))
+}
 
 /// Makes a signed release, and checks that it holds exactly the files with these endings.
 fn check(options: &[String], endings: &[&str]) {
@@ -26,8 +42,18 @@ fn check(options: &[String], endings: &[&str]) {
     assert_eq!(Path::new(made.success().trim()), out.canonicalize().unwrap());
 
     let version = run(script("boards/package").arg("--version")).success();
-    let names: Vec<_> = endings.iter().map(|end| format!("weir_{}{end}", version.trim())).collect();
-    let verified = run(command("sha256sum --check SHA256SUMS").current_dir(&out)).success();
+    let mut names = vec!["RELEASE_NOTES.md".to_string()];
+    if endings.contains(&"_raspberry-pi.img.xz") {
+        names.push("weir.rpi-imager-manifest".into());
+    }
+    for ending in endings {
+        names.push(format!("weir_{}{ending}", version.trim()));
+        if ![".oci.tar", "_raspberry-pi.packages"].contains(ending) {
+            names.push(format!("weir_{}{ending}.cdx.json", version.trim()));
+        }
+    }
+    check_with("files.py", &[&out]);
+    let verified = verify(&out).success();
     let listed: Vec<_> = verified.lines().filter_map(|line| line.strip_suffix(": OK")).collect();
     assert_eq!(listed, names);
     let public = fs::read_to_string(out.join("release.pub")).unwrap();
@@ -50,6 +76,9 @@ fn check(options: &[String], endings: &[&str]) {
     let signatures = packages.len() + systems.len();
     assert_eq!(fs::read_dir(&out).unwrap().count(), names.len() + signatures + 3);
 
+    run(Command::new("sed").args(["-i", "1d"]).arg(out.join("SHA256SUMS"))).success();
+    assert_ne!(verify(&out).code, Some(0), "edited checksums are accepted");
+
     let again = run(&mut release);
     assert!(again.code == Some(1) && again.stderr.contains("exists: remove it"), "{again:?}");
     fs::remove_dir_all(folder).unwrap();
@@ -63,6 +92,25 @@ fn a_release_for_pcs_has_checksums_and_signatures() {
     }
     let options = ["--target", AMD64, "--binary", &format!("{AMD64}=/bin/true")].map(String::from);
     check(&options, &[".oci.tar", "_amd64.deb", "_amd64.docker.tar"]);
+}
+
+#[test]
+fn the_workflow_publishes_a_tag_completely_or_not_at_all() {
+    if !cfg!(target_arch = "x86_64") {
+        return skipped("the release workflow: the test needs an x86-64 machine");
+    }
+    let folder = folder("workflow");
+    check_with("workflow.py", &[&folder, &program("pages")]);
+    fs::remove_dir_all(folder).unwrap();
+}
+
+#[test]
+fn actionlint_accepts_the_workflow() {
+    let actionlint = installed("release").join("actionlint/bin/actionlint");
+    if !actionlint.exists() {
+        return skipped("actionlint: tests/setup/install needs micromamba for it");
+    }
+    run(Command::new(actionlint).arg(root().join(".github/workflows/release.yml"))).success();
 }
 
 #[test]
