@@ -85,8 +85,8 @@ def deliver(broker, *options):
             **cost(broker, before, max(got["count"], 1) * 6 / 5)}
 
 
-def deliveries(*options):
-    kinds = [(Weir, 0), (WeirOnCard, 10), (Mosquitto, 0), (Rumqttd, 0), (Nats, 0)]
+def deliveries(*options, baselines=()):
+    kinds = [(Weir, 0), (WeirOnCard, 10), (Mosquitto, 0), (Rumqttd, 0), (Nats, 0), *((it, 0) for it in baselines)]
     return {label: run for kind, delay in kinds
             for label, run in subjects(lambda b: deliver(b, *options), [(kind, delay)]).items()}
 
@@ -153,9 +153,11 @@ ALL = {
     "fan-out-full": ("MQTT from 1 to 50, QoS 0, as fast as it goes", ["delivered/s", "CPU s/M"],
                      deliveries("--qos", "0", "--window", "1000")),
     "fan-in": ("MQTT from 50 to 1, QoS 1, 500/s", ["p99 ms", "CPU s/M"],
-               deliveries("--qos", "1", "--publishers", "50", "--connections", "1", "--rate", "500")),
+               deliveries("--qos", "1", "--publishers", "50", "--connections", "1", "--rate", "500",
+                          baselines=[PacedBaseline])),
     "fan-in-fast": ("MQTT from 50 to 1, QoS 1, 20,000/s", ["p99 ms", "CPU s/M"],
-                    deliveries("--qos", "1", "--publishers", "50", "--connections", "1", "--rate", "20000")),
+                    deliveries("--qos", "1", "--publishers", "50", "--connections", "1", "--rate", "20000",
+                               baselines=[Baseline])),
     "slow": ("MQTT from 1 to 50, QoS 1, 500/s, beside 10 subscribers that do not read", ["p99 ms", "MiB more"],
              subjects(gateway.beside_slow, gateway.MQTTS)),
     "subscribe": ("A subscription that matches one of 100,000 retained messages", ["p50 ms"],

@@ -127,11 +127,11 @@ def weir_commits(folder):
         try:
             client = produce.Client(broker.kafka, "bench", PARTITIONS, RECORD)
             for _ in range(1000):  # once around, so that every slot was zeroed
-                client.commit()
+                client.commit_random()
             time.sleep(1)
             before, sent = loop.counters(), 0
             for _ in range(COMMITS // 10):
-                sent += client.commit()
+                sent += client.commit_random()
             after = loop.counters()
             return row(before, after, COMMITS // 10, sent)
         finally:

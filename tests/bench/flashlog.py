@@ -1,4 +1,5 @@
 """Benchmarks of the flash log: cleaning, key compaction, reading scattered partitions, and opening a large log."""
+import functools
 import json
 import pathlib
 import resource
@@ -6,9 +7,10 @@ import subprocess
 import time
 
 from brokers import CACHE, TARGET, Kafka, Weir
+from compact import Sensor
 from device import Loop, forget, sh
-from produce import Client
-from tools import franz
+from produce import Client, batch
+from tools import franz, start_packing
 
 PARTITIONS, RECORD = 100, 1024
 MIB = 1 << 20
@@ -29,7 +31,7 @@ def quantile(values, share):
     return sorted(values)[int(len(values) * share)]
 
 
-def cleaning(loop, lasting, seconds=20, rate=25):
+def cleaning(loop, lasting, commit=Client.commit_random, seconds=20, rate=25):
     """At a rate, two commits of 100 x 1 KiB each to a log of 256 MiB that has been around once: one of records that
     soon go, and one of records of which so many KiB a partition stay. If these stay long, they are still there when
     the others in their slots are gone, and the slots that are needed have to be cleaned; else slots die whole."""
@@ -40,14 +42,14 @@ def cleaning(loop, lasting, seconds=20, rate=25):
                   for name, kib in (("goes", 64), ("lasts", lasting))]
         written = 0
         while written < 350 * MIB:
-            written += sum(insist(topic.commit) for topic in topics)
+            written += sum(insist(commit, topic) for topic in topics)
         before, log, cpu = loop.counters(), broker.log(), broker.cpu_s()
         latencies, begin = [], time.perf_counter()
         for number in range(seconds * rate):
             due = begin + number / rate
             time.sleep(max(0, due - time.perf_counter()))
             for topic in topics:
-                insist(topic.commit)
+                insist(commit, topic)
                 latencies.append((time.perf_counter() - due) * 1000)
                 due = time.perf_counter()
         after, log_after = loop.counters(), broker.log()
@@ -61,11 +63,11 @@ def cleaning(loop, lasting, seconds=20, rate=25):
         broker.stop()
 
 
-def insist(commit):
+def insist(commit, topic):
     """A log that is full has room again when its records were expired or cleaned: a client's retries."""
     for _ in range(300):
         try:
-            return commit()
+            return commit(topic)
         except RuntimeError as error:
             last = error
             time.sleep(0.1)
@@ -130,13 +132,23 @@ def compaction(broker, loop, records=500_000, record=200, keys=20_000, limit_s=1
             "device bytes a byte": (loop.counters()[1] - before[1]) / full, "left": stored(broker) / full}
 
 
-def catch_up(loop, partitions, commits=2000):
-    """Reads these of 100 partitions from their beginning, with an empty page cache."""
-    broker = Weir(loop.mount / "broker", bytes_max="1GiB")
+def commit_readings(client: Client, commits: int) -> None:
+    """Each commit gives every partition a batch of about 1 KiB, with the next readings of a Tasmota plug."""
+    plug, start = Sensor(1), int(time.time() * 1000)
+    for number in range(commits):
+        client.set_batch(batch(b"[%s]" % b",".join(plug.tasmota(start + 10_000 * number) for _ in range(4)), 1))
+        client.commit()
+
+
+def catch_up(loop, partitions, is_packed, commits=2000):
+    """Reads these of 100 partitions from their beginning, with an empty page cache. A packed log still has the newest
+    records of each partition as they were written, and they are read too."""
+    broker = Weir(loop.mount / "broker", bytes_max="4GiB")
     try:
         client = Client(broker.kafka, "bench", PARTITIONS, RECORD)
-        for _ in range(commits):
-            client.commit()
+        commit_readings(client, commits)
+        if is_packed:
+            start_packing(broker)
         client.socket.close()
         broker.restart(loop.forget)
         client.connect(broker.kafka)
@@ -156,6 +168,9 @@ def large(gib, record):
     def run(folder):
         broker = Weir(folder / "broker", bytes_max=f"{gib}GiB", preload=CACHE / "sparse.so")
         try:
+            broker.wait_ready()
+            # A new log would pack the zeros. After a restart, packing waits ten minutes for the cluster level.
+            broker.restart(lambda: None)
             broker.wait_ready()
             empty = broker.rss_mib()
             client = Client(broker.kafka, "bench", PARTITIONS, record, [("retention.ms", "-1")], zeros=True)
@@ -191,7 +206,8 @@ def large(gib, record):
 
 
 CLEANING = {"slots are cleaned": on_loop(400, lambda loop: cleaning(loop, 1024)),
-            "slots die whole": on_loop(400, lambda loop: cleaning(loop, 64))}
+            "slots die whole": on_loop(400, lambda loop: cleaning(loop, 64)),
+            "records are packed": on_loop(400, lambda loop: cleaning(loop, 1024, Client.commit))}
 # Records that stand in one lane and die at different times leave slots half dead, which have to be copied.
 APART, MIXED = "1 h, 1 d and 7 d, a lane each", "3 d, 5 d and 7 d, all in one lane"
 RETENTION = {f"60 % live: {MIXED}": retention("--live", "60", "--hours", "72,120,168"),
@@ -202,6 +218,7 @@ RETENTION = {f"60 % live: {MIXED}": retention("--live", "60", "--hours", "72,120
              f"76 % live, 85 % with frames, padding, footers: {APART}, slots of 4 MiB":
                  retention("--live", "76", "--slot-bytes", str(4 * MIB)),
              f"85 % live, more than the log holds without expiring early: {APART}": retention("--live", "85")}
-CATCH_UP = {"all partitions": on_loop(1400, lambda loop: catch_up(loop, range(PARTITIONS))),
-            "one of 100": on_loop(1400, lambda loop: catch_up(loop, [7]))}
+CATCH_UP = {f"{which}, {state}": on_loop(5000, functools.partial(catch_up, partitions=partitions, is_packed=is_packed))
+            for which, partitions in (("all partitions", range(PARTITIONS)), ("one of 100", [7]))
+            for state, is_packed in (("as written", False), ("packed", True))}
 LARGE = {"1 GiB": large(1, 16 << 10), "8 GiB": large(8, 16 << 10), "32 GiB": large(32, 32 << 10)}

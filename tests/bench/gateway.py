@@ -74,6 +74,9 @@ class WeirTls(Weir):
         super().__init__(folder, delay_ms, [f"mqtt.listen_tls=127.0.0.1:{self.tls}"])
         self.ca = self.folder / "data/tls/ca.pem"
         wait_port(self.tls, lambda: self.process.poll() is None)
+        # A new gateway generates an RSA key in the background, once in its life.
+        while "weir-rsa" in output(["ps", "-Lo", "comm", self.pid]):
+            time.sleep(0.1)
 
 
 class MosquittoTls(Mosquitto):
@@ -101,8 +104,10 @@ def tls(broker, size, count):
     subprocess.run(["mosquitto_pub", *client, "-l"], input=messages, check=True)
     if reader.wait():
         raise RuntimeError("not every message arrived within a minute")
-    return {"MB/s": size * count / (time.perf_counter() - begin - 1) / 1e6,
-            "CPU s/GB": cost(broker, before, size * count)["CPU s/M"] * 1000}
+    took, costs = time.perf_counter() - begin - 1, cost(broker, before, size * count)
+    return {"MB/s": size * count / took / 1e6, "CPU s/GB": costs["CPU s/M"] * 1000,
+            "clients' CPU s/GB": costs["client CPU s/M"] * 1000,
+            "bytes written a byte": costs.get("bytes written each", 0)}
 
 
 def tls_rows(subjects):

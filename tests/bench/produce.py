@@ -52,12 +52,15 @@ class Client:
         create += b"".join(string(key) + string(value) for key, value in configs) + struct.pack(">ib", 10000, 0)
         self.call(19, 2, create)
         # With the headers of batch and record a lone one has `record` bytes.
-        size = record - 72 if count == 1 else record
-        one = batch(bytes(size) if zeros else os.urandom(size), count)
+        self.size = record - 72 if count == 1 else record
         self.records = count * partitions
-        self.bytes = len(one) * partitions
-        parts = b"".join(struct.pack(">ii", p, len(one)) + one for p in range(partitions))
-        self.body = struct.pack(">hhii", -1, -1, 10000, 1) + self.topic + struct.pack(">i", partitions) + parts
+        self.set_batch(batch(bytes(self.size) if zeros else os.urandom(self.size), count))
+
+    def set_batch(self, one: bytes) -> None:
+        """Sets the batch that a commit sends to each partition."""
+        self.bytes = len(one) * self.partitions
+        parts = b"".join(struct.pack(">ii", p, len(one)) + one for p in range(self.partitions))
+        self.body = struct.pack(">hhii", -1, -1, 10000, 1) + self.topic + struct.pack(">i", self.partitions) + parts
 
     def connect(self, port):
         self.socket = socket.create_connection(("127.0.0.1", port))
@@ -128,6 +131,11 @@ class Client:
         """Bytes of record batches that were acknowledged together."""
         self.check(self.call(0, 7, self.body))
         return self.bytes
+
+    def commit_random(self) -> int:
+        """Like `commit`, with new random bytes: Weir would pack a value that is repeated."""
+        self.set_batch(batch(os.urandom(self.size), self.records // self.partitions))
+        return self.commit()
 
     def stream(self, bytes_max, seconds_max, in_flight=5):
         """Sends the request again and again, with as many in flight as Kafka's clients have; returns the records."""
