@@ -61,7 +61,7 @@ def _bridged_qos(script, message):
 
 
 def _after_outage(topic, changed, before):
-    """The values that mqtt-bridges.md allows."""
+    """The values that mqtt-routing.md allows."""
     near, far = (before.value(side, topic) for side in SIDES)
     if flow_of(topic) != "both":
         return {near if flow_of(topic) == "out" else far}

@@ -19,6 +19,9 @@ use weir_tests::{cut::Harm, root};
 const DISK_BYTES: u64 = 104 << 20;
 /// Images that are checked at the same time.
 const WORKERS: usize = 2;
+/// The rounds of load in a recording, and their limit while it waits for the cleaner.
+const ROUNDS: u64 = 3;
+const ROUNDS_MAX: u64 = 8;
 /// The promise: a start takes no longer. It takes a fiftieth of this here; on a machine that does
 /// other things, too, one in ten may take longer.
 const START_MAX: Duration = Duration::from_secs(2);
@@ -37,8 +40,9 @@ struct Recording {
 }
 
 impl Recording {
-    /// Formats, loads, stops, loads, kills and loads a gateway.
-    fn new(options: Options) -> Recording {
+    /// Formats, loads, stops, loads, kills and loads a gateway. Continues up to `rounds_max` until
+    /// a slot has been cleaned, because packing may free enough slots at first.
+    fn new(options: Options, rounds_max: u64) -> Recording {
         let disk = Arc::new(Mutex::new(Disk::new(DISK_BYTES, Pages::default())));
         let device = Device::new("power-cut-recording", &disk, Medium::Ext4).unwrap();
         device.format().unwrap();
@@ -47,7 +51,10 @@ impl Recording {
         let mut gateway = gateway("power-cut-load", &place);
         let ledgers = Ledgers::default();
         let (mut cleaned, mut query_at) = (0, 0);
-        for round in 0..3 {
+        for round in 0..rounds_max {
+            if round >= ROUNDS && cleaned > 0 {
+                break;
+            }
             gateway.start();
             if round == 0 {
                 query::create(&gateway);
@@ -157,7 +164,7 @@ impl Sum {
 /// Cuts at random, with a preference for where it hurts.
 pub fn images(options: Options) -> bool {
     let begin = Instant::now();
-    let recording = Recording::new(options);
+    let recording = Recording::new(options, ROUNDS_MAX);
     let mut rng = Rng::new(options.seed);
     let (cuts, at_boundaries) = recording.cuts(options.images, &mut rng);
     let good = certify(options, &recording, &cuts, at_boundaries, begin);
@@ -171,7 +178,7 @@ pub fn images(options: Options) -> bool {
 /// Cuts right before and right behind every flush.
 pub fn every(options: Options) -> bool {
     let begin = Instant::now();
-    let recording = Recording::new(options);
+    let recording = Recording::new(options, ROUNDS);
     let boundaries: BTreeSet<usize> =
         recording.flushes.iter().flat_map(|at| [at - 1, *at]).collect();
     let cuts: Vec<usize> = boundaries.into_iter().collect();
@@ -224,7 +231,7 @@ fn certify(
 /// The mutation that the check must catch: a disk that has ignored its last flushes has lost what
 /// was acknowledged behind them.
 pub fn lies(options: Options) -> bool {
-    let recording = Recording::new(options);
+    let recording = Recording::new(options, ROUNDS);
     println!("recorded {}", recording.describe());
     let mut rng = Rng::new(options.seed);
     let (cuts, _) = recording.cuts(options.images, &mut rng);

@@ -18,6 +18,8 @@ pub struct Gateway {
     printed_before: usize,
     /// The command line: an emulator, its arguments and a binary. Empty for the binary under test.
     program: Vec<OsString>,
+    /// Whether it has run another build, which may be an earlier release.
+    has_changed_binary: bool,
     folder: PathBuf,
     data: PathBuf,
     /// The address that it listens on.
@@ -37,6 +39,7 @@ impl Gateway {
             child: None,
             printed_before: 0,
             program: Vec::new(),
+            has_changed_binary: false,
             data: folder.join("data"),
             folder,
             host: "127.0.0.1".into(),
@@ -83,6 +86,7 @@ impl Gateway {
 
     /// Runs another build of Weir from the next start on.
     pub fn use_binary(&mut self, binary: &Path) {
+        self.has_changed_binary = true;
         self.program.pop();
         self.program.push(binary.into());
     }
@@ -290,9 +294,20 @@ impl Drop for Gateway {
         if std::thread::panicking() {
             eprintln!("-- log of {}\n{}", self.folder.display(), self.log());
         } else {
+            if !self.has_changed_binary {
+                assert_eq!(self.log().lines().find(|line| has_debug_text(line)), None);
+            }
             fs::remove_dir_all(&self.folder).ok();
         }
     }
+}
+
+/// Whether a log line has what can only be the `Debug` form of a Rust value. Quoted text is a
+/// client's.
+fn has_debug_text(line: &str) -> bool {
+    const MARKS: [&str; 6] =
+        [" Some(", " Os { code", " Custom { kind", "NodeId(", " Offset(", "PartitionNumber("];
+    line.split('"').step_by(2).any(|part| MARKS.iter().any(|mark| part.contains(mark)))
 }
 
 /// Returns the status code and body of a GET, or `None` if there is no response.

@@ -8,6 +8,7 @@
 pub mod arm;
 pub mod board;
 pub mod broker;
+pub mod chromium;
 pub mod cut;
 pub mod gateway;
 pub mod http_proxy;

@@ -30,6 +30,22 @@ fn check_passes(arguments: &str) {
     check(arguments, 0, &["seeds passed"]);
 }
 
+/// Runs each sabotage, and expects its text and its promise in the report. The promise is the start
+/// of `prefix` and the name. `lanes` of them run at a time.
+fn check_violations(prefix: &str, violations: &[(&str, &str)], lanes: usize) {
+    std::thread::scope(|scope| {
+        for lane in violations.chunks(violations.len().div_ceil(lanes)) {
+            scope.spawn(move || {
+                for (name, text) in lane {
+                    let name = format!("{prefix}{name}");
+                    let failed = format!("FAILED: {}: ", name.split('/').next().unwrap());
+                    check(&format!("--steps 0 --sabotage {name}"), 1, &[&failed, text]);
+                }
+            });
+        }
+    });
+}
+
 #[test]
 fn one_gateway_keeps_its_promises() {
     let last = if long() { 200 } else { 16 };
@@ -53,27 +69,23 @@ fn a_gateway_keeps_its_promises_through_orders() {
 #[test]
 fn a_site_keeps_its_promises_through_network_faults() {
     installed("faketime");
-    let lives = if long() { "--seeds 1..200" } else { "--seeds 5..7 --steps 1" };
-    check_passes(&format!("--network {lives} --jobs 3"));
+    // Devices publish at a fixed rate, and unoptimised gateways with only a fifth of a core cannot
+    // serve them and merge in time. Such lives therefore take turns.
+    let lives = if long() { "--seeds 1..200 --jobs 3" } else { "--seeds 5..7 --steps 1" };
+    check_passes(&format!("--network {lives}"));
 }
 
 #[test]
 fn every_check_of_local_first_finds_a_deliberate_violation() {
-    std::thread::scope(|scope| {
-        for (name, text) in [
-            ("lost", "readings are not stored"),
-            ("twice", "is stored 2 times"),
-            ("stale", "after the newer"),
-            ("time", "is stored with the time"),
-            ("retained", "retains b'gone' instead of"),
-            ("silent", "hears nothing"),
-        ] {
-            scope.spawn(move || {
-                let arguments = format!("--steps 0 --sabotage LocalFirst/{name}");
-                check(&arguments, 1, &["FAILED: LocalFirst: ", text]);
-            });
-        }
-    });
+    let violations = [
+        ("lost", "readings are not stored"),
+        ("twice", "is stored 2 times"),
+        ("stale", "after the newer"),
+        ("time", "is stored with the time"),
+        ("retained", "retains b'gone' instead of"),
+        ("silent", "hears nothing"),
+    ];
+    check_violations("LocalFirst/", &violations, 2);
 }
 
 #[test]
@@ -117,62 +129,35 @@ fn every_check_of_the_mirror_finds_a_deliberate_violation() {
         ("CommandsOnce", "twice"),
         ("CommandsOnce/receipt", "but its receipts say"),
     ];
-    std::thread::scope(|scope| {
-        for some in violations.chunks(3) {
-            scope.spawn(move || {
-                for (name, text) in some {
-                    let failed = format!("FAILED: {}: ", name.split('/').next().unwrap());
-                    check(&format!("--steps 0 --sabotage {name}"), 1, &[&failed, text]);
-                }
-            });
-        }
-    });
+    check_violations("", &violations, 4);
 }
 
 #[test]
 fn every_check_of_the_fleet_finds_a_deliberate_violation() {
-    std::thread::scope(|scope| {
-        for name in ["conflict", "silent"] {
-            scope.spawn(move || {
-                let arguments = format!("--steps 0 --sabotage FleetSeesTheTruth/{name}");
-                check(&arguments, 1, &["FAILED: FleetSeesTheTruth: ", &format!("shown as {name}")]);
-            });
-        }
-    });
+    let violations = [("conflict", "shown as conflict"), ("silent", "shown as silent")];
+    check_violations("FleetSeesTheTruth/", &violations, 2);
 }
 
 #[test]
 fn hidden_trouble_and_false_alarms_are_found() {
-    std::thread::scope(|scope| {
-        for (name, text) in [
-            ("hidden", "do not report it"),
-            ("false", "no such trouble"),
-            ("invented", "no such loss"),
-        ] {
-            scope.spawn(move || {
-                let arguments = format!("--steps 0 --sabotage TroubleIsReported/{name}");
-                check(&arguments, 1, &["FAILED: TroubleIsReported: ", text]);
-            });
-        }
-    });
+    let violations = [
+        ("hidden", "do not report it"),
+        ("false", "no such trouble"),
+        ("invented", "no such loss"),
+    ];
+    check_violations("TroubleIsReported/", &violations, 3);
 }
 
 #[test]
 fn every_check_of_the_schema_registry_finds_a_deliberate_violation() {
-    std::thread::scope(|scope| {
-        for (name, text) in [
-            ("SchemaIdsAreUnique", "but has named"),
-            ("SchemasAreServed", "lacks [('payroll-value'"),
-            ("DeniedEverywhere/subject", "on vault-a-value succeeds"),
-            ("AckedIsDurable/reading", "is a dead letter"),
-            ("AckedIsDurable/waiting", "without the centre's id"),
-        ] {
-            scope.spawn(move || {
-                let failed = format!("FAILED: {}: ", name.split('/').next().unwrap());
-                check(&format!("--steps 0 --sabotage {name}"), 1, &[&failed, text]);
-            });
-        }
-    });
+    let violations = [
+        ("SchemaIdsAreUnique", "but has named"),
+        ("SchemasAreServed", "lacks [('payroll-value'"),
+        ("DeniedEverywhere/subject", "on vault-a-value succeeds"),
+        ("AckedIsDurable/reading", "is a dead letter"),
+        ("AckedIsDurable/waiting", "without the centre's id"),
+    ];
+    check_violations("", &violations, 5);
 }
 
 #[test]
@@ -185,19 +170,13 @@ fn every_check_of_sparkplug_certificates_finds_a_deliberate_violation() {
 
 #[test]
 fn every_check_of_queries_finds_a_deliberate_violation() {
-    std::thread::scope(|scope| {
-        for (name, text) in [
-            ("twice", " twice"),
-            ("lost", "q-a lacks"),
-            ("count", "counts 1000 of"),
-            ("state", "the states of the queries are"),
-        ] {
-            scope.spawn(move || {
-                let arguments = format!("--steps 0 --sabotage ResultsExactlyOnce/{name}");
-                check(&arguments, 1, &["FAILED: ResultsExactlyOnce: ", text]);
-            });
-        }
-    });
+    let violations = [
+        ("twice", " twice"),
+        ("lost", "q-a lacks"),
+        ("count", "counts 1000 of"),
+        ("state", "the states of the queries are"),
+    ];
+    check_violations("ResultsExactlyOnce/", &violations, 4);
 }
 
 #[test]
@@ -226,14 +205,5 @@ fn every_check_of_mqtt_delivery_finds_a_deliberate_violation() {
         ("incoming", "(in/far/"),
     ];
     // Most of the time passes in waiting for messages that never come.
-    std::thread::scope(|scope| {
-        for some in violations.chunks(6) {
-            scope.spawn(move || {
-                for (name, text) in some {
-                    let arguments = format!("--steps 0 --sabotage Complete/{name}");
-                    check(&arguments, 1, &["FAILED: Complete: ", text]);
-                }
-            });
-        }
-    });
+    check_violations("Complete/", &violations, 4);
 }

@@ -24,6 +24,7 @@ mod container;
 mod cross;
 mod delivery;
 mod demo;
+mod doctor;
 mod downlink;
 mod durability;
 mod ecosystem;

@@ -139,15 +139,9 @@ fn serve(listener: &TcpListener, page: &str, library: &Path) {
 #[test]
 fn a_page_in_a_browser_speaks_mqtt_js_over_websocket() {
     let library = installed("node").join("npm/node_modules/mqtt/dist/mqtt.min.js");
-    let browsers = ["chromium", "chromium-headless-shell"];
-    let browser = browsers.into_iter().find(|name| {
-        let found = Command::new("sh").args(["-c", &format!("command -v {name}")]).output();
-        found.is_ok_and(|found| found.status.success())
-    });
-    let (Some(browser), true) = (browser, library.exists()) else {
-        return skipped("a browser with MQTT.js: neither Chromium nor npm is here");
-    };
-    weir_tests::network::use_private_loopback();
+    if !weir_tests::chromium::prepare("MQTT.js") {
+        return;
+    }
     let websocket = free_port();
     let mut gateway = Gateway::new("browser").set(&format!("mqtt.websocket=127.0.0.1:{websocket}"));
     gateway.start();
@@ -156,7 +150,7 @@ fn a_page_in_a_browser_speaks_mqtt_js_over_websocket() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = format!("http://{}/", listener.local_addr().unwrap());
     std::thread::spawn(move || serve(&listener, &page, &library));
-    let mut browser = Command::new(browser);
+    let mut browser = Command::new(weir_tests::chromium::PROGRAM);
     browser.args(["--headless", "--no-sandbox", "--disable-gpu", "--remote-debugging-port=0"]);
     browser.arg(format!("--user-data-dir={}", gateway.folder().join("browser").display()));
     browser.arg(address).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());

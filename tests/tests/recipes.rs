@@ -122,7 +122,7 @@ fn telegraf_brings_every_modbus_reading_to_postgresql_though_the_gateway_is_kill
 
 /// Returns the code block of the page that starts with this text.
 fn block(start: &str) -> String {
-    let page = fs::read_to_string(root().join("edge-node/docs/recipes.md")).unwrap();
+    let page = fs::read_to_string(root().join("edge-node/docs/kafka.md")).unwrap();
     let mut blocks = page.split("```").skip(1).step_by(2).map(|it| it.split_once('\n').unwrap().1);
     blocks.find(|block| block.starts_with(start)).expect(start).into()
 }

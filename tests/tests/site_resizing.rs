@@ -1,4 +1,4 @@
-//! Follows `edge-node/docs/resizing.md` while a device publishes and a persistent session waits.
+//! Follows `edge-node/docs/sites.md` while a device publishes and a persistent session waits.
 
 use serde_json::Value;
 use std::collections::BTreeSet;

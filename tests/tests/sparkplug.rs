@@ -150,8 +150,9 @@ fn administer(gateway: &Gateway, line: &str, input: &str) -> String {
 
 #[test]
 fn a_late_host_decodes_data_and_the_manuals_rule_keeps_a_node_in_order() {
-    let page = fs::read_to_string(root().join("edge-node/docs/sparkplug.md")).unwrap();
-    let rule = page.split_once("```toml\n").unwrap().1.split_once("```").unwrap().0;
+    let page = fs::read_to_string(root().join("edge-node/docs/mqtt.md")).unwrap();
+    let (_, section) = page.split_once("\n## Sparkplug\n").unwrap();
+    let rule = section.split_once("```toml\n").unwrap().1.split_once("```").unwrap().0;
     let gateway = started("sparkplug-paho", rule);
     let decoded = run(python("sparkplug.py").arg(gateway.mqtt_port.to_string())).success();
     assert_eq!(decoded, "flow 7.5\nopening 0.25\nspBv1.0/plant/NDEATH/pump\n");

@@ -1,4 +1,4 @@
-//! The examples of `queries.md`, `sql.md` and `sql-examples.md` run as they are written.
+//! The examples of `queries.md` and `sql.md` run as they are written.
 
 use crate::queries::operator::{Follower, Operator, eventually, gateway, now_ms, sorted, started};
 use serde_json::{Value, json};
@@ -8,9 +8,19 @@ use std::process::Command;
 use weir_tests::tools::run;
 use weir_tests::{Gateway, release_binary, root};
 
-/// Returns the code blocks of a page that are in this language.
-fn blocks(page: &str, language: &str) -> Vec<String> {
-    let text = fs::read_to_string(root().join("edge-node/docs").join(page)).unwrap();
+fn page(name: &str) -> String {
+    fs::read_to_string(root().join("edge-node/docs").join(name)).unwrap()
+}
+
+/// Splits `queries.md` into the guide and the worked examples.
+fn guide_and_examples() -> (String, String) {
+    let text = page("queries.md");
+    let (guide, examples) = text.split_once("\n## Examples\n").unwrap();
+    (guide.into(), examples.into())
+}
+
+/// Returns the code blocks that are in this language.
+fn blocks(text: &str, language: &str) -> Vec<String> {
     let fence = format!("```{language}\n");
     text.split(&fence).skip(1).map(|rest| rest.split("```").next().unwrap().into()).collect()
 }
@@ -36,9 +46,10 @@ fn the_examples_of_the_guide_work_on_mqtt_readings() {
     operator.publish("plant/oven", "68 68.1 185 194 158 185");
     operator.publish("plant/cellar", r#"{"value":50}"#);
     operator.write("devices", r#"plant/oven={"site":"north"}"#);
-    let [script, insert, edit] = blocks("queries.md", "sql").try_into().unwrap();
+    let (guide, _) = guide_and_examples();
+    let [script, insert, edit] = blocks(&guide, "sql").try_into().unwrap();
     fs::write(gateway.folder().join("plant.sql"), script).unwrap();
-    let commands = blocks("queries.md", "sh").concat();
+    let commands = blocks(&guide, "sh").concat();
     let lines: Vec<&str> = commands.lines().collect();
     let [select, csv, follow, prompt, file] = lines.try_into().unwrap();
 
@@ -85,7 +96,7 @@ fn the_examples_of_the_reference_work() {
     let rules = "[[mqtt.rule]]\nfilter = \"pressure/+\"\ntopic = \"pressures\"\n\
                  [[mqtt.rule]]\nfilter = \"#\"\ntopic = \"sensors\"\n";
     let (_gateway, operator) = started(gateway("queries-reference").config(rules));
-    let [means, pumps, load] = blocks("sql.md", "sql").try_into().unwrap();
+    let [means, pumps, load] = blocks(&page("sql.md"), "sql").try_into().unwrap();
 
     // Two of three readings share a window, wherever its edge falls.
     operator.publish("plant/hall", &[r#"{"temp":21.5}"#; 3].join(" "));
@@ -116,7 +127,8 @@ fn the_examples_of_the_reference_work() {
 #[test]
 fn the_worked_examples_give_the_results_that_they_show() {
     let (_gateway, operator) = started(gateway("queries-examples"));
-    let (records, mut expected) = (blocks("sql-examples.md", "text").concat(), BTreeMap::new());
+    let (_, examples) = guide_and_examples();
+    let (records, mut expected) = (blocks(&examples, "text").concat(), BTreeMap::new());
     let mut previous = "";
     for line in records.lines() {
         let fields: Vec<&str> = line[4..].splitn(3, ' ').collect();
@@ -140,7 +152,7 @@ fn the_worked_examples_give_the_results_that_they_show() {
         let output = operator.try_sql(sql);
         output.stderr.clone() + &output.success()
     };
-    let printed = create(&blocks("sql-examples.md", "sql").concat());
+    let printed = create(&blocks(&examples, "sql").concat());
     assert!(!printed.contains("Note"), "{printed}");
     for (topic, results) in expected {
         operator.await_results(topic, results.into());
