@@ -42,12 +42,6 @@ impl Hub {
         }
     }
 
-    /// The number of further publishes that a connection may have in flight.
-    fn window_left(&self, key: Key) -> usize {
-        let window = usize::from(self.settings.receive_maximum);
-        self.connections.get(key).map_or(0, |it| window.saturating_sub(it.acks().len()))
-    }
-
     fn needs_only_record(&self, message: &Incoming, Storing { target, .. }: Storing) -> bool {
         !self.may_be_delivered()
             && matches!(target.form, Form::Plain)
@@ -77,8 +71,7 @@ impl Hub {
         if qos == 1 {
             self.set_pace(key, partition);
         }
-        self.stats.counters().publishes[usize::from(qos)].add(count);
         self.stats.traffic().packets_received += count;
-        self.stats.traffic().payload_bytes_received += bytes;
+        self.count_payloads(qos, count, bytes);
     }
 }

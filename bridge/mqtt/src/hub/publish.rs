@@ -164,8 +164,9 @@ impl Hub {
     /// Tells the ingest whether a client's QoS 1 publishes may wait for those of others.
     pub(super) fn set_pace(&mut self, key: Key, partition: PartitionHandle) {
         let Some(acks) = self.connections.get(key).map(|it| it.acks()) else { return };
+        let is_awaited = acks.is_awaited(REACTION_TIME, self.clock.now);
         for partition in [partition, self.internal_partition(Internal::Log)] {
-            if acks.is_awaited(REACTION_TIME, self.clock.now) {
+            if is_awaited {
                 self.ingest.expedite(partition);
             } else if acks.may_have_backlog() {
                 self.ingest.note_bulk(partition);
@@ -254,7 +255,7 @@ impl Hub {
             _ => 0,
         };
         let known = publish.qos == 2 && publish.dup;
-        let full = connection.acks().len() >= window;
+        let full = self.window_left(key) == 0;
         if publish.qos == 0 || (!full && (open < window || known)) {
             return Ok(None);
         }
@@ -263,6 +264,12 @@ impl Hub {
             return Err(MqttError::new(reason::RECEIVE_MAXIMUM_EXCEEDED, why));
         }
         Ok(Some(Step::Wait(Blocked::Window)))
+    }
+
+    /// The number of further publishes that a connection may have in flight.
+    pub(super) fn window_left(&self, key: Key) -> usize {
+        let window = usize::from(self.settings.receive_maximum);
+        self.connections.get(key).map_or(0, |it| window.saturating_sub(it.acks().len()))
     }
 
     /// Whether a QoS 2 publish is a duplicate. If so, its PUBREC is sent again.

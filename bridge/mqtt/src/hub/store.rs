@@ -132,10 +132,14 @@ impl Hub {
         self.notices.is_site() || self.delivery.has_audience()
     }
 
+    pub(super) fn count_payloads(&mut self, qos: u8, count: u64, bytes: u64) {
+        self.stats.counters().publishes[usize::from(qos)].add(count);
+        self.stats.traffic().payload_bytes_received += bytes;
+    }
+
     fn count_publish(&mut self, message: &Incoming, target: Target) {
         let publish = message.publish;
-        self.stats.counters().publishes[usize::from(publish.qos)].add(1);
-        self.stats.traffic().payload_bytes_received += publish.payload.len() as u64;
+        self.count_payloads(publish.qos, 1, publish.payload.len() as u64);
         if let Some(bytes) = publish.left_out {
             self.stats.left_out(message.topic, bytes, "mqtt.packet_bytes_max", self.clock.now);
         }

@@ -3,7 +3,9 @@
 use super::permissions::{SITE, log_in, world};
 use super::subscribing::subscribe;
 use super::wire::{packet, publish, text};
+use super::world::{Device, World};
 use super::{PUBACK, acks_in};
+use std::fmt::Debug;
 use weir_protocol::rng::Rng;
 
 /// Runs of publishes, between which one of the flags, the topic and the properties changes.
@@ -23,6 +25,21 @@ fn publishes(v5: bool, rng: &mut Rng) -> Vec<Vec<u8>> {
     (1..=60).map(one).collect()
 }
 
+/// Sends `count` publishes in each read. Returns the stored records and the acknowledgements.
+fn send(
+    world: &mut World,
+    device: Device,
+    publishes: &[Vec<u8>],
+    count: usize,
+) -> (Vec<impl PartialEq + Debug + use<>>, Vec<u8>) {
+    let reads = publishes.chunks(count).map(<[_]>::concat);
+    let mut acks: Vec<u8> = reads.flat_map(|read| world.send(device, &read)).collect();
+    world.passes(3);
+    acks.extend(world.run(device));
+    let records = world.records("sensors").into_iter();
+    (records.map(|it| (it.key, it.value, it.headers)).collect(), acks)
+}
+
 #[test]
 fn a_burst_is_stored_delivered_and_acknowledged_like_single_publishes() {
     for (seed, v5) in (0..12).zip([false, true].into_iter().cycle()) {
@@ -32,12 +49,7 @@ fn a_burst_is_stored_delivered_and_acknowledged_like_single_publishes() {
             let listener = log_in(&mut world, true, "listener", "ann");
             world.send(listener, &subscribe(true, 9, "#", 1));
             let device = log_in(&mut world, v5, "device", "bob");
-            let reads = publishes.chunks(count).map(<[_]>::concat);
-            let mut acks: Vec<u8> = reads.flat_map(|read| world.send(device, &read)).collect();
-            world.passes(3);
-            acks.extend(world.run(device));
-            let records = world.records("sensors").into_iter();
-            let records: Vec<_> = records.map(|it| (it.key, it.value, it.headers)).collect();
+            let (records, acks) = send(&mut world, device, &publishes, count);
             (records, acks, world.run(listener), world.status().publishes_denied)
         });
         assert!(!alone.0.is_empty() && !alone.2.is_empty(), "seed {seed}");
@@ -53,12 +65,7 @@ fn a_burst_without_subscribers_is_stored_acknowledged_and_counted_like_single_pu
         let [alone, together] = [1, publishes.len()].map(|count| {
             let mut world = world(&SITE);
             let device = log_in(&mut world, true, "device", "bob");
-            let reads = publishes.chunks(count).map(<[_]>::concat);
-            let mut acks: Vec<u8> = reads.flat_map(|read| world.send(device, &read)).collect();
-            world.passes(3);
-            acks.extend(world.run(device));
-            let records = world.records("sensors").into_iter();
-            let records: Vec<_> = records.map(|it| (it.key, it.value, it.headers)).collect();
+            let (records, acks) = send(&mut world, device, &publishes, count);
             (records, acks, world.status().publishes, world.status().acks)
         });
         assert!(!alone.0.is_empty(), "case {case}");
