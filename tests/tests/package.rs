@@ -79,6 +79,17 @@ fn the_same_source_makes_the_same_package() {
 }
 
 #[test]
+fn the_package_has_the_licences_of_the_code_in_its_binary() {
+    let tree = folder("licences");
+    run(Command::new("dpkg-deb").arg("--extract").arg(package_for_pcs()).arg(&tree)).success();
+    let text = fs::read_to_string(tree.join("usr/share/weir/third-party-licences.txt")).unwrap();
+    for part in ["\nrustls ", "Copyright (c) 2018 Carl Lerche", "For Zstandard software"] {
+        assert!(text.contains(part), "{part:?} is missing");
+    }
+    assert!(!text.contains("\nstateright "), "only tests use it");
+}
+
+#[test]
 fn the_package_holds_what_a_user_looks_for() {
     check_contents(package_for_pcs(), "amd64");
     let Some(package) = package("contents of the package") else { return };
