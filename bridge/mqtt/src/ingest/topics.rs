@@ -2,7 +2,7 @@
 
 use super::{Kind, PartitionMetadata, TopicMetadata, TopicNumber, TopicSpec};
 use std::time::Duration;
-use weir_client::{Broker, Client, Error, LATEST, NewTopic, Partition};
+use weir_client::{Broker, Client, Error, LATEST, NewTopic, Partition, join_all};
 use weir_net::{Backoff, runtime};
 use weir_protocol::error::ErrorCode;
 use weir_protocol::limits::MESSAGE_BYTES_MAX;
@@ -88,17 +88,15 @@ async fn open_once(client: &Client, spec: &TopicSpec) -> Result<TopicMetadata, E
     }
     // A partition without a leader gets end offset 0. The offset marks where the search for QoS 2
     // publishes starts after a crash.
-    let led = topic.partitions.iter().filter(|partition| partition.leader >= 0);
-    let ends: Vec<_> = led.map(|p| (spec.name.clone(), p.index, LATEST)).collect();
-    let ends = client.list_offsets(&ends).await?;
-    let end = |index: i32| {
-        let found = ends.iter().find(|end| end.partition == index);
-        found.map_or(0, |end| end.offset.max(0))
+    let found = async |p: &Partition| {
+        let end =
+            if p.leader < 0 { 0 } else { client.offset_at(&spec.name, p.index, LATEST).await? };
+        Ok(PartitionMetadata { end: end.max(0), leader: NodeId(p.leader) })
     };
-    let found = |p: &Partition| PartitionMetadata { end: end(p.index), leader: NodeId(p.leader) };
+    let partitions = join_all(topic.partitions.iter().map(found)).await;
     Ok(TopicMetadata {
         id: topic.id,
-        partitions: topic.partitions.iter().map(found).collect(),
+        partitions: partitions.into_iter().collect::<Result<_, Error>>()?,
         compacted: policy.is_some_and(|policy| policy.contains("compact")),
         batch_bytes_max,
     })

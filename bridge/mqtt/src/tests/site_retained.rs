@@ -46,6 +46,7 @@ impl Scene {
                     produce_responses: self.rng.percent(30),
                     fetch_responses: self.rng.percent(30),
                     small_fetches: self.rng.percent(30),
+                    ..Delays::default()
                 };
             }
             32..38 => {

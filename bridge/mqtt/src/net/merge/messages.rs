@@ -14,6 +14,7 @@ use crate::merge::{Conflicts, Duplicates, is_resent, topic_of};
 use crate::net::context::Context;
 use crate::session::{WILL, parse_exchange};
 use crate::slab::Key;
+use futures_lite::future;
 use std::collections::HashMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -51,9 +52,11 @@ impl Messages {
     ) -> Result<Messages, Error> {
         let cut = context.peek().cut().cloned();
         let cut = cut.ok_or_else(|| Error::new(ErrorKind::Unsupported, "there is no cut"))?;
-        let log_from = site::common_end(context, LOG, cut.starts.log, cut.epochs[0]).await?;
-        let retained_from =
-            site::common_end(context, RETAINED, cut.starts.retained, cut.epochs[1]).await?;
+        let (log_from, retained_from) = future::try_zip(
+            site::common_end(context, LOG, cut.starts.log, cut.epochs[0]),
+            site::common_end(context, RETAINED, cut.starts.retained, cut.epochs[1]),
+        )
+        .await?;
         // The entries in doubt come first.
         let mut entries = Duplicates::new(&cut, cut.log_merged_to);
         let (mut next, mut has_more) = (cut.starts.log, true);

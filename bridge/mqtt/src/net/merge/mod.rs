@@ -85,9 +85,10 @@ async fn merge(
         let granted = client.init_producer_id(None).await?;
         Ok::<_, Error>((granted.producer_id, LOGGING_EPOCH))
     };
-    let (producer, time) = (new_producer().await?, context.store().0.site().time);
+    let (producer, merger) = future::try_zip(new_producer(), new_producer()).await?;
+    let time = context.store().0.site().time;
     let correction = context.peek().correction(time, clock());
-    let mut messages = Messages::new(context, new_producer().await?, correction).await?;
+    let mut messages = Messages::new(context, merger, correction).await?;
     let mut sessions = Sessions::new(context, correction);
     context.hub().forget_notices();
     tails::read_to_end(context, Tail::Notices).await?;

@@ -9,6 +9,7 @@ use crate::delivery::{LOG, header_of, mark_of};
 use crate::merge::{Conflicts, Duplicates, is_resent, is_unreleased};
 use crate::net::context::Context;
 use crate::notices::Unreleased;
+use std::cell::RefCell;
 use std::collections::{BTreeMap, HashSet};
 use std::ops::Range;
 use std::time::Duration;
@@ -112,15 +113,17 @@ impl Search {
     ) -> Result<(), Error> {
         let mut topics = records.topics().clone();
         topics.insert(writer.default_topic().into());
-        for topic in topics {
-            let spec = context.peek().user_topic(&topic);
-            for index in 0..writer.open(context, &spec).await? {
-                if !self.searched.contains_key(&(topic.clone(), index)) {
-                    let first = self.first_offset(context, (&topic, index)).await?;
-                    self.unreleased.positions.push((topic.clone(), index, first));
-                    self.searched.insert((topic.clone(), index), first..first);
-                }
-            }
+        let specs: Vec<_> = topics.iter().map(|topic| context.peek().user_topic(topic)).collect();
+        writer.open(context, &specs).await?;
+        let partitions = topics.iter().flat_map(|topic| {
+            (0..writer.partitions_count(topic)).map(|index| (topic.clone(), index))
+        });
+        let new: Vec<_> = partitions.filter(|it| !self.searched.contains_key(it)).collect();
+        let firsts = new.iter().map(|(topic, index)| self.first_offset(context, (topic, *index)));
+        let firsts = site::concurrently(firsts).await?;
+        for ((topic, index), first) in new.into_iter().zip(firsts) {
+            self.unreleased.positions.push((topic.clone(), index, first));
+            self.searched.insert((topic, index), first..first);
         }
         Ok(())
     }
@@ -165,18 +168,19 @@ impl Search {
         context: &Context,
         records: &mut Duplicates,
     ) -> Result<(), Error> {
-        let has_resent = records.take_resent();
-        for ((topic, index), searched) in &mut self.searched {
+        let (has_resent, records) = (records.take_resent(), &RefCell::new(records));
+        let searches = self.searched.iter_mut().map(|((topic, index), searched)| async move {
             let (partition, known_to) = ((topic.as_str(), *index), searched.end);
             let mut each = |batch: &_, record: &Record, offset| match offset < known_to {
-                true => records.site_again(batch, record),
-                false => records.site(partition, batch, record),
+                true => records.borrow_mut().site_again(batch, record),
+                false => records.borrow_mut().site(partition, batch, record),
             };
             let mut next = if has_resent { searched.start } else { known_to };
             site::records(context, partition, &mut next, &mut each).await?;
             searched.end = next.max(known_to);
-        }
-        Ok(())
+            Ok(())
+        });
+        site::concurrently(searches).await.map(drop)
     }
 
     /// Searches the site's log for the originals of resent publishes. `read` is the part of it

@@ -1,10 +1,13 @@
 //! Reads the sessions of all gateways for a merge, apart from the hub's own view of them.
 
+use super::site::concurrently;
 use crate::cut::Correction;
 use crate::hub::SiteSessions;
 use crate::ingest::{Kind, topics};
 use crate::net::context::Context;
 use crate::session::{self, RemoteSessions, Role, Seen, SessionRecord};
+use futures_lite::future;
+use std::cell::RefCell;
 use weir_client::{Error, OwnedRecord, Topic};
 use weir_net::runtime;
 use weir_protocol::types::NodeId;
@@ -36,40 +39,12 @@ impl Sessions {
 
     /// Reads the sessions in these topics to their ends.
     pub async fn read(&mut self, context: &Context, topics: &[Topic]) -> Result<(), Error> {
-        let (client, own) = (context.client(), context.peek().ingest().node());
-        for node in topics.iter().filter_map(|topic| session::node_of(&topic.name)) {
-            if node != own {
-                self.read_other(context, node).await?;
-            }
-        }
-        let each = |record| self.site.own.session(&record, own, runtime::now());
-        self.own_next =
-            client.read_to_end(&session::topic(own), 0, Some(self.own_next), each).await?;
+        let (own, sessions) = (context.peek().ingest().node(), RefCell::new(&mut *self));
+        let nodes = topics.iter().filter_map(|topic| session::node_of(&topic.name));
+        let others = nodes.filter(|node| *node != own).map(|it| read_other(&sessions, context, it));
+        let (others, own) = future::zip(concurrently(others), read_own(&sessions, context)).await;
         self.has_merged = true;
-        Ok(())
-    }
-
-    async fn read_other(&mut self, context: &Context, node: NodeId) -> Result<(), Error> {
-        let (client, name) = (context.client(), session::topic(node));
-        if self.site.remote.nodes().all(|known| known != node) {
-            let topic = context.peek().ingest().topic(&name, 1, Kind::Compacted);
-            let spec = context.peek().ingest().spec(topic);
-            let found = topics::open(client, &spec).await?;
-            let mut hub = context.hub();
-            hub.ingest().opened(topic, &found, runtime::now());
-            self.site.remote.watch(node, hub.ingest().partition_for(topic, b""), 0);
-            // Its records come through the tail when the topic has a leader again.
-            if found.partitions.iter().any(|partition| partition.leader.0 < 0) {
-                return Ok(());
-            }
-        } else if client.leader(&name, 0).await.is_err() {
-            return Ok(());
-        }
-        let from = self.site.remote.read_to(node);
-        let each = |record| self.on_record(context, node, &record);
-        let next = client.read_to_end(&name, 0, Some(from), each).await?;
-        self.site.remote.set_read_to(node, next);
-        Ok(())
+        others.and(own)
     }
 
     fn on_record(&mut self, context: &Context, node: NodeId, record: &OwnedRecord) {
@@ -87,4 +62,39 @@ impl Sessions {
         }
         remote.on_record(seen);
     }
+}
+
+async fn read_own(sessions: &RefCell<&mut Sessions>, context: &Context) -> Result<(), Error> {
+    let (own, from) = (context.peek().ingest().node(), sessions.borrow().own_next);
+    let each = |record| sessions.borrow_mut().site.own.session(&record, own, runtime::now());
+    let next = context.client().read_to_end(&session::topic(own), 0, Some(from), each).await?;
+    sessions.borrow_mut().own_next = next;
+    Ok(())
+}
+
+async fn read_other(
+    sessions: &RefCell<&mut Sessions>,
+    context: &Context,
+    node: NodeId,
+) -> Result<(), Error> {
+    let (client, name) = (context.client(), session::topic(node));
+    if sessions.borrow().site.remote.nodes().all(|known| known != node) {
+        let topic = context.peek().ingest().topic(&name, 1, Kind::Compacted);
+        let spec = context.peek().ingest().spec(topic);
+        let found = topics::open(client, &spec).await?;
+        let mut hub = context.hub();
+        hub.ingest().opened(topic, &found, runtime::now());
+        sessions.borrow_mut().site.remote.watch(node, hub.ingest().partition_for(topic, b""), 0);
+        // Its records come through the tail when the topic has a leader again.
+        if found.partitions.iter().any(|partition| partition.leader.0 < 0) {
+            return Ok(());
+        }
+    } else if client.leader(&name, 0).await.is_err() {
+        return Ok(());
+    }
+    let from = sessions.borrow().site.remote.read_to(node);
+    let each = |record| sessions.borrow_mut().on_record(context, node, &record);
+    let next = client.read_to_end(&name, 0, Some(from), each).await?;
+    sessions.borrow_mut().site.remote.set_read_to(node, next);
+    Ok(())
 }

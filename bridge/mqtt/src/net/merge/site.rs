@@ -5,7 +5,7 @@ use crate::net::context::{Context, fetch_one};
 use crate::net::local_store::READ_BYTES;
 use std::ops::ControlFlow;
 use std::time::Duration;
-use weir_client::{Error, ErrorKind, FetchFrom, Fetched};
+use weir_client::{Error, ErrorKind, FetchFrom, Fetched, join_all};
 use weir_net::runtime;
 use weir_protocol::batch::{Header, Record};
 
@@ -13,6 +13,25 @@ use weir_protocol::batch::{Header, Record};
 const COMMIT_WITHIN: Duration = Duration::from_secs(10);
 
 const PAUSE: Duration = Duration::from_millis(10);
+
+/// The number of partitions that are read at a time. Each may hold a response in memory.
+const CONCURRENT_MAX: usize = 8;
+
+/// Runs independent requests concurrently. One after the other, a merge would take a round trip for
+/// each partition of the site, also while new messages wait for it.
+pub(super) async fn concurrently<T>(
+    mut requests: impl Iterator<Item = impl Future<Output = Result<T, Error>>>,
+) -> Result<Vec<T>, Error> {
+    let mut results = Vec::new();
+    while let some = join_all(requests.by_ref().take(CONCURRENT_MAX)).await
+        && !some.is_empty()
+    {
+        for result in some {
+            results.push(result?);
+        }
+    }
+    Ok(results)
+}
 
 /// Calls `each` with the records of a partition from `next` to its end, and moves `next` there.
 pub(super) async fn records(

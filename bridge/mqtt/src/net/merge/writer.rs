@@ -1,16 +1,20 @@
 //! Produces the records of a merge. It is an [`Ingest`] of its own, since the hub's writes to the
 //! local store meanwhile.
 
+use super::site::concurrently;
 use crate::delivery::{LOG, RETAINED};
 use crate::ingest::{AckToken, Ingest, LOCAL, Outcome, Record, TopicMetadata, TopicNumber};
 use crate::ingest::{TopicSpec, topics};
 use crate::net::context::Context;
 use crate::status::Diverted;
+use bytes::Bytes;
 use std::collections::HashMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
-use weir_client::{Error, ErrorKind, MemoryConnection};
+use weir_client::{Error, ErrorKind, MemoryConnection, join_all};
 use weir_net::runtime::{self, within};
+use weir_protocol::types::NodeId;
+use weir_protocol::wire::Frame;
 
 /// A merge starts over if the site stores nothing for this long.
 const PROGRESS_WITHIN: Duration = Duration::from_secs(12);
@@ -37,10 +41,9 @@ impl Writer {
         specs.retain(|spec| matches!(spec.name.as_str(), LOG | RETAINED));
         let (topics, connections) = Default::default();
         let mut writer = Writer { ingest, topics, default: default.name.clone(), connections };
-        for spec in specs.iter().chain([&default]) {
-            writer.open(context, spec).await?;
-        }
-        writer.ingest.set_default(writer.topics[&default.name].0);
+        specs.push(default);
+        writer.open(context, &specs).await?;
+        writer.ingest.set_default(writer.topics[&writer.default].0);
         Ok(writer)
     }
 
@@ -48,24 +51,36 @@ impl Writer {
         &self.default
     }
 
-    /// Opens a topic unless it is open, and returns the number of its partitions. An unusable topic
-    /// has none.
-    pub async fn open(&mut self, context: &Context, spec: &TopicSpec) -> Result<i32, Error> {
-        if !self.topics.contains_key(&spec.name) {
+    /// Opens the topics that are not open yet.
+    pub async fn open(&mut self, context: &Context, specs: &[TopicSpec]) -> Result<(), Error> {
+        let mut new = Vec::new();
+        for spec in specs.iter().filter(|spec| !self.topics.contains_key(&spec.name)) {
             let number = self.ingest.topic(&spec.name, spec.partitions, spec.kind);
-            let found = self.open_number(context, number).await?;
-            self.topics.insert(spec.name.clone(), (number, found));
+            new.push(self.ingest.spec(number));
         }
-        Ok(self.topics[&spec.name].1.as_ref().map_or(0, |found| found.partitions.len() as i32))
+        let lookups =
+            new.iter().map(|spec| async { Ok(topics::open(context.client(), spec).await) });
+        for (spec, result) in new.iter().zip(concurrently(lookups).await?) {
+            let found = self.opened(context, spec, result)?;
+            self.topics.insert(spec.name.clone(), (spec.topic, found));
+        }
+        Ok(())
     }
 
-    async fn open_number(
+    /// The number of an open topic's partitions. An unusable topic has none.
+    pub fn partitions_count(&self, topic: &str) -> i32 {
+        self.topics[topic].1.as_ref().map_or(0, |found| found.partitions.len() as i32)
+    }
+
+    /// Returns the metadata of a topic that was looked up, or `None` if it is unusable.
+    fn opened(
         &mut self,
         context: &Context,
-        number: TopicNumber,
+        spec: &TopicSpec,
+        result: Result<TopicMetadata, Error>,
     ) -> Result<Option<TopicMetadata>, Error> {
-        let spec = self.ingest.spec(number);
-        let error = match topics::open(context.client(), &spec).await {
+        let number = spec.topic;
+        let error = match result {
             Ok(found) if found.partitions.iter().all(|partition| partition.leader.0 >= 0) => {
                 self.ingest.opened(number, &found, runtime::now());
                 return Ok(Some(found));
@@ -79,7 +94,7 @@ impl Writer {
         if is_final && self.ingest.unusable(number, &error, runtime::now()) {
             return Ok(None);
         }
-        note_blocked(context, vec![spec.name]);
+        note_blocked(context, vec![spec.name.clone()]);
         Err(error)
     }
 
@@ -105,7 +120,8 @@ impl Writer {
         let mut deadline = runtime::now() + PROGRESS_WITHIN;
         while !self.ingest.is_idle() {
             while let Some(spec) = self.ingest.next_to_open() {
-                self.open_number(context, spec.topic).await?;
+                let spec = self.ingest.spec(spec.topic);
+                self.opened(context, &spec, topics::open(context.client(), &spec).await)?;
             }
             if self.ingest.has_leader_lookups() {
                 let lookups = self.ingest.take_leader_lookups();
@@ -114,12 +130,7 @@ impl Writer {
                 }
             }
             self.ingest.resume(runtime::now());
-            let mut has_stored = false;
-            let brokers_count = self.ingest.brokers().len();
-            for broker in 0..brokers_count {
-                has_stored |= self.exchange(context, broker, deadline).await;
-            }
-            if has_stored {
+            if self.exchange(context, deadline).await {
                 deadline = runtime::now() + PROGRESS_WITHIN;
             } else if runtime::now() < deadline {
                 runtime::sleep(PAUSE).await;
@@ -137,23 +148,30 @@ impl Writer {
         Ok(())
     }
 
-    /// Sends a broker its next request. Returns whether any record has completed.
-    async fn exchange(&mut self, context: &Context, broker: usize, deadline: Instant) -> bool {
-        let Some(request) = self.ingest.request(broker, runtime::now()) else { return false };
-        let node = self.ingest.brokers().nth(broker);
-        let known = self.connections.remove(&broker);
-        let exchange = async {
-            let connection = match known {
-                Some(connection) => connection,
-                None if broker == LOCAL => context.store().0.connect(),
-                None => context.client().frames(node?).await.ok()?,
-            };
-            connection.requests.send(request).await.ok()?;
-            Some((connection.replies.recv().await.ok()?, connection))
-        };
-        let response = within(deadline.saturating_duration_since(runtime::now()), exchange).await;
+    /// Sends each broker its next request. Returns whether any record has completed.
+    async fn exchange(&mut self, context: &Context, deadline: Instant) -> bool {
+        let timeout = deadline.saturating_duration_since(runtime::now());
+        let mut exchanges = Vec::new();
+        for (broker, node) in Vec::from_iter(self.ingest.brokers()).into_iter().enumerate() {
+            let Some(request) = self.ingest.request(broker, runtime::now()) else { continue };
+            let sent = send(context, (broker, node), self.connections.remove(&broker), request);
+            exchanges.push(async move { (broker, within(timeout, sent).await.flatten()) });
+        }
+        let mut has_stored = false;
+        for (broker, response) in join_all(exchanges).await {
+            has_stored |= self.on_response(context, broker, response);
+        }
+        has_stored
+    }
+
+    fn on_response(
+        &mut self,
+        context: &Context,
+        broker: usize,
+        response: Option<(Frame, MemoryConnection)>,
+    ) -> bool {
         let mut done = Vec::new();
-        let result = response.flatten().and_then(|(frame, connection)| {
+        let result = response.and_then(|(frame, connection)| {
             let result = self.ingest.reply(broker, frame, runtime::now(), &mut done).ok()?;
             self.connections.insert(broker, connection);
             Some(result)
@@ -168,6 +186,22 @@ impl Writer {
         hub.counters().left_out.fetch_add(result.left_out.len() as u64, Relaxed);
         !done.is_empty()
     }
+}
+
+/// Returns the response to a request, and the connection for the next one.
+async fn send(
+    context: &Context,
+    (broker, node): (usize, NodeId),
+    known: Option<MemoryConnection>,
+    request: Bytes,
+) -> Option<(Frame, MemoryConnection)> {
+    let connection = match known {
+        Some(connection) => connection,
+        None if broker == LOCAL => context.store().0.connect(),
+        None => context.client().frames(node).await.ok()?,
+    };
+    connection.requests.send(request).await.ok()?;
+    Some((connection.replies.recv().await.ok()?, connection))
 }
 
 fn note_blocked(context: &Context, mut topics: Vec<String>) {

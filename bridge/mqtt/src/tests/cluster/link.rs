@@ -5,8 +5,10 @@ use bytes::Bytes;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 use weir_client::without_size;
 use weir_client::{LocalNode, MemoryConnection, SiteView};
+use weir_net::runtime;
 use weir_protocol::limits::REQUESTS_IN_FLIGHT_MAX;
 use weir_protocol::types::{ConnId, NodeId};
 use weir_protocol::wire::fetch::FetchRequest;
@@ -22,6 +24,8 @@ pub(in crate::tests) struct Delays {
     pub fetch_responses: bool,
     /// Fetches return one batch at a time.
     pub small_fetches: bool,
+    /// The time that a response from another gateway takes.
+    pub round_trip: Duration,
 }
 
 /// Opens connections for one client.
@@ -83,7 +87,8 @@ pub(super) struct Link {
     delayed: Option<Bytes>,
     /// The APIs of the requests whose responses the client has not received.
     in_flight: VecDeque<i16>,
-    responses: VecDeque<Frame>,
+    /// Each with the time at which the node has sent it.
+    responses: VecDeque<(Frame, Instant)>,
 }
 
 impl Link {
@@ -103,7 +108,13 @@ impl Link {
     }
 
     pub fn respond(&mut self, frame: Frame) {
-        self.responses.push_back(frame);
+        self.responses.push_back((frame, runtime::now()));
+    }
+
+    /// The time at which the next response arrives, while it is on its way.
+    pub fn arrival(&self, delays: Delays) -> Option<Instant> {
+        let (_, sent_at) = self.responses.front().filter(|_| self.owner != Some(self.to))?;
+        Some(*sent_at + delays.round_trip).filter(|at| *at > runtime::now())
     }
 
     pub fn has_response(&self, delays: Delays) -> bool {
@@ -111,12 +122,14 @@ impl Link {
             api == ApiKey::Produce as i16 && delays.produce_responses
                 || api == ApiKey::Fetch as i16 && delays.fetch_responses
         };
-        !self.responses.is_empty() && !is_delayed(self.in_flight[0])
+        !self.responses.is_empty()
+            && !is_delayed(self.in_flight[0])
+            && self.arrival(delays).is_none()
     }
 
     pub fn deliver_response(&mut self) {
         self.in_flight.pop_front();
-        let _ = self.replies.try_send(self.responses.pop_front().unwrap());
+        let _ = self.replies.try_send(self.responses.pop_front().unwrap().0);
     }
 
     /// Whether the client waits to join a group, which a coordinator delays on purpose.

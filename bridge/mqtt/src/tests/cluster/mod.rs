@@ -133,7 +133,9 @@ impl Cluster {
     /// The next time at which a node or a timer has something to do.
     pub fn next_deadline(&self) -> Option<Instant> {
         let nodes = self.machines.iter().filter_map(Machine::deadline);
-        let nodes = nodes.chain(self.network.deadline());
+        let arrival = |link: &Link| link.arrival(self.machines[link.owner?].delays);
+        let nodes =
+            nodes.chain(self.network.deadline()).chain(self.links.iter().filter_map(arrival));
         let next = nodes.chain(self.simulation.next_deadline()).min()?;
         Some(next.max(runtime::now() + STEP_MIN))
     }

@@ -12,6 +12,7 @@ use crate::tests::wire::{connect, packet, packets, publish, text};
 use crate::tests::world::{World, defaults};
 use crate::tests::{CONNACK, DISCONNECT, PUBACK, acks_in};
 use std::time::Duration;
+use weir_net::runtime;
 
 fn site(acknowledge_alone: bool) -> World {
     let mut world = World::site(GATEWAYS, settings::Mqtt { acknowledge_alone, ..defaults() });
@@ -49,6 +50,25 @@ fn any_gateway_delivers_again_within_three_seconds_and_says_what_only_it_has() {
         assert_eq!((world.payloads(), far.drain(&mut world)), (numbers(0..2), numbers(0..2)));
         assert_eq!(pump.drain(&mut world), [""; 0]);
     }
+}
+
+#[test]
+fn a_merge_over_a_slow_link_does_not_take_round_trips_for_each_partition() {
+    let mut world = World::site(GATEWAYS, settings::Mqtt { default_partitions: 24, ..defaults() });
+    let mut far = Listener::subscribed(&mut world, 1, "far", "level");
+    let sensor = connected_at(&mut world, 0, "sensor");
+    world.request(sensor, &publish(false, 2, "level", 1, "0"));
+    world.cluster.isolate(&[0]);
+    world.passes(5);
+    world.send_only(sensor, &publish(false, 0, "level", 0, "1"));
+    world.passes(1);
+    let (round_trip, healed_at) = (Duration::from_millis(100), runtime::now());
+    world.delays().round_trip = round_trip;
+    world.cluster.isolate(&[]);
+    world.wait("the cut is merged", |world| world.gateway(0).status().cut.is_none());
+    let round_trips = runtime::elapsed(healed_at).div_duration_f32(round_trip);
+    assert!(round_trips < 48.0, "{round_trips} round trips for 24 partitions");
+    assert_eq!(far.drain(&mut world), numbers(0..2));
 }
 
 #[test]

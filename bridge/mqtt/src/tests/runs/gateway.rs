@@ -56,6 +56,7 @@ impl Run {
             produce_responses: self.rng.percent(10),
             fetch_responses: self.rng.percent(20),
             small_fetches: self.rng.percent(50),
+            ..Delays::default()
         };
     }
 
