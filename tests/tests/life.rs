@@ -69,9 +69,7 @@ fn a_gateway_keeps_its_promises_through_orders() {
 #[test]
 fn a_site_keeps_its_promises_through_network_faults() {
     installed("faketime");
-    // Devices publish at a fixed rate, and unoptimised gateways with only a fifth of a core cannot
-    // serve them and merge in time. Such lives therefore take turns.
-    let lives = if long() { "--seeds 1..200 --jobs 3" } else { "--seeds 5..7 --steps 1" };
+    let lives = if long() { "--seeds 1..200 --jobs 3" } else { "--seeds 5..7 --steps 1 --jobs 2" };
     check_passes(&format!("--network {lives}"));
 }
 
