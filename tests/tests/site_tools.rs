@@ -71,18 +71,20 @@ fn replicas_are_moved_with_a_throttle_and_leaders_elected() {
     let to = plan("site-tools-plan", "t", &[3, 1]);
     let file = ["--reassignment-json-file", to.to_str().unwrap()];
     let reassign = |args: &[&str]| ask(&site, "reassign-partitions", args);
-    let throttled = ["--execute", "--throttle", "100000"];
+    // At this rate the move would take half an hour.
+    let throttled = ["--execute", "--throttle", "1000"];
     let begun = reassign(&[&file[..], &throttled].concat());
     assert!(begun.contains("Successfully started partition reassignment for t-0"), "{begun}");
     let listed = reassign(&["--list"]);
     assert!(listed.contains("t-0: replicas: 3,1,2"), "{listed}");
+    reassign(&[&file[..], &["--execute", "--additional", "--throttle", "1000000"]].concat());
     let verify = [&file[..], &["--verify"]].concat();
     wait_for("the replicas are moved", WHOLE, || {
         reassign(&verify).contains("t-0 is completed").then_some(())
     });
     let configs = ["--describe", "--entity-type", "brokers", "--entity-name", "3"];
     let configs = ask(&site, "configs", &configs);
-    assert!(!configs.contains("throttled.rate=100000"), "{configs}");
+    assert!(!configs.contains("throttled.rate=1000"), "{configs}");
     wait_for("it is in sync", WHOLE, || site.is_in_sync("t", 2).then_some(()));
     let view = &site.partitions("t").unwrap()[0];
     assert_eq!(view.replicas, [3, 1]);

@@ -70,8 +70,9 @@ pub struct Follower {
     leader_start: Offset,
     failures: u32,
     not_before: Time,
-    /// The end of the pause that `throttle` asks for.
-    paused_until: Time,
+    /// The time, first offset and size of the last throttled response. The pause is derived from
+    /// them, so that a new rate applies at once.
+    throttled: Option<(Time, Offset, u64)>,
     /// The leader's high watermark in its first response.
     backlog_end: Option<Offset>,
     /// The rate limit while a reassignment copies the replica here, or `None`. Must not be set for
@@ -138,10 +139,7 @@ impl Follower {
 
     /// The time by which [`Follower::next_fetch`] must be called again.
     pub fn deadline(&self) -> Time {
-        self.outstanding
-            .map_or(Time::ZERO, |sent| sent.until)
-            .max(self.not_before)
-            .max(self.paused_until)
+        self.outstanding.map_or(Time::ZERO, |sent| sent.until).max(self.paused_until())
     }
 
     /// Returns the fetch that is due: a new one, a retry, or one that reports a flush while the
@@ -149,11 +147,12 @@ impl Follower {
     pub fn next_fetch(&mut self, now: Time, log: &LogState) -> Option<Fetch> {
         // The high watermark waits for a follower that has reached it.
         if self.throttle.is_none() || log.end >= self.high_watermark {
-            self.paused_until = Time::ZERO;
+            self.throttled = None;
         }
-        if now < self.not_before.max(self.paused_until) {
+        if now < self.paused_until() {
             return None;
         }
+        self.throttled = None;
         if let Some(sent) = self.outstanding {
             // Report flushes even before the epoch's first response: a leader without new data may
             // delay that, while its high watermark waits for this report.
@@ -242,7 +241,7 @@ impl Follower {
         let mut steps = Vec::new();
         if bytes > 0 {
             steps.push(Step::Append);
-            (self.not_before, self.paused_until) = (now, now + self.pause(from, bytes));
+            (self.not_before, self.throttled) = (now, self.throttle.map(|_| (now, from, bytes)));
         }
         self.leader_start = self.leader_start.max(answer.log_start);
         if answer.high_watermark > self.high_watermark {
@@ -283,6 +282,11 @@ impl Follower {
             return Vec::from([Step::RestartAt(leader_start)]);
         }
         Vec::from([Step::Truncate(to)])
+    }
+
+    fn paused_until(&self) -> Time {
+        let end = |(at, from, bytes)| at + self.pause(from, bytes);
+        self.throttled.map_or(Time::ZERO, end).max(self.not_before)
     }
 
     /// The delay that the throttle imposes after receiving `bytes` that start at `from`.

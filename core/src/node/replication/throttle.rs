@@ -14,16 +14,22 @@ use crate::metadata::Image;
 use crate::metadata::configs::{FOLLOWER_RATE, FOLLOWER_THROTTLED, elements};
 use crate::replica::Throttle;
 use alloc::format;
+use alloc::vec::Vec;
 use weir_protocol::small::{SmallMap, SmallSet};
-use weir_protocol::types::{NodeId, PartitionNumber};
+use weir_protocol::types::{NodeId, PartitionNumber, Time};
 
 impl Node {
     /// Recomputes the followers' throttles after rates, ISRs or topics have changed.
-    pub(in crate::node) fn set_throttles(&mut self) {
+    pub(in crate::node) fn set_throttles(&mut self, now: Time) {
         let rates = rates(&self.image, self.settings.node, self.settings.healing.copy_rate);
+        let mut changed = Vec::new();
         for (number, following) in self.replicas.all_followed() {
-            following.follower.throttle = rates.get(&number).copied();
+            let throttle = rates.get(&number).copied();
+            if core::mem::replace(&mut following.follower.throttle, throttle) != throttle {
+                changed.push(number);
+            }
         }
+        changed.into_iter().for_each(|number| self.replicas.schedule.set(number, Some(now)));
     }
 }
 

@@ -344,7 +344,7 @@ impl Node {
         if !deleted.is_empty() {
             self.on_topics_deleted(now, deleted);
         }
-        self.set_throttles();
+        self.set_throttles(now);
     }
 
     pub(super) fn configure_all_topics(&mut self, now: Time) {
@@ -374,7 +374,7 @@ impl Node {
         if !deleted.is_empty() {
             self.on_topics_deleted(now, &deleted);
         }
-        self.set_throttles();
+        self.set_throttles(now);
     }
 
     /// Tells the driver which peers to connect to.
