@@ -112,7 +112,7 @@ pub fn take(recording: &Path, disk: &Path, end: End<'_>) -> io::Result<Pulled> {
 /// Chooses the number of entries before the power cut: at random in the later half of those after
 /// `behind`, and mostly where writes are waiting for a flush.
 fn cut(entries: &[Entry], behind: u64, rng: &mut Rng) -> usize {
-    let first = entries.partition_point(|entry| entry.data < behind);
+    let first = entries.partition_point(|entry| entry.end() <= behind);
     let from = first + (entries.len() - first) / 2;
     let is_flush = |at: &usize| entries[*at].flags & FLUSH != 0;
     let flushes: Vec<usize> = (from..entries.len()).filter(is_flush).collect();
@@ -213,6 +213,16 @@ mod tests {
             seen.insert((found[SECTOR], found[2 * SECTOR]));
         }
         assert_eq!(seen.len(), 4, "each of the two open writes with and without the other");
+    }
+
+    #[test]
+    fn a_flush_that_has_completed_is_never_undone() {
+        for seed in 0..50 {
+            let (recording, disk) = recorded("boot-test-flushed", &[(0, 0, 1), (0, FLUSH, 0)]);
+            let behind = fs::metadata(&recording).unwrap().len();
+            take(&recording, &disk, End::Pulled { behind, rng: &mut Rng::new(seed) }).unwrap();
+            assert_eq!(fs::read(&disk).unwrap()[0], 1, "seed {seed}");
+        }
     }
 
     #[test]
