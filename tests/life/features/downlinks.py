@@ -73,7 +73,9 @@ def offer_commands(life):
             sequences[record] = [(topic.uid, partition.number)] * record.is_ordered
             if topic.keeps_everything and offset >= partition.start:
                 life.lasting_commands.add(record)
-    unread = []
+    unread, released = [], life.released
+    life.released = {}
+    history.unread_commands.sort(key=lambda it: (released.get(it, it.serial), it in released))
     for record in history.unread_commands:
         if record.value is None or history.transactions.get(record.transaction) == "aborted":
             continue
@@ -81,7 +83,16 @@ def offer_commands(life):
             command = life.messages.get(record) or Command(life, record, life.downlink["qos"])
             command.sequences = sequences.get(record, ())
             offer(life, command)
+            if record in released:
+                queue_last(life, command)
             if record in sequences and command.was_read(life):
                 continue
         unread.append(record)
     history.unread_commands = unread
+
+
+def queue_last(life, command):
+    """A command that waited for a transaction enters the queues after those that overtook it."""
+    for session in life.history.sessions.values():
+        if command in session.offered:
+            session.offered[command] = session.offered.pop(command)

@@ -17,6 +17,8 @@ OUT_OF_ORDER_SEQUENCE_NUMBER = 45
 @hook(Event.CONFIGURE)
 def prepare_transactions(life):
     life.transactional = {}
+    # The records that the end of a transaction has made readable, with the newest serial number then.
+    life.released = {}
 
 
 @hook(Event.SET_UP, needs="transactions")
@@ -169,7 +171,13 @@ def begin(life, producer):
 
 
 def settle(life, number, commit):
+    def readable():
+        partitions = life.history.partitions()
+        return {record for _, it in partitions for _, record in life.history.readable(it)}
+
+    before = readable()
     life.history.transactions[number] = "committed" if commit else "aborted"
+    life.released |= dict.fromkeys(readable() - before, max(life.ledger.records, default=0))
     offsets = life.history.pending_offsets.pop(number)
     if commit:
         life.history.offsets.update(offsets)
