@@ -124,6 +124,24 @@ fn the_same_inputs_give_the_same_bytes_and_none_of_them_is_a_key() {
 }
 
 #[test]
+fn images_that_are_built_at_the_same_time_each_get_their_own_package() {
+    let Some(parts) = parts() else { return };
+    let build = |name: &str, package: &Path| {
+        let image = parts.image(name, &["--fast", "--weir", package.to_str().unwrap()]);
+        let mut cat = Command::new("unsquashfs");
+        cat.arg("-cat").arg(image.with_extension("system")).arg("usr/lib/weir-system");
+        let version = tools::run(Command::new("dpkg-deb").arg("-f").arg(package).arg("Version"));
+        let (found, version) = (tools::run(&mut cat).success(), version.success());
+        assert!(found.contains(&format!("package={version}")), "{version}{found}");
+    };
+    let other = broken_package(parts, "other");
+    std::thread::scope(|scope| {
+        scope.spawn(|| build("first.img", &parts.package));
+        scope.spawn(|| build("second.img", &other));
+    });
+}
+
+#[test]
 fn a_plug_that_is_pulled_ten_times_loses_nothing_that_was_acknowledged() {
     let Some(parts) = parts() else { return };
     let (report, console) = boot_test(parts.plain_image(), &["--cycles", "10"]);
@@ -212,9 +230,9 @@ fn a_flashed_card_serves_only_those_who_log_in() {
 }
 
 /// A package whose weir starts well enough to be installed, and never becomes ready.
-fn broken_package(parts: &Parts) -> PathBuf {
-    let tree = parts.folder.join("broken");
-    let out = parts.folder.join("broken.deb");
+fn broken_package(parts: &Parts, name: &str) -> PathBuf {
+    let tree = parts.folder.join(name);
+    let out = tree.with_extension("deb");
     tools::run(Command::new("dpkg-deb").arg("-R").arg(&parts.package).arg(&tree)).success();
     let weir =
         "#!/bin/sh\n[ \"$1\" != --version ] || { echo weir broken; exit; }\necho no >&2\nexit 1\n";
@@ -251,7 +269,7 @@ fn an_update_is_kept_when_it_becomes_ready_and_rolled_back_when_not() {
     let status = parts.ask(&guest, "weir-update status");
     assert!(status.contains("update ") && !status.contains("being tried"), "{status}");
     ledgers.check(guest.kafka_port).unwrap();
-    update(&guest, &broken_package(parts));
+    update(&guest, &broken_package(parts, "broken"));
     guest.wait_for_the_end(BOOT_MAX).unwrap();
     // It tries the update, does not become ready, and switches itself off to start again.
     guest.power_on().unwrap();

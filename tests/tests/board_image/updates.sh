@@ -7,8 +7,7 @@ RELEASED=cdf1c848
 make_card() {  # CHECKOUT OPTION...
   cp "$KEY" key
   printf '[fleet]\nname = "gw-test"\ninterval = "10s"\n' >weir.toml
-  # The images share a cache.
-  flock "$KEY" "$1/boards/image" virt --hostname gw-test --open --mirror "$CENTRE:9092" --out card.img \
+  "$1/boards/image" virt --hostname gw-test --open --mirror "$CENTRE:9092" --out card.img \
     --config weir.toml --authorized-key "$KEY.pub" --update-key "$KEY.pub" "${@:2}"
 }
 
@@ -27,7 +26,9 @@ released_card() {
   unpack 7.0
   install boards/package.d/postinst tree/DEBIAN/
   pack
-  make_card . --weir release
+  # That commit's script does not lock the cache itself.
+  mkdir -p "$WEIR_BOARDS_CACHE"
+  { flock 9; make_card . --weir release; } 9<"$WEIR_BOARDS_CACHE"
   mcopy -i card.img@@4M ::gateway.conf .
   echo orders_may_set=release >>gateway.conf
   cp "$KEY.pub" order_keys
