@@ -82,10 +82,13 @@ class Broker:
             raise RuntimeError(": ".join([str(error), *said[-1:]])) from None
         self.ready_s = time.perf_counter() - start
 
-    def cpu_s(self):
+    def user_and_system_s(self) -> tuple[float, float]:
         with open(f"/proc/{self.pid}/stat") as f:
             fields = f.read().rsplit(") ", 1)[1].split()
-        return (int(fields[11]) + int(fields[12])) / TICK
+        return int(fields[11]) / TICK, int(fields[12]) / TICK
+
+    def cpu_s(self):
+        return sum(self.user_and_system_s())
 
     def rss_mib(self, line="VmRSS"):
         with open(f"/proc/{self.pid}/status") as f:

@@ -22,8 +22,8 @@ import sessions
 import station
 import subscribing
 import three
-from brokers import (CACHE, HERE, Baseline, Kafka, KafkaSync, Mosquitto, Nats, PacedBaseline, PaddedBaseline, Rumqttd,
-                     Weir, WeirOld, WeirOnCard, available)
+from brokers import (CACHE, HERE, Baseline, Broker, Kafka, KafkaSync, Mosquitto, Nats, PacedBaseline, PaddedBaseline,
+                     Rumqttd, Weir, WeirOld, WeirOnCard, available)
 from tools import cost, franz, mqtt_load, output, spent, topic
 
 
@@ -76,6 +76,16 @@ def mqtt(broker, *options):
     # The warm-up second costs too: it is a sixth of the messages.
     return {"messages/s": got["per_s"], "p50 ms": got["p50_ms"], "p99 ms": got["p99_ms"],
             **cost(broker, before, got["count"] * 6 / 5), "MiB at most": broker.rss_mib("VmHWM")}
+
+
+def lone(broker: Broker, rate: int = 20, seconds: int = 60) -> dict[str, float]:
+    """Each publish has a flush of its own. `instructions` counts only what shows here as user time."""
+    before = broker.user_and_system_s()
+    got = mqtt_load("publish", broker, "--qos", "1", "--connections", "1", "--rate", str(rate), "--seconds", str(seconds))
+    # The warm-up second costs too.
+    millions = (got["count"] + rate) / 1e6
+    user, system = ((after - start) / millions for start, after in zip(before, broker.user_and_system_s()))
+    return {"p50 ms": got["p50_ms"], "CPU s/M": user + system, "of which user": user}
 
 
 def deliver(broker, *options):
@@ -146,6 +156,8 @@ ALL = {
     "rate": ("MQTT QoS 1, 2,000/s over 50 connections", ["p99 ms", "CPU s/M"], mqtt_subjects(
         [(Weir, 0), (Weir, 10), (WeirOnCard, 10), (Mosquitto, 0), (Nats, 0), (PacedBaseline, 0)],
         "--qos", "1", "--rate", "2000")),
+    "lone": ("MQTT QoS 1, 20/s over one connection", ["CPU s/M"],
+             subjects(lone, [(Weir, 0), (Mosquitto, 0), (Baseline, 0)])),
     "mqtt0": ("MQTT QoS 0, 50 connections", ["messages/s", "CPU s/M"], mqtt_subjects(
         [(Weir, 0), (Mosquitto, 0), (Nats, 0)], "--qos", "0")),
     "fan-out": ("MQTT from 1 to 50, QoS 0, 500/s", ["p99 ms", "CPU s/M"],
