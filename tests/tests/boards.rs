@@ -232,15 +232,15 @@ fn what_is_wrong_with_an_order_for_an_image_is_said_before_anything_is_fetched()
     refused(&mut named("raspberry-pi-1", "gw1", &public), "older than Debian's packages want");
     refused(&mut named("raspberry-pi-2", "gw1", &public), "it has 32 bits");
     refused(&mut named("virt", "Pump_7", &public), "letters a to z, digits and - only");
-    refused(&mut named("virt", "gw1", &private), "is a private key, which belongs on no card");
-    refused(&mut named("virt", "gw1", &text), "is no public key of ssh");
+    refused(&mut named("virt", "gw1", &private), "is a private key, which must not go on a card");
+    refused(&mut named("virt", "gw1", &text), "is not an ssh public key");
     refused(&mut named("virt", "gw1", &folder.join("none")), "there is no file");
     refused(&mut image(&good[..3]), "--authorized-key is missing");
     refused(&mut with(&["--mirror", "kafka"]), "write it as HOST:PORT");
     refused(&mut with(&["--node-id", "x"]), "a number of at most nine digits");
     refused(&mut with(&["--wifi", "shed"]), "write it as SSID:FILE");
     let wifi = format!("shed:{}", text.display());
-    refused(&mut with(&["--wifi", &wifi]), "a password of a wireless network has 8 to 63");
+    refused(&mut with(&["--wifi", &wifi]), "a Wi-Fi password has 8 to 63");
     refused(&mut with(&["--weir", "/none.deb"]), "there is no file /none.deb");
     let file = text.to_str().unwrap();
     refused(&mut with(&["--weir", file]), "is not a package for arm64");
@@ -296,16 +296,16 @@ fn a_card_holds_the_image_or_the_flash_fails() {
         flash
     };
     let good = card("card", 64 << 20);
-    refused(&mut flash(&good), "--yes says so");
+    refused(&mut flash(&good), "pass --yes");
     let said = tools::run(flash(&good).arg("--yes"));
     assert_eq!(said.code, Some(0), "{}", said.stderr);
-    assert!(said.stderr.contains("read back to the last byte"), "{}", said.stderr);
+    assert!(said.stderr.contains("and verified"), "{}", said.stderr);
     assert_eq!(fs::read(&good).unwrap()[..9 << 20], fs::read(&image).unwrap());
-    refused(flash(&card("small", 8 << 20)).arg("--yes"), "take a larger card");
+    refused(flash(&card("small", 8 << 20)).arg("--yes"), "use a larger card");
     refused(flash(&card("disk", 3 << 40)).arg("--yes"), "too large to be a card");
     refused(flash(&folder.join("none")).arg("--yes"), "there is no");
-    refused(script("flash").arg(&good).arg(&image).arg("--yes"), "take a larger card");
-    refused(script("flash").arg(root().join("Cargo.toml")).arg(&good), "is no image of a disk");
+    refused(script("flash").arg(&good).arg(&image).arg("--yes"), "use a larger card");
+    refused(script("flash").arg(root().join("Cargo.toml")).arg(&good), "is not a disk image");
     // A card that changes a byte of what it was given.
     let broken = card("broken", 64 << 20);
     let bin = folder.join("bin");
@@ -340,9 +340,6 @@ fn a_disk_that_is_in_use_or_the_systems_own_is_not_written_to() {
     if root.starts_with("/dev") && root.exists() {
         let disk = tools::run(Command::new("lsblk").args(["-nrso", "PATH"]).arg(root)).success();
         // Never with a word that would let it happen.
-        refused(
-            &mut flash(Path::new(disk.lines().last().unwrap()), 0),
-            "the system that is running",
-        );
+        refused(&mut flash(Path::new(disk.lines().last().unwrap()), 0), "holds the running system");
     }
 }

@@ -280,7 +280,7 @@ fn an_update_is_kept_when_it_becomes_ready_and_rolled_back_when_not() {
     let status = parts.ask(&guest, "weir-update status");
     assert!(status.contains("failed and rolled back"), "{status}");
     let refused = guest.ssh(&parts.key, "weir-update install /etc/passwd", b"");
-    assert!(refused.stderr.contains("is no Debian package"), "{}", refused.stderr);
+    assert!(refused.stderr.contains("is neither a Debian package"), "{}", refused.stderr);
     a_hanging_kernel_is_reset(parts, &mut guest);
     guest.boot(BOOT_MAX).unwrap();
     ledgers.check(guest.kafka_port).unwrap();
@@ -403,7 +403,7 @@ fn a_gateway_without_a_network_and_with_wrong_files_on_its_card_starts_and_says_
     for sentence in [
         "Weir is ready",
         "no network yet",
-        "line 1 is no public key of ssh",
+        "line 1 is not an ssh public key",
         "there is no setting colour",
         "hostname is Pump 7",
         "mirror is nowhere",

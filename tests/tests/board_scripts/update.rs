@@ -95,7 +95,7 @@ fn a_release_that_is_unsigned_older_or_unsuitable_is_rejected() {
         ("sign; echo >>release", "the release is damaged"),
         ("rm release.sig", "release.sig is missing"),
         ("rm release; mkfifo release", "there is no file"),
-        ("rm release; echo text >release; sign", "no Debian package"),
+        ("rm release; echo text >release; sign", "neither a Debian package"),
         ("package 3.0 mips", "is for mips"),
         ("package 2.0~rc1", "weir 2.0~rc1 is older"),
         ("system 19 2.0", "the system 19 is older"),
