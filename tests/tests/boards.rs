@@ -306,15 +306,14 @@ fn a_card_holds_the_image_or_the_flash_fails() {
     refused(flash(&folder.join("none")).arg("--yes"), "there is no");
     refused(script("flash").arg(&good).arg(&image).arg("--yes"), "use a larger card");
     refused(script("flash").arg(root().join("Cargo.toml")).arg(&good), "is not a disk image");
+    let download = folder.join("download.img.xz");
+    fs::write(&download, b"\xfd7zXZ\0\0\x04").unwrap();
+    refused(script("flash").arg(&download).arg(&good), "unpack it with unxz");
     // A card that changes a byte of what it was given.
     let broken = card("broken", 64 << 20);
-    let bin = folder.join("bin");
-    fs::create_dir(&bin).unwrap();
     let dd = "#!/bin/sh\n/usr/bin/dd \"$@\" || exit\ncase \"$*\" in *if=*some.img*) printf x | \
               /usr/bin/dd of=\"$BROKEN\" bs=1 seek=5000000 conv=notrunc status=none ;; esac\n";
-    fs::write(bin.join("dd"), dd).unwrap();
-    tools::run(Command::new("chmod").arg("+x").arg(bin.join("dd"))).success();
-    let path = format!("{}:{}", bin.display(), std::env::var("PATH").unwrap());
+    let path = path_with(&folder, "dd", dd);
     let mut command = flash(&broken);
     command.arg("--yes").env("PATH", path).env("BROKEN", &broken);
     refused(&mut command, "does not hold what was written to it");
@@ -335,11 +334,16 @@ fn a_disk_that_is_in_use_or_the_systems_own_is_not_written_to() {
     disk.mount(&folder.join("mounted"));
     refused(&mut flash(&disk.device, 1), "is in use: it is mounted on");
     tools::run(&mut flash(&disk.device, 2)).success();
-    let root = tools::run(Command::new("findmnt").args(["-no", "SOURCE", "/"])).success();
-    let root = Path::new(root.trim());
-    if root.starts_with("/dev") && root.exists() {
-        let disk = tools::run(Command::new("lsblk").args(["-nrso", "PATH"]).arg(root)).success();
-        // Never with a word that would let it happen.
-        refused(&mut flash(Path::new(disk.lines().last().unwrap()), 0), "holds the running system");
-    }
+    let findmnt = format!("#!/bin/sh\necho {}\n", disk.device.display());
+    let path = path_with(&folder, "findmnt", &findmnt);
+    refused(flash(&disk.device, 1).env("PATH", path), "holds the running system");
+}
+
+/// Returns a `PATH` in which `script` replaces the program `name`.
+fn path_with(folder: &Path, name: &str, script: &str) -> String {
+    let bin = folder.join("bin");
+    fs::create_dir(&bin).unwrap();
+    fs::write(bin.join(name), script).unwrap();
+    tools::run(Command::new("chmod").arg("+x").arg(bin.join(name))).success();
+    format!("{}:{}", bin.display(), std::env::var("PATH").unwrap())
 }
