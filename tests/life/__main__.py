@@ -63,6 +63,8 @@ def parse_options():
         options.steps = 2 if options.network else 50
     if bool(options.centre) != bool(options.link) or options.centre and options.jobs > 1:
         parser.error("--centre and --link go together, and allow only one job")
+    if options.directory:
+        options.directory.mkdir(parents=True, exist_ok=True)
     return options
 
 
