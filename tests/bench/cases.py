@@ -68,11 +68,16 @@ def transactions(broker: Weir | Kafka) -> dict[str, dict[str, float]]:
     return json.loads(output([*client, f"127.0.0.1:{broker.kafka}", broker.pid, *http]))
 
 
-def mqtt(broker, *options):
-    before = spent(broker)
+def publish(broker: Broker, *options: str) -> dict[str, float]:
     got = mqtt_load("publish", broker, *options)
     if got["refused"]:
         raise RuntimeError(f"{got['refused']} packets refused")
+    return got
+
+
+def mqtt(broker, *options):
+    before = spent(broker)
+    got = publish(broker, *options)
     # The warm-up second costs too: it is a sixth of the messages.
     return {"messages/s": got["per_s"], "p50 ms": got["p50_ms"], "p99 ms": got["p99_ms"],
             **cost(broker, before, got["count"] * 6 / 5), "MiB at most": broker.rss_mib("VmHWM")}
@@ -81,7 +86,7 @@ def mqtt(broker, *options):
 def lone(broker: Broker, rate: int = 20, seconds: int = 60) -> dict[str, float]:
     """Each publish has a flush of its own. `instructions` counts only what shows here as user time."""
     before = broker.user_and_system_s()
-    got = mqtt_load("publish", broker, "--qos", "1", "--connections", "1", "--rate", str(rate), "--seconds", str(seconds))
+    got = publish(broker, "--qos", "1", "--connections", "1", "--rate", str(rate), "--seconds", str(seconds))
     # The warm-up second costs too.
     millions = (got["count"] + rate) / 1e6
     user, system = ((after - start) / millions for start, after in zip(before, broker.user_and_system_s()))
