@@ -41,7 +41,7 @@ impl Hub {
         let (max, bytes_max) = (self.settings.retained_max, self.settings.memory.retained_bytes());
         let retained = self.delivery.retained_mut();
         if retained.has(topic) {
-            retained.expect_update(topic, self.clock.wall_ms);
+            retained.expect_update(topic, self.site.clock(self.clock).wall_ms);
             return true;
         }
         if retained.reserved_count() >= max {

@@ -58,7 +58,7 @@ impl Hub {
                 RetainHandling::IfNew => is_new,
                 RetainHandling::Never => false,
             };
-            let subscribed_ms = self.clock.wall_ms;
+            let subscribed_ms = self.site.clock(self.clock).wall_ms;
             match replay::split(path, subscribed_ms).and_then(|(_, since)| since) {
                 // The retained messages are among the stored ones.
                 Some(since_ms) => {

@@ -75,6 +75,11 @@ impl Context {
         self.hub.borrow_mut()
     }
 
+    /// The site's time, by which messages are dated and expire. This gateway's clock may be wrong.
+    pub fn site_ms(&self) -> i64 {
+        self.peek().site_clock(super::clock()).wall_ms
+    }
+
     /// Returns the hub for the owner of the sockets, which flushes it.
     pub fn shared_hub(&self) -> Rc<RefCell<Hub>> {
         self.hub.clone()

@@ -5,7 +5,6 @@
 //! therefore [names](crate::delivery::REPLACES) the offset that it deletes, and the indexes keep a
 //! newer message. Compaction would not, so that message is written again.
 
-use super::clock;
 use super::context::Context;
 use crate::delivery::{RETAINED, each_record};
 use crate::ingest::Record;
@@ -35,7 +34,7 @@ pub(super) async fn run(context: Rc<Context>) {
         }
         let is_responsible = context.peek().notices().trims(runtime::now());
         if is_responsible && !context.peek().has_outage() {
-            let due_ms = clock().wall_ms - LINGER_MS;
+            let due_ms = certain_ms(&context) - LINGER_MS;
             if runtime::now() >= delete_at
                 && context.peek().delivery().retained().has_expired(due_ms)
             {
@@ -50,10 +49,17 @@ pub(super) async fn run(context: Rc<Context>) {
     }
 }
 
+/// A time that every clock of the site has passed. A deletion cannot be undone, and the site's clock
+/// follows a fast one for as long as only two gateways have started.
+fn certain_ms(context: &Context) -> i64 {
+    context.site_ms().saturating_sub(context.store().0.site().clock_spread_ms)
+}
+
 async fn delete_expired(context: &Context) {
-    let (wall_ms, mut last) = (clock().wall_ms, Vec::new());
+    let (wall_ms, mut last) = (certain_ms(context), Vec::new());
     loop {
         context.sync().await;
+        let timestamp = context.site_ms();
         let (mut hub, mut bytes) = (context.hub(), 0);
         let expired = hub.delivery().retained().expired(wall_ms).take_while(|(topic, _)| {
             let fits = bytes < STEP_BYTES_MAX;
@@ -66,7 +72,7 @@ async fn delete_expired(context: &Context) {
             return;
         }
         for (topic, offset) in &expired {
-            hub.replace_retained(*offset, &tombstone(topic));
+            hub.replace_retained(*offset, &tombstone(topic, timestamp));
         }
         last = expired;
     }
@@ -87,7 +93,7 @@ async fn rewrite_shadowed(context: &Context) -> Result<(), Error> {
             let copy =
                 Record { timestamp, key: topic.as_bytes(), value: record.value, headers: &headers };
             // If compaction has removed the message already, the indexes must follow.
-            let record = if found == offset { copy } else { tombstone(&topic) };
+            let record = if found == offset { copy } else { tombstone(&topic, context.site_ms()) };
             context.hub().replace_retained(offset, &record);
             ControlFlow::Break(())
         });
@@ -97,6 +103,6 @@ async fn rewrite_shadowed(context: &Context) -> Result<(), Error> {
     Ok(())
 }
 
-fn tombstone(topic: &str) -> Record<'_> {
-    Record { timestamp: clock().wall_ms, key: topic.as_bytes(), value: None, headers: &[] }
+fn tombstone(topic: &str, timestamp: i64) -> Record<'_> {
+    Record { timestamp, key: topic.as_bytes(), value: None, headers: &[] }
 }

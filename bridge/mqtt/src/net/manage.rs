@@ -218,7 +218,7 @@ impl Task<'_> {
         bytes_max: usize,
     ) -> Result<Vec<Message>, Error> {
         let mut messages = vec![None; offsets.len()];
-        let (mut next, wall_ms) = (0, self.context.peek().site_clock(clock()).wall_ms);
+        let (mut next, wall_ms) = (0, self.context.site_ms());
         while let Some(from) = offsets.iter().copied().filter(|offset| *offset >= next).min() {
             let cursor = self.fetch(RETAINED, from).await?;
             let end = each_retained(cursor.response(), from, &mut |message, offset| {

@@ -31,7 +31,7 @@ fn unsubscribe(world: &mut World, members: &[Listener]) {
 }
 
 /// Publishes a retained message with an expiry, and returns whether it was accepted.
-fn retain(world: &mut World, topic: &str, seconds: u8) -> bool {
+pub(super) fn retain(world: &mut World, topic: &str, seconds: u8) -> bool {
     let device = connected(world, true, "app");
     let publish = packet(0x33, &[&text(topic), &[0, 1, 5, 2, 0, 0, 0, seconds], topic.as_bytes()]);
     packets(&world.request(device, &publish))[0].1.get(2) < Some(&0x80)

@@ -11,6 +11,7 @@ mod backpressure;
 mod before_login;
 mod bridges;
 mod bursts;
+mod clocks;
 mod cluster;
 mod cuts;
 mod delivery_log;

@@ -282,8 +282,7 @@ impl Messages {
         ));
         context.peek().delivery().add_receivers((message.topic, offset), moved, &mut mark);
         let headers = &marked(record, &mark);
-        let timestamp =
-            context.peek().site_clock(crate::net::clock()).wall_ms + self.correction.by_ms;
+        let timestamp = context.site_ms() + self.correction.by_ms;
         let value = Some(&entry::encode(&message)[..]);
         self.writer.push(context, LOG, &NewRecord { timestamp, key: b"", value, headers });
     }

@@ -165,7 +165,7 @@ impl<'a> LocalState<'a> {
                 runtime::sleep(RETRY_AFTER).await;
                 continue;
             };
-            let wall_ms = self.context.peek().site_clock(clock()).wall_ms;
+            let wall_ms = self.context.site_ms();
             let end = each_retained(cursor.response(), offset, &mut |message, at| {
                 if rest.binary_search(&at).is_ok() && !message.has_expired(wall_ms) {
                     count += 1;

@@ -17,9 +17,6 @@ use weir_protocol::types::{Nanos, NodeId, Time, WallTime};
 const SLOT_BYTES: u32 = 4 << 20;
 const SLOTS: u32 = 128;
 
-/// No test sets a clock further from the others.
-const CLOCK_SPREAD_MS: i64 = 3 * 3_600_000;
-
 pub(in crate::tests) struct Machine {
     pub id: NodeId,
     pub flash: Flash,
@@ -169,7 +166,7 @@ impl Machine {
 
     /// Gives the node its inputs and performs its I/O. Returns the other outputs, or `None` if the
     /// node had nothing to do.
-    pub(super) fn run(&mut self, now: Instant) -> Option<Vec<Output>> {
+    pub(super) fn run(&mut self, now: Instant, clock_spread_ms: i64) -> Option<Vec<Output>> {
         let is_running = self.is_running();
         let process = self.process.as_mut().filter(|_| is_running)?;
         let is_due = process.deadline.is_some_and(|at| at <= now) && process.ticked != Some(now);
@@ -203,7 +200,7 @@ impl Machine {
         }
         self.write(&mut process);
         self.is_fenced.store(process.node.is_read_only(), Relaxed);
-        let (standing, clock_spread_ms) = (process.node.standing(time), CLOCK_SPREAD_MS);
+        let standing = process.node.standing(time);
         let time = (self.clock_offset_ms != 0).then(|| (now, runtime::wall_ms()));
         *self.site.lock().unwrap() = SiteView { standing, time, clock_spread_ms };
         let deadline = process.node.deadline().map(|at| Duration::from_nanos(at.0.max(1) - 1));

@@ -118,8 +118,10 @@ impl Cluster {
         self.time_out();
         has_moved |= self.forward();
         let now = runtime::now();
+        let offsets = || self.machines.iter().map(|machine| machine.clock_offset_ms);
+        let spread_ms = offsets().max().unwrap() - offsets().min().unwrap();
         for index in 0..self.machines.len() {
-            let Some(outputs) = self.machines[index].run(now) else { continue };
+            let Some(outputs) = self.machines[index].run(now, spread_ms) else { continue };
             has_moved = true;
             outputs.into_iter().for_each(|output| self.perform(index, output));
         }
