@@ -17,7 +17,7 @@ use crate::cut::{Correction, Cut, Offsets, hash};
 use crate::delivery::{LOG, Message, Outputs, entry};
 use crate::encoding::Header;
 use crate::ingest::{AckToken, Outcome, PartitionHandle};
-use crate::merge::Delivered;
+use crate::merge::{Delivered, RecentPublishes};
 use crate::packet::{Incoming, MqttError, reason};
 use crate::session::Session;
 use crate::slab::Key;
@@ -27,6 +27,7 @@ use std::collections::{HashSet, VecDeque};
 use std::time::{Duration, Instant};
 use weir_client::headers;
 use weir_net::runtime::lock;
+use weir_protocol::batch::Record;
 
 /// Time after which a client whose publish waits for the site is sent to another gateway.
 const SEND_AWAY_AFTER: Duration = Duration::from_secs(5);
@@ -54,6 +55,7 @@ pub(super) struct Site {
     backdated_ms: Option<i64>,
     /// When a gateway was last known to be offline or cut off.
     cut_noticed_at: Option<Instant>,
+    recent: RecentPublishes,
     alone: Option<Box<Alone>>,
 }
 
@@ -186,9 +188,15 @@ impl Hub {
         connection.map_or(session.seen_ms, |it| self.site.time_at(it.last_seen(), self.clock))
     }
 
+    /// Notes an entry of the site's log, whose publish may be resent here during the next cut.
+    pub fn note_site_entry(&mut self, record: &Record, offset: i64) {
+        self.site.recent.note(record, offset);
+    }
+
     /// Begins or resumes a cut. The tasks that use the site must have been cancelled.
     pub fn leave_site(&mut self, cut: Cut, ends: Offsets, mut delivered: Delivered, clock: Clock) {
         self.clock = clock;
+        delivered.add(&self.site.recent);
         delivered.limit_to(cut.starts.log, cut.since_ms);
         let (now, time_ms) = (clock.now, self.site.clock(clock).wall_ms);
         let [sessions, retained, _, log] = self.topics.internal();

@@ -53,6 +53,10 @@ impl Hub {
                         self.ingest.read_back(&header);
                     }
                 }
+                each_record(fetched, self.delivery.log_end(), |_, record, offset| {
+                    self.note_site_entry(record, offset);
+                    ControlFlow::Continue(())
+                });
                 let (delivery, mut outputs) = self.outputs();
                 delivery.log_read(fetched, &mut outputs);
             }

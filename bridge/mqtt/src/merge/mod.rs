@@ -14,7 +14,7 @@ mod delivered;
 mod duplicates;
 
 pub(crate) use conflicts::Conflicts;
-pub(crate) use delivered::{Delivered, LAST_ENTRIES};
+pub(crate) use delivered::{Delivered, LAST_ENTRIES, RecentPublishes};
 pub(crate) use duplicates::{Duplicates, is_resent, is_unreleased, topic_of};
 
 /// The number of hashes in each table, which is far more than a gateway has sensors.

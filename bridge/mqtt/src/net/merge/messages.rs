@@ -290,6 +290,7 @@ impl Messages {
     async fn read_log(&mut self, context: &Context) -> Result<(), Error> {
         let (twins, diverged_at) = (self.records.twins(), self.site.unread.start);
         let mut each = |batch: &batch::Header, record: &Record, offset| {
+            context.peek().note_site_entry(record, offset);
             if let Some(local) = self.entries.resolve_doubt((LOG, 0), batch, record) {
                 self.conflicts.repeated(local, offset);
             } else if mark_of(record).is_some_and(|mark| mark.cut == self.cut.id) {

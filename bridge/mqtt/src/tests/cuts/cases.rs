@@ -23,7 +23,7 @@ fn site(acknowledge_alone: bool) -> World {
 fn heal(world: &mut World) {
     world.cluster.isolate(&[]);
     world.wait("the cuts are merged", |world| {
-        (0..GATEWAYS).all(|at| world.gateway(at).status().cut.is_none())
+        (0..world.cluster.machines.len()).all(|at| world.gateway(at).status().cut.is_none())
     });
     world.passes(2);
 }
@@ -264,5 +264,28 @@ fn moves_during_a_cut() -> bool {
 fn the_checker_notices_each_missing_safeguard_of_a_merge() {
     for safeguard in [Safeguard::Exclusions, Safeguard::Conflicts, Safeguard::Duplicates] {
         holds_only_with(safeguard, moves_during_a_cut);
+    }
+}
+
+/// On a site of five, two gateways have no replica of the delivery log. One whose replica is behind
+/// is in the same position.
+#[test]
+fn a_resend_is_not_delivered_again_by_a_gateway_whose_replica_lacks_the_original() {
+    for at in 0..5 {
+        let mut world = World::site(5, settings::Mqtt { acknowledge_alone: true, ..defaults() });
+        let mut pump = Listener::subscribed(&mut world, at, "pump", "level");
+        let send = |world: &mut World, gateway, flags| {
+            let cart = world.connection_at(gateway);
+            world.request(cart, &connect(false, "cart", false));
+            world.request(cart, &publish(false, flags, "level", 1, "high"));
+        };
+        send(&mut world, (at + 1) % 5, 4);
+        assert_eq!(pump.drain(&mut world), ["high"]);
+        world.cluster.isolate(&[at]);
+        world.passes(4);
+        send(&mut world, at, 12);
+        heal(&mut world);
+        assert_eq!(pump.drain(&mut world), [""; 0], "at gateway {at}");
+        assert_eq!(world.payloads(), ["high"]);
     }
 }
