@@ -175,6 +175,9 @@ def replace_all_cards(life):
     site.config, site.admin = {name: config[name] for name in kept if name in config}, None
     for gateway in site.gateways:
         shutil.rmtree(gateway.data)
+        # A new site forms only from its configured voters, and a spare has another id.
+        if gateway.node != gateway.voter[0]:
+            gateway.node, gateway.peer = gateway.voter
     waiting = [life.ledger.new_record(ORDERS, b"valve") for _ in range(PARTITIONS)]
     producer = WireProducer(SimpleNamespace(kafka=life.centre, restores=0))
     for number, record in enumerate(waiting):
