@@ -15,6 +15,9 @@ const MARK_AGAIN_MS: u64 = 250;
 /// the producer starts its next transaction first.
 const COMPLETE_WITHIN_MS: u64 = 5_000;
 
+/// Time within which a new coordinator takes over from one that was running.
+const FAILOVER_MS: i64 = 10_000;
+
 /// The content of WriteTxnMarkers for one transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Markers {
@@ -57,6 +60,21 @@ impl Transactions {
                 self.outbox.wake_at(at);
             }
             _ => {}
+        }
+    }
+
+    /// Leaves a transaction that an earlier coordinator began only the rest of its timeout, so that
+    /// restarts and elections cannot keep it open.
+    ///
+    /// That coordinator would have aborted a transaction that is long overdue, unless a clock is
+    /// wrong or the site was down. Neither is the producer's fault, so its timeout starts again.
+    pub(super) fn continue_timeout(&mut self, now: Time, id: &str) {
+        let Some(txn) = self.by_id.get_mut(id) else { return };
+        let age_ms = self.clock.wall_ms(now).saturating_sub(txn.started_ms);
+        let timeout_ms = i64::from(txn.timeout_ms);
+        let is_plausible = txn.started_ms >= 0 && (0..timeout_ms + FAILOVER_MS).contains(&age_ms);
+        if txn.state == State::Ongoing && is_plausible && !txn.predates_restore() {
+            txn.set_due(Some(now.plus_ms(u64::try_from(timeout_ms - age_ms).unwrap_or(0))));
         }
     }
 

@@ -40,8 +40,8 @@
 //! Source: `TransactionCoordinator` of Apache Kafka 4.3.1, with its rules and error codes. There
 //! are two differences. A request that arrives while the previous transaction's markers are being
 //! written is held briefly, whereas Kafka rejects it and the client retries. And
-//! `transaction.timeout.ms` is measured by the monotonic clock, starting no earlier than when this
-//! gateway became the coordinator.
+//! `transaction.timeout.ms` is measured by the monotonic clock. Only a new coordinator uses the
+//! wall clock, to find out how much of it has passed.
 //!
 //! Each transaction uses its producer's protocol: version 1, or version 2 (KIP-890, see
 //! `protocol_v2`). Two-phase commit (KIP-939) is not supported.
@@ -240,11 +240,12 @@ impl Machine for Transactions {
     /// No transaction writes to this topic.
     fn end_transaction(&mut self, _: Ended) {}
 
-    /// Resumes open transactions: resends their markers, and restarts their timeouts.
+    /// Resumes open transactions: resends their markers, and continues their timeouts.
     fn loaded(&mut self, now: Time) {
         self.expiry_due = now.plus_ms(self.settings.expiration_interval_ms);
         let ids: Vec<String> = self.by_id.keys().cloned().collect();
         for id in ids {
+            self.continue_timeout(now, &id);
             self.act_on_state(now, &id);
         }
     }

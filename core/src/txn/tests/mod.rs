@@ -127,6 +127,10 @@ impl World {
     /// Simulates a failover or a power cut, which the first `kept` unflushed batches survive.
     /// Waiting clients get the old coordinator's responses, if it can send any.
     fn lead_anew(&mut self, kept: usize) {
+        self.lead_anew_at(kept, Some(WallTime(1_000_000)));
+    }
+
+    fn lead_anew_at(&mut self, kept: usize, wall: Option<WallTime>) {
         self.pump();
         let kept = kept.min(self.unflushed.len());
         self.log.extend(self.unflushed.drain(..kept).flat_map(|(_, records)| records));
@@ -138,7 +142,7 @@ impl World {
         for (reply_to, response) in ended.resign(self.now) {
             assert!(self.replies.insert(reply_to, response).is_none(), "answered twice");
         }
-        self.transactions.set_wall_clock(self.now, Some(WallTime(1_000_000)));
+        self.transactions.set_wall_clock(self.now, wall);
         for record in &self.log {
             self.transactions.apply(record, None).unwrap();
         }

@@ -108,6 +108,25 @@ fn a_transaction_that_times_out_is_aborted_and_accepts_nothing_more() {
 }
 
 #[test]
+fn a_new_coordinator_continues_the_timeout_unless_its_clock_is_implausible() {
+    let wrong = [None, Some(-7_200_000), Some(7_200_000)].map(|age_ms| (age_ms, 60_000));
+    for (age_ms, left_ms) in [(Some(40_000), 20_000), (Some(62_000), 0)].into_iter().chain(wrong) {
+        let mut world = World::new();
+        let producer = world.begin().unwrap();
+        assert_eq!(world.add_partitions(producer, &[0]), NONE);
+        world.pass(40_000);
+        world.lead_anew_at(0, age_ms.map(|age_ms| WallTime(1_000_000 + age_ms)));
+        if left_ms > 0 {
+            world.pass(left_ms - 100);
+            assert_eq!(world.state(), "Ongoing", "{age_ms:?}");
+        }
+        world.pass(200);
+        assert!(world.mark(true).is_some_and(|markers| !markers.committed), "{age_ms:?}");
+        assert_eq!(world.end(producer, true), ErrorCode::PRODUCER_FENCED);
+    }
+}
+
+#[test]
 fn a_producer_gets_the_next_epoch_and_may_repeat_the_request() {
     let mut world = World::new();
     let first = world.begin().unwrap();
