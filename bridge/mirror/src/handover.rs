@@ -45,7 +45,10 @@ pub(crate) async fn take_over(
     own: &Carrier,
     committed: &Positions,
 ) -> Result<(), SessionEnd> {
-    let all = route.store().read_all(&own.centre).await.map_err(SessionEnd::Source)?;
+    if route.store().has_taken_over(&own.centre) {
+        return Ok(());
+    }
+    let all = route.store().read_all().await.map_err(SessionEnd::Source)?;
     let Some(all) = all else { return Ok(()) };
     let cluster = route.local().cluster(None).await.map_err(SessionEnd::Source)?;
     let gateway = cluster.brokers.keys().next().copied().unwrap_or_default();

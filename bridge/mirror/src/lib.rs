@@ -101,6 +101,7 @@ mod settings;
 #[cfg(test)]
 mod shared_tests;
 mod shutdown;
+mod start_offsets;
 mod statistics;
 mod status;
 mod store;
@@ -148,7 +149,7 @@ use crate::route::Outbound;
 use crate::scheduler::{Scheduler, Turn};
 use crate::session::SessionState;
 use crate::shutdown::{STOP_WITHIN, Shutdown};
-use crate::status::{LAG_UNKNOWN, RouteHandle};
+use crate::status::LAG_UNKNOWN;
 use crate::store::RouteStore;
 use crate::usage::{Account, Usage};
 
@@ -189,7 +190,6 @@ pub fn run(
             let account = Account::new(&usage, index);
             let own = handle.register(initial_status(settings), account.meter());
             let store = RouteStore::new(client(), &settings.name);
-            saving.push((store.clone(), own.clone()));
             // Each part gets its own connection: a long-polling fetch blocks later requests.
             let context = |it| {
                 Rc::new(RouteContext::new(
@@ -204,10 +204,13 @@ pub fn run(
             };
             if settings.direction == Direction::Down {
                 let upward = Upward::new(settings, &routes, handle.clone());
-                downward.push((context(settings.clone()), upward));
+                let route = context(settings.clone());
+                saving.push(route.clone());
+                downward.push((route, upward));
                 continue;
             }
             let route = context(inbound::recognisable(settings, &routes));
+            saving.push(route.clone());
             holder.add(route.clone());
             let backlog = Backlog::new(&source, route.clone(), &routes);
             let turn = Turn::new(&scheduler, settings.priority);
@@ -223,8 +226,7 @@ pub fn run(
         };
         let stopped = shutdown.after(stop);
         Box::pin(routes).or(stopped).or(Box::pin(usage.watch())).or(Box::pin(holder.run())).await;
-        let save =
-            join_all(saving.iter().map(async |(store, handle)| save_last(store, handle).await));
+        let save = join_all(saving.iter().map(|route| save_last(route)));
         let timeout = async {
             runtime::sleep(STOP_WITHIN).await;
             (Vec::new(), ())
@@ -270,8 +272,9 @@ fn initial_status(settings: &Route) -> RouteStatus {
     }
 }
 
-/// Saves a route's pending pause request and unsaved positions at shutdown.
-async fn save_last(store: &RouteStore, handle: &RouteHandle) {
+/// Saves a route's pending pause request, unsaved positions and new topics at shutdown.
+async fn save_last(route: &RouteContext) {
+    let (store, handle) = (route.store(), route.handle());
     if let Some(paused) = handle.requested_pause()
         && let Err(error) = store.save_paused(paused).await
     {
@@ -281,5 +284,11 @@ async fn save_last(store: &RouteStore, handle: &RouteHandle) {
         && let Err(error) = store.save().await
     {
         log::warn!("mirror: cannot save the positions: {error}");
+    }
+    if route.settings().direction == Direction::Up
+        && handle.is_active()
+        && let Err(error) = start_offsets::save_at_stop(route).await
+    {
+        log::warn!("mirror: cannot save the new topics: {error}");
     }
 }

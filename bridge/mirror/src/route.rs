@@ -19,11 +19,11 @@ use std::rc::Rc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use futures_lite::FutureExt;
-use weir_client::{Cluster, EARLIEST, Error, ErrorKind, LATEST, Role, StartAt, Topic, TopicFilter};
+use weir_client::{Cluster, Error, ErrorKind, Role};
 use weir_net::{Backoff, runtime};
 use weir_protocol::error::ErrorCode;
 
-use crate::backlog::{Backlog, mirrored_topics, offsets};
+use crate::backlog::{Backlog, mirrored_topics};
 use crate::context::RouteContext;
 use crate::discover::STANDBY;
 use crate::identity::Identity;
@@ -31,8 +31,7 @@ use crate::rejection::Rejections;
 use crate::session::{Session, SessionState};
 use crate::session_end::SessionEnd;
 use crate::status::{RouteStatus, State};
-use crate::store::{PartitionProgress, TopicRecord};
-use crate::{backoff, login};
+use crate::{backoff, login, start_offsets};
 
 /// Retry delays for the source. They are short because the source is this gateway or close to it.
 const SOURCE_WAIT: Duration = Duration::from_millis(200);
@@ -174,7 +173,8 @@ impl Outbound {
         self.route.handle().saved(self.route.store().is_paused());
         self.identity.publish();
         self.note_restore(&cluster).await?;
-        self.note_start_offsets(&mirrored_topics(self.route.filter(), cluster)).await?;
+        let topics = mirrored_topics(self.route.filter(), cluster);
+        start_offsets::note(&self.route, &topics).await.map_err(SessionEnd::Source)?;
         self.route.handle().set_active(true);
         self.backlog.refresh().await;
         Ok(())
@@ -195,51 +195,6 @@ impl Outbound {
             self.route.store().set_route(record);
             self.route.save().await;
         }
-        Ok(())
-    }
-
-    /// Records the start offsets of topics that predate the route's patterns. Later topics are
-    /// mirrored from offset 0, even if the link is down for their entire lifetime.
-    async fn note_start_offsets(&mut self, topics: &[Topic]) -> Result<(), SessionEnd> {
-        let mut record = self.route.store().route();
-        if record.patterns == self.route.settings().topics {
-            return Ok(());
-        }
-        let before = TopicFilter::new(&record.patterns).unwrap_or_default();
-        let is_new =
-            |t: &&Topic| self.route.store().topic(&t.name).is_none() && !before.matches(&t.name);
-        let topics: Vec<Topic> = topics.iter().filter(is_new).cloned().collect();
-        let at = if self.route.settings().start == StartAt::Latest { LATEST } else { EARLIEST };
-        let mut found = offsets(self.route.local(), &topics, at).await;
-        // Always mirror the table from its start, or an existing backlog could not be thinned.
-        let table = self.route.settings().thin.as_ref().map(|thin| &thin.table);
-        if let Some(table) = topics.iter().find(|topic| Some(&topic.name) == table) {
-            found.extend(offsets(self.route.local(), std::slice::from_ref(table), EARLIEST).await);
-        }
-        let count: usize = topics.iter().map(|topic| topic.partitions.len()).sum();
-        if found.len() < count && self.route.is_starting() {
-            let code = ErrorKind::Code(ErrorCode::LEADER_NOT_AVAILABLE);
-            let error = Error::new(code, "listing the start offsets of the topics");
-            return Err(SessionEnd::Source(error));
-        }
-        for topic in topics {
-            let stored = |index: i32| {
-                let first = found.get(&(topic.name.clone(), index)).copied().unwrap_or(0);
-                PartitionProgress { position: first, first, ..PartitionProgress::default() }
-            };
-            let partitions =
-                topic.partitions.iter().map(|partition| stored(partition.index)).collect();
-            let record = TopicRecord {
-                source_id: topic.id,
-                predates_route: true,
-                partitions,
-                ..TopicRecord::default()
-            };
-            self.route.store().set_topic(&topic.name, record);
-        }
-        record.patterns = self.route.settings().topics.clone();
-        self.route.store().set_route(record);
-        self.route.save().await;
         Ok(())
     }
 

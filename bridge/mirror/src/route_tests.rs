@@ -34,8 +34,12 @@ impl Process {
     }
 
     pub fn with(source: &Centre, target: &Centre, route: Route) -> Process {
+        Process::named("r", source, target, route)
+    }
+
+    fn named(name: &str, source: &Centre, target: &Centre, route: Route) -> Process {
         let route = Route {
-            name: "r".into(),
+            name: name.into(),
             bootstrap: target.bootstrap(),
             topics: vec!["t.*".into()],
             prefix: "m.".into(),
@@ -372,4 +376,30 @@ fn a_topic_newer_than_the_route_is_mirrored_from_its_start() {
     let values: BTreeMap<&str, usize> =
         ["m.told", "m.tnew"].map(|topic| (topic, target.values(topic, 0).len())).into();
     assert_eq!(values, [("m.told", 2), ("m.tnew", 5)].into());
+}
+
+#[test]
+fn a_route_that_is_renamed_before_it_has_sent_a_topic_keeps_its_start() {
+    for (start, expected) in [(StartAt::Latest, 2), (StartAt::Earliest, 7)] {
+        let (source, target) = (Centre::named("site", 1), Centre::named("centre", 1));
+        source.create("told", 1);
+        produce(&source, "told", "old", 0..5);
+        target.stop_node(1);
+        let process = Process::start(&source, &target, start);
+        process.wait("the outage", |route| matches!(route.state, State::BackingOff { .. }));
+        produce(&source, "told", "old", 5..7);
+        source.create("t", 1);
+        produce(&source, "t", "new", 0..3);
+        source.trim("t");
+        produce(&source, "t", "new", 3..5);
+        process.stop();
+
+        target.start_node(1);
+        let process = Process::named("s", &source, &target, Route { start, ..Route::default() });
+        process.wait("all records", |route| route.state == State::Streaming && route.lag == 0);
+        assert_eq!(target.values("m.told", 0).len(), expected);
+        let mut arrived = Arrived::default();
+        arrived.read(&target);
+        assert_eq!(arrived.check("new"), Ok(5));
+    }
 }

@@ -140,11 +140,9 @@ impl RouteStore {
         Ok(())
     }
 
-    /// Reads the records of all routes, unless [`RouteStore::set_taken_over`] was called for this
-    /// cluster or the topic cannot be read.
-    pub async fn read_all(&self, centre: &str) -> Result<Option<AllRecords>> {
-        let is_done = self.0.state.borrow().taken_for.as_deref() == Some(centre);
-        if is_done || !self.0.state.borrow().is_read {
+    /// Reads the records of all routes, unless the topic cannot be read.
+    pub async fn read_all(&self) -> Result<Option<AllRecords>> {
+        if !self.0.state.borrow().is_read {
             return Ok(None);
         }
         let mut all = AllRecords::default();
@@ -166,6 +164,10 @@ impl RouteStore {
     /// Deletes a record of any route, together with the next save.
     pub fn take_topic(&self, route: &str, rest: &str) {
         self.0.state.borrow_mut().taken.push(format!("topic {route} {rest}"));
+    }
+
+    pub fn has_taken_over(&self, centre: &str) -> bool {
+        self.0.state.borrow().taken_for.as_deref() == Some(centre)
     }
 
     pub fn set_taken_over(&self, centre: &str) {

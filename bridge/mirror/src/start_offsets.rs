@@ -1,0 +1,101 @@
+//! Decides where a route starts in each topic. That needs only the source, because the link may be
+//! down for a topic's entire lifetime.
+//!
+//! | the topic | starts |
+//! |---|---|
+//! | is newer than the route's pattern | at offset 0 |
+//! | comes from a route that never reached the target with it | where that route would have |
+//! | any other | as `start` says, unless the [handover](crate::handover) finds a position |
+
+use weir_client::{EARLIEST, Error, ErrorKind, LATEST, Result, StartAt, Topic, TopicFilter};
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::TopicId;
+
+use crate::backlog::{mirrored_topics, offsets};
+use crate::context::RouteContext;
+use crate::discover::STANDBY;
+use crate::store::{AllRecords, PartitionProgress, TopicRecord, ids_differ};
+
+/// Gives each of a route's topics a record, so that its start outlasts an edit of the routes.
+pub(crate) async fn note(route: &RouteContext, topics: &[Topic]) -> Result<()> {
+    let store = route.store();
+    if store.route().patterns != route.settings().topics {
+        note_older(route, topics).await?;
+    }
+    for topic in topics {
+        if store.topic(&topic.name).is_none_or(|it| it.partitions.is_empty() && is_unsent(&it)) {
+            let record = TopicRecord { source_id: topic.id, ..TopicRecord::default() };
+            store.set_topic(&topic.name, record);
+        }
+    }
+    Ok(())
+}
+
+/// Saves the topics that have appeared since the route last looked. Edits take effect after a stop.
+pub(crate) async fn save_at_stop(route: &RouteContext) -> Result<()> {
+    // The cancelled session may have left a long-polling fetch on the connection.
+    route.local().reset();
+    let role = STANDBY.check(route.local()).await?;
+    if role.is_first {
+        route.store().refresh().await?;
+        note(route, &mirrored_topics(route.filter(), role.cluster)).await?;
+        if route.store().has_unsaved() {
+            route.store().save().await?;
+        }
+    }
+    Ok(())
+}
+
+/// Notes the topics that predate the route's patterns.
+async fn note_older(route: &RouteContext, topics: &[Topic]) -> Result<()> {
+    let (store, mut own) = (route.store(), route.store().route());
+    let before = TopicFilter::new(&own.patterns).unwrap_or_default();
+    let is_new = |it: &&Topic| store.topic(&it.name).is_none() && !before.matches(&it.name);
+    let topics: Vec<Topic> = topics.iter().filter(is_new).cloned().collect();
+    let all = store.read_all().await?.unwrap_or_default();
+    let at = if route.settings().start == StartAt::Latest { LATEST } else { EARLIEST };
+    let mut found = offsets(route.local(), &topics, at).await;
+    // Always mirror the table from its start, or an existing backlog could not be thinned.
+    let table = route.settings().thin.as_ref().map(|thin| &thin.table);
+    if let Some(table) = topics.iter().find(|topic| Some(&topic.name) == table) {
+        found.extend(offsets(route.local(), std::slice::from_ref(table), EARLIEST).await);
+    }
+    let count: usize = topics.iter().map(|topic| topic.partitions.len()).sum();
+    if found.len() < count && route.is_starting() {
+        let code = ErrorKind::Code(ErrorCode::LEADER_NOT_AVAILABLE);
+        return Err(Error::new(code, "listing the start offsets of the topics"));
+    }
+    for topic in topics {
+        let earlier = take_unsent(route, &all, &topic);
+        let stored = |index: i32| {
+            let first = found.get(&(topic.name.clone(), index)).copied().unwrap_or(0);
+            let first = earlier.as_ref().map_or(first, |it| it.progress(index).position.min(first));
+            PartitionProgress { position: first, first, ..PartitionProgress::default() }
+        };
+        let record = TopicRecord {
+            source_id: topic.id,
+            predates_route: true,
+            partitions: topic.partitions.iter().map(|partition| stored(partition.index)).collect(),
+            ..TopicRecord::default()
+        };
+        store.set_topic(&topic.name, record);
+    }
+    own.patterns = route.settings().topics.clone();
+    store.set_route(own);
+    route.save().await;
+    Ok(())
+}
+
+/// Takes the record of a route that has given up a topic without sending any of it.
+fn take_unsent(route: &RouteContext, all: &AllRecords, topic: &Topic) -> Option<TopicRecord> {
+    let ((name, _), record) = all.topics.iter().find(|((name, rest), record)| {
+        *rest == topic.name && is_unsent(record) && route.other(name, rest).is_none()
+    })?;
+    route.store().take_topic(name, &topic.name);
+    let is_recreated = ids_differ(record.source_id, topic.id);
+    Some(if is_recreated { TopicRecord::default() } else { record.clone() })
+}
+
+fn is_unsent(record: &TopicRecord) -> bool {
+    record.target_id == TopicId::NONE && record.carrier.group.is_empty() && !record.is_confirmed()
+}
