@@ -161,10 +161,12 @@ class Cases:
         where = self._filter(expressions)
         weir = f"""SELECT {selected.weir} FROM a l {kind} JOIN b r WITHIN {within} MILLISECONDS {grace}
             ON {on} {lookup.weir} WHERE {where.weir}"""
-        left, right = (joinable(topic, "dev" if "dev" in on else "key", grace_ms) for topic in "ab")
+        key = "dev" if "dev" in on else "key"
+        left, right = (joinable(topic, key, grace_ms) for topic in "ab")
+        # The last unmatched rows still wait for a partner, unless a NULL key rules one out.
         duck = f"""SELECT {selected.duck} FROM {left} l {kind} JOIN {right} r
             ON {on} AND ABS(l.rowtime - r.rowtime) <= {within} {lookup.duck}
-            WHERE ({where.duck}) AND (l.id + r.id IS NOT NULL
+            WHERE ({where.duck}) AND (l.id + r.id IS NOT NULL OR COALESCE(l.{key}, r.{key}) IS NULL
                 OR COALESCE(l.rowtime, r.rowtime) < getvariable('horizon'))"""
         return Case(weir, duck)
 
