@@ -7,9 +7,9 @@
 //! | QoS 1 or 2 publish, with `mqtt.acknowledge_alone` | the same, and acknowledged |
 //! | the same, without it | the client is sent away, unless the merge acknowledges it first |
 //!
-//! Times in the delivery log and of retained messages are read from the site's clock, so that an
-//! expiry counts elapsed time whichever gateway checks it. During a cut that clock runs on from its
-//! last reading.
+//! Times in the delivery log, of retained messages and of session records are read from the site's
+//! clock, so that an expiry counts elapsed time whichever gateway checks it. During a cut that
+//! clock runs on from its last reading, or after a restart from the newest of those times.
 
 use super::Hub;
 use crate::clock::Clock;

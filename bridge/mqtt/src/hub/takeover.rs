@@ -167,9 +167,10 @@ impl Hub {
         }
         let done = self.ingest.done(self.internal_partition(Internal::Sessions));
         let leftovers = self.remote.take_leftovers(&lost, done);
+        let timestamp = self.site.clock(clock).wall_ms;
         for (partition, client_id) in leftovers.stale {
             let key = client_id.as_bytes();
-            let record = Record { timestamp: clock.wall_ms, key, value: None, headers: &[] };
+            let record = Record { timestamp, key, value: None, headers: &[] };
             self.ingest.push(partition, &record, AckToken::Untracked, clock.now);
         }
         for client_id in leftovers.orphans {
@@ -334,11 +335,11 @@ impl Hub {
         token: AckToken,
         clock: Clock,
     ) {
-        let key = client_id.as_bytes();
+        let (key, timestamp) = (client_id.as_bytes(), self.site.clock(clock).wall_ms);
         let partition = self.internal_partition(Internal::Sessions);
         let pages = session.map(|session| session.encode_pages(client_id)).unwrap_or_default();
         for (key, value) in &pages {
-            let page = Record { timestamp: clock.wall_ms, key, value: Some(value), headers: &[] };
+            let page = Record { timestamp, key, value: Some(value), headers: &[] };
             self.ingest.push(partition, &page, AckToken::Untracked, clock.now);
         }
         let value = session.map(SessionRecord::encode);
@@ -352,7 +353,7 @@ impl Hub {
         headers.extend_from_slice(more);
         headers.extend(session.filter(|it| it.is_idle()).map(|_| (IDLE_HEADER, None)));
         let headers = &headers[usize::from(epoch == "0")..];
-        let record = Record { timestamp: clock.wall_ms, key, value: value.as_deref(), headers };
+        let record = Record { timestamp, key, value: value.as_deref(), headers };
         self.ingest.push(partition, &record, token, clock.now);
         self.sessions.count_written(1 + pages.len());
     }

@@ -137,7 +137,7 @@ pub(crate) async fn start(context: &Rc<Context>, stored: Option<Cut>) -> Result<
     if !has_sessions {
         let from = FetchFrom { topic: session::topic(node), partition: 0, offset: 0 };
         let mut each = |record: weir_client::OwnedRecord| {
-            last_ms = last_ms.max(Some(record.timestamp));
+            last_ms = Some(record.timestamp);
             restored.session(&record, node, runtime::now());
         };
         sessions_known_to = store.read_to_end(Offsets::default(), from, &mut each).await?;

@@ -104,7 +104,7 @@ impl Copier {
         let mut producer = Producer { id, epoch, sequences: [0; 2] };
         if epoch > 0 {
             let mut fence = Builder::default();
-            fence.push(clock().wall_ms, Some(b""), Some(b""), &[]);
+            fence.push(context.site_ms(), Some(b""), Some(b""), &[]);
             producer.append(context, LOG, fence).await?;
         }
         Ok(Copier { converter, producer: Some(producer) })

@@ -49,8 +49,8 @@ pub(super) async fn run(context: Rc<Context>) {
     }
 }
 
-/// A time that every clock of the site has passed. A deletion cannot be undone, and the site's clock
-/// follows a fast one for as long as only two gateways have started.
+/// A time that every clock of the site has passed. A deletion cannot be undone, and the site's
+/// clock follows a fast one for as long as only two gateways have started.
 fn certain_ms(context: &Context) -> i64 {
     context.site_ms().saturating_sub(context.store().0.site().clock_spread_ms)
 }

@@ -37,3 +37,23 @@ fn a_replay_has_the_messages_of_the_other_gateways() {
         assert_eq!(panel.drain(&mut world), numbers(0..3));
     }
 }
+
+/// The first gateway adopts the sessions of one that is down, and deletes them in that one's topic.
+#[test]
+fn a_gateway_that_starts_alone_does_not_take_the_time_of_a_wrong_clock() {
+    for (mut world, _) in sites().filter(|(_, wrong)| *wrong != 2) {
+        let mut valve = Listener::new("valve");
+        valve.connect(&mut world, 2, false);
+        world.cut_power(2);
+        world.passes(20);
+        world.start(2);
+        world.passes(10);
+        assert!(retain(&mut world, "mode", 250));
+        world.passes(1);
+        world.cluster.isolate(&[2]);
+        world.cut_power(2);
+        world.start(2);
+        let mut panel = Listener::subscribed(&mut world, 2, "panel", "mode");
+        assert_eq!(panel.drain(&mut world), ["mode"]);
+    }
+}
