@@ -83,6 +83,7 @@ const MIRROR: Layered = Layered {
             "retention",
             "rollback",
             "session",
+            "start_offsets",
             "statistics",
             "thin",
             "topics",

@@ -403,3 +403,23 @@ fn a_route_that_is_renamed_before_it_has_sent_a_topic_keeps_its_start() {
         assert_eq!(arrived.check("new"), Ok(5));
     }
 }
+
+#[test]
+fn a_route_from_latest_that_is_renamed_during_an_outage_knows_its_backlog() {
+    let (source, target) = (Centre::named("site", 1), Centre::named("centre", 1));
+    source.create("t", 1);
+    let process = Process::start(&source, &target, StartAt::Latest);
+    process.wait("the start", |route| route.state == State::Streaming);
+    produce(&source, "t", "a", 0..3);
+    process.wait("the first records", |route| route.records == 3);
+    process.stop();
+    target.stop_node(1);
+    produce(&source, "t", "a", 3..5);
+
+    let route = Route { start: StartAt::Latest, ..Route::default() };
+    let process = Process::named("s", &source, &target, route);
+    process.wait("the backlog", |route| route.lag == 2);
+    target.start_node(1);
+    process.wait("all records", |route| route.records == 2);
+    assert_eq!(target.values("m.t", 0), ["a:0", "a:1", "a:2", "a:3", "a:4"]);
+}

@@ -4,7 +4,7 @@
 //! | the topic | starts |
 //! |---|---|
 //! | is newer than the route's pattern | at offset 0 |
-//! | comes from a route that never reached the target with it | where that route would have |
+//! | was given up by another route | no later than at the backlog of that route |
 //! | any other | as `start` says, unless the [handover](crate::handover) finds a position |
 
 use weir_client::{EARLIEST, Error, ErrorKind, LATEST, Result, StartAt, Topic, TopicFilter};
@@ -66,10 +66,11 @@ async fn note_older(route: &RouteContext, topics: &[Topic]) -> Result<()> {
         return Err(Error::new(code, "listing the start offsets of the topics"));
     }
     for topic in topics {
-        let earlier = take_unsent(route, &all, &topic);
+        let earlier = predecessor(route, &all, &topic);
         let stored = |index: i32| {
             let first = found.get(&(topic.name.clone(), index)).copied().unwrap_or(0);
-            let first = earlier.as_ref().map_or(first, |it| it.progress(index).position.min(first));
+            let first =
+                earlier.as_ref().map_or(first, |it| it.progress(index).oldest_unsent().min(first));
             PartitionProgress { position: first, first, ..PartitionProgress::default() }
         };
         let record = TopicRecord {
@@ -86,12 +87,21 @@ async fn note_older(route: &RouteContext, topics: &[Topic]) -> Result<()> {
     Ok(())
 }
 
-/// Takes the record of a route that has given up a topic without sending any of it.
-fn take_unsent(route: &RouteContext, all: &AllRecords, topic: &Topic) -> Option<TopicRecord> {
+/// Returns the record of a route that has given up a topic, and takes it if nothing was sent. One
+/// that has sent is left to the handover, but retention must spare its backlog until then.
+fn predecessor(route: &RouteContext, all: &AllRecords, topic: &Topic) -> Option<TopicRecord> {
+    let would_skip_backlog = |record: &TopicRecord| {
+        route.settings().start == StartAt::Latest
+            && record.placement.topic == route.target_name(&topic.name)
+    };
     let ((name, _), record) = all.topics.iter().find(|((name, rest), record)| {
-        *rest == topic.name && is_unsent(record) && route.other(name, rest).is_none()
+        *rest == topic.name
+            && route.other(name, rest).is_none()
+            && (is_unsent(record) || would_skip_backlog(record))
     })?;
-    route.store().take_topic(name, &topic.name);
+    if is_unsent(record) {
+        route.store().take_topic(name, &topic.name);
+    }
     let is_recreated = ids_differ(record.source_id, topic.id);
     Some(if is_recreated { TopicRecord::default() } else { record.clone() })
 }
