@@ -132,6 +132,13 @@ class Weir(Broker):
         self.command = command
         self.spawn(command, self.mqtt)
 
+    def log_cpu_s(self) -> float:
+        """The CPU time of the node's thread and the disk's: what a broker that stores nothing does not spend."""
+        threads = pathlib.Path(f"/proc/{self.pid}/task")
+        names = subprocess.check_output(["ps", "-Lo", "tid=,comm=", str(self.pid)], text=True).splitlines()
+        ids = [tid for tid, name in map(str.split, names) if tid == str(self.pid) or name.startswith("disk")]
+        return sum(int((threads / tid / "schedstat").read_text().split()[0]) for tid in ids) / 1e9
+
     def restart(self, between):
         self.end()
         between()

@@ -106,6 +106,7 @@ def tls(broker, size, count):
         raise RuntimeError("not every message arrived within a minute")
     took, costs = time.perf_counter() - begin - 1, cost(broker, before, size * count)
     return {"MB/s": size * count / took / 1e6, "CPU s/GB": costs["CPU s/M"] * 1000,
+            "of which node and disk": costs.get("of which node and disk", 0) * 1000,
             "clients' CPU s/GB": costs["client CPU s/M"] * 1000,
             "bytes written a byte": costs.get("bytes written each", 0)}
 

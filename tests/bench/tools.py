@@ -48,8 +48,8 @@ def start_packing(broker: Weir) -> dict[str, int]:
 def spent(broker):
     """The clients are the child processes that have ended, and this one."""
     flushes, written = device.disk_counters(broker.folder)
-    return {"CPU s/M": broker.cpu_s(), "client CPU s/M": sum(os.times()[:4]), "flushes/M": flushes,
-            "bytes written each": written and written / 1e6}
+    return {"CPU s/M": broker.cpu_s(), "of which node and disk": broker.log_cpu_s() if isinstance(broker, Weir) else None,
+            "client CPU s/M": sum(os.times()[:4]), "flushes/M": flushes, "bytes written each": written and written / 1e6}
 
 
 def cost(broker, before, messages):
