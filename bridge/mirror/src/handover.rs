@@ -123,6 +123,11 @@ impl Handover<'_> {
             }
             store.take_topic(name, rest);
         }
+        // A backlog that is still held has turned out to be that of another centre.
+        if let Some(mut own) = store.topic(&topic.name).filter(TopicRecord::is_unsent) {
+            own.partitions.iter_mut().for_each(|it| it.position = it.position.max(it.first));
+            store.set_topic(&topic.name, own);
+        }
         Ok(())
     }
 

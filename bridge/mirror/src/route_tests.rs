@@ -423,3 +423,22 @@ fn a_route_from_latest_that_is_renamed_during_an_outage_knows_its_backlog() {
     process.wait("all records", |route| route.records == 2);
     assert_eq!(target.values("m.t", 0), ["a:0", "a:1", "a:2", "a:3", "a:4"]);
 }
+
+#[test]
+fn a_route_from_latest_does_not_inherit_the_backlog_for_another_centre() {
+    let (source, target) = (Centre::named("site", 1), Centre::named("centre", 1));
+    source.create("t", 1);
+    produce(&source, "t", "a", 0..3);
+    let process = Process::start(&source, &target, StartAt::Earliest);
+    process.wait("the first records", |route| route.records == 3);
+    process.stop();
+    produce(&source, "t", "a", 3..5);
+
+    let other = Centre::named("other", 1);
+    let route = Route { start: StartAt::Latest, ..Route::default() };
+    let process = Process::named("s", &source, &other, route);
+    process.wait("the start", |route| route.state == State::Streaming && route.lag == 0);
+    produce(&source, "t", "a", 5..6);
+    process.wait("the new record", |route| route.records > 0);
+    assert_eq!(other.values("m.t", 0), ["a:5"]);
+}

@@ -4,12 +4,11 @@
 //! | the topic | starts |
 //! |---|---|
 //! | is newer than the route's pattern | at offset 0 |
-//! | was given up by another route | no later than at the backlog of that route |
+//! | was given up by a route that had not sent it | no later than where that route started |
 //! | any other | as `start` says, unless the [handover](crate::handover) finds a position |
 
 use weir_client::{EARLIEST, Error, ErrorKind, LATEST, Result, StartAt, Topic, TopicFilter};
 use weir_protocol::error::ErrorCode;
-use weir_protocol::types::TopicId;
 
 use crate::backlog::{mirrored_topics, offsets};
 use crate::context::RouteContext;
@@ -23,7 +22,7 @@ pub(crate) async fn note(route: &RouteContext, topics: &[Topic]) -> Result<()> {
         note_older(route, topics).await?;
     }
     for topic in topics {
-        if store.topic(&topic.name).is_none_or(|it| it.partitions.is_empty() && is_unsent(&it)) {
+        if store.topic(&topic.name).is_none_or(|it| it.partitions.is_empty() && it.is_unsent()) {
             let record = TopicRecord { source_id: topic.id, ..TopicRecord::default() };
             store.set_topic(&topic.name, record);
         }
@@ -52,7 +51,7 @@ async fn note_older(route: &RouteContext, topics: &[Topic]) -> Result<()> {
     let before = TopicFilter::new(&own.patterns).unwrap_or_default();
     let is_new = |it: &&Topic| store.topic(&it.name).is_none() && !before.matches(&it.name);
     let topics: Vec<Topic> = topics.iter().filter(is_new).cloned().collect();
-    let all = store.read_all().await?.unwrap_or_default();
+    let all = if topics.is_empty() { None } else { store.read_all().await? }.unwrap_or_default();
     let at = if route.settings().start == StartAt::Latest { LATEST } else { EARLIEST };
     let mut found = offsets(route.local(), &topics, at).await;
     // Always mirror the table from its start, or an existing backlog could not be thinned.
@@ -68,10 +67,16 @@ async fn note_older(route: &RouteContext, topics: &[Topic]) -> Result<()> {
     for topic in topics {
         let earlier = predecessor(route, &all, &topic);
         let stored = |index: i32| {
-            let first = found.get(&(topic.name.clone(), index)).copied().unwrap_or(0);
-            let first =
-                earlier.as_ref().map_or(first, |it| it.progress(index).oldest_unsent().min(first));
-            PartitionProgress { position: first, first, ..PartitionProgress::default() }
+            let start = found.get(&(topic.name.clone(), index)).copied().unwrap_or(0);
+            let (mut position, mut first) = (start, start);
+            if let Some(earlier) = &earlier {
+                position = earlier.progress(index).oldest_unsent().min(start);
+                if earlier.is_unsent() {
+                    first =
+                        earlier.partitions.get(index as usize).map_or(0, |it| it.first.min(start));
+                }
+            }
+            PartitionProgress { position, first, ..PartitionProgress::default() }
         };
         let record = TopicRecord {
             source_id: topic.id,
@@ -88,7 +93,8 @@ async fn note_older(route: &RouteContext, topics: &[Topic]) -> Result<()> {
 }
 
 /// Returns the record of a route that has given up a topic, and takes it if nothing was sent. One
-/// that has sent is left to the handover, but retention must spare its backlog until then.
+/// that has sent is left to the handover, since only the target can tell whether it is the same
+/// centre. Until then, a position before the first offset makes retention spare the backlog.
 fn predecessor(route: &RouteContext, all: &AllRecords, topic: &Topic) -> Option<TopicRecord> {
     let would_skip_backlog = |record: &TopicRecord| {
         route.settings().start == StartAt::Latest
@@ -97,15 +103,11 @@ fn predecessor(route: &RouteContext, all: &AllRecords, topic: &Topic) -> Option<
     let ((name, _), record) = all.topics.iter().find(|((name, rest), record)| {
         *rest == topic.name
             && route.other(name, rest).is_none()
-            && (is_unsent(record) || would_skip_backlog(record))
+            && (record.is_unsent() || would_skip_backlog(record))
     })?;
-    if is_unsent(record) {
+    if record.is_unsent() {
         route.store().take_topic(name, &topic.name);
     }
     let is_recreated = ids_differ(record.source_id, topic.id);
     Some(if is_recreated { TopicRecord::default() } else { record.clone() })
-}
-
-fn is_unsent(record: &TopicRecord) -> bool {
-    record.target_id == TopicId::NONE && record.carrier.group.is_empty() && !record.is_confirmed()
 }

@@ -157,6 +157,11 @@ impl TopicRecord {
         self.partitions.iter().any(|stored| stored.target_next >= 0)
     }
 
+    /// Whether no route has reached a target with it.
+    pub fn is_unsent(&self) -> bool {
+        self.target_id == TopicId::NONE && self.carrier.group.is_empty() && !self.is_confirmed()
+    }
+
     pub fn progress(&self, partition: i32) -> Progress {
         let position = self.partitions.get(partition as usize).map_or(0, |stored| stored.position);
         let backlog = self.backfills.get(&partition).map(|it| it.backlog.clone());
