@@ -7,7 +7,7 @@
 //! | a reading that would be late | is |
 //! |---|---|
 //! | stamped by the gateway, or right by its clock | taken: the key's clock was wrong |
-//! | after a minute of late ones | taken: the sensor's clock was set back |
+//! | still far behind after a minute of late ones | taken: the sensor's clock was set back |
 //! | any other | set aside |
 
 use super::clock::{Clock, Patience, SLACK_MS, Sighting, Standing, UNKNOWN};
@@ -75,7 +75,7 @@ impl Steps<'_> {
         let mut seen = if is_strict { clock.closed().max(own) } else { clock.closed() };
         if self.is_released {
             seen = i64::MIN;
-        } else if late_from <= seen && self.start_over(key, &mut clock, (late_from, seen)) {
+        } else if late_from <= seen && self.start_over(key, &mut clock, (time, late_from), seen) {
             (own, seen) = (i64::MIN, clock.closed());
         }
         if time > own && (late_from > seen || is_alone) {
@@ -105,12 +105,25 @@ impl Steps<'_> {
     }
 
     /// Decides whether a late row shows that a clock was wrong, and if so, forgets that clock.
-    fn start_over(&mut self, key: &[u8], clock: &mut Clock, (late_from, seen): (i64, i64)) -> bool {
+    fn start_over(
+        &mut self,
+        key: &[u8],
+        clock: &mut Clock,
+        (time, late_from): (i64, i64),
+        seen: i64,
+    ) -> bool {
         let new = self.sighting;
         let (count, lasted) = clock.note_late(&new);
         let is_right = new.standing == Standing::Exact
             || new.standing == Standing::Punctual && seen > new.stamp + PUNCTUAL_MS;
-        if !is_right && (count < SET_BACK_AFTER.0 || lasted < SET_BACK_AFTER.1) {
+        // If the timestamps are the sensor's own, one old straggler makes the late readings span a
+        // minute. But at that pace, the next reading is on time.
+        let is_catching_up = || {
+            time.abs_diff(new.stamp) <= PUNCTUAL_MS as u64
+                && seen.saturating_sub(time) <= lasted / i64::from(count - 1)
+        };
+        if !is_right && (count < SET_BACK_AFTER.0 || lasted < SET_BACK_AFTER.1 || is_catching_up())
+        {
             return false;
         }
         let has_others = clock.remove(new.sensor);

@@ -124,3 +124,17 @@ fn a_condition_must_hold_for_its_time_with_or_without_further_readings() {
     query.add(1_000, "b", "85").until(1_299_000).check(&[]);
     query.until(1_302_000).check(&[r#"b {"value":85}"#]);
 }
+
+#[test]
+fn a_straggler_is_not_taken_for_a_clock_that_was_set_back() {
+    let late_among = |seconds: [i64; 4]| {
+        let mut query = Query::new(&MINUTES.replace("MINUTE)", "MINUTE, GRACE PERIOD 0 SECONDS)"));
+        for second in seconds {
+            query.add(second, "a", "1");
+        }
+        query.results.iter().filter(|row| *row == "late").count()
+    };
+    assert_eq!(late_among([3_600, 3_500, 3_597, 3_599]), 3);
+    assert_eq!(late_among([3_600, 60, 3_540, 3_570]), 3);
+    assert_eq!(late_among([3_600, 60, 90, 120]), 2);
+}
