@@ -338,11 +338,11 @@ fn unknown(function: &str) -> String {
 }
 
 /// Lets values of unknown type be ordered as the numbers or times that they spell. Beside a number
-/// they are that anyway, and beside a word such as `'m'` they stay text.
+/// they are that anyway, and beside a `STRING` or a word such as `'m'` they stay text.
 pub fn infer_types(operands: &mut [Typed]) {
     let decides = |(expr, kind): &Typed| match expr {
         Expr::Constant(text @ Value::Text(_)) => matches!(text.clone().inferred(), Value::Text(_)),
-        _ => kind.is_number() && operands.len() == 2,
+        _ => *kind == Type::String || kind.is_number() && operands.len() == 2,
     };
     if operands.iter().any(|it| it.1 == Type::Any) && !operands.iter().any(decides) {
         for (expr, _) in operands.iter_mut().filter(|it| !it.1.is_number()) {

@@ -40,6 +40,17 @@ fn arithmetic_never_truncates_overflows_or_fails() {
 }
 
 #[test]
+fn a_string_is_ordered_as_text_beside_a_field() {
+    check(&[
+        ("CAST(n AS STRING) < s", "true"),
+        ("CAST(n AS STRING) BETWEEN t AND s", "true"),
+        ("GREATEST(SUBSTRING(s, 5), s)", "\"Süd/7\""),
+        ("CAST(t AS STRING) > n", "true"),
+        ("t > '9'", "true"),
+    ]);
+}
+
+#[test]
 fn conditions_have_three_values() {
     check(&[
         ("missing > 1", "null"),
