@@ -102,12 +102,15 @@ fn the_memory_of_a_station_is_flat_after_the_first_tenth_of_a_month() {
         }
     }
     station.check_that_everything_kept_up(days * MINUTES_PER_DAY);
-    // A leak raises the lowest figure, which the passing work of a day does not.
-    let tenths = samples.chunks(samples.len().div_ceil(10));
-    let lowest: Vec<u64> = tenths.map(|tenth| *tenth.iter().min().unwrap()).collect();
-    say(&format!("month: KiB of anonymous memory in pauses: {paused:?}; by tenth: {lowest:?}"));
+    // The lowest sample is 2 MiB less in a tenth that has one just after a pause or a trim.
+    let busy: Vec<u64> = samples.chunks(samples.len().div_ceil(10)).map(median).collect();
+    say(&format!("month: KiB of anonymous memory in pauses: {paused:?}; by tenth: {busy:?}"));
     assert!(paused.iter().all(|kib| *kib <= paused[0] + GROWTH_KIB_MAX), "{paused:?}");
-    assert!(lowest[2..].iter().all(|kib| *kib <= lowest[1] + BUSY_GROWTH_KIB_MAX), "{lowest:?}");
+    assert!(busy[2..].iter().all(|kib| *kib <= busy[1] + BUSY_GROWTH_KIB_MAX), "{busy:?}");
+}
+
+fn median(samples: &[u64]) -> u64 {
+    *samples.to_vec().select_nth_unstable(samples.len() / 2).1
 }
 
 fn lowest_kib_in_a_pause(gateway: &Gateway) -> u64 {
