@@ -15,11 +15,12 @@ use super::codecs;
 use super::inbox::Inbox;
 use super::page_cache::{DirtyWrites, UnreadWrites, start_writeback};
 use super::reserve::{Reserve, is_full};
+use super::time_slice;
 use crate::machine::spawn_thread;
 use crate::storage::Extent;
 use crate::storage::read_up_to;
 use async_channel::{Receiver, Sender};
-use log::{error, info};
+use log::{debug, error, info};
 use rustix::fs::{Advice, StatVfsMountFlags, fadvise, fstatvfs};
 use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};
@@ -161,6 +162,9 @@ struct Writer {
 
 impl Writer {
     fn run(mut self) {
+        if let Err(error) = time_slice::shorten() {
+            debug!("cannot shorten the time slice of the disk's writer: {error}");
+        }
         let (mut jobs, mut done) = (VecDeque::new(), Vec::new());
         loop {
             self.reserve_up_to(0);

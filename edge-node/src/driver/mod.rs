@@ -21,6 +21,7 @@ mod reserve;
 mod shared;
 mod socket;
 pub mod stream;
+mod time_slice;
 
 use crate::storage::{Extent, is_read_only};
 pub use clock::is_clock_synchronized;
