@@ -46,11 +46,14 @@ fn parts() -> Option<&'static Parts> {
         if let Some(binary) = std::env::var_os("WEIR_BIN_ARM64") {
             package.arg("--binary").arg(binary);
         }
-        let package = tools::run_for(&mut package, Duration::from_secs(2_400)).success();
+        let built = tools::run_for(&mut package, Duration::from_secs(2_400)).success();
+        // Other tests replace that file with one that is compressed less.
+        let package = folder.join("weir.deb");
+        fs::copy(built.trim(), &package).unwrap();
         let key = folder.join("key");
         let mut keygen = Command::new("ssh-keygen");
         tools::run(keygen.args(["-q", "-t", "ed25519", "-N", "", "-f"]).arg(&key)).success();
-        Some(Parts { folder, key, package: package.trim().into() })
+        Some(Parts { folder, key, package })
     });
     made.as_ref()
 }
