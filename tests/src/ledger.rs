@@ -20,6 +20,8 @@ pub struct Client {
     child: Child,
     input: Option<ChildStdin>,
     lines: Arc<Mutex<Vec<String>>>,
+    /// For each text that was counted: how many lines were searched, and how many contained it.
+    counts: Mutex<BTreeMap<String, (usize, usize)>>,
     reader: Option<thread::JoinHandle<()>>,
 }
 
@@ -34,8 +36,8 @@ impl Client {
                 shared.lock().unwrap().push(line);
             }
         });
-        let input = child.stdin.take();
-        Client { name: name.into(), child, input, lines, reader: Some(reader) }
+        let (input, counts) = (child.stdin.take(), Mutex::default());
+        Client { name: name.into(), child, input, lines, counts, reader: Some(reader) }
     }
 
     /// Of `tests/clients/site.py`.
@@ -44,9 +46,14 @@ impl Client {
         Client::started(name, command.arg(scenario).arg(bootstrap).args(args))
     }
 
-    /// Counts the events whose lines contain this text.
+    /// Counts the events whose lines contain this text. Only new lines are searched, because tests
+    /// poll this while they time a pause, and a long run has hundreds of thousands of lines.
     pub fn count(&self, what: &str) -> usize {
-        self.lines.lock().unwrap().iter().filter(|line| line.contains(what)).count()
+        let (mut counts, lines) = (self.counts.lock().unwrap(), self.lines.lock().unwrap());
+        let (searched, found) = counts.entry(what.into()).or_default();
+        *found += lines[*searched..].iter().filter(|line| line.contains(what)).count();
+        *searched = lines.len();
+        *found
     }
 
     /// All that it has told so far.
