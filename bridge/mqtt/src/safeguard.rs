@@ -49,6 +49,10 @@ pub(crate) enum Safeguard {
     Conflicts,
     /// A merge skips the records that the site has already.
     Duplicates,
+    /// Readers skip a merged message if a newer one was logged while the merge wrote it.
+    MergeRace,
+    /// During a cut, a session whose record is missing is searched for in all replicas.
+    Replicas,
 }
 
 #[cfg(test)]

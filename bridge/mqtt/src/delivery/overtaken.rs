@@ -1,17 +1,24 @@
-//! Finds QoS 0 messages that a newer one of their client has overtaken.
+//! Finds messages that a newer one of their client has overtaken.
 //!
 //! A gateway may have to wait for a new leader of the delivery log. If a client moves meanwhile,
 //! its next message can get there first. With QoS 1 and 2 the session waits for its old gateway, or
 //! the client resends in order.
+//!
+//! A merge leaves out the messages that the site has superseded, whatever their QoS. It cannot see
+//! the entries that are logged between its read and its write, so the log's readers check those.
 
 use super::message::Message;
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 
 /// Two gateways' readings of the site's clock can differ by this much.
 const CLOCK_ERROR_MS: i64 = 100;
 
-/// The number of sequences in each of the two generations.
+/// The number of sequences in each of the two generations, and among the latest entries.
 const SEQUENCES_MAX: usize = 4_000;
+
+/// How close in time an entry must be to a merge's write to have raced with it. It takes longer to
+/// notice a cut, so this excludes the entries from before the cut, which supersede nothing.
+const RACE_MS: u64 = 2_000;
 
 /// The producer and the time of the newest QoS 0 entry of each recent client and topic.
 #[derive(Debug, Default)]
@@ -36,6 +43,26 @@ impl Newest {
     /// lasting harm.
     pub fn age(&mut self) {
         self.0[1] = std::mem::take(&mut self.0[0]);
+    }
+}
+
+/// The times of the site's latest entries, by sequence.
+#[derive(Debug, Default)]
+pub(crate) struct Latest(VecDeque<(u64, i64)>);
+
+impl Latest {
+    pub fn note(&mut self, message: &Message) {
+        self.0.extend(message.sequences().map(|sequence| (sequence, message.time)));
+        let is_old = |(_, time): &(u64, i64)| time.abs_diff(message.time) > 2 * RACE_MS;
+        while self.0.len() > SEQUENCES_MAX || self.0.front().is_some_and(is_old) {
+            self.0.pop_front();
+        }
+    }
+
+    /// Whether a newer message was logged while a merge wrote this one at `written_ms`.
+    pub fn supersedes(&self, message: &Message, written_ms: i64) -> bool {
+        let has_raced = |time: i64| time > message.time && time.abs_diff(written_ms) < RACE_MS;
+        message.sequences().any(|own| self.0.iter().any(|it| it.0 == own && has_raced(it.1)))
     }
 }
 

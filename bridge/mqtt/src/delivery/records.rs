@@ -5,7 +5,7 @@
 
 use super::entry::{self, Arrival, Origin, Source};
 use super::message::Message;
-use super::{Delivery, Outputs};
+use super::{Delivery, Outputs, Safeguard};
 use crate::clock::Clock;
 use crate::cut::Mark;
 use crate::packet::sparkplug::birth_of;
@@ -190,10 +190,15 @@ impl Delivery {
                     self.retained.last_entries.note(&message);
                 }
                 let mark = mark_of(record);
-                if message.qos == 0
-                    && mark.is_none()
-                    && self.log.newest().is_overtaken(&message, batch.producer_id)
-                {
+                let is_overtaken = if mark.is_some() {
+                    let written_ms = record_timestamp(batch, record.timestamp_delta);
+                    self.log.latest().supersedes(&message, written_ms)
+                        && Safeguard::MergeRace.holds()
+                } else {
+                    self.log.latest().note(&message);
+                    message.qos == 0 && self.log.newest().is_overtaken(&message, batch.producer_id)
+                };
+                if is_overtaken {
                     self.skip_entry(message.topic, offset, offset);
                 }
                 let since =

@@ -3,6 +3,7 @@
 
 use super::context::Context;
 use super::{clock, restore, tails};
+use crate::delivery::Safeguard;
 use crate::hub::Tail;
 use crate::hub::restore::Restored;
 use crate::ingest::{Kind, PartitionHandle, topics};
@@ -26,6 +27,9 @@ const ATTEMPTS: [u64; 7] = [1, 1, 1, 1, 2, 2, 3];
 const LEADERLESS_MAX: Duration = Duration::from_secs(10);
 
 const PAUSE: Duration = Duration::from_millis(100);
+
+/// A session's record, and the gateway whose topic holds it and its pages.
+type Found = (NodeId, SessionRecord);
 
 async fn list_online(context: &Context) -> Result<SmallSet<NodeId>, Error> {
     let cluster = context.client().cluster(Some(&[])).await?;
@@ -173,13 +177,13 @@ async fn read_to_ends(context: &Rc<Context>) -> Result<(), Error> {
 pub(super) async fn read(context: &Context, client_id: &Rc<str>, to_read: ToRead) {
     let ToRead { source, record, is_final } = to_read;
     let record = match record {
-        Some(record) => Some(Some(record)),
+        Some(record) => Some(Some((source.node, record))),
         None => record_at(context, client_id, &source).await,
     };
     let has_failed = !matches!(record, Some(Some(_)));
     match record {
-        Some(Some(record)) if is_final => load(context, (client_id, &source), record).await,
-        Some(Some(record)) => context.hub().write_claim(client_id, &record, clock()),
+        Some(Some(found)) if is_final => load(context, (client_id, &source), found).await,
+        Some(Some((_, record))) => context.hub().write_claim(client_id, &record, clock()),
         Some(None) => {
             log::error!(
                 "mqtt: the session of \"{client_id}\" cannot be read, so the client gets a new one"
@@ -194,8 +198,8 @@ pub(super) async fn read(context: &Context, client_id: &Rc<str>, to_read: ToRead
 }
 
 /// Adds a session's pages and unreleased publishes to its record, and hands it to the hub.
-async fn load(context: &Context, (client_id, source): (&Rc<str>, &Entry), record: SessionRecord) {
-    let topic = session::topic(source.node);
+async fn load(context: &Context, (client_id, source): (&Rc<str>, &Entry), (node, record): Found) {
+    let topic = session::topic(node);
     let has_pages = record.has_pages();
     let is_subscriber = record.subscriber.is_some() || record.legacy.is_some();
     if let Some(legacy) = &record.legacy {
@@ -229,31 +233,49 @@ async fn load(context: &Context, (client_id, source): (&Rc<str>, &Entry), record
 }
 
 /// The result of decoding a record, or `None` if it cannot be fetched or was replaced.
-async fn record_at(
-    context: &Context,
-    client_id: &str,
-    entry: &Entry,
-) -> Option<Option<SessionRecord>> {
+async fn record_at(context: &Context, client_id: &str, entry: &Entry) -> Option<Option<Found>> {
     let from = FetchFrom { topic: session::topic(entry.node), partition: 0, offset: entry.offset };
     let mut cursor = context.fetch(from, 64 << 10).await.ok()?;
     let mut found = None;
     cursor.replay(&mut |record| {
         if record.offset == entry.offset {
-            found = record.value.is_some().then(|| SessionRecord::of(&record));
+            found = record.value.is_some().then(|| Some((entry.node, SessionRecord::of(&record)?)));
         }
     });
     let Some(start) = context.peek().cut().map(|cut| cut.starts.log) else { return found };
-    if found.is_none() {
-        // The replica may be behind what this gateway has read from the leader.
-        let each = |record: OwnedRecord| {
-            if record.key.as_deref() == Some(client_id.as_bytes()) && record.offset < entry.offset {
-                found = Some(SessionRecord::of(&record).filter(|it| it.id == entry.session_id));
-            }
-        };
-        context.read_to_end((&session::topic(entry.node), 0), 0, each).await.ok()?;
+    if found.is_none() && Safeguard::Replicas.holds() {
+        found = Some(search_replicas(context, client_id, entry.session_id).await.ok()?);
     }
     // A gateway without a replica cannot wait for the record, and cannot convert an old one.
-    let mut record = found.flatten().filter(|record| record.legacy.is_none());
-    record.iter_mut().for_each(|record| record.limit_to(start));
-    Some(record)
+    let mut found = found.flatten().filter(|(_, record)| record.legacy.is_none());
+    found.iter_mut().for_each(|(_, record)| record.limit_to(start));
+    Some(found)
+}
+
+/// Finds the newest state of a session in this gateway's replicas, during a cut.
+///
+/// A replica may be behind what the hub has read from the leader. It may also be ahead, because it
+/// catches up before the merge. Compaction then removes the records that the hub knows, and the
+/// session may be in the topic of yet another gateway.
+async fn search_replicas(
+    context: &Context,
+    client_id: &str,
+    session_id: u64,
+) -> Result<Option<Found>, Error> {
+    let nodes: Vec<NodeId> = context.peek().remote().nodes().collect();
+    let (mut best, mut found) = (None, None);
+    for node in nodes {
+        let each = |record: OwnedRecord| {
+            let seen = Seen::of(&record, node, runtime::now());
+            if let Some(entry) = seen.filter(|it| it.client_id == client_id).and_then(|it| it.entry)
+                && entry.session_id == session_id
+                && Some(entry.recency()) >= best
+                && let Some(record) = SessionRecord::of(&record)
+            {
+                (best, found) = (Some(entry.recency()), Some((node, record)));
+            }
+        };
+        context.read_to_end((&session::topic(node), 0), 0, each).await?;
+    }
+    Ok(found)
 }

@@ -40,6 +40,11 @@ pub(crate) struct Entry {
 pub(crate) type Rank = (u32, NodeId);
 
 impl Entry {
+    /// Orders records by how new their state is. A claim only repeats an earlier record.
+    pub fn recency(&self) -> (bool, Rank) {
+        (self.role != Role::Claimant, self.rank())
+    }
+
     pub fn rank(&self) -> Rank {
         (self.epoch, self.node)
     }
@@ -150,8 +155,8 @@ impl Copies {
         self.current(client_id).filter(|it| it.role != Role::Giver).max_by_key(|it| it.rank())
     }
 
-    /// The record with the newest state. A claim only repeats an earlier record.
+    /// The record with the newest state.
     pub fn source(&self, client_id: &str) -> Option<&Entry> {
-        self.current(client_id).max_by_key(|entry| (entry.role != Role::Claimant, entry.rank()))
+        self.current(client_id).max_by_key(|entry| entry.recency())
     }
 }

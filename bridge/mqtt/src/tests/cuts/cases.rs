@@ -289,3 +289,66 @@ fn a_resend_is_not_delivered_again_by_a_gateway_whose_replica_lacks_the_original
         assert_eq!(world.payloads(), ["high"]);
     }
 }
+
+#[test]
+fn a_message_that_is_logged_during_a_merge_is_not_followed_by_an_older_one() {
+    holds_only_with(Safeguard::MergeRace, || {
+        let mut world = site(true);
+        let mut pump = Listener::subscribed(&mut world, 0, "pump", "level/+");
+        let level =
+            |id: u16, age| publish(false, 2, &format!("level/{id}"), id, &format!("{age} {id}"));
+        world.cluster.isolate(&[2]);
+        world.passes(15);
+        let cart = connected_at(&mut world, 2, "cart");
+        (1..=300).for_each(|id| _ = world.request(cart, &level(id, "old")));
+        world.close(cart);
+        let cart = connected_at(&mut world, 0, "cart");
+        world.cluster.machines[2].delays.round_trip = Duration::from_millis(50);
+        world.cluster.isolate(&[]);
+        world.wait_closely(Duration::from_secs(10), |world| {
+            world.gateway(2).status().cut.is_none_or(|cut| cut.merging)
+        });
+        for id in 1..=300 {
+            world.send_only(cart, &level(id, "new"));
+            world.wait_at_most(Duration::from_millis(20), |_| false);
+        }
+        heal(&mut world);
+        let got = pump.drain(&mut world);
+        let position = |age, id| got.iter().position(|it| *it == format!("{age} {id}"));
+        assert!(position("old", 1).is_none() && position("old", 300).is_some(), "{got:?}");
+        (1..=300).all(|id| position("old", id) < position("new", id))
+    });
+}
+
+#[test]
+fn a_session_is_found_in_a_replica_that_was_compacted_before_the_merge() {
+    holds_only_with(Safeguard::Replicas, || {
+        let mut world = site(true);
+        let mut cart = Listener::new("cart");
+        cart.connect(&mut world, 0, false);
+        cart.subscribe(&mut world, "orders");
+        world.passes(2);
+        world.cluster.isolate(&[2]);
+        world.passes(15);
+        assert!(cart.connect(&mut world, 1, false));
+        cart.close(&mut world);
+        // The old gateway's topic gets enough records to be compacted.
+        let mut other = Listener::new("other");
+        for round in 0..1_000 {
+            other.connect(&mut world, 0, round % 2 == 0);
+            other.close(&mut world);
+        }
+        // The replicas catch up, but the merge makes no progress.
+        world.cluster.machines[2].delays.produce_requests = true;
+        world.cluster.isolate(&[]);
+        world.passes(120);
+        world.cluster.isolate(&[2]);
+        world.passes(4);
+        world.cluster.machines[2].delays.produce_requests = false;
+        let is_present = cart.connect(&mut world, 2, false);
+        heal(&mut world);
+        publish_at(&mut world, 0, "orders", &numbers(0..1));
+        world.passes(1);
+        is_present && cart.drain(&mut world) == numbers(0..1)
+    });
+}
