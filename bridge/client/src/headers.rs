@@ -77,6 +77,8 @@ pub const SESSION_EXCLUDES: &str = "mqtt.session_excludes";
 
 /// Marks a record that a gateway stored while it was cut off from its site, and merged later.
 pub const MERGED: &str = "mqtt.merged";
+/// In a merged entry of the delivery log: the offset below which the merge had read that log.
+pub const MERGE_READ_TO: &str = "mqtt.merge_read_to";
 /// In the local store: the topic that a record belongs to.
 pub const LOCAL_TO: &str = "mqtt.local_to";
 /// In the local store: the shared subscriptions that have received a message.

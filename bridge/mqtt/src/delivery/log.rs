@@ -6,7 +6,7 @@
 //! 2 until it is durable.
 
 use super::entry::Entry;
-use super::overtaken::{Latest, Newest};
+use super::overtaken::Newest;
 use crate::cut::Cut;
 use std::collections::VecDeque;
 
@@ -29,7 +29,6 @@ pub(super) struct Log {
     /// The cut's entries that repeat one of the site.
     repeats: Vec<i64>,
     newest: Newest,
-    latest: Latest,
 }
 
 impl Log {
@@ -96,10 +95,6 @@ impl Log {
 
     pub fn newest(&mut self) -> &mut Newest {
         &mut self.newest
-    }
-
-    pub fn latest(&mut self) -> &mut Latest {
-        &mut self.latest
     }
 
     pub fn cut_id(&self) -> Option<u64> {

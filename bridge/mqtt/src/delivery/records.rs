@@ -5,7 +5,7 @@
 
 use super::entry::{self, Arrival, Origin, Source};
 use super::message::Message;
-use super::{Delivery, Outputs, Safeguard};
+use super::{Delivery, Outputs};
 use crate::clock::Clock;
 use crate::cut::Mark;
 use crate::packet::sparkplug::birth_of;
@@ -190,15 +190,7 @@ impl Delivery {
                     self.retained.last_entries.note(&message);
                 }
                 let mark = mark_of(record);
-                let is_overtaken = if mark.is_some() {
-                    let written_ms = record_timestamp(batch, record.timestamp_delta);
-                    self.log.latest().supersedes(&message, written_ms)
-                        && Safeguard::MergeRace.holds()
-                } else {
-                    self.log.latest().note(&message);
-                    message.qos == 0 && self.log.newest().is_overtaken(&message, batch.producer_id)
-                };
-                if is_overtaken {
+                if self.log.newest().is_overtaken((batch, record, offset), &message) {
                     self.skip_entry(message.topic, offset, offset);
                 }
                 let since =

@@ -281,7 +281,9 @@ impl Messages {
             header_of(record, headers::LOCAL_GROUPS).unwrap_or_default(),
         ));
         context.peek().delivery().add_receivers((message.topic, offset), moved, &mut mark);
-        let headers = &marked(record, &mark);
+        let read_to = self.site.unread.end.to_string();
+        let headers = &mut marked(record, &mark);
+        headers.push((headers::MERGE_READ_TO, Some(read_to.as_bytes())));
         let timestamp = context.site_ms() + self.correction.by_ms;
         let value = Some(&entry::encode(&message)[..]);
         self.writer.push(context, LOG, &NewRecord { timestamp, key: b"", value, headers });
@@ -291,21 +293,23 @@ impl Messages {
         let (twins, diverged_at) = (self.records.twins(), self.site.unread.start);
         let mut each = |batch: &batch::Header, record: &Record, offset| {
             context.peek().note_site_entry(record, offset);
+            let message = record.value.and_then(entry::decode);
+            let mut is_overtaken = |it| self.newest.is_overtaken((batch, record, offset), &it);
             if let Some(local) = self.entries.resolve_doubt((LOG, 0), batch, record) {
                 self.conflicts.repeated(local, offset);
-            } else if mark_of(record).is_some_and(|mark| mark.cut == self.cut.id) {
+            } else if let Some(mark) = mark_of(record).filter(|mark| mark.cut == self.cut.id) {
                 self.entries.site((LOG, 0), batch, record);
-            } else if let Some(message) = record.value.and_then(entry::decode) {
+                if mark.offset >= self.cut.log_merged_to && message.is_some_and(is_overtaken) {
+                    context.peek().counters().superseded.fetch_add(1, Relaxed);
+                }
+            } else if let Some(message) = message {
                 let earlier = context.peek().offset_before_cut(&message);
                 let earlier = earlier.filter(|earlier| *earlier >= diverged_at);
                 if let Some(earlier) = earlier.or_else(|| self.entries.resolve_entry(record, false))
                 {
                     self.conflicts.repeated(earlier, offset);
                 }
-                if message.qos == 0
-                    && mark_of(record).is_none()
-                    && self.newest.is_overtaken(&message, batch.producer_id)
-                {
+                if is_overtaken(message) {
                     self.conflicts.overtaken(offset);
                 }
                 let identity = header_of(record, headers::EXCHANGE).map(|it| hash(&[it]));

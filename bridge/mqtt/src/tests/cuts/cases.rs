@@ -292,6 +292,16 @@ fn a_resend_is_not_delivered_again_by_a_gateway_whose_replica_lacks_the_original
 
 #[test]
 fn a_message_that_is_logged_during_a_merge_is_not_followed_by_an_older_one() {
+    // With the longer round trip, each step of the merge takes seconds.
+    for (round_trip_ms, pause_ms) in [(50, 20), (1_500, 400)] {
+        publish_during_a_merge(
+            Duration::from_millis(round_trip_ms),
+            Duration::from_millis(pause_ms),
+        );
+    }
+}
+
+fn publish_during_a_merge(round_trip: Duration, pause: Duration) {
     holds_only_with(Safeguard::MergeRace, || {
         let mut world = site(true);
         let mut pump = Listener::subscribed(&mut world, 0, "pump", "level/+");
@@ -303,19 +313,21 @@ fn a_message_that_is_logged_during_a_merge_is_not_followed_by_an_older_one() {
         (1..=300).for_each(|id| _ = world.request(cart, &level(id, "old")));
         world.close(cart);
         let cart = connected_at(&mut world, 0, "cart");
-        world.cluster.machines[2].delays.round_trip = Duration::from_millis(50);
+        world.cluster.machines[2].delays.round_trip = round_trip;
         world.cluster.isolate(&[]);
         world.wait_closely(Duration::from_secs(10), |world| {
             world.gateway(2).status().cut.is_none_or(|cut| cut.merging)
         });
         for id in 1..=300 {
             world.send_only(cart, &level(id, "new"));
-            world.wait_at_most(Duration::from_millis(20), |_| false);
+            world.wait_at_most(pause, |_| false);
         }
+        world.cluster.machines[2].delays.round_trip = Duration::ZERO;
         heal(&mut world);
         let got = pump.drain(&mut world);
         let position = |age, id| got.iter().position(|it| *it == format!("{age} {id}"));
         assert!(position("old", 1).is_none() && position("old", 300).is_some(), "{got:?}");
+        assert_eq!(world.gateway(2).status().superseded, 600 - got.len() as u64);
         (1..=300).all(|id| position("old", id) < position("new", id))
     });
 }
