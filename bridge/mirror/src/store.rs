@@ -97,6 +97,9 @@ struct State {
     topics: HashMap<String, TopicRecord>,
     /// Topics whose record has changed since it was saved.
     unsaved: BTreeSet<String>,
+    /// Topics whose positions come from this process's own commits, and whether the last saved
+    /// record is behind them. The route's previous gateway can still save after a failover.
+    confirmed: HashMap<String, bool>,
     is_route_unsaved: bool,
     /// The keys of records that this route has taken over, to be deleted with the next save.
     taken: Vec<String>,
@@ -110,6 +113,27 @@ struct State {
 impl State {
     fn record(&self, topic: &Topic) -> Option<&TopicRecord> {
         self.topics.get(&topic.name).filter(|record| !ids_differ(record.source_id, topic.id))
+    }
+
+    fn apply_topic(&mut self, name: &str, saved: Option<TopicRecord>) {
+        if let Some(is_behind) = self.confirmed.get_mut(name)
+            && let Some((saved, own)) = saved.as_ref().zip(self.topics.get(name))
+        {
+            let lags = |index| {
+                let (saved, own) = (saved.progress(index), own.progress(index));
+                saved.position < own.position || saved.oldest_unsent() < own.oldest_unsent()
+            };
+            *is_behind =
+                saved.source_id == own.source_id && (0..own.partitions.len() as i32).any(lags);
+            if *is_behind || saved == own {
+                return;
+            }
+        }
+        self.confirmed.remove(name);
+        match saved {
+            Some(record) => self.topics.insert(name.to_string(), record),
+            None => self.topics.remove(name),
+        };
     }
 }
 
@@ -135,8 +159,11 @@ impl RouteStore {
         }
         let mut topic = StateTopic::new(TOPIC, 0).at(self.0.state.borrow().offset);
         topic.catch_up(client, &mut |record| self.apply(&record)).await?;
-        let mut state = self.0.state.borrow_mut();
+        let state = &mut *self.0.state.borrow_mut();
         (state.offset, state.is_read) = (topic.offset(), true);
+        for (name, is_behind) in &mut state.confirmed {
+            state.unsaved.extend(std::mem::take(is_behind).then(|| name.clone()));
+        }
         Ok(())
     }
 
@@ -237,6 +264,7 @@ impl RouteStore {
         let Some(record) = state.topics.get_mut(&**topic) else { return };
         let stored = record.set_progress(*partition, &position.progress);
         stored.target_next = stored.target_next.max(position.target_next);
+        state.confirmed.insert(topic.to_string(), false);
         state.unsaved.insert(topic.to_string());
     }
 
@@ -342,10 +370,7 @@ impl RouteStore {
                 state.route = value.and_then(decode_route).map(|it| it.with_tokens(known));
             }
             (Some("topic"), Some(topic)) if !is_newer(state.unsaved.contains(topic)) => {
-                match value.and_then(decode_topic) {
-                    Some(record) => state.topics.insert(topic.to_string(), record),
-                    None => state.topics.remove(topic),
-                };
+                state.apply_topic(topic, value.and_then(decode_topic));
             }
             _ => {}
         }

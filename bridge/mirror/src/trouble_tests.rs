@@ -11,9 +11,12 @@ use weir_protocol::wire::ApiKey;
 
 use crate::State;
 use crate::origin::Origin;
+use crate::position::Position;
+use crate::progress::Progress;
 use crate::rebatch::{Rebatcher, Room, Rules, Stop};
 use crate::route_tests::{Process, produce};
 use crate::settings::Route;
+use crate::store::{RouteStore, TopicRecord};
 
 /// A compressed batch whose records consist of zeros.
 fn zeros(sizes: &[usize]) -> Bytes {
@@ -138,4 +141,34 @@ fn records_that_are_deleted_during_an_outage_are_reported_before_their_marker() 
     process.wait("the loss", |route| route.partitions[0].deleted == 7);
     process.handle.resume("r").unwrap();
     process.wait("the marker", |route| route.gaps == 1 && route.partitions[0].deleted == 0);
+}
+
+#[test]
+fn a_late_save_of_the_previous_gateway_takes_no_position_back() {
+    let source = Centre::named("site", 1);
+    let [previous, current] = [(); 2].map(|()| RouteStore::new(source.client(), "centre"));
+    let commit = async |store: &RouteStore, position| {
+        let progress = Progress { position, ..Progress::default() };
+        let (topic_id, token, epoch, shared) = Default::default();
+        let position = Position { topic_id, progress, target_next: position, token, epoch, shared };
+        store.confirm(&("t".into(), 0), &position);
+        store.save().await.unwrap();
+    };
+    let read = async |store: &RouteStore| {
+        store.refresh().await.unwrap();
+        (store.topic("t").unwrap().progress(0).position, store.has_unsaved())
+    };
+    smol::block_on(async {
+        for store in [&previous, &current] {
+            store.refresh().await.unwrap();
+            store.set_topic("t", TopicRecord::default());
+        }
+        commit(&current, 3).await;
+        commit(&current, 4).await;
+        assert_eq!(read(&current).await, (4, false));
+        commit(&previous, 2).await;
+        assert_eq!(read(&current).await, (4, true));
+        current.save().await.unwrap();
+        assert_eq!(read(&previous).await, (4, false));
+    });
 }
