@@ -53,6 +53,12 @@ pub(crate) enum Safeguard {
     MergeRace,
     /// During a cut, a session whose record is missing is searched for in all replicas.
     Replicas,
+    /// The session of a QoS 2 publisher moves only when its old gateway can write no more.
+    LateWrites,
+    /// A gateway checks that it still holds a session before it stores its QoS 2 publishes.
+    StillHeld,
+    /// After a merge, subscriptions get the retained messages that their gateway did not have.
+    UnknownRetained,
 }
 
 #[cfg(test)]

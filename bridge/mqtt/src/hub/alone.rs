@@ -41,6 +41,9 @@ const CLOCK_ERROR_MS: u64 = 500;
 /// Time after the last sign of a cut for which some gateway may still have to merge it.
 const CUT_ECHO: Duration = Duration::from_secs(600);
 
+/// A longer gap between two looks at the site means that the process was suspended.
+pub(crate) const FROZEN_FROM: Duration = Duration::from_millis(1_500);
+
 const CUT_OFF: MqttError = MqttError::new(
     reason::USE_ANOTHER_SERVER,
     "this gateway is cut off from its site, and mqtt.acknowledge_alone is off",
@@ -55,6 +58,8 @@ pub(super) struct Site {
     backdated_ms: Option<i64>,
     /// When a gateway was last known to be offline or cut off.
     cut_noticed_at: Option<Instant>,
+    /// The first and the last time at which the process ran in the site without being suspended.
+    awake: Option<(Instant, Instant)>,
     recent: RecentPublishes,
     alone: Option<Box<Alone>>,
 }
@@ -68,12 +73,21 @@ pub(super) struct Alone {
     held: VecDeque<(Instant, Key, u32)>,
     /// The hashes of the QoS 1 publishes among them.
     unacknowledged: HashSet<u64>,
-    /// Session ids and sequences of QoS 2 publishes that were forgotten without a PUBREL.
+    /// Session ids and sequences of QoS 2 publishes that may have been completed elsewhere.
     abandoned: HashSet<(u64, u64)>,
     /// The ids of the sessions whose clients were connected when the cut began.
     connected: HashSet<u64>,
     delivered: Delivered,
     merge: MergeState,
+    unknown_retained: Option<UnknownRetained>,
+}
+
+/// The retained messages that a gateway lacked when it started alone.
+#[derive(Debug)]
+struct UnknownRetained {
+    from: i64,
+    /// The subscribers that have asked for retained messages since, with their filters' hashes.
+    wanted_by: HashSet<(Key, u64)>,
 }
 
 /// The progress of a merge, as far as it concerns clients and the status.
@@ -87,9 +101,15 @@ pub(crate) struct MergeState {
 }
 
 impl Alone {
+    /// The offset from which a subscription has not got the retained messages that it asked for.
+    pub fn retained_owed(&self, subscriber: Key, path: &str) -> Option<i64> {
+        let unknown = self.unknown_retained.as_ref()?;
+        unknown.wanted_by.contains(&(subscriber, hash(&[path.as_bytes()]))).then_some(unknown.from)
+    }
+
     /// Returns the cut, its start in this run, and the acknowledgements that are now due.
-    pub fn end(self) -> (Cut, Instant, impl Iterator<Item = (Key, u32)>) {
-        (self.cut, self.since.0, self.held.into_iter().map(|(_, key, number)| (key, number)))
+    pub fn end(&self) -> (&Cut, Instant, impl Iterator<Item = (Key, u32)>) {
+        (&self.cut, self.since.0, self.held.iter().map(|(_, key, number)| (*key, *number)))
     }
 }
 
@@ -148,6 +168,14 @@ impl Site {
         }
     }
 
+    /// Notes that a subscription has asked for retained messages, in case some are unknown.
+    pub fn note_retained_request(&mut self, subscriber: Key, path: &str) {
+        let unknown = self.alone.as_mut().and_then(|alone| alone.unknown_retained.as_mut());
+        if let Some(unknown) = unknown.filter(|it| it.wanted_by.len() < REMEMBERED_MAX) {
+            unknown.wanted_by.insert((subscriber, hash(&[path.as_bytes()])));
+        }
+    }
+
     pub fn take_alone(&mut self, now: Instant) -> Option<Box<Alone>> {
         self.notice_cut(now);
         self.alone.take()
@@ -176,6 +204,14 @@ impl Hub {
     /// Takes a reading of the site's clock, or `None` if this gateway's own clock agrees with it.
     pub fn set_site_time(&mut self, time: Option<(Instant, i64)>) {
         self.site.time = time;
+    }
+
+    /// Notes that the process is running, and returns the time since which it was not suspended.
+    pub fn awake_since(&mut self, now: Instant) -> Instant {
+        let unbroken = self.site.awake.filter(|(_, last)| now <= *last + FROZEN_FROM);
+        let (since, last) = unbroken.unwrap_or((now, now));
+        self.site.awake = Some((since, last.max(now)));
+        since
     }
 
     pub fn site_clock(&self, own: Clock) -> Clock {
@@ -210,8 +246,17 @@ impl Hub {
         let (held, unacknowledged, abandoned, merge) = Default::default();
         let connected = self.sessions.iter().filter(|(_, it)| it.connection.is_some());
         let (since, connected) = ((now, time_ms), connected.map(|(_, it)| it.id).collect());
-        let alone =
-            Alone { cut, since, held, unacknowledged, abandoned, connected, delivered, merge };
+        let alone = Alone {
+            cut,
+            since,
+            held,
+            unacknowledged,
+            abandoned,
+            connected,
+            delivered,
+            merge,
+            unknown_retained: None,
+        };
         (self.site.time, self.site.alone) = (Some((now, time_ms)), Some(Box::new(alone)));
         for batch in interrupted.entries {
             batch.each((LOG, 0), |record, token| {
@@ -230,6 +275,13 @@ impl Hub {
             }
         }
         self.resume_all();
+    }
+
+    /// Notes that the site's retained messages from an offset on are unknown during this cut.
+    pub fn lacks_retained(&mut self, from: i64) {
+        if let Some(alone) = &mut self.site.alone {
+            alone.unknown_retained = Some(UnknownRetained { from, wanted_by: HashSet::new() });
+        }
     }
 
     /// Lets everything that waits try again.

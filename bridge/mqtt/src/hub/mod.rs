@@ -66,6 +66,7 @@ mod unsubscribe;
 mod wills;
 
 pub(crate) use actions::{Action, ReadResult};
+pub(crate) use alone::FROZEN_FROM;
 pub(crate) use downlinks::{Copies, Forward};
 pub(crate) use rejoin::{Rejoin, SiteSessions};
 pub(crate) use tails::Tail;
@@ -302,7 +303,11 @@ impl Hub {
     fn release(&mut self, key: Key, packet_identifier: u16) {
         let session_key = self.connections.get(key).and_then(|connection| connection.session());
         let Some(session) = session_key.and_then(|key| self.sessions.get_mut(key)) else { return };
-        let known = session.open.remove(&packet_identifier).is_some();
+        let exchange = session.open.remove(&packet_identifier);
+        let known = exchange.is_some();
+        // The PUBREC may have come from another gateway, which has then stored a resend.
+        let doubtful = exchange.filter(|it| it.is_restored || it.pending > 0);
+        self.site.abandon(session.id, doubtful.into_iter().map(|it| it.sequence));
         if known && session.is_persistent() {
             let version = session.next_version();
             session.releases.push_back((version, Release::Pubcomp(packet_identifier)));

@@ -312,7 +312,10 @@ impl Hub {
         };
         let is_persistent =
             self.sessions.get(session_key).is_some_and(|session| session.is_persistent());
-        if is_persistent && !self.has_positions(session_key, storing.target.partition) {
+        if is_persistent
+            && !(self.has_positions(session_key, storing.target.partition)
+                && self.is_known_publisher(session_key))
+        {
             return Step::Wait(Blocked::Session);
         }
         let merged = self.find_in_merges(message);
@@ -363,7 +366,7 @@ impl Hub {
         let (version, known) = (session.next_version(), session.positions.len());
         for &partition in partitions {
             if session.positions.iter().all(|position| position.partition != partition) {
-                session.positions.push(Position { partition, version });
+                session.positions.push(Position { partition, version, used_since: None });
             }
         }
         let is_new = session.positions.len() > known;

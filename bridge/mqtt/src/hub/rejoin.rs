@@ -13,6 +13,7 @@
 //! A client whose will the site has published is disconnected, so that it announces itself again.
 
 use super::Hub;
+use super::alone::Alone;
 use super::restore::Restored;
 use crate::clock::Clock;
 use crate::cut::{Correction, Offsets};
@@ -174,7 +175,7 @@ impl Hub {
                 Contest::Claimed => self.remote.mark_changed(&session.client_id),
                 Contest::None => {}
             }
-            self.return_session(key, retained_from);
+            self.return_session(key, retained_from, &alone);
         }
         let is_ended = |role, offset| role == Role::Holder && offset < cut.sessions_known_to;
         let is_here = |client_id: &str| self.sessions.find(client_id).is_some();
@@ -213,7 +214,7 @@ impl Hub {
     }
 
     /// Stores a session in the site again, and makes the site log its messages.
-    fn return_session(&mut self, key: Key, retained_from: i64) {
+    fn return_session(&mut self, key: Key, retained_from: i64, alone: &Alone) {
         let Some(session) = self.sessions.get(key) else { return };
         let (is_stored, subscriber) = (session.stored, session.subscriber);
         if let Some(subscriber) = subscriber {
@@ -221,8 +222,11 @@ impl Hub {
             for path in paths.map(String::from).collect::<Vec<_>>() {
                 let filter = plain_filter(&path);
                 // The site has not logged its messages, so it may have missed retained states.
-                if filter == path && self.notices.is_site() && !self.notices.was_covered(filter) {
-                    let request = RetainedRequest { from: retained_from, ..Default::default() };
+                let is_unlogged =
+                    filter == path && self.notices.is_site() && !self.notices.was_covered(filter);
+                let owed = alone.retained_owed(subscriber, &path).map(|it| it.min(retained_from));
+                if let Some(from) = owed.or(is_unlogged.then_some(retained_from)) {
+                    let request = RetainedRequest { from, ..Default::default() };
                     self.delivery.send_retained(subscriber, &path, request);
                 }
                 self.notices.cover(filter);

@@ -67,6 +67,7 @@ impl Hub {
                 }
                 None if wants_retained && is_sys(path) => sys.push(path),
                 None if wants_retained => {
+                    self.site.note_retained_request(subscriber, path);
                     self.delivery.send_retained(subscriber, path, self.retained_request(is_new));
                 }
                 None => {}

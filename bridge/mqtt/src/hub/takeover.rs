@@ -13,21 +13,25 @@
 //! ```
 //!
 //! A check reads the other gateways' topics to their ends. A gateway runs one before it answers a
-//! CONNECT, after it has written a claim, and before it publishes a will. So of two gateways that
-//! race, at least one sees the other, and a gateway that was frozen learns what it has lost before
-//! it acts. A record is deleted only when its session has ended or another gateway holds it, never
-//! for a mere claim.
+//! CONNECT, after it has written a claim, and before it stores a will or a session's first QoS 2
+//! publish. So of two gateways that race, at least one sees the other, and a gateway that was
+//! frozen learns what it has lost before it acts. A record is deleted only when its session has
+//! ended or another gateway holds it, never for a mere claim.
 //!
 //! If the old gateway is offline or does not answer, the session is loaded from its last record,
 //! and its client's publishes are searched for in the log (see [`super::restore`]). The first
 //! online gateway adopts the sessions of one that stays offline, so that their wills are published.
 //! A claim for a client that is waiting outranks an adoption.
 //!
+//! That search must come after the old gateway's last write. So the session of a QoS 2 publisher
+//! waits until that gateway is either back and hands it over, or serves alone and will merge.
+//!
 //! Why not one topic for the site, whose partitions' leaders would own the sessions: a client would
 //! wait for two gateways with each subscription, and depend on a gateway that it does not use.
 
 use super::Hub;
 use crate::clock::Clock;
+use crate::delivery::Safeguard;
 use crate::ingest::{AckToken, Record};
 use crate::session::{
     Entry, IDLE_HEADER, RemoteSessions, Role, Seen, Session, SessionRecord, UnreleasedPublish,
@@ -53,6 +57,20 @@ impl Hub {
         let connection =
             self.connections.get(key).filter(|_| self.notices.is_site() && !self.is_isolated());
         connection.is_none_or(|connection| self.remote.checks().covers_or_fails(connection.since()))
+    }
+
+    /// Whether a gateway that takes a session over will wait for its next QoS 2 publish. That needs
+    /// a check since the session's first position became durable, and since this gateway was last
+    /// frozen: its sockets may still have publishes that their clients have resent elsewhere.
+    pub(super) fn is_known_publisher(&mut self, key: Key) -> bool {
+        if !self.shares_log() || !Safeguard::StillHeld.holds() {
+            return true;
+        }
+        let now = self.clock.now;
+        let awake_since = self.awake_since(now);
+        let first = self.sessions.get_mut(key).and_then(|session| session.positions.first_mut());
+        let used_since = first.map_or(awake_since, |it| *it.used_since.get_or_insert(now));
+        self.remote.checks().covers_or_fails(used_since.max(awake_since))
     }
 
     /// Handles the result of an [`super::Action::CheckSessions`].
@@ -97,6 +115,7 @@ impl Hub {
         let headers = [(headers::SESSION_CLAIMED, claimed)];
         self.ingest.expedite(partition);
         self.push_record(client_id, Some(record), epoch, &headers, AckToken::Untracked, clock);
+        self.remote.record_read(client_id, record);
         self.remote.claim_written(client_id, self.ingest.pushed(partition));
     }
 
@@ -118,6 +137,7 @@ impl Hub {
     ) {
         self.clock = clock;
         self.reconcile(client_id);
+        self.remote.record_read(client_id, record);
         let Some(epoch) = self.remote.finish_claim(client_id, source) else { return };
         if source.role == Role::Holder {
             self.site.notice_cut(clock.now);
@@ -150,7 +170,7 @@ impl Hub {
     pub fn set_online_gateways(&mut self, online: &SmallSet<NodeId>, clock: Clock) {
         self.clock = clock;
         self.notices.set_present(online, clock.now);
-        let lost = self.remote.set_online(online);
+        let lost = self.remote.set_online(online, clock.now);
         if !self.remote.offline().is_empty() {
             self.site.notice_cut(clock.now);
         }
@@ -305,6 +325,12 @@ impl Hub {
         (session.will, session.moves_to) = (None, None);
         let taker = node.map_or("another gateway".into(), |node| format!("gateway {}", node.0));
         log::info!("mqtt: {taker} has taken over the session of \"{client_id}\"");
+        if !session.all_durable() {
+            weir_protocol::limit_reached!(
+                "mqtt: \"{client_id}\" has moved while this gateway was stalled, so its last QoS 2 \
+                 publishes may be stored twice"
+            );
+        }
         self.wills.cancel(key);
         self.wills.finished(&client_id);
         connection.into_iter().for_each(|key| self.end_taken_over(key, self.clock.now));

@@ -14,9 +14,9 @@ use super::context::Context;
 use super::local_store::{LocalStore, READ_BYTES};
 use super::{clock, journal, merge, restore, takeover};
 use crate::cut::{Cut, Offsets};
-use crate::delivery::{LOG, RETAINED};
-use crate::hub::Tail;
+use crate::delivery::{LOG, RETAINED, Safeguard};
 use crate::hub::restore::Restored;
+use crate::hub::{FROZEN_FROM, Tail};
 use crate::ingest::topics::is_storage_error;
 use crate::merge::{Delivered, LAST_ENTRIES};
 use crate::session;
@@ -35,7 +35,6 @@ const PATIENCE: Duration = Duration::from_millis(400);
 
 /// The same after the process was suspended, which ends the lease although the site is reachable.
 const PATIENCE_AFTER_FREEZE: Duration = Duration::from_secs(5);
-const FROZEN_FROM: Duration = Duration::from_millis(1_500);
 
 /// Time for which the delivery log may accept nothing. It is longer than any change of leader.
 const STALL_MAX: Duration = Duration::from_secs(15);
@@ -81,15 +80,14 @@ pub(crate) async fn supervise(context: Rc<Context>) {
 /// Keeps the site's clock, and returns when the site is out of reach.
 async fn watch_site(context: &Context) {
     let node = &*context.store().0;
-    let mut awake = (runtime::now(), runtime::now());
     let is_stalled = || {
         let (now, view, mut hub) = (runtime::now(), node.site(), context.peek());
         // Records that waited while the process was suspended have not had their chance.
-        awake = (if now > awake.1 + FROZEN_FROM { now } else { awake.0 }, now);
+        let awake_since = hub.awake_since(now);
         if view.standing == Standing::InSite {
             hub.set_site_time(view.time);
         }
-        let since = now.checked_sub(STALL_MAX).filter(|since| *since >= awake.0);
+        let since = now.checked_sub(STALL_MAX).filter(|since| *since >= awake_since);
         since.is_some_and(|since| hub.is_log_stalled(since))
     };
     cut_off(node, is_stalled).await;
@@ -165,6 +163,11 @@ pub(crate) async fn start(context: &Rc<Context>, stored: Option<Cut>) -> Result<
     context.hub().leave_site(cut, ends, delivered, clock());
     context.hub().start(topics.iter().map(String::as_str), ends.log);
     read_tail(context, Tail::Notices, i64::MAX).await?;
+    // A missing replica looks like an empty one.
+    let (_, replica_end) = store.last_batch(RETAINED, 0).await;
+    if replica_end < starts.retained.max(1) && Safeguard::UnknownRetained.holds() {
+        context.hub().lacks_retained(replica_end);
+    }
     read_tail(context, Tail::Retained, if is_new { starts.retained } else { ends.retained })
         .await?;
     if !is_new {

@@ -52,7 +52,7 @@ mod wills;
 
 pub(crate) use copies::{Entry, Role, Seen};
 pub(crate) use record::{IDLE_HEADER, PageRecord, SessionRecord, WillRecord, has_subscription};
-pub(crate) use remote::{RemoteSessions, ToRead};
+pub(crate) use remote::{RemoteSessions, SILENCED_WITHIN, ToRead};
 pub(crate) use store::SessionStore;
 pub(crate) use wills::{DueWill, Wills};
 
@@ -208,6 +208,8 @@ pub(crate) struct Position {
     pub partition: PartitionHandle,
     /// The first record version that includes this position.
     pub version: u32,
+    /// On a site, when a publish first found it durable. Only a session's first position has this.
+    pub used_since: Option<Instant>,
 }
 
 /// The part of a QoS 2 publish or will that is not stored, although the other one is.

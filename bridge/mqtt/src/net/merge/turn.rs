@@ -9,6 +9,7 @@
 use super::site;
 use crate::net::context::Context;
 use crate::notices::{TOPIC, Unreleased};
+use crate::session::SILENCED_WITHIN;
 use std::time::{Duration, Instant};
 use weir_client::{Acks, Error};
 use weir_net::runtime;
@@ -18,10 +19,6 @@ use weir_protocol::small::SmallMap;
 const KEY: &str = "merge/";
 const RENEW_EVERY: Duration = Duration::from_secs(3);
 pub(super) const VALID_FOR: Duration = Duration::from_secs(10);
-
-/// Time after a gateway has gone offline within which its stalled writes can still arrive. By then
-/// its peers have closed their silent connections.
-const SILENCED_WITHIN: Duration = Duration::from_millis(2_500);
 
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 

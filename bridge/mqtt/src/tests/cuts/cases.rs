@@ -364,3 +364,21 @@ fn a_session_is_found_in_a_replica_that_was_compacted_before_the_merge() {
         is_present && cart.drain(&mut world) == numbers(0..1)
     });
 }
+
+#[test]
+fn a_gateway_without_a_replica_sends_the_retained_messages_after_its_merge() {
+    let is_served = |at: usize| {
+        let mut world = World::site(5, defaults());
+        let boss = connected_at(&mut world, at, "boss");
+        world.request(boss, &publish(false, 3, "mode", 1, "auto"));
+        world.passes(1);
+        world.cluster.isolate(&[at]);
+        world.passes(5);
+        world.cut_power(at);
+        world.start(at);
+        let mut panel = Listener::subscribed(&mut world, at, "panel", "mode");
+        heal(&mut world);
+        panel.drain(&mut world) == ["auto"]
+    };
+    holds_only_with(Safeguard::UnknownRetained, || (0..5).all(is_served));
+}

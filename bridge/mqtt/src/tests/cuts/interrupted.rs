@@ -53,7 +53,7 @@ fn run(seed: u64) -> Result<(), String> {
     scene.check()
 }
 
-fn publish_everywhere(scene: &mut Scene) {
+pub(super) fn publish_everywhere(scene: &mut Scene) {
     for (at, sensor) in scene.sensors.iter_mut().enumerate() {
         let retain = scene.rng.percent(30);
         let topic = Scene::topic(at, if retain { "state" } else { "reading" });
@@ -61,12 +61,12 @@ fn publish_everywhere(scene: &mut Scene) {
     }
 }
 
-fn move_away(scene: &mut Scene, from: usize) {
+pub(super) fn move_away(scene: &mut Scene, from: usize) {
     let other = (from + 1 + scene.rng.below(2) as usize) % GATEWAYS;
     scene.gather_at(other);
 }
 
-fn lasts(scene: &mut Scene, milliseconds: std::ops::Range<u64>) {
+pub(super) fn lasts(scene: &mut Scene, milliseconds: std::ops::Range<u64>) {
     let time = milliseconds.start + scene.rng.below(milliseconds.end - milliseconds.start);
     scene.passes_ms(time as i64);
 }

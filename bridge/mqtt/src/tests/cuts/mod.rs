@@ -3,8 +3,10 @@
 //! ```text
 //! scene  the site and its faults      client  a device      checker  the promise
 //! cases  single situations            interrupted  faults at each step of a merge or publish
+//! brief  faults that end before the gateway serves alone
 //! ```
 
+mod brief;
 mod cases;
 mod checker;
 mod client;

@@ -6,6 +6,7 @@ use super::checks::Checks;
 use super::copies::{Copies, Entry, Rank, Role, Seen};
 use crate::clock::earlier;
 use crate::connection::access::Owner;
+use crate::delivery::Safeguard;
 use crate::ingest::PartitionHandle;
 use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
@@ -15,6 +16,13 @@ use weir_protocol::types::NodeId;
 
 /// Time that an online gateway gets to hand a session over, or to complete its own claim.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The same if its QoS 2 publishes may be in flight. These can have to wait for an election.
+const PUBLISHER_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Time after a gateway has gone offline within which its stalled writes can still arrive. By then
+/// its peers have closed their silent connections, and it serves alone.
+pub(crate) const SILENCED_WITHIN: Duration = Duration::from_millis(2_500);
 
 /// Maximum number of a lost gateway's sessions that are claimed concurrently.
 const CLAIMS_MAX: usize = 100;
@@ -39,6 +47,8 @@ pub(crate) struct RemoteSessions {
     /// The partition with each gateway's sessions, and the offset that is read next.
     nodes: SmallMap<NodeId, (PartitionHandle, i64)>,
     offline: SmallSet<NodeId>,
+    /// The time from which no offline gateway can write to the site.
+    silenced_at: Option<Instant>,
     checks: Checks,
     /// Claims that wait for a read, and the number of reads in flight.
     to_read: Vec<Rc<str>>,
@@ -53,6 +63,8 @@ pub(crate) struct RemoteSessions {
 struct Claim {
     epoch: u32,
     state: State,
+    /// Whether the session's gateway may still be writing its QoS 2 publishes.
+    is_publisher: bool,
 }
 
 /// | state | waits for |
@@ -183,6 +195,7 @@ impl RemoteSessions {
     pub fn leave_site(&mut self) {
         (self.claims, self.changed, self.to_read, self.checks) = Default::default();
         (self.reads_count, self.offline) = (0, self.nodes().collect());
+        self.silenced_at = None;
     }
 
     /// Ends startup. Returns the highest rank with which each session was held, including sessions
@@ -230,10 +243,13 @@ impl RemoteSessions {
 
     /// Sets which gateways are online. Returns the ones that are offline and also were at the last
     /// call.
-    pub fn set_online(&mut self, online: &SmallSet<NodeId>) -> SmallSet<NodeId> {
+    pub fn set_online(&mut self, online: &SmallSet<NodeId>, now: Instant) -> SmallSet<NodeId> {
         let offline = self.nodes().filter(|node| !online.contains(node)).collect();
         let mut lost = std::mem::replace(&mut self.offline, offline);
         lost.retain(|node| self.offline.contains(node));
+        if lost.len() < self.offline.len() {
+            self.silenced_at = Some(now + SILENCED_WITHIN);
+        }
         lost
     }
 
@@ -331,7 +347,8 @@ impl RemoteSessions {
         let highest = self.copies.current(client_id).map(|entry| entry.epoch).max();
         if let Some(epoch) = highest.filter(|_| !self.is_claimed(client_id)).map(epoch_above) {
             self.epoch_max = self.epoch_max.max(epoch);
-            self.claims.insert(client_id.clone(), Claim { epoch, state: State::Reading });
+            let claim = Claim { epoch, state: State::Reading, is_publisher: false };
+            self.claims.insert(client_id.clone(), claim);
             self.to_read.push(client_id.clone());
         }
     }
@@ -353,6 +370,20 @@ impl RemoteSessions {
         self.claims.get_mut(client_id).into_iter().for_each(|it| it.state = State::Writing(pushed));
     }
 
+    /// Notes a record of a claimed session. If it is the first to show QoS 2 publishes, the claim
+    /// waits for them, and a load that has not done so is repeated.
+    pub fn record_read(&mut self, client_id: &str, record: &SessionRecord) {
+        let Some(claim) = self.claims.get_mut(client_id).filter(|it| !it.is_publisher) else {
+            return;
+        };
+        claim.is_publisher = !record.positions.is_empty() && Safeguard::LateWrites.holds();
+        if claim.is_publisher
+            && let State::Loading { since, .. } = claim.state
+        {
+            claim.state = State::Waiting { since };
+        }
+    }
+
     pub fn has_claims(&self) -> bool {
         !self.claims.is_empty()
     }
@@ -368,10 +399,17 @@ impl RemoteSessions {
             if !self.checks.covers_or_fails(since) {
                 continue;
             }
-            let has_to_answer =
-                |entry: &Entry| entry.role != Role::Giver && !self.offline.contains(&entry.node);
-            if now < since + HANDOVER_TIMEOUT && self.copies.current(client_id).any(has_to_answer) {
-                next = earlier(next, Some(since + HANDOVER_TIMEOUT));
+            let deadline = |entry: &Entry| match (entry.role, self.offline.contains(&entry.node)) {
+                (Role::Holder, true) if claim.is_publisher => {
+                    self.silenced_at.min(Some(since + PUBLISHER_TIMEOUT))
+                }
+                (Role::Holder, false) if claim.is_publisher => Some(since + PUBLISHER_TIMEOUT),
+                (Role::Giver, _) | (_, true) => None,
+                (_, false) => Some(since + HANDOVER_TIMEOUT),
+            };
+            let until = self.copies.current(client_id).filter_map(deadline).max();
+            if until > Some(now) {
+                next = earlier(next, until);
             } else if let Some(source) = self.copies.source(client_id) {
                 claim.state = State::Loading { since, source: source.clone() };
                 self.to_read.push(client_id.clone());
@@ -436,36 +474,4 @@ impl RemoteSessions {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn sees(remote: &mut RemoteSessions, client_id: &str, epoch: u32) {
-        let (node, role, seen_at) = (NodeId(3), Role::Holder, weir_net::runtime::now());
-        let (offset, session_id, owner) = (0, epoch.into(), None);
-        let entry = Entry {
-            node,
-            offset,
-            session_id,
-            epoch,
-            role,
-            owner,
-            seen_at,
-            client_seen_ms: 0,
-            is_stale: false,
-        };
-        remote.on_record(Seen { node, client_id, entry: Some(entry), connected_as: None });
-    }
-
-    #[test]
-    fn a_claim_for_a_waiting_client_outranks_a_simultaneous_adoption() {
-        let client_id: Rc<str> = "device".into();
-        let [mut claimant, mut adopter] = [1, 2].map(|it| RemoteSessions::new(NodeId(it), true));
-        sees(&mut claimant, &client_id, 4);
-        sees(&mut adopter, &client_id, 4);
-        sees(&mut adopter, "another device", 90);
-        claimant.claim(&client_id);
-        adopter.adopt(&client_id);
-        assert_eq!(adopter.unwritten_epoch(&client_id), Some(5));
-        assert_eq!(claimant.unwritten_epoch(&client_id), Some(6));
-    }
-}
+mod tests;
