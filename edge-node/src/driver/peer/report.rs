@@ -16,7 +16,8 @@
 //! since then takes the median from a peer that knows more clocks.
 
 use super::Peers;
-use std::time::{Duration, Instant};
+use std::collections::VecDeque;
+use std::time::Instant;
 use weir_net::runtime::{lock, wall_ms};
 use weir_protocol::small::SmallMap;
 use weir_protocol::types::NodeId;
@@ -26,11 +27,8 @@ const FORMAT: u8 = 1;
 /// Earlier releases tell of no trial, and may send no ping while their link is busy.
 const TRIALS_VERSION: u16 = 11;
 
-/// A ping that is later than this was not delayed: its sender's clock has been set back.
-const DELAY_MAX_MS: i64 = 2_000;
-
-/// Time after which a delayed ping replaces a prompt one anyway, since clocks drift.
-const READING_AGE_MAX: Duration = Duration::from_secs(60);
+/// The pings of a minute. Older ones are forgotten, since clocks drift.
+const READINGS_MAX: usize = 60;
 
 /// A gateway whose clock is this close to the site's uses its own.
 const AGREES_WITHIN_MS: u64 = 20;
@@ -38,8 +36,8 @@ const AGREES_WITHIN_MS: u64 = 20;
 /// The contents of a peer's latest ping.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
-    /// A reading of its clock, from the ping that was delayed least.
-    clock: Option<(Instant, i64)>,
+    /// The readings of its clock in its last pings, each with the time of arrival.
+    readings: VecDeque<(Instant, i64)>,
     /// The number of clocks that it knows, and their median minus its own.
     median: (u8, i64),
     /// Its connections, each with its relay if it is not direct.
@@ -57,19 +55,22 @@ impl Report {
         self.is_settled = links.as_chunks::<8>().1 != [1];
         let clock_ms = i64::from_be_bytes(*clock_ms);
         self.median = (*count, i64::from_be_bytes(*median_ms).saturating_sub(clock_ms));
-        let delay_ms = self.clock_ms(now).map_or(0, |known| known.saturating_sub(clock_ms));
-        let is_recent = self.clock.is_some_and(|(at, _)| now < at + READING_AGE_MAX);
-        if !is_recent || !(1..DELAY_MAX_MS).contains(&delay_ms) {
-            self.clock = Some((now, clock_ms));
+        // Pings stay in order however late they are, so only a clock that is set back goes back.
+        if self.readings.back().is_some_and(|(_, last_ms)| clock_ms < *last_ms) {
+            self.readings.clear();
+        } else if self.readings.len() == READINGS_MAX {
+            self.readings.pop_front();
         }
+        self.readings.push_back((now, clock_ms));
         let ids: Vec<_> = links.as_chunks().0.iter().map(|id| i32::from_be_bytes(*id)).collect();
         let link =
             |[node, relay]: &[i32; 2]| (NodeId(*node), (*relay >= 0).then_some(NodeId(*relay)));
         self.links = ids.as_chunks().0.iter().map(link).collect();
     }
 
+    /// Its clock, according to the ping that was delayed least.
     fn clock_ms(&self, now: Instant) -> Option<i64> {
-        self.clock.map(|reading| run_on(reading, now))
+        self.readings.iter().map(|reading| run_on(*reading, now)).max()
     }
 
     pub fn reaches_directly(&self, node: NodeId) -> bool {
@@ -143,7 +144,8 @@ impl Clocks {
         now: Instant,
         own_ms: i64,
     ) -> (i64, i64) {
-        self.0.extend(reports.clone().filter_map(|(node, report)| Some((node, report.clock?))));
+        let reading = |(node, it): (NodeId, &Report)| Some((node, (now, it.clock_ms(now)?)));
+        self.0.extend(reports.clone().filter_map(reading));
         let (count, median_ms, spread_ms) = self.median(now, own_ms);
         let wiser = reports.map(|(_, report)| report).filter(|report| report.median.0 > count);
         let theirs = wiser.max_by_key(|report| report.median.0).and_then(|report| {
@@ -170,6 +172,7 @@ fn run_on((at, clock_ms): (Instant, i64), now: Instant) -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::time::Duration;
 
     #[test]
     fn a_delayed_ping_does_not_move_a_clock_but_a_step_does() {
@@ -183,6 +186,30 @@ mod tests {
         assert_eq!(clock_after(1, 50_700), Some(51_000));
         assert_eq!(clock_after(2, 9_000), Some(9_000));
         assert_eq!(clock_after(3, 70_000), Some(70_000));
+    }
+
+    #[test]
+    fn pings_that_wait_for_a_cut_to_end_do_not_move_a_clock() {
+        for (from_ms, lasts_ms) in [(500, 2_900), (59_500, 1_200), (70_900, 2_700), (900, 15_500)] {
+            let (start, mut report) = (Instant::now(), Report::default());
+            let cut = from_ms..from_ms + lasts_ms;
+            for sent_ms in (0..100_000).step_by(1_000) {
+                let at_ms = if cut.contains(&sent_ms) { cut.end } else { sent_ms };
+                let now = start + Duration::from_millis(at_ms as u64);
+                report.update(&ping(sent_ms, sent_ms, 1), now);
+                assert_eq!(report.clock_ms(now), Some(at_ms), "{cut:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_clock_that_runs_slow_is_followed_within_a_minute() {
+        let (start, mut report) = (Instant::now(), Report::default());
+        for second in 0..600 {
+            let (now, clock_ms) = (start + Duration::from_secs(second), 999 * second as i64);
+            report.update(&ping(clock_ms, clock_ms, 1), now);
+            assert_eq!(report.clock_ms(now), Some(clock_ms + second.min(59) as i64));
+        }
     }
 
     const RIGHT_MS: i64 = 1_800_000_000_000;
