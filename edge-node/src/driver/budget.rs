@@ -188,7 +188,7 @@ impl Budget {
     }
 
     /// Also wakes the waiters that cannot read yet, so that they record that they have not stalled.
-    fn wake_all(&self) {
+    pub fn wake_all(&self) {
         for waiter in self.waiting.borrow().values() {
             waiter.waker.wake_by_ref();
         }

@@ -346,6 +346,9 @@ impl Driver {
         }
         let seconds = u32::try_from(self.clock.now().0 / 1_000_000_000).unwrap_or(u32::MAX);
         shared.seconds.set(seconds);
+        if shared.budget.is_backlogged() {
+            shared.budget.wake_all();
+        }
         let short = shared.is_short_of_memory();
         if short || seconds.is_multiple_of(PROGRESS_CHECK_SECONDS) {
             let stall_max = if short { STALL_SECONDS_SHORT } else { STALL_SECONDS_MAX };

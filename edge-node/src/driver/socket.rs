@@ -55,7 +55,7 @@ pub struct Socket {
     muted: Cell<bool>,
     stalled: Cell<bool>,
     has_partial_frame: Cell<bool>,
-    /// The time of the last read or write, in the driver's coarse seconds.
+    /// The time of the last read, write or wait for the node, in the driver's coarse seconds.
     moved_at: Cell<u32>,
     waker: RefCell<Option<Waker>>,
 }
@@ -98,6 +98,9 @@ impl Socket {
 
     /// Completes the oldest in-flight request, and returns the budget bytes that it held.
     pub fn complete_request(&self, reply: Option<Frame>, shared: &Shared) -> usize {
+        if self.unsent_bytes.get() == 0 {
+            self.moved_at.set(shared.seconds.get());
+        }
         if let Some(frame) = reply {
             self.unsent_bytes.set(self.unsent_bytes.get() + frame.len());
             shared.replied(frame.len());
@@ -135,8 +138,8 @@ impl Socket {
     /// seconds.
     pub fn check_progress(&self, now: u32, stall_max: u32, idle_max: u32) {
         let still = now.saturating_sub(self.moved_at.get());
-        // A muted client cannot finish its frame, so that is not a stall.
-        let is_read = !self.muted.get();
+        // A client that is not read cannot finish its frame, so that is not a stall.
+        let is_read = !self.muted.get() && self.in_flight.borrow().len() < REQUESTS_IN_FLIGHT_MAX;
         let mid_way = is_read && self.has_partial_frame.get() || self.unsent_bytes.get() > 0;
         let idle = !mid_way && self.in_flight.borrow().is_empty();
         let waited = self.awaits_login_since.get().map_or(0, |since| now.saturating_sub(since));
@@ -347,4 +350,54 @@ fn describe(BadSize { claimed }: BadSize) -> String {
         _ => &limit,
     };
     reason.to_string()
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::super::budget::Budget;
+    use super::*;
+    use std::net::{TcpListener, TcpStream};
+    use weir_net::auth::Authority;
+
+    const REQUEST: &[u8] = b"\0\0\0\x02hi";
+
+    /// A connection that has received these bytes at second 0.
+    fn socket_with(bytes: &[u8]) -> (Rc<Socket>, Shared) {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let peer = listener.local_addr().unwrap();
+        let stream = Stream::new(TcpStream::connect(peer).unwrap(), Default::default()).unwrap();
+        let socket = Socket::new(ConnId(1), peer, stream, None, 0);
+        let budget = Rc::new(Budget::new(1 << 20));
+        let shared = Shared::new(Default::default(), budget, Authority::new(&[0; 32]), 1 << 28);
+        socket.logged_in();
+        socket.take(bytes, &shared, &mut FrameReader::default()).unwrap();
+        (socket, shared)
+    }
+
+    fn is_stalled_at(socket: &Socket, now: u32) -> bool {
+        socket.check_progress(now, 5, 600);
+        socket.stalled.get()
+    }
+
+    #[test]
+    fn a_client_has_time_to_read_a_response_that_it_has_waited_for() {
+        let (socket, shared) = socket_with(&REQUEST.repeat(2));
+        for now in [30, 35] {
+            shared.seconds.set(now);
+            socket.complete_request(Some(Frame(vec![Bytes::from(REQUEST)])), &shared);
+            assert!(!is_stalled_at(&socket, now));
+        }
+        assert!(is_stalled_at(&socket, 36), "the first response is still unread");
+    }
+
+    #[test]
+    fn a_frame_does_not_stall_while_it_waits_for_earlier_requests() {
+        let bytes = REQUEST.repeat(REQUESTS_IN_FLIGHT_MAX + 1);
+        let (socket, shared) = socket_with(&bytes[..bytes.len() - 1]);
+        assert!(!is_stalled_at(&socket, 30));
+        shared.seconds.set(30);
+        socket.complete_request(None, &shared);
+        assert_eq!([35, 36].map(|now| is_stalled_at(&socket, now)), [false, true]);
+    }
 }
