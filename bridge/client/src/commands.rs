@@ -87,6 +87,8 @@ pub enum Step {
     Answered { client: String, qos: u8, time_ms: i64, is_rejected: bool },
     /// This gateway has no subscriber for it, and is one of so many that might have one.
     Unmatched { gateways: u32 },
+    /// It has expired since the last `Sending`, and was not sent after all.
+    Withdrawn,
 }
 
 impl Tag {
@@ -178,6 +180,7 @@ mod tests {
             Delivery { node: 1, entry: (5, 6), command, mqtt_topic, recipient: 7, audience, step };
         let stored = b"\x01\0\x02\x0a\x06\x01\x01c\x04\x0e\x12\x01t\x07\x01\x08\x01\x01p\x02\x08\0";
         assert_eq!(Event::Delivery(delivery).encode(), stored);
+        assert_eq!(postcard::from_bytes(&[3]), Ok(Step::Withdrawn));
         let resumed = Event::Resumed { topic: "c".into(), restore: 3, due: vec![(0, 1..2)] };
         assert_eq!(resumed.encode(), b"\x01\x01\x01c\x06\x01\0\x02\x04");
     }

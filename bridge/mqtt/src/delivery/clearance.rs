@@ -139,6 +139,11 @@ impl Clearing<'_> {
         if clearance == Clearance::Hold && !std::mem::replace(&mut self.clearances.has_held, true) {
             self.journal.wake();
         }
+        if clearance == Clearance::Skip
+            && let Some(offset) = command_offset(entry, &entry.message())
+        {
+            self.journal.withdraw((offset, &entry.message()), to.name);
+        }
         let Clearance::Send(timed) = clearance else { return clearance };
         let Some(offset) = command_offset(entry, &timed) else { return clearance };
         let message = entry.message();
@@ -154,8 +159,11 @@ impl Clearing<'_> {
         let needs_event = message.tag().is_some() || to.qos == 2 && !to.is_persistent;
         let is_stored = offset < self.log.durable()
             && (!needs_event || self.journal.announce((offset, &message), to));
-        let may_go = is_stored || self.is_unwritable || self.log.cut_id().is_some();
-        if may_go { clearance } else { Clearance::Wait }
+        if !is_stored && !self.is_unwritable && self.log.cut_id().is_none() {
+            return Clearance::Wait;
+        }
+        self.journal.release((offset, &message), to.name);
+        clearance
     }
 
     /// Decides on a subscriber's next message. Never returns [`Clearance::Hold`].
@@ -253,4 +261,33 @@ impl Delivery {
 /// has asked for the past.
 fn command_offset(entry: &Entry, message: &Message) -> Option<i64> {
     entry.origin().log_offset().filter(|_| message.is_command())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::entry::Origin;
+    use super::super::message::Audience;
+    use super::*;
+
+    #[test]
+    fn an_expired_command_is_withdrawn_only_if_it_was_never_let_go() {
+        for was_sent in [false, true] {
+            let (clock, mut log) = (Clock { now: Instant::now(), wall_ms: 0 }, Log::default());
+            log.advance(1, 0);
+            let (clearances, journal) = (&mut Clearances::default(), &mut Journal::new(1));
+            let mut it = Clearing { clearances, journal, log: &log, is_unwritable: false, clock };
+            let command =
+                Message { audience: Audience::Devices, expiry: Some(2), ..Message::default() };
+            let entry = Entry::new(&command, Origin::in_log(0), clock.now);
+            let pump = Recipient { name: "pump", qos: 2, is_persistent: false };
+            assert_eq!(it.clear(&entry, pump), Clearance::Wait);
+            it.journal.written(Some(1));
+            if was_sent {
+                assert_eq!(it.clear(&entry, pump), Clearance::Send(command));
+            }
+            it.clock.wall_ms = 5_000;
+            assert_eq!(it.clear(&entry, pump), Clearance::Skip);
+            assert_eq!(it.journal.is_settled(), was_sent);
+        }
+    }
 }

@@ -3,6 +3,7 @@
 //! | step | journal | the command |
 //! |---|---|---|
 //! | its turn comes | `Sending`, if mirrored, or QoS 2 to a clean session | waits for that |
+//! | it expires during that wait | `Withdrawn` | is not sent |
 //! | the client answers | `Answered`, at once | is never sent to that client again |
 //! | no subscription matches a mirrored one | `Unmatched` | |
 //!
@@ -55,6 +56,8 @@ pub(crate) struct Journal {
 struct Mark {
     /// The count of written events that includes this run's `Sending`.
     sending: Option<u64>,
+    /// Whether the command has been let go since then.
+    is_released: bool,
     /// Whether a new session must not get the command.
     is_spent: bool,
     is_answered: bool,
@@ -147,6 +150,21 @@ impl Journal {
         sending <= self.written || self.is_failing
     }
 
+    /// Notes that a command may go, so that it can no longer be withdrawn.
+    pub(super) fn release(&mut self, entry: (i64, &Message), name: &str) {
+        self.marks
+            .entry((key_of(entry), recipient_of(name)))
+            .and_modify(|it| it.is_released = true);
+    }
+
+    /// Takes this run's `Sending` back, if the command has been waiting ever since.
+    pub(super) fn withdraw(&mut self, entry: (i64, &Message), name: &str) {
+        let mark = self.marks.get_mut(&(key_of(entry), recipient_of(name)));
+        if mark.is_some_and(|it| !it.is_released && it.sending.take().is_some()) {
+            self.push(self.event(entry, name, Step::Withdrawn));
+        }
+    }
+
     /// Notes that a command was sent. With QoS 0, call [`Journal::answered`] next.
     pub(super) fn sent(&mut self, packet: (Key, u16), entry: &Entry, to: Recipient) {
         let Some(offset) = entry.origin().log_offset() else { return };
@@ -225,6 +243,7 @@ impl Journal {
             Step::Sending { qos } => (qos != 1, false),
             Step::Answered { .. } => (true, true),
             Step::Unmatched { gateways } => return gateways == 1,
+            Step::Withdrawn => return false,
         };
         let mark = self.mark(event.entry, event.recipient);
         (mark.is_spent, mark.is_answered) =

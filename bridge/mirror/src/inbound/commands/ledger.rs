@@ -70,6 +70,10 @@ struct Open {
     /// The start of its current wait in this process.
     #[serde(skip)]
     since: Option<Instant>,
+    /// The gateways and recipients that it was about to be sent to. Empty if anything else suggests
+    /// that it was sent, so that no withdrawal can end the doubt.
+    #[serde(skip)]
+    announced: Vec<(i32, u64)>,
 }
 
 impl Ledger {
@@ -118,7 +122,8 @@ impl Ledger {
                 let answer = Some(Answer { client, mqtt_topic, qos: *qos, time: *time_ms });
                 return Some(Receipt { answer, ..Receipt::new(key, Some(id.timestamp), outcome) });
             }
-            (Step::Sending { .. }, Some(open)) => (open.may_be_sent, open.since) = (true, None),
+            (Step::Sending { .. }, Some(open)) => open.announce((event.node, event.recipient)),
+            (Step::Withdrawn, Some(open)) => open.withdraw((event.node, event.recipient)),
             (Step::Unmatched { gateways }, Some(open)) => {
                 open.unmatched.retain(|node| *node != event.node);
                 open.unmatched.push(event.node);
@@ -133,7 +138,7 @@ impl Ledger {
 
     /// Notes that the journal has lost events before they were read.
     pub fn doubt_all(&mut self) {
-        self.open.values_mut().for_each(|open| open.may_be_sent = true);
+        self.open.values_mut().for_each(Open::doubt);
     }
 
     /// Closes the commands whose outcome is clear by now. The journal must have been read after
@@ -198,7 +203,7 @@ impl Ledger {
                 true => due.push(key.1),
                 false => open.decide(Outcome::Unknown, Some(CARD_LOST)),
             }
-            open.may_be_sent = true;
+            open.doubt();
         }
         ranges(due.into_iter())
     }
@@ -221,6 +226,25 @@ impl Ledger {
 }
 
 impl Open {
+    fn doubt(&mut self) {
+        (self.may_be_sent, self.announced) = (true, Vec::new());
+    }
+
+    fn announce(&mut self, to: (i32, u64)) {
+        self.since = None;
+        // A repeat can follow a restart, before which the command may have been sent.
+        if self.announced.contains(&to) || self.may_be_sent && self.announced.is_empty() {
+            return self.doubt();
+        }
+        self.may_be_sent = true;
+        self.announced.push(to);
+    }
+
+    fn withdraw(&mut self, to: (i32, u64)) {
+        self.may_be_sent &= self.announced != [to];
+        self.announced.retain(|other| *other != to);
+    }
+
     /// The first decision holds. One that says that no client has the command is doubted if some
     /// may have it.
     fn decide(&mut self, outcome: Outcome, reason: Option<&str>) {
@@ -276,6 +300,29 @@ mod tests {
         assert_eq!(closed(&mut ledger, now, 2_999), [(2, Outcome::NoSubscriber)]);
         assert_eq!(closed(&mut ledger, now, 3_000), [(1, Outcome::Expired)]);
         assert_eq!(closed(&mut ledger, now + ANSWER_WITHIN, 3_000), [(0, Outcome::Unknown)]);
+    }
+
+    #[test]
+    fn a_command_has_expired_if_every_attempt_to_send_it_was_withdrawn() {
+        let cases: [(&[i32], &[i32], bool, Outcome); 5] = [
+            (&[1], &[1], false, Outcome::Expired),
+            (&[1, 2], &[1, 2], false, Outcome::Expired),
+            (&[1, 2], &[1, 1], false, Outcome::Unknown),
+            (&[1, 1], &[1, 1], false, Outcome::Unknown),
+            (&[1], &[1], true, Outcome::Unknown),
+        ];
+        for (sending, withdrawn, has_gap, outcome) in cases {
+            let (mut ledger, now) = (taken(0..1), Instant::now());
+            if has_gap {
+                ledger.doubt_all();
+            }
+            let sending = sending.iter().map(|node| event(*node, 0, Step::Sending { qos: 2 }));
+            for event in sending.chain(withdrawn.iter().map(|it| event(*it, 0, Step::Withdrawn))) {
+                ledger.apply(&event);
+            }
+            assert_eq!(closed(&mut ledger, now, 0), []);
+            assert_eq!(closed(&mut ledger, now + ANSWER_WITHIN, 3_000), [(0, outcome)]);
+        }
     }
 
     #[test]
