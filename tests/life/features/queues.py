@@ -40,6 +40,17 @@ def flood(life):
         offered[message].clear()
     subscriber.connect()
     life.check()
+    # A full disk may have cost all of them, and a loss is told only with the next message.
+    publisher = Publisher(life)
+    publisher.finish([publisher.draw("flood/end", 1)])
+    messages = list(offered)
+
+    def assert_last_message_arrives():
+        review(life)
+        if messages[-1] not in subscriber.received:
+            raise NotYet(f"{subscriber} gets no new message after its queue has overflowed")
+
+    eventually(assert_last_message_arrives, PROMISE)
     return subscriber, messages
 
 
