@@ -13,11 +13,13 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from .brokers import Mosquitto, Weir
-from .checks import DIFFERENCES, Comparison, check_promise
+from .checks import DIFFERENCES, Comparison, check_promise, has_queued_qos_0
 from .script import FAR, NEAR, Script
 from .world import World
 
 MANUAL = Path(__file__).parents[2] / "edge-node/docs/from-mosquitto.md"
+# Mosquitto plays a script again if a race has spoilt its recording. Weir plays only once.
+ATTEMPTS = 3
 
 
 def run_seed(options, seed):
@@ -25,13 +27,19 @@ def run_seed(options, seed):
     script, directory = Script(seed), Path(tempfile.mkdtemp(prefix=f"bridged-{seed}-"))
     far = options.mosquitto[seed % len(options.mosquitto)]
     nears = [(Weir, options.weir), *((Mosquitto, program) for program in options.mosquitto)]
+
+    def play(number):
+        kind, program = nears[number]
+        for attempt in range(ATTEMPTS):
+            world = World(script, kind, {NEAR: program, FAR: far}, directory / f"{number}.{attempt}")
+            recording = world.play()
+            if kind is Weir or not has_queued_qos_0(script, recording):
+                break
+        return recording
+
     try:
-        worlds = [
-            World(script, kind, {NEAR: program, FAR: far}, directory / str(number))
-            for number, (kind, program) in enumerate(nears)
-        ]
         with ThreadPoolExecutor() as pool:
-            weir, *others = pool.map(World.play, worlds)
+            weir, *others = pool.map(play, range(len(nears)))
         return judge(script, weir, others, directory)
     except Exception:
         print(f"seed {seed} fails; see {directory}\n{traceback.format_exc(-3)}", flush=True)

@@ -56,6 +56,15 @@ def check_promise(script, recording):
             changed.clear()
 
 
+def has_queued_qos_0(script, recording):
+    """Whether a repair has forwarded a QoS 0 message that is not retained. Mosquitto does so if
+    the message happens to arrive during one of its attempts to connect."""
+    messages = [it for it in map(message_of, script.steps) if it and it.side == NEAR]
+    fleeting = {it.payload for it in messages if not it.retain and _bridged_qos(script, it) == 0}
+    repairs = [seen for step, seen in zip(script.steps, recording) if step[0] == "repair"]
+    return any(it[1] in fleeting for seen in repairs for it in seen.received[FAR, MONITOR])
+
+
 def _bridged_qos(script, message):
     return min(message.qos, script.qos.get(flow_of(message.topic), 0))
 
@@ -148,6 +157,10 @@ class Comparison:
             return UNCHANGED if theirs and ours and theirs[0] == ours[0] else TWO_WAY
         if theirs and theirs[0] in self._with_qos_2 and ours:
             return QOS_2
+        if side == FAR and theirs and ours and (theirs[1], ours[1]) == (1, 0):
+            # The newer value overtakes a repeat that Mosquitto has queued, and is then replaced.
+            is_repeat = theirs[0] != ours[0] and theirs[0] in self._once_retained
+            return UNCHANGED if is_repeat else None
         return None if ours else CLEARED
 
     def _allow(self, side, message, reason):
