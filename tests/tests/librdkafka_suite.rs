@@ -20,11 +20,17 @@ const LIST: &str = "librdkafka_suite.txt";
 
 const PASSWORD: &str = "water-21";
 
-/// The output of test 0102 when it loses a race with itself. It resumes one consumer just as that
-/// consumer's session expires, and expects a single rebalance. There are two if the other consumer
-/// rejoins first. This happens in about one run in twenty, with Apache Kafka as well.
-const RACE: &str = "line 361: 0102_static_group_rebalance#consumer-4: \
-                    Expected rebalance event NO_ERROR got _REVOKE_PARTITIONS";
+/// The output of tests that lose a race with themselves.
+const RACES: [&str; 2] = [
+    // Test 0102 resumes one consumer just as that consumer's session expires, and expects a single
+    // rebalance. There are two if the other consumer rejoins first. This happens in about one run
+    // in twenty, with Apache Kafka as well.
+    "line 361: 0102_static_group_rebalance#consumer-4: \
+     Expected rebalance event NO_ERROR got _REVOKE_PARTITIONS",
+    // Test 0086 purges as soon as its first batch is acknowledged (`on_response_received`), and
+    // expects the client's other thread to have sent the second one by then.
+    "Expected message #10 to fail with Local: Purged in flight, not Local: Purged in queue",
+];
 const RACE_RETRIES: usize = 2;
 
 fn suite() -> Option<PathBuf> {
@@ -95,11 +101,11 @@ impl Setting {
         }
     }
 
-    /// Repeats a test that fails with [`RACE`], but not one that fails in any other way.
+    /// Repeats a test that fails with one of [`RACES`], but not one that fails in any other way.
     fn failure_after_retries(&self, test: &(String, String)) -> Option<String> {
         for _ in 0..RACE_RETRIES {
             let output = self.failure(test)?;
-            if !output.contains(RACE) {
+            if !RACES.iter().any(|race| output.contains(race)) {
                 return Some(output);
             }
             say(&format!("repeating {} because of its known race", test.0));
