@@ -174,8 +174,9 @@ impl Client {
             let host = HeaderValue::try_from(self.base.host_header(port));
             let host = host.map_err(|_| Error::new(ErrorKind::Invalid, "invalid host name"))?;
             // Small servers expect `Content-Length` in this spelling, and the request in one piece.
+            // Without vectored writes, hyper copies each body into a buffer that never shrinks.
             let mut builder = http1::Builder::new();
-            builder.title_case_headers(true).writev(false).max_buf_size(HEAD_BYTES_MAX);
+            builder.title_case_headers(true).writev(true).max_buf_size(HEAD_BYTES_MAX);
             let (sender, driver) = builder.handshake(FuturesIo::new(stream)).await?;
             Ok(Connection { sender, driver: Some(driver), host })
         })
