@@ -114,7 +114,7 @@ impl Hub {
             }
             Ok(Target { partition, .. })
                 if is_lazy && self.ingest.is_saturated(partition)
-                    || self.ingest.is_busy_for(publish.payload.len()) =>
+                    || self.ingest.is_busy_for(publish.payload.len(), self.settings.memory) =>
             {
                 return Ok(Step::Wait(Blocked::Queue(partition)));
             }

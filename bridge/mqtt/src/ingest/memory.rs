@@ -21,6 +21,7 @@
 //! against the memory for MQTT input, so enough of them also hold up other clients' large packets.
 
 use super::{Ingest, PartitionHandle};
+use weir_protocol::limits::Memory;
 
 /// Maximum number of queued bytes, not counting the last record of each partition.
 pub(crate) const QUEUED_BYTES_MAX: usize = 8 << 20;
@@ -89,12 +90,12 @@ impl Ingest {
             && partition.is_moving()
     }
 
-    /// Whether a record of this size should wait because it is large and two large batches are
-    /// already queued or in flight. Two keep the disk busy, and more would only use memory.
-    pub fn is_busy_for(&self, bytes: usize) -> bool {
+    /// Whether a record of this size should wait because it is large and enough large batches are
+    /// already queued or in flight.
+    pub fn is_busy_for(&self, bytes: usize, memory: Memory) -> bool {
         let moving = self.partitions.iter().filter(|partition| partition.is_moving());
-        let mut large = moving.flat_map(|it| it.batch_sizes()).filter(|it| *it >= LARGE_BYTES);
-        bytes >= LARGE_BYTES && large.nth(1).is_some()
+        let large = moving.flat_map(|it| it.batch_sizes()).filter(|it| *it >= LARGE_BYTES);
+        bytes >= LARGE_BYTES && large.count() >= memory.mqtt_large_batches()
     }
 
     /// Whether publishers that are blocked on a partition should retry. This requires a fair amount
@@ -137,6 +138,8 @@ mod tests {
         handles: Vec<PartitionHandle>,
         /// Whether each partition is without a leader.
         offline: Vec<bool>,
+        /// The response of the others.
+        error: ErrorCode,
         pushed: Vec<usize>,
         durable: usize,
         now: Instant,
@@ -160,6 +163,7 @@ mod tests {
                 ingest,
                 handles: (0..partitions).map(PartitionHandle::new).collect(),
                 offline: (0..partitions).map(|_| rng.percent(40)).collect(),
+                error: ErrorCode::NONE,
                 pushed: vec![0; partitions],
                 durable: 0,
                 now,
@@ -209,7 +213,7 @@ mod tests {
                 let answer = |index: i32| {
                     let offline = self.offline[index as usize];
                     let error_code =
-                        if offline { ErrorCode::NOT_LEADER_OR_FOLLOWER } else { ErrorCode::NONE };
+                        if offline { ErrorCode::NOT_LEADER_OR_FOLLOWER } else { self.error };
                     PartitionProduceResponse { index, error_code, ..Default::default() }
                 };
                 let partition_responses =
@@ -279,14 +283,29 @@ mod tests {
         let mut world = World::new(1, Ingest::has_capacity);
         let value = vec![0; LARGE_BYTES];
         let record = Record { timestamp: 1, key: b"k", value: Some(&value), headers: &[] };
-        for _ in 0..2 {
-            assert!(!world.ingest.is_busy_for(LARGE_BYTES));
+        let is_busy = |world: &World, bytes| {
+            [Memory::SMALLEST, Memory::default()].map(|it| world.ingest.is_busy_for(bytes, it))
+        };
+        for count in 0..2 {
+            assert_eq!(is_busy(&world, LARGE_BYTES), [count == 1, false]);
             world.ingest.push(world.handles[0], &record, AckToken::Untracked, world.now);
         }
-        assert!(world.ingest.is_busy_for(LARGE_BYTES) && !world.ingest.is_busy_for(100));
+        assert_eq!([LARGE_BYTES, 100].map(|bytes| is_busy(&world, bytes)), [[true; 2], [false; 2]]);
         world.offline.fill(true);
         world.respond();
-        assert!(!world.ingest.is_busy_for(LARGE_BYTES));
+        assert_eq!(is_busy(&world, LARGE_BYTES), [false; 2]);
+    }
+
+    #[test]
+    fn a_large_record_keeps_its_turn_while_the_limit_of_its_topic_is_raised() {
+        let mut world = World::new(1, Ingest::has_capacity);
+        let value = vec![0; LARGE_BYTES];
+        let record = Record { timestamp: 1, key: b"k", value: Some(&value), headers: &[] };
+        world.ingest.push(world.handles[0], &record, AckToken::Untracked, world.now);
+        (world.offline[0], world.error) = (false, ErrorCode::MESSAGE_TOO_LARGE);
+        world.respond();
+        assert!(world.ingest.next_to_open().is_some_and(|it| it.batch_bytes.is_some()));
+        assert!(world.ingest.is_busy_for(LARGE_BYTES, Memory::SMALLEST));
     }
 
     #[test]

@@ -74,6 +74,12 @@ impl Memory {
         (self.bytes / 16).min(16 * MIB)
     }
 
+    /// Large MQTT messages that are being stored. Two keep the disk busy. Each is copied into a
+    /// commit, and beside the input and the responses, the smallest board has headroom for one.
+    pub fn mqtt_large_batches(self) -> usize {
+        if self.bytes < 192 * MIB { 1 } else { 2 }
+    }
+
     /// Bytes of large messages that MQTT subscribers have not read yet. One message may exceed it.
     pub fn mqtt_large_output_bytes(self) -> usize {
         (self.bytes / 16).min(32 * MIB)

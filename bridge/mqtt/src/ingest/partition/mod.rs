@@ -210,9 +210,9 @@ impl Partition {
         self.sealed_bytes = self.queue.iter().map(|batch| batch.bytes.len()).sum();
     }
 
-    /// Whether its batches are being accepted.
+    /// Whether its batches are being accepted, or will be once they fit their topic's size limit.
     pub fn is_moving(&self) -> bool {
-        self.retry.is_none()
+        self.retry.as_ref().is_none_or(|retry| retry.error == ErrorCode::MESSAGE_TOO_LARGE)
     }
 
     /// Whether a batch can be sent now.
