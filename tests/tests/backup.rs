@@ -225,7 +225,14 @@ fn keys_are_restored_only_with_their_passphrase() {
     let (right, wrong) = (file(&gateway, "right", "wa ter\n"), file(&gateway, "wrong", "water"));
     let (copy, data) = (gateway.folder().join("copy"), gateway.data());
     let read = |name: &str| fs::read_to_string(data.join("tls").join(name)).unwrap();
-    let before = ["ca.pem", "ca.key", "server.pem"].map(read);
+    // The gateway reissues its certificate, for the same key, when another test adds an address.
+    let keys = || {
+        let server = read("server.pem");
+        let (_, key) = server.split_once("-----END CERTIFICATE-----").unwrap();
+        assert!(key.contains("PRIVATE KEY"), "{server}");
+        [read("ca.pem"), read("ca.key"), key.into()]
+    };
+    let before = keys();
     let ca = file(&gateway, "ca.pem", &before[0]);
     let with_keys = ["backup", copy.to_str().unwrap(), "--keys", "--passphrase-file", &right];
     gateway.weir(&[&with_keys[..], &["--http", &address, "--ca", &ca]].concat()).success();
@@ -245,8 +252,9 @@ fn keys_are_restored_only_with_their_passphrase() {
     let restored = json(restore(&copy, &data, &["--passphrase-file", &right, "--json"]));
     assert_eq!((&restored["keys"], &restored["ca_missing"]), (&true.into(), &false.into()));
     assert_eq!(fs::metadata(data.join("tls/ca.key")).unwrap().permissions().mode() & 0o077, 0);
+    assert_eq!(keys(), before);
     gateway.start();
-    assert_eq!(["ca.pem", "ca.key", "server.pem"].map(read), before);
+    assert_eq!(keys(), before);
     gateway.weir(&["status", "--http", &address, "--ca", &ca]).success();
     assert!(!gateway.log().contains(NEW_CA), "{}", gateway.log());
 }
