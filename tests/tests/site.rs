@@ -27,8 +27,8 @@ fn check(site: &Site, topic: &str, producer: Client) {
     check_by(site, topic, producer, &[]);
 }
 
-/// The same by a reader with these settings.
-fn check_by(site: &Site, topic: &str, producer: Client, configs: &[&str]) {
+/// The same by a reader with these settings. Returns the records that it has read.
+fn check_by(site: &Site, topic: &str, producer: Client, configs: &[&str]) -> ledger::Log {
     let told = producer.end(None, PATIENCE);
     let args = [&[topic], configs].concat();
     let reader = Client::of_site("reader", "read", &site.bootstrap(), &args);
@@ -36,6 +36,7 @@ fn check_by(site: &Site, topic: &str, producer: Client, configs: &[&str]) {
     assert!(acked.len() > 100, "{told:?}");
     ledger::nothing_acknowledged_is_lost(topic, &acked, &log).unwrap();
     ledger::order_is_kept(topic, &log).unwrap();
+    log
 }
 
 #[test]
@@ -86,15 +87,24 @@ fn of_two_gateways_and_a_witness_one_goes_on() {
 fn with_too_few_replicas_in_sync_records_are_refused_until_they_are_back() {
     let mut site = Site::with_witness("site-min").started();
     site.create("t", 2, 2, 2);
-    let producer = producer(&site, "t", "retries=0");
+    let producer = producer(&site, "t", "enable.idempotence=true");
+    // This one shows the refusals, and has no order to keep. librdkafka resends a batch after a
+    // change of leader even without retries (`incr_retry` in `rd_kafka_handle_Produce_error`), and
+    // a later batch can overtake it.
+    let args = ["t", "hasty", "2", "100", "retries=0"];
+    let hasty = Client::of_site("hasty", "produce", &site.bootstrap(), &args);
     goes_on(&producer, "at first");
+    goes_on(&hasty, "at first");
     site.kill(2);
     wait_for("records are refused", WHOLE, || {
-        (producer.count("NOT_ENOUGH_REPLICAS") > 20).then_some(())
+        (hasty.count("NOT_ENOUGH_REPLICAS") > 20).then_some(())
     });
     site.make_whole(&[("t", 2)]);
     goes_on(&producer, "when both are back");
-    check(&site, "t", producer);
+    goes_on(&hasty, "when both are back");
+    let acked = ledger::acked(&hasty.end(None, PATIENCE));
+    let log = check_by(&site, "t", producer, &[]);
+    ledger::nothing_acknowledged_is_lost("hasty", &acked, &log).unwrap();
 }
 
 #[test]
