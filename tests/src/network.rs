@@ -9,6 +9,8 @@
 
 use crate::tools;
 use std::ffi::OsString;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -18,6 +20,8 @@ pub struct Network {
     /// The names of the namespaces and links, or `None` if loopback addresses are used.
     spaces: Option<Spaces>,
     subnet: String,
+    /// Keeps the tests of other processes out of the subnet.
+    _claim: UnixDatagram,
 }
 
 #[derive(Debug)]
@@ -46,6 +50,7 @@ impl Network {
     pub fn new(count: usize) -> Network {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let (pid, number) = (std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
+        let (index, _claim) = claim_subnet(pid + number * 37);
         remove_leftovers();
         let spaces = Spaces {
             prefix: format!("weir-{pid}-{number}"),
@@ -54,16 +59,16 @@ impl Network {
             count,
         };
         // Addresses that RFC 2544 sets aside for tests of networks.
-        let subnet = format!("198.{}.{}", 18 + (pid >> 8 & 1), (pid + number * 37) & 255);
+        let subnet = format!("198.{}.{}", 18 + index / 256, index % 256);
         // Made first, so that what was made is taken away whatever fails.
-        let network = Network { spaces: Some(spaces), subnet };
-        match network.build() {
-            Ok(()) => network,
-            Err(why) => {
-                crate::skipped(&format!("cut links between gateways of a site: {}", why.trim()));
-                let subnet = format!("127.{}.{}", 100 + (pid >> 8 & 127), (pid + number) & 255);
-                Network { spaces: None, subnet }
-            }
+        let network = Network { spaces: Some(spaces), subnet, _claim };
+        let Err(why) = network.build() else { return network };
+        crate::skipped(&format!("cut links between gateways of a site: {}", why.trim()));
+        let (index, _claim) = claim_subnet(index);
+        Network {
+            spaces: None,
+            subnet: format!("127.{}.{}", 100 + index / 256, index % 256),
+            _claim,
         }
     }
 
@@ -208,6 +213,16 @@ pub fn use_private_loopback() {
     if ip("netns list").is_ok() && unsafe { unshare_unsafe(UnshareFlags::NEWNET) }.is_ok() {
         ip("link set lo up").expect("the loopback interface of a new namespace comes up");
     }
+}
+
+/// Claims one of 512 subnets, preferably that of `first`, until the returned socket is closed. Two
+/// bridges with the same subnet would send one test's clients to the other test's gateways.
+fn claim_subnet(first: u32) -> (u32, UnixDatagram) {
+    let claim = |index| {
+        let name = SocketAddr::from_abstract_name(format!("weir-tests-subnet-{index}")).ok()?;
+        Some((index, UnixDatagram::bind_addr(&name).ok()?))
+    };
+    (first..first + 512).find_map(|it| claim(it % 512)).expect("some subnet is free")
 }
 
 /// Ends what runs in a namespace, and takes it away. Its links go with it.
