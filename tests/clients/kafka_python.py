@@ -4,6 +4,7 @@
 The scenario `site NAME PARTITIONS PER_SECOND` is a producer with a ledger, as in site.py.
 """
 import asyncio
+import contextlib
 import os
 import sys
 import threading
@@ -46,21 +47,29 @@ def group():
     a.create_topics([NewTopic(topic, 4, 1)])
     time.sleep(0.5)
     seen, lock, stop = [], threading.Lock(), threading.Event()
+    shares = [0, 0]
 
-    def member():
+    def member(number):
         c = kafka.KafkaConsumer(topic, bootstrap_servers=servers, group_id=topic + "-g",
                                 auto_offset_reset="earliest", enable_auto_commit=False)
         while not stop.is_set():
             for records in c.poll(200).values():
                 with lock:
                     seen.extend((r.partition, r.offset) for r in records)
-            c.commit()
+            # A poll can time out in the middle of a rebalance. The client then refuses to commit until it has polled
+            # again, without asking the broker (`_send_offset_commit_request` in kafka/coordinator/consumer.py).
+            with contextlib.suppress(kafka.errors.RebalanceInProgressError):
+                c.commit()
+                shares[number] = len(c.assignment())
         c.close()
 
-    members = [threading.Thread(target=member) for _ in range(2)]
+    members = [threading.Thread(target=member, args=(n,), daemon=True) for n in range(2)]
     for t in members:
         t.start()
-    time.sleep(4)
+    end = time.time() + 30
+    while shares != [2, 2]:
+        assert time.time() < end, f"the members have {shares} partitions"
+        time.sleep(0.1)
     p = kafka.KafkaProducer(bootstrap_servers=servers, acks="all")
     for i in range(N):
         p.send(topic, b"%d" % i, partition=i % 4)
