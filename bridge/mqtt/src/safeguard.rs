@@ -57,6 +57,8 @@ pub(crate) enum Safeguard {
     LateWrites,
     /// A gateway checks that it still holds a session before it stores its QoS 2 publishes.
     StillHeld,
+    /// A gateway that was frozen or out of touch checks before it continues a QoS 2 exchange.
+    Adoptions,
     /// After a merge, subscriptions get the retained messages that their gateway did not have.
     UnknownRetained,
 }

@@ -23,7 +23,7 @@ use crate::session::Session;
 use crate::slab::Key;
 use crate::status::CutStatus;
 use crate::topics::Internal;
-use std::collections::{HashSet, VecDeque};
+use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::time::{Duration, Instant};
 use weir_client::headers;
 use weir_net::runtime::lock;
@@ -60,8 +60,20 @@ pub(super) struct Site {
     cut_noticed_at: Option<Instant>,
     /// The first and the last time at which the process ran in the site without being suspended.
     awake: Option<(Instant, Instant)>,
+    contact: Contact,
+    /// Sessions whose packets wait until [`Hub::knows_of_adoptions`].
+    held_back: BTreeSet<Key>,
     recent: RecentPublishes,
     alone: Option<Box<Alone>>,
+}
+
+/// Whether the controller counts this gateway as online, as of the last look.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Contact {
+    #[default]
+    Unbroken,
+    Lost,
+    RegainedAt(Instant),
 }
 
 #[derive(Debug)]
@@ -157,6 +169,18 @@ impl Site {
         self.alone.as_ref().is_some_and(|alone| alone.connected.contains(&session_id))
     }
 
+    pub fn hold_back(&mut self, session: Key) {
+        self.held_back.insert(session);
+    }
+
+    pub fn holds_back(&self) -> bool {
+        !self.held_back.is_empty()
+    }
+
+    pub fn take_held_back(&mut self) -> BTreeSet<Key> {
+        std::mem::take(&mut self.held_back)
+    }
+
     pub fn holds_messages(&self) -> bool {
         self.alone.as_ref().is_some_and(|alone| alone.merge.holds_messages)
     }
@@ -212,6 +236,27 @@ impl Hub {
         let (since, last) = unbroken.unwrap_or((now, now));
         self.site.awake = Some((since, last.max(now)));
         since
+    }
+
+    /// Notes whether this gateway is in touch with the controller. Returns whether it is again.
+    pub fn note_contact(&mut self, is_in_touch: bool, now: Instant) -> bool {
+        let is_back = is_in_touch && self.site.contact == Contact::Lost;
+        if is_back {
+            self.site.contact = Contact::RegainedAt(now);
+        } else if !is_in_touch {
+            self.site.contact = Contact::Lost;
+        }
+        is_back
+    }
+
+    /// The time since which the site had no reason to take this gateway for lost, if there is one.
+    pub(super) fn present_since(&mut self, now: Instant) -> Option<Instant> {
+        let awake_since = self.awake_since(now);
+        match self.site.contact {
+            Contact::Unbroken => Some(awake_since),
+            Contact::Lost => None,
+            Contact::RegainedAt(at) => Some(at.max(awake_since)),
+        }
     }
 
     pub fn site_clock(&self, own: Clock) -> Clock {

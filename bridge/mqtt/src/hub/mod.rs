@@ -190,6 +190,7 @@ impl Hub {
         self.advance_sync();
         let claims_due = self.advance_claims();
         self.tick_by(claims_due);
+        self.release_held_back();
         let (delivery, mut outputs) = self.outputs();
         delivery.run_pending(&mut outputs);
         self.run_safekeeping();

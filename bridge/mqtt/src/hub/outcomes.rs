@@ -166,17 +166,33 @@ impl Hub {
             // The will may have been waiting for this position to become durable.
             self.wills.retry_now();
         }
-        let (connection, subscriber) = (session.connection, session.subscriber);
+        if let Some(key) = session.connection.filter(|_| session.is_durable(session.admits)) {
+            self.connected(key);
+        }
+        match self.knows_of_adoptions() {
+            true => self.release_recorded(session_key),
+            false => self.site.hold_back(session_key),
+        }
+    }
+
+    /// Sends the packets that had to wait until [`Hub::knows_of_adoptions`].
+    pub(super) fn release_held_back(&mut self) {
+        if self.site.holds_back() && self.knows_of_adoptions() {
+            self.site.take_held_back().into_iter().for_each(|key| self.release_recorded(key));
+        }
+    }
+
+    /// Sends the packets that have waited for a session's record.
+    fn release_recorded(&mut self, session_key: Key) {
+        let Some(session) = self.sessions.get_mut(session_key) else { return };
+        let (connection, subscriber, version) =
+            (session.connection, session.subscriber, session.durable);
         let mut released = Vec::new();
         while session.releases.front().is_some_and(|(wanted, _)| session.is_durable(*wanted)) {
             released.extend(session.releases.pop_front());
         }
         session.releases.free_if(|releases| releases.is_empty());
-        let admitted = session.is_durable(session.admits);
         let Some(key) = connection else { return };
-        if admitted {
-            self.connected(key);
-        }
         for (_, release) in released {
             match release {
                 Release::Pubcomp(packet_identifier) => self.complete(key, packet_identifier, 0),

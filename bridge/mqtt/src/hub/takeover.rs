@@ -15,7 +15,8 @@
 //! A check reads the other gateways' topics to their ends. A gateway runs one before it answers a
 //! CONNECT, after it has written a claim, and before it stores a will or a session's first QoS 2
 //! publish. So of two gateways that race, at least one sees the other, and a gateway that was
-//! frozen learns what it has lost before it acts. A record is deleted only when its session has
+//! frozen learns what it has lost before it acts. After a freeze or a brief cut, the packets that
+//! wait for a session's record also wait for a check. A record is deleted only when its session has
 //! ended or another gateway holds it, never for a mere claim.
 //!
 //! If the old gateway is offline or does not answer, the session is loaded from its last record,
@@ -71,6 +72,18 @@ impl Hub {
         let first = self.sessions.get_mut(key).and_then(|session| session.positions.first_mut());
         let used_since = first.map_or(awake_since, |it| *it.used_since.get_or_insert(now));
         self.remote.checks().covers_or_fails(used_since.max(awake_since))
+    }
+
+    /// Whether this gateway has read what the others did while they may have taken it for lost.
+    ///
+    /// An adopted session continues from its last record before the adoption. Its client may still
+    /// be connected here, and would get every QoS 2 message twice that it completes meanwhile.
+    pub(super) fn knows_of_adoptions(&mut self) -> bool {
+        if !self.shares_log() || !Safeguard::Adoptions.holds() {
+            return true;
+        }
+        let since = self.present_since(self.clock.now);
+        since.is_some_and(|since| self.remote.checks().covers_or_fails(since))
     }
 
     /// Handles the result of an [`super::Action::CheckSessions`].

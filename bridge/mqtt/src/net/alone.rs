@@ -87,6 +87,9 @@ async fn watch_site(context: &Context) {
         if view.standing == Standing::InSite {
             hub.set_site_time(view.time);
         }
+        if hub.note_contact(view.standing != Standing::CutOff, now) {
+            context.wake();
+        }
         let since = now.checked_sub(STALL_MAX).filter(|since| *since >= awake_since);
         since.is_some_and(|since| hub.is_log_stalled(since))
     };

@@ -70,6 +70,11 @@ impl Context {
         self.hub.borrow_mut()
     }
 
+    /// Schedules a flush, after a change through [`Context::peek`].
+    pub fn wake(&self) {
+        self.changed.notify();
+    }
+
     /// Borrows the hub without scheduling a flush.
     pub fn peek(&self) -> RefMut<'_, Hub> {
         self.hub.borrow_mut()
