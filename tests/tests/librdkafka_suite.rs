@@ -21,7 +21,7 @@ const LIST: &str = "librdkafka_suite.txt";
 const PASSWORD: &str = "water-21";
 
 /// The output of tests that lose a race with themselves.
-const RACES: [&str; 2] = [
+const RACES: [&str; 3] = [
     // Test 0102 resumes one consumer just as that consumer's session expires, and expects a single
     // rebalance. There are two if the other consumer rejoins first. This happens in about one run
     // in twenty, with Apache Kafka as well.
@@ -30,6 +30,9 @@ const RACES: [&str; 2] = [
     // Test 0086 purges as soon as its first batch is acknowledged (`on_response_received`), and
     // expects the client's other thread to have sent the second one by then.
     "Expected message #10 to fail with Local: Purged in flight, not Local: Purged in queue",
+    // Test 0001 allows a producer one second in all. Destroying it after its flush needs nothing
+    // from the broker, but sometimes takes just that long instead of milliseconds.
+    "rd_kafka_destroy(): duration 100",
 ];
 const RACE_RETRIES: usize = 2;
 
