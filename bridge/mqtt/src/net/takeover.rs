@@ -159,7 +159,8 @@ pub(super) async fn check(context: &Rc<Context>) {
     }
     weir_protocol::limit_reached!(
         "mqtt: the sessions of other gateways cannot be read, so a client that moves here may \
-         lose its session. Check the site with `weir cluster status`"
+         lose its session, and a subscriber whose session the site has adopted may get a QoS 2 \
+         message twice. Check the site with `weir cluster status`"
     );
     context.hub().sessions_checked(false, clock());
 }
