@@ -16,7 +16,7 @@
 //! would then expire during ordinary flushes. `WEIR_TESTS_MONTH_DAYS` sets the length [30].
 //!
 //! The visitors fill the history of clients within the first tenth, so that its growth up to its
-//! limit is not taken for a leak.
+//! limit is not taken for a leak. Only the sensors' own histories still grow, by 0.1 MiB in all.
 //!
 //! Buffers and caches vary by megabytes with the speed of the machine, which would hide a leak. So
 //! the traffic pauses four times, from the end of the first tenth on, until they have been freed.
@@ -44,7 +44,7 @@ const GROWTH_KIB_MAX: u64 = 1_024;
 /// The limit under traffic, whose rate doubles while the test makes up for a slow period.
 const BUSY_GROWTH_KIB_MAX: u64 = 1_024;
 /// Caches expire within 20 s, and freed memory is returned within another 20 s.
-const PAUSE_SECONDS: u32 = 42;
+const PAUSE: Duration = Duration::from_secs(42);
 const LIMIT: Duration = Duration::from_secs(120);
 
 const QUERIES: &str = "
@@ -97,7 +97,7 @@ fn the_memory_of_a_station_is_flat_after_the_first_tenth_of_a_month() {
             station.day(minute);
             if pause_days.contains(&(minute / MINUTES_PER_DAY)) {
                 paused.push(lowest_kib_in_a_pause(&station.gateway));
-                start += Duration::from_secs(PAUSE_SECONDS.into());
+                start += PAUSE;
             }
         }
     }
@@ -113,12 +113,15 @@ fn median(samples: &[u64]) -> u64 {
     *samples.to_vec().select_nth_unstable(samples.len() / 2).1
 }
 
+/// Samples often, to see the heap just after a trim. The scrub goes on in a pause, and the 1 MiB
+/// that its next read frees can stay resident until the following trim.
 fn lowest_kib_in_a_pause(gateway: &Gateway) -> u64 {
-    let sample = |_| {
-        std::thread::sleep(Duration::from_secs(1));
-        anonymous_kib(gateway)
-    };
-    (0..PAUSE_SECONDS).map(sample).min().unwrap()
+    let (start, mut lowest) = (Instant::now(), u64::MAX);
+    while start.elapsed() < PAUSE {
+        lowest = lowest.min(anonymous_kib(gateway));
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    lowest
 }
 
 fn anonymous_kib(gateway: &Gateway) -> u64 {
