@@ -75,12 +75,13 @@ pub(super) fn group_limit(root: &Path, own: &str) -> Option<(u64, PathBuf)> {
 ///
 /// A gateway with less than 256 MiB cannot afford that. The largest requests do not fit into the
 /// gaps that those buffers leave, so it would need memory for both. It maps each large buffer
-/// separately instead, which returns the memory as soon as the buffer is freed.
+/// separately instead, which returns the memory as soon as the buffer is freed. glibc maps a buffer
+/// only if the heap has no room for it (mallopt(3)), so the free top must stay below that size too.
 #[allow(unsafe_code)]
 pub fn set_up_heap() {
     #[cfg(target_env = "gnu")]
     let (map_from, trim_from) =
-        if available() < 256 << 20 { (512 << 10, 2 << 20) } else { (4 << 20, 16 << 20) };
+        if available() < 256 << 20 { (256 << 10, 256 << 10) } else { (4 << 20, 16 << 20) };
     // SAFETY: mallopt(3) takes two numbers, and no other thread allocates meanwhile.
     #[cfg(target_env = "gnu")]
     unsafe {
