@@ -43,7 +43,10 @@ def grow(folder: pathlib.Path, records: int = 1_000_000, size: int = 1024) -> di
         with concurrent.futures.ThreadPoolExecutor() as pool:
             pause = pool.submit(longest_pause, Client(first.mqtt, "sensor"), done)
             began = time.perf_counter()
-            nodes += [WeirNode(folder / str(node), site[node], 0) for node in NODES[1:]]
+            # A person starts one after the other, so the first copy has begun when the third gateway arrives.
+            nodes.append(WeirNode(folder / "2", site[2], 0))
+            time.sleep(5)
+            nodes.append(WeirNode(folder / "3", site[3], 0))
             while not pause.done() and first.status()["redundancy"]["may_fail"] < 1:
                 time.sleep(0.2)
             taken = time.perf_counter() - began

@@ -63,7 +63,8 @@ impl Controller {
         for topic in topics(true).chain(topics(false)) {
             for number in topic.partitions.iter().copied().filter(|it| image.leader(*it).is_some())
             {
-                let Some(state) = image.state(number).filter(|_| room > 0) else { continue };
+                let has_room = |state: &&PartitionState| room > 0 || is_copying(state);
+                let Some(state) = image.state(number).filter(has_room) else { continue };
                 let least = if grows && !topic.is_placed { factor } else { 0 };
                 let spare = |others: &[NodeId]| {
                     let new = || Placement::new(image, self.settings.node);
@@ -80,7 +81,8 @@ impl Controller {
                         .for_each(|it| draft.push_once(it));
                 }
                 let next = started(state, target);
-                room -= usize::from(draft.change(number, Cause::default(), |state| *state = next));
+                let is_changed = draft.change(number, Cause::default(), |state| *state = next);
+                room -= usize::from(is_changed && !is_copying(state));
             }
         }
         draft.into_records()
@@ -98,7 +100,8 @@ fn target_of(
     let current = || state.replicas.iter().copied().filter(|node| !state.removing.contains(node));
     let (count, stays) = (current().count().max(least), |node: &NodeId| fate(*node) == Fate::Stays);
     let is_settled = match state.is_reassigned() {
-        true => state.adding.iter().all(stays),
+        // A gateway that arrives during a move joins it. Each copies at its own rate.
+        true => current().count() >= least && state.adding.iter().all(stays),
         false => state.replicas.len() >= count && state.replicas.iter().all(stays),
     };
     if is_settled {

@@ -1,5 +1,6 @@
 //! Unit tests of the controller's decisions. The simulation covers its behaviour under faults.
 
+mod heal;
 mod restore;
 
 use super::super::configs::Configs;
