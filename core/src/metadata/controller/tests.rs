@@ -92,11 +92,15 @@ impl World {
             assignments: Vec::from([(0, replicas.to_vec())]),
             configs: Vec::from([("min.insync.replicas".into(), Some(min_insync.into()))]),
         };
+        self.create_topic(&new)
+    }
+
+    fn create_topic(&mut self, new: &NewTopic) -> CreatedTopic {
         let defaults = TopicDefaults { partitions: 1, replication_factor: None };
         let mut rng = Rng::new(1);
         let image = self.image.clone();
         let mut plan = Plan::new(&image, NodeId(1), &mut rng);
-        let created = plan.create_topic(&new, defaults).unwrap();
+        let created = plan.create_topic(new, defaults).unwrap();
         let records = plan.into_records();
         self.apply(Decision { records, answer: created })
     }
@@ -165,11 +169,7 @@ fn a_topic_with_default_replication_survives_the_loss_of_any_minority() {
             replication_factor: factor,
             ..NewTopic::default()
         };
-        let defaults = TopicDefaults { partitions: 1, replication_factor: None };
-        let (mut rng, image) = (Rng::new(1), world.image.clone());
-        let mut plan = Plan::new(&image, NodeId(1), &mut rng);
-        plan.create_topic(&new, defaults).unwrap();
-        world.apply(Decision { records: plan.into_records(), answer: () });
+        world.create_topic(&new);
         world.image.topic("t").unwrap().policy.min_insync_replicas
     };
     assert_eq!([1, 2, 3, 5].map(|gateways| minimum(gateways, -1, None)), [1, 1, 2, 2]);

@@ -3,22 +3,6 @@
 use super::*;
 
 impl World {
-    /// Creates a topic whose replicas the site chooses.
-    fn create_unplaced(&mut self, partitions: i32) {
-        let new = NewTopic {
-            name: "t".into(),
-            partitions,
-            replication_factor: -1,
-            assignments: Vec::new(),
-            configs: Vec::new(),
-        };
-        let defaults = TopicDefaults { partitions: 1, replication_factor: None };
-        let (image, mut rng) = (self.image.clone(), Rng::new(1));
-        let mut plan = Plan::new(&image, NodeId(1), &mut rng);
-        plan.create_topic(&new, defaults).unwrap();
-        self.apply(Decision { records: plan.into_records(), answer: () });
-    }
-
     /// Adds a gateway, and returns the gateways that each moving partition is then copied to.
     fn grow(&mut self, node: i32) -> Vec<Vec<i32>> {
         self.register(node, node as u8, 0).unwrap();
@@ -38,7 +22,13 @@ impl World {
 fn a_gateway_that_arrives_during_a_copy_does_not_wait_for_it() {
     for (partitions, moving) in [(1, 1), (7, 7), (20, 8)] {
         let mut world = World::new(1);
-        world.create_unplaced(partitions);
+        let new = NewTopic {
+            name: "t".into(),
+            partitions,
+            replication_factor: -1,
+            ..NewTopic::default()
+        };
+        world.create_topic(&new);
         assert_eq!(world.grow(2), alloc::vec![[2]; moving]);
         assert_eq!(world.grow(3), alloc::vec![[2, 3]; moving]);
         assert_eq!(world.grow(4), alloc::vec![[2, 3]; moving]);
