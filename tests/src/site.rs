@@ -91,6 +91,12 @@ impl Site {
         Site { gateways, brokers: (1..=count - witnesses).collect(), network, peers, folder }
     }
 
+    /// Adds `--set KEY=VALUE` to every gateway.
+    pub fn set(mut self, setting: &str) -> Site {
+        self.gateways = self.gateways.drain(..).map(|gateway| gateway.set(setting)).collect();
+        self
+    }
+
     /// Starts all gateways together, and waits until they are ready.
     pub fn started(mut self) -> Site {
         self.start_all();

@@ -49,7 +49,7 @@ pub fn an_old_position_is_taken_over_after_the_level_is_raised(mut way: Way) {
 }
 
 pub fn the_previous_release_hands_over_in_the_middle_of_a_stream(mut way: Way) {
-    let previous = installed("previous_release").join("weir-previous");
+    let previous = installed("previous_release").join("weir-ef738f7");
     if !long() || !previous.exists() {
         return skipped("the mirror of the previous release: `tests/run --long` builds it");
     }

@@ -19,6 +19,11 @@ pub fn level_once(gateway: &Gateway, words: &str) -> Value {
     })
 }
 
+/// Raises the level, as soon as the controller has heard from every gateway.
+pub fn raise_level(gateway: &Gateway) {
+    wait_for("the raise", WHOLE, || gateway.weir(&RAISE).code.filter(|code| *code == 0));
+}
+
 fn is_held_back(gateway: &Gateway, reason: &str) {
     level_once(gateway, &format!("held back: {reason}"));
     let output = gateway.weir(&RAISE);
@@ -63,8 +68,7 @@ fn a_missing_gateway_and_an_update_on_trial_hold_back_the_level_of_a_site() {
     site.gateway(2).start();
     let before = level_once(site.gateway(1), "--raise-level");
     assert_eq!(before["current"], 1);
-    // The controller may not have had a ping from the restarted gateway yet.
-    wait_for("the raise", WHOLE, || site.gateway(1).weir(&RAISE).code.filter(|code| *code == 0));
+    raise_level(site.gateway(1));
     let after = level_once(site.gateway(2), "the highest");
     let witness = json!({ "node": 3, "version": null, "supports": after["current"] });
     assert!(

@@ -15,6 +15,7 @@
 //! | `cluster-level-10` | the saved positions of a mirror |
 //! | `cluster-level-11` | packed readings |
 //! | `f7e68136` | that release's schemas, query state and mirror positions |
+//! | `d9579376` | a site of 0.4.0 with packs, an order, open commands and an unmerged cut |
 //!
 //! The module `backups` covers the fixtures that contain backups. A new format gets its own test
 //! and fixture. To create it with the binary in `WEIR_BIN`, run `tests/setup/install` and then:
@@ -22,15 +23,18 @@
 //! `FIXTURE=log-format-2 cargo test --workspace --test system log_format_2`
 
 mod backups;
+mod d9579376;
 mod f7e68136;
+mod history;
 mod level;
 mod mirrors;
 mod packs;
 mod rolling;
 mod surface;
+mod trio;
 
 use serde_json::{Value, json};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use weir_client::Broker;
 use weir_protocol::error::ErrorCode;
@@ -302,11 +306,16 @@ fn a_store_of_log_format_1_gets_a_larger_log_and_another_board() {
 /// A gateway with a store that is not started yet, and what clients found there.
 fn unpacked(name: &str) -> (Gateway, Value) {
     let gateway = gateway(name);
+    let left = extract(name, gateway.folder());
+    (gateway, left)
+}
+
+/// Extracts a fixture into a directory, and returns its JSON.
+fn extract(name: &str, into: &Path) -> Value {
     let mut unpack = Command::new("tar");
-    unpack.arg("-C").arg(gateway.folder()).arg("-xJf").arg(here(&format!("{name}.tar.xz")));
-    run(&mut unpack).success();
+    run(unpack.arg("-C").arg(into).arg("-xJf").arg(here(&format!("{name}.tar.xz")))).success();
     let left = std::fs::read_to_string(here(&format!("{name}.json"))).unwrap();
-    (gateway, serde_json::from_str(&left).unwrap())
+    serde_json::from_str(&left).unwrap()
 }
 
 /// Whether `FIXTURE` requests that this fixture be created again.
@@ -356,10 +365,16 @@ fn filled() -> Gateway {
 
 /// Kills a gateway, and keeps some of its folders and what its clients found as a fixture.
 fn pack(mut gateway: Gateway, name: &str, folders: &[&str]) {
-    let ledger = serde_json::to_string_pretty(&found(&gateway)).unwrap();
+    let ledger = found(&gateway);
     gateway.kill();
+    archive(name, &ledger, gateway.folder(), folders);
+}
+
+/// Writes a fixture: its JSON, and an archive of some entries of a directory.
+fn archive(name: &str, ledger: &Value, from: &Path, entries: &[&str]) {
+    let ledger = serde_json::to_string_pretty(ledger).unwrap();
     std::fs::write(here(&format!("{name}.json")), ledger + "\n").unwrap();
     let mut pack = Command::new("tar");
-    pack.env("XZ_OPT", "-9e").arg("-C").arg(gateway.folder()).args(["-S", "-cJf"]);
-    run(pack.arg(here(&format!("{name}.tar.xz"))).args(folders)).success();
+    pack.env("XZ_OPT", "-9e").arg("-C").arg(from).args(["-S", "-cJf"]);
+    run(pack.arg(here(&format!("{name}.tar.xz"))).args(entries)).success();
 }
