@@ -163,7 +163,7 @@ fn no_level_is_raised_while_any_gateway_tries_an_update() {
         let feature = "weir.level".into();
         let update = FeatureUpdateKey {
             feature,
-            max_version_level: 11,
+            max_version_level: weir_core::peer::VERSION as i16,
             upgrade_type: 1,
             ..Default::default()
         };
