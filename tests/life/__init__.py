@@ -11,6 +11,7 @@ README, compare the gateways with the model. The seed fixes the choices but not 
     delivery.py   MQTT sessions as they should be, and the judge of what subscribers receive
     survey.py     reads what the gateways really hold
     gateways.py   gateway processes, their configuration, CLI and HTTP
+    aging.py      builds the data of gateways that have run for a year
     link.py       a TCP link that can be cut
     network.py    the links between gateways, which can stall
     waiting.py    violations, and waiting for conditions

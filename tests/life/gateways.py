@@ -77,6 +77,11 @@ class Gateway:
     def __repr__(self):
         return self.name
 
+    def preload(self, library, **variables):
+        """Adds a library, and the variables that it reads, to the gateway's later starts."""
+        libraries = f"{self.environment.get('LD_PRELOAD', '')} {library}".strip()
+        self.environment |= variables | {"LD_PRELOAD": libraries}
+
     def write_config(self):
         own = {
             "node": {"id": self.node, "data": str(self.data)},

@@ -159,6 +159,8 @@ class Life:
             and (name in NETWORK_FEATURES) == self.options.network
         }
         drawn |= {"network", "trouble"} if self.options.network else set()
+        # Exactly half, so that a few seeds have both kinds. Parity already decides other things.
+        drawn |= {"aged"} if self.seed % 4 < 2 else set()
         drawn |= {"site"} if self.options.site else set()
         return (drawn | set(self.options.also)) - set(self.options.without)
 

@@ -7,6 +7,7 @@ after the last action, and the life must then fail with the promise that the nam
 from . import (
     sabotage_delivery,
     sabotage_fleet,
+    sabotage_history,
     sabotage_mirror,
     sabotage_network,
     sabotage_queries,
@@ -91,6 +92,7 @@ BY_NAME = {
     "DeniedEverywhere/certificate": (reveal_a_certificate, {"sparkplug", "users", "subscribers"}),
     **sabotage_delivery.BY_NAME,
     **sabotage_fleet.BY_NAME,
+    **sabotage_history.BY_NAME,
     **sabotage_mirror.BY_NAME,
     **sabotage_network.BY_NAME,
     **sabotage_queries.BY_NAME,

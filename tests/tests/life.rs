@@ -54,7 +54,7 @@ fn one_gateway_keeps_its_promises() {
 
 #[test]
 fn a_site_of_three_keeps_its_promises() {
-    let last = if long() { 50 } else { 3 };
+    let last = if long() { 100 } else { 3 };
     check_passes(&format!("--site --seeds 1..{last} --jobs 3"));
 }
 
@@ -110,6 +110,16 @@ fn every_checker_finds_a_deliberate_violation() {
     ] {
         check(&format!("--steps 0 --sabotage {promise}"), 1, &[&format!("FAILED: {promise}: ")]);
     }
+}
+
+#[test]
+fn every_check_of_history_finds_a_deliberate_violation() {
+    let violations = [
+        ("lost", "readings that old-readings had"),
+        ("meter", "has lost the first 1 readings"),
+        ("changed", "old-meter has (0, "),
+    ];
+    check_violations("HistoryKept/", &violations, 3);
 }
 
 #[test]

@@ -168,6 +168,18 @@ class Cluster:
                 raise NotYet(f"the start of {topic}-{partition} is out of range") from None
             raise
 
+    def read_batch(self, topic, partition, offset):
+        """Returns the records of one batch, from an offset on."""
+        fetch, records = fetch_fields(topic, partition, offset, 0, bytes_max=1), []
+        try:
+            data = self.call((topic, partition), "Fetch", 11, fetched_partition, **fetch)
+        except Rejected as rejected:
+            if rejected.code == OFFSET_OUT_OF_RANGE:
+                raise NotYet(f"offset {offset} of {topic}-{partition} is out of range") from None
+            raise
+        _decode(data, offset, 0, records)
+        return records
+
     def start_offset(self, topic, partition):
         wanted = {"partition_index": partition, "current_leader_epoch": -1, "timestamp": EARLIEST}
         topics = [{"name": topic, "partitions": [wanted]}]
@@ -220,8 +232,8 @@ def fetched_partition(response):
     return response.responses[0].partitions[0]
 
 
-def fetch_fields(topic, partition, offset, isolation):
-    wanted = {"partition": partition, "fetch_offset": offset, "partition_max_bytes": 1 << 20}
+def fetch_fields(topic, partition, offset, isolation, bytes_max=1 << 20):
+    wanted = {"partition": partition, "fetch_offset": offset, "partition_max_bytes": bytes_max}
     return {
         "replica_id": -1,
         "isolation_level": isolation,

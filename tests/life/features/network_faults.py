@@ -49,11 +49,7 @@ def skew_a_clock(life):
     gateway = life.random.choice(life.site.gateways)
     gateway.skew_seconds = life.random.choice([-3 * HOUR, 2 * HOUR])
     life.note(f"the clock of {gateway} is off by {gateway.skew_seconds} s")
-    gateway.environment = {
-        "LD_PRELOAD": libraries[0],
-        "FAKETIME": f"{gateway.skew_seconds:+}",
-        "DONT_FAKE_MONOTONIC": "1",
-    }
+    gateway.preload(libraries[0], FAKETIME=f"{gateway.skew_seconds:+}", DONT_FAKE_MONOTONIC="1")
 
 
 @trouble(needs="skewed-clocks")

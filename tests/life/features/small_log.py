@@ -4,7 +4,7 @@ import signal
 
 import confluent_kafka
 
-from .. import waiting
+from .. import aging, waiting
 from ..clients.mqtt import MqttClient
 from ..clients.producers import librdkafka_config
 from ..registry import Event, Moment, action, checker, feature, hook, trouble
@@ -28,12 +28,14 @@ MEMORY_BYTES_MAX = 128 * MIB
 
 @hook(Event.CONFIGURE)
 def choose_log_size(life):
-    life.has_filled_log = False
+    life.has_filled_log, life.filled_bytes = False, 0
     life.log_mib, slot = life.random.choice(LOGS) if "small-log" in life.features else (1024, None)
+    if "aged" in life.features:
+        life.log_mib, slot = aging.LOG_MIB, aging.SLOT
     life.site.config["flash"] = {"bytes": f"{life.log_mib}MiB"}
     if slot:
         life.site.config["flash"]["slot_bytes"] = slot
-    if life.seed % 2:
+    if life.seed % 2 or "aged" in life.features:
         # The settings of new packages and cards.
         life.site.config["flash"] |= {"keep_until_full": True, "card_tbw": "auto"}
     # With a fixed name, the gateway would create the topic itself when it starts.
@@ -79,6 +81,7 @@ def draw_megabytes(life, what):
     megabytes = int(life.log_mib * life.random.choice([0.3, 0.7, 1.2]))
     life.note(f"write {megabytes} MB of {what} to a log of {life.log_mib} MiB")
     life.has_filled_log = True
+    life.filled_bytes += megabytes * MIB
     return megabytes
 
 

@@ -24,7 +24,9 @@ TOPIC_ALREADY_EXISTS, INVALID_PARTITIONS = 36, 37
 
 @hook(Event.CONFIGURE)
 def keep_records_by_default(life):
-    life.site.config["topic_defaults"] = {"retention.ms": -1}
+    # An aged log wraps only if no retention is set, and then takes from its largest topic.
+    if "aged" not in life.features:
+        life.site.config["topic_defaults"] = {"retention.ms": -1}
 
 
 @hook(Event.SET_UP)
