@@ -6,12 +6,14 @@ use std::time::Duration;
 use weir_client::Acks;
 use weir_protocol::batch::Builder;
 use weir_tests::numbered::{client, records};
+use weir_tests::site::WHOLE;
+use weir_tests::tools::{command, run};
 use weir_tests::{Gateway, wait_for};
 
 pub const TOPIC: &str = "history";
 
-const PAST_MS: i64 = 1_700_000_000_000;
-const BATCH_RECORDS: usize = 50;
+pub const PAST_MS: i64 = 1_700_000_000_000;
+const BATCH_RECORDS: u32 = 50;
 /// The size of the topic once all but its newest readings are packed.
 const PACKED_BYTES_MAX: u64 = 2 << 20;
 const LIMIT: Duration = Duration::from_secs(300);
@@ -25,13 +27,29 @@ fn reading(number: u32) -> (i64, String, String) {
 /// Appends readings. Their numbers must be their offsets.
 pub fn write(bootstrap: &str, numbers: Range<u32>) {
     let client = client(bootstrap);
-    for first in numbers.clone().step_by(BATCH_RECORDS) {
-        let mut batch = Builder::new();
-        for (timestamp, key, value) in (first..numbers.end).take(BATCH_RECORDS).map(reading) {
-            batch.push(timestamp, Some(key.as_bytes()), Some(value.as_bytes()), &[]);
-        }
+    for first in numbers.clone().step_by(BATCH_RECORDS as usize) {
+        let batch = batch(first..numbers.end.min(first + BATCH_RECORDS));
         smol::block_on(client.produce(TOPIC, 0, batch.build(None).into(), Acks::All)).unwrap();
     }
+}
+
+pub fn batch(numbers: Range<u32>) -> Builder {
+    let mut batch = Builder::new();
+    for (timestamp, key, value) in numbers.map(reading) {
+        batch.push(timestamp, Some(key.as_bytes()), Some(value.as_bytes()), &[]);
+    }
+    batch
+}
+
+/// Makes a gateway of a site of three the leader, so that clients read the copy on its card.
+pub fn lead(any: &Gateway, leader: usize) {
+    let replicas = [0, 1, 2].map(|step| ((leader - 1 + step) % 3 + 1).to_string()).join(",");
+    wait_for(&format!("gateway {leader} leads"), WHOLE, || {
+        any.weir(&["cluster", "reassign", TOPIC, "--to", &replicas]);
+        any.weir(&["cluster", "elect"]);
+        let listed = run(&mut command(&format!("kcat -b {} -L -t {TOPIC}", any.bootstrap())));
+        listed.stdout.contains(&format!("leader {leader},")).then_some(())
+    });
 }
 
 /// Checks that the stored readings are unchanged and without a gap, and returns their numbers.
@@ -48,14 +66,14 @@ pub fn read(bootstrap: &str) -> Range<u32> {
 }
 
 /// Returns the status of a gateway's own replica, or null if it has none.
-pub fn replica(gateway: &Gateway) -> Value {
+pub fn replica(gateway: &Gateway, name: &str) -> Value {
     let status = gateway.status();
-    let topic = status["topics"].as_array().unwrap().iter().find(|it| it["name"] == TOPIC);
+    let topic = status["topics"].as_array().unwrap().iter().find(|it| it["name"] == name);
     topic.map_or(Value::Null, |topic| topic["partitions"][0].clone())
 }
 
 pub fn is_packed(gateway: &Gateway) -> bool {
-    replica(gateway)["bytes"].as_u64().is_some_and(|bytes| bytes < PACKED_BYTES_MAX)
+    replica(gateway, TOPIC)["bytes"].as_u64().is_some_and(|bytes| bytes < PACKED_BYTES_MAX)
 }
 
 pub fn await_packing(gateway: &Gateway) {
@@ -64,5 +82,5 @@ pub fn await_packing(gateway: &Gateway) {
 
 /// Waits until a gateway has the readings up to `end` on flash.
 pub fn await_copy(gateway: &Gateway, end: u32) {
-    wait_for("the copy", LIMIT, || (replica(gateway)["durable_end"] == end).then_some(()));
+    wait_for("the copy", LIMIT, || (replica(gateway, TOPIC)["durable_end"] == end).then_some(()));
 }

@@ -1,6 +1,7 @@
 //! The stores and interfaces of earlier releases still work with this one.
 //!
-//! Each fixture is a store (`NAME.tar.xz`) and the data that clients read from it (`NAME.json`):
+//! Each fixture is a store or a site's stores (`NAME.tar.xz`), and what clients found there
+//! (`NAME.json`):
 //!
 //! | fixture | contents |
 //! |---|---|
@@ -14,6 +15,7 @@
 //! | `cluster-level-9` | a streams group with a member |
 //! | `cluster-level-10` | the saved positions of a mirror |
 //! | `cluster-level-11` | packed readings |
+//! | `cluster-level-12` | a site whose follower has copied packs, and has wrapped its log |
 //! | `f7e68136` | that release's schemas, query state and mirror positions |
 //! | `d9579376` | a site of 0.4.0 with packs, an order, open commands and an unmerged cut |
 //!
@@ -23,6 +25,7 @@
 //! `FIXTURE=log-format-2 cargo test --workspace --test system log_format_2`
 
 mod backups;
+mod copied;
 mod d9579376;
 mod f7e68136;
 mod history;

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use weir_tests::site::WHOLE;
 use weir_tests::tools::{Background, run};
-use weir_tests::{Site, installed, release_binary, skipped, wait_for, wait_within};
+use weir_tests::{Site, installed, release_binary, skipped, wait_within};
 
 const GATEWAYS: [usize; 3] = [1, 2, 3];
 
@@ -83,14 +83,8 @@ fn replace_card(site: &mut Site, gateway: usize) {
     site.make_whole(&[(TOPIC, GATEWAYS.len())]);
 }
 
-/// Makes a gateway the leader, so that a client reads the history from its card.
 fn check_copy(site: &mut Site, gateway: usize, when: &str) {
-    let replicas = [0, 1, 2].map(|step| ((gateway - 1 + step) % 3 + 1).to_string()).join(",");
-    wait_for(&format!("gateway {gateway} leads, {when}"), WHOLE, || {
-        site.weir(&format!("cluster reassign {TOPIC} --to {replicas}"));
-        site.weir("cluster elect");
-        (site.leader(TOPIC, 0) == Some(gateway)).then_some(())
-    });
+    history::lead(site.gateway(gateway), gateway);
     let found = history::read(&site.bootstrap());
     assert_eq!(found, 0..HISTORY, "the history of gateway {gateway}, {when}");
 }
