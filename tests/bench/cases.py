@@ -3,6 +3,7 @@ import functools
 import json
 import pathlib
 
+import aged
 import compact
 import cut
 import device
@@ -223,9 +224,9 @@ ALL = {
         "Weir": functools.partial(mirror.measure, mirror.built_in),
         "MirrorMaker 2": functools.partial(mirror.measure, mirror.mirror_maker)}),
 }
-ALL |= three.ALL | cut.ALL | growth.ALL
+ALL |= three.ALL | cut.ALL | growth.ALL | aged.ALL
 # Cases that count rather than time, and those that repeat by themselves.
 ONE_ROUND = {"compact", "failover", "failover-controller", "retention", "instructions", "sessions", "offline", "idle-sessions",
-             "link", "schemas", "queries", "station", "transactions"}
+             "link", "schemas", "queries", "station", "transactions", "aged-site"}
 # Cases that need neither the load generators nor the brokers that the benchmark builds.
-NO_TOOLS = {"compact", "export", "fleet", "history", "instructions", "mirror", "schemas", "queries", "station"}
+NO_TOOLS = {"aged-site", "compact", "export", "fleet", "history", "instructions", "mirror", "schemas", "queries", "station"}

@@ -22,15 +22,20 @@ def longest_pause(device: Client, done: threading.Event) -> float:
     return longest
 
 
-def grow(folder: pathlib.Path, records: int = 1_000_000, size: int = 1024) -> dict[str, float]:
+def site_settings(folder: pathlib.Path) -> dict[int, list[str]]:
+    """Returns the settings that make each gateway a member of one site."""
     folder.mkdir(parents=True, exist_ok=True)
     secret = folder / "secret"
     secret.touch(0o600)
     secret.write_text(secrets.token_hex(16))
     peers = {node: free_port() for node in NODES}
     voters = ", ".join(f'"{node}@127.0.0.1:{peer}"' for node, peer in peers.items())
-    site = {node: [f"node.id={node}", f"peer.listen=127.0.0.1:{peer}", f"cluster.voters=[{voters}]",
+    return {node: [f"node.id={node}", f"peer.listen=127.0.0.1:{peer}", f"cluster.voters=[{voters}]",
                    f"cluster.secret_file={secret}"] for node, peer in peers.items()}
+
+
+def grow(folder: pathlib.Path, records: int = 1_000_000, size: int = 1024) -> dict[str, float]:
+    site = site_settings(folder)
     first = WeirNode(folder / "1", [], 0)
     nodes, done = [first], threading.Event()
     try:
