@@ -5,6 +5,7 @@ are right. The log is then full of packs, and has wrapped. Every reading follows
 a checker needs no copy of them.
 """
 
+import contextlib
 import fcntl
 import hashlib
 import json
@@ -24,7 +25,7 @@ import confluent_kafka
 from . import waiting
 from .clients.producers import librdkafka_config
 from .gateways import Site
-from .waiting import Broken, NotYet, eventually
+from .waiting import Broken, NotYet, eventually, wait_until
 
 PROMISE = "HistoryKept"
 DAY_SECONDS = 86_400
@@ -85,9 +86,13 @@ def install(site, addresses, is_shared=True):
         description = directory / "description.json"
         if not description.exists():
             forget_old_states(cache, site)
+            # A build that fails leaves its logs with the life.
+            workshop = site.directory / "aging"
+            workshop.mkdir()
+            built = build(site, workshop, addresses)
             shutil.rmtree(directory, ignore_errors=True)
-            directory.mkdir()
-            description.write_text(json.dumps(build(site, directory, addresses)))
+            shutil.move(workshop, directory)
+            description.write_text(json.dumps(built))
         directory.touch()
         for gateway in site.gateways:
             shutil.copytree(directory / gateway.name, gateway.data)
@@ -159,8 +164,7 @@ def build(like, directory, addresses):
             for at in range(0, len(share), PORTION):
                 produce(producer, series, share[at : at + PORTION], began_at)
                 eventually(lambda: assert_packed(site), "Bounded")
-        clocks.move_to(YEAR_SECONDS * (done + 1) // rounds)
-        site.wait_in_sync()
+        jump(site, clocks, YEAR_SECONDS * (done + 1) // rounds)
     producer.close()
     replicas = [stored(gateway, LARGE) for gateway in site.gateways]
     shortest = max(replicas, key=lambda replica: replica["log_start"])
@@ -187,6 +191,36 @@ def produce(producer, series, offsets, began_at):
         producer.produce(series.topic, value, key, 0, on_delivery, timestamp=timestamp_ms)
     if producer.flush(waiting.patience) or errors:
         raise Broken(f"{series.topic} does not accept the readings: {errors[:1]}", "Bounded")
+
+
+def jump(site, clocks, seconds):
+    """Moves the clocks between two flushes, or else restarts the gateway that was flushing.
+
+    It would take its card to be so slow that a commit should gather records for days.
+    """
+
+    def count_flushes():
+        time.sleep(0.05)
+        return [gateway.api("status")["log"]["flushes"] for gateway in site.gateways]
+
+    wait_until(lambda: count_flushes() == count_flushes(), "an idle gateway keeps flushing")
+    clocks.move_to(seconds)
+    if misled := [gateway for gateway in site.gateways if has_flushed_for_days(gateway)]:
+        site.stop(misled, signal.SIGKILL)
+        site.start(misled)
+    site.wait_in_sync()
+
+
+def has_flushed_for_days(gateway):
+    def attempt():
+        # A jump also ends the requests that are in progress.
+        with contextlib.suppress(OSError):
+            return gateway.api("status")
+        raise NotYet(f"{gateway} does not serve its status")
+
+    status = eventually(attempt)
+    flush_ms = max(status["commit_ms"] or 0, status["log"]["flush_ns_max"] // 10**6)
+    return flush_ms > DAY_SECONDS * 1000
 
 
 def assert_packed(site):
