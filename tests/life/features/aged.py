@@ -19,6 +19,8 @@ COPIES_PER_RECORD, OVERHEAD_BYTES_PER_RECORD = 3, 4096
 TREND_READING_BYTES = 600
 # A full log takes from its largest topic, so the few that a life fills leave at least this share.
 SHARE_MIN = 1 / 8
+# A warning needs a cause: other topics that take this much, or replicas that differ by this share.
+NOTICEABLE_BYTES, NOTICEABLE_SHARE = 4 * MIB, 1 / 16
 # The batches of the large topic that are compared at the end. Other checks compare two.
 LAST_SAMPLES = 40
 
@@ -28,6 +30,7 @@ def install_aged_data(life):
     # A centre that several lives share would take their gateways for the same site.
     life.aged = aging.install(life.site, life.addresses, is_shared=not life.options.centre)
     life.history.old_ends = {series.topic: series.count for series in (LARGE, METER)}
+    life.has_uneven_history = False
     life.sampler = random.Random(f"{life.seed}/samples")
     life.note(f"the gateways have the readings of {LARGE.topic} from {life.aged.start} on")
 
@@ -44,8 +47,10 @@ def keep_wrapping(life):
 
 @trouble(needs="aged")
 def history_may_give_way(life):
-    if life.has_filled_log:
-        yield from possible("HISTORY SHRINKING", "SHORT HISTORY")
+    if written_bytes(life) > NOTICEABLE_BYTES:
+        yield from possible("HISTORY SHRINKING")
+    if life.has_filled_log or life.has_uneven_history:
+        yield from possible("SHORT HISTORY")
 
 
 @checker(PROMISE, needs="aged")
@@ -53,7 +58,10 @@ def old_readings_give_way_only_to_new_records(life):
     had = LARGE.count - life.aged.start
     written = written_bytes(life)
     kept_min = max(had - (SLACK_BYTES + written) / life.aged.bytes_per_reading, had * SHARE_MIN)
-    for where, start, end in extents(life, LARGE):
+    found = list(extents(life, LARGE))
+    counts = [end - start for _, start, end in found]
+    life.has_uneven_history |= max(counts) - min(counts) > max(counts) * NOTICEABLE_SHARE
+    for where, start, end in found:
         if end - start < kept_min:
             raise NotYet(
                 f"{where} has {end - start} of the {had} readings that {LARGE.topic} had, although "
