@@ -74,6 +74,8 @@ impl Gateway {
             end: Offset(self.log.len() as i64),
             durable: Offset(durable as i64),
             durable_start: Offset::ZERO,
+            deleted: Offset::ZERO,
+            durable_deleted: Offset::ZERO,
             last_epoch: self.log.last().map(|(epoch, _)| LeaderEpoch(*epoch)),
         }
     }

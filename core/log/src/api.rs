@@ -166,7 +166,8 @@ pub enum CardBudget {
     Off,
 }
 
-/// A record batch to append. The log stamps base offset and leader epoch into the copy on flash.
+/// A record batch to append, or another replica's pack. The log stamps base offset and leader epoch
+/// into the copy on flash.
 #[derive(Clone, Debug)]
 pub struct Append {
     pub partition: PartitionNumber,
@@ -185,6 +186,8 @@ pub enum AppendError {
     Full,
     /// The batch does not fit in a slot (`flash.slot_bytes`).
     TooLarge,
+    /// The batch is a pack in a format that this release cannot read.
+    UnknownFormat,
     /// The device accepts no writes: the log is fenced until it is restarted.
     Fenced,
 }
@@ -195,6 +198,7 @@ impl fmt::Display for AppendError {
             AppendError::UnknownPartition => "the log has no such partition",
             AppendError::Full => "the log is full",
             AppendError::TooLarge => "the batch is larger than flash.slot_bytes allows",
+            AppendError::UnknownFormat => "the pack has an unknown format",
             AppendError::Fenced => "the device accepts no writes",
         })
     }
@@ -250,6 +254,13 @@ impl FetchSpec {
     }
 }
 
+/// States that the records below `end` are at least this old.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Age {
+    pub end: Offset,
+    pub ms: i64,
+}
+
 /// Identifies a request whose result is delivered later, in an [`Event`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u64);
@@ -296,6 +307,15 @@ pub struct TimestampHit {
     pub leader_epoch: LeaderEpoch,
 }
 
+/// The records by which a partition's history is shorter than it used to be.
+#[derive(Clone, Copy, Debug)]
+pub struct HistoryLoss {
+    pub partition: PartitionNumber,
+    pub records: u64,
+    /// A partition of the topic that has grown most.
+    pub cause: PartitionNumber,
+}
+
 /// A notification for the log's owner, which polls for events after every call.
 #[derive(Clone, Debug)]
 pub enum Event {
@@ -319,6 +339,8 @@ pub enum Event {
     Stable { partition: PartitionNumber },
     /// Retention or a shortage of space advanced a log start offset.
     Trimmed { partition: PartitionNumber, log_start: Offset },
+    /// A full log has shortened a partition's history.
+    Shrunk(HistoryLoss),
     /// A write or flush failed. The unacknowledged records are being rewritten to other slots, and
     /// nothing is lost. Reported once per failure.
     WriteFailed,
@@ -368,6 +390,10 @@ pub struct PartitionView<'a> {
     pub log_start: Offset,
     /// The durable log start offset. No restart can bring back records below it.
     pub durable_start: Offset,
+    /// Retention or a client has deleted the records below this offset. Those from here to the log
+    /// start were evicted for lack of space, and other replicas may still have them.
+    pub deleted: Offset,
+    pub durable_deleted: Offset,
     pub log_end: Offset,
     /// All records below this offset are durable.
     pub durable_end: Offset,

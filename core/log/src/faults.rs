@@ -66,6 +66,10 @@ pub enum Fault {
     NoCheckpointForSlots,
     /// Internal topics may use every slot.
     NoMetaReserve,
+    /// Evicted records count as deleted, so that the other replicas drop them too.
+    SpreadEviction,
+    /// Followers get the batches of packs, and a full log evicts without waiting for packing.
+    CopyUnpacked,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -21,6 +21,7 @@
 //! | from the bottom up | |
 //! |---|---|
 //! | `api`, `policy`, `stats` | settings, requests, events and statistics |
+//! | `replica` | the operations with which one replica copies another |
 //! | `pack` | the format of packs |
 //! | `store` | the data on flash, and how it is written, found and read |
 //! | `maintenance` | background jobs: retention, cleaning, compaction, packing, repair |
@@ -41,6 +42,7 @@ pub mod inspect;
 mod maintenance;
 pub mod pack;
 mod policy;
+mod replica;
 mod stats;
 mod store;
 #[cfg(test)]
@@ -196,7 +198,7 @@ impl Log {
     /// Whether appending this many bytes may fail because pending frames need the free slots, or
     /// may delete records that packing would make room for. Both clear by themselves.
     pub fn is_too_busy_for(&self, bytes: usize) -> bool {
-        self.store.is_too_busy_for(bytes) || self.jobs.is_packing_outrun(&self.store)
+        self.store.is_too_busy_for(bytes) || self.is_packing_outrun()
     }
 
     /// Adds a write barrier: recovery never finds records appended after this call without those
@@ -206,9 +208,9 @@ impl Log {
         self.store.write_meta_first();
     }
 
-    /// Advances the log start offset (DeleteRecords), clamped between the current log start and the
-    /// durable end. Requests a commit even if the records have already expired and the new offset
-    /// was only waiting to be written with other data.
+    /// Deletes the records below an offset (DeleteRecords), up to the durable end. Requests a
+    /// commit even if the records have already expired and the new offset was only waiting to be
+    /// written with other data.
     pub fn trim(&mut self, now: Time, number: PartitionNumber, log_start: Offset) {
         self.store.trim(now, number, log_start);
     }
@@ -419,6 +421,11 @@ impl Log {
     /// Whether a slot still holds segment `seg_seq`, so that data just read from it is valid.
     pub fn has_slot_use(&self, slot: u32, seg_seq: u64) -> bool {
         self.store.has_slot_use(slot, seg_seq)
+    }
+
+    /// The history of each topic that is not compacted, by [`Policy::topic`].
+    pub fn histories(&self) -> BTreeMap<PartitionNumber, HistoryStats> {
+        maintenance::history::by_topic(&self.store, self.store.stats().packing)
     }
 
     pub fn stats(&self) -> Stats {

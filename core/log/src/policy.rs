@@ -1,7 +1,7 @@
 //! The policy of a partition: retention, cleanup, and the lane that its records are written to.
 
 use weir_protocol::batch::Codec;
-use weir_protocol::types::Offset;
+use weir_protocol::types::{Offset, PartitionNumber};
 
 /// The lane that a frame is written to. Partitions whose data expires together share a lane, so
 /// that entire slots become free.
@@ -132,13 +132,15 @@ pub struct Policy {
     pub keeps_tail: bool,
     /// Whether records that are older than `retention.ms` stay until their space is needed.
     pub keeps_until_full: bool,
+    /// The first partition of the topic. A full log weighs a topic's partitions together.
+    pub topic: Option<PartitionNumber>,
 }
 
 impl Policy {
     /// Creates the policy of a user topic, deriving the lane from retention and cleanup.
     pub fn new(retention: Retention, cleanup: Cleanup) -> Policy {
         let lane = RetentionClass::of_policy(retention, cleanup);
-        Policy { lane, retention, cleanup, keeps_tail: false, keeps_until_full: false }
+        Policy { retention, cleanup, ..Policy::forever(lane) }
     }
 
     /// The age at which records expire although there is space, or -1.
@@ -161,6 +163,7 @@ impl Policy {
             cleanup,
             keeps_tail: false,
             keeps_until_full: false,
+            topic: None,
         }
     }
 }

@@ -13,7 +13,7 @@ pub struct Stats {
     pub slot_bytes: u64,
     pub slots: u32,
     pub slots_free: u32,
-    /// Bytes of record batches that were appended since startup.
+    /// Bytes of record batches that were appended since startup, also those within copied packs.
     pub payload_bytes: u64,
     /// Bytes written since startup, including overhead and rewrites but not zeroing.
     pub written_bytes: u64,
@@ -98,7 +98,7 @@ pub struct CompactionStats {
     pub map_keys_max: u32,
 }
 
-/// How far back the records of the users' topics reach, apart from compacted ones.
+/// How far back a topic's records reach. In [`Stats`], the topic with the most records.
 #[derive(Clone, Copy, Debug, Default, serde::Serialize, serde::Deserialize)]
 #[serde(default)]
 pub struct HistoryStats {

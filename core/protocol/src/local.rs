@@ -20,6 +20,13 @@ pub const SESSIONS: i32 = 3;
 /// The state of the current or last cut.
 pub const STATE: i32 = 4;
 
+/// The site's topics without which a gateway cannot serve its devices. It also needs the topic of
+/// its sessions, whose name is this prefix and its node id.
+pub const SITE_TOPICS: [&str; 3] = [crate::types::MQTT_DELIVERY, RETAINED_TOPIC, GATEWAYS_TOPIC];
+pub const RETAINED_TOPIC: &str = "__mqtt_retained";
+pub const GATEWAYS_TOPIC: &str = "__mqtt_gateways";
+pub const SESSIONS_PREFIX: &str = "__mqtt_sessions-";
+
 const FIRST_NUMBER: u32 = u32::MAX - 16;
 
 /// A gateway's connection with its site.
@@ -30,7 +37,8 @@ pub enum Standing {
     Starting,
     /// It is in touch with the controller. A standalone gateway that has started always is.
     InSite,
-    /// It knows its site's users and topics, but no controller is reachable.
+    /// It knows its site's users and topics, but no controller is reachable, or the
+    /// [`SITE_TOPICS`] accept no records.
     CutOff,
 }
 

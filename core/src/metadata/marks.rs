@@ -11,6 +11,7 @@
 //! | [`LEAVING`] | a gateway | `true` while it is being removed |
 //! | [`VOTES`] | a gateway | `false` once an operator has taken its vote |
 //! | [`STRAIN`] | a gateway | `slow`, or `full` and the size of its log in bytes |
+//! | [`SHORT`] | a gateway | `partition number:shortness` for its replicas with a short history |
 //! | [`RETIRED`] | a gateway | the stores of the site that it has replaced, in hexadecimal |
 
 use super::{Broker, Image, Record, Topic};
@@ -24,10 +25,11 @@ pub const HEALS: &str = "weir.heals";
 pub const LEAVING: &str = "weir.leaving";
 pub const VOTES: &str = "weir.votes";
 pub const STRAIN: &str = "weir.strain";
+pub const SHORT: &str = "weir.short";
 pub const RETIRED: &str = "weir.retired";
 
 /// The marks of gateways.
-pub const ALL: [&str; 5] = [HEALS, LEAVING, VOTES, STRAIN, RETIRED];
+pub const ALL: [&str; 6] = [HEALS, LEAVING, VOTES, STRAIN, SHORT, RETIRED];
 
 /// The reason why a gateway should lead no partitions. Less is better.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

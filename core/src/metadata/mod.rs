@@ -19,6 +19,7 @@ pub mod quotas;
 mod record;
 mod redundancy;
 mod restore;
+mod shortness;
 
 pub use brokers::Broker;
 pub use partition::PartitionState;
@@ -106,6 +107,7 @@ pub struct Image {
     own_defaults: Configs,
     cluster_defaults: Configs,
     defaults: Configs,
+    shortness: shortness::Shortness,
     /// Explicitly set configs, by group id.
     group_configs: SmallMap<String, Configs>,
     quotas: Quotas,
@@ -245,13 +247,19 @@ impl Image {
             }
             Record::BrokerConfig { node, name, value } => {
                 if let Some(broker) = self.brokers.get_mut(&node) {
+                    if name == marks::SHORT {
+                        self.shortness.apply_mark(node, value.as_deref());
+                    }
                     match value {
                         Some(value) => broker.configs.insert(name, value),
                         None => broker.configs.remove(&name),
                     };
                 }
             }
-            Record::BrokerRemoved { node } => drop(self.brokers.remove(&node)),
+            Record::BrokerRemoved { node } => {
+                self.shortness.apply_mark(node, None);
+                self.brokers.remove(&node);
+            }
             _ => {}
         }
     }

@@ -30,6 +30,11 @@ pub struct Redundancy {
     pub leaving: Vec<i32>,
     pub slow: Vec<i32>,
     pub full: Vec<i32>,
+    /// The gateways that have evicted records which others still have, the number of topics that
+    /// this concerns, and the first of their names.
+    pub short: Vec<i32>,
+    pub short_topics_count: usize,
+    pub short_topics: Vec<String>,
 }
 
 impl Image {
@@ -52,8 +57,28 @@ impl Image {
             full: gateways(|it| matches!(it.strain(), Strain::Full(_))),
             ..Redundancy::default()
         };
-        self.topics_by_name().for_each(|topic| self.add_topic(topic, &mut found));
+        for topic in self.topics_by_name() {
+            self.add_topic(topic, &mut found);
+            self.add_short_history(topic, &mut found);
+        }
         found
+    }
+
+    fn add_short_history(&self, topic: &Topic, found: &mut Redundancy) {
+        let mut is_short = false;
+        for &number in &topic.partitions {
+            let replicas = self.state(number).into_iter().flat_map(|state| &state.replicas);
+            for node in replicas.filter(|node| self.shortness(number, **node) > 0) {
+                is_short = true;
+                if let Err(at) = found.short.binary_search(&node.0) {
+                    found.short.insert(at, node.0);
+                }
+            }
+        }
+        found.short_topics_count += usize::from(is_short);
+        if is_short && found.short_topics.len() < NAMED_MAX {
+            found.short_topics.push(topic.name.clone());
+        }
     }
 
     fn add_topic(&self, topic: &Topic, found: &mut Redundancy) {

@@ -2,7 +2,9 @@
 //! time.
 
 use super::connections::Caller;
-use crate::metadata::controller::{CardReport, Heartbeat, HeartbeatReply, IsrChange, Registration};
+use crate::metadata::controller::{
+    CardReport, Heartbeat, HeartbeatReply, IsrChange, Ranking, Registration,
+};
 use crate::metadata::{MetadataError, Record};
 use crate::quorum::Position;
 use alloc::boxed::Box;
@@ -46,6 +48,9 @@ pub(super) enum ControllerRequest {
         node: NodeId,
         epoch: BrokerEpoch,
         alter_partitions: Vec<IsrChange>,
+        /// Follows the encoded request, where older releases ignore it.
+        #[serde(skip)]
+        rankings: Vec<Ranking>,
     },
     ProducerIds {
         node: NodeId,
@@ -85,6 +90,9 @@ impl ControllerRequest {
                 postcard::to_allocvec(&(id, self, host))
             }
             ControllerRequest::Heartbeat(_, card) => postcard::to_allocvec(&(id, self, card)),
+            ControllerRequest::AlterPartitions { rankings, .. } => {
+                postcard::to_allocvec(&(id, self, rankings))
+            }
             _ => postcard::to_allocvec(&(id, self)),
         };
         encoded.expect("what is asked has no type that postcard lacks")
@@ -97,6 +105,9 @@ impl ControllerRequest {
             _ if rest.is_empty() => {}
             ControllerRequest::TlsAddress { host, .. } => *host = Some(postcard::from_bytes(rest)?),
             ControllerRequest::Heartbeat(_, card) => *card = postcard::from_bytes(rest)?,
+            ControllerRequest::AlterPartitions { rankings, .. } => {
+                *rankings = postcard::from_bytes(rest)?;
+            }
             _ => {}
         }
         Ok((id, controller_request))

@@ -158,9 +158,9 @@ impl Node {
                 let decided = controller.heartbeat(now, image, &heard);
                 (decided.records, ControllerResponse::HeartbeatReply(decided.answer))
             }
-            ControllerRequest::AlterPartitions { node, epoch, alter_partitions } => {
-                let decided =
-                    controller.alter_partitions(now, image, (node, epoch), &alter_partitions);
+            ControllerRequest::AlterPartitions { node, epoch, alter_partitions, rankings } => {
+                let changes = (&alter_partitions[..], &rankings[..]);
+                let decided = controller.alter_partitions(now, image, (node, epoch), changes);
                 (decided.records, ControllerResponse::Altered(decided.answer))
             }
             ControllerRequest::ProducerIds { node, epoch } => {

@@ -139,7 +139,9 @@ impl Node {
             return Err(ErrorCode::POLICY_VIOLATION);
         }
         let view = self.log.partition(number).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
-        let log_start = view.log_start;
+        // Followers may have records that this gateway has evicted.
+        let is_followed = self.replicas.is_followed(number);
+        let log_start = if is_followed { view.deleted } else { view.log_start };
         let leader = self.replicas.leader(number)?;
         let end = leader.high_watermark();
         // An offset of -1 means the high watermark.
@@ -154,11 +156,11 @@ impl Node {
         if self.is_read_only() {
             return Err(super::read_only::CODE);
         }
-        self.log.trim(now, number, wanted);
+        let below = wanted.max(log_start);
+        self.log.trim(now, number, below);
         if wanted > log_start {
             self.wake_fetches(number);
         }
-        let below = wanted.max(log_start);
         self.replicas.delete_below(number, below);
         Ok((number, below))
     }

@@ -12,8 +12,9 @@
 
 use super::clients::Clients;
 use super::connections::Caller;
+use super::site::PACKS_LEVEL;
 use super::{Node, Phase, holds};
-use crate::metadata::Image;
+use crate::metadata::{Image, Topic};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use alloc::{string::String, vec};
@@ -41,12 +42,16 @@ use weir_protocol::wire::{AnyRequest, Frame};
 /// longer than an election, so that gateways that start together do not.
 const SITE_WAIT_MS: u64 = 5_000;
 
+const MQTT_PREFIX: &str = "__mqtt_";
+
 type Ends = Vec<(PartitionNumber, Offset)>;
 
 #[derive(Debug, Default)]
 pub(super) struct LocalStore {
     /// The stored metadata of a gateway that has not registered yet.
     image: Option<Box<Image>>,
+    /// The time since which the site has had a controller, but no leaders for MQTT.
+    leaderless_since: Option<Time>,
     /// Responses that wait until these offsets are durable.
     writes: Vec<(Caller, Frame, Ends)>,
     /// Fetches that wait for the disk, or without a request id for a record.
@@ -64,6 +69,13 @@ impl Node {
         match self.start.is_joined() {
             // A gateway that hears the controller, but is not heard, keeps its lease.
             true if self.replicas.cut_off || self.is_fenced() => Standing::CutOff,
+            true if self
+                .local
+                .leaderless_since
+                .is_some_and(|at| at.plus_ms(SITE_WAIT_MS) <= now) =>
+            {
+                Standing::CutOff
+            }
             true => Standing::InSite,
             false
                 if self
@@ -76,11 +88,32 @@ impl Node {
         }
     }
 
+    /// Notes whether the topics without which MQTT cannot store a message accept records.
+    pub(super) fn note_leaders(&mut self, now: Time) {
+        let (image, me) = (&self.image, self.settings.node.0);
+        let is_stuck = |topic: &Topic| {
+            topic.partitions.iter().filter_map(|it| image.state(*it)).any(|state| {
+                let required = state.in_sync_required(topic.policy.min_insync_replicas);
+                !state.leader.is_some_and(|it| image.is_alive(it)) || state.isr.len() < required
+            })
+        };
+        let is_needed = |topic: &&Topic| match topic.name.strip_prefix(local::SESSIONS_PREFIX) {
+            Some(owner) => owner.parse() == Ok(me),
+            None => local::SITE_TOPICS.contains(&topic.name.as_str()),
+        };
+        let since = self.local.leaderless_since.unwrap_or(now);
+        let of_mqtt =
+            image.topics_from(MQTT_PREFIX).take_while(|it| it.name.starts_with(MQTT_PREFIX));
+        let is_leaderless = of_mqtt.filter(is_needed).any(is_stuck);
+        self.local.leaderless_since = is_leaderless.then_some(since);
+    }
+
     /// Whether records from a cut exist only on this gateway, or more of them may be stored.
     pub(super) fn has_unmerged(&self) -> bool {
         let partitions = [local::LOG, local::RETAINED, local::RECORDS].map(local::number);
         let mut views = partitions.into_iter().filter_map(|number| self.log.partition(number?));
-        self.replicas.cut_off || views.any(|view| view.log_start < view.log_end)
+        let is_alone = self.replicas.cut_off || self.local.leaderless_since.is_some();
+        is_alone || views.any(|view| view.log_start < view.log_end)
     }
 
     /// Whether the controller has given up on this gateway, which has not asked to stop.
@@ -105,10 +138,19 @@ impl Node {
             for topic in image.topics().filter(|topic| topic.policy.retention.yields_to_pressure) {
                 let lane = RetentionClass::of_policy(topic.policy.retention, topic.policy.cleanup);
                 let cleanup = Cleanup { compact: None, ..topic.policy.cleanup };
+                let policy = match self.policy_of(&image, topic) {
+                    policy if policy.keeps_until_full && cleanup == policy.cleanup => {
+                        Policy { retention: Retention { bytes: -1, ..policy.retention }, ..policy }
+                    }
+                    Policy { topic, .. } => Policy { lane, cleanup, topic, ..YIELDING },
+                };
                 for number in topic.partitions.iter().filter(|_| topic.policy.cleanup.delete) {
-                    self.log.set_partition(*number, Policy { lane, cleanup, ..YIELDING });
+                    self.log.set_partition(*number, policy);
                 }
                 holds::apply(&self.holds, topic, &mut self.log);
+            }
+            if image.level() >= PACKS_LEVEL {
+                self.log.start_packing();
             }
             self.local.image = Some(Box::new(image));
         }

@@ -47,6 +47,7 @@ mod requests;
 mod response_memory;
 mod settings;
 mod shares;
+mod shrinking;
 mod site;
 mod start;
 mod status;
@@ -56,6 +57,7 @@ mod topics;
 pub use lazy::FLUSH_INTERVAL;
 pub use replication::{ReplicaRole, ReplicaStatus};
 pub use settings::{Settings, TlsAddress, Unguarded};
+pub use shrinking::Shrunk;
 pub use site::{
     AccessCopy, AccessState, Copy, History, Release, SiteStatus, Survey, recover, renumber, survey,
 };
@@ -447,6 +449,7 @@ impl Node {
                 Event::Trimmed { partition, .. } | Event::Stable { partition } => {
                     self.moved(now, partition);
                 }
+                Event::Shrunk(loss) => self.counts.shrinking.note(&self.image, loss),
                 Event::WriteFailed => {
                     log::error!("a flash write failed: writing the same data to another location");
                 }

@@ -432,6 +432,7 @@ pub(super) fn append_rejection(error: AppendError) -> BatchRejection {
                            log was created). Send smaller batches.";
             (ErrorCode::MESSAGE_TOO_LARGE, message)
         }
+        AppendError::UnknownFormat => return ErrorCode::INVALID_RECORD.into(),
         AppendError::Full => {
             let message = "The disk budget of this gateway is used up, or its disk is full.";
             (ErrorCode::KAFKA_STORAGE_ERROR, message)

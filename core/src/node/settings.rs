@@ -95,6 +95,10 @@ pub struct Unguarded {
     pub disorders_transactions: bool,
     /// The controller drops a leaving gateway's replica although another one is out of sync.
     pub drops_replicas_early: bool,
+    /// Leaders do not report the replicas that have a short history.
+    pub ignores_histories: bool,
+    /// The controller does not wait for gateways whose fate is in doubt.
+    pub leaves_one_by_one: bool,
     /// The faults injected into the log.
     pub log: weir_log::Faults,
 }

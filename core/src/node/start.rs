@@ -13,7 +13,7 @@
 //! times the snapshot's size (`site`). Groups and transactions are loaded later (`coordinators`).
 
 use super::{AccessState, Node, Output, Phase, holds, local, site};
-use crate::metadata;
+use crate::metadata::{self, Image, Topic};
 use alloc::collections::VecDeque;
 use weir_log::{Batches, FetchError, FetchSpec, Policy, ReadOutcome, RequestId, RetentionClass};
 use weir_protocol::types::{MQTT_DELIVERY, Offset, PartitionNumber, Time, TopicId};
@@ -192,6 +192,8 @@ impl Node {
         if self.phase == Phase::Replaying {
             self.phase = Phase::Serving;
             self.outputs.push_back(Output::Ready);
+            // Before the log evicts anything.
+            self.maintain_packing(now);
         }
     }
 
@@ -219,18 +221,23 @@ impl Node {
         }
     }
 
-    /// Sets the policy and the holds of a topic's partitions in the log.
-    pub(super) fn configure_topic(&mut self, now: Time, topic: TopicId) {
-        let Some(topic) = self.image.topic_by_id(topic) else { return };
+    pub(super) fn policy_of(&self, image: &Image, topic: &Topic) -> Policy {
         let policy = match metadata::is_internal(&topic.name) {
             true => Policy { cleanup: topic.policy.cleanup, ..INTERNAL },
             false => Policy {
                 keeps_tail: topic.name == MQTT_DELIVERY,
                 keeps_until_full: self.settings.upkeep.keeps_until_full
-                    && self.image.has_kafkas_retention(topic),
+                    && image.has_kafkas_retention(topic),
                 ..Policy::new(topic.policy.retention, topic.policy.cleanup)
             },
         };
+        Policy { topic: topic.partitions.first().copied(), ..policy }
+    }
+
+    /// Sets the policy and the holds of a topic's partitions in the log.
+    pub(super) fn configure_topic(&mut self, now: Time, topic: TopicId) {
+        let Some(topic) = self.image.topic_by_id(topic) else { return };
+        let policy = self.policy_of(&self.image, topic);
         let numbers = topic.partitions.clone();
         numbers.iter().for_each(|&number| self.log.set_partition(number, policy));
         holds::apply(&self.holds, topic, &mut self.log);

@@ -4,6 +4,7 @@
 //! be maintained.
 
 use super::Node;
+use super::shrinking::{Shrinking, Shrunk};
 use crate::metadata::{Redundancy, Topic};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -99,6 +100,12 @@ pub struct TopicStatus {
     pub internal: bool,
     /// By partition index.
     pub partitions: Vec<PartitionStatus>,
+    /// How far back this gateway's records reach, and will in the long run. `None` for a topic that
+    /// is compacted or empty.
+    pub history_seconds: Option<u64>,
+    pub forecast_seconds: Option<u64>,
+    /// Set if the log has evicted more of the topic than has arrived.
+    pub shrunk: Option<Shrunk>,
 }
 
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
@@ -188,6 +195,7 @@ pub(super) struct Counts {
     by_api: SmallMap<ApiKey, Count>,
     /// See [`Status::dropped_batches`].
     pub dropped_batches: u64,
+    pub shrinking: Shrinking,
     /// See [`Status::rollbacks`].
     pub rollbacks: u64,
 }
@@ -258,7 +266,11 @@ impl Node {
             let end = self.log.partition(number)?.log_end;
             u64::try_from(self.replicas.high_watermark(number).0 - end.0).ok()
         });
-        let log = self.log.stats();
+        let (log, histories) = (self.log.stats(), self.log.histories());
+        let topic = |topic: &Topic| {
+            let history = topic.partitions.first().and_then(|first| histories.get(first));
+            self.topic_status(topic, history.copied().unwrap_or_default())
+        };
         let commit = self.log.committing_since().map(|since| self.timers.now().since(since));
         Status {
             node: self.settings.node.0,
@@ -275,7 +287,7 @@ impl Node {
             partitions_without_leader: without_leader.count() as u64,
             partitions_out_of_sync: out_of_sync.count() as u64,
             topics_short_of_replicas: short.count() as u64,
-            topics: self.image.topics_by_name().map(|topic| self.topic_status(topic)).collect(),
+            topics: self.image.topics_by_name().map(topic).collect(),
             groups: self.groups_status(),
             connections: self.connections_status(),
             requests: self.counts.status(),
@@ -306,7 +318,7 @@ impl Node {
             && states.any(|state| state.replicas.len() < topic.policy.min_insync_replicas)
     }
 
-    fn topic_status(&self, topic: &Topic) -> TopicStatus {
+    fn topic_status(&self, topic: &Topic, history: weir_log::HistoryStats) -> TopicStatus {
         let partition = |&number: &PartitionNumber| {
             let state = self.image.state(number);
             let remote = state.is_some_and(|state| !state.is_replica(self.settings.node));
@@ -324,6 +336,9 @@ impl Node {
             id: topic.id.to_string(),
             internal: is_reserved(&topic.name),
             partitions: topic.partitions.iter().map(partition).collect(),
+            history_seconds: history.seconds,
+            forecast_seconds: history.forecast_seconds,
+            shrunk: self.counts.shrinking.of(topic),
         }
     }
 

@@ -36,7 +36,7 @@ use weir_protocol::limits::FRAME_BYTES_MAX;
 use weir_protocol::wire::Frame;
 
 /// The newest and the oldest supported version of this protocol.
-pub const VERSION: u16 = 11;
+pub const VERSION: u16 = 12;
 pub const VERSION_MIN: u16 = 1;
 /// The first version in which gateways connect over TLS.
 pub const TLS_VERSION: u16 = 4;

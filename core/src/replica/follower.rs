@@ -1,7 +1,7 @@
 //! A follower in one leader epoch: fetches, truncates its log to match the leader's, and reports
 //! its durable end offset.
 
-use super::{Content, Fetch, FetchReply, LogState, Starts};
+use super::{Content, Copying, Fetch, FetchReply, LogState, Starts};
 use alloc::vec::Vec;
 use weir_protocol::types::{LeaderEpoch, Nanos, Offset, Time};
 
@@ -66,7 +66,7 @@ pub struct Follower {
     outstanding: Option<Outstanding>,
     matched: bool,
     high_watermark: Offset,
-    /// The leader's log start offset, from its latest response.
+    /// The offset below which the leader has deleted the records, from its latest response.
     leader_start: Offset,
     failures: u32,
     not_before: Time,
@@ -95,6 +95,7 @@ struct Outstanding {
     until: Time,
     durable: Offset,
     durable_start: Offset,
+    durable_deleted: Offset,
 }
 
 impl Follower {
@@ -134,7 +135,7 @@ impl Follower {
     /// after each step and flush, since only durable records are trimmed.
     pub fn trim_due(&self, log: &LogState) -> Option<Offset> {
         let to = self.leader_start;
-        (self.matched && log.start < to && to <= log.durable).then_some(to)
+        (self.matched && log.deleted < to && to <= log.durable).then_some(to)
     }
 
     /// The time by which [`Follower::next_fetch`] must be called again.
@@ -156,14 +157,16 @@ impl Follower {
         if let Some(sent) = self.outstanding {
             // Report flushes even before the epoch's first response: a leader without new data may
             // delay that, while its high watermark waits for this report.
-            let reports = log.durable > sent.durable || log.durable_start > sent.durable_start;
+            let reports = log.durable > sent.durable
+                || log.durable_start > sent.durable_start
+                || log.durable_deleted > sent.durable_deleted;
             if now < sent.until && !reports {
                 return None;
             }
         }
         let until = now + self.settings.timeout;
-        let (durable, durable_start) = (log.durable, log.durable_start);
-        self.outstanding = Some(Outstanding { until, durable, durable_start });
+        let LogState { durable, durable_start, durable_deleted, .. } = *log;
+        self.outstanding = Some(Outstanding { until, durable, durable_start, durable_deleted });
         self.sequence += 1;
         Some(Fetch {
             leader_epoch: self.leader_epoch,
@@ -175,6 +178,7 @@ impl Follower {
             // A high watermark below the leader's makes it respond immediately.
             high_watermark: if self.matched { self.high_watermark } else { Offset::NONE },
             starts: Some(Starts { leader: self.leader_start, own: log.durable_start }),
+            copying: Some(Copying { deleted: durable_deleted, ..Copying::default() }),
         })
     }
 

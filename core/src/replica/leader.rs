@@ -19,6 +19,9 @@ pub struct LeaderSettings {
     pub alter_timeout: Nanos,
     /// The delay after a rejected request.
     pub alter_backoff: Nanos,
+    /// Whether the next follower may keep a log that ends among the records evicted here. The owner
+    /// then serves it empty batches up to the log start.
+    pub keeps_gap: bool,
 }
 
 impl Default for LeaderSettings {
@@ -28,6 +31,7 @@ impl Default for LeaderSettings {
             min_insync_replicas: 1,
             alter_timeout: Nanos::from_ms(1_000),
             alter_backoff: Nanos::from_ms(250),
+            keeps_gap: false,
         }
     }
 }
@@ -60,6 +64,9 @@ pub struct FollowerStatus {
     pub fetch_offset: Offset,
     /// `None` before its first matching fetch of this epoch.
     pub durable: Option<Offset>,
+    /// Its log start and its [`LogState::deleted`], if its release reports them.
+    pub start: Option<Offset>,
+    pub deleted: Option<Offset>,
     pub in_sync: bool,
     /// Whether the follower knows that its log is a prefix of ours, so that consumers may read from
     /// it (KIP-392).
@@ -122,7 +129,7 @@ impl Leader {
             broker_epoch: me.broker_epoch,
             epoch: LeaderEpoch(state.leader_epoch),
             epoch_start: log.end,
-            deleted_below: log.start,
+            deleted_below: log.deleted,
             log,
             high_watermark: high_watermark.max(log.start).min(log.durable),
             partition_epoch: state.partition_epoch,
@@ -166,6 +173,8 @@ impl Leader {
             node: remote.node,
             fetch_offset: remote.fetch_offset,
             durable: remote.durable,
+            start: remote.starts.map(|starts| starts.own),
+            deleted: remote.copying.map(|copying| copying.deleted),
             in_sync: self.isr.contains(&remote.node),
             is_readable: remote.is_readable(),
             lives: remote.registered.is_some(),
@@ -196,13 +205,13 @@ impl Leader {
     pub fn is_deleted_below(&self, to: Offset) -> bool {
         let mut waited_for = self.remotes.iter().filter(|remote| self.is_maximal(remote.node));
         !self.is_under_min()
-            && self.log.durable_start >= to
+            && self.log.durable_deleted >= to
             && waited_for.all(|remote| remote.durable.is_some() && remote.starts_at(to))
     }
 
     /// Whether the follower has yet to learn of a deletion.
     pub fn has_new_start(&self, fetch: &Fetch) -> bool {
-        let start = self.deleted_below.min(self.log.start);
+        let start = self.deleted_below.min(self.log.deleted);
         fetch.starts.is_some_and(|starts| starts.leader < start)
     }
 
@@ -258,7 +267,7 @@ impl Leader {
             remote.falls_behind(now, self.log.end);
         }
         (remote.broker_epoch, remote.sequence) = (fetch.broker_epoch, fetch.sequence);
-        if let Some(content) = divergence(&self.log, fetch, epoch_end) {
+        if let Some(content) = divergence(&self.log, fetch, self.settings.keeps_gap, epoch_end) {
             return FetchAction::Respond(content);
         }
         let in_sync = self.isr.contains(&from);
@@ -280,7 +289,10 @@ impl Leader {
         FetchReply {
             leader_epoch: self.epoch,
             sequence,
-            log_start: self.log.start,
+            log_start: match content {
+                Content::OutOfRange => self.log.start,
+                _ => self.log.deleted,
+            },
             high_watermark: self.high_watermark,
             content,
         }
@@ -426,9 +438,10 @@ impl Leader {
 fn divergence(
     log: &LogState,
     fetch: &Fetch,
+    keeps_gap: bool,
     epoch_end: impl Fn(LeaderEpoch) -> Option<(LeaderEpoch, Offset)>,
 ) -> Option<Content> {
-    if fetch.fetch_offset < log.start {
+    if fetch.fetch_offset < log.start && !keeps_gap {
         return Some(Content::OutOfRange);
     }
     // A follower whose log is empty has nothing that could differ, whatever epoch it remembers.

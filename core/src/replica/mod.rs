@@ -25,10 +25,11 @@
 //!   set is unchanged, so that requests made under the older epoch can no longer succeed.
 //! - Consumers see a new leader's high watermark only once [`Leader::is_settled`] (KIP-207).
 //!
-//! Deleted records stay deleted whichever replica leads next. To join the in-sync set, a replica's
-//! durable log start offset must be at least the leader's at the start of its epoch, and must cover
-//! all deletions since. A deletion is acknowledged once this holds for the whole set
-//! ([`Leader::is_deleted_below`]).
+//! Deleted records stay deleted whichever replica leads next. To join the in-sync set, a replica
+//! must have durably deleted what the leader had at the start of its epoch, and what clients have
+//! deleted since. A deletion is acknowledged once this holds for the whole set
+//! ([`Leader::is_deleted_below`]). Records that a full log has *evicted* are not deleted: they stay
+//! on the replicas that have space for them.
 //!
 //! Why durable end offsets: Kafka counts the records that a follower has fetched, which a site-wide
 //! power cut can lose. Followers do not delay their next fetch until their flush completes; they
@@ -44,6 +45,7 @@ pub use leader::{Decided, FetchAction, FollowerStatus, Leader, LeaderSettings};
 pub use repair::{InvalidRange, RepairPlanner, RepairStep, check_range};
 
 use alloc::vec::Vec;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use weir_protocol::error::ErrorCode;
 use weir_protocol::types::{LeaderEpoch, NodeId, Offset, PartitionNumber};
@@ -60,6 +62,10 @@ pub struct LogState {
     pub durable: Offset,
     /// The lowest log start offset that a power cut can leave. At most `start`.
     pub durable_start: Offset,
+    /// Retention or a client has deleted the records below this offset. At most `start`.
+    pub deleted: Offset,
+    /// The same after a power cut.
+    pub durable_deleted: Offset,
     /// The epoch of the last record. `None` in a log that never had one.
     pub last_epoch: Option<LeaderEpoch>,
 }
@@ -85,12 +91,25 @@ pub struct Fetch {
     /// such a release ignores it.
     #[serde(skip)]
     pub starts: Option<Starts>,
+    /// The same, after `starts`.
+    #[serde(skip)]
+    pub copying: Option<Copying>,
+}
+
+/// The fields that a follower adds since level 12.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Copying {
+    /// See [`LogState::durable_deleted`].
+    pub deleted: Offset,
+    pub takes_packs: bool,
+    /// Whether it needs the producers' sequences, which packs do not show.
+    pub lacks_sequences: bool,
 }
 
 /// Log start offsets, as reported by a follower.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Starts {
-    /// The leader's, from its last response. The leader responds again when more is deleted.
+    /// [`FetchReply::log_start`] of the last response. The leader responds when more is deleted.
     pub leader: Offset,
     /// The follower's durable log start offset.
     pub own: Offset,
@@ -99,20 +118,26 @@ pub struct Starts {
 impl Fetch {
     /// Encodes the payload of a peer message.
     pub fn encode(&self, number: PartitionNumber) -> Vec<u8> {
-        let encoded = match self.starts {
-            Some(starts) => postcard::to_allocvec(&(number, self, starts)),
-            None => postcard::to_allocvec(&(number, self)),
+        let encoded = match (self.starts, self.copying) {
+            (Some(starts), Some(more)) => postcard::to_allocvec(&(number, self, starts, more)),
+            (Some(starts), None) => postcard::to_allocvec(&(number, self, starts)),
+            (None, _) => postcard::to_allocvec(&(number, self)),
         };
         encoded.expect("a fetch has no type that postcard lacks")
     }
 
     pub fn decode(bytes: &[u8]) -> Result<(PartitionNumber, Fetch), postcard::Error> {
         let ((number, fetch), rest) = postcard::take_from_bytes::<(PartitionNumber, Fetch)>(bytes)?;
-        let starts = match rest {
-            [] => None,
-            rest => Some(postcard::from_bytes(rest)?),
-        };
-        Ok((number, Fetch { starts, ..fetch }))
+        let (starts, rest) = trailing(rest)?;
+        Ok((number, Fetch { starts, copying: trailing(rest)?.0, ..fetch }))
+    }
+}
+
+/// Takes a field that older releases do not send.
+pub fn trailing<T: DeserializeOwned>(bytes: &[u8]) -> postcard::Result<(Option<T>, &[u8])> {
+    match bytes {
+        [] => Ok((None, bytes)),
+        _ => postcard::take_from_bytes(bytes).map(|(field, rest)| (Some(field), rest)),
     }
 }
 
@@ -122,6 +147,8 @@ pub struct FetchReply {
     pub leader_epoch: LeaderEpoch,
     /// The sequence number of the fetch.
     pub sequence: u64,
+    /// The offset below which records are deleted. With [`Content::OutOfRange`], the first offset
+    /// that the leader has.
     pub log_start: Offset,
     pub high_watermark: Offset,
     pub content: Content,

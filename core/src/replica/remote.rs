@@ -1,6 +1,6 @@
 //! The leader's view of one follower.
 
-use super::{Fetch, LogState, Starts};
+use super::{Copying, Fetch, LogState, Starts};
 use weir_protocol::types::{Nanos, NodeId, Offset, Time};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -22,6 +22,7 @@ pub(super) struct Remote {
     pub known_high_watermark: Offset,
     /// From the latest fetch. Also `None` if the follower's release does not send it.
     pub starts: Option<Starts>,
+    pub copying: Option<Copying>,
     /// An offset that the follower confirmed, then lost, and has not reached again.
     pub lost_up_to: Option<Offset>,
     pub lies: u32,
@@ -99,7 +100,7 @@ impl Remote {
         }
         self.fetch_offset = fetch.fetch_offset;
         self.known_high_watermark = fetch.high_watermark;
-        self.starts = fetch.starts;
+        (self.starts, self.copying) = (fetch.starts, fetch.copying);
         self.durable = Some(durable);
         self.is_behind &= durable < self.catch_up_target.1;
         if durable >= log_end {
@@ -121,10 +122,11 @@ impl Remote {
         self.starts.is_some() && self.known_high_watermark != Offset::NONE
     }
 
-    /// Whether the follower's durable log start offset is at least `start`. True for releases that
+    /// Whether the follower has durably deleted the records below `start`. True for releases that
     /// do not report it, which trim their log on the next response.
     pub fn starts_at(&self, start: Offset) -> bool {
-        self.starts.is_none_or(|starts| starts.own >= start)
+        let deleted = self.copying.map(|it| it.deleted).or(self.starts.map(|it| it.own));
+        deleted.is_none_or(|deleted| deleted >= start)
     }
 
     /// Whether it has been behind our log's end for longer than `lag`.

@@ -19,7 +19,8 @@ fn at(ms: u64) -> Time {
 fn log(start: i64, end: i64, durable: i64, last_epoch: i32) -> LogState {
     let last_epoch = (last_epoch >= 0).then_some(LeaderEpoch(last_epoch));
     let (start, end, durable) = (Offset(start), Offset(end), Offset(durable));
-    LogState { start, end, durable, durable_start: start, last_epoch }
+    let (durable_start, deleted, durable_deleted) = (start, start, start);
+    LogState { start, end, durable, durable_start, deleted, durable_deleted, last_epoch }
 }
 
 /// The epoch lookup for a log with these epoch start offsets and this end.
@@ -76,6 +77,7 @@ impl Site {
             last_epoch: (last_epoch >= 0).then_some(LeaderEpoch(last_epoch)),
             high_watermark: Offset::ZERO,
             starts: Some(Starts::default()),
+            copying: None,
         }
     }
 
@@ -407,7 +409,7 @@ fn a_deletion_completes_when_it_is_durable_on_the_in_sync_set() {
     site.leader.delete_below(Offset(7));
     let fetch = site.fetch(10, 10, 4);
     assert!(!site.leader.has_new_start(&fetch), "the leader's own log is not trimmed yet");
-    let trimmed = |durable_start| LogState { durable_start, ..log(7, 10, 10, 4) };
+    let trimmed = |durable_deleted| LogState { durable_deleted, ..log(7, 10, 10, 4) };
     site.leader.advance(NOW, trimmed(Offset(0)));
     assert!(site.leader.has_new_start(&fetch));
     let begins = |site: &mut Site, node, own| {

@@ -30,7 +30,7 @@ const FULL_CRASH_POINTS: u64 = 100_000;
 /// - One: alternately a fragmented log that is being gathered, and a full one that is truncated.
 /// - Four: a log on a device that loses flushed data.
 /// - One each: a node with clients, a node whose users call every API while its clock is wrong, a
-///   complete site, and a replicated partition.
+///   complete site (see [`cluster::campaign`]), and a replicated partition.
 /// - One: a small script that is cut at every point: in turn under plain load, during cleaning,
 ///   during gathering, and during compaction.
 ///
@@ -59,7 +59,7 @@ fn run_packing(seed: u64, packs: bool) -> Result<Tally, Violation> {
         11..15 => damage::random(seed, often),
         15 => node_tests::random(seed, often),
         16 => life::random(seed, |_| {}),
-        17 => cluster::random(seed, |_| {}),
+        17 => cluster::campaign(seed),
         18 => replica::random(seed, |_| {}),
         _ => match seed / 20 % 4 {
             0 => log_tests::every_cut(seed, |_| {}),

@@ -426,6 +426,7 @@ impl LogRun {
             | LogEvent::Unpacked { .. }
             | LogEvent::Replaced { .. }
             | LogEvent::Probed { .. }
+            | LogEvent::Shrunk(_)
             | LogEvent::Stable { .. } => {}
             LogEvent::Fenced => {
                 // Fencing is correct if the disk failed twice. The operator restarts the node.

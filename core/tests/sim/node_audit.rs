@@ -111,7 +111,7 @@ fn log_start(of: &mut impl Audited, target: &Target) -> Result<Option<i64>, Viol
 }
 
 /// Sends a request and waits for the response. `None` if a crash came first.
-fn call<R: Request>(
+pub fn call<R: Request>(
     of: &mut impl Audited,
     target: Option<&Target>,
     request: &R,

@@ -127,6 +127,7 @@ const KNOWN: &[(&str, u64)] = &[
     ("NoMetaReserve", 15),
     ("DisorderTransactions", 18),
     ("DropsEarly", 6),
+    ("CopiesUnpacked of an old site", 5),
 ];
 
 /// Searches for a seed in which one of `checkers` fails. The test fails if there is none in 5,000.

@@ -16,6 +16,8 @@ pub struct World<E> {
     heap: BinaryHeap<Scheduled<E>>,
     sequence: u64,
     pub trace: Trace,
+    /// The time that [`World::skip`] has let pass.
+    pub skipped: Nanos,
 }
 
 /// An event and its time. Simultaneous events run in the order in which they were scheduled.
@@ -30,7 +32,7 @@ impl<E> World<E> {
         // A clock that does not start at zero exposes code that confuses times with durations.
         let now = Time(1_000_000_000);
         let (rng, heap) = (Rng::new(seed), BinaryHeap::new());
-        World { now, rng, heap, sequence: 0, trace: Trace::default() }
+        World { now, rng, heap, sequence: 0, trace: Trace::default(), skipped: Nanos(0) }
     }
 
     pub fn at(&mut self, at: Time, event: E) {
@@ -49,6 +51,13 @@ impl<E> World<E> {
         self.trace.note(at.0);
         self.trace.note(sequence);
         Some(event)
+    }
+
+    /// Lets time pass in which nothing happens, as if every machine were suspended.
+    pub fn skip(&mut self, time: Nanos) {
+        (self.now, self.skipped) = (self.now + time, Nanos(self.skipped.0 + time.0));
+        let later = |it: Scheduled<E>| Scheduled { at: it.at + time, ..it };
+        self.heap = std::mem::take(&mut self.heap).into_iter().map(later).collect();
     }
 
     /// A delay between `low` and `high` microseconds, short ones more often than long ones.

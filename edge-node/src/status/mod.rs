@@ -334,15 +334,20 @@ pub fn last_flush(log: &Stats) -> Option<String> {
     (log.flushes > 0).then(|| format!("{:.1} ms", log.flush_ns_last as f64 / 1e6))
 }
 
-/// How far back the records reach, and how far they will at the present rate, for display.
+/// How far back the main topic's records reach, and how far they will at the present rate, for
+/// display.
 pub fn history_spans(log: &Stats) -> [Option<String>; 2] {
-    let span = |seconds: u64| match seconds as f64 / YEAR_SECONDS as f64 {
+    let limit = if log.history.is_limited_by_retention { " (retention)" } else { "" };
+    let forecast = log.history.forecast_seconds.map(|it| history_span(it) + limit);
+    [log.history.seconds.map(history_span), forecast]
+}
+
+pub fn history_span(seconds: u64) -> String {
+    match seconds as f64 / YEAR_SECONDS as f64 {
         100.0.. => "over 100 years".into(),
         years @ 2.0.. => format!("{years:.1} years"),
         _ => format_age(Duration::from_secs(seconds)),
-    };
-    let limit = if log.history.is_limited_by_retention { " (retention)" } else { "" };
-    [log.history.seconds.map(span), log.history.forecast_seconds.map(|it| span(it) + limit)]
+    }
 }
 
 /// The size of the flash log.

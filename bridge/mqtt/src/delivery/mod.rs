@@ -107,7 +107,7 @@ use weir_protocol::types::NodeId;
 pub(crate) const LOG: &str = weir_protocol::types::MQTT_DELIVERY;
 
 /// The topic of retained messages: the key is the MQTT topic, the value the payload.
-pub(crate) const RETAINED: &str = "__mqtt_retained";
+pub(crate) const RETAINED: &str = weir_protocol::local::RETAINED_TOPIC;
 
 #[derive(Debug, Default)]
 pub(crate) struct Delivery {

@@ -30,7 +30,7 @@ use weir_client::Fetched;
 use weir_protocol::small::{SmallMap, SmallSet};
 use weir_protocol::types::NodeId;
 
-pub(crate) const TOPIC: &str = "__mqtt_gateways";
+pub(crate) const TOPIC: &str = weir_protocol::local::GATEWAYS_TOPIC;
 
 /// More than two of the fetches that wait for new records.
 const LEASE: Duration = Duration::from_secs(5);

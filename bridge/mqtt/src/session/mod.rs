@@ -78,7 +78,7 @@ pub(crate) fn node_of(topic: &str) -> Option<NodeId> {
     topic.strip_prefix(TOPIC_PREFIX)?.parse().ok().map(NodeId)
 }
 
-const TOPIC_PREFIX: &str = "__mqtt_sessions-";
+const TOPIC_PREFIX: &str = weir_protocol::local::SESSIONS_PREFIX;
 
 /// The packet identifier of a will, which has none, among a session's open publishes.
 pub(crate) const WILL: u16 = 0;

@@ -1,7 +1,7 @@
-//! Finds the oldest records, which a full log deletes first.
+//! Finds the records that a full log evicts first: the oldest ones of the largest topic.
 //!
-//! The order in which slots were opened does not say which those are: cleaning, defragmentation and
-//! compaction move old records to new slots, and a quiet lane adds new records to an old slot.
+//! The order in which slots were opened does not say which are oldest: cleaning, defragmentation
+//! and compaction move old records to new slots, and a quiet lane adds new records to an old slot.
 //! Three things do limit how recently a record can have arrived:
 //!
 //! - the last write to its slot;
@@ -71,7 +71,7 @@ impl Ages {
     /// Keeps the oldest candidates, which share a slot. Returns whether they were moved there from
     /// an older one, in which case the slot may hold newer records too.
     pub fn retain_oldest(&mut self, store: &Store, candidates: &mut Vec<ExpiryCandidate>) -> bool {
-        // Marks are up to a fifth of a partition's history apart.
+        // Marks are up to an eighth of their age apart.
         let copies = candidates.iter().filter(|it| it.may_be_copied);
         let age_max = copies.map(|it| it.age_ms).max().unwrap_or(0);
         candidates.retain(|it| it.age_ms >= age_max / 4 * 3);
@@ -86,6 +86,31 @@ impl Ages {
         let later = self.0.entry(number).or_insert_with(find).filter(|it| it.base_offset >= end);
         let written_by = later.map_or(last_seq, |run| run.last_seq.min(last_seq));
         SortKey { written_by, is_in_order: written_by == last_seq, last_seq }
+    }
+}
+
+/// Keeps the candidates of the topics that use most of the log, so that a topic loses records only
+/// to topics that are smaller. Topics of nearly the same size go together, which empties the slots
+/// that they share; among them, spare records go first.
+pub(super) fn retain_largest(store: &Store, candidates: &mut Vec<ExpiryCandidate>) {
+    let mut topics = SmallMap::<PartitionNumber, u64>::new();
+    for (&number, partition) in store.partitions() {
+        *topics.entry(partition.topic(number)).or_default() += partition.bytes;
+    }
+    let partition = |it: &ExpiryCandidate| &store.partitions()[&it.number];
+    let topic = |it: &ExpiryCandidate| partition(it).topic(it.number);
+    let topic_bytes = |it: &ExpiryCandidate| topics.get(&topic(it)).copied().unwrap_or(0);
+    let most = candidates.iter().map(topic_bytes).max().unwrap_or(0);
+    candidates.retain(|it| topic_bytes(it) >= most / 8 * 7);
+    // Within a topic, a quiet partition is spared in the same way.
+    let mut largest = SmallMap::<PartitionNumber, u64>::new();
+    for it in candidates.iter() {
+        let bytes = largest.entry(topic(it)).or_default();
+        *bytes = partition(it).bytes.max(*bytes);
+    }
+    candidates.retain(|it| largest.get(&topic(it)) <= Some(&(partition(it).bytes * 2)));
+    if candidates.iter().any(|it| it.is_spare) {
+        candidates.retain(|it| it.is_spare);
     }
 }
 

@@ -56,7 +56,7 @@ use weir_protocol::types::{Offset, PartitionNumber};
 const READ_BYTES_MAX: u32 = 4 << 20;
 
 /// Limits on the live fraction of a slot, in sixteenths.
-const SPARSE: u64 = 4;
+pub const SPARSE: u64 = 4;
 const SOFT: u64 = 8;
 pub const HARD: u64 = 12;
 pub const LAST: u64 = 14;

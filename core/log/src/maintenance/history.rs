@@ -1,11 +1,13 @@
-//! Estimates how far back the users' records reach, and how far they will at the present rate.
+//! Estimates how far back each topic's records reach, and how far they will at the present rate.
 
 use crate::maintenance::cleaner::HARD;
 use crate::maintenance::retention::has_spare;
 use crate::stats::{HistoryStats, PackingStats, YEAR_SECONDS};
 use crate::store::Store;
 use crate::store::index::partition::Partition;
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use weir_protocol::types::PartitionNumber;
 
 /// A rate is measured over about a day, and over no less than ten minutes.
 const RATE_OVER_MS: i64 = 86_400_000;
@@ -20,37 +22,96 @@ const EXPECTED_FACTOR_MAX: f64 = 10.0;
 
 const FORECAST_SECONDS_MAX: u64 = 100 * YEAR_SECONDS;
 
+/// A slow topic is expected to take the space that it needs for this long.
+const HORIZON_SECONDS: u64 = 10 * YEAR_SECONDS;
+
 /// The stored bytes that a partition gains each second, and the seconds for which it keeps them.
 struct Growth {
     per_second: f64,
     kept_seconds: f64,
 }
 
-pub fn history(store: &Store, packing: PackingStats) -> HistoryStats {
+/// A topic's partitions, taken together.
+#[derive(Default)]
+struct Topic {
+    stats: HistoryStats,
+    records: i64,
+    /// The shortest history of the partitions that have lost records.
+    wrapped_seconds: Option<u64>,
+    growths: Vec<Growth>,
+}
+
+impl Topic {
+    /// The bytes that the topic would take in the long run if there were space.
+    fn demand(&self) -> f64 {
+        let horizon = HORIZON_SECONDS as f64;
+        self.growths.iter().map(|it| it.per_second * it.kept_seconds.min(horizon)).sum()
+    }
+}
+
+/// The history of the topic with the most records, which stands for the log.
+pub fn headline(store: &Store, packing: PackingStats) -> HistoryStats {
+    let topics = topics(store, packing);
+    let main = topics.values().max_by_key(|it| it.records).map(|it| it.stats);
+    let growing = topics.values().filter(|it| it.stats.forecast_seconds.is_some());
+    HistoryStats {
+        seconds: main.and_then(|it| it.seconds),
+        has_spare: topics.values().any(|it| it.stats.has_spare),
+        ..growing.max_by_key(|it| it.records).map(|it| it.stats).unwrap_or_default()
+    }
+}
+
+pub fn by_topic(store: &Store, packing: PackingStats) -> BTreeMap<PartitionNumber, HistoryStats> {
+    topics(store, packing).into_iter().map(|(number, topic)| (number, topic.stats)).collect()
+}
+
+fn topics(store: &Store, packing: PackingStats) -> BTreeMap<PartitionNumber, Topic> {
     let factor = packing.plain_bytes as f64 / packing.packed_bytes.max(1) as f64;
     let factor = factor.clamp(1.0, EXPECTED_FACTOR_MAX);
     let now_ms = store.clock().open_ms;
-    let (mut stats, mut growths, mut other_bytes) = (HistoryStats::default(), Vec::new(), 0);
-    for partition in store.partitions().values() {
+    let (mut topics, mut other_bytes) = (BTreeMap::<_, Topic>::new(), 0);
+    for (&number, partition) in store.partitions() {
         let has_history = partition.policy.may_pack() && partition.log_start < partition.log_end;
         let arrived = partition.arrivals.by(partition.log_start.plus(1)).filter(|_| has_history);
-        let age = arrived.map(|ms| now_ms.saturating_sub(ms).max(0) as u64 / 1_000);
-        stats.seconds = stats.seconds.max(age);
-        stats.has_spare |= has_spare(store, partition);
-        match arrived.and_then(|_| Growth::of(partition, now_ms, factor)) {
-            Some(growth) => growths.push(growth),
-            None => other_bytes += partition.bytes,
+        let growth = arrived.and_then(|_| Growth::of(partition, now_ms, factor));
+        other_bytes += if growth.is_some() { 0 } else { partition.bytes };
+        let Some(arrived) = arrived else { continue };
+        let age = now_ms.saturating_sub(arrived).max(0) as u64 / 1_000;
+        let topic = topics.entry(partition.topic(number)).or_default();
+        if partition.log_start > partition.eviction.deleted() {
+            topic.wrapped_seconds = Some(topic.wrapped_seconds.unwrap_or(age).min(age));
         }
+        topic.stats.seconds = topic.wrapped_seconds.or(topic.stats.seconds.max(Some(age)));
+        topic.stats.has_spare |= has_spare(store, partition);
+        topic.records += partition.log_end.0 - partition.log_start.0;
+        topic.growths.extend(growth);
     }
     let slots = store.space().count().saturating_sub(store.space().tight() + WORKING_SLOTS).max(1);
     // Commits leave a part of their last block empty, and slots that are this full are not cleaned.
     let capacity = u64::from(slots) * u64::from(store.geometry().slot_bytes) / 16 * HARD;
-    if !growths.is_empty() {
-        let (seconds, is_full) = reach(&mut growths, capacity.saturating_sub(other_bytes) as f64);
-        stats.forecast_seconds = Some((seconds as u64).min(FORECAST_SECONDS_MAX));
-        stats.is_limited_by_retention = !is_full;
+    let demands = topics.values().map(Topic::demand).filter(|demand| *demand > 0.0).collect();
+    let share = largest_share(demands, capacity.saturating_sub(other_bytes) as f64);
+    for topic in topics.values_mut().filter(|it| !it.growths.is_empty()) {
+        let (seconds, is_full) = reach(&mut topic.growths, share);
+        topic.stats.forecast_seconds = Some((seconds as u64).min(FORECAST_SECONDS_MAX));
+        topic.stats.is_limited_by_retention = !is_full;
     }
-    stats
+    topics
+}
+
+/// The size at which a topic stops growing, since a full log takes space from the largest.
+fn largest_share(mut demands: Vec<f64>, mut room: f64) -> f64 {
+    loop {
+        let (count, even) = (demands.len(), room / demands.len().max(1) as f64);
+        let satisfied: f64 = demands.iter().filter(|it| **it < even).sum();
+        let most = demands.iter().copied().fold(0.0, f64::max);
+        demands.retain(|it| *it >= even);
+        match demands.len() {
+            0 => return room - satisfied + most,
+            left if left == count => return even,
+            _ => room -= satisfied,
+        }
+    }
 }
 
 /// Returns the age of the oldest record in the long run, and whether `room` limits it.

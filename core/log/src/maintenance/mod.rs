@@ -17,6 +17,7 @@
 //! | `wear` | limits flushes, to extend the card's lifetime |
 //! | `outlook` | estimates the space that is left for records that a mirror has not sent |
 //! | `history` | estimates how far back the records reach, now and at the present rate |
+//! | `shrinking` | notices when a full log shortens a history, and finds the cause |
 //! | `pressure` | tracks and reports how much of the disk budget is left |
 //!
 //! The four jobs that rewrite records share one mechanism: see `rewrite`. When free slots are low,
@@ -26,17 +27,19 @@ mod age;
 mod cleaner;
 mod compaction;
 mod defrag;
-mod history;
+pub mod history;
 mod measure;
 pub mod outlook;
 mod packing;
 mod pressure;
 mod probe;
 mod reclaim;
+mod reclaim_plan;
 mod reclaim_schedule;
 mod retention;
 pub mod rewrite;
 mod scrub;
+mod shrinking;
 mod transactions;
 mod verify;
 mod wear;
@@ -305,7 +308,13 @@ impl Jobs {
     }
 
     pub fn is_packing_outrun(&self, store: &Store) -> bool {
-        self.packer.task.is_outrun(store) && store.is_running() && !self.is_paused(store)
+        self.packer.task.is_outrun(store) && self.is_packing(store)
+    }
+
+    /// Whether packing is about to free space.
+    fn is_packing(&self, store: &Store) -> bool {
+        let may_run = store.is_running() && !store.is_read_only() && !self.is_paused(store);
+        self.packer.task.is_promising() && may_run && store.has_space_to_move()
     }
 
     fn want_packing(&mut self) {
@@ -426,7 +435,7 @@ impl Jobs {
         stats.compaction = self.compactor.task.stats;
         self.packer.task.add_stats(store, &mut stats.packing);
         stats.expired_early_records = self.retention.expired_early_records;
-        stats.history = history::history(store, stats.packing);
+        stats.history = history::headline(store, stats.packing);
         stats.scrub = self.scrub.stats.clone();
         self.wear.add_stats(store, stats);
     }

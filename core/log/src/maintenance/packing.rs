@@ -24,6 +24,7 @@ use crate::stats::PackingStats;
 use crate::store::Store;
 use crate::store::index::partition::Partition;
 use alloc::vec::Vec;
+use core::cmp::Reverse;
 use weir_protocol::batch::Header;
 use weir_protocol::small::SmallMap;
 use weir_protocol::types::{Nanos, Offset, PartitionNumber, Time};
@@ -57,6 +58,7 @@ pub struct Packer {
     read_bytes: u64,
     /// Whether producers could be held back at the last turn, and when they were last let go.
     may_hold_back: bool,
+    is_busy: bool,
     released_at: Time,
 }
 
@@ -121,10 +123,13 @@ fn may_pack(store: &Store, partition: &Partition) -> bool {
         && (partition.policy.lane != RetentionClass::Short || is_short(store))
 }
 
+fn enough_bytes(store: &Store) -> u64 {
+    plain_bytes_max(store) as u64 / 4 * 5
+}
+
 /// Whether there is enough for a full pack from an offset on.
 fn has_enough(store: &Store, partition: &Partition, from: Offset) -> bool {
-    let enough = plain_bytes_max(store) as u64 / 4 * 5;
-    partition.final_bytes_from(from, enough) >= enough
+    partition.final_bytes_from(from, enough_bytes(store)) >= enough_bytes(store)
 }
 
 impl Packer {
@@ -153,6 +158,16 @@ impl Packer {
             || self.job.as_ref().is_some_and(|it| !self.failures.contains_key(&it.number))
     }
 
+    /// Starts a job if there is enough to pack, and returns whether it did. After a job has failed,
+    /// only [`Packer::want`] starts the next.
+    pub fn start(&mut self, store: &Store) -> bool {
+        if !self.is_enabled || !self.is_idle() || self.failed_jobs > 0 {
+            return false;
+        }
+        self.job = self.choose(store);
+        !self.is_idle()
+    }
+
     /// Requests a look at the partitions, and returns whether that needs a new turn.
     pub fn want(&mut self) -> bool {
         self.is_wanted = self.is_enabled && self.is_idle();
@@ -173,19 +188,20 @@ impl Packer {
     }
 
     pub fn note_time(&mut self, now: Time) {
-        // Devices and replication are not held back, and may keep the gateway busy for ever.
+        // Devices and in-sync followers are not held back, and may keep the gateway busy for ever.
         if now.since(self.released_at) >= BUSY_FOR {
             self.released_at = now;
         }
-        self.may_hold_back = now < self.appends.busy_until && now != self.released_at;
+        self.may_hold_back = now != self.released_at;
+        self.is_busy = now < self.appends.busy_until;
     }
 
     /// Whether producers are about to fill the log with records that it could still pack. They are
     /// held back for no longer than [`BUSY_FOR`] at a time.
     pub fn is_outrun(&self, store: &Store) -> bool {
-        self.may_hold_back
-            && self.is_promising()
-            && store.space().available() <= store.space().tight()
+        let space = store.space();
+        let limit = if self.is_busy { space.tight() } else { space.pressure() };
+        self.may_hold_back && self.is_promising() && space.available() <= limit
     }
 
     /// The time before which packing leaves the machine to the clients.
@@ -204,41 +220,47 @@ impl Packer {
         job.is_some_and(|job| store.note_packed(job.number, job.changes, job.next))
     }
 
-    /// Chooses the partition with the most unpacked bytes.
+    /// Chooses the partition with the most unpacked bytes. If space is short, it is the one with
+    /// the oldest, because a slot is free only when all its partitions are packed.
     fn choose(&mut self, store: &Store) -> Option<Job> {
         self.looked_at_bytes = store.written().payload_bytes;
         self.failures.retain(|number, _| store.partitions().contains_key(number));
         let full = plain_bytes_max(store) as u64;
-        let (mut best, mut total) = (None, 0);
-        for (&number, partition) in store.partitions() {
-            if may_pack(store, partition) && !store.is_rewriting(number) {
-                let bytes =
-                    partition.final_bytes_from(partition.packed_end, PACKS_MAX as u64 * full);
-                (best, total) = (best.max(Some((bytes, number))), total + bytes);
-            }
-        }
+        let unpacked = |(&number, it): (&PartitionNumber, &Partition)| {
+            let is_free = may_pack(store, it) && !store.is_rewriting(number);
+            is_free.then(|| (it.final_bytes_from(it.packed_end, PACKS_MAX as u64 * full), number))
+        };
+        let all: Vec<_> = store.partitions().iter().filter_map(unpacked).collect();
+        let total: u64 = all.iter().map(|(bytes, _)| bytes).sum();
         if total < full {
             self.failed_jobs = 0;
         }
-        let (bytes, number) = best?;
+        if store.space().free() <= store.space().meta_reserve() || store.is_index_full() {
+            return None;
+        }
         let capacity = u64::from(store.space().count()) * u64::from(store.geometry().slot_bytes);
-        let is_needed = is_short(store) && total > capacity / 16 && bytes >= full / 16;
+        let is_needed = is_short(store) && total > capacity / 16;
+        let enough = if is_needed { full / 16 } else { enough_bytes(store) };
+        let urgency = |&(bytes, number): &(u64, PartitionNumber)| {
+            let partition = &store.partitions()[&number];
+            let run = partition.run_at(partition.packed_end.max(partition.log_start));
+            let slot = run.filter(|_| is_short(store)).map(|run| partition.runs.at(run).slot);
+            let written = slot.map(|slot| Reverse(store.space().slot(slot).seg_seq));
+            (is_short(store) && !self.failures.contains_key(&number), written, bytes)
+        };
+        let (_, number) = all.into_iter().filter(|it| it.0 >= enough).max_by_key(urgency)?;
         let partition = &store.partitions()[&number];
-        let has_space =
-            store.space().free() > store.space().meta_reserve() && !store.is_index_full();
-        (has_space && (is_needed || has_enough(store, partition, partition.packed_end))).then(
-            || Job {
-                number,
-                changes: partition.changes,
-                state: State::Reading,
-                next: partition.packed_end,
-                read_end: partition.packed_end,
-                plain: Vec::new(),
-                first: None,
-                packs: Vec::new(),
-                packs_bytes: 0,
-            },
-        )
+        Some(Job {
+            number,
+            changes: partition.changes,
+            state: State::Reading,
+            next: partition.packed_end,
+            read_end: partition.packed_end,
+            plain: Vec::new(),
+            first: None,
+            packs: Vec::new(),
+            packs_bytes: 0,
+        })
     }
 }
 
@@ -248,7 +270,7 @@ impl Job {
     fn add(&mut self, batches: &Batches, bytes_max: usize) -> Option<Offset> {
         for batch in batches {
             let Ok(header) = Header::parse(batch) else {
-                self.state = State::Abandoned;
+                self.skip_to(self.read_end);
                 return None;
             };
             let is_left = pack::is_pack(&header) || batch.len() > bytes_max;
@@ -293,6 +315,9 @@ impl Job {
 
     fn request(&mut self, store: &Store, partition: &Partition) -> Request {
         let (bytes_max, end) = (plain_bytes_max(store), partition.final_end());
+        if self.first.is_none() {
+            self.next = partition.next_to_pack(self.next);
+        }
         match self.state {
             State::Reading if self.next.max(partition.log_start) < end => {
                 (self.next, self.read_end) = (self.next.max(partition.log_start), end);

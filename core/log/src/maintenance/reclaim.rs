@@ -1,97 +1,104 @@
-//! Reclaims space when free slots are low, using the least harmful method available.
+//! Reclaims space when free slots are low: surveys the log, and takes the step that `reclaim_plan`
+//! has for its state.
 //!
-//! | step | when | action |
-//! |---|---|---|
-//! | 1 | before the first warning | log starts and checkpoints free slots without live records |
-//! | 2 | the same | compaction of partitions that are due, or of all if much is dirty |
-//! | 3 | the same | cleaning, of fuller slots as fewer are free; or else spare records expire |
-//! | 4 | at `Space::pressure` | the oldest records without a hold expire early |
-//! | 5 | the same | cleaning of slots that are up to 7/8 live |
-//! | 6 | the same | held records expire early, the lowest priority first |
-//! | 7 | an append was rejected | compaction of all dirty partitions, and sealing of open slots |
-//!
-//! Step 4 waits while batches are being packed, unless producers are about to be rejected.
-//!
-//! When an internal topic is out of space, small internal topics are compacted before step 2.
-//!
-//! Records expire early only where their policy allows it. Step 5 is slow, so it follows step 6
-//! when producers are about to be rejected: a full log keeps accepting new records.
+//! Log starts and checkpoints free the slots without live records in every state, and compaction
+//! runs beside the steps. When an internal topic is out of space, small internal topics are
+//! compacted first.
 //!
 //! A full log has no commits, so no step may depend on the next one: each either requests a commit
 //! or lets the following step run. The steps are tried after each commit, at the end of a job, when
 //! retention is applied, and when an append is rejected.
-//!
-//! While the first three steps work on a log that is mostly empty, no record expires early and no
-//! warning is logged.
 
+use crate::faults::Fault;
 use crate::maintenance::compaction::Urgency;
+use crate::maintenance::reclaim_plan::{Contents, Room, State, Step, Work};
 use crate::maintenance::reclaim_schedule::Survey;
-use crate::maintenance::retention::has_spare;
+use crate::maintenance::retention::is_spare_next;
 use crate::maintenance::{Jobs, cleaner, pressure};
 use crate::store::Store;
 use weir_protocol::types::Time;
 
 impl Jobs {
-    /// Takes the next step. Records expire one slot at a time, and the next only when the slots of
-    /// expired records are free or cannot be freed.
+    /// Takes the next step. Records are evicted one slot at a time, and the next only when the
+    /// slots of evicted records are free or cannot be freed.
     pub(super) fn reclaim_space(&mut self, now: Time, store: &mut Store) {
         self.reclaim.begin(now, store);
         if !store.is_running() {
             return;
         }
         let is_freeing = store.reclaim(now) || store.is_checkpointing();
-        let starved = store.starved();
-        if starved.internal.is_some() && self.compacts_internal(store, is_freeing) {
+        if store.starved().internal.is_some() && self.compacts_internal(store, is_freeing) {
             return;
         }
-        let is_tight = store.space().available() <= store.space().tight();
-        let is_mostly_empty = is_tight && self.survey(store).is_mostly_empty;
-        let would_warn = is_mostly_empty && store.space().available() <= store.space().low();
-        let can_spare = is_tight && store.partitions().values().any(|it| has_spare(store, it));
-        let is_cleaning =
-            self.clean(now, store, (would_warn || can_spare).then_some(cleaner::HARD));
-        if !is_cleaning {
+        let state = self.state(store, is_freeing);
+        let taken = state.steps().iter().copied().find(|&step| self.take(now, store, step));
+        if !matches!(taken, Some(Step::Clean(_))) {
             self.defragment(now, store);
         }
-        let is_rewriting = !self.compactor.task.is_idle() || store.is_copying();
-        let is_moving = is_rewriting && store.has_space_to_move() && !self.is_paused(store);
-        let is_passing = is_mostly_empty && (is_freeing || is_cleaning || is_moving);
-        if can_spare
-            && !is_freeing
-            && !is_cleaning
-            && let Some(age_ms) = self.retention.expire_spare(now, store)
-        {
-            return self.cleaner.task.note_wrapping(store, age_ms);
-        }
-        let is_making_room = can_spare
-            && (is_freeing || is_cleaning)
-            && store.space().available() > store.space().reserve();
-        pressure::note(&mut self.pressure, store.space(), is_passing || is_making_room);
+        pressure::note(&mut self.pressure, store.space(), state.is_passing(taken));
+    }
 
-        let is_short = store.space().available() <= store.space().pressure();
-        if !is_short || is_freeing || is_cleaning || is_passing {
-            return;
+    fn state(&mut self, store: &mut Store, is_freeing: bool) -> State {
+        let is_starved = store.starved().any();
+        let space = store.space();
+        let room = match space.available() {
+            free if free > space.tight() => Room::Ample,
+            free if free > space.low() => Room::Tight,
+            free if free > space.pressure() => Room::Low,
+            _ if is_starved => Room::Starved,
+            free if free > space.reserve() => Room::Short,
+            _ => Room::Reserve,
+        };
+        let is_mostly_empty = room > Room::Ample && self.survey(store).is_mostly_empty;
+        let is_rewriting = !self.compactor.task.is_idle() || store.is_copying();
+        let may_move = store.has_space_to_move() && !self.is_paused(store);
+        let work = match () {
+            () if self.is_packing(store) && !store.has_fault(Fault::CopyUnpacked) => Work::Packing,
+            () if is_freeing => Work::Freeing,
+            () if is_mostly_empty && is_rewriting && may_move => Work::Compacting,
+            () => Work::Idle,
+        };
+        let contents = match () {
+            () if room > Room::Ample && is_spare_next(store) => Contents::Spare,
+            () if is_mostly_empty => Contents::MostlyEmpty,
+            () => Contents::Wanted,
+        };
+        State { room, work, contents }
+    }
+
+    /// Returns whether the step has something to do.
+    fn take(&mut self, now: Time, store: &mut Store, step: Step) -> bool {
+        let evicted_age_ms = match step {
+            Step::Clean(share_max) => return self.clean(now, store, share_max),
+            Step::Pack => return self.pack_before_evicting(store),
+            Step::EvictSpare => self.retention.expire_spare(now, store),
+            Step::Evict => self.retention.expire_unheld(now, store),
+            Step::EvictHeld => return self.retention.expire_held(now, store),
+            Step::LastResort => return self.last_resort(now, store),
+        };
+        evicted_age_ms.inspect(|&age_ms| self.cleaner.task.note_wrapping(store, age_ms)).is_some()
+    }
+
+    fn pack_before_evicting(&mut self, store: &Store) -> bool {
+        // Packing would wait for a cleaning that only the next step continues.
+        if !self.cleaner.task.is_idle() || store.has_fault(Fault::CopyUnpacked) {
+            return false;
         }
-        let has_time = !starved.any() && store.space().available() > store.space().reserve();
-        if has_time && self.packer.task.is_promising() && !self.is_paused(store) {
-            return;
+        if self.packer.task.start(store) {
+            self.packer.begin();
         }
-        if let Some(age_ms) = self.retention.expire_unheld(now, store) {
-            return self.cleaner.task.note_wrapping(store, age_ms);
-        }
-        if has_time && self.clean(now, store, Some(cleaner::LAST))
-            || self.retention.expire_held(now, store)
-            || self.clean(now, store, Some(cleaner::LAST))
-            || !starved.any()
-        {
-            return;
-        }
+        self.is_packing(store)
+    }
+
+    fn last_resort(&mut self, now: Time, store: &mut Store) -> bool {
         if self.is_paused(store) {
-            return store.forget_rejected();
+            store.forget_rejected();
+            return false;
         }
         if self.compactor.task.backlog_bytes(store) >= u64::from(store.geometry().slot_bytes) / 8 {
             self.start_compaction(store, Urgency::Urgent);
         }
+        let starved = store.starved();
         match cleaner::worth_sealing(store, starved) {
             Some(idle) => {
                 store.seal(now, idle);
@@ -100,6 +107,7 @@ impl Jobs {
             None if self.compactor.task.is_idle() => store.forget_rejected(),
             None => {}
         }
+        true
     }
 
     /// Compacts internal topics ahead of the cleaner, which would fill the last free space with

@@ -9,15 +9,18 @@
 //! sealed. Sizes that are estimates do not count until they have been measured (`measure`).
 //!
 //! Neither limit applies to records with a [hold](crate::Hold). When the disk budget runs out,
-//! records expire in the order of their [`Rank`], and within a rank the oldest go first (`age`).
-//! Held records and kept tails that remain in a slot are moved by the cleaner.
+//! records are *evicted* in the order of their [`Rank`]. Without a hold, the oldest records of the
+//! largest topic go first; with one, the oldest of all (`age`). The cleaner moves what remains in a
+//! slot.
 //!
 //! If a partition keeps its records until the log is full, those older than `retention.ms` are
-//! *spare*. They expire just before the first warning about space, and do not count as lost.
+//! *spare*. If they are next, they are evicted just before the first warning about space, and do
+//! not count as lost. `shrinking` reports if that shortens the history.
 //!
 //! Expiry causes no commits: see [`Store::expire`].
 
-use crate::maintenance::age::{Ages, candidates};
+use crate::maintenance::age::{Ages, ExpiryCandidate, candidates, retain_largest};
+use crate::maintenance::shrinking;
 use crate::policy::Rank;
 use crate::store::Store;
 use crate::store::index::partition::Partition;
@@ -157,21 +160,23 @@ impl Expiry {
         only_spare: bool,
     ) -> Option<i64> {
         let (mut bytes, mut age_ms, mut ages) = (0, None, Ages::default());
+        let mut known_drift = None;
         while bytes < u64::from(store.geometry().slot_bytes) / 2 {
-            let mut candidates = candidates(store);
-            let count = candidates.len();
-            candidates.retain(|it| it.rank == rank && (it.is_spare || !only_spare));
-            let is_shared = candidates.len() < count;
+            let (mut candidates, is_shared) = next_candidates(store, rank);
+            candidates.retain(|it| it.is_spare || !only_spare);
             if candidates.is_empty() {
                 break;
             }
+            let drift = *known_drift.get_or_insert_with(|| shrinking::drift(store, &candidates));
             let were_moved = ages.retain_oldest(store, &mut candidates);
             for candidate in candidates {
                 let before = store.partitions()[&candidate.number].log_start;
-                if !candidate.is_spare {
+                if candidate.is_spare {
+                    shrinking::note(store, candidate.number, candidate.end, drift);
+                } else {
                     self.expired_early_records += (candidate.end.0 - before.0) as u64;
                 }
-                store.expire(now, candidate.number, candidate.end);
+                store.evict(now, candidate.number, candidate.end);
                 bytes += u64::from(candidate.bytes);
                 age_ms = Some(candidate.age_ms);
             }
@@ -183,6 +188,24 @@ impl Expiry {
     }
 }
 
+/// The records of a rank that may be evicted next, and whether there are others that stay.
+fn next_candidates(store: &Store, rank: Rank) -> (Vec<ExpiryCandidate>, bool) {
+    let mut candidates = candidates(store);
+    let count = candidates.len();
+    candidates.retain(|it| it.rank == rank);
+    if rank == Rank::Unheld {
+        retain_largest(store, &mut candidates);
+    }
+    let is_shared = candidates.len() < count;
+    (candidates, is_shared)
+}
+
+/// Whether the records that would be evicted next are spare.
+pub(super) fn is_spare_next(store: &Store) -> bool {
+    store.partitions().values().any(|it| has_spare(store, it))
+        && next_candidates(store, Rank::Unheld).0.iter().any(|it| it.is_spare)
+}
+
 /// Whether a partition begins with spare records.
 pub(super) fn has_spare(store: &Store, partition: &Partition) -> bool {
     let Partition { policy, log_start, .. } = *partition;
@@ -192,7 +215,7 @@ pub(super) fn has_spare(store: &Store, partition: &Partition) -> bool {
         && partition.rank_at(log_start) == Rank::Unheld
 }
 
-/// The first offset that retention keeps, if that is beyond the log start.
+/// The first offset that retention keeps, if that deletes anything.
 fn retention_point(store: &Store, number: PartitionNumber) -> Option<Offset> {
     let partition = &store.partitions()[&number];
     let retention = partition.policy.retention;
@@ -202,9 +225,10 @@ fn retention_point(store: &Store, number: PartitionNumber) -> Option<Offset> {
     };
     let by_bytes = u64::try_from(retention.bytes).ok();
     let by_bytes = by_bytes.map(|max| kept_by_bytes(store, number, partition, max));
+    let by_bytes = by_bytes.filter(|&kept| kept > partition.log_start);
     let log_start = by_time.max(by_bytes.unwrap_or(by_time)).min(partition.stable_end());
     let log_start = log_start.min(partition.held_above(Rank::Unheld));
-    (log_start > partition.log_start).then_some(log_start)
+    (log_start > partition.eviction.deleted()).then_some(log_start)
 }
 
 /// The first offset to keep so that at least `max` bytes remain.

@@ -86,6 +86,12 @@ pub fn is_pack(header: &Header) -> bool {
     header.attributes & ATTRIBUTES == ATTRIBUTES
 }
 
+/// Whether these bytes begin with the header of a pack.
+pub fn starts_with_pack(bytes: &[u8]) -> bool {
+    let attributes = bytes.get(CHECKED_FROM..).and_then(<[u8]>::first_chunk);
+    attributes.is_some_and(|it| i16::from_be_bytes(*it) & ATTRIBUTES == ATTRIBUTES)
+}
+
 /// Performs an [`Io::Pack`](crate::Io::Pack). The pack is unpacked and compared before it is
 /// returned.
 pub fn pack(batches: &[u8], compressor: &mut dyn Compressor) -> IoResult {

@@ -2,6 +2,7 @@
 
 use crate::api::{Append, AppendError};
 use crate::faults::Fault;
+use crate::pack::{Contents, is_pack};
 use crate::policy::{Hold, Policy, RetentionClass};
 use crate::store::index::partition::Partition;
 use crate::store::writer::pending::Pending;
@@ -46,6 +47,8 @@ impl Store {
         let Some(partition) = self.partitions.get_mut(&append.partition) else {
             return Err(AppendError::UnknownPartition);
         };
+        let pack = is_pack(&append.header).then(|| Contents::of(&append.batch));
+        let pack = pack.map(|it| it.ok_or(AppendError::UnknownFormat)).transpose()?;
         assert_eq!(append.base_offset, partition.log_end, "appends go to the log end");
         if append.batch.len() > self.geometry.batch_bytes_max() {
             return Err(AppendError::TooLarge);
@@ -68,9 +71,15 @@ impl Store {
         partition.log_end = pending.end_offset();
         partition.max_timestamp = partition.max_timestamp.max(pending.max_timestamp);
         partition.producers.apply(&append.header, append.base_offset);
+        if pack.is_some() {
+            let is_transactional = append.header.is_transactional();
+            partition.note_copied(append.base_offset..partition.log_end, is_transactional);
+            self.transactions_unread |= is_transactional;
+        }
         let bytes = append.batch.len() as u64;
         partition.appended_bytes = partition.appended_bytes.saturating_add(bytes);
-        self.stats.payload_bytes += bytes;
+        self.appended_bytes += bytes;
+        self.stats.payload_bytes += pack.map_or(bytes, |it| it.plain_bytes.into());
         Ok((lane, pending))
     }
 

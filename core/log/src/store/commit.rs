@@ -8,6 +8,7 @@
 
 use crate::api::{Event, IoResult};
 use crate::policy::RetentionClass;
+use crate::store::index::eviction::Eviction;
 use crate::store::index::runs::Run;
 use crate::store::index::space::SlotState;
 use crate::store::layout::footer::SlotIndex;
@@ -130,11 +131,17 @@ impl Store {
                 }
                 Kind::LogStart if commit.truncations.restarts(number) => {}
                 Kind::LogStart => {
-                    partition.log_start_durable = frame.header.base_offset;
-                    // Expired records may make a slot worth cleaning.
-                    committed.has_new_garbage = true;
-                    moved.insert(number);
-                    trimmed.insert(number);
+                    let (start, before) = (frame.header.base_offset, partition.eviction);
+                    partition.eviction.note_durable(Eviction::decode(start, &frame.body));
+                    // A checkpoint repeats log starts, which frees nothing.
+                    let has_advanced = start > partition.log_start_durable;
+                    if has_advanced {
+                        partition.log_start_durable = start;
+                        // Expired records may make a slot worth cleaning.
+                        committed.has_new_garbage = true;
+                        trimmed.insert(number);
+                    }
+                    moved.extend((has_advanced || partition.eviction != before).then_some(number));
                 }
                 _ => {}
             }

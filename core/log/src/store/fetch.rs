@@ -329,22 +329,18 @@ impl Store {
         let end = end.min(span.end);
         let walk = Walk { partition: request.partition(), from, end, seed };
         match request {
-            ReadRequest::Fetch(spec, mode) => {
-                match walk.batches(spec, request.sensor(), span, chunks) {
-                    Ok(Found::Packs(pack)) => match mode {
-                        Mode::Batches | Mode::Joined => self.enter(request, pack),
-                        Mode::Stored => Ok(NextStep::Done(ReadResult::Batches([pack].into()))),
-                        Mode::Sensor(_) => Ok(NextStep::Unpack(pack)),
-                    },
-                    Ok(Found::Batches(batches, next)) if batches.is_empty() && next > from => {
-                        Ok(skip(request, from..next))
-                    }
-                    Ok(Found::Batches(batches, _)) => {
-                        Ok(NextStep::Done(ReadResult::Batches(batches)))
-                    }
-                    Err(until) => self.handle_missing(request, until),
+            ReadRequest::Fetch(spec, mode) => match walk.batches(spec, *mode, span, chunks) {
+                Ok(Found::Packs(mut packs)) => match mode {
+                    Mode::Batches | Mode::Joined => self.enter(request, packs.swap_remove(0)),
+                    Mode::Stored | Mode::Copy => Ok(NextStep::Done(ReadResult::Batches(packs))),
+                    Mode::Sensor(_) => Ok(NextStep::Unpack(packs.concat().into())),
+                },
+                Ok(Found::Batches(batches, next)) if batches.is_empty() && next > from => {
+                    Ok(skip(request, from..next))
                 }
-            }
+                Ok(Found::Batches(batches, _)) => Ok(NextStep::Done(ReadResult::Batches(batches))),
+                Err(until) => self.handle_missing(request, until),
+            },
             ReadRequest::Find { timestamp, .. } => match walk.hit(*timestamp, chunks) {
                 Hit::Record(hit) => Ok(NextStep::Done(ReadResult::Hit(Some(hit)))),
                 Hit::Packed(batch) => self.enter(request, batch),

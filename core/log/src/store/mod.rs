@@ -16,6 +16,7 @@
 //! | operations | |
 //! |---|---|
 //! | `append`, `trim`, `truncate`, `delete`, `replace` | changes of partitions |
+//! | `copy` | the data that a follower needs besides batches, to copy another replica |
 //! | `reserve` | reserving the last free slots, and freeing slots |
 //! | `write`, `commit` | closing and completing a commit |
 //! | `fetch`, `search`, `load` | reads, searches by timestamp, and the footers that they need |
@@ -36,6 +37,7 @@ pub mod writer;
 mod append;
 pub mod backup;
 mod commit;
+mod copy;
 mod damage;
 mod delete;
 mod fetch;
@@ -122,6 +124,10 @@ pub struct Store {
     /// the first of them expired records.
     expired: BTreeSet<PartitionNumber>,
     expired_since_ms: i64,
+    /// The retention clock when old records last arrived from another replica.
+    copied_at_ms: Option<i64>,
+    /// Bytes of batches and packs that were appended since startup.
+    appended_bytes: u64,
     /// Appends that were rejected for lack of slots, until maintenance clears them.
     rejected: Rejected,
     notices: VecDeque<Notice>,
@@ -265,6 +271,8 @@ impl Store {
         self.partitions.get(&number).map(|partition| PartitionView {
             log_start: partition.log_start,
             durable_start: partition.log_start_durable,
+            deleted: partition.eviction.deleted(),
+            durable_deleted: partition.eviction.durable_deleted(),
             log_end: partition.log_end,
             durable_end: partition.durable_end,
             truncations: self.truncations.get(&number).map_or(0, VecDeque::len),
@@ -332,7 +340,7 @@ impl Store {
         LifetimeCounters {
             seconds: 0,
             programmed_bytes: self.disk.programmed_bytes,
-            payload_bytes: self.stats.payload_bytes,
+            payload_bytes: self.appended_bytes,
             written_bytes: self.disk.written_bytes,
             zeroed_bytes: self.disk.zeroed_bytes,
             flushes: self.stats.flushes,

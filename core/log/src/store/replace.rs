@@ -182,7 +182,7 @@ impl Store {
     /// further `changes`. Returns whether it did.
     pub fn note_packed(&mut self, number: PartitionNumber, changes: u32, end: Offset) -> bool {
         let partition = self.partitions.get_mut(&number).filter(|it| it.changes == changes);
-        partition.map(|it| it.packed_end = it.packed_end.max(end)).is_some()
+        partition.map(|it| it.packed_end = it.next_to_pack(it.packed_end.max(end))).is_some()
     }
 
     /// Caps the estimated size of each run below `end` at the total that compaction counted. Split
@@ -298,6 +298,10 @@ impl Store {
             let end_offset = until.min(frame.end_offset());
             let entry = FrameEntry { end_offset, ..frame.entry(position.at) };
             if change == Change::Rewritten {
+                // Restored batches are packed again.
+                if partition.policy.may_pack() {
+                    partition.packed_end = partition.packed_end.min(entry.base_offset);
+                }
                 partition.learn(&entry, BatchHeader::parse(&frame.body).ok().as_ref());
                 self.transactions_unread = true;
             }
@@ -308,6 +312,11 @@ impl Store {
                 partition.sizes = Sizes::default();
             }
             self.space.note_moved(&changes, group_seq);
+            if let Change::Packed(_) = change {
+                // The batches may have been copies in a slot that is still open.
+                let left = changes.iter().filter(|(_, more)| *more <= 0);
+                left.for_each(|(slot, _)| self.space.slot_mut(*slot).copied = 0);
+            }
             // The rest of a run may now lie entirely below the log start.
             for slot in partition.drop_dead_runs() {
                 self.space.note_moved(&[(slot, -1)], group_seq);

@@ -1,10 +1,12 @@
 //! Log start offsets and arrival times, which are written along with other commits.
 
 use crate::api::Event;
+use crate::faults::Fault;
 use crate::policy::RetentionClass;
+use crate::store::index::eviction::Reach;
+use crate::store::index::partition::Partition;
 use crate::store::layout::arrivals;
 use crate::store::layout::arrivals::Mark;
-use crate::store::layout::frame::Kind;
 use crate::store::writer::pending::Pending;
 use crate::store::{Phase, Store};
 use alloc::vec::Vec;
@@ -26,31 +28,52 @@ impl Store {
             return;
         }
         let Some(partition) = self.partitions.get_mut(&number) else { return };
-        let log_start = log_start.min(partition.durable_end);
-        if log_start > partition.log_start_durable {
-            let log_start = log_start.max(partition.log_start);
-            partition.set_log_start(log_start);
+        let deleted = log_start.min(partition.durable_end);
+        if deleted > partition.eviction.durable_deleted() {
+            partition.eviction.delete_below(deleted);
+            partition.set_log_start(deleted.max(partition.log_start));
             // Use the meta lane: after recovery the data lanes have no open slots, and on a full
             // disk each would take one from the reserve. The trimmed records are already durable,
             // so the order of lanes in a commit does not matter.
-            let frame = Pending::mark(Kind::LogStart, number, log_start);
-            self.writer.push(now, RetentionClass::Meta, frame);
+            self.writer.push(now, RetentionClass::Meta, Pending::log_start(number, partition));
         }
     }
 
-    /// Advances a log start offset past expired records. The next commit persists it; after an
-    /// earlier restart, the records simply expire again. A commit is requested only if free slots
-    /// are low, because it frees some.
+    /// Deletes the records below an offset, because their retention has ended.
     pub fn expire(&mut self, now: Time, number: PartitionNumber, log_start: Offset) {
-        self.emit(Event::Trimmed { partition: number, log_start });
+        self.partitions.entry(number).and_modify(|it| it.eviction.delete_below(log_start));
+        self.evict(now, number, log_start);
+    }
+
+    /// Advances a log start offset on this replica alone. The next commit persists it; after an
+    /// earlier restart, the records are simply removed again. A commit is requested only if free
+    /// slots are low, because it frees some.
+    pub fn evict(&mut self, now: Time, number: PartitionNumber, log_start: Offset) {
         let Some(partition) = self.partitions.get_mut(&number) else { return };
+        let log_start = log_start.max(partition.log_start);
         partition.set_log_start(log_start);
+        if self.faults.has(Fault::SpreadEviction) {
+            partition.eviction.delete_below(log_start);
+        }
+        self.emit(Event::Trimmed { partition: number, log_start });
         if self.expired.is_empty() {
             self.expired_since_ms = self.clock.open_ms;
         }
         self.expired.insert(number);
         if self.space.free() <= self.space.low() {
             self.writer.wake(now);
+        }
+    }
+
+    pub fn set_peak(&mut self, number: PartitionNumber, peak: Reach) {
+        self.partitions.entry(number).and_modify(|it| it.eviction.set_peak(peak));
+    }
+
+    /// Repeats the log starts that a checkpoint cannot hold in full.
+    pub(super) fn log_evicted(&mut self, now: Time) {
+        let all = self.partitions.iter();
+        for (&number, partition) in all.filter(|(_, it)| it.eviction.deleted() < it.log_start) {
+            self.writer.push(now, RetentionClass::Meta, Pending::log_start(number, partition));
         }
     }
 
@@ -69,11 +92,12 @@ impl Store {
     pub(super) fn log_expired(&mut self, now: Time) {
         for number in core::mem::take(&mut self.expired) {
             let Some(partition) = self.partitions.get(&number) else { continue };
-            let (lane, log_start) = (partition.lane, partition.log_start);
-            if log_start > partition.log_start_durable {
-                let has_space = self.writer.lanes[lane as usize].has_space_for(&self.geometry, 0);
-                let lane = if has_space { lane } else { RetentionClass::Meta };
-                self.writer.push(now, lane, Pending::mark(Kind::LogStart, number, log_start));
+            let Partition { lane, log_start, log_start_durable, eviction, .. } = *partition;
+            if log_start > log_start_durable || eviction.deleted() > eviction.durable_deleted() {
+                let (frame, writer) = (Pending::log_start(number, partition), &mut self.writer);
+                let fits =
+                    writer.lanes[lane as usize].has_space_for(&self.geometry, frame.body.len());
+                writer.push(now, if fits { lane } else { RetentionClass::Meta }, frame);
             }
         }
         self.log_arrivals(now);

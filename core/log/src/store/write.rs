@@ -28,6 +28,9 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use weir_protocol::types::Time;
 
+/// The most queued moves that are added up to tell whether the next commit is large.
+const MOVES_COUNTED_MAX: usize = 2_048;
+
 impl Store {
     /// The time at which the next commit may close; `None` while one is in flight or there is
     /// nothing to commit.
@@ -40,7 +43,20 @@ impl Store {
         let full = self.commit_bytes_max().saturating_sub(GROUP_BYTES_MAX).max(GROUP_BYTES_MAX);
         let is_full = self.writer.lanes.iter().any(|lane| lane.pending_bytes > full);
         let records = if is_full { usize::MAX } else { self.writer.pending_records() };
-        Some(self.window.closes_at(since, records))
+        let (capped, uncapped) =
+            (self.window.closes_at(since, records), self.window.ends_at(since, records));
+        Some(if capped > uncapped && self.is_large_commit() { uncapped } else { capped })
+    }
+
+    /// Whether the next commit is exempt from the flush budget.
+    fn is_large_commit(&self) -> bool {
+        let mut bytes = self.pending_bytes();
+        let counted = if self.has_space_to_move() { MOVES_COUNTED_MAX } else { 0 };
+        self.window.exempts(bytes)
+            || self.moves.queue.iter().take(counted).any(|(_, frame)| {
+                bytes += frame.header.frame_bytes();
+                self.window.exempts(bytes)
+            })
     }
 
     fn commit_bytes_max(&self) -> usize {
@@ -49,6 +65,7 @@ impl Store {
 
     /// Closes the pending groups, and submits their writes and the flush.
     pub fn close_commit(&mut self, now: Time) {
+        let is_large = self.is_large_commit();
         self.log_expired(now);
         let since = self.writer.take_requested().unwrap_or(now);
         // A checkpoint includes the commit that it is taken with. Copies take effect only once they
@@ -90,10 +107,14 @@ impl Store {
             self.writer.wake(now);
         }
         if !commit.is_empty() {
-            let capped = self.window.cap_wait(since);
-            self.stats.cap_waits += u64::from(capped.0 > 0);
-            self.stats.cap_wait_ns_total += capped.0;
-            self.window.closed(now, since, commit.records_count());
+            if is_large {
+                self.window.learn(since, commit.records_count());
+            } else {
+                let capped = self.window.cap_wait(since);
+                self.stats.cap_waits += u64::from(capped.0 > 0);
+                self.stats.cap_wait_ns_total += capped.0;
+                self.window.closed(now, since, commit.records_count());
+            }
             self.disk.flush(Purpose::Commit);
             commit.outstanding += 1;
             self.commit = Some(commit);
@@ -225,7 +246,7 @@ impl Store {
                 Kind::Checkpoint => {
                     self.checkpointer.placed(frame, position, open.index.seg_seq, open.at);
                 }
-                Kind::Arrivals => {}
+                Kind::Arrivals | Kind::ProducerSnapshot => {}
                 Kind::LogStart => {
                     open.index.set_log_start(frame.header.partition, frame.header.base_offset);
                 }
@@ -370,6 +391,7 @@ impl Store {
         image::put_packed_ends(&self.partitions, &mut stream);
         let bytes_max = PART_BYTES_MAX.min(self.geometry.slot_bytes as usize / 4);
         // Written before the root, so that they exist whenever recovery finds the checkpoint.
+        self.log_evicted(now);
         let arrivals = self.arrivals_to_log(true).into_iter().map(Pending::arrivals);
         let mut push = |frame| self.writer.push(now, RetentionClass::Meta, frame);
         arrivals.for_each(&mut push);

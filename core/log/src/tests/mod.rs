@@ -4,6 +4,7 @@
 mod accept;
 mod arrivals;
 mod compacting;
+mod copying;
 mod damage;
 mod damaged_headers;
 mod defrag;
@@ -23,6 +24,7 @@ mod rebuilt_footers;
 mod recovery;
 mod retention;
 mod scrub;
+mod shrinking;
 mod sizes;
 mod transactions;
 mod truncating;

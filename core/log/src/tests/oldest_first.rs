@@ -1,4 +1,5 @@
-//! A full log deletes its oldest records first, wherever the cleaner has moved them.
+//! A full log evicts the oldest records of its largest topic first, wherever the cleaner has moved
+//! them.
 
 use super::*;
 
@@ -22,6 +23,16 @@ impl Station {
             world.log.set_partition(PartitionNumber(number), policy);
         }
         Station { world, seconds: 0, written: vec![Vec::new(); retention_ms.len()] }
+    }
+
+    /// A station whose records all wait for a mirror, so that their age alone decides.
+    fn unsent(retention_ms: &[i64]) -> Station {
+        let mut station = Station::new(retention_ms);
+        for number in (1..).take(retention_ms.len()).map(PartitionNumber) {
+            let hold = Hold { from: Offset::ZERO, rank: Rank::Unsent(0) };
+            station.world.log.set_holds(number, vec![hold]);
+        }
+        station
     }
 
     /// Writes a record that fills its block.
@@ -61,7 +72,7 @@ impl Station {
 fn records_that_were_moved_are_deleted_before_newer_ones_in_older_slots() {
     let [old, filler, new] = [0, 1, 2];
     for (old_ms, new_ms) in LANES_MS.into_iter().flat_map(|a| LANES_MS.map(|b| (a, b))) {
-        let mut station = Station::new(&[old_ms, old_ms, new_ms]);
+        let mut station = Station::unsent(&[old_ms, old_ms, new_ms]);
         station.write_rounds(50, &[old, filler, filler, filler]);
         station.clear(filler);
         station.write_rounds(100, &[old]);
@@ -77,7 +88,7 @@ fn records_that_were_moved_are_deleted_before_newer_ones_in_older_slots() {
 #[test]
 fn an_idle_topic_does_not_become_new_when_all_of_it_is_moved() {
     let [old, filler, new] = [0, 1, 2];
-    let mut station = Station::new(&[LANES_MS[2]; 3]);
+    let mut station = Station::unsent(&[LANES_MS[2]; 3]);
     station.write_rounds(100, &[old, filler, filler, filler]);
     station.write_rounds(20, &[filler]);
     station.clear(filler);
@@ -86,6 +97,18 @@ fn an_idle_topic_does_not_become_new_when_all_of_it_is_moved() {
         station.write(new);
     }
     assert!(station.deleted(old) > 85, "{}", station.deleted(old));
+}
+
+#[test]
+fn a_topic_that_floods_the_log_evicts_only_itself() {
+    let [meter, camera] = [0, 1];
+    for (meter_ms, camera_ms) in LANES_MS.into_iter().flat_map(|a| LANES_MS.map(|b| (a, b))) {
+        let mut station = Station::new(&[meter_ms, camera_ms]);
+        station.write_rounds(200, &[meter]);
+        station.write_rounds(150, &[[camera; 15].as_slice(), &[meter]].concat());
+        assert!(station.deleted(camera) > 1_000, "{meter_ms}, {camera_ms}");
+        assert_eq!(station.deleted(meter), 0, "{meter_ms}, {camera_ms}");
+    }
 }
 
 #[test]

@@ -5,10 +5,11 @@ use alloc::format;
 use weir_protocol::client_ids::sensor_hash;
 use weir_protocol::types::WallTime;
 
-const A: PartitionNumber = PartitionNumber(1);
-const WEEK: Retention = Retention { ms: 604_800_000, bytes: -1, yields_to_pressure: true };
+pub(super) const A: PartitionNumber = PartitionNumber(1);
+pub(super) const WEEK: Retention =
+    Retention { ms: 604_800_000, bytes: -1, yields_to_pressure: true };
 
-fn packing(slots: u32, policy: Policy) -> World {
+pub(super) fn packing(slots: u32, policy: Policy) -> World {
     let mut world = World::shaped(SLOT_BYTES, slots, 256 << 10, 0);
     world.log.set_partition(A, policy);
     world.log.start_packing();
@@ -16,7 +17,7 @@ fn packing(slots: u32, policy: Policy) -> World {
 }
 
 /// Appends readings of ten sensors in turn, and returns them as they are stored.
-fn add_readings(world: &mut World, count: i64, prefix: &str) -> Vec<Bytes> {
+pub(super) fn add_readings(world: &mut World, count: i64, prefix: &str) -> Vec<Bytes> {
     let first = world.end(A).0;
     let add = |offset: i64| {
         let (name, mut builder) = (format!("{prefix}/{}", offset % 10), Builder::new());
@@ -35,7 +36,7 @@ fn add_readings(world: &mut World, count: i64, prefix: &str) -> Vec<Bytes> {
 }
 
 /// Reads from the log start to the end, and returns the batches that have records.
-fn read_all(world: &mut World, sensor: Option<&str>) -> Vec<Bytes> {
+pub(super) fn read_all(world: &mut World, sensor: Option<&str>) -> Vec<Bytes> {
     let (mut all, mut from) = (Vec::new(), world.log.partition(A).unwrap().log_start);
     while from < world.end(A) {
         let sensor = sensor.map(|name| sensor_hash(name.as_bytes()));

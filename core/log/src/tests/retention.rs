@@ -160,6 +160,8 @@ fn a_full_log_keeps_the_tail_of_a_partition_and_nothing_more() {
         let policy = Policy::new(yields, Cleanup::DELETE);
         world.log.set_partition(queue, Policy { keeps_tail: true, ..policy });
         world.log.set_partition(bulk, policy);
+        // Otherwise the larger partition would give way.
+        world.log.set_holds(bulk, vec![Hold { from: Offset::ZERO, rank: Rank::Unsent(0) }]);
         let value = "t".repeat(1000);
         let log_records = i64::from(slots) * i64::from(SLOT_BYTES) / 1000;
         for number in 0..3 * log_records {

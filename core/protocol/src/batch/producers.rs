@@ -14,6 +14,7 @@
 //! version 3, each producer's coordinator epoch precedes its number of batches, and the
 //! transactions follow ([`Transactions`]).
 
+mod copy;
 mod total;
 
 use super::header::Header;

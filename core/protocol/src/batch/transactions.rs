@@ -18,7 +18,7 @@
 //! **Rebuilding.** Some events leave gaps in the state: recovery without a checkpoint, restoring a
 //! lost batch from another gateway, and truncation below the high watermark. The partition is then
 //! read again from the start. The last stable offset advances with that read, and newer events are
-//! buffered until the read reaches them.
+//! buffered until the read reaches them. A follower reads the packs that it copies in the same way.
 //!
 //! Checkpoint encoding (all integers are varints):
 //!
@@ -251,6 +251,12 @@ impl Transactions {
     pub fn rebuild(&mut self, end: Offset) {
         let rebuilding = Rebuilding { at: Offset::ZERO, until: end, buffered: Vec::new() };
         *self = Transactions { rebuilding: Some(rebuilding), ..Transactions::default() };
+    }
+
+    /// Keeps the state, and reads batches that were appended without being applied.
+    pub fn read_later(&mut self, offsets: Range<Offset>) {
+        let at = self.rebuilding.as_ref().map_or(offsets.start, |rebuilding| rebuilding.at);
+        self.rebuilding = Some(Rebuilding { at, until: offsets.end, buffered: Vec::new() });
     }
 
     /// The offsets that the rebuild has yet to read.

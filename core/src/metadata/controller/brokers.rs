@@ -1,9 +1,9 @@
 //! Registration, heartbeats and draining of gateways.
 
 use super::super::configs::{TLS_HOST, TLS_PORT};
-use super::super::{Image, MetadataError, PartitionState, Record, marks};
+use super::super::{Broker, Image, MetadataError, PartitionState, Record, marks};
 use super::draft::{Draft, LogCondition};
-use super::{Controller, Decision};
+use super::{Controller, Decision, Session};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -51,6 +51,7 @@ pub struct HeartbeatReply {
 
 impl Controller {
     /// Handles a registration. The broker epoch appears in the image once the records are applied.
+    /// There are none while it is postponed, so the gateway asks until it finds its incarnation.
     pub fn register(
         &mut self,
         now: Time,
@@ -62,20 +63,24 @@ impl Controller {
             log::warn!("refused to register gateway {}: {}", request.node.0, refusal.message);
             return Decision::only(Err(refusal));
         }
-        self.renew_session(now, request.node);
         let mut draft = Draft::new(image);
         if let Some(known) = image.broker(request.node) {
             if known.incarnation == request.incarnation {
+                self.renew_session(now, request.node);
                 return Decision::only(Ok(()));
             }
+            let Some(silent) = self.supersede(now, image, known) else {
+                return Decision::only(Ok(()));
+            };
             let condition = match request {
                 _ if known.directory != request.directory => LogCondition::Wiped,
                 Registration { intact: false, .. } => LogCondition::Incomplete,
                 _ => LogCondition::Intact,
             };
-            draft.leave(request.node, condition);
+            draft.leave_together(&silent, Some((request.node, condition)));
             draft.renew_epochs(request.node, self.clock_epoch);
         }
+        self.renew_session(now, request.node);
         draft.push(Record::Broker {
             node: request.node,
             directory: request.directory,
@@ -96,6 +101,18 @@ impl Controller {
             all.for_each(|node| draft.push(marks::record(node, marks::HEALS, Some("true"))));
         }
         Decision { records: draft.into_records(), answer: Ok(()) }
+    }
+
+    /// Ends the session of a gateway that has restarted. Returns the other gateways that have
+    /// failed with it, or `None` until that is known.
+    fn supersede(&mut self, now: Time, image: &Image, known: &Broker) -> Option<Vec<NodeId>> {
+        if known.fenced {
+            return Some(Vec::new());
+        }
+        let session = self.sessions.entry(known.node).or_insert_with(|| Session::heard(now));
+        session.superseded_at.get_or_insert(now);
+        let silent = self.silent_for_good(now, image)?;
+        Some(silent.into_iter().filter(|node| *node != known.node).collect())
     }
 
     fn check_registration(
@@ -242,7 +259,7 @@ pub(super) fn check_epoch(
     image: &Image,
     node: NodeId,
     epoch: BrokerEpoch,
-) -> Result<&super::super::Broker, ErrorCode> {
+) -> Result<&Broker, ErrorCode> {
     let broker = image.broker(node).ok_or(ErrorCode::BROKER_ID_NOT_REGISTERED)?;
     match broker.epoch == epoch {
         true => Ok(broker),

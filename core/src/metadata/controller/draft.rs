@@ -5,11 +5,13 @@
 //! outcome.
 
 use super::super::marks::Strain;
+use super::super::shortness::Shortness;
 use super::super::{Image, PartitionState, Record};
 use super::election::{self, Cause};
-use alloc::collections::BTreeMap;
+use super::partitions::Ranking;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
-use weir_protocol::small::SmallMap;
+use weir_protocol::small::{SmallMap, SmallSet};
 use weir_protocol::types::{NodeId, PartitionNumber};
 
 /// Whether a gateway may lead.
@@ -18,8 +20,18 @@ pub(super) struct Liveness {
     pub alive: bool,
     /// Alive, and not about to be stopped.
     pub active: bool,
-    /// Of the gateways that may lead, one with the least strain does.
     pub strain: Strain,
+    /// Of the partition in question: see [`Image::shortness`].
+    pub shortness: u8,
+}
+
+impl Liveness {
+    /// Of the gateways that may lead, one with the least of this does. A log that is about to lose
+    /// unsent records is worse than a short history, and that is worse than a slow card.
+    pub fn handicap(self) -> (Strain, u8, Strain) {
+        let full = if self.strain == Strain::Slow { Strain::None } else { self.strain };
+        (full, self.shortness, self.strain)
+    }
 }
 
 #[derive(Debug)]
@@ -28,6 +40,8 @@ pub(super) struct Draft<'a> {
     liveness: SmallMap<NodeId, Liveness>,
     states: BTreeMap<PartitionNumber, PartitionState>,
     records: Vec<Record>,
+    /// `None` while it is the image's.
+    shortness: Option<Shortness>,
     /// The first leader epoch after the last restore.
     restore_epoch: i32,
 }
@@ -36,10 +50,11 @@ impl<'a> Draft<'a> {
     pub fn new(image: &'a Image) -> Draft<'a> {
         let liveness = image.brokers().map(|broker| {
             let (alive, active) = (!broker.fenced, broker.is_active());
-            (broker.node, Liveness { alive, active, strain: broker.strain() })
+            (broker.node, Liveness { alive, active, strain: broker.strain(), shortness: 0 })
         });
         let (liveness, restore_epoch) = (liveness.collect(), image.restore_point().leader_epoch);
-        Draft { image, liveness, states: BTreeMap::new(), records: Vec::new(), restore_epoch }
+        let (states, records) = (BTreeMap::new(), Vec::new());
+        Draft { image, liveness, states, records, shortness: None, restore_epoch }
     }
 
     pub fn restore_epoch(&self) -> i32 {
@@ -74,6 +89,25 @@ impl<'a> Draft<'a> {
         self.liveness.get(&node).copied().unwrap_or_default()
     }
 
+    /// Like [`Draft::liveness`], for one of a gateway's replicas.
+    pub fn fitness(&self, number: PartitionNumber, node: NodeId) -> Liveness {
+        let shortness = self.shortness.as_ref().unwrap_or(&self.image.shortness);
+        Liveness { shortness: shortness.get(number, node), ..self.liveness(node) }
+    }
+
+    /// Marks the replicas with a short history. Their partitions keep their leaders for now.
+    pub fn rank<'r>(&mut self, rankings: impl Iterator<Item = &'r Ranking>) {
+        let mut changed = SmallSet::new();
+        for Ranking { number, shortness: replicas, .. } in rankings {
+            let all = self.shortness.get_or_insert_with(|| self.image.shortness.clone());
+            let is_new = |(node, shortness): &&(NodeId, u8)| all.set(*number, *node, *shortness);
+            changed.extend(replicas.iter().filter(is_new).map(|(node, _)| *node));
+        }
+        if let Some(all) = &self.shortness {
+            self.records.extend(changed.into_iter().map(|node| all.record(self.image, node)));
+        }
+    }
+
     pub fn state(&self, number: PartitionNumber) -> Option<&PartitionState> {
         self.states.get(&number).or_else(|| self.image.state(number))
     }
@@ -90,7 +124,7 @@ impl<'a> Draft<'a> {
         let Some(before) = self.state(number) else { return false };
         let mut requested = before.clone();
         alter_partition(&mut requested);
-        let liveness = |node| self.liveness(node);
+        let liveness = |node| self.fitness(number, node);
         let changed = election::derive_state(before, requested, &topic.policy, cause, liveness);
         let Some(mut state) = changed else { return false };
         if state.leader.is_some() {
@@ -100,37 +134,50 @@ impl<'a> Draft<'a> {
         true
     }
 
-    /// Fences a gateway that timed out or is stopping: it leaves the in-sync sets, and others take
-    /// over its leaderships.
+    /// Fences a gateway that is stopping: it leaves the in-sync sets, and others take over its
+    /// leaderships.
     pub fn fence(&mut self, node: NodeId) {
-        let draining = self.image.broker(node).is_some_and(|broker| broker.draining);
-        self.set_state_of(node, true, draining);
-        self.leave(node, LogCondition::Intact);
+        self.leave_together(&[node], None);
     }
 
     /// Removes a gateway from the in-sync sets. `condition` determines whether it stays eligible to
     /// lead.
     pub fn leave(&mut self, node: NodeId, condition: LogCondition) {
-        self.liveness.insert(node, Liveness::default());
-        for number in self.image.replicas_on(node) {
+        self.leave_together(&[], Some((node, condition)));
+    }
+
+    /// Fences gateways, and removes them and one that `returns` from the in-sync sets in one step.
+    /// None of them can have missed a record that another has committed, so if they leave a set too
+    /// small, each stays eligible.
+    pub fn leave_together(&mut self, fenced: &[NodeId], returns: Option<(NodeId, LogCondition)>) {
+        for &node in fenced {
+            let draining = self.image.broker(node).is_some_and(|broker| broker.draining);
+            self.set_state_of(node, true, draining);
+        }
+        let all: Vec<_> =
+            fenced.iter().map(|it| (*it, LogCondition::Intact)).chain(returns).collect();
+        all.iter().for_each(|(node, _)| _ = self.liveness.insert(*node, Liveness::default()));
+        let numbers = all.iter().flat_map(|(node, _)| self.image.replicas_on(*node));
+        for number in numbers.collect::<BTreeSet<PartitionNumber>>() {
             let Some(state) = self.state(number) else { continue };
-            // After a restore, each gateway of the in-sync set may still claim the partition.
-            if self.is_unclaimed(state) && condition != LogCondition::Wiped {
-                continue;
-            }
-            // A partition with one replica keeps its leader, and clients wait for it to return.
-            let alone = state.replicas == [node];
-            let only = state.isr.iter().chain(&state.elr).all(|other| *other == node);
-            let lost = match condition {
+            let is_lost = |(node, condition): &(NodeId, LogCondition)| match condition {
                 LogCondition::Intact => false,
-                LogCondition::Incomplete => !only,
+                LogCondition::Incomplete => state.isr.iter().chain(&state.elr).any(|it| it != node),
                 LogCondition::Wiped => true,
             };
-            if !lost && alone {
-                continue;
+            // After a restore, each gateway of the in-sync set may still claim the partition. One
+            // with a single replica keeps its leader, and clients wait for that to return.
+            let stays = |it: &(NodeId, LogCondition)| {
+                self.is_unclaimed(state) && it.1 != LogCondition::Wiped
+                    || state.replicas == [it.0] && !is_lost(it)
+            };
+            let leaving = all.iter().filter(|it| state.is_replica(it.0) && !stays(it));
+            let lost = leaving.clone().find(|it| is_lost(it)).map(|(node, _)| *node);
+            let leaving: Vec<NodeId> = leaving.map(|(node, _)| *node).collect();
+            if !leaving.is_empty() {
+                let cause = Cause { lost, ..Cause::default() };
+                self.change(number, cause, |state| state.isr.retain(|it| !leaving.contains(it)));
             }
-            let cause = Cause { lost: lost.then_some(node), ..Cause::default() };
-            self.change(number, cause, |state| state.isr.retain(|other| *other != node));
         }
     }
 
@@ -162,8 +209,8 @@ impl<'a> Draft<'a> {
         let broker = self.image.broker(node);
         let holds = broker.is_some_and(|broker| broker.holds_partitions);
         let strain = broker.map(|broker| broker.strain()).unwrap_or_default();
-        let liveness = Liveness { alive: !fenced, active: holds && !fenced && !draining, strain };
-        self.liveness.insert(node, liveness);
+        let (alive, active) = (!fenced, holds && !fenced && !draining);
+        self.liveness.insert(node, Liveness { alive, active, strain, shortness: 0 });
         self.records.push(Record::BrokerState { node, fenced, draining });
     }
 }

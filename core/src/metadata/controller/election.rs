@@ -121,7 +121,7 @@ fn elect(
     let candidates = || preferred.into_iter().chain(&before.leader).chain(&state.replicas).copied();
     let first = |may: &dyn Fn(Liveness) -> bool, among: &[NodeId]| {
         let able = candidates().filter(|node| among.contains(node) && may(liveness(*node)));
-        able.min_by_key(|node| liveness(*node).strain)
+        able.min_by_key(|node| liveness(*node).handicap())
     };
     let (active, alive) = (|node: Liveness| node.active, |node: Liveness| node.alive);
     let clean = first(&active, eligible).or_else(|| first(&alive, eligible));

@@ -14,6 +14,10 @@
 //! | draining | heartbeat: it is stopping and leads nothing | fenced, and it may stop |
 //! | fenced | removed | unknown, if none of its data is needed |
 //!
+//! Gateways that fail together leave the in-sync sets together, so that whichever of them returns
+//! may lead. A gateway is therefore neither fenced nor registered again while the fate of another
+//! is *in doubt*, which lasts for a session at most.
+//!
 //! The wall clock is used only to pick leader epochs (see `restore`). `heal` moves replicas towards
 //! the configured goal, `voters` does the same for votes, and `strain` relieves weak cards.
 
@@ -32,7 +36,7 @@ mod voters;
 pub use brokers::{Heartbeat, HeartbeatReply, Registration};
 pub use election::Election;
 pub use goal::{Goal, Healing};
-pub use partitions::{Elected, IsrChange};
+pub use partitions::{Elected, IsrChange, Ranking};
 pub use reassign::Reassignment;
 pub use removal::single_replica_configs;
 pub use strain::CardReport;
@@ -55,12 +59,14 @@ pub struct Settings {
     pub session_ms: u64,
     /// The interval at which leadership returns to preferred leaders that are back in sync.
     pub imbalance_check_ms: u64,
+    /// Whether gateways that fail together leave the in-sync sets together.
+    pub waits_in_doubt: bool,
 }
 
 impl Settings {
     /// Creates settings for a radio-linked site. A session lasts six quorum heartbeats.
     pub fn new(node: NodeId) -> Settings {
-        Settings { node, session_ms: 1_500, imbalance_check_ms: 10_000 }
+        Settings { node, session_ms: 1_500, imbalance_check_ms: 10_000, waits_in_doubt: true }
     }
 }
 
@@ -85,12 +91,23 @@ const GRACE_MS: u64 = 300;
 /// within 200 ms.
 const RECONNECT_MS: u64 = 700;
 
+/// The interval at which a postponed fencing is tried again.
+const POSTPONED_MS: u64 = 50;
+
 #[derive(Clone, Copy, Debug)]
 struct Session {
     last_seen: Time,
     /// Whether this controller has actually heard from the gateway, as opposed to assuming so at
     /// its start.
     is_confirmed: bool,
+    /// The time at which the gateway's next incarnation first tried to register.
+    superseded_at: Option<Time>,
+}
+
+impl Session {
+    fn heard(now: Time) -> Session {
+        Session { last_seen: now, is_confirmed: true, superseded_at: None }
+    }
 }
 
 /// The cluster's controller. It exists while its gateway leads the quorum.
@@ -98,6 +115,7 @@ struct Session {
 pub struct Controller {
     settings: Settings,
     sessions: SmallMap<NodeId, Session>,
+    postponed_until: Time,
     imbalance_check: Time,
     /// See [`epoch_by_clock`](super::epoch_by_clock).
     clock_epoch: i32,
@@ -107,10 +125,11 @@ pub struct Controller {
 
 impl Controller {
     pub fn new(now: Time, settings: Settings, image: &Image) -> Controller {
-        let session = Session { last_seen: now, is_confirmed: false };
+        let session = Session { is_confirmed: false, ..Session::heard(now) };
         Controller {
             settings,
             sessions: image.brokers().map(|broker| (broker.node, session)).collect(),
+            postponed_until: now,
             imbalance_check: now.plus_ms(settings.imbalance_check_ms),
             clock_epoch: 0,
             absences: goal::Absences::default(),
@@ -122,27 +141,46 @@ impl Controller {
     pub fn deadline(&self, image: &Image) -> Time {
         let alive = image.brokers().filter(|broker| !broker.fenced);
         let ends = alive.filter_map(|broker| self.session_end(broker.node));
-        ends.fold(self.imbalance_check, Time::min)
+        ends.map(|end| end.max(self.postponed_until)).fold(self.imbalance_check, Time::min)
     }
 
     /// Fences gateways whose sessions have expired, and restores preferred leaders.
     pub fn tick(&mut self, now: Time, image: &Image) -> Vec<Record> {
         self.forgive_stall(now, image);
         let mut draft = Draft::new(image);
-        for broker in image.brokers().filter(|broker| !broker.fenced) {
-            if self.is_silent(now, broker.node) {
-                log::warn!(
-                    "gateway {} sent no heartbeat within the session timeout and is now fenced",
-                    broker.node.0
-                );
-                draft.fence(broker.node);
-            }
+        if let Some(silent) = self.silent_for_good(now, image) {
+            draft.leave_together(&silent, None);
         }
         if now >= self.imbalance_check {
             self.imbalance_check = now.plus_ms(self.settings.imbalance_check_ms);
             restore_preferred_leaders(&mut draft);
         }
         draft.into_records()
+    }
+
+    /// The gateways to fence now, or `None` if that must wait for one whose fate is in doubt.
+    fn silent_for_good(&mut self, now: Time, image: &Image) -> Option<Vec<NodeId>> {
+        let session_ms = self.settings.session_ms;
+        let alive = image.brokers().filter(|broker| !broker.fenced).map(|broker| broker.node);
+        let (silent, others): (Vec<_>, Vec<_>) = alive.partition(|it| self.is_silent(now, *it));
+        let holds = |node: &&NodeId| image.replicas_count(**node) > 0;
+        let may_wait = |node: &NodeId| self.session_end(*node).map(|end| end.plus_ms(session_ms));
+        let waits_until = silent.iter().filter(holds).filter_map(may_wait).min();
+        let waits_until = waits_until.filter(|_| self.settings.waits_in_doubt);
+        let mut others = others.iter().filter(holds).filter_map(|node| self.sessions.get(node));
+        let is_in_doubt =
+            |it: &Session| !it.is_confirmed || it.last_seen.plus_ms(session_ms / 2) < now;
+        if waits_until.is_some_and(|until| now < until) && others.any(is_in_doubt) {
+            self.postponed_until = now.plus_ms(POSTPONED_MS);
+            return None;
+        }
+        let is_back = |node| self.sessions.get(node).is_some_and(|it| it.superseded_at.is_some());
+        for NodeId(node) in silent.iter().filter(|node| !is_back(node)) {
+            log::warn!(
+                "gateway {node} sent no heartbeat within the session timeout and is now fenced"
+            );
+        }
+        Some(silent)
     }
 
     /// Restarts all sessions if the controller stalled well past its deadline, since it could not
@@ -159,7 +197,7 @@ impl Controller {
     /// Renews a gateway's session after any message from its current incarnation.
     pub fn heard(&mut self, now: Time, node: NodeId) {
         if let Some(session) = self.sessions.get_mut(&node) {
-            *session = Session { last_seen: now, is_confirmed: true };
+            *session = Session { superseded_at: session.superseded_at, ..Session::heard(now) };
         }
     }
 
@@ -190,11 +228,12 @@ impl Controller {
     }
 
     fn renew_session(&mut self, now: Time, node: NodeId) {
-        self.sessions.insert(node, Session { last_seen: now, is_confirmed: true });
+        self.sessions.insert(node, Session::heard(now));
     }
 
     fn session_end(&self, node: NodeId) -> Option<Time> {
-        Some(self.sessions.get(&node)?.last_seen.plus_ms(self.settings.session_ms))
+        let session = self.sessions.get(&node)?;
+        Some(session.superseded_at.unwrap_or(session.last_seen.plus_ms(self.settings.session_ms)))
     }
 
     fn is_silent(&self, now: Time, node: NodeId) -> bool {
@@ -205,16 +244,16 @@ impl Controller {
 /// Returns partitions to their preferred leaders that are in sync again.
 fn restore_preferred_leaders(draft: &mut Draft<'_>) {
     let image = draft.image;
-    let strain = |node| image.broker(node).map(|broker| broker.strain());
-    let displaced = image.states().filter(|(_, state)| {
+    let displaced = image.states().filter(|(number, state)| {
+        let handicap = |node| draft.fitness(*number, node).handicap();
         let preferred = state.replicas.first().copied();
         state.leader.is_some()
             && state.leader != preferred
             && preferred.is_some_and(|node| state.is_in_sync(node) && image.is_active(node))
-            && preferred.map(strain) <= state.leader.map(strain)
+            && preferred.map(handicap) <= state.leader.map(handicap)
     });
     let preferred = Cause { election: Election::Preferred, ..Cause::default() };
-    for (number, _) in displaced.take(limits::PREFERRED_ELECTIONS_MAX) {
+    for (number, _) in displaced.take(limits::PREFERRED_ELECTIONS_MAX).collect::<Vec<_>>() {
         draft.change(number, preferred, |_| {});
     }
     for broker in image.brokers().filter(|broker| broker.draining && !broker.fenced) {

@@ -24,6 +24,14 @@ pub struct IsrChange {
     pub isr: Vec<(NodeId, Option<BrokerEpoch>)>,
 }
 
+/// A leader's comparison of its replicas' histories: see [`Image::shortness`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ranking {
+    pub number: PartitionNumber,
+    pub leader_epoch: i32,
+    pub shortness: Vec<(NodeId, u8)>,
+}
+
 /// The result of an operator's election: topic, partition index and outcome.
 pub type Elected = (String, i32, Result<(), MetadataError>);
 
@@ -35,13 +43,20 @@ impl Controller {
         now: Time,
         image: &Image,
         (node, epoch): (NodeId, BrokerEpoch),
-        alter_partitions: &[IsrChange],
+        (alter_partitions, rankings): (&[IsrChange], &[Ranking]),
     ) -> Decision<Result<Vec<Result<(), ErrorCode>>, ErrorCode>> {
         self.forgive_stall(now, image);
         if let Err(code) = check_epoch(image, node, epoch) {
             return Decision::only(Err(code));
         }
         let mut draft = Draft::new(image);
+        let rankings = rankings.iter().filter(|ranking| {
+            let state = image.state(ranking.number);
+            state.is_some_and(|it| {
+                it.leader == Some(node) && it.leader_epoch == ranking.leader_epoch
+            })
+        });
+        draft.rank(rankings.clone());
         let alter = |alter_partition: &IsrChange| {
             check_alter_partition(&draft, node, alter_partition)?;
             let isr = alter_partition.isr.iter().map(|(node, _)| *node).collect();
@@ -50,6 +65,7 @@ impl Controller {
             Ok(())
         };
         let answers = alter_partitions.iter().map(alter).collect();
+        rankings.for_each(|ranking| _ = draft.change(ranking.number, Cause::default(), |_| {}));
         Decision { records: draft.into_records(), answer: Ok(answers) }
     }
 
@@ -155,7 +171,9 @@ fn elect_one(
     let (number, state) =
         state.ok_or_else(|| unknown(format!("No such partition as {topic}-{index}")))?;
     let alive = state.leader.is_some_and(|leader| draft.liveness(leader).alive);
-    let preferred = state.leader == state.replicas.first().copied();
+    let shortness = |node| draft.fitness(number, node).shortness;
+    let first = state.replicas.first().copied();
+    let preferred = state.leader == first || state.leader.map(shortness) < first.map(shortness);
     if alive && (preferred || election == Election::Unclean) {
         let why = "Leader election not needed for topic partition.";
         return Err(MetadataError::new(ErrorCode::ELECTION_NOT_NEEDED, why));

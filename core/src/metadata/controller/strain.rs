@@ -2,7 +2,7 @@
 //!
 //! | card | harm | relief |
 //! |---|---|---|
-//! | nearly full | as a leader, it deletes unsent records on every replica | others lead |
+//! | nearly full | as a leader, it evicts records before they are sent | others lead |
 //! | slow | every acknowledgement waits for it | others lead, and it leaves the in-sync sets |
 //!
 //! A slow gateway keeps copying, and rejoins an in-sync set at once when that set needs it.
@@ -40,7 +40,13 @@ impl Image {
             others >= state.in_sync_required(min_insync).max(2) && !state.adding.contains(&node)
         };
         let min_insync = || self.topic_of(number).map(|topic| topic.policy.min_insync_replicas);
-        is_slow(node) && self.state(number).zip(min_insync()).is_some_and(has_enough)
+        // It leads if it has the longest history.
+        let is_matched = |state: &&PartitionState| {
+            let mut others = state.isr.iter().filter(|it| !is_slow(**it));
+            others.any(|it| self.shortness(number, *it) <= self.shortness(number, node))
+        };
+        is_slow(node)
+            && self.state(number).filter(is_matched).zip(min_insync()).is_some_and(has_enough)
     }
 }
 

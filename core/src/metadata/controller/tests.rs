@@ -1,6 +1,7 @@
 //! Unit tests of the controller's decisions. The simulation covers its behaviour under faults.
 
 mod heal;
+mod history;
 mod restore;
 
 use super::super::configs::Configs;
@@ -137,8 +138,12 @@ impl World {
 
     fn ask(&mut self, leader: i32, alter_partition: IsrChange) -> Result<(), ErrorCode> {
         let from = (NodeId(leader), self.epoch(leader));
-        let decision =
-            self.controller.alter_partitions(self.now, &self.image, from, &[alter_partition]);
+        let decision = self.controller.alter_partitions(
+            self.now,
+            &self.image,
+            from,
+            (&[alter_partition], &[]),
+        );
         self.apply(decision).map(|answers| answers[0])?
     }
 

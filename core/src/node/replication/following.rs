@@ -1,13 +1,13 @@
 //! The followers on this gateway: fetch from the leader, and truncate to the common log.
 
 use super::super::Node;
-use super::log_state;
+use super::{Response, log_state};
 use crate::peer::Message;
-use crate::replica::{self, LogState, Step};
+use crate::replica::{Content, LogState, Step};
 use bytes::Bytes;
 use weir_log::{Append, AppendError};
 use weir_protocol::batch::{self, Header};
-use weir_protocol::types::{LeaderEpoch, NodeId, PartitionNumber, Time};
+use weir_protocol::types::{LeaderEpoch, NodeId, Offset, PartitionNumber, Time};
 
 impl Node {
     /// Sends the next fetch if one is due and the leader is reachable.
@@ -25,13 +25,19 @@ impl Node {
         if !self.site.is_connected(leader) {
             return;
         }
-        if self.log.pending_bytes() > self.settings.replica_limits.pending {
+        let (me, level) = (self.settings.node, self.settings.release.level);
+        // The high watermark waits for an in-sync replica, and its leader's producers for packing.
+        let is_behind = || self.image.state(number).is_some_and(|it| !it.is_in_sync(me));
+        if self.log.pending_bytes() > self.settings.replica_limits.pending
+            || self.log.is_packing_outrun() && is_behind()
+        {
             self.replicas.schedule.set(number, None);
             self.replicas.held.insert(number);
             return;
         }
         let Some(following) = self.replicas.following(number) else { return };
         let fetch = following.follower.next_fetch(now, &state);
+        let fetch = fetch.map(|fetch| following.copy.complete(fetch, level));
         let due = following.follower.deadline();
         self.replicas.schedule.set(number, Some(due));
         if let Some(fetch) = fetch {
@@ -48,7 +54,7 @@ impl Node {
         }
     }
 
-    /// Resumes the paused followers once enough pending bytes have been flushed.
+    /// Resumes the paused followers once the log has flushed or packed enough.
     pub(super) fn fetch_held(&mut self, now: Time) {
         if self.log.pending_bytes() <= self.settings.replica_limits.pending {
             for number in core::mem::take(&mut self.replicas.held) {
@@ -58,13 +64,8 @@ impl Node {
     }
 
     /// Handles the leader's response to a fetch.
-    pub(in crate::node) fn on_replica_response(
-        &mut self,
-        now: Time,
-        from: NodeId,
-        (number, answer): (PartitionNumber, replica::FetchReply),
-        records: Bytes,
-    ) {
+    pub(in crate::node) fn on_replica_response(&mut self, now: Time, from: NodeId, it: Response) {
+        let (number, answer) = (it.number, it.answer);
         let Some(state) = log_state(&self.log, number) else { return };
         let (log, is_being_replaced) = (&self.log, self.is_being_replaced(number));
         let epoch_end = |epoch: LeaderEpoch| log.epoch_end(number, epoch);
@@ -79,14 +80,15 @@ impl Node {
         let committed = following.follower.high_watermark();
         let steps = following.follower.answered(now, &answer, &state, epoch_end);
         self.counts.rollbacks += u64::from(following.follower.high_watermark() < committed);
+        let continues = following.follower.is_matched()
+            && answer.leader_epoch == following.follower.leader_epoch()
+            && matches!(answer.content, Content::Batches { from, .. } if from == state.end);
+        let is_prepared = !continues || self.before_copy(now, &it);
         for step in steps {
-            let step = match step {
-                Step::Truncate(_) if self.is_compacted_backup(number, &state) => {
-                    Step::RestartAt(answer.log_start)
-                }
-                step => step,
-            };
             match step {
+                Step::Truncate(_) if self.is_compacted_backup(number, &state) => {
+                    self.copy_anew(now, &it, answer.log_start);
+                }
                 Step::Truncate(to) => {
                     log::info!(
                         "partition {}: truncated to offset {to} to match the new leader's log",
@@ -94,31 +96,49 @@ impl Node {
                     );
                     self.log.truncate(now, number, to);
                 }
-                Step::RestartAt(start) => {
-                    log::info!(
-                        "partition {}: local copy discarded; copying from the leader, starting at \
-                         offset {start}",
-                        number.0
-                    );
-                    self.log.restart_at(now, number, start);
-                }
-                Step::Append => {
-                    if let Err(error) = self.append_fetched(now, number, records.clone()) {
-                        error.log(number);
-                        if let Some(following) = self.replicas.following(number) {
-                            following.follower.failed(now);
-                        }
-                        // If the log is full, the remaining steps still run: the leader's log start
-                        // offset and high watermark may free space.
-                        if !matches!(error, FetchedBatchError::Log(AppendError::Full)) {
-                            break;
-                        }
-                    }
-                }
+                Step::RestartAt(start) => self.copy_anew(now, &it, start),
+                Step::Append if !is_prepared => self.back_off(now, number),
+                Step::Append if !self.append_response(now, &it) => break,
+                Step::Append => {}
                 Step::HighWatermark(offset) => self.set_high_watermark(number, offset),
             }
         }
         self.fetch_next(now, number);
+    }
+
+    fn copy_anew(&mut self, now: Time, response: &Response, start: Offset) {
+        log::info!(
+            "partition {}: local copy discarded; copying from the leader, starting at offset \
+             {start}",
+            response.number.0
+        );
+        let deleted = response.extras.as_ref().map_or(start, |extras| extras.deleted);
+        self.log.restart_after(now, response.number, deleted..start);
+    }
+
+    fn back_off(&mut self, now: Time, number: PartitionNumber) {
+        if let Some(following) = self.replicas.following(number) {
+            following.follower.failed(now);
+        }
+    }
+
+    /// Returns whether the remaining steps may run. They do if the log is full, because the
+    /// leader's deletions and high watermark may free space.
+    fn append_response(&mut self, now: Time, response: &Response) -> bool {
+        let Response { number, ref records, .. } = *response;
+        let appended = self.append_fetched(now, number, records.clone());
+        self.after_copy(now, response);
+        let Err(error) = appended else { return true };
+        self.back_off(now, number);
+        let is_unfit = matches!(
+            error,
+            FetchedBatchError::Log(AppendError::TooLarge | AppendError::UnknownFormat)
+        );
+        let following = self.replicas.following(number).filter(|_| is_unfit);
+        if !following.is_some_and(|it| it.copy.refuse_packs(records)) {
+            error.log(number);
+        }
+        matches!(error, FetchedBatchError::Log(AppendError::Full))
     }
 
     /// Whether this is a compacted partition that is still as it was restored. If its backup is
@@ -147,16 +167,23 @@ impl Node {
                 // log, and so this one, starts. The batch is stored in full, and trimmed once it is
                 // durable. Kafka does the same
                 // (`Partition.appendRecordsToFollowerOrFutureReplica`).
-                self.log.restart_at(now, number, base_offset);
+                self.log.restart_after(now, number, ours.deleted..base_offset);
                 ours.end = base_offset;
             }
-            while ours.end < base_offset {
-                // The leader has no records here, because they were compacted or lost.
-                let epoch = LeaderEpoch(header.partition_leader_epoch);
-                let epoch = ours.last_epoch.unwrap_or(epoch);
-                let (empty, batch) = batch::empty(ours.end, base_offset, epoch);
+            // The leader has no records here, because they were compacted, lost or evicted.
+            let is_gap = header.records_count == 0 && base_offset < ours.end && ours.end < end;
+            let epoch = LeaderEpoch(header.partition_leader_epoch);
+            let (until, epoch) = match is_gap {
+                true => (end, epoch),
+                false => (base_offset, ours.last_epoch.unwrap_or(epoch)),
+            };
+            while ours.end < until {
+                let (empty, batch) = batch::empty(ours.end, until, epoch);
                 self.append_one(now, number, empty, batch.into())?;
                 ours.end = empty.last_offset().plus(1);
+            }
+            if is_gap {
+                continue;
             }
             if base_offset < ours.end {
                 return Err(FetchedBatchError::NotBehindOurLog);
@@ -199,6 +226,8 @@ impl FetchedBatchError {
                  log, so this replica stays out of sync until the batch expires. Recreate this \
                  gateway's log with the leader's flash.slot_bytes, or lower max.message.bytes"
             ),
+            // The log reports that itself, unless it is only making room.
+            FetchedBatchError::Log(AppendError::Full) => {}
             FetchedBatchError::Log(error) => warn(error),
             FetchedBatchError::Malformed => warn(&"a batch is malformed"),
             FetchedBatchError::NotBehindOurLog => warn(&"they do not continue this replica's log"),

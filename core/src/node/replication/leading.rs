@@ -2,6 +2,7 @@
 
 use super::super::Node;
 use super::super::changes::{Continuation, ControllerRequest};
+use super::super::site::HISTORY_LEVEL;
 use super::log_state;
 use crate::metadata::Broker;
 use crate::metadata::controller::IsrChange;
@@ -9,7 +10,7 @@ use crate::peer::Message;
 use crate::replica::{Content, Fetch, FetchAction, IsrMember};
 use alloc::vec::Vec;
 use bytes::Bytes;
-use weir_log::{Batches, FetchError, FetchSpec, ReadOutcome, RequestId};
+use weir_log::{Batches, FetchError, FetchSpec, Log, ReadOutcome, RequestId};
 use weir_protocol::error::ErrorCode;
 use weir_protocol::types::{
     BrokerEpoch, LeaderEpoch, Nanos, NodeId, Offset, PartitionNumber, Time,
@@ -50,7 +51,7 @@ impl Node {
         number: PartitionNumber,
         fetch: Fetch,
     ) {
-        let log = &self.log;
+        let (log, keeps_gap) = (&self.log, self.keeps_gap((number, from, fetch)));
         let epoch_end = |epoch: LeaderEpoch| log.epoch_end(number, epoch);
         let registered = self.image.broker(from);
         // A follower may learn of its own registration before this gateway does. Until then it
@@ -63,6 +64,7 @@ impl Node {
         if let Some(registered) = registered {
             leading.leader.note_store(from, registered.directory);
         }
+        leading.leader.settings.keeps_gap = keeps_gap;
         match leading.leader.fetched(now, from, &fetch, epoch_end) {
             FetchAction::Ignore => {}
             FetchAction::Respond(content) => {
@@ -91,6 +93,7 @@ impl Node {
             let has_changed = fetch.high_watermark < high_watermark
                 || fetch.fetch_offset < log.durable
                 || has_new_start
+                || fetch.copying.is_some_and(|it| it.lacks_sequences)
                 || unflushed();
             if has_changed && let Some(leading) = self.replicas.leading(number) {
                 leading.parked.remove(&node);
@@ -102,7 +105,12 @@ impl Node {
 
     /// Responds to a follower with the records starting at `from`.
     fn serve_fetch(&mut self, request: FollowerFetch, mut from: Offset, durable: Offset) {
-        let (number, node, _) = request;
+        let (number, node, fetch) = request;
+        if let Some(log) = log_state(&self.log, number).filter(|log| from < log.start) {
+            return self.serve_gap(request, log.start);
+        }
+        let takes_packs = fetch.copying.is_some_and(|it| it.takes_packs)
+            && self.settings.release.level >= HISTORY_LEVEL;
         // Limit the size so that all partitions together do not fill the peer connection's queue.
         let followed = self.image.replicas_count(node).max(1);
         let limits = &self.settings.replica_limits;
@@ -114,7 +122,8 @@ impl Node {
         loop {
             let (partition, end) = (number, durable);
             let spec = FetchSpec { partition, from, end, bytes_max, at_least_one: true };
-            match self.log.fetch(spec) {
+            let fetch = if takes_packs { Log::fetch_for_replica } else { Log::fetch };
+            match fetch(&mut self.log, spec) {
                 Ok(ReadOutcome::Now(batches)) => {
                     return self.serve_batches(request, batches);
                 }
@@ -157,19 +166,29 @@ impl Node {
                 let durable = log_state(&self.log, number).map_or(*until, |log| log.durable);
                 self.serve_fetch(request, *until, durable);
             }
+            // The log start has passed the read.
+            Err(FetchError::OutOfRange) => {
+                let content = Content::refused(ErrorCode::OFFSET_NOT_AVAILABLE);
+                self.respond_to_follower(request, content, Batches::new());
+            }
             Err(_) => self.reject_damaged(request),
         }
         true
     }
 
-    fn serve_batches(&mut self, request: FollowerFetch, batches: Batches) {
+    pub(super) fn serve_batches(&mut self, request: FollowerFetch, batches: Batches) {
         let (.., fetch) = request;
         let bytes = batches.iter().map(|batch| batch.len() as u64).sum();
         let content = Content::Batches { from: fetch.fetch_offset, bytes };
         self.respond_to_follower(request, content, batches);
     }
 
-    fn respond_to_follower(&mut self, request: FollowerFetch, content: Content, batches: Batches) {
+    pub(super) fn respond_to_follower(
+        &mut self,
+        request: FollowerFetch,
+        content: Content,
+        batches: Batches,
+    ) {
         let (number, to, fetch) = request;
         let answer = match self.replicas.led(number) {
             Some(leader) if leader.epoch() == fetch.leader_epoch => {
@@ -187,11 +206,14 @@ impl Node {
                 },
             },
         };
-        let batches = match answer.content {
+        let mut batches = match answer.content {
             Content::Batches { .. } => batches,
             _ => Batches::new(),
         };
-        let head = postcard::to_allocvec(&(number, answer));
+        let head = match self.extras(request, answer.content, &mut batches) {
+            Some(extras) => postcard::to_allocvec(&(number, answer, extras)),
+            None => postcard::to_allocvec(&(number, answer)),
+        };
         let head = head.expect("an answer has no type that postcard lacks");
         self.send_to_peer(to, Message::Records(head.into(), batches));
     }
@@ -249,8 +271,11 @@ impl Node {
             return;
         };
         if !alter_partitions.is_empty() {
-            let numbers = alter_partitions.iter().map(|it| it.number).collect();
-            let request = ControllerRequest::AlterPartitions { node, epoch, alter_partitions };
+            let numbers: Vec<_> = alter_partitions.iter().map(|it| it.number).collect();
+            // A replica must not join the in-sync set before its history is known.
+            let rankings = self.new_rankings(numbers.iter().copied());
+            let request =
+                ControllerRequest::AlterPartitions { node, epoch, alter_partitions, rankings };
             self.replicas.altering_until = Some(now + ALTER_PARTITION_TIMEOUT);
             self.call_controller(now, request, Continuation::AlterPartitions(numbers));
         }

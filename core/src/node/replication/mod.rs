@@ -12,7 +12,9 @@
 //! | a deadline | requests another in-sync set | fetches again |
 //! | the peer disconnects | drops its fetch | waits for it to reconnect |
 
+mod copy;
 mod following;
+mod history;
 mod leading;
 mod readers;
 mod repair;
@@ -32,6 +34,7 @@ use crate::replica::{
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
+pub(super) use copy::Response;
 pub(super) use repair_server::RepairServer;
 use schedule::Schedule;
 pub use status::{ReplicaRole, ReplicaStatus};
@@ -54,7 +57,7 @@ pub(super) struct Replicas {
     unflushed: UnflushedBatches,
     /// Disk reads in flight for followers.
     reads: BTreeMap<RequestId, leading::FollowerFetch>,
-    /// Followed partitions that pause fetching until fewer bytes are waiting for the flush.
+    /// Followed partitions that pause fetching until the log has flushed or packed enough.
     held: BTreeSet<PartitionNumber>,
     /// Led partitions that may need an ISR change.
     altering: BTreeSet<PartitionNumber>,
@@ -62,6 +65,8 @@ pub(super) struct Replicas {
     /// has timed out at `altering_until`.
     altering_next: BTreeSet<PartitionNumber>,
     altering_until: Option<Time>,
+    /// The time at which the leaders next compare the histories of their replicas.
+    next_ranking: Time,
     damage_check: DamageCheck,
     /// The repairs in progress.
     active_repairs: BTreeMap<PartitionNumber, repair::Repair>,
@@ -120,6 +125,7 @@ struct Leading {
 struct Following {
     leader: NodeId,
     follower: Follower,
+    copy: copy::Copy,
 }
 
 impl Replicas {
@@ -269,6 +275,8 @@ pub(super) fn log_state(log: &Log, number: PartitionNumber) -> Option<LogState> 
         // A log that has just been restarted at another offset may revert to its old state after a
         // crash.
         durable_start: view.durable_start.min(view.durable_end),
+        deleted: view.deleted,
+        durable_deleted: view.durable_deleted.min(view.durable_end),
         last_epoch: view.last_epoch,
     })
 }
@@ -377,7 +385,7 @@ impl Node {
         let settings = FollowerSettings { timeout: FETCH_TIMEOUT, ..FollowerSettings::default() };
         let broker_epoch = own.epoch.0 as i64;
         let follower = Follower::new(epoch, broker_epoch, high_watermark, settings);
-        let following = Following { leader, follower };
+        let following = Following { leader, follower, copy: copy::Copy::new(&self.log, number) };
         self.set_role(number, Role::Follows(Box::new(following)), high_watermark);
         self.fetch_next(now, number);
     }

@@ -74,7 +74,8 @@ impl Replicas {
         }
         let followers = leader.followers();
         let fit = followers.filter(|it| {
-            it.in_sync && it.is_readable && it.fetch_offset >= from && is_there(it.node)
+            let has_offset = it.start <= Some(from) && from <= it.fetch_offset;
+            it.in_sync && it.is_readable && has_offset && is_there(it.node)
         });
         fit.max_by_key(|it| it.fetch_offset).map(|it| it.node)
     }

@@ -113,7 +113,11 @@ impl RepairServer {
             return refuse(ErrorCode::OFFSET_NOT_AVAILABLE);
         }
         let leads = replicas.led(number).is_some();
-        if fetch.from < start && !leads {
+        if fetch.from < view.deleted && view.deleted < start && leads {
+            return Err(RangeContent::Batches { until: fetch.until.min(view.deleted) });
+        }
+        // Another replica may have the records that this one has evicted.
+        if fetch.from < start && (!leads || view.deleted < start) {
             return Err(RangeContent::Lost { until: fetch.until.min(start) });
         }
         if fetch.until <= start {

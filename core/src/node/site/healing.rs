@@ -57,6 +57,8 @@ impl Node {
         if self.site.card.sample(now, || self.log.stats()) {
             self.site.requests.expedite_heartbeat();
         }
+        self.report_histories(now);
+        self.note_leaders(now);
         if self.site.leads() && now >= self.site.next_healing && self.changes.is_idle() {
             self.change(now, Change::Heal);
         }

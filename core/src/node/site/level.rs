@@ -16,6 +16,7 @@
 //! | 9 | streams groups (KIP-1071): their records in `__consumer_offsets` |
 //! | 10 | mirror positions in their second format; snapshots record compacted topics |
 //! | 11 | packs in each gateway's log |
+//! | 12 | followers copy packs as packs; leaders report replicas with a short history |
 //!
 //! | data | level used |
 //! |---|---|
@@ -71,7 +72,10 @@ pub(in crate::node) const SHARES_LEVEL: u16 = 8;
 pub(in crate::node) const STREAMS_LEVEL: u16 = 9;
 
 /// The level from which each gateway packs its old batches.
-const PACKS_LEVEL: u16 = 11;
+pub(in crate::node) const PACKS_LEVEL: u16 = 11;
+
+/// The level at which replicas copy packs, and tell evicted records from deleted ones.
+pub(in crate::node) const HISTORY_LEVEL: u16 = 12;
 
 /// The capabilities of a gateway's release. Simulations use this to model older releases.
 #[derive(Clone, Copy, Debug)]

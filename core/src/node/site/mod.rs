@@ -54,8 +54,8 @@ pub use enforced_access::{AccessCopy, AccessState};
 pub(super) use forward::{is_for_controller, level_for, to_peer};
 pub use level::Release;
 pub(super) use level::{
-    ACCESS_LEVEL, GROUPS_LEVEL, RANGES_LEVEL, SHARES_LEVEL, STREAMS_LEVEL, TOOLS_LEVEL,
-    TRANSACTIONS_LEVEL, TRANSACTIONS_V2_LEVEL,
+    ACCESS_LEVEL, GROUPS_LEVEL, HISTORY_LEVEL, PACKS_LEVEL, RANGES_LEVEL, SHARES_LEVEL,
+    STREAMS_LEVEL, TOOLS_LEVEL, TRANSACTIONS_LEVEL, TRANSACTIONS_V2_LEVEL,
 };
 pub(super) use members::VoterChange;
 pub(super) use quorum_store::{PARTITIONS, Replayed};
@@ -315,7 +315,10 @@ impl Node {
                 Record::Broker { .. }
                 | Record::BrokerState { .. }
                 | Record::BrokerRemoved { .. } => gateways = true,
-                Record::BrokerConfig { name, .. } => gateways |= name == metadata::marks::STRAIN,
+                Record::BrokerConfig { name, .. } => {
+                    gateways |=
+                        [metadata::marks::STRAIN, metadata::marks::SHORT].contains(&&**name);
+                }
                 Record::Partitions { topic, .. } | Record::TopicConfig { topic, .. } => {
                     topics.insert(*topic);
                 }
@@ -392,7 +395,8 @@ impl Node {
     /// Makes this gateway the controller.
     fn on_leads(&mut self, now: Time, term: u64) {
         log::debug!("this gateway is now the controller (term {term})");
-        let settings = metadata::controller::Settings::new(self.settings.node);
+        let mut settings = metadata::controller::Settings::new(self.settings.node);
+        settings.waits_in_doubt = !self.settings.unguarded.leaves_one_by_one;
         let mut controller = Controller::new(now, settings, &self.image);
         for (node, last_seen) in &self.site.last_seen {
             controller.heard_before(now, *node, *last_seen);

@@ -3,6 +3,7 @@
 use super::super::changes::{ControllerRequest, Requester};
 use super::super::{Node, Output};
 use super::Site;
+use crate::node::replication::Response;
 use crate::peer::Message;
 use crate::peer::handshake::Hello;
 use crate::replica::Fetch;
@@ -86,9 +87,9 @@ impl Node {
                 }
             }
             Message::Records(head, records) => {
-                if let Some(response) = decode(from, &head) {
-                    let records = records.into_iter().next().unwrap_or_default();
-                    self.on_replica_response(now, from, response, records);
+                let records = records.into_iter().next().unwrap_or_default();
+                if let Some(response) = well_formed(from, Response::decode(&head, records)) {
+                    self.on_replica_response(now, from, response);
                 }
             }
             Message::RangeFetch(bytes) => {

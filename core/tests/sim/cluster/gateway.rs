@@ -11,7 +11,7 @@ use weir_core::node::{Input, Node, Output, Phase, Release, Settings};
 use weir_core::peer::handshake::Hello;
 use weir_core::peer::{VERSION, VERSION_MIN};
 use weir_core::quorum::Directory;
-use weir_log::{FLUSH_WINDOW, Start};
+use weir_log::{FLUSH_WINDOW, MaintenanceSettings, Start};
 use weir_protocol::rng::Rng;
 use weir_protocol::types::{Nanos, NodeId, Time, WallTime};
 
@@ -35,6 +35,8 @@ pub const REPLACE_AFTER_MS: u64 = 12_000;
 pub struct Gateway {
     pub id: NodeId,
     pub disk: Disk,
+    /// The size of its log, if it is formatted at the next start.
+    pub slots: u32,
     /// A copy of the store from an earlier boot.
     image: Option<Flash>,
     /// Whether the store has been formatted, so that it can no longer be empty.
@@ -70,6 +72,7 @@ impl Gateway {
         Gateway {
             id: node_id(index),
             disk: Disk::new(Flash::default(), Faults::default()),
+            slots: plan.store.geometry().1,
             image: None,
             formatted: false,
             node: None,
@@ -111,12 +114,14 @@ impl Gateway {
                 self.disk.flash = before;
             }
         }
-        let (slot_bytes, slots) = plan.store.geometry();
+        let (slot_bytes, slots) = (plan.store.slot_bytes, self.slots);
         let start = match self.disk.flash.len() {
             0 => Start::Format { store: rng.uuid(), slot_bytes, slots },
             _ => Start::Recover,
         };
         let replace_after = Nanos::from_ms(REPLACE_AFTER_MS);
+        let keeps_until_full = plan.keeps_until_full;
+        let copy_rate = if keeps_until_full { 512 << 10 } else { 64 << 10 };
         let settings = Settings {
             node: self.id,
             rack: None,
@@ -128,7 +133,7 @@ impl Gateway {
             flush_cap: plan.store.flush_cap,
             flush_window: FLUSH_WINDOW,
             flush_interval: weir_core::node::FLUSH_INTERVAL,
-            upkeep: Default::default(),
+            upkeep: MaintenanceSettings { keeps_until_full, ..Default::default() },
             checkpoint_bytes: plan.store.checkpoint_bytes(),
             tail_cache_bytes: plan.store.tail_cache_bytes,
             footer_cache_bytes: plan.store.footer_cache_bytes,
@@ -138,7 +143,7 @@ impl Gateway {
             default_replication_factor: None,
             auto_create_topics: false,
             voters: (0..if self.is_single { 0 } else { plan.voters }).map(node_id).collect(),
-            healing: Healing { is_enabled: Some(plan.heals), replace_after, copy_rate: 64 << 10 },
+            healing: Healing { is_enabled: Some(plan.heals), replace_after, copy_rate },
             holds_partitions: plan.holds_partitions(index),
             peer_address: (format!("gw{}", self.id.0), 9093),
             release: Release { level: self.version, raise_delay: SETTLE, is_on_trial: false },

@@ -31,7 +31,8 @@ pub fn random(seed: u64, bug: Bug) -> Result<Tally, Violation> {
 }
 
 impl Cluster {
-    fn run_healing(&mut self) -> Verdict {
+    /// Starts the first gateway without a site.
+    pub fn begin_alone(&mut self) -> Verdict {
         self.faulty = false;
         self.gateways[0].is_single = true;
         self.gateways[1..].iter_mut().for_each(|gateway| gateway.is_absent = true);
@@ -42,12 +43,21 @@ impl Cluster {
         while !self.gateways[0].node.as_ref().is_some_and(has_topics) {
             self.pass(Nanos::from_ms(500))?;
         }
-        self.pass(Nanos::from_ms(2_000))?;
+        self.pass(Nanos::from_ms(2_000))
+    }
+
+    /// Makes that gateway the first of a site.
+    pub fn grow(&mut self, site: &[usize]) -> Verdict {
         self.end(0, End::Kill);
         self.gateways[0].is_single = false;
-        let mut site = vec![0, 1, 2];
         site.iter().try_for_each(|index| self.add(*index))?;
-        self.settle(&site, None)?;
+        self.settle(site, None)
+    }
+
+    fn run_healing(&mut self) -> Verdict {
+        self.begin_alone()?;
+        let mut site = vec![0, 1, 2];
+        self.grow(&site)?;
 
         let lost = site.remove(self.world.rng.below(3) as usize);
         self.add(3)?;
@@ -75,19 +85,19 @@ impl Cluster {
         self.audit()
     }
 
-    fn add(&mut self, index: usize) -> Verdict {
+    pub fn add(&mut self, index: usize) -> Verdict {
         self.gateways[index].is_absent = false;
         self.boot(index)
     }
 
-    fn take_away(&mut self, index: usize) {
+    pub fn take_away(&mut self, index: usize) {
         self.gateways[index].is_absent = true;
         self.end(index, End::Cut);
     }
 
     /// Runs with faults, and then until exactly the gateways of `site` have all replicas and votes.
     /// From some moment on, the operator keeps asking for `leaving` to be removed.
-    fn settle(&mut self, site: &[usize], leaving: Option<usize>) -> Verdict {
+    pub fn settle(&mut self, site: &[usize], leaving: Option<usize>) -> Verdict {
         let began = self.world.now;
         let asks_from = began + Nanos::from_ms(self.world.rng.below(FAULTS_MS));
         self.faulty = true;

@@ -4,17 +4,21 @@
 //! `run` executes a seed: first faults (`chaos`), then everything heals and the site must make
 //! progress. `gateway` is one node with its disk, `net` the network between gateways, `crowd` the
 //! clients and their leader and coordinator discovery, and `truth` the checkers' state. `mutations`
-//! tests the checkers.
+//! tests the checkers. `history` and `decade` start from full logs, which `meter` writes.
 
 mod access;
 mod chaos;
 mod crowd;
+mod decade;
 mod deletions;
 mod failover;
 mod gateway;
 mod healing;
+mod history;
+mod history_kept;
 mod isolation;
 mod many;
+mod meter;
 mod mutations;
 mod net;
 mod operator;
@@ -39,6 +43,15 @@ pub fn random(seed: u64, change: impl Fn(&mut Plan)) -> Result<Tally, Violation>
     Ok(cluster.tally())
 }
 
+/// Runs a site with new logs, with logs that are mostly packs, or now and then with full ones.
+pub fn campaign(seed: u64) -> Result<Tally, Violation> {
+    match seed / 20 % 16 {
+        15 => history::random(seed, plan::Bug::None),
+        turn if turn % 3 == 2 => random(seed, Plan::packed),
+        _ => random(seed, |_| {}),
+    }
+}
+
 #[test]
 fn a_calm_site_forms_and_replicates() {
     seeds("a_calm_site_forms_and_replicates", 2, |seed| random(seed, Plan::calm));
@@ -47,6 +60,12 @@ fn a_calm_site_forms_and_replicates() {
 #[test]
 fn a_site_keeps_its_promises_under_random_faults() {
     seeds("a_site_keeps_its_promises", 6, |seed| random(seed, |_| {}));
+}
+
+#[test]
+fn a_site_whose_logs_are_mostly_packs_keeps_its_promises() {
+    let tally = seeds("a_site_with_packs", 4, |seed| random(seed, Plan::packed));
+    assert!(tally.packed_bytes > 0, "nothing was packed");
 }
 
 #[test]

@@ -148,10 +148,11 @@ fn pretend_removed(frame: &Bytes) -> Option<Bytes> {
 }
 
 fn with_answer(head: &Bytes, change: impl Fn(&mut FetchReply)) -> Bytes {
-    let (number, mut answer): (PartitionNumber, FetchReply) =
-        postcard::from_bytes(head).expect("the node wrote it");
+    let ((number, mut answer), extras) =
+        postcard::take_from_bytes::<(PartitionNumber, FetchReply)>(head)
+            .expect("the node wrote it");
     change(&mut answer);
-    postcard::to_allocvec(&(number, answer)).unwrap().into()
+    [&postcard::to_allocvec(&(number, answer)).unwrap(), extras].concat().into()
 }
 
 fn headers(records: &[Bytes]) -> impl Iterator<Item = (Header, Bytes)> {

@@ -3,6 +3,7 @@
 use crate::faults::Faults;
 use crate::plan;
 use weir_core::node::Unguarded;
+use weir_log::Fault;
 use weir_protocol::limits::ReplicaLimits;
 use weir_protocol::rng::Rng;
 
@@ -76,6 +77,14 @@ pub enum Bug {
     HidesStarts,
     /// A leaving gateway's replica is dropped although another one is out of sync.
     DropsEarly,
+    /// Followers drop the records that their leader has evicted.
+    SpreadsEviction,
+    /// Followers get history unpacked, and evict it without waiting for packing.
+    CopiesUnpacked,
+    /// Elections ignore the length of the replicas' histories.
+    ElectsShortHistory,
+    /// Gateways that fail together leave the in-sync sets one by one.
+    LeavesOneByOne,
 }
 
 impl Bug {
@@ -89,6 +98,13 @@ impl Bug {
             past_what_is_lost: self == Bug::PastWhatIsLost,
             drops_unknown: self == Bug::DropsUnknown,
             drops_replicas_early: self == Bug::DropsEarly,
+            ignores_histories: self == Bug::ElectsShortHistory,
+            leaves_one_by_one: self == Bug::LeavesOneByOne,
+            log: match self {
+                Bug::SpreadsEviction => weir_log::Faults::default().and(Fault::SpreadEviction),
+                Bug::CopiesUnpacked => weir_log::Faults::default().and(Fault::CopyUnpacked),
+                _ => weir_log::Faults::default(),
+            },
             ..Unguarded::default()
         }
     }
@@ -132,6 +148,8 @@ pub struct Plan {
     /// Whether the controller moves replicas and votes by itself. Topics are then created with one
     /// replica, on the first gateway.
     pub heals: bool,
+    /// Whether the logs keep their records until they are full, as on a new card.
+    pub keeps_until_full: bool,
     /// Whether a topic is deleted before the run's topics are created, and records are deleted
     /// continuously.
     pub deletes: bool,
@@ -186,6 +204,7 @@ impl Plan {
             members: rng.percent(40),
             moves: rng.percent(40),
             heals: false,
+            keeps_until_full: false,
             loss: [0, 5, 30][rng.below(3) as usize],
             duplication: [0, 10, 50][rng.below(3) as usize],
             delay_us: [500, 5_000, 30_000][rng.below(3) as usize],
@@ -206,6 +225,15 @@ impl Plan {
         (self.upgrade, self.deletes) = (false, false);
         (self.loss, self.duplication) = (0, 0);
         self.store.resets = 0;
+    }
+
+    /// Makes packs so small that most records are in one when a follower copies them.
+    pub fn packed(&mut self) {
+        (self.store.slot_bytes, self.store.slots) = (32 << 10, 640);
+        self.store.checkpoint_bytes = self.store.checkpoint_bytes.max(256 << 10);
+        (self.store.value_bytes_max, self.pace, self.upgrade) = (64, 1, false);
+        (self.wipes, self.moves, self.deletes) = (true, true, false);
+        self.store.transactors = 2 * u64::from(self.kills);
     }
 
     pub fn replica_limits(&self) -> ReplicaLimits {

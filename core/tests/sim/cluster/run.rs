@@ -419,8 +419,8 @@ impl Cluster {
     }
 
     pub fn tally(&self) -> Tally {
-        let mut tally =
-            Tally { simulated_ns: self.world.now.0, trace: self.world.trace.0, ..Tally::default() };
+        let simulated_ns = self.world.now.0 - self.world.skipped.0;
+        let mut tally = Tally { simulated_ns, trace: self.world.trace.0, ..Tally::default() };
         for gateway in &self.gateways {
             tally.cuts += gateway.disk.stats.cuts;
             tally.written_bytes += gateway.disk.stats.written_bytes;

@@ -10,6 +10,7 @@ use weir_core::metadata::PartitionState;
 use weir_core::node::{ReplicaRole, ReplicaStatus, SiteStatus};
 use weir_core::peer::Message;
 use weir_core::replica::{Content, Fetch, FetchReply, RangeReply};
+use weir_log::{IoResult, flip, pack};
 use weir_protocol::batch::{self, Header};
 use weir_protocol::types::{NodeId, PartitionNumber, Time};
 
@@ -278,11 +279,26 @@ impl Truth {
             let mut rest = records.clone();
             let mut before = None;
             while let Some(Ok((header, bytes))) = batch::next_batch(&mut rest) {
-                self.batch(number, &header, crc32c::crc32c(&bytes), before)?;
+                if pack::is_pack(&header) {
+                    self.pack(number, &header, &bytes)?;
+                } else if header.records_count > 0 || header.producer_id >= 0 {
+                    // Otherwise it stands for records that the sender lacks.
+                    self.batch(number, &header, crc32c::crc32c(&bytes), before)?;
+                }
                 before = Some(header.partition_leader_epoch);
             }
         }
         Ok(())
+    }
+
+    fn pack(&mut self, number: PartitionNumber, header: &Header, pack: &[u8]) -> Verdict {
+        let IoResult::Read(mut rest) = flip::unpack(pack) else {
+            return LogMatching::fails(format!("partition {} has a broken pack", number.0));
+        };
+        let window = header.base_offset..=header.last_offset();
+        let all = std::iter::from_fn(|| batch::next_batch(&mut rest)?.ok());
+        let current = all.filter(|(batch, _)| window.contains(&batch.last_offset()));
+        self.batches(number, &current.map(|(_, batch)| batch).collect::<Vec<Bytes>>())
     }
 
     fn batch(

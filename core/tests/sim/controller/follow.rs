@@ -161,8 +161,12 @@ impl Site {
             return Ok(());
         }
         let known = self.known();
-        let decision =
-            self.controller.alter_partitions(self.now, &known, (node, epoch), &[alter_partition]);
+        let decision = self.controller.alter_partitions(
+            self.now,
+            &known,
+            (node, epoch),
+            (&[alter_partition], &[]),
+        );
         self.requested = isr;
         self.commit(decision.records).map(drop)
     }

@@ -241,8 +241,9 @@ impl Site {
             return Ok(());
         }
         if decision.answer.is_ok() {
-            let epoch = self.image.broker(node).map(|broker| broker.epoch);
-            self.gateways.get_mut(&node).unwrap().epoch = epoch;
+            // The registration may have been postponed.
+            let own = self.image.broker(node).filter(|it| it.incarnation == asked.incarnation);
+            self.gateways.get_mut(&node).unwrap().epoch = own.map(|broker| broker.epoch);
         }
         Ok(())
     }

@@ -231,6 +231,7 @@ impl Gateway {
             }
         }
         let settings = LeaderSettings {
+            keeps_gap: false,
             lag: Nanos::from_ms(self.plan.lag_ms),
             min_insync_replicas: self.plan.min_insync,
             alter_timeout: Nanos::from_ms(300),

@@ -81,6 +81,8 @@ impl Store {
             end: Offset(self.log.end()),
             durable: Offset(self.durable_end()),
             durable_start: Offset(self.durable_start()),
+            deleted: Offset(self.log.start),
+            durable_deleted: Offset(self.durable_start()),
             last_epoch: self.log.entries.last().map(|entry| LeaderEpoch(entry.epoch)),
         }
     }

@@ -131,8 +131,8 @@ impl Report<'_> {
     }
 
     fn topics(&self, out: &mut Lines) {
-        let head = ["TOPIC", "PARTITIONS", "RECORDS", "BYTES", "RECORDS/S"];
-        let columns = if self.earlier.is_some() { 5 } else { 4 };
+        let head = ["TOPIC", "PARTITIONS", "RECORDS", "BYTES", "HISTORY", "RECORDS/S"];
+        let columns = if self.earlier.is_some() { 6 } else { 5 };
         let mut table = Table::new(&head[..columns]);
         let rate = |name: &str| {
             let written = |status: &Status| status.records_written_to(name);
@@ -149,7 +149,9 @@ impl Report<'_> {
             let [records, bytes, rate] =
                 figures.map(|figure| if totals.is_complete() { figure } else { "-".into() });
             let partitions = topic.partitions.len();
-            let cells: [&dyn Display; 5] = [&topic.name, &partitions, &records, &bytes, &rate];
+            let history = topic.history_seconds.map_or("-".into(), crate::status::history_span);
+            let cells: [&dyn Display; 6] =
+                [&topic.name, &partitions, &records, &bytes, &history, &rate];
             table.row(&cells[..columns]);
         }
         out.table(&table);

@@ -3,7 +3,7 @@
 use super::parts::{field, rate, required, wide_table};
 use super::{Context, Part, Parts};
 use crate::http::status::Snapshot;
-use crate::status::{Status, TopicTotals};
+use crate::status::{Status, TopicTotals, history_span};
 use maud::{Markup, html};
 use std::time::Duration;
 use weir_admin::text::units::{format_age, format_bytes, format_count};
@@ -24,7 +24,7 @@ pub async fn page(context: &mut Context<'_>) -> Parts {
     let from = from.min(found.len().saturating_sub(1)) / ROWS * ROWS;
     let shown = &found[from..found.len().min(from + ROWS)];
     let rows = html! { @for topic in shown { (row(&snapshot, topic)) } };
-    let heads = ["Topic", "#Partitions", "#Records", "#Size", "#Written/s", "#Newest"];
+    let heads = ["Topic", "#Partitions", "#Records", "#Size", "#History", "#Written/s", "#Newest"];
     Ok(vec![
         Part::Still(html! {
             section {
@@ -66,6 +66,7 @@ fn row(snapshot: &Snapshot, topic: &TopicStatus) -> Markup {
             td.n { (topic.partitions.len()) }
             td.n { (known(format_count(totals.records))) }
             td.n { (known(format_bytes(totals.bytes))) }
+            td.n { (topic.history_seconds.map_or("–".into(), history_span)) }
             td.n { (known(rate(snapshot.rate(written)))) }
             td.n { (newest.map_or("–".into(), |age| format!("{} ago", format_age(age)))) }
         }

@@ -208,6 +208,12 @@ fn topics(page: &mut Page, status: &Status) {
     for (topic, age_ms) in &status.newest_record_ms {
         newest.with(&[("topic", topic)], *age_ms as f64 / 1e3);
     }
+    let mut history = page.gauge("weir_topic_history_seconds", "Age of a topic's oldest record.");
+    for topic in &status.node.topics {
+        if let Some(seconds) = topic.history_seconds {
+            history.with(&[("topic", &topic.name)], seconds);
+        }
+    }
 }
 
 fn groups(page: &mut Page, status: &Status) {

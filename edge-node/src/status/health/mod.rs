@@ -4,6 +4,7 @@
 //! `monitoring/alerts.yml` expresses the urgent ones as Prometheus alerts.
 
 mod gateway;
+mod history;
 mod mqtt;
 mod orders;
 mod queries;

@@ -1,5 +1,6 @@
 //! The health rules for storage: free space, the card, and replication within the site.
 
+use super::history::largest_topic;
 use super::{Findings, Tally, UPGRADE, count};
 use crate::status::{Kind, Status};
 use std::time::Duration;
@@ -26,6 +27,7 @@ impl Findings {
         self.space(status);
         self.card(status);
         self.share_groups(status);
+        self.history(status);
         self.about(Kind::Site, "").replication(status);
         self.protection(status);
     }
@@ -101,7 +103,9 @@ impl Findings {
             self.warning("FILLING UP", summary, ENLARGE);
         }
         self.loss("OUT OF SPACE", Tally::SinceStart(log.expired_early_records), ENLARGE, |lost| {
-            format!("The log ran short of space, and {} expired early.", count(lost, "record"))
+            let largest = largest_topic(status).map(|it| format!(" Topic {it} takes most of it."));
+            let (records, largest) = (count(lost, "record"), largest.unwrap_or_default());
+            format!("The log ran short of space, and {records} expired early.{largest}")
         });
         // Only a notice, because producers that wait for a response send these again.
         if log.full_refusals > 0 {

@@ -2,6 +2,7 @@
 
 pub mod arrivals;
 pub mod clock;
+pub mod eviction;
 pub mod holds;
 pub mod image;
 pub mod partition;

@@ -10,6 +10,7 @@
 
 use crate::policy::{Hold, Policy, RetentionClass};
 use crate::store::index::arrivals::Arrivals;
+use crate::store::index::eviction::Eviction;
 use crate::store::index::runs::{Run, Runs};
 use crate::store::index::sizes::Sizes;
 use crate::store::layout::footer::{self, FrameEntry};
@@ -22,6 +23,8 @@ use weir_protocol::types::{LeaderEpoch, Offset, PartitionNumber};
 /// The number of damaged places that a partition tells apart. Further ones are only logged.
 const DAMAGE_FOUND_MAX: usize = 1_024;
 
+const EVICTED_EPOCHS_MAX: usize = 64;
+
 #[derive(Clone, Debug)]
 pub struct Partition {
     /// The lane that new frames go to. It follows the policy's lane; see `Writer::lane_of`.
@@ -31,6 +34,7 @@ pub struct Partition {
     pub log_start: Offset,
     /// The durable log start offset. Records below it may be freed.
     pub log_start_durable: Offset,
+    pub eviction: Eviction,
     pub log_end: Offset,
     /// The end of the last run. It is below `log_end` while batches are pending.
     pub written_end: Offset,
@@ -46,6 +50,8 @@ pub struct Partition {
     pub appended_bytes: u64,
     /// Records below this offset have been packed or left alone. It may lie beyond the log end.
     pub packed_end: Offset,
+    /// The newest consecutive offsets that arrived as packs, and that packing need not read.
+    copied: Range<Offset>,
     /// Counts the truncations and the rewrites other than packing.
     pub changes: u32,
     pub bytes: u64,
@@ -71,6 +77,7 @@ impl Partition {
             holds: Vec::new(),
             log_start: start,
             log_start_durable: start,
+            eviction: Eviction::none(start),
             log_end: start,
             written_end: start,
             durable_end: start,
@@ -79,6 +86,7 @@ impl Partition {
             dirty_since: None,
             appended_bytes: u64::MAX,
             packed_end: Offset::ZERO,
+            copied: start..start,
             changes: 0,
             bytes: 0,
             sizes: Sizes::default(),
@@ -165,6 +173,28 @@ impl Partition {
         }
         self.runs.push(Run::of(slot, entry));
         true
+    }
+
+    /// Notes a pack at the log end, which stands in for batches that this log has not seen.
+    pub fn note_copied(&mut self, offsets: Range<Offset>, is_transactional: bool) {
+        self.producers.forget_sequences();
+        if is_transactional {
+            self.producers.transactions.read_later(offsets.clone());
+        }
+        let start = if self.copied.end == offsets.start { &self.copied } else { &offsets }.start;
+        self.copied = start..offsets.end;
+        self.packed_end = self.next_to_pack(self.packed_end);
+    }
+
+    /// The first offset from `from` on that packing needs to read.
+    pub fn next_to_pack(&self, from: Offset) -> Offset {
+        let is_copied = self.copied.contains(&from.max(self.log_start));
+        if is_copied { self.copied.end } else { from }
+    }
+
+    /// The partitions of a topic share this number.
+    pub fn topic(&self, number: PartitionNumber) -> PartitionNumber {
+        self.policy.topic.unwrap_or(number)
     }
 
     /// Returns the index of the first reliable run, and the bytes from there to the log end.
@@ -292,15 +322,16 @@ impl Partition {
         slots
     }
 
-    /// Advances the log start. Of the leader epochs that started below it, only the last is kept.
+    /// Advances the log start. The leader epochs of evicted records stay, so that a follower that
+    /// still has those can be matched.
     pub fn set_log_start(&mut self, log_start: Offset) {
         self.log_start = log_start;
-        let below = self.epochs.partition_point(|&(_, start)| start <= log_start);
-        if below > 1 {
-            self.epochs.drain(..below - 1);
-        }
+        let begun = |offset| self.epochs.partition_point(|&(_, start)| start <= offset);
+        let deleted = self.eviction.deleted().min(log_start);
+        let below = begun(deleted).max(begun(log_start).saturating_sub(EVICTED_EPOCHS_MAX));
         if below > 0 {
-            self.epochs[0].1 = log_start;
+            self.epochs.drain(..below - 1);
+            self.epochs[0].1 = self.epochs[0].1.max(deleted);
         }
         self.damaged.retain(|&(_, until)| until > log_start);
         self.arrivals.drop_below(log_start);
@@ -364,6 +395,7 @@ impl Partition {
         self.suspect = self.suspect.filter(|at| *at < from);
         self.cleaned = from.clamp(Offset::ZERO, self.cleaned.max(Offset::ZERO));
         self.packed_end = self.packed_end.min(from).max(Offset::ZERO);
+        self.copied = Offset::ZERO..Offset::ZERO;
         self.changes = self.changes.wrapping_add(1);
         self.max_timestamp = self.runs.iter().map(|run| run.max_timestamp).max().unwrap_or(-1);
         self.log_end =
@@ -371,7 +403,7 @@ impl Partition {
         self.written_end = self.written_end.min(self.log_end);
         if truncation.restart {
             (self.log_start, self.log_start_durable) = (truncation.end, truncation.end);
-            self.written_end = truncation.end;
+            (self.written_end, self.eviction) = (truncation.end, Eviction::none(truncation.end));
         }
         slots
     }

@@ -19,9 +19,9 @@
 //! |---|---|---|
 //! | 1 | batch | a RecordBatch v2, byte for byte |
 //! | 2 | truncate | none: the partition ends at the base offset, or restarts there |
-//! | 3 | log start | none |
+//! | 3 | log start | none, or see `index/eviction` |
 //! | 4 | replace | a batch that replaces everything at its offsets; none: they are a hole |
-//! | 5 | producer snapshot | reserved |
+//! | 5 | producer snapshot | the sequences at the base offset; older releases skip it |
 //! | 6 | group record | reserved |
 //! | 7 | arrivals | see `arrivals`; older releases skip it |
 //! | 8 | checkpoint | a part, or the root that names the parts |

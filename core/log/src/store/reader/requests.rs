@@ -42,6 +42,8 @@ pub enum Mode {
     Joined,
     /// The packs as they are, narrowed to the requested offsets. Only jobs use this.
     Stored,
+    /// The same for a follower, which gets as many packs as fit.
+    Copy,
     Sensor(Only),
 }
 
@@ -114,6 +116,7 @@ impl ReadRequest {
                 let may_be_packed = from < packed_end && offsets > i64::from(begin.bytes / 64);
                 let bytes_max = match mode {
                     _ if !may_be_packed => spec.bytes_max,
+                    Mode::Copy => spec.bytes_max,
                     Mode::Sensor(_) => SENSOR_READ_BYTES,
                     Mode::Batches | Mode::Joined | Mode::Stored => 0,
                 };

@@ -136,7 +136,8 @@ enum More {
     Sequenced(BatchHeader),
     /// The bytes of a pack's batches, and whether any of them is transactional.
     Pack(u32, bool),
-    Arrivals(Bytes),
+    /// The body of a frame that holds no records.
+    Body(Bytes),
 }
 
 impl Outline {
@@ -145,13 +146,15 @@ impl Outline {
         let batch = match header.kind {
             Kind::Replace if body.is_empty() => None,
             Kind::Batch | Kind::Replace => Some(BatchHeader::parse(body).ok()?),
-            Kind::LogStart | Kind::Truncate | Kind::Arrivals => None,
+            Kind::LogStart | Kind::Truncate | Kind::Arrivals | Kind::ProducerSnapshot => None,
             _ => return None,
         };
         let max_timestamp = batch.as_ref().map_or(-1, |batch| batch.max_timestamp);
         let more = match header.kind {
             // Copy the body, so that it does not keep the entire read buffer alive.
-            Kind::Arrivals => Some(More::Arrivals(Bytes::copy_from_slice(body))),
+            Kind::Arrivals | Kind::LogStart | Kind::ProducerSnapshot if !body.is_empty() => {
+                Some(More::Body(Bytes::copy_from_slice(body)))
+            }
             Kind::Replace if batch.as_ref().is_some_and(pack::is_pack) => {
                 let is_transactional = batch.is_some_and(|it| it.is_transactional());
                 Some(More::Pack(pack::Contents::of(body)?.plain_bytes, is_transactional))
@@ -166,7 +169,7 @@ impl Outline {
         let more = match self.more.as_deref() {
             None => 0,
             Some(More::Sequenced(_) | More::Pack(..)) => size_of::<More>() + 16,
-            Some(More::Arrivals(body)) => size_of::<More>() + body.len() + 32,
+            Some(More::Body(body)) => size_of::<More>() + body.len() + 32,
         };
         size_of::<Outline>() + more
     }
@@ -187,10 +190,11 @@ impl Outline {
         }
     }
 
-    pub fn arrivals(&self) -> Option<&Bytes> {
+    /// The body of a frame that holds no records.
+    pub fn body(&self) -> Bytes {
         match self.more.as_deref() {
-            Some(More::Arrivals(body)) => Some(body),
-            _ => None,
+            Some(More::Body(body)) => body.clone(),
+            _ => Bytes::new(),
         }
     }
 }
@@ -233,7 +237,7 @@ impl SlotIndex {
     pub fn add_frame(&mut self, outline: &Outline, at: u32, group_seq: u64) -> Option<FrameEntry> {
         let header = &outline.header;
         match header.kind {
-            Kind::Arrivals => {}
+            Kind::Arrivals | Kind::ProducerSnapshot => {}
             Kind::LogStart => self.set_log_start(header.partition, header.base_offset),
             Kind::Truncate => {
                 let truncation = Truncation::of(header);

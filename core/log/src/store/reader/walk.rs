@@ -3,6 +3,7 @@
 use crate::api::{Batches, FetchSpec, TimestampHit};
 use crate::pack;
 use crate::store::layout::frame::{FRAME_HEADER_BYTES, FrameHeader, Kind};
+use crate::store::reader::requests::Mode;
 use crate::store::reader::scan::search_frames;
 use crate::store::reader::span::Span;
 use bytes::Bytes;
@@ -29,8 +30,8 @@ pub enum Found {
     Batches(Batches, Offset),
     /// The first records are in a pack, which is narrowed to the offsets that the fetch may get.
     /// For a sensor, the next packs that may hold it follow, because a round trip for each would
-    /// cost more than unpacking it.
-    Packs(Bytes),
+    /// cost more than unpacking it. A follower gets the next packs that fit.
+    Packs(Batches),
 }
 
 pub struct Walk {
@@ -52,33 +53,40 @@ impl Walk {
         (batch && header.partition == self.partition).then_some(header)
     }
 
-    /// If the data at `from` is damaged, `Err` holds the end of the damage. Packs that lack a
-    /// given `sensor` are passed like holes.
+    /// If the data at `from` is damaged, `Err` holds the end of the damage. Packs that lack the
+    /// wanted sensor are passed like holes.
     pub fn batches(
         &self,
         spec: &FetchSpec,
-        sensor: Option<u32>,
+        mode: Mode,
         span: &Span,
         chunks: &[Bytes],
     ) -> Result<Found, Offset> {
         let mut packs = Batches::new();
-        let found = self.scan((spec, sensor), span, chunks, &mut packs);
-        match &packs[..] {
-            [] => found,
-            [pack] => Ok(Found::Packs(pack.clone())),
-            _ => Ok(Found::Packs(packs.concat().into())),
+        let found = self.scan((spec, mode), span, chunks, &mut packs);
+        if packs.is_empty() {
+            return found;
         }
+        if let Mode::Copy = mode {
+            let mut total = 0;
+            let fits = |pack: &&Bytes| {
+                total += pack.len();
+                total <= spec.bytes_max
+            };
+            packs.truncate(packs.iter().take_while(fits).count().max(spec.at_least_one.into()));
+        }
+        Ok(Found::Packs(packs))
     }
 
     /// Collects either batches or `packs`, whichever come first.
     fn scan(
         &self,
-        (spec, sensor): (&FetchSpec, Option<u32>),
+        (spec, mode): (&FetchSpec, Mode),
         span: &Span,
         chunks: &[Bytes],
         packs: &mut Batches,
     ) -> Result<Found, Offset> {
-        let packs_max = if sensor.is_some() { SENSOR_PACKS_MAX } else { 1 };
+        let (sensor, packs_max) = packs_for(mode);
         let (mut batches, mut total) = (Batches::new(), 0);
         // A result never spans lost offsets, so that the reader gets an error for them.
         let (mut expected, mut next) = (self.from, self.from);
@@ -197,6 +205,15 @@ impl Walk {
                 leader_epoch: LeaderEpoch(header.partition_leader_epoch),
             })
             .find(|hit| hit.timestamp >= timestamp && hit.offset >= self.from)
+    }
+}
+
+/// The sensor that packs must hold, and the most that one scan collects.
+fn packs_for(mode: Mode) -> (Option<u32>, usize) {
+    match mode {
+        Mode::Sensor(only) => (Some(only.sensor), SENSOR_PACKS_MAX),
+        Mode::Copy => (None, usize::MAX),
+        Mode::Batches | Mode::Joined | Mode::Stored => (None, 1),
     }
 }
 

@@ -6,6 +6,7 @@
 
 use crate::faults::{Fault, Faults};
 use crate::policy::RetentionClass;
+use crate::store::index::eviction::Eviction;
 use crate::store::index::image::Image;
 use crate::store::index::partition::Partition;
 use crate::store::index::sizes::Change;
@@ -93,11 +94,10 @@ impl Replay {
         applies: bool,
     ) {
         let header = &outline.header;
-        if let Some(body) = outline.arrivals() {
-            if applies {
-                self.arrivals(body);
-            }
-            return;
+        match header.kind {
+            Kind::Arrivals if applies => return self.arrivals(&outline.body()),
+            Kind::ProducerSnapshot if applies => return self.sequences(header, &outline.body()),
+            _ => {}
         }
         if !applies {
             // The checkpoint already reflects any truncation of this frame.
@@ -116,7 +116,22 @@ impl Replay {
                     self.partitions.remove(&header.partition);
                 }
             }
-            None => self.log_start(source, header.partition, header.base_offset),
+            None => {
+                let (number, start) = (header.partition, header.base_offset);
+                let partition = self.partition(source.lane, number);
+                let Partition { log_start, eviction, .. } = partition;
+                let corrects = eviction.deleted() == *log_start && start >= *log_start;
+                eviction.replay(Eviction::decode(start, &outline.body()), corrects);
+                self.log_start(source, number, start);
+            }
+        }
+    }
+
+    fn sequences(&mut self, header: &FrameHeader, body: &[u8]) {
+        let partition = self.partitions.get_mut(&header.partition);
+        if let Some(partition) = partition.filter(|it| it.log_end == header.base_offset) {
+            // It was decoded before it was written.
+            _ = partition.producers.adopt_sequences(body);
         }
     }
 
@@ -226,10 +241,13 @@ impl Replay {
         skip_to(number, partition, entry.base_offset, !by_fragments);
         let new = entry.base_offset >= partition.log_end;
         // A pack stands in for batches whose transactions recovery has not seen.
-        if outline.pack().is_some_and(|(_, is_transactional)| is_transactional)
-            && (new || partition.is_lost(entry.base_offset..entry.end_offset))
-        {
-            partition.producers.transactions.rebuild(partition.log_end.max(entry.end_offset));
+        let offsets = entry.base_offset..entry.end_offset;
+        match outline.pack() {
+            Some((_, is_transactional)) if new => partition.note_copied(offsets, is_transactional),
+            Some((_, true)) if partition.is_lost(offsets) => {
+                partition.producers.transactions.rebuild(partition.log_end.max(entry.end_offset));
+            }
+            _ => {}
         }
         if let Some(epoch) = entry.epoch().filter(|_| new) {
             let start = outline.header.epoch_start().max(partition.log_start);
@@ -377,6 +395,9 @@ impl Replay {
             partition.written_end = partition.log_end;
             partition.durable_end = partition.log_end;
             partition.log_start_durable = partition.log_start;
+            if partition.eviction.deleted() > partition.log_start {
+                partition.eviction = Eviction::none(partition.log_start);
+            }
             partition.drop_dead_runs();
         }
     }

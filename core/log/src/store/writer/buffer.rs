@@ -69,7 +69,7 @@ impl GroupBuffer {
     }
 
     pub fn push(&mut self, frame: &Pending, seed: u32) {
-        let (Pending { header, body, .. }, out) = (frame, &mut self.copied);
+        let (header, body, out) = (frame.stored_header(), &frame.body, &mut self.copied);
         let body_at = out.len() + FRAME_HEADER_BYTES;
         let summed = if self.sharing.applies_to(frame) {
             // The batch's header is always copied, because its offset and epoch are stamped there.

@@ -32,6 +32,19 @@ impl Pending {
         frame
     }
 
+    pub fn log_start(number: PartitionNumber, partition: &Partition) -> Pending {
+        let body = partition.eviction.encode(partition.log_start);
+        Pending::with_body(Kind::LogStart, number, partition.log_start, body)
+    }
+
+    /// The header on flash. A pack that was appended is stored as a replacement, like any other.
+    pub fn stored_header(&self) -> FrameHeader {
+        match self.header.kind == Kind::Batch && pack::starts_with_pack(&self.body) {
+            true => FrameHeader { copied: false, ..self.header.copy() },
+            false => self.header,
+        }
+    }
+
     /// A frame without a body.
     pub fn mark(kind: Kind, partition: PartitionNumber, offset: Offset) -> Pending {
         Pending::with_body(kind, partition, offset, Bytes::new())
@@ -155,6 +168,7 @@ impl Pending {
         let FrameHeader { kind, copied, partition, base_offset, .. } = self.header;
         match kind {
             Kind::Batch => (base_offset < truncation.from()).then_some(self),
+            Kind::ProducerSnapshot => (base_offset <= truncation.from()).then_some(self),
             Kind::LogStart => (!truncation.restart).then_some(self),
             Kind::Replace if self.end_offset() > truncation.from() => {
                 let mut rest = self.part(base_offset..truncation.from())?;
