@@ -19,8 +19,8 @@ COPIES_PER_RECORD, OVERHEAD_BYTES_PER_RECORD = 3, 4096
 TREND_READING_BYTES = 600
 # A full log takes from its largest topic, so the few that a life fills leave at least this share.
 SHARE_MIN = 1 / 8
-# A warning needs a cause: other topics that take this much, or replicas that differ by this share.
-NOTICEABLE_BYTES, NOTICEABLE_SHARE = 4 * MIB, 1 / 16
+# A warning needs a cause: other topics take a sixteenth of the history, or replicas differ by that.
+NOTICEABLE_BYTES, NOTICEABLE_SHARE = 2 * MIB, 1 / 16
 # The batches of the large topic that are compared at the end. Other checks compare two.
 LAST_SAMPLES = 40
 

@@ -59,18 +59,21 @@ pub(super) fn note(store: &mut Store, number: PartitionNumber, log_start: Offset
     let swing = 2.0 * f64::from(store.geometry().slot_bytes) / partition.bytes.max(1) as f64;
     let share = |now: i64, peak: i64| now as f64 / peak.max(1) as f64 + swing;
     let (records, time) = (share(now.records, peak.records), share(now.ms, peak.ms));
-    let is_displaced = records < 1.0 - 1.0 / LOST_ONE_IN && time < 1.0 - 0.5 / LOST_ONE_IN;
-    if !is_displaced && time >= 2.0 / 3.0 {
+    let has_fewer = records < 1.0 - 1.0 / LOST_ONE_IN && time < 1.0 - 0.5 / LOST_ONE_IN;
+    let is_shorter = time < 2.0 / 3.0;
+    let topics = if has_fewer || is_shorter { growths(store, peak.ms) } else { SmallMap::new() };
+    // Open and partly dead slots take a varying amount of space, which is nobody's doing.
+    let own = topics.get(&partition.topic(number)).copied().unwrap_or_default();
+    let taken = topics.values().map(|it| it.growing_bytes).sum::<u64>() - own.growing_bytes;
+    let is_displaced = has_fewer && taken as f64 * LOST_ONE_IN >= own.bytes as f64;
+    if !is_displaced && !is_shorter {
         return store.set_peak(number, peak);
     }
     let lost = (peak.records - now.records).max((peak.records as f64 * (1.0 - time)) as i64);
-    let cause = fastest_growing(store, peak.ms).unwrap_or(number);
+    let fastest = topics.into_iter().max_by_key(|(_, growth)| growth.excess_bytes);
+    let (cause, records) = (fastest.map_or(number, |(topic, _)| topic), lost.max(1) as u64);
     store.set_peak(number, now);
-    store.emit(Event::Shrunk(HistoryLoss {
-        partition: number,
-        cause,
-        records: lost.max(1) as u64,
-    }));
+    store.emit(Event::Shrunk(HistoryLoss { partition: number, cause, records }));
 }
 
 fn reach(store: &Store, partition: &Partition, log_start: Offset) -> Reach {
@@ -79,11 +82,20 @@ fn reach(store: &Store, partition: &Partition, log_start: Offset) -> Reach {
     Reach { records: partition.log_end.0 - log_start.0, ms: now_ms - arrived_ms }
 }
 
-/// The topic whose recent records exceed their even share of its size by the most bytes.
-fn fastest_growing(store: &Store, history_ms: i64) -> Option<PartitionNumber> {
+/// A topic's size, and its growth during the last part of a history.
+#[derive(Clone, Copy, Default)]
+struct Growth {
+    bytes: u64,
+    /// The bytes by which its recent records exceed an even rate.
+    excess_bytes: i64,
+    /// The size of its partitions whose rate has risen by half.
+    growing_bytes: u64,
+}
+
+fn growths(store: &Store, history_ms: i64) -> SmallMap<PartitionNumber, Growth> {
     let recent_ms = history_ms / RECENT_ONE_IN;
     let since_ms = store.clock().open_ms - recent_ms;
-    let mut topics = SmallMap::<PartitionNumber, i64>::new();
+    let mut topics = SmallMap::<PartitionNumber, Growth>::new();
     for (&number, partition) in store.partitions() {
         // By offsets, because the newest records are not packed yet.
         let since = partition.arrivals.before(since_ms).max(partition.log_start);
@@ -91,9 +103,12 @@ fn fastest_growing(store: &Store, history_ms: i64) -> Option<PartitionNumber> {
         let own_ms = reach(store, partition, partition.log_start).ms;
         let has_wrapped = partition.log_start > partition.eviction.deleted();
         let over_ms = if has_wrapped { own_ms.max(recent_ms) } else { history_ms };
-        let excess = recent as f64 / all.max(1) as f64 - recent_ms as f64 / over_ms.max(1) as f64;
-        *topics.entry(partition.topic(number)).or_default() +=
-            (partition.bytes as f64 * excess) as i64;
+        let share = recent as f64 / all.max(1) as f64;
+        let even = recent_ms as f64 / over_ms.max(1) as f64;
+        let topic = topics.entry(partition.topic(number)).or_default();
+        topic.bytes += partition.bytes;
+        topic.excess_bytes += (partition.bytes as f64 * (share - even)) as i64;
+        topic.growing_bytes += if share >= even * 1.5 { partition.bytes } else { 0 };
     }
-    topics.into_iter().max_by_key(|&(_, bytes)| bytes).map(|(topic, _)| topic)
+    topics
 }

@@ -14,9 +14,10 @@ use super::log_state;
 use crate::replica::{Content, Copying, Fetch, FetchReply, trailing};
 use alloc::vec::Vec;
 use bytes::Bytes;
+use core::ops::Range;
 use serde::{Deserialize, Serialize};
 use weir_log::pack::starts_with_pack;
-use weir_log::{Age, Batches, Log};
+use weir_log::{Age, Batches, HistoryLoss, Log};
 use weir_protocol::batch::{self, Header};
 use weir_protocol::types::{NodeId, Offset, PartitionNumber, Time};
 
@@ -139,6 +140,20 @@ impl Node {
             batches.insert(0, sequences.into());
         }
         Some(extras)
+    }
+
+    /// Reports a history that is about to be discarded although the leader has `evicted` it, unless
+    /// it is too short to have been kept across a gap.
+    pub(super) fn note_discarded(&mut self, response: &Response, evicted: Range<Offset>) {
+        let Response { number: partition, answer, .. } = *response;
+        let Some(log) = log_state(&self.log, partition) else { return };
+        let records = log.end.min(evicted.end).0 - log.start.max(evicted.start).0;
+        let is_history = self.image.topic_of(partition).is_some_and(|topic| topic.is_history());
+        let kept = (answer.high_watermark.0 - evicted.end.0).max(0);
+        if is_history && records.saturating_mul(KEPT_ONE_IN) > kept {
+            let loss = HistoryLoss { partition, records: records as u64, cause: partition };
+            self.counts.shrinking.note(&self.image, loss);
+        }
     }
 
     /// Prepares the log for a response that continues it. Returns false if it must fetch again.

@@ -113,6 +113,7 @@ impl Node {
             response.number.0
         );
         let deleted = response.extras.as_ref().map_or(start, |extras| extras.deleted);
+        self.note_discarded(response, deleted..start);
         self.log.restart_after(now, response.number, deleted..start);
     }
 
