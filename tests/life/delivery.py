@@ -179,7 +179,9 @@ class Receiver:
                 self.session.offered[message].clear()
             missing = [message for message in missing if message not in exposed]
         if missing:
-            raise NotYet(f"{self} misses {len(missing)} messages: {missing[:4]}", PROMISE)
+            # With a card's flush budget, a window of one QoS 2 message takes up to two seconds.
+            left = (id(self), len(missing)) if "aged" in self.life.features else None
+            raise NotYet(f"{self} misses {len(missing)} messages: {missing[:4]}", PROMISE, left)
 
     def _exposed_to_a_limit(self):
         """The messages that a long queue may lose: any to a full disk, the oldest to its own limit."""

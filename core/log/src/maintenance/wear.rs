@@ -117,6 +117,10 @@ impl Wear {
         let (step_ms, since_ms) = (step.0 / 1_000_000, now.since(self.since).0 / 1_000_000);
         let (hour_ms, written) = (3_600_000, store.written());
         self.sampled_at = now;
+        if store.is_catching_up() {
+            // A copy of the history ends, so it only counts against the remaining endurance.
+            self.payload.bytes = written.payload_bytes;
+        }
         self.payload.sample(written.payload_bytes, step_ms, since_ms.min(hour_ms));
         self.programmed.sample(written.programmed_bytes, step_ms, since_ms.min(24 * hour_ms));
         self.set_cap(store);
