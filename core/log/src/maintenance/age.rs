@@ -34,6 +34,8 @@ pub(super) struct ExpiryCandidate {
     /// Whether the records have outlived their retention only because there was space.
     pub is_spare: bool,
     may_be_copied: bool,
+    /// Whether the records are known to be committed.
+    is_final: bool,
 }
 
 /// The run of a partition whose slot was least recently written.
@@ -89,14 +91,33 @@ impl Ages {
     }
 }
 
-/// Keeps the candidates of the topics that use most of the log, so that a topic loses records only
-/// to topics that are smaller. Topics of nearly the same size go together, which empties the slots
-/// that they share; among them, spare records go first.
-pub(super) fn retain_largest(store: &Store, candidates: &mut Vec<ExpiryCandidate>) {
+fn topic_sizes(store: &Store) -> SmallMap<PartitionNumber, u64> {
     let mut topics = SmallMap::<PartitionNumber, u64>::new();
     for (&number, partition) in store.partitions() {
         *topics.entry(partition.topic(number)).or_default() += partition.bytes;
     }
+    topics
+}
+
+/// Whether a smaller topic would be evicted only because too little is known about a larger one.
+/// After a start, the mirrors have not reported and a leader's high watermark is at its log start.
+pub(super) fn is_largest_undecided(store: &Store) -> bool {
+    let (topics, all) = (topic_sizes(store), all_candidates(store));
+    let largest = |is_wanted: fn(&&ExpiryCandidate) -> bool| {
+        let topic = |it: &ExpiryCandidate| store.partitions()[&it.number].topic(it.number);
+        all.iter().filter(is_wanted).filter_map(|it| topics.get(&topic(it)).copied()).max()
+    };
+    let ready = largest(|it| it.is_final && it.rank == Rank::Unheld);
+    let undecided =
+        largest(|it| it.rank == Rank::Unknown || it.rank == Rank::Unheld && !it.is_final);
+    ready.zip(undecided).is_some_and(|(ready, undecided)| ready < undecided / 8 * 7)
+}
+
+/// Keeps the candidates of the topics that use most of the log, so that a topic loses records only
+/// to topics that are smaller. Topics of nearly the same size go together, which empties the slots
+/// that they share; among them, spare records go first.
+pub(super) fn retain_largest(store: &Store, candidates: &mut Vec<ExpiryCandidate>) {
+    let topics = topic_sizes(store);
     let partition = |it: &ExpiryCandidate| &store.partitions()[&it.number];
     let topic = |it: &ExpiryCandidate| partition(it).topic(it.number);
     let topic_bytes = |it: &ExpiryCandidate| topics.get(&topic(it)).copied().unwrap_or(0);
@@ -127,6 +148,12 @@ pub(super) fn kept_tail(store: &Store, partition: &Partition) -> usize {
 }
 
 pub(super) fn candidates(store: &Store) -> Vec<ExpiryCandidate> {
+    let mut candidates = all_candidates(store);
+    candidates.retain(|it| it.is_final);
+    candidates
+}
+
+fn all_candidates(store: &Store) -> Vec<ExpiryCandidate> {
     let candidate = |(&number, partition): (&PartitionNumber, &Partition)| {
         if !partition.policy.retention.yields_to_pressure {
             return None;
@@ -150,9 +177,18 @@ pub(super) fn candidates(store: &Store) -> Vec<ExpiryCandidate> {
         let age_ms = store.clock().open_ms.saturating_sub(arrived).max(0);
         let is_overdue = age_ms >= partition.policy.retention.ms && rank == Rank::Unheld;
         let is_spare = partition.policy.keeps_until_full && is_overdue;
-        let candidate =
-            ExpiryCandidate { number, rank, end, bytes, last_seq, age_ms, is_spare, may_be_copied };
-        (end <= partition.final_end()).then_some(candidate)
+        let is_final = end <= partition.final_end();
+        Some(ExpiryCandidate {
+            number,
+            rank,
+            end,
+            bytes,
+            last_seq,
+            age_ms,
+            is_spare,
+            may_be_copied,
+            is_final,
+        })
     };
     store.partitions().iter().filter_map(candidate).collect()
 }

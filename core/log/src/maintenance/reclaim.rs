@@ -71,6 +71,9 @@ impl Jobs {
         let evicted_age_ms = match step {
             Step::Clean(share_max) => return self.clean(now, store, share_max),
             Step::Pack => return self.pack_before_evicting(store),
+            Step::EvictSpare | Step::Evict if self.retention.awaits_largest(now, store) => {
+                return true;
+            }
             Step::EvictSpare => self.retention.expire_spare(now, store),
             Step::Evict => self.retention.expire_unheld(now, store),
             Step::EvictHeld => return self.retention.expire_held(now, store),

@@ -19,7 +19,9 @@
 //!
 //! Expiry causes no commits: see [`Store::expire`].
 
-use crate::maintenance::age::{Ages, ExpiryCandidate, candidates, retain_largest};
+use crate::maintenance::age::{
+    Ages, ExpiryCandidate, candidates, is_largest_undecided, retain_largest,
+};
 use crate::maintenance::shrinking;
 use crate::policy::Rank;
 use crate::store::Store;
@@ -47,6 +49,8 @@ pub struct Expiry {
     applied_at: u64,
     /// The time since which early expiry has been waiting for the mirrors to report.
     unknown_since: Option<Time>,
+    /// The same for the largest topic to be known as the one to evict from.
+    undecided_since: Option<Time>,
     /// The rank of the held records that were deleted last, and the retention clock at that time.
     last_loss: Option<(Rank, i64)>,
     pub expired_early_records: u64,
@@ -80,12 +84,20 @@ impl Expiry {
         store.note_arrivals(now);
         let is_unknown = |it: &Partition| it.rank_at(it.log_start) == Rank::Unknown;
         self.unknown_since.take_if(|_| !store.partitions().values().any(is_unknown));
+        self.undecided_since.take_if(|_| !is_largest_undecided(store));
         let numbers: Vec<PartitionNumber> = store.partitions().keys().copied().collect();
         for number in numbers {
             if let Some(log_start) = retention_point(store, number) {
                 store.expire(now, number, log_start);
             }
         }
+    }
+
+    /// Whether eviction should wait, so that it does not hit a small topic instead of a large one.
+    pub fn awaits_largest(&mut self, now: Time, store: &Store) -> bool {
+        let since = self.undecided_since.unwrap_or(now);
+        self.undecided_since = is_largest_undecided(store).then_some(since);
+        self.undecided_since.is_some() && now < since + REPORT_TIMEOUT
     }
 
     /// Expires the oldest records that have no hold. Returns their age in milliseconds, if any.
@@ -131,7 +143,7 @@ impl Expiry {
 
     /// Whether early expiry is waiting for the mirrors to report.
     pub fn awaits_holds(&self) -> bool {
-        self.unknown_since.is_some()
+        self.unknown_since.or(self.undecided_since).is_some()
     }
 
     /// Whether the full log has recently deleted records of a mirror with these positions.

@@ -78,7 +78,7 @@ impl Store {
         let Some(partition) = self.partitions.get_mut(&number).filter(|_| is_running) else {
             return;
         };
-        if sequences.is_empty() && partition.producers.len() == 0 {
+        if sequences.is_empty() && !partition.producers.has_sequences() {
             return;
         }
         if partition.producers.adopt_sequences(&sequences).is_err() {

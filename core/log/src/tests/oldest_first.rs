@@ -112,6 +112,29 @@ fn a_topic_that_floods_the_log_evicts_only_itself() {
 }
 
 #[test]
+fn a_small_topic_is_not_evicted_while_too_little_is_known_about_the_large_one() {
+    let ([meter, camera], large) = ([0, 1], PartitionNumber(2));
+    for is_unreported in [false, true] {
+        let mut station = Station::new(&[LANES_MS[2]; 2]);
+        station.write_rounds(100, &[meter]);
+        station.write_rounds(1_500, &[camera]);
+        let (world, start) = (&mut station.world, Offset::ZERO);
+        match is_unreported {
+            true => world.log.set_holds(large, vec![Hold { from: start, rank: Rank::Unknown }]),
+            false => world.log.set_high_watermark(large, start),
+        }
+        while world.append(large, &[&"r".repeat(3_800)]).is_ok() {
+            world.run();
+        }
+        world.log.set_holds(large, Vec::new());
+        world.log.set_high_watermark(large, Offset(i64::MAX));
+        world.run();
+        station.write_rounds(100, &[camera]);
+        assert_eq!(station.deleted(meter), 0);
+    }
+}
+
+#[test]
 fn a_quiet_topic_keeps_its_new_records_in_a_slot_that_was_opened_long_ago() {
     let [quiet, busy] = [0, 1];
     let mut station = Station::new(&[LANES_MS[0], LANES_MS[2]]);

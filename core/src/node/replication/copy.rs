@@ -68,7 +68,8 @@ pub(super) struct Copy {
 
 impl Copy {
     pub fn new(log: &Log, number: PartitionNumber) -> Copy {
-        let lacks_sequences = log.partition(number).is_some_and(|view| view.producers.len() == 0);
+        let lacks_sequences =
+            log.partition(number).is_some_and(|view| !view.producers.has_sequences());
         Copy { takes_packs: true, lacks_sequences }
     }
 
@@ -171,7 +172,7 @@ impl Node {
             return false;
         }
         let is_answered = extras.sequences_bytes.is_some();
-        if is_answered && (extras.is_gap || view.producers.len() == 0) {
+        if is_answered && (extras.is_gap || !view.producers.has_sequences()) {
             self.log.adopt_sequences(now, *number, sequences.clone());
         }
         if let Some(following) = self.replicas.following(*number) {

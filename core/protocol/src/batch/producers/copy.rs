@@ -12,12 +12,16 @@ impl Producers {
         self.by_id = Default::default();
     }
 
+    pub fn has_sequences(&self) -> bool {
+        !self.by_id.is_empty()
+    }
+
     /// Encodes the sequences as they were when the log ended at `end`; empty if there were none.
     pub fn sequences_below(&self, end: Offset) -> Vec<u8> {
         let mut then = Producers { by_id: self.by_id.clone(), ..Producers::default() };
         then.by_id.retain(|_, producer| producer.truncate(end));
         let mut encoded = Vec::new();
-        if !then.by_id.is_empty() {
+        if then.has_sequences() {
             then.encode(&mut encoded);
         }
         encoded
