@@ -153,7 +153,8 @@ def build(like, directory, addresses):
     site.start(site.gateways)
     site.wait_in_sync()
     first = site.gateways[0]
-    first.cli("cluster", "status", "--raise-level", "--yes")
+    raising = "cluster", "status", "--raise-level", "--yes"
+    wait_until(lambda: first.cli(*raising, check=False).returncode == 0, "the level does not rise")
     for series in METER, LARGE:
         first.cli("topic", "create", series.topic, "--partitions", 1)
     rounds = ROUNDS if len(site.gateways) == 1 else ROUNDS_OF_A_SITE
