@@ -228,6 +228,7 @@ impl Partition {
         let broker_epoch = controller.brokers[at];
         if leader == node(at) {
             let settings = LeaderSettings {
+                keeps_gap: false,
                 lag: Nanos(0),
                 min_insync_replicas: self.bounds.min_insync,
                 alter_timeout: Nanos(0),
