@@ -102,7 +102,9 @@ class Subscriber(Receiver):
         def assert_retained_arrived():
             self.review()
             if missing := retained - self.received_retained:
-                raise NotYet(f"{self} misses the retained messages {missing}")
+                # They follow the session's queue.
+                left = self.backlog(-len(self.received))
+                raise NotYet(f"{self} misses the retained messages {missing}", left=left)
 
         eventually(assert_retained_arrived, PROMISE)
 
