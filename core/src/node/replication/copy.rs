@@ -59,22 +59,22 @@ impl Response {
     }
 }
 
-/// A follower's wishes.
+/// The form in which a follower asks for records.
 #[derive(Debug)]
-pub(super) struct Copy {
+pub(super) struct Wishes {
     takes_packs: bool,
     lacks_sequences: bool,
 }
 
-impl Copy {
-    pub fn new(log: &Log, number: PartitionNumber) -> Copy {
+impl Wishes {
+    pub fn new(log: &Log, number: PartitionNumber) -> Wishes {
         let lacks_sequences =
             log.partition(number).is_some_and(|view| !view.producers.has_sequences());
-        Copy { takes_packs: true, lacks_sequences }
+        Wishes { takes_packs: true, lacks_sequences }
     }
 
     pub fn complete(&self, fetch: Fetch, level: u16) -> Fetch {
-        let Copy { takes_packs, lacks_sequences } = *self;
+        let Wishes { takes_packs, lacks_sequences } = *self;
         let copying = fetch.copying.filter(|_| level >= HISTORY_LEVEL);
         Fetch { copying: copying.map(|it| Copying { takes_packs, lacks_sequences, ..it }), ..fetch }
     }

@@ -125,7 +125,7 @@ struct Leading {
 struct Following {
     leader: NodeId,
     follower: Follower,
-    copy: copy::Copy,
+    copy: copy::Wishes,
 }
 
 impl Replicas {
@@ -385,7 +385,7 @@ impl Node {
         let settings = FollowerSettings { timeout: FETCH_TIMEOUT, ..FollowerSettings::default() };
         let broker_epoch = own.epoch.0 as i64;
         let follower = Follower::new(epoch, broker_epoch, high_watermark, settings);
-        let following = Following { leader, follower, copy: copy::Copy::new(&self.log, number) };
+        let following = Following { leader, follower, copy: copy::Wishes::new(&self.log, number) };
         self.set_role(number, Role::Follows(Box::new(following)), high_watermark);
         self.fetch_next(now, number);
     }
