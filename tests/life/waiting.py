@@ -19,27 +19,18 @@ class Broken(Exception):
 
 
 class NotYet(Broken):
-    """A difference that is a violation only if it persists. `left` is a name and a count: the
-    patience begins anew whenever that count falls."""
-
-    def __init__(self, message, promise=None, left=None):
-        super().__init__(message, promise)
-        self.left = left
+    """A difference that is a violation only if it persists."""
 
 
 def eventually(attempt, promise=None, seconds_max=math.inf):
     """Returns the result of `attempt()`, which is repeated while it raises `NotYet`."""
     seconds = min(patience, seconds_max)
     deadline = time.monotonic() + seconds
-    pause, left = 0.01, {}
+    pause = 0.01
     while True:
         try:
             return attempt()
         except NotYet as difference:
-            if difference.left:
-                name, count = difference.left
-                if count < left.setdefault(name, count):
-                    left[name], deadline = count, time.monotonic() + seconds
             if time.monotonic() > deadline:
                 message = f"after {seconds} s: {difference}"
                 raise Broken(message, difference.promise or promise) from None

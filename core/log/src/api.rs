@@ -123,7 +123,7 @@ pub struct Settings {
     /// Size of the device in bytes at startup.
     pub medium_bytes: u64,
     pub node: NodeId,
-    /// Limits the average flush rate and the burst size. `None` means unlimited.
+    /// Limits the average flush rate and the burst size, even if a client waits.
     pub flush_cap: Option<FlushCap>,
     /// Time that a commit waits for more records to share its flush; see [`FLUSH_WINDOW`].
     pub flush_window: Nanos,
@@ -146,7 +146,7 @@ pub struct FlushCap {
 /// Maintenance settings for the device, and its wear so far.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct MaintenanceSettings {
-    /// Lets the wear governor set the flush cap.
+    /// Lets the wear governor set the flush budget.
     pub card: Option<Card>,
     pub budget: CardBudget,
     pub life: LifetimeCounters,

@@ -184,6 +184,23 @@ impl Log {
         self.store.append_lazily(flush_by, append)
     }
 
+    /// Commits the pending batches without waiting for the flush budget, because a client cannot go
+    /// on until they are durable. The flush cap still applies. Without a name, the commit may
+    /// wait a few milliseconds for others.
+    pub fn hurry(&mut self, now: Time, client: &str) {
+        self.store.hurry(now, client);
+    }
+
+    /// Whether commits that are not hurried wait for a flush budget.
+    pub fn has_budget(&self) -> bool {
+        self.store.has_budget()
+    }
+
+    /// The causes of recent commits, each with a figure that is proportional to its wear.
+    pub fn spenders(&self) -> impl Iterator<Item = (&Spender, u64)> {
+        self.store.spenders().shares()
+    }
+
     /// Brings forward the commit of the batches that were appended lazily, if there are any.
     pub fn flush_by(&mut self, time: Time) {
         self.store.flush_by(time);

@@ -1,7 +1,8 @@
 //! Statistics for status, console and metrics.
 
+use alloc::string::String;
 use alloc::vec::Vec;
-use weir_protocol::types::Nanos;
+use weir_protocol::types::{Nanos, PartitionNumber};
 
 /// Counters and gauges for status, console and metrics.
 #[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
@@ -27,7 +28,7 @@ pub struct Stats {
     pub flush_ns_total: u64,
     /// The time that a commit currently waits for more records.
     pub window_ns: u64,
-    /// Commits that were delayed by the flush cap, and their total delay.
+    /// Commits that were delayed by the flush cap or the flush budget, and their total delay.
     pub cap_waits: u64,
     pub cap_wait_ns_total: u64,
     pub checkpoints: u64,
@@ -74,8 +75,12 @@ pub struct Stats {
     /// Bytes of flash pages programmed since startup, and the recent rate.
     pub programmed_bytes: u64,
     pub programmed_bytes_per_second: u64,
-    /// The current limit on the average flush rate.
+    /// The limit on the average flush rate, or the rate that the flush budget affords.
     pub cap_per_second: Option<u32>,
+    /// A client that the flush cap has recently held back.
+    pub held_back: Option<String>,
+    /// Whether the card is programmed faster than its budget allows, and so will wear out early.
+    pub is_over_budget: bool,
     pub life: LifetimeCounters,
     pub card: Option<Card>,
     /// The card's predicted total lifetime at the current write rate.
@@ -264,6 +269,15 @@ pub const YEAR_SECONDS: u64 = 31_557_600;
 pub struct Card {
     pub endurance_bytes: u64,
     pub wanted_seconds: u64,
+}
+
+/// The cause of a commit.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Spender {
+    /// A client that could not go on without it.
+    Client(String),
+    /// The partition that has the most bytes in it.
+    Partition(PartitionNumber),
 }
 
 /// Counters over the device's lifetime. The log's owner persists them across restarts.

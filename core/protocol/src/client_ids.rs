@@ -10,6 +10,9 @@ pub const MIRROR_CLIENT_ID: &str = "weir-mirror";
 /// The client id of the sinks, which poll end offsets as the mirrors do.
 pub const SINK_CLIENT_ID: &str = "weir-sink";
 
+/// The client id of the persistent queries. An alarm may be among them, so they wait less.
+pub const QUERY_CLIENT_ID: &str = "weir-query";
+
 /// A fetch whose rack is this, followed by a decimal [`sensor_hash`], needs only the records of
 /// that sensor. Weir leaves the others out where they are packed, and other brokers ignore it.
 pub const SENSOR_RACK: &str = "weir.sensor=";

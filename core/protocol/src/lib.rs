@@ -16,6 +16,7 @@ pub mod bytes;
 pub mod checksum;
 pub mod client_ids;
 pub mod error;
+pub mod haste;
 pub mod holds;
 pub mod limits;
 pub mod local;

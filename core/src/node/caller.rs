@@ -14,6 +14,8 @@ pub(super) struct Caller {
     pub correlation_id: i32,
     /// The throttle time to report in the response. The connection is muted for this long.
     pub throttle_ms: i32,
+    /// Whether the flush that the request causes may wait for the [budget](super::haste).
+    pub is_patient: bool,
 }
 
 impl Caller {

@@ -61,6 +61,7 @@ impl Node {
     }
 
     pub(super) fn on_fetch(&mut self, now: Time, caller: Caller, request: FetchRequest) {
+        self.note_fetch(now, caller.conn, &request);
         let quota_bytes = self.fetch_bytes_max(now, caller.conn);
         let (Readers { fetches, rng, .. }, mut cx) = self.readers();
         fetches.on_fetch(&mut cx, now, rng, caller, request, quota_bytes);

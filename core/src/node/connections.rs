@@ -13,8 +13,9 @@ use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::String;
 use weir_protocol::auth::{Authorizer, Principal};
-use weir_protocol::client_ids::MQTT_CLIENT_ID;
-use weir_protocol::types::ConnId;
+use weir_protocol::client_ids::{MQTT_CLIENT_ID, QUERY_CLIENT_ID};
+use weir_protocol::haste::Pacing;
+use weir_protocol::types::{ConnId, Time};
 use weir_protocol::wire::ApiKey;
 
 /// Marks the id of a virtual connection that carries the client requests forwarded by a peer. The
@@ -55,6 +56,11 @@ pub(super) struct Connection {
     pub has_records: bool,
     /// Bytes of fetch responses that have not been charged to a quota yet.
     pub fetched_bytes: usize,
+    pub pacing: Pacing,
+    /// Whether its last produce request was left to wait for the flush budget.
+    pub has_patient_writes: bool,
+    /// The device for which an MQTT broker has last hurried a request.
+    pub on_behalf_of: Option<String>,
     /// One slot per request, starting at the oldest whose response has not been sent.
     slots: VecDeque<Slot>,
     /// The connection is being closed, and gets no further responses.
@@ -116,9 +122,31 @@ pub(super) struct Connections {
     by_id: BTreeMap<ConnId, Connection>,
     /// Responses to the requests that the node has sent to itself.
     internal_responses: VecDeque<Output>,
+    now: Time,
 }
 
 impl Connections {
+    pub fn set_time(&mut self, now: Time) {
+        self.now = now;
+    }
+
+    /// The time of the current input, on the clock of [`Pacing`].
+    pub fn now_ms(&self) -> u32 {
+        (self.now.0 / 1_000_000) as u32
+    }
+
+    /// The name under which a connection's wear of the card is reported. It may be empty.
+    pub fn name_of(&self, conn: ConnId) -> &str {
+        let Some(connection) = self.by_id.get(&conn) else { return "" };
+        let is_own = is_internal_conn(conn) || self.is_for_devices(conn);
+        let client_id = match connection.client_id.as_str() {
+            _ if is_own => "",
+            "" => "without an id",
+            client_id => client_id,
+        };
+        connection.on_behalf_of.as_deref().unwrap_or(client_id)
+    }
+
     pub fn open(&mut self, conn: ConnId, identity: Identity, dialed_host: Option<String>) {
         let connection = self.by_id.entry(conn).or_default();
         (connection.identity, connection.dialed_host) = (identity, dialed_host);
@@ -139,6 +167,10 @@ impl Connections {
             connection.identity.principal == Principal::Gateway
                 && connection.client_id != MQTT_CLIENT_ID
         })
+    }
+
+    pub fn is_for_queries(&self, conn: ConnId) -> bool {
+        self.is_background(conn) && self.get(conn).is_some_and(|it| it.client_id == QUERY_CLIENT_ID)
     }
 
     /// Whether a client uses the MQTT broker's client id, regardless of its principal.
@@ -174,9 +206,13 @@ impl Connections {
         completion: Completion,
         outputs: &mut VecDeque<Output>,
     ) {
+        let now_ms = self.now_ms();
         let outputs =
             if is_internal_conn(caller.conn) { &mut self.internal_responses } else { outputs };
         if let Some(connection) = self.by_id.get_mut(&caller.conn) {
+            if matches!(caller.api, ApiKey::Produce | ApiKey::OffsetCommit) {
+                connection.pacing.answer(now_ms);
+            }
             connection.complete(caller.conn, caller.sequence, completion, outputs);
         }
     }

@@ -8,7 +8,8 @@
 //! |---|---|
 //! | a client that is waiting in a fetch | immediately, or when its `fetch.min.bytes` are pending |
 //! | a fetch that is due, ListOffsets, DeleteRecords | immediately, and the request waits for it |
-//! | the gateway's own mirrors, queries, sinks and console | one interval after the previous one |
+//! | the gateway's own mirrors, sinks and console | one interval after the previous one |
+//! | its queries, which may raise an alarm | half an interval after the previous one |
 //!
 //! Because of the second rule, a client that reads to the end finds everything published before.
 //!
@@ -23,8 +24,9 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use weir_log::Log;
 use weir_protocol::client_ids::{MIRROR_CLIENT_ID, SINK_CLIENT_ID};
-use weir_protocol::types::{ConnId, Nanos, Offset, PartitionNumber, Time};
+use weir_protocol::types::{ConnId, Nanos, Offset, PartitionNumber, Time, is_reserved};
 use weir_protocol::wire::AnyRequest;
+use weir_protocol::wire::fetch::{FetchRequest, FetchTopic};
 
 /// The default for `flash.flush_interval`.
 pub const FLUSH_INTERVAL: Nanos = Nanos(2_000_000_000);
@@ -32,6 +34,10 @@ pub const FLUSH_INTERVAL: Nanos = Nanos(2_000_000_000);
 /// The pending bytes up to which batches are appended lazily. Beyond that, a producer waits for the
 /// flush, which slows it down to the speed of the disk.
 pub(super) const LAZY_BYTES_MAX: usize = 128 << 10;
+
+/// The interval at which a card with a budget affords the transactions of a busy query. Each takes
+/// three commits of about two pages, and a card of 32 GB is allowed three pages a second.
+const RESULTS_INTERVAL: Nanos = Nanos(10_000_000_000);
 
 /// The maximum wait for a stalled flush, after which a request is served from the durable records.
 pub(super) const FLUSH_WAIT_MAX: Nanos = Nanos(2_000_000_000);
@@ -61,6 +67,8 @@ pub(super) struct Lazy {
     ends: BTreeMap<PartitionNumber, Offset>,
     /// Requests waiting for the flush, in arrival order. Fetches wait in `Fetches` instead.
     held: VecDeque<Held>,
+    /// The time until which a query is assumed to read from this gateway.
+    queried_until: Time,
 }
 
 #[derive(Debug)]
@@ -100,21 +108,41 @@ impl Node {
         self.with_fetches(|fetches, cx| fetches.request_flush(cx, now, number));
     }
 
-    /// The time for which an MQTT broker may hold back further records for these partitions, if
-    /// none of its clients waits for them. It is sent as a negative throttle time, because
-    /// that broker's other clients pause for a positive one.
+    /// The time for which an MQTT broker or a query may hold back further records for these
+    /// partitions, if none of its clients waits for them. It is sent as a negative throttle time,
+    /// because other clients pause for a positive one.
     pub(super) fn patience_ms(
         &self,
+        now: Time,
         caller: Caller,
         appended: &[(PartitionNumber, Offset)],
     ) -> i32 {
+        let is_for_queries = self.connections.is_for_queries(caller.conn);
+        let patience = if is_for_queries && self.log.has_budget() {
+            RESULTS_INTERVAL
+        } else if self.connections.is_for_devices(caller.conn) {
+            // The flush budget may add almost a second before a query sees the records.
+            let is_queried = now < self.lazy.queried_until;
+            Nanos(self.settings.flush_interval.0 / if is_queried { 4 } else { 1 })
+        } else {
+            return 0;
+        };
         let is_awaited = |&(number, _): &(PartitionNumber, Offset)| {
             self.shares.is_waiting_for(number)
                 || self.fetches.has_eager_consumer(&self.connections, number)
+                || is_for_queries && self.fetches.has_downlink(&self.connections, number)
         };
-        match self.connections.is_for_devices(caller.conn) && !appended.iter().any(is_awaited) {
-            true => (self.settings.flush_interval.0 / 1_000_000) as i32,
-            false => 0,
+        if appended.iter().any(is_awaited) { 0 } else { (patience.0 / 1_000_000) as i32 }
+    }
+
+    /// Notes that the site has queries, if this connection has fetched a user's topic for one.
+    pub(super) fn note_fetch(&mut self, now: Time, conn: ConnId, request: &FetchRequest) {
+        let is_own = |topic: &FetchTopic| match self.image.topic_by_id(topic.topic_id) {
+            Some(known) => is_reserved(&known.name),
+            None => is_reserved(&topic.topic),
+        };
+        if self.connections.is_for_queries(conn) && !request.topics.iter().all(is_own) {
+            self.lazy.queried_until = now + RESULTS_INTERVAL;
         }
     }
 

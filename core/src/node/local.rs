@@ -270,6 +270,9 @@ impl LocalStore {
             let (name, rest) = (topic.name, TopicProduceResponse::default());
             responses.push(TopicProduceResponse { name, partition_responses, ..rest });
         }
+        if !caller.is_patient {
+            parts.log.hurry(now, parts.clients.connections().name_of(caller.conn));
+        }
         let response = ProduceResponse { responses, ..Default::default() };
         self.writes.push((caller, caller.frame(response), ends));
         self.resume(parts, None);

@@ -30,6 +30,7 @@ mod describe;
 mod fetch;
 mod fetch_sessions;
 mod hanging;
+mod haste;
 mod holds;
 mod identity;
 mod lazy;
@@ -54,6 +55,7 @@ mod status;
 mod timers;
 mod topics;
 
+pub use haste::Wearers;
 pub use lazy::FLUSH_INTERVAL;
 pub use replication::{ReplicaRole, ReplicaStatus};
 pub use settings::{Settings, TlsAddress, Unguarded};
@@ -76,14 +78,13 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use clock::Clock;
-use connections::Caller;
 use identity::Identity;
 use weir_log::{Event, Io, IoResult, Log, OpenError};
 use weir_protocol::auth::{Authorizer, Local, Principal};
 use weir_protocol::holds::Holds;
 use weir_protocol::rng::Rng;
 use weir_protocol::types::{ConnId, Nanos, NodeId, OpId, PartitionNumber, Time, WallTime};
-use weir_protocol::wire::{Frame, Message};
+use weir_protocol::wire::Frame;
 
 #[derive(Clone, Debug)]
 pub enum Input {
@@ -323,6 +324,7 @@ impl Node {
     }
 
     pub fn handle(&mut self, now: Time, input: Input) {
+        self.connections.set_time(now);
         self.check_lease(now);
         match input {
             Input::Opened { conn, host, encrypted, principal, dialed_host } => {
@@ -478,18 +480,6 @@ impl Node {
         }
         self.on_lazy_durable(now);
         self.maintain_packing(now);
-    }
-
-    fn reply<M: Message>(&mut self, caller: Caller, response: M) {
-        self.send(caller, caller.frame(response));
-    }
-
-    fn send(&mut self, caller: Caller, frame: Frame) {
-        self.clients().send(caller, frame);
-    }
-
-    fn close(&mut self, caller: Caller) {
-        self.clients().close(caller);
     }
 }
 

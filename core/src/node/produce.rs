@@ -123,7 +123,7 @@ impl Node {
         request: ProduceRequest,
         results: CheckResults,
     ) {
-        let acks = request.acks;
+        let (acks, is_transactional) = (request.acks, request.transactional_id.is_some());
         let waits_for = if acks == -1 { Acks::All } else { Acks::Leader };
         let (version, mut clock) = (caller.version, self.clock);
         let verifies_transactions = self.verifies_transactions();
@@ -143,7 +143,7 @@ impl Node {
             replicas,
             acks: waits_for,
             flush_by,
-            is_transactional: request.transactional_id.is_some(),
+            is_transactional,
             is_for_devices,
             is_built_by_gateway: self.connections.is_for_devices(caller.conn),
             results,
@@ -156,20 +156,16 @@ impl Node {
         };
         let mut response = leader.produce(request);
         let (waits, lazy, followed) = (leader.waits, leader.lazy, leader.followed);
-        response.throttle_time_ms = -self.patience_ms(caller, &waits);
+        response.throttle_time_ms = -self.patience_ms(now, caller, &waits);
+        if lazy.is_empty() || !waits.is_empty() {
+            self.hurry_produced(now, caller, is_transactional, &waits);
+        }
         lazy.into_iter().for_each(|(number, end)| self.appended_lazily(now, number, end));
         let others = !followed.is_empty();
         for (number, base_offset, batch) in followed {
             self.note_appended(now, number, base_offset, &batch);
         }
-        let mut failed = false;
-        for partition in response.responses.iter().flat_map(|topic| &topic.partition_responses) {
-            failed |= partition.error_code.is_error();
-            self.counts.error(ApiKey::Produce, partition.error_code);
-            let code = partition.error_code;
-            let is_lost = code.is_error() && code != ErrorCode::TOPIC_AUTHORIZATION_FAILED;
-            self.counts.dropped_batches += u64::from(acks == 0 && is_lost);
-        }
+        let failed = self.count_produce_errors(&response, acks);
         match waits.is_empty() {
             // With `acks=0` there is no response, so errors are signalled by closing the
             // connection, as in Kafka.
@@ -182,6 +178,19 @@ impl Node {
                 self.produces.wait((caller, response), waits_for, deadline, &waits);
             }
         }
+    }
+
+    /// Returns whether any batch was rejected.
+    fn count_produce_errors(&mut self, response: &ProduceResponse, acks: i16) -> bool {
+        let mut failed = false;
+        for partition in response.responses.iter().flat_map(|topic| &topic.partition_responses) {
+            let code = partition.error_code;
+            failed |= code.is_error();
+            self.counts.error(ApiKey::Produce, code);
+            let is_lost = code.is_error() && code != ErrorCode::TOPIC_AUTHORIZATION_FAILED;
+            self.counts.dropped_batches += u64::from(acks == 0 && is_lost);
+        }
+        failed
     }
 
     /// Returns the deadline for flushing a request's batches, if no client waits for the flush.

@@ -11,7 +11,7 @@ use super::site::{is_for_controller, level_for};
 use super::{Node, Phase};
 use bytes::Bytes;
 use weir_protocol::types::{ConnId, Time};
-use weir_protocol::wire::{self, AnyRequest, ApiKey, RequestHeader};
+use weir_protocol::wire::{self, AnyRequest, ApiKey, Frame, Message, RequestHeader};
 
 impl Node {
     /// Handles a request frame. `identity` is the client's identity if a peer has forwarded the
@@ -34,8 +34,16 @@ impl Node {
                 Some(api) => {
                     let (version, correlation_id) = (header.api_version, header.correlation_id);
                     let throttle_ms = self.meter_request(now, conn, api, frame.len());
-                    let caller =
-                        Caller { conn, sequence, api, version, correlation_id, throttle_ms };
+                    let is_patient = self.is_patient(conn, api, header.haste);
+                    let caller = Caller {
+                        conn,
+                        sequence,
+                        api,
+                        version,
+                        correlation_id,
+                        throttle_ms,
+                        is_patient,
+                    };
                     let connection = self.connections.get(conn);
                     let is_permitted = connection
                         .is_some_and(|it| self.logins.permits(now, caller, it, frame.len()));
@@ -161,6 +169,18 @@ impl Node {
             DescribeTransactions(request) => self.on_describe_transactions(caller, request),
             request => self.dispatch_admin(now, caller, request),
         }
+    }
+
+    pub(super) fn reply<M: Message>(&mut self, caller: Caller, response: M) {
+        self.send(caller, caller.frame(response));
+    }
+
+    pub(super) fn send(&mut self, caller: Caller, frame: Frame) {
+        self.clients().send(caller, frame);
+    }
+
+    pub(super) fn close(&mut self, caller: Caller) {
+        self.clients().close(caller);
     }
 
     /// Dispatches administrative requests.

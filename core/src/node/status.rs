@@ -69,6 +69,7 @@ pub struct Status {
     /// The time that the commit in flight has taken so far, if there is one.
     pub commit_ms: Option<u64>,
     pub log: weir_log::Stats,
+    pub wearers: super::Wearers,
 }
 
 /// The phase of a node's lifecycle.
@@ -303,6 +304,7 @@ impl Node {
             undeliverable_records: self.shares.undeliverable(),
             commit_ms: commit.map(|time| time.0 / 1_000_000),
             log,
+            wearers: self.wearers(),
         }
     }
 

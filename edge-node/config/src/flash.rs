@@ -15,8 +15,6 @@ const FLUSH_WINDOW_MAX: Duration = Duration::from_secs(1);
 const FLUSH_INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// The default target lifetime of a card, in years.
 const CARD_YEARS: f64 = 10.0;
-/// The wear of one commit per second for a year. Each programs at least a 16 KiB flash page.
-const TERABYTES_OF_A_YEAR_OF_COMMITS: f64 = 0.52;
 
 #[derive(Clone, Debug)]
 pub struct Flash {
@@ -92,7 +90,7 @@ pub(super) fn flash(mut section: Section) -> Flash {
     }
 }
 
-/// Reads the card's endurance and target lifetime, from which the wear governor sets the flush cap.
+/// Reads the card's endurance and target lifetime, from which the wear governor sets the budget.
 /// Returns a rated card, or only the lifetime if the endurance is to be estimated.
 fn card(section: &mut Section, flushes: Flushes) -> (Option<Card>, Option<u64>) {
     let terabytes = |text: &str| match text {
@@ -111,15 +109,6 @@ fn card(section: &mut Section, flushes: Flushes) -> (Option<Card>, Option<u64>) 
     if flushes != Flushes::ByDevice {
         section
             .fail("card_tbw and flushes_per_second both limit the flush rate: remove one of them");
-    }
-    let least = years * TERABYTES_OF_A_YEAR_OF_COMMITS;
-    if tbw < least {
-        section.fail(&format!(
-            "card_tbw {tbw} is too low to last {years} years at one commit per second, which \
-             writes {TERABYTES_OF_A_YEAR_OF_COMMITS} TB a year: use a card rated for at least \
-             {least:.1} TB, or set at most {:.1} card_years",
-            tbw / TERABYTES_OF_A_YEAR_OF_COMMITS
-        ));
     }
     (Some(Card { endurance_bytes: (tbw * 1e12) as u64, wanted_seconds }), None)
 }

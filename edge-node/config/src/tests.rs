@@ -252,7 +252,6 @@ fn an_impossible_card_lifetime_is_explained() {
         ("card_years = 5", &["card_years", "card_tbw"][..]),
         ("card_tbw = -3", &["card_tbw", "0.1"]),
         ("card_tbw = \"a lot\"", &["card_tbw", "a number"]),
-        ("card_tbw = 2\ncard_years = 20", &["10.4", "3.8 card_years"]),
         ("card_tbw = 30\nflushes_per_second = 5", &["flushes_per_second", "remove one"]),
     ] {
         let said = wrong(&format!("[flash]\n{toml}\n"), &[]);

@@ -131,8 +131,7 @@ pub fn card_budget(flash: &config::Flash, medium: Medium) -> (Option<Card>, Card
     }
 }
 
-/// Returns the flush cap at startup, and its description for the startup message. The wear governor
-/// adjusts the cap of a card later.
+/// Returns the flush cap, and a description of it or of the card's budget for the startup message.
 pub fn flush_cap(
     flash: &config::Flash,
     counters: &super::StoredCounters,
@@ -148,13 +147,14 @@ pub fn flush_cap(
         (Flushes::Unlimited, _) => said(None, " (flash.flushes_per_second)"),
         (Flushes::PerSecond(rate), _) => said(Some(cap(rate)), " (flash.flushes_per_second)"),
         (Flushes::ByDevice, Some(card)) => {
-            let why = format!(
-                " ({:.1} TB in {:.1} years, {:.3} TB so far)",
+            let description = format!(
+                "a budget of {} flushes a second ({:.1} TB in {:.1} years, {:.3} TB so far)",
+                card.flushes_per_second(&counters.life, 0),
                 card.endurance_bytes as f64 / 1e12,
                 card.wanted_seconds as f64 / YEAR_SECONDS as f64,
                 counters.life.programmed_bytes as f64 / 1e12,
             );
-            said(Some(card.flush_cap(budget, &counters.life, 0)), &why)
+            (None, description)
         }
         (Flushes::ByDevice, None) => said(medium.kind.flushes_per_second().map(cap), ""),
     }

@@ -190,15 +190,15 @@ fn the_cap_comes_from_the_card_the_configuration_or_the_device() {
     let [sd, ssd] =
         [DeviceKind::SdCard, DeviceKind::Ssd].map(|kind| Medium { kind, bytes: 32_000_000_000 });
     let (cap, said) = flush_cap(&Flash { card: Some(card), ..flash(0) }, &counters, sd);
-    assert_eq!(cap, Some(FlushCap { per_second: 5, burst: 25 }));
-    assert!(said.contains("30.0 TB in 10.0 years"), "{said}");
+    assert_eq!(cap, None, "a budget is no cap");
+    assert!(said.contains("5 flushes a second (30.0 TB in 10.0 years"), "{said}");
     let (cap, _) = flush_cap(&flash(0), &counters, sd);
     assert_eq!(cap, Some(FlushCap { per_second: 20, burst: 100 }));
     assert_eq!(flush_cap(&flash(0), &counters, ssd).0, None);
 
     let auto = Flash { auto_seconds: Some(10 * YEAR_SECONDS), ..flash(0) };
-    assert_eq!(flush_cap(&auto, &counters, sd).0, Some(FlushCap { per_second: 3, burst: 360 }));
-    assert_eq!(flush_cap(&auto, &counters, ssd).0, None);
+    assert!(flush_cap(&auto, &counters, sd).1.starts_with("a budget of 3 flushes"));
+    assert_eq!(flush_cap(&auto, &counters, ssd).1, "flushes are not capped");
     let overridden = Flash { flushes: Flushes::Unlimited, ..auto };
     assert_eq!(flush_cap(&overridden, &counters, sd).0, None);
 }

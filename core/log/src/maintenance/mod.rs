@@ -14,7 +14,7 @@
 //! | `probe` | determines which offsets are lost around a failed read |
 //! | `transactions` | reads partitions again whose transaction state is incomplete |
 //! | `scrub`, `verify` | reads all slots in use periodically, to find bit rot |
-//! | `wear` | limits flushes, to extend the card's lifetime |
+//! | `wear` | sets the flush budget, and forecasts the card's lifetime |
 //! | `outlook` | estimates the space that is left for records that a mirror has not sent |
 //! | `history` | estimates how far back the records reach, now and at the present rate |
 //! | `shrinking` | notices when a full log shortens a history, and finds the cause |
@@ -425,7 +425,7 @@ impl Jobs {
     pub fn configure(&mut self, now: Time, store: &mut Store, settings: MaintenanceSettings) {
         self.scrub.set_plan(now, store, settings.scrub);
         self.wear = Wear::new(now, &settings);
-        self.wear.set_cap(store);
+        self.wear.set_allowance(store);
     }
 
     pub fn add_stats(&self, store: &Store, stats: &mut Stats) {

@@ -1,27 +1,27 @@
-//! The wear governor: limits the flush rate so that a card reaches its target lifetime.
+//! The wear governor: sets the flush budget so that a card reaches its target lifetime.
 //!
 //! A card programs whole flash pages, so a 4 KiB commit costs 16 KiB. The records themselves must
-//! be written, but fewer commits mean fewer partly filled pages. The flush cap, in pages per
-//! second, is therefore the card's remaining endurance divided by its remaining target lifetime,
-//! minus the rate of record data. It is computed from the total bytes programmed and the payload of
-//! the last hour, so a quiet month leaves more for a busy one.
+//! be written, but fewer commits mean fewer partly filled pages. The allowance is the card's
+//! remaining endurance divided by its remaining target lifetime, so a quiet month leaves more for a
+//! busy one.
 //!
-//! The cap is at least one commit per second, because waiting longer would save little under such a
-//! load. The forecast then shows that the card will wear out early.
+//! The [budget](crate::store::writer::budget) gives way to clients, so the allowance can be
+//! exceeded. The governor then reports that the card will wear out early.
 //!
 //! The governor cannot see the card's internal write amplification or other writers to the card.
 //! Write amplification is assumed to be part of the rated endurance, which manufacturers specify
 //! for workloads like this one.
 
-use crate::api::{CardBudget, FlushCap, MaintenanceSettings};
+use crate::api::{CardBudget, MaintenanceSettings};
 use crate::stats::{Card, LifetimeCounters, Stats};
 use crate::store::Store;
 use crate::store::disk::PAGE_BYTES;
+use crate::store::writer::budget::Allowance;
 use weir_protocol::types::{Nanos, Time};
 
 const DAY_SECONDS: u64 = 86_400;
 
-/// The interval at which the governor updates the cap.
+/// The interval at which the governor updates the allowance.
 const UPDATE_INTERVAL: Nanos = Nanos(10_000_000_000);
 
 /// Near the end of the target lifetime, the remaining endurance is spread over at least this long.
@@ -38,25 +38,32 @@ const MEASURED_FLUSHES: u64 = 100_000;
 /// A forecast from an estimated endurance waits this long, since a start writes more than usual.
 const SETTLED: Nanos = Nanos(3_600_000_000_000);
 
-impl Card {
-    /// The flush cap with its burst. An estimated budget is low, so it saves up for longer.
-    pub fn flush_cap(
-        &self,
-        budget: CardBudget,
-        life: &LifetimeCounters,
-        payload_per_second: u64,
-    ) -> FlushCap {
-        let per_second = self.flushes_per_second(life, payload_per_second);
-        let seconds = if budget == CardBudget::Estimated { 120 } else { 5 };
-        FlushCap { per_second, burst: per_second.saturating_mul(seconds) }
-    }
+/// The percentage of the allowance that the budget spends. The rest is for the file system.
+const SPENT_PERCENT: u64 = 96;
 
-    /// The flush cap for a card that also stores this many payload bytes per second.
-    pub fn flushes_per_second(&self, life: &LifetimeCounters, payload_per_second: u64) -> u32 {
+/// A card is over its budget if this percentage of the allowance was spent, both in the last hour
+/// and in the last day, and the gateway has run for [`OVER_AFTER`].
+const OVER_PERCENT: u64 = 105;
+const OVER_AFTER: Nanos = Nanos(30_000_000_000);
+
+impl CardBudget {
+    /// An estimated budget is low, so it saves up for longer.
+    fn saved_seconds(self) -> u64 {
+        if self == CardBudget::Estimated { 120 } else { 5 }
+    }
+}
+
+impl Card {
+    fn allowed_bytes_per_second(&self, life: &LifetimeCounters) -> u64 {
         let left = self.endurance_bytes.saturating_sub(life.programmed_bytes);
         let rest = self.wanted_seconds.saturating_sub(life.seconds).max(REST_SECONDS_MIN);
         let even = self.endurance_bytes / self.wanted_seconds.max(1);
-        let allowed = (left / rest).min(even * SAVED_FACTOR);
+        (left / rest).min(even * SAVED_FACTOR)
+    }
+
+    /// The flush rate that a card affords if it also stores this many payload bytes per second.
+    pub fn flushes_per_second(&self, life: &LifetimeCounters, payload_per_second: u64) -> u32 {
+        let allowed = self.allowed_bytes_per_second(life);
         // A commit may touch two pages, and its blocks were zeroed first.
         let overhead = life.programmed_bytes.saturating_sub(life.payload_bytes);
         let cost = if life.flushes >= MEASURED_FLUSHES { overhead / life.flushes } else { 0 };
@@ -76,7 +83,8 @@ impl Card {
 #[derive(Clone, Copy, Debug, Default)]
 struct Rate {
     bytes: u64,
-    per_second: u64,
+    /// Not an integer, because a day's average moves by less than a byte with each sample.
+    mean: f64,
 }
 
 impl Rate {
@@ -84,9 +92,12 @@ impl Rate {
     fn sample(&mut self, bytes: u64, step_ms: u64, over_ms: u64) {
         let grown = bytes.saturating_sub(self.bytes).saturating_mul(1000);
         self.bytes = bytes;
-        let over = u128::from(over_ms.max(step_ms).max(1));
-        let kept = u128::from(self.per_second) * (over - u128::from(step_ms));
-        self.per_second = ((kept + u128::from(grown)) / over) as u64;
+        let over = over_ms.max(step_ms).max(1);
+        self.mean = (self.mean * (over - step_ms) as f64 + grown as f64) / over as f64;
+    }
+
+    fn per_second(&self) -> u64 {
+        self.mean as u64
     }
 }
 
@@ -100,15 +111,19 @@ pub struct Wear {
     sampled_at: Time,
     payload: Rate,
     programmed: Rate,
+    /// The bytes programmed beyond the savings that a start has, over an hour and over a day.
+    spent: [Rate; 2],
 }
 
 impl Wear {
     pub fn new(now: Time, settings: &MaintenanceSettings) -> Wear {
         let MaintenanceSettings { card, budget, life, .. } = *settings;
-        Wear { card, budget, before: life, since: now, sampled_at: now, ..Wear::default() }
+        let allowed = card.map_or(0, |card| card.allowed_bytes_per_second(&life));
+        let spent = [Rate { bytes: allowed * budget.saved_seconds(), mean: 0.0 }; 2];
+        Wear { card, budget, before: life, since: now, sampled_at: now, spent, ..Wear::default() }
     }
 
-    /// Samples the write counters and updates the cap, if that is due.
+    /// Samples the write counters and updates the allowance, if that is due.
     pub fn govern(&mut self, now: Time, store: &mut Store) {
         let step = now.since(self.sampled_at);
         if step < UPDATE_INTERVAL {
@@ -117,22 +132,33 @@ impl Wear {
         let (step_ms, since_ms) = (step.0 / 1_000_000, now.since(self.since).0 / 1_000_000);
         let (hour_ms, written) = (3_600_000, store.written());
         self.sampled_at = now;
+        let worn = store.worn_bytes();
         if store.is_catching_up() {
             // A copy of the history ends, so it only counts against the remaining endurance.
             self.payload.bytes = written.payload_bytes;
+            self.spent.iter_mut().for_each(|rate| rate.bytes = rate.bytes.max(worn));
         }
         self.payload.sample(written.payload_bytes, step_ms, since_ms.min(hour_ms));
-        self.programmed.sample(written.programmed_bytes, step_ms, since_ms.min(24 * hour_ms));
-        self.set_cap(store);
+        self.programmed.sample(worn, step_ms, since_ms.min(24 * hour_ms));
+        for (rate, over_ms) in self.spent.iter_mut().zip([hour_ms, 24 * hour_ms]) {
+            rate.sample(worn.max(rate.bytes), step_ms, since_ms.min(over_ms));
+        }
+        self.set_allowance(store);
+        store.age_spenders(now);
     }
 
-    pub fn set_cap(&self, store: &mut Store) {
-        if let Some(card) = self.card.filter(|_| self.budget != CardBudget::Off) {
-            store.set_flush_cap(card.flush_cap(
-                self.budget,
-                &self.life(store),
-                self.payload.per_second,
-            ));
+    fn budgeted_card(&self) -> Option<Card> {
+        self.card.filter(|_| self.budget != CardBudget::Off)
+    }
+
+    pub fn set_allowance(&self, store: &mut Store) {
+        if let Some(card) = self.budgeted_card() {
+            let allowed = card.allowed_bytes_per_second(&self.life(store));
+            let saves = Nanos::from_ms(1_000 * self.budget.saved_seconds());
+            store.set_allowance(Allowance {
+                bytes_per_second: allowed * SPENT_PERCENT / 100,
+                saves,
+            });
         }
     }
 
@@ -151,18 +177,24 @@ impl Wear {
     pub fn add_stats(&self, store: &Store, stats: &mut Stats) {
         stats.life = self.life(store);
         stats.write_amplification = stats.life.write_amplification();
-        let rate = self.programmed.per_second;
+        let rate = self.programmed.per_second();
         stats.programmed_bytes_per_second = rate;
         let forecast = self.card.map(|card| card.forecast_seconds(&stats.life, rate));
         let days = forecast.map(|seconds| seconds / DAY_SECONDS);
-        match self.budget {
-            CardBudget::Rated => (stats.card, stats.forecast_days) = (self.card, days),
-            _ if self.sampled_at.since(self.since) < SETTLED => {
-                stats.card = self.card.filter(|_| self.budget == CardBudget::Estimated);
-            }
-            CardBudget::Estimated => (stats.card, stats.forecast_days) = (self.card, days),
-            CardBudget::Off => stats.unbudgeted_days = days,
-        }
+        let uptime = self.sampled_at.since(self.since);
+        let Some(card) = self.budgeted_card() else {
+            stats.unbudgeted_days = days.filter(|_| uptime >= SETTLED);
+            return;
+        };
+        let allowed = card.allowed_bytes_per_second(&stats.life);
+        stats.is_over_budget = uptime >= OVER_AFTER
+            && self.spent.iter().all(|it| it.per_second() * 100 > allowed * OVER_PERCENT)
+            && forecast < Some(card.wanted_seconds);
+        let is_known = self.budget == CardBudget::Rated || uptime >= SETTLED;
+        (stats.card, stats.forecast_days) =
+            (Some(card), days.filter(|_| is_known || stats.is_over_budget));
+        stats.cap_per_second =
+            Some(card.flushes_per_second(&stats.life, self.payload.per_second()));
     }
 }
 
@@ -187,7 +219,7 @@ mod tests {
             let rate = payload_per_second(day);
             life.payload_bytes += rate * DAY_SECONDS;
             payload.sample(life.payload_bytes, 86_400_000, 86_400_000);
-            let flushes = u64::from(card.flushes_per_second(&life, payload.per_second));
+            let flushes = u64::from(card.flushes_per_second(&life, payload.per_second()));
             life.programmed_bytes += (rate + flushes * PAGE_BYTES * 5 / 4) * DAY_SECONDS;
             life.flushes += flushes * DAY_SECONDS;
             life.seconds += DAY_SECONDS;
@@ -230,12 +262,12 @@ mod tests {
     fn a_rate_is_the_mean_until_its_averaging_period_has_elapsed() {
         let mut rate = Rate::default();
         rate.sample(100_000, 10_000, 10_000);
-        assert_eq!(rate.per_second, 10_000);
+        assert_eq!(rate.per_second(), 10_000);
         rate.sample(100_000, 10_000, 20_000);
-        assert_eq!(rate.per_second, 5_000);
+        assert_eq!(rate.per_second(), 5_000);
         for _ in 0..2_000 {
             rate.sample(rate.bytes, 10_000, 3_600_000);
         }
-        assert!(rate.per_second < 50);
+        assert!(rate.per_second() < 50);
     }
 }

@@ -19,6 +19,7 @@
 //! | `copy` | the data that a follower needs besides batches, to copy another replica |
 //! | `reserve` | reserving the last free slots, and freeing slots |
 //! | `write`, `commit` | closing and completing a commit |
+//! | `spend` | the flush budget, and who spends it |
 //! | `fetch`, `search`, `load` | reads, searches by timestamp, and the footers that they need |
 //! | `unpack` | reads that reach a pack |
 //! | `start` | from recovery to a running store |
@@ -45,6 +46,7 @@ mod load;
 pub mod replace;
 pub mod reserve;
 mod search;
+mod spend;
 mod start;
 mod transactions;
 mod trim;
@@ -53,8 +55,7 @@ pub mod unpack;
 mod write;
 
 use crate::api::{
-    Batches, CodecError, Event, FetchError, FlushCap, Io, IoResult, PartitionView, RequestId,
-    Settings,
+    Batches, CodecError, Event, FetchError, Io, IoResult, PartitionView, RequestId, Settings,
 };
 use crate::faults::{Fault, Faults};
 use crate::stats::{LifetimeCounters, Stats};
@@ -68,10 +69,12 @@ use crate::store::reader::packs::Packs;
 use crate::store::reader::requests::PendingReads;
 use crate::store::reader::tail::TailCache;
 use crate::store::recovery::Recovery;
+use crate::store::writer::budget::Budget;
 use crate::store::writer::checkpoint::Checkpointer;
 use crate::store::writer::commit::Commit;
 use crate::store::writer::lanes::Writer;
 use crate::store::writer::moves::Moves;
+use crate::store::writer::spenders::Spenders;
 use crate::store::writer::window::Window;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -105,6 +108,8 @@ pub struct Store {
     partitions: BTreeMap<PartitionNumber, Partition>,
     writer: Writer,
     window: Window,
+    budget: Option<Budget>,
+    spenders: Spenders,
     commit: Option<Commit>,
     moves: Moves,
     /// Each partition's truncations that are not durable yet, in order. Each lists the slots that
@@ -293,10 +298,6 @@ impl Store {
         self.space.disk_full = full;
     }
 
-    pub fn set_flush_cap(&mut self, cap: FlushCap) {
-        self.window.set_cap(cap);
-    }
-
     pub fn set_wall_clock(&mut self, now: Time, wall: WallTime) {
         self.stats.clock_jumps += u64::from(self.clock.compare(now, wall));
         if self.faults.has(Fault::FollowWallClock) {
@@ -308,6 +309,7 @@ impl Store {
         if self.is_running() {
             self.checkpointer.requested = true;
             self.writer.wake(now);
+            self.hurry(now, "");
         }
     }
 
@@ -366,6 +368,7 @@ impl Store {
         stats.index = self.index_stats();
         stats.window_ns = self.window.length().0;
         stats.cap_per_second = self.window.cap().map(|cap| cap.per_second);
+        stats.held_back = self.spenders.held_back().map(Into::into);
         stats
     }
 }

@@ -28,9 +28,6 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use weir_protocol::types::Time;
 
-/// The most queued moves that are added up to tell whether the next commit is large.
-const MOVES_COUNTED_MAX: usize = 2_048;
-
 impl Store {
     /// The time at which the next commit may close; `None` while one is in flight or there is
     /// nothing to commit.
@@ -43,20 +40,8 @@ impl Store {
         let full = self.commit_bytes_max().saturating_sub(GROUP_BYTES_MAX).max(GROUP_BYTES_MAX);
         let is_full = self.writer.lanes.iter().any(|lane| lane.pending_bytes > full);
         let records = if is_full { usize::MAX } else { self.writer.pending_records() };
-        let (capped, uncapped) =
-            (self.window.closes_at(since, records), self.window.ends_at(since, records));
-        Some(if capped > uncapped && self.is_large_commit() { uncapped } else { capped })
-    }
-
-    /// Whether the next commit is exempt from the flush budget.
-    fn is_large_commit(&self) -> bool {
-        let mut bytes = self.pending_bytes();
-        let counted = if self.has_space_to_move() { MOVES_COUNTED_MAX } else { 0 };
-        self.window.exempts(bytes)
-            || self.moves.queue.iter().take(counted).any(|(_, frame)| {
-                bytes += frame.header.frame_bytes();
-                self.window.exempts(bytes)
-            })
+        let at = self.window.closes_at(since, records);
+        Some(at.max(self.budget_allows_at(at)))
     }
 
     fn commit_bytes_max(&self) -> usize {
@@ -65,7 +50,7 @@ impl Store {
 
     /// Closes the pending groups, and submits their writes and the flush.
     pub fn close_commit(&mut self, now: Time) {
-        let is_large = self.is_large_commit();
+        let (allowed_at, programmed) = (self.budget_allows_at(Time::ZERO), self.worn_bytes());
         self.log_expired(now);
         let since = self.writer.take_requested().unwrap_or(now);
         // A checkpoint includes the commit that it is taken with. Copies take effect only once they
@@ -103,18 +88,15 @@ impl Store {
         if barrier {
             self.take_checkpoint(now);
         }
+        let hurried = self.writer.hurried.take();
         if self.writer.pending() > 0 || (self.moves.is_waiting() && self.has_space_to_move()) {
             self.writer.wake(now);
+            self.writer.hurried = hurried.clone().filter(|_| self.writer.pending() > 0);
         }
         if !commit.is_empty() {
-            if is_large {
-                self.window.learn(since, commit.records_count());
-            } else {
-                let capped = self.window.cap_wait(since);
-                self.stats.cap_waits += u64::from(capped.0 > 0);
-                self.stats.cap_wait_ns_total += capped.0;
-                self.window.closed(now, since, commit.records_count());
-            }
+            let wait = self.window.cap_wait(since, allowed_at.min(now));
+            self.window.closed(now, since, commit.records_count());
+            self.charge(&commit, hurried.map(|it| it.0), self.worn_bytes() - programmed, wait);
             self.disk.flush(Purpose::Commit);
             commit.outstanding += 1;
             self.commit = Some(commit);

@@ -55,6 +55,7 @@ pub use writer::Writer;
 
 use crate::bytes::{Reader, Result};
 use crate::error::ErrorCode;
+use crate::haste::{self, Haste};
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -88,6 +89,7 @@ pub struct RequestHeader {
     pub api_version: i16,
     pub correlation_id: i32,
     pub client_id: Option<String>,
+    pub haste: Option<Haste>,
 }
 
 impl RequestHeader {
@@ -109,10 +111,16 @@ pub fn decode_request_header(frame: &Bytes) -> Result<(RequestHeader, Reader)> {
     let api_version = reader.i16()?;
     let correlation_id = reader.i32()?;
     let client_id = Field::read(&mut reader, Version { number: 1, flexible: false })?;
+    let mut haste = None;
     if ApiKey::from_code(api_key).is_some_and(|key| key.is_flexible(api_version)) {
-        schema::skip_tagged(&mut reader)?;
+        schema::read_tagged(&mut reader, &mut |tag, field| {
+            if tag == haste::TAG {
+                haste = Haste::read(field).ok();
+            }
+            Ok(())
+        })?;
     }
-    Ok((RequestHeader { api_key, api_version, correlation_id, client_id }, reader))
+    Ok((RequestHeader { api_key, api_version, correlation_id, client_id, haste }, reader))
 }
 
 pub fn encode_request<R: Request>(

@@ -30,7 +30,9 @@ impl Node {
         }
         let Some(sequence) = self.connections.open_slot(conn, None, None) else { return };
         let api = R::API_KEY;
-        let caller = Caller { conn, sequence, api, version, correlation_id: 0, throttle_ms: 0 };
+        let (correlation_id, throttle_ms, is_patient) = (0, 0, false);
+        let caller =
+            Caller { conn, sequence, api, version, correlation_id, throttle_ms, is_patient };
         self.forward_to_peer(gateway, caller, frame);
     }
 

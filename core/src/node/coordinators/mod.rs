@@ -319,6 +319,18 @@ impl Node {
         let copy = batch.clone();
         let append = Append { partition: number, leader_epoch, base_offset, header, batch };
         self.log.append(now, append).map_err(|_| ErrorCode::KAFKA_STORAGE_ERROR)?;
+        let callers = || {
+            self.coordinators.pending.values().filter_map(|recipient| match recipient {
+                Recipient::Caller(caller) => Some(*caller),
+                Recipient::Combined(_) => None,
+            })
+        };
+        let is_for_groups =
+            self.image.topic_of(number).is_some_and(|it| it.name == CONSUMER_OFFSETS);
+        let waiting = callers().rfind(|caller| !caller.is_patient);
+        if !is_for_groups || waiting.is_some() || callers().next().is_none() {
+            self.hurry(now, waiting, [number]);
+        }
         self.note_appended(now, number, base_offset, &copy);
         Ok(base_offset.plus(i64::from(header.records_count)))
     }

@@ -4,7 +4,7 @@ use super::{Fetch, Fetches, may_wait};
 use crate::node::connections::Connections;
 use crate::node::lazy::FLUSH_WAIT_MAX;
 use crate::node::read_context::ReadContext;
-use weir_protocol::types::{ConnId, PartitionNumber, Time};
+use weir_protocol::types::{ConnId, Nanos, PartitionNumber, Time};
 
 impl Fetch {
     fn partitions(&self) -> impl Iterator<Item = PartitionNumber> {
@@ -41,6 +41,17 @@ impl Fetches {
         })
     }
 
+    /// Whether an MQTT broker waits for the partition's next record, to pass it on to devices.
+    pub(in crate::node) fn has_downlink(
+        &self,
+        connections: &Connections,
+        number: PartitionNumber,
+    ) -> bool {
+        let keys = self.by_partition.get(&number).into_iter().flat_map(|it| it.keys());
+        let mut fetches = keys.filter_map(|key| self.waiting.get(key));
+        fetches.any(|fetch| connections.is_for_devices(fetch.caller.conn))
+    }
+
     /// Parks a fetch until more records are readable. They may have been appended already.
     pub(super) fn wait_for_records(&mut self, cx: &mut ReadContext<'_>, now: Time, fetch: Fetch) {
         flush_for(cx, now, &fetch);
@@ -72,8 +83,10 @@ fn flush_for(cx: &mut ReadContext<'_>, now: Time, fetch: &Fetch) {
 
 /// Requests the flush of lazily appended records for a reader that is waiting for them.
 fn flush_for_reader(cx: &mut ReadContext<'_>, now: Time, conn: ConnId, bytes_missing: usize) {
-    if cx.clients.connections().is_background(conn) {
-        cx.log.flush_by(now.max(cx.log.committed_at() + cx.settings.flush_interval));
+    let connections = cx.clients.connections();
+    if connections.is_background(conn) {
+        let interval = cx.settings.flush_interval.0 >> u8::from(connections.is_for_queries(conn));
+        cx.log.flush_by(now.max(cx.log.committed_at() + Nanos(interval)));
     } else if bytes_missing <= cx.log.pending_bytes() {
         cx.log.flush_by(now);
     }

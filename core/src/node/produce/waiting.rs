@@ -82,6 +82,12 @@ impl Produces {
         }
     }
 
+    /// The partitions whose followers some request is waiting for.
+    pub fn partitions(&self) -> impl Iterator<Item = PartitionNumber> {
+        let awaited = self.by_partition.iter().filter(|(_, queue)| !queue.is_empty());
+        awaited.filter(|((_, acks), _)| *acks == Acks::All).map(|((number, _), _)| *number)
+    }
+
     /// Returns the responses that are complete now that a partition is durable up to `durable` on
     /// this gateway, and up to `high_watermark` on every in-sync replica.
     pub fn advanced(

@@ -12,6 +12,7 @@ use super::super::site::HISTORY_LEVEL;
 use super::leading::FollowerFetch;
 use super::log_state;
 use crate::replica::{Content, Copying, Fetch, FetchReply, trailing};
+use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::ops::Range;
@@ -35,6 +36,8 @@ pub(super) struct Extras {
     sequences_bytes: Option<u32>,
     /// Whether the batch stands for records that the leader has evicted.
     is_gap: bool,
+    /// See [`super::hurry`].
+    pub hurried_by: Option<String>,
 }
 
 /// A leader's response, as the follower receives it.

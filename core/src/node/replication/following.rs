@@ -103,6 +103,9 @@ impl Node {
                 Step::HighWatermark(offset) => self.set_high_watermark(number, offset),
             }
         }
+        if let Some(client) = it.extras.and_then(|extras| extras.hurried_by) {
+            self.log.hurry(now, &client);
+        }
         self.fetch_next(now, number);
     }
 

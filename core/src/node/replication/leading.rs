@@ -79,20 +79,22 @@ impl Node {
     }
 
     /// Serves the parked fetches for which something has changed.
-    pub(super) fn serve_parked(&mut self, now: Time, number: PartitionNumber) {
+    pub(in crate::node) fn serve_parked(&mut self, now: Time, number: PartitionNumber) {
         let Some(log) = log_state(&self.log, number) else { return };
         let Some(leading) = self.replicas.leading(number) else { return };
         let parked = leading.parked.iter();
-        let parked = parked.map(|(node, it)| (*node, *it, leading.leader.has_new_start(it)));
+        let has_news =
+            |node, it| leading.leader.has_new_start(it) || leading.hurry.is_news(node, it);
+        let parked = parked.map(|(node, it)| (*node, *it, has_news(*node, it)));
         let parked: Vec<(NodeId, Fetch, bool)> = parked.collect();
         let high_watermark = leading.leader.high_watermark();
         let due = leading.leader.deadline(now);
-        for (node, fetch, has_new_start) in parked {
+        for (node, fetch, has_news) in parked {
             let unflushed =
                 || !self.replicas.unflushed.from(number, fetch.fetch_offset, 1).is_empty();
             let has_changed = fetch.high_watermark < high_watermark
                 || fetch.fetch_offset < log.durable
-                || has_new_start
+                || has_news
                 || fetch.copying.is_some_and(|it| it.lacks_sequences)
                 || unflushed();
             if has_changed && let Some(leading) = self.replicas.leading(number) {
@@ -210,8 +212,12 @@ impl Node {
             Content::Batches { .. } => batches,
             _ => Batches::new(),
         };
+        let hurried_by = self.replicas.leading(number).and_then(|it| it.hurry.tell(to, &fetch));
         let head = match self.extras(request, answer.content, &mut batches) {
-            Some(extras) => postcard::to_allocvec(&(number, answer, extras)),
+            Some(mut extras) => {
+                extras.hurried_by = hurried_by;
+                postcard::to_allocvec(&(number, answer, extras))
+            }
             None => postcard::to_allocvec(&(number, answer)),
         };
         let head = head.expect("an answer has no type that postcard lacks");

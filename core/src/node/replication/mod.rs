@@ -15,6 +15,7 @@
 mod copy;
 mod following;
 mod history;
+mod hurry;
 mod leading;
 mod readers;
 mod repair;
@@ -119,6 +120,7 @@ struct Leading {
     leader: Leader,
     /// Followers' fetches that are waiting for a change.
     parked: SmallMap<NodeId, Fetch>,
+    hurry: hurry::Hurry,
 }
 
 #[derive(Debug)]
@@ -361,7 +363,7 @@ impl Node {
         let Some(own) = self.image.broker(self.settings.node) else { return };
         let me = IsrMember { node: own.node, broker_epoch: own.epoch.0 as i64 };
         let leader = Leader::new(now, me, state, log, high_watermark, settings);
-        let leading = Leading { leader, parked: SmallMap::new() };
+        let leading = Leading { leader, parked: SmallMap::new(), hurry: Default::default() };
         self.set_role(number, Role::Leads(Box::new(leading)), high_watermark);
         self.update_live_brokers(now, number);
     }

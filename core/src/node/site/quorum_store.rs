@@ -342,6 +342,7 @@ impl QuorumStore {
         let base_offset = view.log_end;
         let leader_epoch = LeaderEpoch(i32::try_from(term).unwrap_or(i32::MAX));
         log.append(now, Append { partition, leader_epoch, base_offset, header, batch })?;
+        log.hurry(now, "");
         Ok(base_offset.plus(1))
     }
 

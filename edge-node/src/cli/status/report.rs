@@ -204,9 +204,10 @@ fn flash(out: &mut Lines, status: &Status) {
     if let Some(cap) = log.cap_per_second {
         let wait_ms = log.cap_wait_ns_total as f64 / log.cap_waits.max(1) as f64 / 1e6;
         let share = 100.0 * log.cap_waits as f64 / log.flushes.max(1) as f64;
+        let unless = if log.card.is_some() { " unless a client waits" } else { "" };
         out.push(format!(
-            "flush cap: {cap} a second; it delayed {share:.0} % of commits, by {wait_ms:.0} ms on \
-             average"
+            "flush cap: {cap} a second{unless}; it delayed {share:.0} % of commits, by \
+             {wait_ms:.0} ms on average"
         ));
     }
 }

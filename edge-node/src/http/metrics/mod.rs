@@ -312,7 +312,11 @@ fn wear(page: &mut Page, log: &Stats) {
     )
     .if_known((life.payload_bytes > 0).then_some(log.write_amplification));
     if let Some(cap) = log.cap_per_second {
-        page.gauge("weir_flash_flush_cap", "Current limit on flushes per second.").is(cap);
+        page.gauge(
+            "weir_flash_flush_cap",
+            "Flushes per second that the limit or the budget allows.",
+        )
+        .is(cap);
     }
     page.counter("weir_flash_cap_waits_total", "Commits that waited for the flush cap.")
         .is(log.cap_waits);

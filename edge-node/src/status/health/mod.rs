@@ -15,6 +15,7 @@ mod sinks;
 mod site;
 mod storage;
 mod uplink;
+mod wear;
 
 pub use weir_mirror::fleet::record::Severity;
 

@@ -10,10 +10,6 @@ use weir_log::{Pressure, Stats};
 
 /// A log that will be full sooner than this is reported.
 const FULL_WITHIN_SECONDS: u64 = 86_400;
-/// A card with a shorter expected lifetime is reported.
-const LIFETIME_DAYS_MIN: u64 = 365;
-/// A card whose flushes are not budgeted gets advice if it may last less than this.
-const TEN_YEARS_DAYS: u64 = 3_650;
 /// A commit that takes this long is reported. Cards pause for a few seconds to collect garbage.
 const COMMIT_MS_MAX: u64 = 20_000;
 /// Packing is reported once this many jobs in a row have failed.
@@ -26,6 +22,7 @@ impl Findings {
         self.about(Kind::Storage, "").writes(status);
         self.space(status);
         self.card(status);
+        self.wear(status);
         self.share_groups(status);
         self.history(status);
         self.about(Kind::Site, "").replication(status);
@@ -134,7 +131,7 @@ impl Findings {
 
     fn card(&mut self, status: &Status) {
         const SEE_JOURNAL: &str = "The journal has the details. The card may be failing.";
-        let Stats { damaged_ranges, write_failures, scrub, forecast_days, .. } = &status.node.log;
+        let Stats { damaged_ranges, write_failures, scrub, .. } = &status.node.log;
         let advice = "weir log check lists them. The card may be failing.";
         self.critical_loss(
             "DAMAGED",
@@ -164,17 +161,6 @@ impl Findings {
         self.loss("READ ERRORS", Tally::SinceStart(scrub.unreadable), SEE_JOURNAL, |found| {
             format!("The scrub could not read {}.", count(found, "slot"))
         });
-        if let Some(days) = forecast_days.filter(|days| *days < LIFETIME_DAYS_MIN) {
-            let summary = format!("At this write rate, the card will last {}.", count(days, "day"));
-            self.warning("CARD WEAR", summary, "Set flash.card_tbw or plan to replace the card.");
-        }
-        if let Some(days) = status.node.log.unbudgeted_days.filter(|days| *days < TEN_YEARS_DAYS) {
-            let years = days as f64 / 365.25;
-            let summary =
-                format!("At this write rate, a card of this size may last only {years:.1} years.");
-            let advice = "Set flash.card_tbw = \"auto\" and remove flash.flushes_per_second.";
-            self.notice("CARD LIFE", summary, advice);
-        }
     }
 
     fn share_groups(&mut self, status: &Status) {

@@ -13,6 +13,7 @@ use crate::store::layout::slot::SlotHeader;
 use crate::store::layout::{BLOCK, Geometry, pad};
 use crate::store::writer::pending::Pending;
 use alloc::collections::{BTreeMap, VecDeque};
+use alloc::string::String;
 use alloc::vec::Vec;
 use weir_protocol::types::{Nanos, PartitionNumber, Time};
 
@@ -31,6 +32,9 @@ pub struct Writer {
     pub since: Option<Time>,
     /// The time at which lazily pushed frames request a commit.
     pub lazy_until: Option<Time>,
+    /// The client that waits for the pending frames, if one does, and since when. Its name is empty
+    /// if no single client is the cause.
+    pub hurried: Option<(String, Time)>,
     pub boot_epoch: u32,
     pub epoch_base: u64,
     pub epoch_first: u64,

@@ -38,14 +38,9 @@ const PROBE_EVERY: usize = 32;
 /// A longer flush was a stall, which says nothing about the next one.
 const FLUSH_MAX: Nanos = Nanos(1_000_000_000);
 
-/// A commit of this size fills its flash pages, so delaying it would spare the card nothing.
-const LARGE_BYTES: usize = 128 << 10;
-
 #[derive(Debug, Default)]
 pub struct Window {
     cap: Option<FlushCap>,
-    /// Whether the cap comes from the wear governor, and not from the configuration.
-    is_budget: bool,
     /// The flush window: the time that a trickle's commit waits for a second record.
     wait: Nanos,
     /// The flush cap's token bucket, in billionths of a flush, as of `filled`.
@@ -72,18 +67,6 @@ impl Window {
         Window { cap, wait, tokens, rest: *REST.start(), ..Window::default() }
     }
 
-    /// Changes the cap, keeping the accumulated tokens up to the new burst size.
-    pub fn set_cap(&mut self, cap: FlushCap) {
-        let full = u64::from(cap.burst.max(1)) * TOKEN;
-        self.tokens = if self.cap.is_none() { full } else { self.tokens.min(full) };
-        (self.cap, self.is_budget) = (Some(cap), true);
-    }
-
-    /// Whether a commit of this size neither waits for the cap nor counts against it.
-    pub fn exempts(&self, bytes: usize) -> bool {
-        self.is_budget && bytes >= LARGE_BYTES
-    }
-
     /// The time at which the last commit became durable.
     pub fn done_at(&self) -> Time {
         self.done
@@ -96,17 +79,13 @@ impl Window {
     /// The time at which a commit with `pending` records may close, if the first arrived at
     /// `since`.
     pub fn closes_at(&self, since: Time, pending: usize) -> Time {
-        self.ends_at(since, pending).max(self.token_at())
+        since.max(self.more_by(since, pending)).max(self.token_at())
     }
 
-    /// The same without the cap.
-    pub fn ends_at(&self, since: Time, pending: usize) -> Time {
-        since.max(self.more_by(since, pending))
-    }
-
-    /// The delay that the flush cap alone adds to a commit whose first frame arrived at `since`.
-    pub fn cap_wait(&self, since: Time) -> Nanos {
-        self.token_at().since(since.max(self.done + self.length()))
+    /// The delay that the flush cap, or a budget until `allowed_at`, adds to a commit whose first
+    /// frame arrived at `since`.
+    pub fn cap_wait(&self, since: Time, allowed_at: Time) -> Nanos {
+        self.token_at().max(allowed_at).since(since.max(self.done + self.length()))
     }
 
     /// The time that a commit currently waits for more records.
@@ -162,11 +141,6 @@ impl Window {
             self.tokens = self.tokens.saturating_add(grown).min(full).saturating_sub(TOKEN);
             self.filled = now;
         }
-        self.learn(since, records);
-    }
-
-    /// The same for a commit that is exempt from the cap.
-    pub fn learn(&mut self, since: Time, records: usize) {
         if !self.is_busy(since) {
             self.share = 0;
         } else if self.is_trickle() {
