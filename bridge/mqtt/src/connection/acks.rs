@@ -7,6 +7,7 @@
 use crate::packet::{reason, response};
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
+use weir_protocol::haste::Pacing;
 
 /// The smallest common limit on a client's publishes in flight: `MAX_INFLIGHT_DEFAULT` in Paho's
 /// `MqttConnectOptions` for Java.
@@ -23,6 +24,7 @@ pub(crate) struct PendingAcks {
     /// The length of the queue after the latest publish, and after the last one before `sent_at`.
     in_flight: u16,
     window: u16,
+    pub pacing: Pacing,
 }
 
 #[derive(Clone, Copy, Debug)]

@@ -101,6 +101,7 @@ impl Hub {
         let (delivery, mut outputs) = self.outputs();
         let Some(logged) = delivery.publish(message, &mut outputs) else { return false };
         self.push_entry((logged.entry.bytes(), &headers), copy, AckToken::Untracked);
+        self.ingest.hurry(&"".into());
         true
     }
 

@@ -71,11 +71,11 @@ impl Hub {
         self.sessions.get(key).is_some()
     }
 
-    /// Expedites the session records written so far, and returns their number.
+    /// Hurries the session records written so far, and returns their number.
     pub fn sessions_mark(&mut self) -> u64 {
         let partition = self.internal_partition(Internal::Sessions);
         if self.ingest.has_pending(partition) {
-            self.ingest.expedite(partition);
+            self.ingest.hurry(&"".into());
         }
         self.ingest.pushed(partition)
     }

@@ -312,7 +312,10 @@ impl Hub {
         if known && session.is_persistent() {
             let version = session.next_version();
             session.releases.push_back((version, Release::Pubcomp(packet_identifier)));
-            self.sessions.mark_dirty(session_key);
+            match self.connections.get(key).is_some_and(|it| it.acks().pacing.is_held_back()) {
+                true => self.sessions.mark_dirty(session_key),
+                false => self.sessions.mark_outdated(session_key),
+            }
             return;
         }
         let is_it = |release: &Release| *release == Release::Pubcomp(packet_identifier);
@@ -366,11 +369,16 @@ impl Hub {
             }
             (session.dirty, session.written) = (false, session.next_version());
             (session.acknowledged, session.record_before) = (0, None);
+            let is_awaited =
+                std::mem::take(&mut session.is_awaited) && session.connection.is_some();
             let (version, subscriber) = (session.written, session.subscriber);
             let (client_id, epoch) = (session.client_id.clone(), session.epoch);
             let record = self.sessions.get(key).map(|session| self.session_record(session));
             let token = AckToken::Session { session: key, version };
             self.push_record(&client_id, record.as_ref(), epoch, &[], token, clock);
+            if is_awaited {
+                self.ingest.hurry(&client_id);
+            }
             let Some(subscriber) = subscriber else { continue };
             self.delivery.record_written(subscriber, version);
             if self.delivery.is_ahead_of_log(subscriber) {
@@ -395,6 +403,9 @@ impl Hub {
                 }
                 false => self.ingest.push(partition, &record, token, clock.now),
             }
+        }
+        if self.notices.take_awaited() {
+            self.ingest.hurry(&"".into());
         }
     }
 

@@ -128,11 +128,18 @@ impl Hub {
         if count == 0 {
             return;
         }
+        self.note_answer(key);
         if let Some(source) = self.connections.get(key).and_then(|it| it.source()) {
             self.stats.counters().source(source, |status| status.acks += count);
         }
         self.stats.counters().acks.add(count);
         self.stats.traffic().packets_sent += count;
+    }
+
+    fn note_answer(&mut self, key: Key) {
+        if let Some(connection) = self.connections.get_mut(key) {
+            connection.acks_mut().pacing.answer(self.clock.wall_ms as u32);
+        }
     }
 
     pub(super) fn complete_exchange(
@@ -210,6 +217,7 @@ impl Hub {
     /// Sends the PUBCOMP that frees a QoS 2 packet identifier.
     pub(crate) fn complete(&mut self, key: Key, packet_identifier: u16, reason: u8) {
         response::write(response::PUBCOMP, packet_identifier, reason, self.output(key));
+        self.note_answer(key);
         self.stats.counters().acks.add(1);
     }
 

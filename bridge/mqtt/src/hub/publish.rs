@@ -127,12 +127,21 @@ impl Hub {
             0 => _ = self.push(&message, storing),
             1 if self.is_resent(&message) => self.acknowledge_unstored(key, publish, None),
             1 => self.at_least_once(key, &message, storing),
-            _ => return Ok(self.exactly_once(key, &message, storing)),
+            _ => {
+                let step = self.exactly_once(key, &message, storing);
+                if matches!(step, Step::Handled) {
+                    self.hurry_if_held_back(key);
+                }
+                return Ok(step);
+            }
         }
         if let Some(source) = source {
             self.stats.counters().source(source, |status| status.messages += 1);
         }
         self.store_burst(key, &message, storing, burst);
+        if publish.qos > 0 {
+            self.hurry_if_held_back(key);
+        }
         Ok(Step::Handled)
     }
 
@@ -171,6 +180,16 @@ impl Hub {
             } else if acks.may_have_backlog() {
                 self.ingest.note_bulk(partition);
             }
+        }
+    }
+
+    /// Flushes a client's publishes without waiting for the budget, if it cannot go on otherwise.
+    fn hurry_if_held_back(&mut self, key: Key) {
+        let Some(connection) = self.connections.get_mut(key) else { return };
+        let acks = connection.acks_mut();
+        let in_flight = acks.len();
+        if acks.pacing.ask(self.clock.wall_ms as u32, in_flight) {
+            self.ingest.hurry(connection.client_id());
         }
     }
 

@@ -339,7 +339,7 @@ impl Hub {
             if self.rounds.pending_pin.is_none() && pin != self.notices.own_keep_from() {
                 // A restart must not depend on finding these publishes in the trimmed log.
                 for key in self.sessions_with_open_publishes() {
-                    self.sessions.mark_dirty(Some(key));
+                    self.sessions.mark_outdated(Some(key));
                 }
                 self.flush_records(clock);
                 self.rounds.pending_pin = Some((pin, self.ingest.pushed(sessions)));

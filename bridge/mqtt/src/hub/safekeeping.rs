@@ -58,7 +58,7 @@ impl Hub {
                 exchange.rounds = if saves_all { 2 } else { exchange.rounds + 1 };
                 is_due |= exchange.rounds == 2;
             }
-            self.sessions.mark_dirty(is_due.then_some(key));
+            self.sessions.mark_outdated(is_due.then_some(key));
         }
     }
 }

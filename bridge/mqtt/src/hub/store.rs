@@ -197,7 +197,12 @@ impl Hub {
             entry.as_ref().map(|logged| logged.entry.bytes())
         };
         let Some(value) = value else { return false };
+        let is_awaited =
+            self.notices.is_site() && self.notices.has_listener(message.topic, self.clock.now);
         self.push_entry((value, headers), copy, token);
+        if is_awaited {
+            self.ingest.hurry(&storing.publisher.into());
+        }
         true
     }
 

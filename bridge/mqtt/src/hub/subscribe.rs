@@ -230,7 +230,7 @@ impl Hub {
         } else if let Some(session) = session {
             session.acknowledged += 1;
             match session.acknowledged >= ACKNOWLEDGED_MAX {
-                true => self.sessions.mark_dirty(Some(session_key)),
+                true => self.sessions.mark_outdated(Some(session_key)),
                 false => self.record_soon(session_key, self.clock.now),
             }
         }

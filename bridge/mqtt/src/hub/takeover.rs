@@ -124,11 +124,11 @@ impl Hub {
     pub fn write_claim(&mut self, client_id: &str, record: &SessionRecord, clock: Clock) {
         self.clock = clock;
         let Some(epoch) = self.remote.unwritten_epoch(client_id) else { return };
-        let (partition, claimed) = (self.internal_partition(Internal::Sessions), Some(&b"1"[..]));
-        let headers = [(headers::SESSION_CLAIMED, claimed)];
-        self.ingest.expedite(partition);
+        let headers = [(headers::SESSION_CLAIMED, Some(&b"1"[..]))];
         self.push_record(client_id, Some(record), epoch, &headers, AckToken::Untracked, clock);
+        self.ingest.hurry(&client_id.into());
         self.remote.record_read(client_id, record);
+        let partition = self.internal_partition(Internal::Sessions);
         self.remote.claim_written(client_id, self.ingest.pushed(partition));
     }
 
@@ -353,8 +353,8 @@ impl Hub {
     fn push_given(&mut self, client_id: &str, record: &SessionRecord, (epoch, to): (u32, NodeId)) {
         let to = to.0.to_string();
         let given = [(headers::SESSION_GIVEN, Some(to.as_bytes()))];
-        self.ingest.expedite(self.internal_partition(Internal::Sessions));
         self.push_record(client_id, Some(record), epoch, &given, AckToken::Untracked, self.clock);
+        self.ingest.hurry(&client_id.into());
     }
 
     /// Deletes this gateway's record for a client, unless it belongs to a session that is here.

@@ -60,7 +60,7 @@ impl Hub {
         next = earlier(next, self.advance_claims());
         next = earlier(next, self.announce_clients(clock));
         for key in late {
-            self.sessions.mark_dirty(Some(key));
+            self.sessions.mark_outdated(Some(key));
         }
         for key in expired {
             self.expire_if_due(key, now);

@@ -7,6 +7,7 @@
 //! | a new leader is found, batches are in flight | the old connection is closed |
 //! | the same leader is found, or none | retried after a backoff, then looked up again |
 
+use super::hurry::Hurry;
 use super::pace::Pace;
 use super::partition::Partition;
 use super::{Ingest, TopicNumber};
@@ -39,6 +40,7 @@ pub(super) struct BrokerQueue {
     /// Whether a partition with batches in flight here has moved to another leader.
     pub has_lost_leadership: bool,
     pub pace: Pace,
+    pub hurry: Hurry,
 }
 
 /// A request in flight.
@@ -49,12 +51,16 @@ pub(super) struct Sent {
     pub at: Instant,
     /// Its response does not mean that the records are durable.
     pub is_lazy: bool,
+    pub is_hurried: bool,
+    /// The arrival of its oldest record that will be acknowledged.
+    pub since: Option<Instant>,
 }
 
 impl BrokerQueue {
     pub fn new(node: NodeId) -> BrokerQueue {
         let (listed, requests) = (Vec::new(), VecDeque::new());
-        BrokerQueue { node, listed, requests, has_lost_leadership: false, pace: Pace::default() }
+        let (pace, hurry) = (Pace::default(), Hurry::default());
+        BrokerQueue { node, listed, requests, has_lost_leadership: false, pace, hurry }
     }
 
     pub fn forget_requests(&mut self) {
@@ -91,18 +97,27 @@ impl Ingest {
         self.brokers.iter().map(|broker| broker.node)
     }
 
-    /// Whether a broker has a request to send now.
+    /// Whether a broker has a request to send, now or at [`Ingest::sends_at`].
     pub fn has_request(&self, broker: usize) -> bool {
-        self.may_send(broker) && self.ready(broker).next().is_some()
+        let has_records = self.ready(broker).next().is_some();
+        self.may_send(broker) && (has_records || self.brokers[broker].has_requests_to_hurry())
     }
 
     /// Returns the time until which a broker's next request should wait for more records, or `None`
     /// to send it immediately.
     pub fn sends_at(&self, broker: usize) -> Option<Instant> {
-        let BrokerQueue { pace, requests, .. } = &self.brokers[broker];
+        let queue = &self.brokers[broker];
+        if queue.must_overtake() {
+            return None;
+        } else if self.ready(broker).next().is_none() {
+            return queue.hurries_at();
+        }
         let waits = self.ready(broker).map(Partition::waits_until);
         let patient = self.is_patient(broker).then(|| waits.min().flatten()).flatten();
-        pace.next(requests.len()).max(patient)
+        let at = queue.pace.next(queue.requests.len()).max(patient)?;
+        // Requests that are hurried already need no further one before its time.
+        let is_hurried = queue.requests.back().is_some_and(|it| it.is_hurried);
+        Some(queue.hurries_at().filter(|_| !is_hurried).map_or(at, |latest| at.min(latest)))
     }
 
     /// Whether patient records stay behind when the next request is sent, because it causes no

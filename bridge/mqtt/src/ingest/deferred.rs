@@ -14,6 +14,7 @@ use super::rebuild::records;
 use super::sealed::Sealed;
 use super::{AckToken, Ingest, PartitionHandle, REQUEST_BYTES, Record, TopicNumber};
 use std::collections::{HashMap, VecDeque};
+use std::rc::Rc;
 use std::time::Instant;
 use weir_client::murmur2;
 use weir_protocol::batch::Builder;
@@ -23,6 +24,8 @@ pub(super) struct Deferred {
     waiting: VecDeque<Waiting>,
     /// Number of deferred records for each partition and key hash.
     keys: HashMap<(usize, u32), usize>,
+    /// A client that waits for so many of the records.
+    hurried: Option<(Rc<str>, usize)>,
 }
 
 #[derive(Debug)]
@@ -35,9 +38,14 @@ struct Waiting {
     /// The record, encoded as a batch of one.
     batch: Vec<u8>,
     token: AckToken,
+    since: Instant,
 }
 
 impl Deferred {
+    pub fn hurry(&mut self, client: &Rc<str>) {
+        self.hurried = (!self.waiting.is_empty()).then(|| (client.clone(), self.waiting.len()));
+    }
+
     /// The partition that the oldest deferred record waits for.
     pub fn awaited(&self) -> Option<PartitionHandle> {
         self.waiting.front().map(|it| it.first.0)
@@ -65,7 +73,7 @@ impl Ingest {
             && self.queued_bytes() < REQUEST_BYTES;
         match share_request {
             true => self.push(handle, record, token, now),
-            false => self.defer((first, self.pushed(first)), handle, record, token),
+            false => self.defer((first, self.pushed(first)), handle, record, (token, now)),
         }
     }
 
@@ -85,23 +93,24 @@ impl Ingest {
         first: (PartitionHandle, u64),
         handle: PartitionHandle,
         record: &Record,
-        token: AckToken,
+        (token, since): (AckToken, Instant),
     ) {
         let mut builder = Builder::new();
         builder.push(record.timestamp, Some(record.key), record.value, record.headers);
         let (number, key, batch) = (handle.index(), murmur2(record.key), builder.build(None));
         *self.deferred.keys.entry((number, key)).or_default() += 1;
         self.update_deferred_bytes(number, |held| held + batch.len());
-        self.deferred.waiting.push_back(Waiting { number, key, first, batch, token });
+        self.deferred.waiting.push_back(Waiting { number, key, first, batch, token, since });
     }
 
     /// Appends the deferred records whose predecessors have completed.
-    pub(super) fn release(&mut self, now: Instant) {
+    pub(super) fn release(&mut self) {
+        let before = self.deferred.waiting.len();
         while let Some(Waiting { first: (handle, count), .. }) = self.deferred.waiting.front()
             && self.done(*handle) >= *count
             && let Some(one) = self.deferred.waiting.pop_front()
         {
-            let Waiting { number, key, batch, token, .. } = one;
+            let Waiting { number, key, batch, token, since, .. } = one;
             if let Some(count) = self.deferred.keys.get_mut(&(number, key)) {
                 *count -= 1;
                 if *count == 0 {
@@ -110,7 +119,12 @@ impl Ingest {
             }
             self.update_deferred_bytes(number, |held| held - batch.len());
             let topic = TopicNumber(self.partitions[number].topic);
-            self.push_batch(&batch, [token], topic, now);
+            self.push_batch(&batch, [token], topic, since);
+        }
+        let released = before - self.deferred.waiting.len();
+        if let Some((client, count)) = self.deferred.hurried.take_if(|_| released > 0) {
+            self.hurry(&client);
+            self.deferred.hurried = (count > released).then(|| (client, count - released));
         }
     }
 

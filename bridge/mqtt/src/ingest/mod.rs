@@ -10,6 +10,7 @@
 
 mod brokers;
 mod deferred;
+mod hurry;
 mod local;
 mod memory;
 mod offsets;
@@ -22,9 +23,9 @@ mod rebuild;
 mod request;
 mod sealed;
 mod size_limit;
+mod token;
 pub(crate) mod topics;
 
-use crate::slab::Key;
 pub(crate) use brokers::LOCAL;
 use brokers::{BrokerQueue, Sent};
 use bytes::Bytes;
@@ -40,11 +41,13 @@ use partition::{Home, Partition};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
+pub(crate) use token::{AckToken, Outcome, Part};
 use weir_client::headers::LOCAL_TO;
 use weir_client::partition_of_key;
 use weir_client::without_size;
 use weir_protocol::batch::ProducerStamp;
 use weir_protocol::error::ErrorCode;
+use weir_protocol::haste::Haste;
 use weir_protocol::local::RECORDS;
 use weir_protocol::types::NodeId;
 use weir_protocol::wire::{Frame, decode_response, produce};
@@ -60,58 +63,6 @@ const PRODUCE_VERSION: i16 = 11;
 
 /// Record header that holds the original size of a value that was dropped as too large.
 pub(crate) const LEFT_OUT: &str = "mqtt.left_out_bytes";
-
-/// One of the records that a publish is stored as.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Part {
-    RetainedCopy,
-    Record,
-    Entry,
-}
-
-/// Identifies the sender to notify when a record becomes durable or is rejected.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum AckToken {
-    Untracked,
-    /// A QoS 0 publish on a standalone gateway. Nothing depends on its being durable, so it counts
-    /// as done once the node has accepted it, and the node may flush it lazily.
-    Lazy,
-    /// A QoS 0 publish that may wait for others before it is sent: see [`patience`].
-    Patient,
-    /// A QoS 1 publish, identified by its sequence number on the connection.
-    Publish {
-        connection: Key,
-        number: u32,
-    },
-    /// A QoS 2 publish, which belongs to its session.
-    ExactlyOnce {
-        session: Key,
-        packet_identifier: u16,
-        part: Part,
-    },
-    /// One version of a session's record.
-    Session {
-        session: Key,
-        version: u32,
-    },
-    /// The will of a session's client.
-    Will {
-        session: Key,
-    },
-    /// The state record of a source, whose connection waits for it.
-    Source {
-        connection: Key,
-    },
-    /// An administrator's publish, which has no connection.
-    Receipt(Key),
-}
-
-/// The result of producing a record.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Outcome {
-    Durable,
-    Rejected(ErrorCode),
-}
 
 /// A record to append to a batch.
 #[derive(Clone, Copy, Debug)]
@@ -214,7 +165,7 @@ impl Ingest {
         now: Instant,
     ) {
         match self.predecessor(handle, record.key) {
-            Some(first) => self.defer(first, handle, record, token),
+            Some(first) => self.defer(first, handle, record, (token, now)),
             None => self.append(handle, record, token, now),
         }
     }
@@ -259,11 +210,17 @@ impl Ingest {
                 | AckToken::Receipt(_)
         );
         self.brokers[partition.broker].pace.pushed(1, is_waited_for);
+        if token.is_acknowledged() {
+            self.brokers[partition.broker].hurry.note_arrival(now);
+        }
         // Only the hub knows how many publishes a connection has in flight.
         if !matches!(token, AckToken::Publish { .. }) {
             self.brokers[partition.broker].pace.note_bulk();
         }
         brokers::list(partition, handle.index(), &mut self.brokers);
+        if is_waited_for && !matches!(token, AckToken::Session { .. }) {
+            self.hurry(&"".into());
+        }
     }
 
     /// Sends the partition's next request without delay, because a client is blocked on the next
@@ -296,7 +253,7 @@ impl Ingest {
         if !self.may_send(broker) {
             return None;
         }
-        let (mut included, mut bytes) = (Vec::new(), 0);
+        let (mut included, mut bytes, client) = (Vec::new(), 0, self.hurried_by(broker, now));
         let (may_wait, mut has_more) = (self.may_stay_behind(broker, now), false);
         let mut listed = std::mem::take(&mut self.brokers[broker].listed);
         listed.retain(|number| {
@@ -315,7 +272,7 @@ impl Ingest {
             partition.listed
         });
         self.brokers[broker].listed = listed;
-        if included.is_empty() {
+        if included.is_empty() && !self.brokers[broker].must_overtake() {
             return None;
         }
         let BrokerQueue { pace, listed, .. } = &mut self.brokers[broker];
@@ -324,11 +281,15 @@ impl Ingest {
             pace.batch_filled();
         }
         included.sort_unstable_by_key(|number| self.partitions[*number].topic);
-        let is_lazy = included.iter().all(|number| self.partitions[*number].is_sent_lazy());
-        let request = self.encode(&included, bytes, is_lazy);
-        let sent =
-            Sent { correlation_id: self.correlation_id, partitions: included, at: now, is_lazy };
+        let is_hurried = client.is_some();
+        let is_lazy = !is_hurried && included.iter().all(|it| self.partitions[*it].is_sent_lazy());
+        let haste = client.as_deref().map_or(Haste::Patient, Haste::Hurried);
+        let request = self.encode(&included, bytes, (is_lazy, haste));
+        let (correlation_id, partitions) = (self.correlation_id, included);
+        let sent = Sent { correlation_id, partitions, at: now, is_lazy, is_hurried, since: None };
         self.brokers[broker].requests.push_back(sent);
+        let since = self.take_hurry(broker);
+        self.brokers[broker].requests.back_mut().into_iter().for_each(|it| it.since = since);
         Some(request)
     }
 
@@ -378,7 +339,7 @@ impl Ingest {
         if sent.is_lazy {
             result.durable.clear();
         }
-        self.release(now);
+        self.release();
         Ok(result)
     }
 

@@ -350,7 +350,7 @@ impl Ingest {
         for number in self.topics[topic.0].partitions.clone() {
             self.transfer(number, default, now);
         }
-        self.release(now);
+        self.release();
         true
     }
 

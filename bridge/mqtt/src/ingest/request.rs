@@ -9,6 +9,7 @@ use super::sealed::{HEADROOM, Sealed};
 use super::{Ingest, PRODUCE_VERSION};
 use bytes::Bytes;
 use weir_protocol::client_ids::MQTT_CLIENT_ID;
+use weir_protocol::haste::Haste;
 use weir_protocol::local;
 use weir_protocol::wire::ApiKey;
 
@@ -29,16 +30,17 @@ impl Ingest {
         &mut self,
         included: &[usize],
         batches_bytes: usize,
-        is_lazy: bool,
+        (is_lazy, haste): (bool, Haste<&str>),
     ) -> Bytes {
         self.correlation_id = self.correlation_id.wrapping_add(1);
-        let mut first = self.partitions[included[0]].sent_mut().take_buffer();
+        let mut first =
+            included.first().and_then(|it| self.partitions[*it].sent_mut().take_buffer());
         // The request ends with three empty lists of tagged fields.
         let capacity = batches_bytes + HEADROOM * included.len() + 3;
         let mut out = Vec::with_capacity(if first.is_some() { HEADROOM } else { capacity });
         let is_local = self.local.is_used();
         let client_id = if is_local { local::CLIENT_ID } else { MQTT_CLIENT_ID };
-        put_head(&mut out, self.correlation_id, client_id, is_lazy);
+        put_head(&mut out, self.correlation_id, client_id, (is_lazy, haste));
         let same_topic =
             |a: &usize, b: &usize| self.partitions[*a].topic == self.partitions[*b].topic;
         let topics: Vec<&[usize]> = included.chunk_by(same_topic).collect();
@@ -79,14 +81,20 @@ impl Ingest {
     }
 }
 
-fn put_head(out: &mut Vec<u8>, correlation_id: i32, client_id: &str, is_lazy: bool) {
+fn put_head(
+    out: &mut Vec<u8>,
+    correlation_id: i32,
+    client_id: &str,
+    (is_lazy, haste): (bool, Haste<&str>),
+) {
     out.extend_from_slice(&(ApiKey::Produce as i16).to_be_bytes());
     out.extend_from_slice(&PRODUCE_VERSION.to_be_bytes());
     out.extend_from_slice(&correlation_id.to_be_bytes());
     out.extend_from_slice(&[0, client_id.len() as u8]);
     out.extend_from_slice(client_id.as_bytes());
-    // No tagged fields, and no transactional id.
-    out.extend_from_slice(&[0, 0]);
+    haste.put_tagged(out);
+    // No transactional id.
+    out.push(0);
     out.extend_from_slice(&(if is_lazy { ACKS_LAZY } else { ACKS_ALL }).to_be_bytes());
     out.extend_from_slice(&REPLICATION_TIMEOUT_MS.to_be_bytes());
 }
@@ -140,6 +148,7 @@ mod tests {
             let now = weir_net::runtime::now();
             let mut ingest = with_values(values, now);
             for _ in 0..2 {
+                ingest.hurry(&"ü".repeat(500).into());
                 assert!(values_of(&ingest.request(LOCAL, now).unwrap()) == values);
                 ingest.disconnected(LOCAL, now);
                 ingest.resume(now + Duration::from_secs(3));
@@ -152,6 +161,8 @@ mod tests {
         let mut ingest = with_values(&[&vec![1; 1 << 20]], weir_net::runtime::now());
         let batch = ingest.partitions[0].send();
         let (address, len) = (batch.as_ptr(), batch.len());
-        assert!(ingest.encode(&[0], len, false).as_ptr_range().contains(&address));
+        assert!(
+            ingest.encode(&[0], len, (false, Haste::Patient)).as_ptr_range().contains(&address)
+        );
     }
 }

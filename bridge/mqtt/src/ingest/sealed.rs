@@ -9,7 +9,7 @@ use std::ops::Deref;
 use weir_protocol::batch::{Builder, HEADER_BYTES, ProducerStamp};
 
 /// Enough for the start of a Produce request, with a topic name of up to 249 bytes.
-pub(super) const HEADROOM: usize = 320;
+pub(super) const HEADROOM: usize = 320 + weir_protocol::haste::TAGGED_BYTES_MAX;
 
 /// Smaller batches are copied, which also frees the unused part of their buffers.
 const LARGE_BYTES: usize = 128 << 10;

@@ -5,7 +5,7 @@
 //! delivery log.
 
 /// Filters are merged when there are more than this many.
-const FILTERS_MAX: usize = 32;
+pub(super) const FILTERS_MAX: usize = 32;
 
 /// A longer filter is truncated, and ends with `#`.
 const FILTER_BYTES_MAX: usize = 200;
@@ -17,14 +17,18 @@ pub(super) fn add(coverage: &mut Vec<String>, filter: &str) -> bool {
     }
     let mut new = shortened(filter);
     if coverage.len() >= FILTERS_MAX {
-        let merged = coverage.iter().map(|known| merge(known, &new));
-        let literals = |filter: &String| filter.split('/').filter(|it| !is_wildcard(it)).count();
-        let narrowest = merged.max_by_key(|filter| (literals(filter), filter.split('/').count()));
-        new = narrowest.unwrap_or(new);
+        new = narrowest_merge(coverage, &new).unwrap_or(new);
     }
     coverage.retain(|known| !covers(&new, known));
     coverage.push(new);
     true
+}
+
+/// The narrowest filter that covers `new` and one of the known filters.
+pub(super) fn narrowest_merge(known: &[String], new: &str) -> Option<String> {
+    let literals = |filter: &String| filter.split('/').filter(|it| !is_wildcard(it)).count();
+    let merged = known.iter().map(|known| merge(known, new));
+    merged.max_by_key(|filter| (literals(filter), filter.split('/').count()))
 }
 
 fn is_wildcard(level: &str) -> bool {
@@ -57,7 +61,7 @@ fn merge(one: &str, other: &str) -> String {
     }
 }
 
-fn shortened(filter: &str) -> String {
+pub(super) fn shortened(filter: &str) -> String {
     if filter.len() <= FILTER_BYTES_MAX {
         return filter.into();
     }

@@ -13,6 +13,7 @@
 //! cannot skip a message for a subscription that it has not seen yet.
 
 mod coverage;
+mod listeners;
 mod records;
 mod unreleased;
 
@@ -22,6 +23,7 @@ pub(crate) use unreleased::{Announced, Merged, Unreleased, fingerprint};
 use super::delivery::filters::{FilterSet, is_match};
 use super::delivery::groups::shared_filter;
 use super::delivery::{Safeguard, each_record};
+use listeners::{Distinct, Listeners};
 use records::{GATEWAY, GROUP, Notice, UNRELEASED, decode, encode};
 use std::collections::{BTreeSet, HashMap};
 use std::ops::ControlFlow;
@@ -46,11 +48,16 @@ pub(crate) struct Notices {
     /// This gateway's next notice, and whether it must be written.
     own: Notice,
     is_dirty: bool,
+    /// Whether a client waits for what must be written.
+    is_awaited: bool,
     /// The serial of this run's first notice or of its last announcement, and the offset at which
     /// an announcement was last read back.
     announced: (u64, i64),
     /// Filters that cover the subscriptions since the last call of [`Notices::shrink`].
     recent: Vec<String>,
+    /// The filters for the notice, and those since the last call of [`Notices::shrink`].
+    distinct: [Distinct; 2],
+    listeners: Listeners,
     /// The notices that were read, this gateway's included.
     gateways: SmallMap<NodeId, Gateway>,
     present: SmallSet<NodeId>,
@@ -113,7 +120,7 @@ impl Notices {
             }
             let node_after = |prefix| key.strip_prefix(prefix)?.parse().ok().map(NodeId);
             if let Some(node) = node_after(GATEWAY) {
-                self.read_notice(node, record.value.and_then(decode), offset, now);
+                self.read_notice(node, record.value.and_then(Notice::decode), offset, now);
             } else if let Some(node) = node_after(UNRELEASED) {
                 self.unreleased.read(node, record.value.and_then(decode), now);
             } else if let Some(name) = key.strip_prefix(GROUP) {
@@ -159,7 +166,7 @@ impl Notices {
             }
             match node == self.node {
                 true => self.announced.1 = offset,
-                false => self.is_dirty = true,
+                false => (self.is_dirty, self.is_awaited) = (true, true),
             }
         }
     }
@@ -187,10 +194,15 @@ impl Notices {
         let mut unwritten = std::mem::take(&mut self.unwritten);
         if std::mem::take(&mut self.is_dirty) {
             (self.own.serial, self.own.seen) = (self.own.serial + 1, self.end);
-            unwritten.push((format!("{GATEWAY}{}", self.node.0), Some(encode(&self.own))));
+            unwritten.push((format!("{GATEWAY}{}", self.node.0), Some(self.own.encode())));
             self.own.is_announcement = false;
         }
         unwritten
+    }
+
+    /// Whether a client waits for what was taken.
+    pub fn take_awaited(&mut self) -> bool {
+        std::mem::take(&mut self.is_awaited)
     }
 
     /// Writes this gateway's notice again, which shows whether storage accepts writes.
@@ -206,10 +218,18 @@ impl Notices {
     pub fn cover(&mut self, filter: &str) {
         if self.is_site {
             coverage::add(&mut self.recent, filter);
+            self.distinct[1].add(filter);
+            let is_new = self.distinct[0].add(filter);
+            if is_new {
+                self.own.distinct = self.distinct[0].filters();
+                (self.is_dirty, self.is_awaited) = (true, true);
+            }
             if coverage::add(&mut self.own.filters, filter) {
                 self.announce();
-                self.collect_interest();
+            } else if !is_new {
+                return;
             }
+            self.collect_interest();
         }
     }
 
@@ -222,7 +242,14 @@ impl Notices {
     /// Withdraws the filters that no subscription has needed since the previous call.
     pub fn shrink<'a>(&mut self, subscribed: impl Iterator<Item = &'a str>) {
         let mut recent = std::mem::take(&mut self.recent);
-        subscribed.for_each(|filter| _ = coverage::add(&mut self.recent, filter));
+        self.distinct[0] = std::mem::take(&mut self.distinct[1]);
+        for filter in subscribed.filter(|_| self.is_site) {
+            coverage::add(&mut self.recent, filter);
+            self.distinct[0].add(filter);
+        }
+        let distinct = self.distinct[0].filters();
+        self.is_dirty |= self.is_site && distinct != self.own.distinct;
+        self.own.distinct = distinct;
         self.recent.iter().for_each(|filter| _ = coverage::add(&mut recent, filter));
         recent.sort_unstable();
         self.own.filters.sort_unstable();
@@ -234,14 +261,17 @@ impl Notices {
 
     fn announce(&mut self) {
         (self.own.is_announcement, self.is_dirty) = (self.is_site, true);
+        self.is_awaited = true;
         self.announced.0 = self.own.serial + 1;
     }
 
     fn collect_interest(&mut self) {
         let notices = self.gateways.values().map(|gateway| &gateway.notice).chain([&self.own]);
+        let shared = self.groups.iter().filter_map(|it| shared_filter(it));
+        let distinct = notices.clone().flat_map(|notice| &notice.distinct).map(String::as_str);
+        self.listeners.set(distinct.chain(shared.clone()));
         let filters = notices.flat_map(|notice| &notice.filters).map(String::as_str);
-        self.interest =
-            filters.chain(self.groups.iter().filter_map(|it| shared_filter(it))).collect();
+        self.interest = filters.chain(shared).collect();
     }
 
     fn own_as_read(&self) -> Option<&Gateway> {
@@ -257,6 +287,11 @@ impl Notices {
     /// Whether a gateway of a site must log a message with this topic.
     pub fn is_needed(&self, topic: &str, now: Instant) -> bool {
         !self.is_current(now) || self.interest.has_match(topic)
+    }
+
+    /// Counts a logged message, and returns whether a subscriber is [waiting](listeners) for it.
+    pub fn has_listener(&mut self, topic: &str, now: Instant) -> bool {
+        self.listeners.hear(topic, now)
     }
 
     /// Whether all gateways log the filters that this one has announced. If not, returns the time
@@ -401,6 +436,7 @@ impl Notices {
 
     pub fn write_group(&mut self, name: &str, exists: bool) {
         self.write(format!("{GROUP}{name}"), exists.then(|| encode(&())));
+        self.is_awaited = true;
     }
 
     pub fn positions(&self) -> &HashMap<String, Position> {

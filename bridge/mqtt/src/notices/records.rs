@@ -37,6 +37,23 @@ pub(super) struct Notice {
     pub downlinks: Vec<String>,
     /// Whether it offers to import the publishes of gateways with an earlier release.
     pub imports: bool,
+    /// Its filters [one by one](super::listeners). They follow the other fields, where release 0.4
+    /// ignores them.
+    #[serde(skip)]
+    pub distinct: Vec<String>,
+}
+
+impl Notice {
+    pub fn encode(&self) -> Vec<u8> {
+        encode(&(self, &self.distinct))
+    }
+
+    pub fn decode(bytes: &[u8]) -> Option<Notice> {
+        let (notice, rest) =
+            postcard::take_from_bytes::<Notice>(bytes.strip_prefix(&[FORMAT])?).ok()?;
+        let distinct = postcard::from_bytes(rest).unwrap_or_else(|_| notice.filters.clone());
+        Some(Notice { distinct, ..notice })
+    }
 }
 
 /// The position up to which a user's topic has been copied into the delivery log.

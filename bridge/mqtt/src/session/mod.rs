@@ -107,6 +107,8 @@ pub(crate) struct Session {
     pub stored: bool,
     /// Whether it is on the list of sessions to write.
     pub dirty: bool,
+    /// Whether its client waits for the next record.
+    pub is_awaited: bool,
     /// The version of the record that was written last, and the last that is durable.
     pub written: u32,
     pub durable: u32,

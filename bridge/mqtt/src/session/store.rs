@@ -122,8 +122,15 @@ impl SessionStore {
         Some(session)
     }
 
-    /// Schedules a session's record to be written before the next request.
+    /// Schedules a session's record to be written before the next request, and hurried if its
+    /// client is connected.
     pub fn mark_dirty(&mut self, key: Option<Key>) {
+        key.and_then(|key| self.all.get_mut(key)).into_iter().for_each(|it| it.is_awaited = true);
+        self.mark_outdated(key);
+    }
+
+    /// Like [`Self::mark_dirty`], for a record that the client is not waiting for.
+    pub fn mark_outdated(&mut self, key: Option<Key>) {
         if let Some(key) = key
             && let Some(session) = self.all.get_mut(key)
             && !std::mem::replace(&mut session.dirty, true)
@@ -197,7 +204,7 @@ impl SessionStore {
                 keys.push(key);
             }
         }
-        keys.iter().for_each(|key| self.mark_dirty(Some(*key)));
+        keys.iter().for_each(|key| self.mark_outdated(Some(*key)));
         self.trim = Some(Trim { below: end, waiting: keys.len() });
         keys
     }

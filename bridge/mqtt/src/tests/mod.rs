@@ -10,6 +10,7 @@ mod backlog;
 mod backpressure;
 mod before_login;
 mod bridges;
+mod budget;
 mod bursts;
 mod clocks;
 mod cluster;

@@ -256,6 +256,10 @@ impl Partition {
         self.queue.front().map(|batch| batch.since).or(self.since)
     }
 
+    pub fn unsent_since(&self) -> Option<Instant> {
+        self.queue.get(self.in_flight).map(|batch| batch.since).or(self.since)
+    }
+
     /// Seals the open batch, and returns all batches with their senders.
     pub fn batches(&mut self) -> impl Iterator<Item = (&[u8], &[AckToken])> {
         self.close();

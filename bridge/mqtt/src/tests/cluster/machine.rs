@@ -32,6 +32,8 @@ pub(in crate::tests) struct Machine {
     pub is_read_only: bool,
     /// The next start is told that the medium comes from a backup.
     pub is_restored: bool,
+    /// The card whose endurance is budgeted from the next start on.
+    pub card: Option<weir_log::Card>,
     /// Writes to the medium since it was formatted.
     pub writes_count: u64,
     /// The time by which the clock of its MQTT broker is ahead. The site's clock is right.
@@ -70,6 +72,7 @@ impl Machine {
             holds_flushes: false,
             is_read_only: false,
             is_restored: false,
+            card: None,
             writes_count: 0,
             clock_offset_ms: 0,
             site: Arc::default(),
@@ -90,6 +93,10 @@ impl Machine {
 
     pub fn is_ready(&self) -> bool {
         self.is_up() && self.process.as_ref().is_some_and(|process| process.is_ready)
+    }
+
+    pub fn status(&self) -> weir_core::node::Status {
+        self.process.as_ref().expect("the node runs").node.status()
     }
 
     pub fn input(&mut self, input: Input) {
@@ -120,7 +127,7 @@ impl Machine {
             flush_cap: None,
             flush_window: FLUSH_WINDOW,
             flush_interval: weir_core::node::FLUSH_INTERVAL,
-            upkeep: Default::default(),
+            upkeep: weir_log::MaintenanceSettings { card: self.card, ..Default::default() },
             checkpoint_bytes: 4 << 20,
             tail_cache_bytes: 1 << 20,
             footer_cache_bytes: 1 << 20,

@@ -23,6 +23,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use weir_client::Client;
+use weir_log::{Card, YEAR_SECONDS};
 use weir_net::auth::Authority;
 use weir_net::runtime;
 
@@ -72,6 +73,19 @@ impl World {
 
     /// Starts only the nodes, so that a test can store the data of an earlier release.
     pub fn without_mqtt(count: usize, settings: settings::Mqtt) -> World {
+        World::of_nodes(count, settings, None)
+    }
+
+    /// A site whose cards should last ten years with so many terabytes written.
+    pub fn on_cards(count: usize, settings: settings::Mqtt, terabytes: u64) -> World {
+        let (endurance_bytes, wanted_seconds) = (terabytes * 10u64.pow(12), 10 * YEAR_SECONDS);
+        let card = Card { endurance_bytes, wanted_seconds };
+        let mut world = World::of_nodes(count, settings, Some(card));
+        world.start_mqtt();
+        world
+    }
+
+    fn of_nodes(count: usize, settings: settings::Mqtt, card: Option<Card>) -> World {
         let mut world = World {
             settings,
             authority: Authority::new(&[7; 32]),
@@ -81,6 +95,7 @@ impl World {
             client: None,
             cluster: Cluster::new(count),
         };
+        world.cluster.machines.iter_mut().for_each(|machine| machine.card = card);
         (0..count).for_each(|index| world.cluster.start(index));
         world.wait("the nodes serve", |world| world.cluster.machines.iter().all(Machine::is_ready));
         world

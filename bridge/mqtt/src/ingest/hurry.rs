@@ -1,0 +1,97 @@
+//! Tells the leaders which requests must not wait for their [flush budget](weir_protocol::haste).
+//!
+//! A hurried request also hurries those before it. If the records are in flight already, an empty
+//! one is sent. Records are hurried when the hub knows of a client that cannot go on without them,
+//! and in any case after [`WAIT_MAX`]: a record that has missed one flush while it waited here, or
+//! that follows its retained copy, would otherwise wait for the budget twice.
+
+use super::Ingest;
+use super::brokers::{BrokerQueue, Sent};
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+/// Leaves a tenth of a second for the flush, so that every acknowledgement takes under a second.
+const WAIT_MAX: Duration = Duration::from_millis(900);
+
+/// The state of one broker's unsent records.
+#[derive(Debug, Default)]
+pub(super) struct Hurry {
+    /// The client that waits for them, if one does. The name may be empty.
+    client: Option<Rc<str>>,
+    /// The arrival of the oldest that will be acknowledged.
+    since: Option<Instant>,
+}
+
+impl Hurry {
+    pub fn note_arrival(&mut self, at: Instant) {
+        self.since = Some(self.since.map_or(at, |since| since.min(at)));
+    }
+}
+
+impl BrokerQueue {
+    /// The requests in flight that may be waiting for the budget.
+    fn patient_requests(&self) -> impl Iterator<Item = &Sent> {
+        self.requests.iter().rev().take_while(|it| !it.is_hurried).filter(|it| !it.is_lazy)
+    }
+
+    /// Whether an empty request will be needed to hurry those in flight.
+    pub(super) fn has_requests_to_hurry(&self) -> bool {
+        self.patient_requests().any(|it| it.since.is_some() || self.hurry.client.is_some())
+    }
+
+    /// The time at which the next request is hurried, unless a client hurries it sooner.
+    pub(super) fn hurries_at(&self) -> Option<Instant> {
+        let in_flight = self.patient_requests().filter_map(|it| it.since);
+        in_flight.chain(self.hurry.since).min().map(|since| since + WAIT_MAX)
+    }
+
+    /// Whether the next request must not wait for more records, because it ends a longer wait.
+    pub(super) fn must_overtake(&self) -> bool {
+        self.hurry.client.is_some() && self.patient_requests().next().is_some()
+    }
+}
+
+impl Ingest {
+    /// Hurries every record that has been pushed, because this client is waiting.
+    pub fn hurry(&mut self, client: &Rc<str>) {
+        self.deferred.hurry(client);
+        for broker in 0..self.brokers.len() {
+            let queue = &self.brokers[broker];
+            if queue.hurry.client.as_deref().is_none_or(str::is_empty)
+                && (queue.patient_requests().next().is_some()
+                    || self.unsent_since(broker).is_some())
+            {
+                self.brokers[broker].hurry.client = Some(client.clone());
+                self.brokers[broker].pace.expedite();
+            }
+        }
+    }
+
+    /// Returns the client for which a broker's next request is hurried, if it is.
+    pub(super) fn hurried_by(&mut self, broker: usize, now: Instant) -> Option<Rc<str>> {
+        let queue = &mut self.brokers[broker];
+        if queue.hurry.client.is_none() && queue.hurries_at().is_some_and(|at| at <= now) {
+            queue.hurry.client = Some("".into());
+            queue.pace.expedite();
+        }
+        queue.hurry.client.clone()
+    }
+
+    /// Notes that a request has taken all records that could be sent. Returns the arrival of its
+    /// oldest that will be acknowledged.
+    pub(super) fn take_hurry(&mut self, broker: usize) -> Option<Instant> {
+        let Hurry { client, since } = std::mem::take(&mut self.brokers[broker].hurry);
+        if let Some(left) = self.unsent_since(broker) {
+            self.brokers[broker].hurry = Hurry { client, since: since.map(|it| it.max(left)) };
+        }
+        since
+    }
+
+    /// The start of a broker's oldest unsent batch. A partition that has one is either listed, or has
+    /// too many in flight.
+    fn unsent_since(&self, broker: usize) -> Option<Instant> {
+        let BrokerQueue { listed, requests, .. } = &self.brokers[broker];
+        let in_flight = requests.iter().flat_map(|sent| &sent.partitions);
+        listed.iter().chain(in_flight).filter_map(|it| self.partitions[*it].unsent_since()).min()
+    }
+}
