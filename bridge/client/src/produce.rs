@@ -29,6 +29,8 @@ pub struct Produced {
     pub base_offset: i64,
     /// -1 unless the topic uses `LogAppendTime`.
     pub log_append_time_ms: i64,
+    /// The time for which a gateway's own client may hold back its next records, to spare the card.
+    pub patience: Duration,
 }
 
 /// A batch and its destination.
@@ -214,6 +216,7 @@ impl Client {
         Ok(Produced {
             base_offset: answer.base_offset,
             log_append_time_ms: answer.log_append_time_ms,
+            patience: Duration::from_millis(response.throttle_time_ms.min(0).unsigned_abs().into()),
         })
     }
 }

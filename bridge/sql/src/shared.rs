@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use async_channel::{Receiver, Sender};
 use weir_protocol::auth::Authorizer;
+use weir_protocol::client_ids::QUERY_CLIENT_ID;
 
 use super::Settings;
 use super::access::{Access, Owner};
@@ -82,7 +83,7 @@ impl Shared {
     /// Returns a client with connections of its own.
     pub fn client(&self) -> Client {
         let settings =
-            weir_client::Settings::new(Bootstrap::Local(self.node.clone()), "weir-query");
+            weir_client::Settings::new(Bootstrap::Local(self.node.clone()), QUERY_CLIENT_ID);
         Client::new(weir_client::Settings {
             retry_for: RETRY_FOR,
             request_timeout: 2 * RETRY_FOR,

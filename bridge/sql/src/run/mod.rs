@@ -20,6 +20,7 @@ mod handover;
 mod inputs;
 mod orphans;
 mod outbox;
+mod pace;
 mod runner;
 mod schemas;
 mod session;

@@ -43,6 +43,8 @@ pub struct Sender {
     transaction: Transaction,
     added: Vec<(String, i32)>,
     sent_bytes: u64,
+    /// The least that any leader has allowed in this transaction.
+    patience: Duration,
 }
 
 /// A failure to write, with the topic if it may concern only that one.
@@ -168,7 +170,7 @@ impl Outbox {
 
 impl Sender {
     pub fn new(transaction: Transaction) -> Sender {
-        Sender { transaction, added: Vec::new(), sent_bytes: 0 }
+        Sender { transaction, added: Vec::new(), sent_bytes: 0, patience: Duration::MAX }
     }
 
     /// The bytes of all transactions so far.
@@ -215,14 +217,17 @@ impl Sender {
             for (outcome, batch) in
                 self.transaction.produce(&batches, times).await.into_iter().zip(batches)
             {
-                outcome.map_err(|error| Failure { topic: Some(batch.topic), error })?;
+                let sent = outcome.map_err(|error| Failure { topic: Some(batch.topic), error })?;
+                self.patience = self.patience.min(sent.patience);
             }
         }
     }
 
-    pub async fn commit(&mut self) -> weir_client::Result<()> {
+    /// Returns the time for which further results for these topics may be held back.
+    pub async fn commit(&mut self) -> weir_client::Result<Duration> {
         self.added.clear();
-        self.transaction.end(true).await
+        self.transaction.end(true).await?;
+        Ok(std::mem::replace(&mut self.patience, Duration::MAX))
     }
 }
 

@@ -5,7 +5,7 @@
 //! whose response was lost has happened.
 //!
 //! Why one transaction for all queries, at most once a second: each costs several flushes whatever
-//! its size, and a card allows about 20 a second.
+//! its size. On a card with a flush budget, steady results [wait longer](super::pace).
 //!
 //! Queries take turns in rounds. Those whose last turn was cheap go first, and each owner's queries
 //! get a limited time in a round, so that costly queries delay few others.
@@ -245,7 +245,7 @@ impl<'s> Session<'s> {
     async fn wait(&self, round_start: Instant) -> bool {
         let next_commit = self.committed_at.map_or(round_start, |at| at + COMMIT_INTERVAL);
         sleep_until(next_commit.max(round_start + ROUND_INTERVAL)).await;
-        if !self.entries.iter().any(Entry::is_urgent) {
+        if !self.entries.iter().any(Entry::is_due) {
             // In a site, the request returns only when all leaders have responded.
             let limit = if self.shared.is_standalone() { CHECK_INTERVAL } else { ROUND_INTERVAL };
             let awaited = self.entries.iter().flat_map(Entry::awaited).collect();
@@ -389,11 +389,15 @@ impl<'s> Session<'s> {
             |entry: &Entry, time: Duration| entry.unsaved_for().is_some_and(|it| it >= time);
         let saves_all =
             saves_all || self.entries.iter().any(|entry| has_waited(entry, SAVE_INTERVAL));
-        let is_urgent = self.own.bytes() > 0 || self.entries.iter().any(Entry::is_urgent);
+        let is_urgent =
+            self.own.bytes() > 0 || self.sender.is_open() || self.entries.iter().any(Entry::is_due);
+        if !is_urgent && !saves_all {
+            return Ok(());
+        }
         let age_min = if saves_all { Duration::ZERO } else { SAVE_INTERVAL * 2 / 3 };
         // A commit frees memory, so it cannot wait for any. It copies one query's state at a time.
         let mut memory = self.budget.empty(Pool::Work);
-        for entry in self.entries.iter_mut().filter(|_| is_urgent || saves_all) {
+        for entry in &mut self.entries {
             if !entry.is_urgent() && !has_waited(entry, age_min) {
                 continue;
             }
@@ -413,8 +417,14 @@ impl<'s> Session<'s> {
         drop(memory);
         self.entries.iter_mut().for_each(Entry::settle);
         if self.sender.is_open() {
-            self.sender.commit().await?;
-            self.entries.iter_mut().for_each(Entry::note_commit);
+            let patience = self.sender.commit().await?;
+            // Another query may raise an alarm from these results.
+            let inputs = self.entries.iter().flat_map(|it| &it.query().inputs);
+            let inputs: Vec<_> = inputs.map(|input| input.topic.clone()).collect();
+            for entry in &mut self.entries {
+                let is_read = inputs.contains(&entry.definition().source.topic);
+                entry.note_commit(if is_read { Duration::ZERO } else { patience });
+            }
             self.committed_at = Some(start);
         }
         Ok(())

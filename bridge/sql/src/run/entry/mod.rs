@@ -25,6 +25,7 @@ use super::backlog::Backlog;
 use super::clock::Feed;
 use super::handover::Handover;
 use super::outbox::Outbox;
+use super::pace::Pace;
 use super::space::{self, Flow};
 use super::task::{Output, Task, Turn};
 use super::writer::Writer;
@@ -74,6 +75,7 @@ pub struct Entry {
     is_backlog_stale: bool,
     flow: Flow,
     is_out_of_space: bool,
+    pace: Pace,
 }
 
 struct Running {
@@ -108,6 +110,7 @@ impl Entry {
             is_backlog_stale,
             flow,
             is_out_of_space,
+            pace: Pace::default(),
         }
     }
 
@@ -165,10 +168,18 @@ impl Entry {
     /// Whether it has results to commit, or a new state that other gateways should see. The first
     /// loss of each kind counts, too: its count must not return to 0 after an acknowledgement.
     pub fn is_urgent(&self) -> bool {
+        self.running.as_ref().is_some_and(Running::has_results) || self.has_news()
+    }
+
+    /// Like [`Entry::is_urgent`], except for results that can wait for a later commit.
+    pub fn is_due(&self) -> bool {
+        let is_due = |it: &Running| it.has_results() && self.pace.allows(Instant::now());
+        self.running.as_ref().is_some_and(is_due) || self.has_news()
+    }
+
+    fn has_news(&self) -> bool {
         let losses = |it: Counters| [it.late, it.unreadable, it.missed].map(|count| count > 0);
-        let has_news = |it: &Running| {
-            it.has_results() || losses(it.task.counters()) != losses(self.committed.counters)
-        };
+        let has_news = |it: &Running| losses(it.task.counters()) != losses(self.committed.counters);
         self.running.as_ref().is_some_and(has_news)
             || self.has_handed_over()
             || self.state().0 != self.committed.state && self.state().0 != QueryState::Starting
@@ -378,11 +389,13 @@ impl Entry {
         fits && outbox.push_to(PROGRESS as usize, now, (Some(key.as_bytes()), Some(&value)), &[])
     }
 
-    pub fn note_commit(&mut self) {
+    /// `patience` is the time for which its next results may wait.
+    pub fn note_commit(&mut self, patience: Duration) {
         self.running.take_if(|running| running.handover.is_some());
         if let Some(running) = self.running.as_mut().filter(|running| running.has_sent) {
             (running.has_sent, running.refusal) = (false, None);
             running.task.note_committed();
+            self.pace.committed(Instant::now(), patience);
         }
     }
 
