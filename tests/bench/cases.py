@@ -4,6 +4,7 @@ import json
 import pathlib
 
 import aged
+import card
 import compact
 import cut
 import device
@@ -140,7 +141,7 @@ RATE = ["records/s", "CPU s/M"]
 # Title, the figures that rows are compared by, and the rows: a figure is given as the first row's by the others'.
 ALL = {
     "station": ("A day of a station with 200 sensors that each publish every 10 s", [],
-                {"": with_broker(Kafka)(station.measure)}),
+                {"": with_broker(Kafka)(station.measure), "a new card": with_broker(Kafka)(card.measure)}),
     "compact": ("Bytes at rest for each reading", [], {"": with_broker(Kafka)(compact.measure)}),
     "disk": ("The disk alone", [], {f"{kib:,} KiB a flush": functools.partial(device.disk_alone, kib=kib)
                                     for kib in (256, 2048, 4096)}),

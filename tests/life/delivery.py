@@ -179,12 +179,7 @@ class Receiver:
                 self.session.offered[message].clear()
             missing = [message for message in missing if message not in exposed]
         if missing:
-            left = self.backlog(len(missing))
-            raise NotYet(f"{self} misses {len(missing)} messages: {missing[:4]}", PROMISE, left)
-
-    def backlog(self, count):
-        """With a card's flush budget, a window of one QoS 2 message takes up to two seconds."""
-        return (id(self), count) if "aged" in self.life.features else None
+            raise NotYet(f"{self} misses {len(missing)} messages: {missing[:4]}", PROMISE)
 
     def _exposed_to_a_limit(self):
         """The messages that a long queue may lose: any to a full disk, the oldest to its own limit."""

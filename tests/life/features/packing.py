@@ -45,9 +45,7 @@ def add_to_trend(life):
         return
     name = life.random.choice(sorted(TOPICS))
     life.note(f"write {READINGS} readings to {name}")
-    # An idempotent librdkafka awaits each batch, and an SD card allows three flushes a second.
-    sizes = [60, 200] if "aged" in life.features else [7, 200]
-    settings = {"enable.idempotence": True, "batch.num.messages": life.random.choice(sizes)}
+    settings = {"enable.idempotence": True, "batch.num.messages": life.random.choice([7, 200])}
     producer = confluent_kafka.Producer(librdkafka_config(life, settings))
     errors, stored = [], life.history.trends[name]
 

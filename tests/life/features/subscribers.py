@@ -102,9 +102,7 @@ class Subscriber(Receiver):
         def assert_retained_arrived():
             self.review()
             if missing := retained - self.received_retained:
-                # They follow the session's queue.
-                left = self.backlog(-len(self.received))
-                raise NotYet(f"{self} misses the retained messages {missing}", left=left)
+                raise NotYet(f"{self} misses the retained messages {missing}")
 
         eventually(assert_retained_arrived, PROMISE)
 

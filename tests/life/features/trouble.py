@@ -66,7 +66,7 @@ def prepare_losses(life):
 @trouble()
 def the_machine_has_its_own_trouble(life):
     """It may lack a time server, and a life writes faster than a card should."""
-    yield from possible("CARD WEAR")
+    yield from possible("CARD WEAR", "CARD LIFE")
     if not all(gateway.api("status")["clock_trusted"] for gateway in life.site.running):
         yield from possible("CLOCK")
 
