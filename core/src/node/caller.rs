@@ -1,7 +1,7 @@
 //! Identifies the request that a response belongs to, and sends the response.
 
 use weir_protocol::types::ConnId;
-use weir_protocol::wire::{self, ApiKey, Frame, Message};
+use weir_protocol::wire::{self, ApiKey, Frame, Message, RequestHeader};
 
 /// The destination and encoding of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -19,6 +19,17 @@ pub(super) struct Caller {
 }
 
 impl Caller {
+    pub fn new(
+        slot: (ConnId, u64),
+        api: ApiKey,
+        header: &RequestHeader,
+        throttle_ms: i32,
+    ) -> Caller {
+        let (conn, sequence) = slot;
+        let RequestHeader { api_version: version, correlation_id, .. } = *header;
+        Caller { conn, sequence, api, version, correlation_id, throttle_ms, is_patient: false }
+    }
+
     /// Encodes a response, including the throttle time.
     pub fn frame<M: Message>(self, mut response: M) -> Frame {
         if self.throttle_ms > 0 {

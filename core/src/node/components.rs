@@ -7,6 +7,7 @@ use super::Node;
 use super::clients::Clients;
 use super::connections::Caller;
 use super::fetch::Fetches;
+use super::haste::Hurrying;
 use super::list_offsets::Searches;
 use super::logins::Logins;
 use super::read_context::ReadContext;
@@ -60,8 +61,24 @@ impl Node {
         result
     }
 
+    pub(super) fn hurrying(&mut self, now: Time) -> Hurrying<'_> {
+        let Node { log, replicas, connections, fetches, produces, shares, lazy, .. } = self;
+        let flush_interval = self.settings.flush_interval;
+        Hurrying {
+            now,
+            log,
+            replicas,
+            connections,
+            fetches,
+            produces,
+            shares,
+            lazy,
+            flush_interval,
+        }
+    }
+
     pub(super) fn on_fetch(&mut self, now: Time, caller: Caller, request: FetchRequest) {
-        self.note_fetch(now, caller.conn, &request);
+        self.lazy.note_fetch(now, (&self.connections, &self.image), caller.conn, &request);
         let quota_bytes = self.fetch_bytes_max(now, caller.conn);
         let (Readers { fetches, rng, .. }, mut cx) = self.readers();
         fetches.on_fetch(&mut cx, now, rng, caller, request, quota_bytes);

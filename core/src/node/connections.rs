@@ -138,10 +138,10 @@ impl Connections {
     /// The name under which a connection's wear of the card is reported. It may be empty.
     pub fn name_of(&self, conn: ConnId) -> &str {
         let Some(connection) = self.by_id.get(&conn) else { return "" };
-        let is_own = is_internal_conn(conn) || self.is_for_devices(conn);
+        let is_own = is_internal_conn(conn) || is_peer_conn(conn) || self.is_for_devices(conn);
         let client_id = match connection.client_id.as_str() {
             _ if is_own => "",
-            "" => "without an id",
+            "" if !self.is_background(conn) => "without an id",
             client_id => client_id,
         };
         connection.on_behalf_of.as_deref().unwrap_or(client_id)

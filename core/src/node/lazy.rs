@@ -18,8 +18,9 @@
 //! There the MQTT broker holds QoS 0 messages back instead, for as long as the leader allows.
 
 use super::Node;
-use super::connections::Caller;
+use super::connections::{Caller, Connections};
 use super::replication::Replicas;
+use crate::metadata::Image;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use weir_log::Log;
@@ -35,9 +36,8 @@ pub const FLUSH_INTERVAL: Nanos = Nanos(2_000_000_000);
 /// flush, which slows it down to the speed of the disk.
 pub(super) const LAZY_BYTES_MAX: usize = 128 << 10;
 
-/// The interval at which a card with a budget affords the transactions of a busy query. Each takes
-/// three commits of about two pages, and a card of 32 GB is allowed three pages a second.
-const RESULTS_INTERVAL: Nanos = Nanos(10_000_000_000);
+/// The time for which a query is assumed to go on after a fetch.
+const QUERIED_FOR: Nanos = Nanos(10_000_000_000);
 
 /// The maximum wait for a stalled flush, after which a request is served from the durable records.
 pub(super) const FLUSH_WAIT_MAX: Nanos = Nanos(2_000_000_000);
@@ -88,6 +88,27 @@ impl Lazy {
         self.ends.contains_key(&number)
     }
 
+    pub fn is_queried(&self, now: Time) -> bool {
+        now < self.queried_until
+    }
+
+    /// Notes that the site has queries, if this connection has fetched a user's topic for one.
+    pub fn note_fetch(
+        &mut self,
+        now: Time,
+        (connections, image): (&Connections, &Image),
+        conn: ConnId,
+        request: &FetchRequest,
+    ) {
+        let is_own = |topic: &FetchTopic| match image.topic_by_id(topic.topic_id) {
+            Some(known) => is_reserved(&known.name),
+            None => is_reserved(&topic.topic),
+        };
+        if connections.is_for_queries(conn) && !request.topics.iter().all(is_own) {
+            self.queried_until = now + QUERIED_FOR;
+        }
+    }
+
     /// Returns the end offsets of the lazily appended records in these partitions, if any.
     pub fn ends_of(&self, numbers: &mut dyn Iterator<Item = PartitionNumber>) -> Option<Ends> {
         if self.ends.is_empty() {
@@ -106,44 +127,6 @@ impl Node {
             return self.log.flush_by(now);
         }
         self.with_fetches(|fetches, cx| fetches.request_flush(cx, now, number));
-    }
-
-    /// The time for which an MQTT broker or a query may hold back further records for these
-    /// partitions, if none of its clients waits for them. It is sent as a negative throttle time,
-    /// because other clients pause for a positive one.
-    pub(super) fn patience_ms(
-        &self,
-        now: Time,
-        caller: Caller,
-        appended: &[(PartitionNumber, Offset)],
-    ) -> i32 {
-        let is_for_queries = self.connections.is_for_queries(caller.conn);
-        let patience = if is_for_queries && self.log.has_budget() {
-            RESULTS_INTERVAL
-        } else if self.connections.is_for_devices(caller.conn) {
-            // The flush budget may add almost a second before a query sees the records.
-            let is_queried = now < self.lazy.queried_until;
-            Nanos(self.settings.flush_interval.0 / if is_queried { 4 } else { 1 })
-        } else {
-            return 0;
-        };
-        let is_awaited = |&(number, _): &(PartitionNumber, Offset)| {
-            self.shares.is_waiting_for(number)
-                || self.fetches.has_eager_consumer(&self.connections, number)
-                || is_for_queries && self.fetches.has_downlink(&self.connections, number)
-        };
-        if appended.iter().any(is_awaited) { 0 } else { (patience.0 / 1_000_000) as i32 }
-    }
-
-    /// Notes that the site has queries, if this connection has fetched a user's topic for one.
-    pub(super) fn note_fetch(&mut self, now: Time, conn: ConnId, request: &FetchRequest) {
-        let is_own = |topic: &FetchTopic| match self.image.topic_by_id(topic.topic_id) {
-            Some(known) => is_reserved(&known.name),
-            None => is_reserved(&topic.topic),
-        };
-        if self.connections.is_for_queries(conn) && !request.topics.iter().all(is_own) {
-            self.lazy.queried_until = now + RESULTS_INTERVAL;
-        }
     }
 
     /// Holds a request that depends on end offsets until its partitions' lazily appended records

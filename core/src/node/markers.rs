@@ -119,7 +119,7 @@ impl Node {
         let copy = batch.clone();
         let append = Append { partition: number, leader_epoch, base_offset, header, batch };
         self.log.append(now, append).map_err(|error| append_rejection(error).code)?;
-        self.hurry(now, None, [number]);
+        self.hurrying(now).flush(None, [number]);
         self.note_appended(now, number, base_offset, &copy);
         let end = base_offset.plus(1);
         let producer_id = marker.producer_id;

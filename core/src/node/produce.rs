@@ -24,6 +24,7 @@ use super::connections::{Caller, Completion};
 use super::identity::Permissions;
 use super::lazy::LAZY_BYTES_MAX;
 use super::replication::Replicas;
+use super::status::Counts;
 use super::{Clock, Node, read_only};
 use crate::metadata::{Image, Topic, is_internal};
 use alloc::format;
@@ -156,16 +157,17 @@ impl Node {
         };
         let mut response = leader.produce(request);
         let (waits, lazy, followed) = (leader.waits, leader.lazy, leader.followed);
-        response.throttle_time_ms = -self.patience_ms(now, caller, &waits);
+        response.throttle_time_ms = -self.hurrying(now).patience_ms(caller, &waits);
         if lazy.is_empty() || !waits.is_empty() {
-            self.hurry_produced(now, caller, is_transactional, &waits);
+            let earlier = self.hurrying(now).produced(caller, is_transactional, &waits);
+            earlier.into_iter().for_each(|number| self.serve_parked(now, number));
         }
         lazy.into_iter().for_each(|(number, end)| self.appended_lazily(now, number, end));
         let others = !followed.is_empty();
         for (number, base_offset, batch) in followed {
             self.note_appended(now, number, base_offset, &batch);
         }
-        let failed = self.count_produce_errors(&response, acks);
+        let failed = count_errors(&mut self.counts, &response, acks);
         match waits.is_empty() {
             // With `acks=0` there is no response, so errors are signalled by closing the
             // connection, as in Kafka.
@@ -178,19 +180,6 @@ impl Node {
                 self.produces.wait((caller, response), waits_for, deadline, &waits);
             }
         }
-    }
-
-    /// Returns whether any batch was rejected.
-    fn count_produce_errors(&mut self, response: &ProduceResponse, acks: i16) -> bool {
-        let mut failed = false;
-        for partition in response.responses.iter().flat_map(|topic| &topic.partition_responses) {
-            let code = partition.error_code;
-            failed |= code.is_error();
-            self.counts.error(ApiKey::Produce, code);
-            let is_lost = code.is_error() && code != ErrorCode::TOPIC_AUTHORIZATION_FAILED;
-            self.counts.dropped_batches += u64::from(acks == 0 && is_lost);
-        }
-        failed
     }
 
     /// Returns the deadline for flushing a request's batches, if no client waits for the flush.
@@ -206,6 +195,19 @@ impl Node {
             self.clients().complete(caller, completion);
         }
     }
+}
+
+/// Returns whether any batch was rejected.
+fn count_errors(counts: &mut Counts, response: &ProduceResponse, acks: i16) -> bool {
+    let mut failed = false;
+    for partition in response.responses.iter().flat_map(|topic| &topic.partition_responses) {
+        let code = partition.error_code;
+        failed |= code.is_error();
+        counts.error(ApiKey::Produce, code);
+        let is_lost = code.is_error() && code != ErrorCode::TOPIC_AUTHORIZATION_FAILED;
+        counts.dropped_batches += u64::from(acks == 0 && is_lost);
+    }
+    failed
 }
 
 impl Appender<'_> {

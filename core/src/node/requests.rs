@@ -5,6 +5,7 @@
 //! closes the connection.
 
 use super::connections::{Caller, Completion, is_peer_conn};
+use super::haste::is_patient;
 use super::identity::Identity;
 use super::list_offsets::on_offset_for_leader_epoch;
 use super::site::{is_for_controller, level_for};
@@ -32,18 +33,11 @@ impl Node {
         let completion = match header {
             Ok((header, mut reader)) if serves => match header.served_api() {
                 Some(api) => {
-                    let (version, correlation_id) = (header.api_version, header.correlation_id);
                     let throttle_ms = self.meter_request(now, conn, api, frame.len());
-                    let is_patient = self.is_patient(conn, api, header.haste);
-                    let caller = Caller {
-                        conn,
-                        sequence,
-                        api,
-                        version,
-                        correlation_id,
-                        throttle_ms,
-                        is_patient,
-                    };
+                    let mut caller = Caller::new((conn, sequence), api, &header, throttle_ms);
+                    caller.is_patient =
+                        is_patient(&mut self.connections, &self.image, caller, header.haste);
+                    let version = caller.version;
                     let connection = self.connections.get(conn);
                     let is_permitted = connection
                         .is_some_and(|it| self.logins.permits(now, caller, it, frame.len()));

@@ -304,7 +304,7 @@ impl Node {
             undeliverable_records: self.shares.undeliverable(),
             commit_ms: commit.map(|time| time.0 / 1_000_000),
             log,
-            wearers: self.wearers(),
+            wearers: super::Wearers::of(&self.log, &self.image),
         }
     }
 

@@ -7,11 +7,11 @@
 //! | a new leader is found, batches are in flight | the old connection is closed |
 //! | the same leader is found, or none | retried after a backoff, then looked up again |
 
-use super::hurry::Hurry;
 use super::pace::Pace;
 use super::partition::Partition;
 use super::{Ingest, TopicNumber};
 use std::collections::VecDeque;
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 use weir_protocol::limits::REQUESTS_IN_FLIGHT_MAX;
 use weir_protocol::types::NodeId;
@@ -41,6 +41,15 @@ pub(super) struct BrokerQueue {
     pub has_lost_leadership: bool,
     pub pace: Pace,
     pub hurry: Hurry,
+}
+
+/// How urgent the unsent records are: see [`super::hurry`].
+#[derive(Debug, Default)]
+pub(super) struct Hurry {
+    /// The client that waits for them, if one does. The name may be empty.
+    pub client: Option<Rc<str>>,
+    /// The arrival of the oldest that will be acknowledged.
+    pub since: Option<Instant>,
 }
 
 /// A request in flight.

@@ -6,27 +6,12 @@
 //! that follows its retained copy, would otherwise wait for the budget twice.
 
 use super::Ingest;
-use super::brokers::{BrokerQueue, Sent};
+use super::brokers::{BrokerQueue, Hurry, Sent};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 /// Leaves a tenth of a second for the flush, so that every acknowledgement takes under a second.
 const WAIT_MAX: Duration = Duration::from_millis(900);
-
-/// The state of one broker's unsent records.
-#[derive(Debug, Default)]
-pub(super) struct Hurry {
-    /// The client that waits for them, if one does. The name may be empty.
-    client: Option<Rc<str>>,
-    /// The arrival of the oldest that will be acknowledged.
-    since: Option<Instant>,
-}
-
-impl Hurry {
-    pub fn note_arrival(&mut self, at: Instant) {
-        self.since = Some(self.since.map_or(at, |since| since.min(at)));
-    }
-}
 
 impl BrokerQueue {
     /// The requests in flight that may be waiting for the budget.
@@ -82,13 +67,16 @@ impl Ingest {
     pub(super) fn take_hurry(&mut self, broker: usize) -> Option<Instant> {
         let Hurry { client, since } = std::mem::take(&mut self.brokers[broker].hurry);
         if let Some(left) = self.unsent_since(broker) {
+            if client.is_some() {
+                self.brokers[broker].pace.expedite();
+            }
             self.brokers[broker].hurry = Hurry { client, since: since.map(|it| it.max(left)) };
         }
         since
     }
 
-    /// The start of a broker's oldest unsent batch. A partition that has one is either listed, or has
-    /// too many in flight.
+    /// The start of a broker's oldest unsent batch. Its partition is either listed, or has too many
+    /// in flight.
     fn unsent_since(&self, broker: usize) -> Option<Instant> {
         let BrokerQueue { listed, requests, .. } = &self.brokers[broker];
         let in_flight = requests.iter().flat_map(|sent| &sent.partitions);

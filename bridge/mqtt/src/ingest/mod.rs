@@ -211,7 +211,8 @@ impl Ingest {
         );
         self.brokers[partition.broker].pace.pushed(1, is_waited_for);
         if token.is_acknowledged() {
-            self.brokers[partition.broker].hurry.note_arrival(now);
+            let since = &mut self.brokers[partition.broker].hurry.since;
+            *since = Some(since.map_or(now, |since| since.min(now)));
         }
         // Only the hub knows how many publishes a connection has in flight.
         if !matches!(token, AckToken::Publish { .. }) {

@@ -129,7 +129,8 @@ mod tests {
     }
 
     fn values_of(request: &Bytes) -> Vec<Vec<u8>> {
-        let (_, mut reader) = decode_request_header(request).unwrap();
+        let (header, mut reader) = decode_request_header(request).unwrap();
+        assert_eq!(header.haste, Some(Haste::Hurried("ü".repeat(50))));
         let request = ProduceRequest::decode(&mut reader, PRODUCE_VERSION).unwrap();
         reader.finish().unwrap();
         let value = |mut records: Bytes| {

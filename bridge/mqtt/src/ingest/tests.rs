@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
+use crate::slab::Key;
 use crate::slab::Slab;
 use std::collections::VecDeque;
 use weir_protocol::batch::{self, HEADER_BYTES, Header};

@@ -111,15 +111,15 @@ pub struct Wear {
     sampled_at: Time,
     payload: Rate,
     programmed: Rate,
-    /// The bytes programmed beyond the savings that a start has, over an hour and over a day.
-    spent: [Rate; 2],
+    /// The bytes programmed beyond the savings that a start has, over a minute, an hour and a day.
+    spent: [Rate; 3],
 }
 
 impl Wear {
     pub fn new(now: Time, settings: &MaintenanceSettings) -> Wear {
         let MaintenanceSettings { card, budget, life, .. } = *settings;
         let allowed = card.map_or(0, |card| card.allowed_bytes_per_second(&life));
-        let spent = [Rate { bytes: allowed * budget.saved_seconds(), mean: 0.0 }; 2];
+        let spent = [Rate { bytes: allowed * budget.saved_seconds(), mean: 0.0 }; 3];
         Wear { card, budget, before: life, since: now, sampled_at: now, spent, ..Wear::default() }
     }
 
@@ -140,7 +140,7 @@ impl Wear {
         }
         self.payload.sample(written.payload_bytes, step_ms, since_ms.min(hour_ms));
         self.programmed.sample(worn, step_ms, since_ms.min(24 * hour_ms));
-        for (rate, over_ms) in self.spent.iter_mut().zip([hour_ms, 24 * hour_ms]) {
+        for (rate, over_ms) in self.spent.iter_mut().zip([60_000, hour_ms, 24 * hour_ms]) {
             rate.sample(worn.max(rate.bytes), step_ms, since_ms.min(over_ms));
         }
         self.set_allowance(store);
@@ -187,8 +187,10 @@ impl Wear {
             return;
         };
         let allowed = card.allowed_bytes_per_second(&stats.life);
+        // Devices that all connect after a start weigh on the first hour, but not for minutes.
+        let spent = &self.spent[usize::from(uptime >= SETTLED)..];
         stats.is_over_budget = uptime >= OVER_AFTER
-            && self.spent.iter().all(|it| it.per_second() * 100 > allowed * OVER_PERCENT)
+            && spent.iter().all(|it| it.per_second() * 100 > allowed * OVER_PERCENT)
             && forecast < Some(card.wanted_seconds);
         let is_known = self.budget == CardBudget::Rated || uptime >= SETTLED;
         (stats.card, stats.forecast_days) =

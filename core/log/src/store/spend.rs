@@ -12,8 +12,8 @@ use weir_protocol::types::{Nanos, Time};
 /// The most queued moves that are added up to tell whether the next commit is large.
 const MOVES_COUNTED_MAX: usize = 2_048;
 
-/// A commit that no single client has hurried may wait this long. On a site, one cause makes several
-/// leaders write within milliseconds, which would otherwise cost each replica a flush for each.
+/// A commit that no single client has hurried may wait this long. On a site, one cause makes
+/// several leaders write within milliseconds, and a replica would otherwise flush for each.
 const GATHER: Nanos = Nanos(20_000_000);
 
 /// A longer name is cut off.

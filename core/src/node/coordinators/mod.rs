@@ -115,6 +115,21 @@ impl Coordinators {
         self.by_number.values().filter_map(|one| one.machine().deadline()).min()
     }
 
+    fn callers(&self) -> impl DoubleEndedIterator<Item = Caller> {
+        self.pending.values().filter_map(|recipient| match recipient {
+            Recipient::Caller(caller) => Some(*caller),
+            Recipient::Combined(_) => None,
+        })
+    }
+
+    /// Whether a coordinator's new record is for offset commits that can wait for the flush budget.
+    fn is_patient(&self, number: PartitionNumber) -> bool {
+        let state = self.by_number.get(&number).map(|it| it.machine());
+        matches!(state, Some(CoordinatorState::Groups(_)))
+            && self.callers().next().is_some()
+            && self.callers().all(|caller| caller.is_patient)
+    }
+
     fn reply_to(&mut self, recipient: Recipient) -> RequestToken {
         let reply_to = RequestToken(self.next_ticket);
         self.next_ticket += 1;
@@ -319,17 +334,9 @@ impl Node {
         let copy = batch.clone();
         let append = Append { partition: number, leader_epoch, base_offset, header, batch };
         self.log.append(now, append).map_err(|_| ErrorCode::KAFKA_STORAGE_ERROR)?;
-        let callers = || {
-            self.coordinators.pending.values().filter_map(|recipient| match recipient {
-                Recipient::Caller(caller) => Some(*caller),
-                Recipient::Combined(_) => None,
-            })
-        };
-        let is_for_groups =
-            self.image.topic_of(number).is_some_and(|it| it.name == CONSUMER_OFFSETS);
-        let waiting = callers().rfind(|caller| !caller.is_patient);
-        if !is_for_groups || waiting.is_some() || callers().next().is_none() {
-            self.hurry(now, waiting, [number]);
+        if !self.coordinators.is_patient(number) {
+            let caller = self.coordinators.callers().rfind(|caller| !caller.is_patient);
+            self.hurrying(now).flush(caller, [number]);
         }
         self.note_appended(now, number, base_offset, &copy);
         Ok(base_offset.plus(i64::from(header.records_count)))

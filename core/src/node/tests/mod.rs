@@ -7,6 +7,7 @@ mod access;
 mod admin;
 mod backlog;
 mod before_login;
+mod budget;
 mod configs;
 mod coordinated;
 mod fetch;
