@@ -36,9 +36,16 @@ fn flipped(batch: &[u8], codec: Codec) -> IoResult {
 }
 
 impl pack::Compressor for RunLengths {
-    fn compress(&mut self, plain: &[u8]) -> Option<Vec<u8>> {
+    fn compress(
+        &mut self,
+        plain: &[u8],
+        _: pack::Effort,
+        bytes_max: usize,
+    ) -> Result<Option<Vec<u8>>, CodecError> {
         let runs = plain.chunk_by(|a, b| a == b).flat_map(|run| run.chunks(u8::MAX.into()));
-        Some(runs.flat_map(|run| [run.len() as u8, run[0]]).collect())
+        let stored: Vec<u8> =
+            runs.flat_map(|run| [run.len() as u8, run[0]]).take(bytes_max).collect();
+        Ok((stored.len() < bytes_max).then_some(stored))
     }
 
     fn decompress(&mut self, stored: &[u8], plain_bytes: usize) -> Result<Vec<u8>, CodecError> {

@@ -2,14 +2,20 @@
 
 use log::debug;
 use weir_client::compress::{self, DecompressError};
-use weir_log::pack::{self, Compressor};
+use weir_log::pack::{self, Compressor, Effort};
 use weir_log::{CodecError, IoResult};
 use weir_protocol::batch::{self, Codec, HEADER_BYTES, Header};
 use zstd::zstd_safe::{CCtx, DCtx, compress_bound};
 
-/// Higher levels need search strategies that `cross/lib` omits, and find little more in streams of
-/// differences.
-const PACK_LEVEL: i32 = 3;
+/// The library's default, with a context of up to 1.3 MiB. Higher levels find little more in
+/// streams of differences.
+const QUICK_LEVEL: i32 = 3;
+
+/// Takes about six times as long, with a context of up to 5.5 MiB.
+const THOROUGH_LEVEL: i32 = 9;
+
+/// `ZSTD_error_dstSize_tooSmall`, as the library's functions return it.
+const OUTPUT_FULL: usize = 70usize.wrapping_neg();
 
 /// The contexts that the streams of one pack share.
 #[derive(Default)]
@@ -56,13 +62,26 @@ fn repack(batch: &[u8], codec: Codec, section: &[u8]) -> IoResult {
 }
 
 impl Compressor for Zstd {
-    fn compress(&mut self, plain: &[u8]) -> Option<Vec<u8>> {
-        let (mut context, mut stored) =
-            (self.compressor.take().or_else(CCtx::try_create)?, Vec::new());
-        stored.try_reserve_exact(compress_bound(plain.len())).ok()?;
-        context.compress(&mut stored, plain, PACK_LEVEL).ok()?;
-        self.compressor = Some(context);
-        Some(stored)
+    fn compress(
+        &mut self,
+        plain: &[u8],
+        effort: Effort,
+        bytes_max: usize,
+    ) -> Result<Option<Vec<u8>>, CodecError> {
+        let level = match effort {
+            Effort::Quick => QUICK_LEVEL,
+            Effort::Thorough => THOROUGH_LEVEL,
+        };
+        let context = self.compressor.take().or_else(CCtx::try_create);
+        let context = self.compressor.insert(context.ok_or(CodecError::NoMemory)?);
+        // The library stops at the first block of 128 KiB whose result does not fit.
+        let (mut stored, capacity) = (Vec::new(), compress_bound(plain.len()).min(bytes_max));
+        stored.try_reserve_exact(capacity).map_err(|_| CodecError::NoMemory)?;
+        match context.compress(&mut stored, plain, level) {
+            Ok(_) => Ok(Some(stored)),
+            Err(OUTPUT_FULL) => Ok(None),
+            Err(_) => Err(CodecError::NoMemory),
+        }
     }
 
     fn decompress(&mut self, stored: &[u8], plain_bytes: usize) -> Result<Vec<u8>, CodecError> {
@@ -78,3 +97,8 @@ impl Compressor for Zstd {
         }
     }
 }
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+#[path = "codecs_tests.rs"]
+mod tests;

@@ -12,20 +12,73 @@
 //! ```
 //!
 //! A batch is kept as it is if it is compressed, or if compaction has removed records from it.
+//! Several kept batches may share one entry if no other batch follows them.
 
 use super::fields::Fields;
 use super::model::{Model, SERIES_MAX, Timing};
 use super::sensors::{self, Name};
-use super::streams::{self, BATCHES, BYTES, KEYS, LABELS, SERIES, TIMES, VALUES, Writers};
-use super::{Compressor, fields};
+use super::streams::{self, BATCHES, BYTES, KEYS, LABELS, Place, SERIES, TIMES, Writers};
+use super::{Compressor, Effort, fields, split};
 use crate::api::CodecError;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use weir_protocol::batch::{Codec, HEADER_BYTES, Header};
 use weir_protocol::bytes::{Malformed, SliceReader, put_varlong};
 
-pub struct Encoder<'a> {
+pub struct Encoded {
+    pub timing: Timing,
+    /// The filter of sensors and the streams.
+    pub stored: Vec<u8>,
+}
+
+/// Stores each record by the previous one of its series.
+pub fn by_series(
+    batches: &[u8],
+    values: Place,
+    effort: Effort,
+    compressor: &mut dyn Compressor,
+) -> Result<Encoded, CodecError> {
+    let first = Header::parse(batches).map_err(|_| CodecError::Invalid)?;
+    let mut encoder = Encoder::new(&first, values);
+    for (header, batch) in split(batches) {
+        encoder.batch(&header, batch);
+    }
+    encoder.finish(effort, compressor)
+}
+
+/// Keeps all batches as they are. Returns `None` if they compress to more than `bytes_max`.
+pub fn whole(
+    batches: &[u8],
+    effort: Effort,
+    bytes_max: usize,
+    compressor: &mut dyn Compressor,
+) -> Result<Option<Encoded>, CodecError> {
+    let Some(body) = compressor.compress(batches, effort, bytes_max)? else { return Ok(None) };
+    // The length is compressed by itself, so the batches need no copy and compress as they would
+    // outside a pack.
+    let (mut length, mut stored) = (Vec::new(), Vec::new());
+    put_varlong(&mut length, batches.len() as i64);
+    let Some(head) = compressor.compress(&length, effort, usize::MAX)? else { return Ok(None) };
+    streams::put_bytes(&mut stored, &[]);
+    for number in 0..streams::COUNT {
+        match number {
+            BATCHES => stored.extend(streams::compress(&[0], effort, compressor)?),
+            BYTES => {
+                put_varlong(&mut stored, (length.len() + batches.len()) as i64);
+                put_varlong(&mut stored, (head.len() + body.len()) as i64);
+                stored.reserve_exact(head.len() + body.len() + streams::COUNT);
+                stored.extend_from_slice(&head);
+                stored.extend_from_slice(&body);
+            }
+            _ => put_varlong(&mut stored, 0),
+        }
+    }
+    Ok(Some(Encoded { timing: Timing::ByPrevious, stored }))
+}
+
+struct Encoder<'a> {
     model: Model,
+    values: Place,
     fields: fields::Encoder,
     series: Vec<Fields>,
     names: Vec<Name<'a>>,
@@ -62,11 +115,12 @@ fn records(batch: &[u8]) -> impl Iterator<Item = Record<'_>> {
 }
 
 impl<'a> Encoder<'a> {
-    pub fn new(first: &Header) -> Encoder<'a> {
+    fn new(first: &Header, values: Place) -> Encoder<'a> {
         let (fields, series, names, numbers_by_name, out, by_interval) = Default::default();
         let model = Model::new(first.base_offset);
         Encoder {
             model,
+            values,
             fields,
             series,
             names,
@@ -77,7 +131,7 @@ impl<'a> Encoder<'a> {
         }
     }
 
-    pub fn batch(&mut self, header: &Header, batch: &'a [u8]) {
+    fn batch(&mut self, header: &Header, batch: &'a [u8]) {
         let (count, model) = (header.records_count, &mut self.model);
         let expected = core::mem::replace(&mut model.next_offset, header.last_offset().plus(1));
         let is_plain = header.codec() == Some(Codec::None)
@@ -135,7 +189,7 @@ impl<'a> Encoder<'a> {
         let series = &mut self.series[number];
         self.fields.put(record.key, &mut series.key, KEYS, &mut self.out);
         self.fields.put(Some(record.headers), &mut series.headers, LABELS, &mut self.out);
-        self.fields.put(record.value, &mut series.value, VALUES, &mut self.out);
+        self.fields.put(record.value, &mut series.value, self.values, &mut self.out);
     }
 
     fn find_series(&mut self, name: Name<'a>) -> usize {
@@ -154,21 +208,24 @@ impl<'a> Encoder<'a> {
         }
     }
 
-    /// Returns the filter of sensors and the streams, as they are stored.
-    pub fn finish(self, compressor: &mut dyn Compressor) -> Result<(Timing, Vec<u8>), CodecError> {
+    fn finish(
+        self,
+        effort: Effort,
+        compressor: &mut dyn Compressor,
+    ) -> Result<Encoded, CodecError> {
         let (mut timing, mut stored) = (Timing::ByPrevious, Vec::new());
         let filter = if self.is_opaque { Vec::new() } else { sensors::filter(&self.names) };
         streams::put_bytes(&mut stored, &filter);
         for (number, plain) in self.out.iter().enumerate() {
-            let mut stream = streams::compress(plain, compressor)?;
+            let mut stream = streams::compress(plain, effort, compressor)?;
             if number == TIMES {
-                let other = streams::compress(&self.by_interval, compressor)?;
+                let other = streams::compress(&self.by_interval, effort, compressor)?;
                 if other.len() < stream.len() {
                     (timing, stream) = (Timing::ByInterval, other);
                 }
             }
             stored.extend_from_slice(&stream);
         }
-        Ok((timing, stored))
+        Ok(Encoded { timing, stored })
     }
 }

@@ -104,7 +104,10 @@ impl Encoder {
     ) -> Option<usize> {
         self.template.clear();
         self.numbers.clear();
-        numbers::split(text, &mut self.template, &mut self.numbers);
+        match place.has_numbers {
+            true => numbers::split(text, &mut self.template, &mut self.numbers),
+            false => put_bytes(&mut self.template, text),
+        }
         let is_same = field.template.is_some_and(|it| self.templates[it].0 == self.template);
         let (number, form) = match field.template.filter(|_| is_same) {
             Some(number) => (number, SAME_TEMPLATE),

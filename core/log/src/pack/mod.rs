@@ -3,7 +3,7 @@
 //! A reading differs from its sensor's previous one in a few digits and a few seconds. So a pack
 //! stores each record as its difference from the previous one of its *series*, which is the records
 //! with the same key and MQTT topic. Differences of one kind form a stream, and each stream is
-//! compressed by itself.
+//! compressed by itself. For batches that this does not suit, see `choice`.
 //!
 //! ```text
 //! at  bytes  field
@@ -28,6 +28,7 @@
 //!
 //! The driver calls [`pack`] and [`unpack`] for the log, since they take milliseconds.
 
+mod choice;
 mod decode;
 mod encode;
 mod fields;
@@ -61,10 +62,24 @@ const CHECKED_FROM: usize = 21;
 
 /// The compression of the streams: zstd in a gateway.
 pub trait Compressor {
-    /// Returns `None` for lack of memory.
-    fn compress(&mut self, plain: &[u8]) -> Option<Vec<u8>>;
+    /// Returns `None` if the result would have about `bytes_max` bytes or more, and may stop as
+    /// soon as that is certain.
+    fn compress(
+        &mut self,
+        plain: &[u8],
+        effort: Effort,
+        bytes_max: usize,
+    ) -> Result<Option<Vec<u8>>, CodecError>;
 
+    /// `stored` may be several results of [`Compressor::compress`] in a row.
     fn decompress(&mut self, stored: &[u8], plain_bytes: usize) -> Result<Vec<u8>, CodecError>;
+}
+
+/// The time and memory that a [`Compressor`] may spend on a smaller result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Effort {
+    Quick,
+    Thorough,
 }
 
 /// The fields after a pack's batch header. They tell packs of one partition apart.
@@ -97,8 +112,7 @@ pub fn starts_with_pack(bytes: &[u8]) -> bool {
 pub fn pack(batches: &[u8], compressor: &mut dyn Compressor) -> IoResult {
     let mut verified = || {
         let pack = build(batches, compressor)?;
-        let is_worth = pack.len() <= batches.len() / 4 * 3;
-        let is_right = is_worth && expand(&pack, None, compressor)? == batches;
+        let is_right = is_worth(pack.len(), batches) && expand(&pack, None, compressor)? == batches;
         if is_right { Ok(pack) } else { Err(CodecError::Invalid) }
     };
     io_result(verified())
@@ -165,6 +179,10 @@ fn io_result(result: Result<Vec<u8>, CodecError>) -> IoResult {
     }
 }
 
+fn is_worth(pack_bytes: usize, batches: &[u8]) -> bool {
+    pack_bytes <= batches.len() / 4 * 3
+}
+
 fn build(batches: &[u8], compressor: &mut dyn Compressor) -> Result<Vec<u8>, CodecError> {
     let first = Header::parse(batches).map_err(|_| CodecError::Invalid)?;
     let mut header = Header {
@@ -179,21 +197,19 @@ fn build(batches: &[u8], compressor: &mut dyn Compressor) -> Result<Vec<u8>, Cod
     if batches.len() > PLAIN_BYTES_MAX {
         return Err(CodecError::Invalid);
     }
-    let mut encoder = encode::Encoder::new(&first);
-    for (batch, bytes) in split(batches) {
-        encoder.batch(&batch, bytes);
+    for (batch, _) in split(batches) {
         let last = batch.last_offset().0.checked_sub(first.base_offset.0);
         header.last_offset_delta = last.and_then(|it| it.try_into().ok()).ok_or(Malformed)?;
         header.max_timestamp = header.max_timestamp.max(batch.max_timestamp);
         header.attributes |= batch.attributes & TRANSACTIONAL;
     }
-    let (timing, streams) = encoder.finish(compressor)?;
+    let encode::Encoded { timing, stored } = choice::smallest(batches, compressor)?;
     let mut pack = alloc::vec![0; HEADER_BYTES];
     pack.extend_from_slice(&[FORMAT, timing as u8]);
     pack.extend_from_slice(&first.base_offset.0.to_be_bytes());
     pack.extend_from_slice(&(batches.len() as u32).to_be_bytes());
     pack.extend_from_slice(&crc32c(batches).to_be_bytes());
-    pack.extend_from_slice(&streams);
+    pack.extend_from_slice(&stored);
     write_header(&header, &mut pack);
     Ok(pack)
 }

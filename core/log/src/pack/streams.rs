@@ -14,7 +14,7 @@
 //! | 8 to 11 | the numbers in keys and headers, by their position modulo 4 |
 //! | 12 to 27 | the numbers in values, by their position modulo 16 |
 
-use super::{Compressor, PLAIN_BYTES_MAX};
+use super::{Compressor, Effort, PLAIN_BYTES_MAX};
 use crate::api::CodecError;
 use alloc::borrow::Cow;
 use alloc::vec::Vec;
@@ -28,9 +28,12 @@ pub const BYTES: usize = 6;
 pub const FORMATS: usize = 7;
 pub const COUNT: usize = 28;
 
-pub const LABELS: Place = Place { forms: 3, numbers: 8, columns: 4, may_be_binary: false };
+pub const LABELS: Place =
+    Place { forms: 3, numbers: 8, columns: 4, may_be_binary: false, has_numbers: true };
 pub const KEYS: Place = Place { may_be_binary: true, ..LABELS };
-pub const VALUES: Place = Place { forms: 4, numbers: 12, columns: 16, may_be_binary: true };
+pub const VALUES: Place = Place { forms: 4, numbers: 12, columns: 16, ..KEYS };
+/// The decoder reads these as [`VALUES`].
+pub const LITERALS: Place = Place { may_be_binary: false, has_numbers: false, ..VALUES };
 
 /// The limit on the streams of a pack together. Batches whose streams exceed it are not packed.
 const TOTAL_BYTES_MAX: usize = 2 * PLAIN_BYTES_MAX;
@@ -49,6 +52,8 @@ pub struct Place {
     columns: usize,
     /// Headers are always treated as text, although they have lengths between their texts.
     pub may_be_binary: bool,
+    /// Whether the encoder takes the numbers out of a text, or leaves them in its template.
+    pub has_numbers: bool,
 }
 
 impl Place {
@@ -115,13 +120,17 @@ fn skip_varlongs(input: &mut SliceReader<'_>, mut count: usize) -> Result<(), Ma
 }
 
 /// Returns a stream as it is stored.
-pub fn compress(plain: &[u8], compressor: &mut dyn Compressor) -> Result<Vec<u8>, CodecError> {
+pub fn compress(
+    plain: &[u8],
+    effort: Effort,
+    compressor: &mut dyn Compressor,
+) -> Result<Vec<u8>, CodecError> {
     let mut out = Vec::new();
     put_varlong(&mut out, plain.len() as i64);
     if !plain.is_empty() {
         let is_long = plain.len() >= COMPRESSED_BYTES_MIN;
-        let compressed = is_long.then(|| compressor.compress(plain).ok_or(CodecError::NoMemory));
-        let compressed = compressed.transpose()?.filter(|it| it.len() < plain.len());
+        let compressed = is_long.then(|| compressor.compress(plain, effort, usize::MAX));
+        let compressed = compressed.transpose()?.flatten().filter(|it| it.len() < plain.len());
         put_bytes(&mut out, compressed.as_deref().unwrap_or(plain));
     }
     Ok(out)

@@ -83,6 +83,20 @@ fn readings(count: i64, key: impl Fn(i64) -> alloc::string::String) -> Vec<u8> {
     (0..count).flat_map(reading).collect()
 }
 
+/// Returns the packs of all encodings, whichever is the smallest.
+fn encodings(batches: &[u8]) -> [Vec<u8>; 3] {
+    let by_series = |values| encode::by_series(batches, values, Effort::Quick, &mut RunLengths);
+    let whole = encode::whole(batches, Effort::Quick, usize::MAX, &mut RunLengths).unwrap();
+    let all = [by_series(streams::VALUES).ok(), by_series(streams::LITERALS).ok(), whole];
+    let chosen = round_trip(batches);
+    all.map(Option::unwrap).map(|encode::Encoded { timing, stored }| {
+        let mut pack = [&chosen[..HEADER_BYTES + 18], &stored].concat();
+        pack[HEADER_BYTES + 1] = timing as u8;
+        write_header(&Header::parse(&chosen).unwrap(), &mut pack);
+        pack
+    })
+}
+
 fn round_trip(batches: &[u8]) -> Vec<u8> {
     let pack = build(batches, &mut RunLengths).unwrap();
     assert!(expand(&pack, None, &mut RunLengths).unwrap() == batches);
@@ -92,7 +106,10 @@ fn round_trip(batches: &[u8]) -> Vec<u8> {
 #[test]
 fn a_pack_gives_back_the_bytes_of_any_batches() {
     for seed in 0..500 {
-        round_trip(&random_batches(&mut Rng::new(seed)));
+        let batches = random_batches(&mut Rng::new(seed));
+        for pack in encodings(&batches) {
+            assert!(expand(&pack, None, &mut RunLengths).unwrap() == batches, "seed {seed}");
+        }
     }
 }
 
@@ -121,15 +138,16 @@ fn the_records_of_one_sensor_are_those_of_the_whole_pack() {
     let mut shortened = 0;
     for seed in 0..500 {
         let batches = random_batches(&mut Rng::new(seed));
-        let (pack, sensor) =
-            (round_trip(&batches), sensor_hash(TEXTS[seed as usize % 16].as_bytes()));
-        let (part, wanted) =
-            (expand(&pack, Some(sensor), &mut RunLengths).unwrap(), records_of(&batches, sensor));
-        assert_eq!(records_of(&part, sensor), wanted, "seed {seed}");
-        assert!(wanted.is_empty() || may_hold(&pack, sensor), "seed {seed}");
-        shortened += usize::from(part.len() < batches.len());
+        let sensor = sensor_hash(TEXTS[seed as usize % 16].as_bytes());
+        let wanted = records_of(&batches, sensor);
+        for pack in encodings(&batches) {
+            let part = expand(&pack, Some(sensor), &mut RunLengths).unwrap();
+            assert_eq!(records_of(&part, sensor), wanted, "seed {seed}");
+            assert!(wanted.is_empty() || may_hold(&pack, sensor), "seed {seed}");
+            shortened += usize::from(part.len() < batches.len());
+        }
     }
-    assert!(shortened > 10, "{shortened}");
+    assert!(shortened > 20, "{shortened}");
 }
 
 #[test]
@@ -189,8 +207,13 @@ fn a_damaged_pack_gives_an_error_or_the_right_batches() {
 fn batches_that_would_not_come_back_or_not_shrink_are_left_alone() {
     struct Lossy;
     impl Compressor for Lossy {
-        fn compress(&mut self, plain: &[u8]) -> Option<Vec<u8>> {
-            Some(vec![plain[0]])
+        fn compress(
+            &mut self,
+            plain: &[u8],
+            _: Effort,
+            _: usize,
+        ) -> Result<Option<Vec<u8>>, CodecError> {
+            Ok(Some(vec![plain[0]]))
         }
         fn decompress(&mut self, stored: &[u8], len: usize) -> Result<Vec<u8>, CodecError> {
             Ok(stored.repeat(len))
