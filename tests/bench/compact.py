@@ -2,9 +2,11 @@
 
 200 sensors report every 10 seconds, with up to 20 ms of jitter. Each reading is a batch of its own, with the key and
 the headers that the gateway gives it. The values drift and have noise. WEIR_BENCH_READINGS names a CSV file of real
-data for a further row: each line becomes one JSON reading with the line's numbers.
+data for a further row: each line becomes one JSON reading with the line's numbers. WEIR_BENCH_UPLINKS
+names a directory of ChirpStack's events, one in each JSON file, for another.
 """
 import csv
+import datetime
 import itertools
 import json
 import os
@@ -76,14 +78,23 @@ def generated(payload: Callable[[Sensor, int], bytes]) -> Iterator[Reading]:
 
 
 def recorded(path: str) -> Iterator[Reading]:
-    """Divides the lines of a file among 20 sensors, each of which reports a consecutive part of them."""
+    """Each sensor reports consecutive lines of a file. Their first lines are spread evenly over it."""
     with open(path, newline="") as file:
         names, *lines = csv.reader(file)
     payloads = [",".join(f'"{name}":{cell.strip()}' for name, cell in zip(names, line[-len(names):], strict=True)
                          if re.fullmatch(r"-?\d+(\.\d+)?", cell.strip())) for line in lines]
-    each, start = len(payloads) // 20, int(time.time() * 1000) - 86_400_000
-    for serial, (turn, number) in enumerate(itertools.product(range(each), range(20))):
-        yield f"building/room{number:02}", start + serial * 500, f"{{{payloads[number * each + turn]}}}".encode()
+    order = (payloads[(number * len(payloads) // SENSORS + turn) % len(payloads)]
+             for turn in itertools.count() for number in range(SENSORS))
+    return generated(lambda *_: f"{{{next(order)}}}".encode())
+
+
+def uplinks(path: str) -> Iterator[Reading]:
+    """Yields the events under a directory in the order of their times, as ChirpStack publishes them."""
+    events = [json.loads(file.read_bytes()) for file in pathlib.Path(path).rglob("*.json")]
+    for event in sorted(events, key=lambda it: it["time"]):
+        topic = "application/{applicationId}/device/{devEui}/event/up".format_map(event["deviceInfo"])
+        time_ms = int(datetime.datetime.fromisoformat(event["time"]).timestamp() * 1000)
+        yield topic, time_ms, json.dumps(event, separators=(",", ":")).encode()
 
 
 SHAPES = {"bare number": Sensor.number, "short JSON": Sensor.short_json, "Zigbee2MQTT": Sensor.zigbee,
@@ -154,7 +165,7 @@ def nats(folder: pathlib.Path, readings: list[Reading]) -> float:
                     raise RuntimeError(reply.decode())
 
             server.sendall(b'CONNECT {"verbose":false}\r\nSUB reply 1\r\n')
-            stream = {"name": "S", "subjects": ["plant.>", "building.>"], "compression": "s2", "max_bytes": 1 << 30}
+            stream = {"name": "S", "subjects": ["plant.>", "application.>"], "compression": "s2", "max_bytes": 1 << 30}
             call("$JS.API.STREAM.CREATE.S", json.dumps(stream).encode())
             # Each message has 30 bytes of framing, and a block 8 MiB.
             count = (8 << 20) * len(readings) // sum(30 + len(topic) + len(payload) for topic, _, payload in readings)
@@ -191,6 +202,8 @@ def measure(centre: Kafka) -> dict[str, dict[str, float]]:
     shapes, rows = {name: generated(payload) for name, payload in SHAPES.items()}, {}
     if path := os.environ.get("WEIR_BENCH_READINGS"):
         shapes[pathlib.Path(path).name] = recorded(path)
+    if path := os.environ.get("WEIR_BENCH_UPLINKS"):
+        shapes["ChirpStack uplinks"] = uplinks(path)
     for name, source in shapes.items():
         readings = list(source)
         batches, folder = [batch(*reading) for reading in readings], centre.folder.parent / "compact"
