@@ -123,7 +123,9 @@ fn influxdb_stores_what_it_can_over_tls() {
         )
         + "[[mqtt.rule]]\nfilter = 'plant/#'\ntopic = 'u'\n";
     let url = format!("{server}/query?db=plant&epoch=ms");
-    query(&url, "POST", "q=CREATE DATABASE plant", "results");
+    // Each shard has its own field types, and `SELECT *` shows only one of them. By default a shard
+    // begins every Monday, which would split the day.
+    query(&url, "POST", "q=CREATE DATABASE plant WITH SHARD DURATION 5200w", "results");
     let (gateway, client) = start(gateway.config(&config).env("INFLUX_TOKEN", "unused"), 1);
     let sent = day::send(&gateway, &client, &["influx1", "old"]);
     let [stored, old] = ["readings", "old"].map(|name| {
