@@ -1,7 +1,7 @@
 //! The file system and the disk that hold a directory.
 
 use super::board::read;
-use super::report::Fact;
+use super::report::{Check, Fact};
 use crate::storage::{DeviceKind, Medium, disk_of};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -89,6 +89,16 @@ impl Card {
 
     pub fn is_memory(&self) -> bool {
         self.mount.as_ref().is_some_and(|it| ["tmpfs", "ramfs", "rootfs"].contains(&&*it.kind))
+    }
+
+    /// Withholds the OK from a timing that did not include the card's flushes.
+    pub fn qualify(&self, timing: Check) -> Check {
+        let skips_flushes =
+            self.no_flush_option().is_some() && self.has_write_cache() != Some(false);
+        match self.is_memory() || skips_flushes {
+            true => timing.unproven("This was measured without flushes that reach a card."),
+            false => timing,
+        }
     }
 
     /// Returns the mount option that turns flushes off, if one is set.

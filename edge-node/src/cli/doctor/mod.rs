@@ -43,7 +43,8 @@ pub fn command(args: &DoctorArgs) -> Outcome {
             "cannot find the directory {given}: name one on the card with --data"
         ))
     })?;
-    let (board, card, mut heat) = (Board::new(Path::new("/")), Card::of(&data), Heat::default());
+    let (board, card) = (Board::new(Path::new("/")), Card::of(&data));
+    let mut heat = Heat::of(&board);
     give_way(&data);
     let measured = connect::run(measure(args, &data, &card, &mut || heat.sample(&board)))?;
     let [flushes, flush_time, rate] = measured.unwrap_or_else(|error| {
@@ -97,7 +98,7 @@ async fn measure(
     print_notice(&format!("Loading a scratch gateway for {} s...\n", args.seconds));
     let rate = rate::measure(&directory, duration, args.write_max, under_load).await;
     let rate = rate.unwrap_or_else(|error| Check::new(Verdict::Failed, &error.to_string()));
-    Ok([flushes.durability(card), flushes.time(), rate])
+    Ok([flushes.durability(card), card.qualify(flushes.time()), card.qualify(rate)])
 }
 
 /// Removes the directories of checks that a power cut has ended. A running check locks its own.

@@ -44,6 +44,14 @@ impl Check {
         Check { advice, ..self }
     }
 
+    /// Turns an OK into unknown, for the reason that `advice` gives.
+    pub fn unproven(self, advice: &'static str) -> Check {
+        match self.verdict {
+            Verdict::Ok => Check { verdict: Verdict::Unknown, advice, ..self },
+            _ => self,
+        }
+    }
+
     /// Adds the fields of an object to the JSON form.
     pub fn figures(self, figures: Value) -> Check {
         Check { figures, ..self }

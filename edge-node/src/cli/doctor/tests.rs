@@ -72,7 +72,8 @@ fn only_an_active_hardware_watchdog_is_ok() {
         ("a/dev=247:0", "unknown"),
         ("a/state=inactive", "warning"),
         ("a/state=active;a/identity=Software Watchdog", "warning"),
-        ("a/state=inactive;b/state=active;b/timeout=14", "ok"),
+        ("a/state=active", "unknown"),
+        ("a/state=inactive;b/state=active;b/identity=Broadcom BCM2835 Watchdog timer", "ok"),
     ] {
         let root = tree("sys/class/watchdog", files);
         assert_eq!(Board::new(root.path()).watchdog().json()["verdict"], verdict, "{files}");
@@ -107,6 +108,37 @@ fn a_moment_of_heat_or_low_voltage_is_remembered() {
             heat.sample(&Board::new(tree("sys/class", files).path()));
         }
         assert_eq!(heat.check().json()["verdict"], verdict, "{files}");
+    }
+}
+
+#[test]
+fn a_raspberry_pi_is_not_ok_unless_its_voltage_was_measured() {
+    for (model, alarm, verdict, summary) in [
+        ("Raspberry Pi 4 Model B", "", "unknown", "the voltage was not measured"),
+        ("Raspberry Pi 4 Model B", "class/hwmon/a/in0_lcrit_alarm=0", "ok", "no under-voltage"),
+        ("Pine64 RockPro64", "", "ok", "the voltage was not measured"),
+    ] {
+        let files = format!("firmware/devicetree/base/model={model};class/thermal/a/temp=50000");
+        let root = tree("sys", &format!("{files};{alarm}"));
+        let board = Board::new(root.path());
+        let mut heat = Heat::of(&board);
+        heat.sample(&board);
+        let check = heat.check().json();
+        assert_eq!(check["verdict"], verdict, "{model} {alarm}");
+        assert!(check["summary"].as_str().unwrap().ends_with(summary), "{check}");
+    }
+}
+
+#[test]
+fn a_timing_without_real_flushes_is_not_ok() {
+    for (mount, timing, verdict) in [
+        ("ext4 rw", Verdict::Ok, "ok"),
+        ("tmpfs rw", Verdict::Ok, "unknown"),
+        ("ext4 rw,nobarrier", Verdict::Ok, "unknown"),
+        ("tmpfs rw", Verdict::Failed, "failed"),
+    ] {
+        let card = Card::new(Mount::find(&format!("a / {mount} 0 0"), Path::new("/weir")), None);
+        assert_eq!(card.qualify(Check::new(timing, "")).json()["verdict"], verdict, "{mount}");
     }
 }
 
