@@ -5,7 +5,7 @@
 //! | stopped, or failed to start | `running` is false | none |
 //! | crashed | its last words | a crash |
 //! | ran out of memory | the kernel's count of OOM kills has risen, or `memory_full` | a crash |
-//! | hung the board | another boot id, and the watchdog reports a reset | a crash |
+//! | hung the board | another boot id, and the watchdog or the loader reports a reset | a crash |
 //! | lost power | another boot id | none |
 //! | was killed | none of these | a kill |
 //!
@@ -15,6 +15,7 @@
 
 use serde::{Deserialize, Serialize};
 use std::fs;
+use std::path::Path;
 
 pub const VERSION: u32 = 1;
 /// This many crashes in a row cause safe mode.
@@ -62,17 +63,32 @@ pub enum Ending {
 
 impl Kernel {
     pub fn read() -> Kernel {
-        const WDIOF_CARDRESET: u32 = 0x20;
         let read = |path| fs::read_to_string(path).unwrap_or_default();
         let counters = read("/proc/vmstat");
         let oom_kills = counters.lines().find_map(|line| line.strip_prefix("oom_kill "));
-        let boot_status = read("/sys/class/watchdog/watchdog0/bootstatus").trim().parse::<u32>();
         Kernel {
             boot_id: read("/proc/sys/kernel/random/boot_id").trim().into(),
             oom_kills: oom_kills.and_then(|count| count.parse().ok()),
-            was_reset_by_watchdog: boot_status.is_ok_and(|flags| flags & WDIOF_CARDRESET != 0),
+            was_reset_by_watchdog: was_reset_by_watchdog(Path::new("/sys")),
         }
     }
+}
+
+/// Reads the cause of the last reset from the watchdog's driver, or from a Raspberry Pi's loader.
+///
+/// Linux's `bcm2835_wdt` never reports a reset, but the loader copies the register `PM_RSTS` into
+/// the device tree. It reads 0x1000 after a power cut, and has the bit `HADWRF` after a watchdog
+/// reset (raspberrypi/linux, issues 932 and 1586). A reboot sets that bit too, but an orderly one
+/// stops the gateway first. A Pi 4 may reset itself once more, which looks like a power cut (issue
+/// 4527 there).
+pub fn was_reset_by_watchdog(sys: &Path) -> bool {
+    const WDIOF_CARDRESET: u32 = 0x20;
+    const HADWRF: u32 = 0x20;
+    let driver = fs::read_to_string(sys.join("class/watchdog/watchdog0/bootstatus"));
+    let loader = fs::read(sys.join("firmware/devicetree/base/chosen/bootloader/rsts"));
+    let flags = driver.ok().and_then(|text| text.trim().parse::<u32>().ok());
+    let register = loader.ok().and_then(|cell| cell.try_into().ok()).map(u32::from_be_bytes);
+    flags.is_some_and(|it| it & WDIOF_CARDRESET != 0) || register.is_some_and(|it| it & HADWRF != 0)
 }
 
 impl Record {

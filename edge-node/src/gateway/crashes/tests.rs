@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::file::Paths;
-use super::record::{Ending, Kernel, Record};
+use super::record::{Ending, Kernel, Record, was_reset_by_watchdog};
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
@@ -92,6 +92,24 @@ fn paths(name: &str) -> (PathBuf, Paths) {
     fs::create_dir_all(directory.join("data")).unwrap();
     let paths = Paths { card: directory.join("data/runs"), memory: directory.join("memory") };
     (directory, paths)
+}
+
+#[test]
+fn a_watchdog_reset_is_read_from_the_driver_or_from_the_loader_of_a_raspberry_pi() {
+    let (sys, _) = paths("reset");
+    assert!(!was_reset_by_watchdog(&sys));
+    let write = |directory: &str, name: &str, bytes: &[u8]| {
+        fs::create_dir_all(sys.join(directory)).unwrap();
+        fs::write(sys.join(directory).join(name), bytes).unwrap();
+    };
+    for (status, register, expected) in
+        [("0\n", 0x1000_u32, false), ("0\n", 0x20, true), ("0\n", 0x1020, true), ("32\n", 0, true)]
+    {
+        write("class/watchdog/watchdog0", "bootstatus", status.as_bytes());
+        write("firmware/devicetree/base/chosen/bootloader", "rsts", &register.to_be_bytes());
+        assert_eq!(was_reset_by_watchdog(&sys), expected, "{status} {register:#x}");
+    }
+    fs::remove_dir_all(sys).unwrap();
 }
 
 #[test]
