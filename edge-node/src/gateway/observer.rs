@@ -12,7 +12,7 @@ use crate::status::health::{self, Reported};
 use crate::status::losses::LossLog;
 use crate::status::readiness::{Readiness, Verdict};
 use crate::status::{ClockOffset, RelayedLink, Status, excerpt};
-use crate::tls::Expiries;
+use crate::tls::{Expiries, system_ca_age_seconds};
 use log::info;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,6 +20,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Instant;
 use weir_mirror::fleet;
 use weir_net::runtime::lock;
+use weir_net::tls::client::SYSTEM_CA;
 use weir_protocol::local::Standing;
 
 pub struct Observer {
@@ -155,6 +156,7 @@ impl Observer {
             schemas,
             fleet: config.fleet.as_ref().map(|settings| self.fleet.snapshot(settings)),
             certificates: self.expiries.of(config),
+            system_ca_age_seconds: system_ca_age_seconds(config, Path::new(SYSTEM_CA)),
             safe_mode: self.bridge.safe_mode_status(),
             memory_budget: self.bridge.budget_status(),
             memory_shortfall: config.footprint().shortfall(),

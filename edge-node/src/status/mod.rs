@@ -71,6 +71,8 @@ pub struct Status {
     /// `None` unless the site has a name.
     pub fleet: Option<weir_mirror::fleet::Status>,
     pub certificates: Vec<crate::tls::Expiry>,
+    /// The time since the system's CAs were updated; `None` unless a mirror trusts them.
+    pub system_ca_age_seconds: Option<u64>,
     /// `None` unless the gateway runs in safe mode.
     pub safe_mode: Option<SafeMode>,
     /// `None` if the gateway runs a release that has no memory budget.

@@ -2,14 +2,17 @@
 //!
 //! A certificate file expires with its earliest certificate, since the entire chain must be valid.
 //! A CA file expires with its latest, since it holds the old and the new CA during a changeover.
-//! Generated certificates and the system's CAs are ignored.
+//! Generated certificates are ignored. For the system's CAs, the age of their file counts: some of
+//! them are always about to expire, and the danger is a new one that the file lacks.
 
 use super::{Stamp, stamp};
 use crate::config::Config;
 use serde::{Deserialize, Serialize};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use weir_admin::text::moment::Moment;
+use weir_client::Sasl;
 use weir_net::runtime::lock;
 use weir_net::tls::client::ClientTls;
 use weir_net::tls::{Certificate, files};
@@ -75,4 +78,19 @@ impl Expiries {
         cache.push(Cached { path: path.into(), stamp, ends_ms: ends_ms.clone() });
         ends_ms
     }
+}
+
+/// Returns the seconds since the system's CA file was written, if a mirror depends on it. Only a
+/// mirror's link can bring an update, so other clients can be repaired after they have failed.
+pub fn system_ca_age_seconds(config: &Config, file: &Path) -> Option<u64> {
+    /// The start of the year 2000. Some reproducible builds date every file to 1970.
+    const PLAUSIBLE_SECONDS: i64 = 946_684_800;
+    config.mirrors.iter().find(|route| {
+        let provider =
+            matches!(&route.sasl, Some(Sasl::OAuth(it)) if it.url.is_https() && it.ca.is_none());
+        provider || route.tls.as_ref().is_some_and(|tls| tls.ca.is_none())
+    })?;
+    let written =
+        Some(std::fs::metadata(file).ok()?.mtime()).filter(|it| *it >= PLAUSIBLE_SECONDS)?;
+    (Moment::now().0 / 1_000 - written).try_into().ok()
 }

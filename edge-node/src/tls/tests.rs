@@ -162,3 +162,28 @@ fn an_unusable_file_is_reported_with_the_cause() {
     let missing = files::identity(Path::new("/nonexistent/server.pem"), None).unwrap_err();
     assert!(missing.contains("cannot read /nonexistent/server.pem"), "{missing}");
 }
+
+#[test]
+fn the_age_of_the_system_cas_counts_only_while_a_mirror_trusts_them() {
+    let directory = Directory::new("system-cas");
+    let ca = rcgen::generate_simple_self_signed(names(&["ca"])).unwrap().cert.pem();
+    let (cas, secret) = (directory.write("cas.pem", ca), directory.write("secret", "secret"));
+    let days = |keys: &str, written: std::time::SystemTime| {
+        let text =
+            format!("[[mirror]]\nname = 'a'\nbootstrap = ['a:9093']\ntopics = ['a']\n{keys}");
+        let file = directory.write("weir.toml", text);
+        let config = crate::config::load(Some(&file), std::iter::empty(), &[]).unwrap();
+        fs::File::open(&cas).unwrap().set_modified(written).unwrap();
+        system_ca_age_seconds(&config, &cas).map(|seconds| seconds / 86_400)
+    };
+    let old = std::time::SystemTime::now() - std::time::Duration::from_secs(1_200 * 86_400 + 60);
+    let own = format!("tls = true\nca = '{}'\n", cas.display());
+    let token = format!(
+        "{own}sasl = 'OAUTHBEARER'\noauth_url = 'https://a/token'\nusername = 'a'\n\
+         password_file = '{}'",
+        secret.display()
+    );
+    let ages = ["", &own, "tls = true", &token].map(|keys| days(keys, old));
+    assert_eq!(ages, [None, None, Some(1_200), Some(1_200)]);
+    assert_eq!(days("tls = true", std::time::UNIX_EPOCH), None);
+}

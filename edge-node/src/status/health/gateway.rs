@@ -10,6 +10,9 @@ use weir_core::node::Phase;
 
 /// A certificate that expires sooner than this is reported. Let's Encrypt renews earlier.
 const EXPIRY_WARNING_SECONDS: i64 = 21 * 86_400;
+/// The system's CAs are reported at this age, and again each year. Debian releases every two years.
+const SYSTEM_CA_YEARS_MAX: u64 = 3;
+const YEAR_SECONDS: u64 = 365 * 86_400;
 /// A lack of memory is reported until this long after the last refusal. Refused work tries again
 /// sooner, so the warning does not flap.
 const MEMORY_SHORT_MS: u64 = 60_000;
@@ -20,6 +23,7 @@ impl Findings {
         self.safe_mode(status);
         self.memory(status);
         self.clock(status);
+        self.system_cas(status);
         for expiry in &status.certificates {
             self.about(Kind::Certificate, &expiry.name).certificate(expiry);
         }
@@ -96,6 +100,19 @@ impl Findings {
         }
     }
 
+    fn system_cas(&mut self, status: &Status) {
+        let years = status.system_ca_age_seconds.unwrap_or(0) / YEAR_SECONDS;
+        if years >= SYSTEM_CA_YEARS_MAX {
+            let summary = format!(
+                "The system's CA certificates are {years} years old. A mirror will lose its link \
+                 if the centre moves to a newer CA."
+            );
+            let advice = "Update the card's system or the package ca-certificates, or acknowledge \
+                          this.";
+            self.episode("OLD CA CERTIFICATES", years, summary, advice);
+        }
+    }
+
     fn certificate(&mut self, Expiry { name, expires_in_seconds, .. }: &Expiry) {
         let advice = "Replace the file; no restart is needed.";
         let time = format_age(Duration::from_secs(expires_in_seconds.unsigned_abs()));
@@ -122,5 +139,15 @@ mod tests {
             problems(&status).iter().any(|problem| problem.label == "MEMORY SHORT")
         };
         assert_eq!([None, Some(59_000), Some(60_000)].map(warns), [false, true, false]);
+    }
+
+    #[test]
+    fn system_cas_are_reported_from_an_age_of_three_years() {
+        let warns = |days: Option<u64>| {
+            let system_ca_age_seconds = days.map(|days| days * 86_400);
+            let found = problems(&Status { system_ca_age_seconds, ..Status::default() });
+            found.iter().any(|it| it.label == "OLD CA CERTIFICATES" && it.is_acknowledgeable)
+        };
+        assert_eq!([None, Some(1_094), Some(1_095)].map(warns), [false, false, true]);
     }
 }
