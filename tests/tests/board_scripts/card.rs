@@ -28,7 +28,16 @@ impl Card {
             for entry in fs::read_dir(source.join(&directory[1..])).unwrap() {
                 let path = entry.unwrap().path();
                 let mut text = fs::read_to_string(&path).unwrap();
-                for place in [SCRIPTS, "/run/", "/etc/", "/boot/", "/var/", "/proc/", "/sys/bus"] {
+                for place in [
+                    SCRIPTS,
+                    "/run/",
+                    "/etc/",
+                    "/boot/",
+                    "/var/",
+                    "/proc/",
+                    "/sys/bus",
+                    "/sys/class/net",
+                ] {
                     text = text.replace(place, &format!("@SCRATCH@{place}"));
                 }
                 let text = text
@@ -41,7 +50,11 @@ impl Card {
                 card.write(&format!("{}/{name}", &directory[1..]), text);
             }
         }
-        for name in ["etc/keepalived/weir.conf", "etc/keepalived/weir-ready"] {
+        for name in [
+            "etc/keepalived/weir.conf",
+            "etc/keepalived/weir-ready",
+            "etc/systemd/network/45-tethered.network",
+        ] {
             card.write(name, fs::read(source.join(name)).unwrap());
         }
         card.write("etc/machine-id", "0123456789abcdef\n");

@@ -273,6 +273,7 @@ fn a_remote_station_gets_its_address_servers_modem_and_clock() {
     assert_eq!(card.setup("clock_module static_addresses servers modem"), "");
     let network = card.read("run/systemd/network/40-static.network");
     assert_has(&network, &["Address=192.168.1.7/24\n", "Gateway=192.168.1.1\n"]);
+    assert_has(&network, &["Driver=!cdc_ether cdc_ncm rndis_host huawei_cdc_ncm ipheth\n"]);
     assert_has(&card.read("run/systemd/resolved.conf.d/servers.conf"), &["192.168.1.1  fd00::1"]);
     assert_has(&card.read("run/systemd/timesyncd.conf.d/servers.conf"), &["NTP=time.example\n"]);
     assert_has(&card.read("run/systemctl"), &["start weir-gateway-modem"]);
@@ -281,6 +282,20 @@ fn a_remote_station_gets_its_address_servers_modem_and_clock() {
     card.write(clock, "946684800\n");
     assert_has(&card.setup("clock_module"), &["replace its battery"]);
     assert_ne!(card.read("set-clock"), "-s @946684800\n");
+}
+
+/// systemd-networkd uses the first file that matches a port, in the order of their names.
+#[test]
+fn a_usb_stick_carries_traffic_only_after_the_wired_port_and_wifi() {
+    let directory = root().join("boards/gateway/root/etc/systemd/network");
+    let mut files: Vec<_> = fs::read_dir(directory).unwrap().map(|it| it.unwrap().path()).collect();
+    files.sort();
+    let expected = [("Driver=cdc_ether ", 700), ("Type=ether", 100), ("Type=wlan", 600)];
+    assert_eq!(files.len(), expected.len());
+    for (file, (port, metric)) in files.iter().zip(expected) {
+        let routes = ["DHCPv4", "IPv6AcceptRA"].map(|it| format!("[{it}]\nRouteMetric={metric}\n"));
+        assert_has(&fs::read_to_string(file).unwrap(), &[port, &routes[0], &routes[1]]);
+    }
 }
 
 #[test]
