@@ -40,8 +40,9 @@ def check_sbom(file: Path) -> None:
     debian = [url for url in urls if url.type == "deb"]
     sources = {url.qualifiers["upstream"].split("@")[0] for url in debian}
     assert ("glibc" in sources) == (file.suffix != ".deb"), sources
-    for source in ["linux", "raspi-firmware", "busybox"]:
+    for source in ["linux", "busybox"]:
         assert (source in sources) == (file.suffix == ".xz"), source
+    assert ("raspi-firmware" in sources) == (file.suffix in [".xz", ".system"]), sources
     if file.suffix == ".xz":
         listed = file.with_suffix("").with_suffix(".packages").read_text().splitlines()
         assert {f"{url.name} {url.version}" for url in debian} == set(listed)

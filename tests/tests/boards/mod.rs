@@ -3,6 +3,8 @@
 //! These tests boot a tiny image with Debian's arm64 kernel, busybox and Weir, whose only disk is
 //! the log. `board_image` tests the image that users get.
 
+mod check;
+
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -110,7 +112,7 @@ const SETTINGS: [&str; 21] = [
     "architecture",
     "kernel",
     "compatible",
-    "device_trees",
+    "models",
     "firmware",
     "modules",
     "partition_table",
@@ -252,6 +254,7 @@ fn what_is_wrong_with_an_order_for_an_image_is_said_before_anything_is_fetched()
     let site = ["--voters", "1@gw1:9093", "--node-id", "1", "--mirror", "kafka:9092"];
     refused(&mut with(&site), "--voters requires --site-secret");
     refused(with(&site).args(["--site-secret", file]), "--site is missing");
+    refused(&mut with(&["--firmware", file]), "there is no directory");
     refused(&mut with(&["--colour", "red"]), "there is no option --colour");
     // A machine without mtools.
     let bin = folder.join("bin");
