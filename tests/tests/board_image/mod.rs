@@ -69,6 +69,8 @@ impl Parts {
         image.arg("--out").arg(&out).args(args).env("WEIR_BOARDS_CACHE", boards_cache());
         let made = tools::run_for(&mut image, Duration::from_secs(2_400));
         assert_eq!(made.code, Some(0), "{}", made.stderr);
+        // A fault of a board other than the Pi 3 would only be printed.
+        assert!(made.stderr.contains("firmware of 11 boards"), "{}", made.stderr);
         say(&made.stderr);
         out
     }
@@ -114,7 +116,9 @@ fn the_same_inputs_give_the_same_bytes_and_none_of_them_is_a_key() {
     tools::run(Command::new("cmp").arg(first).arg(parts.image("again.img", &[]))).success();
     let squashfs = boards_cache().join("root.squashfs");
     let list = tools::run(Command::new("unsquashfs").arg("-lls").arg(&squashfs)).success();
-    assert!(list.contains("/usr/bin/weir"), "{list}");
+    for file in ["/usr/bin/weir", "/usr/sbin/iw", "/70-wireless.rules", "/brcmfmac43456-sdio.bin"] {
+        assert!(list.contains(file), "{file} is missing");
+    }
     let key = list.lines().find(|line| line.contains("ssh_host_") && line.contains("_key"));
     assert_eq!(key, None, "a host key is the same on every card");
     let cat = |file| tools::run(Command::new("unsquashfs").arg("-cat").arg(&squashfs).arg(file));
@@ -344,6 +348,7 @@ fn it_runs_as_it_was_made(parts: &Parts, guest: &Guest) {
     for part in ["squashfs ro,", "\noverlay\n", "No such file", "\n14s\n"] {
         assert!(system.contains(part), "{part}:\n{system}");
     }
+    assert_eq!(parts.ask(guest, "systemctl is-active weir-gateway-ports"), "active\n");
     let orders = parts.ask(guest, "cat /run/gateway/weir.env /run/gateway/weir.toml");
     assert!(orders.contains("WEIR_NODE_ID=7\n"), "{orders}");
     assert!(orders.contains("bootstrap = [\"central.example:9092\"]"), "{orders}");
@@ -373,7 +378,7 @@ fn a_broken_configuration_is_named_by_a_gateway_that_is_reachable_all_the_same()
     assert_own_key(&guest.console());
     let report = parts.ask(&guest, "cat /run/gateway/report; date +%Y; ss -ltn");
     assert!(report.contains("listen_to"), "{report}");
-    assert!(report.contains("closed:"), "{report}");
+    assert!(report.contains("closed:") && report.contains("no radio was found"), "{report}");
     // The clock of this board began in 1970.
     assert!(!report.contains("\n19"), "{report}");
     assert!(!report.contains("0.0.0.0:9092"), "{report}");

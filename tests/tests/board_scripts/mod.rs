@@ -3,6 +3,7 @@
 mod card;
 mod floating;
 mod modem;
+mod ports;
 mod update;
 
 use card::{Card, assert_has, utf16};
