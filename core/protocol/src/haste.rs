@@ -21,6 +21,10 @@ pub const TAGGED_BYTES_MAX: usize = 5 + NAME_BYTES_MAX;
 /// A shorter wait for an acknowledgement says nothing about a client.
 const DELAY_MIN_MS: u32 = 30;
 
+/// After such a wait despite hurrying, as under a flush cap, only a prompt request shows that the
+/// client was waiting.
+const FUTILE_MS: u32 = 100;
+
 /// A client is not held back if it pauses for this long, or for so many times its wait.
 const PAUSE_MAX_MS: u32 = 2_000;
 const PAUSE_FACTOR: u32 = 8;
@@ -78,8 +82,9 @@ impl Haste {
 /// | new | its first request | in a run, with a window of one, for two seconds |
 /// | patient | a round with a long wait and a short pause | in a run, unless it is resting |
 /// | resting | enough such rounds, or two prompt ones in a row | in a run |
-/// | in a run | it has its window in flight | the same; the request is hurried |
+/// | in a run | it has its window in flight | in a run; the request is hurried |
 /// | in a run | the pause has grown by half the former wait | patient; resting if that was soon |
+/// | in a run | a long wait, and no prompt request after it | likewise |
 /// | in a run | the run's time is over | patient, to test it again |
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Pacing {
@@ -90,6 +95,8 @@ pub struct Pacing {
     in_flight: u16,
     /// The number in flight at which the client stopped sending, or 0 outside a run.
     window: u16,
+    /// The time between the last two requests, if no acknowledgement came between them.
+    gap_ms: u16,
     pause_max_ms: u16,
     resting_rounds: u16,
     run_rounds: u8,
@@ -112,6 +119,9 @@ impl Pacing {
         if core::mem::take(&mut self.is_answered) {
             let wait = self.answered_at.wrapping_sub(self.asked_at);
             self.end_round(now, wait, now.wrapping_sub(self.answered_at));
+            self.gap_ms = 0;
+        } else if self.in_flight > 0 {
+            self.gap_ms = now.wrapping_sub(self.asked_at).min(u16::MAX.into()) as u16;
         }
         (self.asked_at, self.in_flight) = (now, in_flight.clamp(1, u16::MAX.into()) as u16);
         self.is_held_back()
@@ -127,11 +137,12 @@ impl Pacing {
     }
 
     fn end_round(&mut self, now: u32, wait: u32, pause: u32) {
-        let is_suspect =
-            wait >= DELAY_MIN_MS && pause < PAUSE_MAX_MS.min(wait.saturating_mul(PAUSE_FACTOR));
+        let has_stopped = wait >= DELAY_MIN_MS.max(2 * u32::from(self.gap_ms));
+        let is_suspect = has_stopped && pause < PAUSE_MAX_MS.min(wait.saturating_mul(PAUSE_FACTOR));
         let is_prompt = is_suspect && pause < wait / PAUSE_FACTOR;
         let was_prompt = core::mem::replace(&mut self.was_prompt, is_prompt);
-        if self.window > 0 && pause > self.pause_max_ms.into() {
+        let is_futile = wait >= FUTILE_MS && !is_prompt;
+        if self.window > 0 && (pause > self.pause_max_ms.into() || is_futile) {
             let is_vain = self.run_rounds < ROUNDS_MIN;
             self.end_run(if is_vain { self.score.min(0) - 1 } else { self.score.max(0) });
         } else if self.window > 0 {
@@ -227,10 +238,8 @@ mod tests {
             let random = || (1..).find(|_| rng.below(period.into()) == 0).unwrap_or(0);
             let (_, flushes) = play(usize::MAX, false, random);
             // A window that is wrongly assumed is about what the client sends between two flushes.
-            assert!(
-                flushes < if period < 200 { 1.0 } else { 0.15 },
-                "every {period} ms on average: {flushes}"
-            );
+            let flushes_max = if period < 200 { 1.0 } else { 0.2 };
+            assert!(flushes < flushes_max, "every {period} ms on average: {flushes}");
         }
     }
 }

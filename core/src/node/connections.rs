@@ -13,7 +13,9 @@ use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::String;
 use weir_protocol::auth::{Authorizer, Principal};
-use weir_protocol::client_ids::{MQTT_CLIENT_ID, QUERY_CLIENT_ID};
+use weir_protocol::client_ids::{
+    MIRROR_CLIENT_ID, MQTT_CLIENT_ID, QUERY_CLIENT_ID, SINK_CLIENT_ID,
+};
 use weir_protocol::haste::Pacing;
 use weir_protocol::types::{ConnId, Time};
 use weir_protocol::wire::ApiKey;
@@ -167,6 +169,11 @@ impl Connections {
             connection.identity.principal == Principal::Gateway
                 && connection.client_id != MQTT_CLIENT_ID
         })
+    }
+
+    pub fn measures_lag(&self, conn: ConnId) -> bool {
+        let client_id = self.get(conn).map(|connection| connection.client_id.as_str());
+        matches!(client_id, Some(MIRROR_CLIENT_ID | SINK_CLIENT_ID)) && self.is_background(conn)
     }
 
     pub fn is_for_queries(&self, conn: ConnId) -> bool {

@@ -5,6 +5,7 @@
 //! | the MQTT broker's readings and sessions | if its request [says so](Haste) |
 //! | Produce, OffsetCommit | if the client is [held back](weir_protocol::haste::Pacing) |
 //! | Produce | also in a transaction, or if a downlink is waiting to pass it to a device |
+//! | any that an MQTT broker needs to read, to accept a subscription or a session | always |
 //! | a follower's copy | if its leader's write was |
 //! | metadata, group membership, transactions | always |
 //! | maintenance | never, but large commits do not wait |
@@ -130,6 +131,17 @@ impl Hurrying<'_> {
         let earlier: Vec<_> = earlier.filter(|it| numbers().all(|own| own != *it)).collect();
         self.flush(Some(caller), numbers().chain(earlier.iter().copied()));
         earlier
+    }
+
+    /// Hurries these partitions if a reader cannot see all their records yet.
+    pub fn for_reader(self, numbers: &[PartitionNumber]) {
+        let is_behind = |number: &PartitionNumber| {
+            let high_watermark = self.replicas.high_watermark(*number);
+            self.log.partition(*number).is_some_and(|view| high_watermark < view.log_end)
+        };
+        if numbers.iter().any(is_behind) {
+            self.flush(None, numbers.iter().copied());
+        }
     }
 
     /// Flushes what is pending without waiting for the budget, also on these partitions' followers.

@@ -24,10 +24,10 @@ use crate::metadata::Image;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use weir_log::Log;
-use weir_protocol::client_ids::{MIRROR_CLIENT_ID, SINK_CLIENT_ID};
 use weir_protocol::types::{ConnId, Nanos, Offset, PartitionNumber, Time, is_reserved};
 use weir_protocol::wire::AnyRequest;
 use weir_protocol::wire::fetch::{FetchRequest, FetchTopic};
+use weir_protocol::wire::list_offsets::ListOffsetsRequest;
 
 /// The default for `flash.flush_interval`.
 pub const FLUSH_INTERVAL: Nanos = Nanos(2_000_000_000);
@@ -55,6 +55,26 @@ impl Ends {
             log_end.is_none_or(|log_end| replicas.high_watermark(number) >= end.min(log_end))
         })
     }
+}
+
+/// The partitions whose log end an MQTT broker asks for. It will read up to there, while a device
+/// waits for its subscription or its session.
+fn awaited_ends(
+    connections: &Connections,
+    image: &Image,
+    caller: Caller,
+    request: &ListOffsetsRequest,
+) -> Vec<PartitionNumber> {
+    let is_awaited = request.replica_id == super::list_offsets::DEBUGGING_REPLICA_ID
+        && connections.is_for_devices(caller.conn);
+    let topics = request.topics.iter().filter(|_| is_awaited);
+    let numbers = topics.flat_map(|topic| {
+        topic
+            .partitions
+            .iter()
+            .filter_map(|it| image.topic(&topic.name)?.partition(it.partition_index))
+    });
+    numbers.collect()
 }
 
 fn is_durable(log: &Log, number: PartitionNumber, end: Offset) -> bool {
@@ -139,7 +159,7 @@ impl Node {
     ) -> Option<AnyRequest> {
         let number = |topic: &str, index| self.image.topic(topic)?.partition(index);
         let ends = match &request {
-            AnyRequest::ListOffsets(request) if !self.measures_lag(caller.conn) => {
+            AnyRequest::ListOffsets(request) if !self.connections.measures_lag(caller.conn) => {
                 self.lazy.ends_of(&mut request.topics.iter().flat_map(|topic| {
                     let requested = topic.partitions.iter();
                     let requested =
@@ -154,16 +174,15 @@ impl Node {
             }
             _ => None,
         };
+        ends.iter().for_each(|_| self.log.flush_by(now));
+        if let AnyRequest::ListOffsets(request) = &request {
+            let numbers = awaited_ends(&self.connections, &self.image, caller, request);
+            self.hurrying(now).for_reader(&numbers);
+            numbers.into_iter().for_each(|number| self.serve_parked(now, number));
+        }
         let Some(ends) = ends else { return Some(request) };
-        self.log.flush_by(now);
         self.lazy.held.push_back(Held { caller, request, ends, deadline: now + FLUSH_WAIT_MAX });
         None
-    }
-
-    fn measures_lag(&self, conn: ConnId) -> bool {
-        let client_id = self.connections.get(conn).map(|connection| connection.client_id.as_str());
-        matches!(client_id, Some(MIRROR_CLIENT_ID | SINK_CLIENT_ID))
-            && self.connections.is_background(conn)
     }
 
     /// Called after a commit: forgets the ends that it has made durable.

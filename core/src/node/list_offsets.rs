@@ -28,7 +28,7 @@ const EARLIEST_PENDING_UPLOAD: i64 = -6;
 
 /// The replica id that requests the leader's log end offset, replicated or not
 /// (`ListOffsetsRequest.DEBUGGING_REPLICA_ID` in Kafka).
-const DEBUGGING_REPLICA_ID: i32 = -2;
+pub(super) const DEBUGGING_REPLICA_ID: i32 = -2;
 
 /// The `isolation_level` that excludes records of open transactions.
 const READ_COMMITTED: i8 = 1;

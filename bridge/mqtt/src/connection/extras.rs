@@ -154,7 +154,7 @@ mod tests {
 
     #[test]
     fn a_connection_is_small_and_has_extras_only_while_it_needs_them() {
-        assert!(size_of::<Connection>() <= 312, "{} bytes", size_of::<Connection>());
+        assert!(size_of::<Connection>() <= 320, "{} bytes", size_of::<Connection>());
         let mut connection = Connection::new(Instant::now(), false, "".into());
         assert!(connection.take_input().is_empty() && connection.extras.existing().is_none());
         connection.buffer_input(vec![0x30]);

@@ -177,6 +177,9 @@ impl Hub {
             self.rounds.sync = match self.rounds.sync {
                 Sync::Idle if self.delivery.syncs().begin() => {
                     self.ingest.stop_waiting();
+                    if self.synced_partitions().iter().any(|it| self.ingest.has_pending(*it)) {
+                        self.ingest.hurry(&"".into());
+                    }
                     Sync::Announcing(self.synced_partitions().map(|it| self.ingest.pushed(it)))
                 }
                 Sync::Announcing(_) | Sync::ToQuery | Sync::Querying if self.is_isolated() => {

@@ -113,7 +113,7 @@ fn a_station_with_a_persistent_subscriber_keeps_a_card_of_32_gigabytes_for_ten_y
         station.pass(MS * 100_000);
         for (before, after) in before.into_iter().zip(station.programmed()) {
             let years = 16e12 / ((after - before) as f64 / 100.0) / weir_log::YEAR_SECONDS as f64;
-            assert!((10.0..13.0).contains(&years), "{years} with {gateways} gateways");
+            assert!((10.0..15.0).contains(&years), "{years} with {gateways} gateways");
         }
     }
 }

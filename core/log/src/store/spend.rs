@@ -14,7 +14,7 @@ const MOVES_COUNTED_MAX: usize = 2_048;
 
 /// A commit that no single client has hurried may wait this long. On a site, one cause makes
 /// several leaders write within milliseconds, and a replica would otherwise flush for each.
-const GATHER: Nanos = Nanos(20_000_000);
+const GATHER: Nanos = Nanos(10_000_000);
 
 /// A longer name is cut off.
 const NAME_CHARS_MAX: usize = 100;
@@ -33,7 +33,7 @@ impl Store {
     }
 
     pub fn hurry(&mut self, now: Time, client: &str) {
-        if self.is_limited() && self.writer.since.is_some() {
+        if self.is_limited() && self.writer.requested_at().is_some_and(|at| at <= now) {
             let (name, _) = self.writer.hurried.get_or_insert((String::new(), now));
             if name.is_empty() {
                 name.extend(client.chars().take(NAME_CHARS_MAX));
@@ -68,16 +68,24 @@ impl Store {
     }
 
     /// Charges a commit that has just been closed, after the cap or the budget made it `wait`.
-    pub(super) fn charge(&mut self, commit: &Commit, by: Option<String>, bytes: u64, wait: Nanos) {
+    pub(super) fn charge(
+        &mut self,
+        commit: &Commit,
+        by: Option<(String, Time)>,
+        bytes: u64,
+        wait: Nanos,
+    ) {
         self.stats.cap_waits += u64::from(wait.0 > 0);
         self.stats.cap_wait_ns_total += wait.0;
         if !self.is_limited() {
             return;
         }
         self.budget.iter_mut().for_each(|budget| budget.spend(commit.started, bytes));
-        let client = by.filter(|name| !name.is_empty()).map(Spender::Client);
+        let held =
+            by.as_ref().map_or(Nanos(0), |(_, since)| commit.started.since(*since).min(wait));
+        let client = by.filter(|(name, _)| !name.is_empty()).map(|(name, _)| Spender::Client(name));
         if let Some(spender) = client.or_else(|| largest_partition(commit)) {
-            self.spenders.charge(commit.started, spender, bytes, wait);
+            self.spenders.charge(commit.started, spender, bytes, held);
         }
     }
 

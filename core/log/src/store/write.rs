@@ -96,7 +96,7 @@ impl Store {
         if !commit.is_empty() {
             let wait = self.window.cap_wait(since, allowed_at.min(now));
             self.window.closed(now, since, commit.records_count());
-            self.charge(&commit, hurried.map(|it| it.0), self.worn_bytes() - programmed, wait);
+            self.charge(&commit, hurried, self.worn_bytes() - programmed, wait);
             self.disk.flush(Purpose::Commit);
             commit.outstanding += 1;
             self.commit = Some(commit);

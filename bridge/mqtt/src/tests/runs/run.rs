@@ -118,7 +118,10 @@ impl Run {
         Run {
             rng,
             fault,
-            world: World::site(gateways, settings),
+            world: match seed % 3 {
+                0 => World::on_cards(gateways, settings, 4),
+                _ => World::site(gateways, settings),
+            },
             down: None,
             earlier_flash: Flash::default(),
             may_lose,

@@ -16,9 +16,9 @@ const ENTRIES_MAX: usize = 16;
 /// The counts are halved at this interval.
 const HALF_LIFE: Nanos = Nanos(600_000_000_000);
 
-/// A client is held back if it waits this long for the cap within [`HELD_WITHIN`]. One commit never
-/// takes as long, so a sensor's occasional wait does not count.
-const HELD_MIN: Nanos = Nanos(2_000_000_000);
+/// A client is held back if it waits this long for the cap within [`HELD_WITHIN`]. A sensor with
+/// its own pace is hurried a few times, until that is known, and waits less.
+const HELD_MIN: Nanos = Nanos(6_000_000_000);
 const HELD_WITHIN: Nanos = Nanos(60_000_000_000);
 
 /// The time for which such a client stays reported.
@@ -40,7 +40,7 @@ struct Entry {
 }
 
 impl Spenders {
-    /// Charges a commit, which the flush cap has delayed by `held`.
+    /// Charges a commit, for which the flush cap has `held` its client.
     pub fn charge(&mut self, now: Time, spender: Spender, programmed_bytes: u64, held: Nanos) {
         self.age(now);
         let known = self.entries.iter().position(|it| it.spender == spender);
