@@ -8,7 +8,7 @@
 //! | any that an MQTT broker needs to read, to accept a subscription or a session | always |
 //! | a follower's copy | if its leader's write was |
 //! | metadata, group membership, transactions | always |
-//! | maintenance | never, but large commits do not wait |
+//! | maintenance | while a producer waits for the space that it frees; large commits never wait |
 
 use super::connections::{Caller, Connections};
 use super::fetch::Fetches;

@@ -27,7 +27,6 @@ use weir_log::Log;
 use weir_protocol::types::{ConnId, Nanos, Offset, PartitionNumber, Time, is_reserved};
 use weir_protocol::wire::AnyRequest;
 use weir_protocol::wire::fetch::{FetchRequest, FetchTopic};
-use weir_protocol::wire::list_offsets::ListOffsetsRequest;
 
 /// The default for `flash.flush_interval`.
 pub const FLUSH_INTERVAL: Nanos = Nanos(2_000_000_000);
@@ -63,8 +62,9 @@ fn awaited_ends(
     connections: &Connections,
     image: &Image,
     caller: Caller,
-    request: &ListOffsetsRequest,
+    request: &AnyRequest,
 ) -> Vec<PartitionNumber> {
+    let AnyRequest::ListOffsets(request) = request else { return Vec::new() };
     let is_awaited = request.replica_id == super::list_offsets::DEBUGGING_REPLICA_ID
         && connections.is_for_devices(caller.conn);
     let topics = request.topics.iter().filter(|_| is_awaited);
@@ -175,11 +175,9 @@ impl Node {
             _ => None,
         };
         ends.iter().for_each(|_| self.log.flush_by(now));
-        if let AnyRequest::ListOffsets(request) = &request {
-            let numbers = awaited_ends(&self.connections, &self.image, caller, request);
-            self.hurrying(now).for_reader(&numbers);
-            numbers.into_iter().for_each(|number| self.serve_parked(now, number));
-        }
+        let awaited = awaited_ends(&self.connections, &self.image, caller, &request);
+        self.hurrying(now).for_reader(&awaited);
+        awaited.into_iter().for_each(|number| self.serve_parked(now, number));
         let Some(ends) = ends else { return Some(request) };
         self.lazy.held.push_back(Held { caller, request, ends, deadline: now + FLUSH_WAIT_MAX });
         None

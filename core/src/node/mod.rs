@@ -460,7 +460,10 @@ impl Node {
                 Event::Fenced => self.on_fenced(now),
             }
         }
-        any |= self.produces.checks.waits_for_log_space && self.append_checked(now);
+        if self.produces.checks.waits_for_log_space {
+            self.log.hurry(now, "");
+            any |= self.append_checked(now);
+        }
         any |= self.with_shares(now, |shares, cx| shares.serve_moved(cx, now));
         any |= self.poll_coordinators(now);
         any | self.take_internal_responses(now)

@@ -49,7 +49,7 @@ def keep_wrapping(life):
 def history_may_give_way(life):
     if written_bytes(life) > NOTICEABLE_BYTES:
         yield from possible("HISTORY SHRINKING")
-    if life.has_filled_log or life.has_uneven_history:
+    if life.has_uneven_history or life.has_filled_log and has_uneven_replicas(life):
         yield from possible("SHORT HISTORY")
 
 
@@ -86,6 +86,17 @@ def some_old_readings_are_unchanged(life):
 def old_readings_are_unchanged(life):
     compare(life, METER, life.kafka.read(METER.topic, 0).records)
     compare_samples(life, LARGE, LAST_SAMPLES)
+
+
+def has_uneven_replicas(life):
+    """Whether one gateway has evicted records that another one still has, or had at an earlier check."""
+    starts = {}
+    for gateway in life.site.running:
+        for topic in gateway.api("status")["topics"]:
+            for replica in (it for it in topic["partitions"] if not it["remote"]):
+                starts.setdefault(replica["number"], set()).add(replica["log_start"])
+    life.has_uneven_history |= any(len(found) > 1 for found in starts.values())
+    return life.has_uneven_history
 
 
 def written_bytes(life):

@@ -37,15 +37,15 @@ pub(super) struct Notice {
     pub downlinks: Vec<String>,
     /// Whether it offers to import the publishes of gateways with an earlier release.
     pub imports: bool,
-    /// Its filters [one by one](super::listeners). They follow the other fields, where release 0.4
-    /// ignores them.
+    /// Its filters [one by one](super::listeners). If there are any, they follow the other fields,
+    /// where release 0.4 ignores them.
     #[serde(skip)]
     pub distinct: Vec<String>,
 }
 
 impl Notice {
     pub fn encode(&self) -> Vec<u8> {
-        encode(&(self, &self.distinct))
+        if self.distinct.is_empty() { encode(self) } else { encode(&(self, &self.distinct)) }
     }
 
     pub fn decode(bytes: &[u8]) -> Option<Notice> {
@@ -78,4 +78,20 @@ pub(super) fn encode(value: &impl Serialize) -> Vec<u8> {
 
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     postcard::from_bytes(bytes.strip_prefix(&[FORMAT])?).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn notices_with_and_without_distinct_filters_are_read_by_both_releases() {
+        let (filters, distinct) = (vec!["#".to_string()], vec!["#".into(), "a".into()]);
+        let new = Notice { filters: filters.clone(), distinct, ..Notice::default() };
+        let (old_bytes, bytes) = (encode(&new), new.encode());
+        assert_eq!(bytes[old_bytes.len()..], [2, 1, b'#', 1, b'a']);
+        assert_eq!(Notice::decode(&bytes).as_ref(), Some(&new));
+        assert_eq!(decode(&bytes), Some(Notice { distinct: Vec::new(), ..new.clone() }));
+        assert_eq!(Notice::decode(&old_bytes), Some(Notice { distinct: filters, ..new }));
+    }
 }
