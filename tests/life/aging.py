@@ -69,7 +69,7 @@ class Series:
 
 
 # It packs to about a quarter, which is still more than the log holds.
-LARGE = Series("old-readings", 90_000, 400, 40)
+LARGE = Series("old-readings", 90_000, 480, 48)
 METER = Series("old-meter", 720, 4, 1)
 
 

@@ -77,7 +77,11 @@ fn the_card_sets_the_cap_and_its_life_is_counted_over_restarts() {
     let [payload, written, flushes] = ["payload_bytes", "written_bytes", "flushes"]
         .map(|key| log["life"][key].as_u64().unwrap_or_else(|| panic!("{key}: {log}")));
     assert!(0 < payload && payload < written && written < programmed && flushes > 0, "{log}");
-    assert!(log["cap_waits"].as_u64().unwrap() > 0, "the burst is used up: {log}");
+    let (mut sensor, _) = Mqtt::connect(gateway.mqtt_port, false, "sensor", true).unwrap();
+    wait_for("a sensor that does not wait is delayed", Duration::from_secs(60), || {
+        sensor.publish("level", b"1", 1, 1, false).unwrap();
+        (gateway.status()["log"]["cap_wait_ns_total"].as_u64()? > 1_000_000_000).then_some(())
+    });
     let said = gateway.weir(&["status"]).success();
     assert!(said.contains("flush cap: 5 a second") && said.contains("years"), "{said}");
     let (_, metrics) = gateway.http("/metrics").unwrap();
