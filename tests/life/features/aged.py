@@ -49,7 +49,7 @@ def keep_wrapping(life):
 def history_may_give_way(life):
     if written_bytes(life) > NOTICEABLE_BYTES:
         yield from possible("HISTORY SHRINKING")
-    if life.has_uneven_history or life.has_filled_log and has_uneven_replicas(life):
+    if has_uneven_history(life):
         yield from possible("SHORT HISTORY")
 
 
@@ -88,14 +88,18 @@ def old_readings_are_unchanged(life):
     compare_samples(life, LARGE, LAST_SAMPLES)
 
 
-def has_uneven_replicas(life):
-    """Whether one gateway has evicted records that another one still has, or had at an earlier check."""
-    starts = {}
+def has_uneven_history(life):
+    """Whether one replica lacks a noticeable part of another one's records, or did at an earlier check."""
+    counts = {}
     for gateway in life.site.running:
         for topic in gateway.api("status")["topics"]:
-            for replica in (it for it in topic["partitions"] if not it["remote"]):
-                starts.setdefault(replica["number"], set()).add(replica["log_start"])
-    life.has_uneven_history |= any(len(found) > 1 for found in starts.values())
+            for replica in (it for it in topic["partitions"] if not it["remote"] and not topic["internal"]):
+                counts.setdefault(replica["number"], []).append((replica["log_start"], replica["log_end"]))
+    for replicas in counts.values():
+        starts, end = [start for start, _ in replicas], max(end for _, end in replicas)
+        # A warning ends only at half the difference that begins it, and any eviction counts beside a whole history.
+        noticeable = (end - min(starts)) * NOTICEABLE_SHARE / 2 if min(starts) else 0
+        life.has_uneven_history |= max(starts) - min(starts) > noticeable
     return life.has_uneven_history
 
 
