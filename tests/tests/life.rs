@@ -53,6 +53,11 @@ fn one_gateway_keeps_its_promises() {
 }
 
 #[test]
+fn the_flush_budget_does_not_keep_a_full_log_from_making_room_for_retained_messages() {
+    check_passes("--seed 18 --with aged");
+}
+
+#[test]
 fn a_site_of_three_keeps_its_promises() {
     let last = if long() { 100 } else { 3 };
     check_passes(&format!("--site --seeds 1..{last} --jobs 3"));

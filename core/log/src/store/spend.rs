@@ -49,7 +49,9 @@ impl Store {
             Some(_) => Time::ZERO,
             None => at,
         };
-        if at > after && !self.is_large_commit() { at } else { Time::ZERO }
+        // Making room takes several commits in a row, and writers are rejected until it is done.
+        let is_full = || self.has_rejected() || self.space.free() <= self.space.reserve();
+        if at > after && !is_full() && !self.is_large_commit() { at } else { Time::ZERO }
     }
 
     fn is_large_commit(&self) -> bool {

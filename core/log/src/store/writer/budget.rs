@@ -7,9 +7,10 @@
 //! |---|---|
 //! | is hurried, because a client cannot go on without it | not at all |
 //! | is large, and so fills its pages | not at all |
+//! | makes room in a log that rejects writes | not at all |
 //! | any other | until the debt is repaid, at most [`WAIT_MAX`] after the previous commit |
 //!
-//! The first two are charged as well, so they take the place of commits that nobody waits for.
+//! The first three are charged as well, so they take the place of commits that nobody waits for.
 
 use weir_protocol::types::{Nanos, Time};
 
