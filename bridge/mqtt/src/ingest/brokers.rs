@@ -124,9 +124,7 @@ impl Ingest {
         let waits = self.ready(broker).map(Partition::waits_until);
         let patient = self.is_patient(broker).then(|| waits.min().flatten()).flatten();
         let at = queue.pace.next(queue.requests.len()).max(patient)?;
-        // Requests that are hurried already need no further one before its time.
-        let is_hurried = queue.requests.back().is_some_and(|it| it.is_hurried);
-        Some(queue.hurries_at().filter(|_| !is_hurried).map_or(at, |latest| at.min(latest)))
+        Some(queue.next_request_at(at))
     }
 
     /// Whether patient records stay behind when the next request is sent, because it causes no

@@ -7,6 +7,7 @@
 
 use super::Ingest;
 use super::brokers::{BrokerQueue, Hurry, Sent};
+use super::partition::IN_FLIGHT_MAX;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -28,6 +29,17 @@ impl BrokerQueue {
     pub(super) fn hurries_at(&self) -> Option<Instant> {
         let in_flight = self.patient_requests().filter_map(|it| it.since);
         in_flight.chain(self.hurry.since).min().map(|since| since + WAIT_MAX)
+    }
+
+    /// Adjusts the time at which the pace would send the next request.
+    pub(super) fn next_request_at(&self, paced: Instant) -> Instant {
+        // Requests that are hurried already need no further one before its time.
+        let is_hurried = self.requests.back().is_some_and(|it| it.is_hurried);
+        let Some(latest) = self.hurries_at().filter(|_| !is_hurried) else { return paced };
+        // A partition's last batch in flight is kept for the hurried request. Records that could
+        // not join that would need a second flush right after it.
+        let is_last = self.requests.len() + 1 >= IN_FLIGHT_MAX && !self.pace.is_waited_for();
+        if is_last && latest < paced + WAIT_MAX * 2 / 3 { latest } else { paced.min(latest) }
     }
 
     /// Whether the next request must not wait for more records, because it ends a longer wait.

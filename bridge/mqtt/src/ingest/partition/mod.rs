@@ -32,7 +32,7 @@ use weir_protocol::error::ErrorCode;
 const BATCH_BYTES: usize = 256 << 10;
 
 /// Kafka keeps the sequences of five batches of each producer.
-const IN_FLIGHT_MAX: usize = 5;
+pub(super) const IN_FLIGHT_MAX: usize = 5;
 
 const PAUSE: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
