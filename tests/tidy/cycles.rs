@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 struct Layered {
     folder: &'static str,
     path: &'static str,
-    /// The layers from the bottom up, by the first part of a module's path. `""` is the directory's
-    /// `mod.rs`. A module that is not listed is above all layers.
+    /// The layers from the bottom up, by a module's path or else its nearest parent's. `""` is the
+    /// directory's `mod.rs`. A module that is not listed is above all layers.
     layers: &'static [&'static [&'static str]],
     files_min: usize,
 }
@@ -60,34 +60,23 @@ const MIRROR: Layered = Layered {
             "pattern",
             "placement",
             "progress",
-            "scheduler",
+            "send::scheduler",
             "session_end",
             "settings",
             "shutdown",
             "status",
             "target",
         ],
-        &["acls", "backlog", "context", "hold", "position", "resume", "store", "usage"],
-        &["batch_set", "link", "reader", "rebatch", "rejection", "writer"],
+        &["acls", "context", "position", "status::backlog", "status::hold", "store", "usage"],
         &[
-            "admission",
-            "backfill",
-            "discover",
-            "feature_level",
-            "handover",
-            "identity",
-            "partitioning",
-            "pipeline",
-            "recover",
-            "refill",
-            "retention",
-            "rollback",
-            "session",
-            "start_offsets",
-            "statistics",
-            "thin",
-            "topics",
+            "send::batch_set",
+            "send::link",
+            "send::reader",
+            "send::rebatch",
+            "send::rejection",
+            "send::writer",
         ],
+        &["resume", "send", "session", "status::statistics"],
         &["audit", "fleet", "inbound", "route"],
     ],
     files_min: 50,
@@ -99,9 +88,9 @@ const NODE: Layered =
 
 impl Layered {
     fn layer(&self, module: &str) -> usize {
-        let first = module.split("::").next().unwrap_or("");
-        let found = self.layers.iter().position(|layer| layer.contains(&first));
-        found.unwrap_or(self.layers.len())
+        let parents = module.rmatch_indices("::").map(|(at, _)| &module[..at]);
+        let listed = |path| self.layers.iter().position(|layer| layer.contains(&path));
+        [module].into_iter().chain(parents).find_map(listed).unwrap_or(self.layers.len())
     }
 
     /// An import as a path below the folder; `None` if it leads elsewhere.

@@ -54,80 +54,45 @@
 //! ([`handover`]). Topic configs are not mirrored, beyond what [`retention`] sets in a new topic.
 
 mod acls;
-mod admission;
 pub mod audit;
-mod backfill;
-#[cfg(test)]
-mod backfill_tests;
-mod backlog;
 mod backoff;
-mod batch_set;
 mod context;
-mod discover;
-mod edits;
 mod encoded;
-mod feature_level;
 pub mod fleet;
 mod gap;
-mod handover;
-mod hold;
-mod identity;
 mod inbound;
-mod link;
 mod login;
 mod memory;
 mod origin;
-mod partitioning;
 mod pattern;
-mod pipeline;
 mod placement;
 mod position;
 mod progress;
-mod reader;
-mod rebatch;
-mod recover;
-mod refill;
-mod rejection;
 mod resume;
-mod retention;
-mod rollback;
 mod route;
-#[cfg(test)]
-mod route_tests;
-mod scheduler;
+mod send;
 mod session;
 mod session_end;
 mod settings;
-#[cfg(test)]
-mod shared_tests;
 mod shutdown;
-mod start_offsets;
-mod statistics;
 mod status;
 mod store;
 mod target;
 #[cfg(test)]
 mod tests;
-mod thin;
-mod topics;
-#[cfg(test)]
-mod trouble_tests;
 mod usage;
-mod writer;
-#[cfg(test)]
-mod writer_tests;
 
 pub use acls::{Right, rights, site_rights, site_rights_warning};
-pub use edits::describe_edits;
 pub use gap::GAP;
-pub use hold::initial_holds;
 pub use inbound::check_downward;
 pub use memory::memory_bytes;
 pub use origin::{
     HEADER_CLUSTER, HEADER_OFFSET, HEADER_PARTITION, HEADER_SITE, HEADER_TIMESTAMP, HEADER_TOPIC,
     original_key,
 };
+pub use resume::edits::describe_edits;
 pub use settings::{Direction, LinkKind, Order, Partitioning, Route, Thin, Uplink};
+pub use status::hold::initial_holds;
 pub use status::{
     Handle, MonthStatus, PartitionStatus, RefusedTopic, RouteStatus, State, Status, UnknownRoute,
 };
@@ -141,15 +106,15 @@ use weir_client::{Bootstrap, Client, CoverageLookup, DownlinkGate, Settings, joi
 use weir_net::runtime::{self, LocalBoxed};
 use weir_protocol::client_ids::MIRROR_CLIENT_ID;
 
-use crate::backlog::Backlog;
 use crate::context::RouteContext;
 use crate::inbound::Upward;
 use crate::memory::Share;
 use crate::route::Outbound;
-use crate::scheduler::{Scheduler, Turn};
+use crate::send::scheduler::{Scheduler, Turn};
 use crate::session::SessionState;
 use crate::shutdown::{STOP_WITHIN, Shutdown};
 use crate::status::LAG_UNKNOWN;
+use crate::status::backlog::Backlog;
 use crate::store::RouteStore;
 use crate::usage::{Account, Usage};
 
@@ -181,7 +146,7 @@ pub fn run(
                 ..Settings::new(source.clone(), MIRROR_CLIENT_ID)
             })
         };
-        let mut holder = hold::Holder::new(&source);
+        let mut holder = status::hold::Holder::new(&source);
         let (usage, memory) = (Usage::new(client(), &routes, &handle), Share::among(routes.len()));
         for (index, settings) in routes.iter().enumerate() {
             settings.check()?;
@@ -287,7 +252,7 @@ async fn save_last(route: &RouteContext) {
     }
     if route.settings().direction == Direction::Up
         && handle.is_active()
-        && let Err(error) = start_offsets::save_at_stop(route).await
+        && let Err(error) = resume::start_offsets::save_at_stop(route).await
     {
         log::warn!("mirror: cannot save the new topics: {error}");
     }

@@ -1,4 +1,4 @@
-//! The partition of the target that holds a topic's records, as [`crate::partitioning`] chose it.
+//! The partition of the target that holds a topic's records.
 
 use std::ops::Range;
 

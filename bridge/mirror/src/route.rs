@@ -23,15 +23,16 @@ use weir_client::{Cluster, Error, ErrorKind, Role};
 use weir_net::{Backoff, runtime};
 use weir_protocol::error::ErrorCode;
 
-use crate::backlog::{Backlog, mirrored_topics};
 use crate::context::RouteContext;
-use crate::discover::STANDBY;
-use crate::identity::Identity;
-use crate::rejection::Rejections;
+use crate::resume::discover::STANDBY;
+use crate::resume::identity::Identity;
+use crate::resume::start_offsets;
+use crate::send::rejection::Rejections;
 use crate::session::{Session, SessionState};
 use crate::session_end::SessionEnd;
+use crate::status::backlog::{Backlog, mirrored_topics};
 use crate::status::{RouteStatus, State};
-use crate::{backoff, login, start_offsets};
+use crate::{backoff, login};
 
 /// Retry delays for the source. They are short because the source is this gateway or close to it.
 const SOURCE_WAIT: Duration = Duration::from_millis(200);

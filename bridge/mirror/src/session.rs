@@ -12,27 +12,27 @@ use weir_net::runtime;
 use weir_protocol::small::SmallSet;
 
 use self::state::QUICK;
-use crate::backfill::{Backfilling, may_overtake};
-use crate::batch_set::BatchSet;
 use crate::context::RouteContext;
-use crate::discover::{Discovered, Discovery};
-use crate::handover::{drop_superseded, take_over};
-use crate::identity::Identity;
 use crate::login;
-use crate::pipeline::Pipeline;
 use crate::progress::{Key, Lane};
-use crate::reader::{IDLE_WAIT, ReadLimits, Reader};
-use crate::refill::skip_backfilled;
-use crate::rejection::Rejections;
-use crate::retention::Retentions;
-use crate::rollback::Rollback;
-use crate::scheduler::YIELD_MAX;
+use crate::resume::discover::{Discovered, Discovery};
+use crate::resume::handover::{drop_superseded, take_over};
+use crate::resume::identity::Identity;
+use crate::resume::refill::skip_backfilled;
+use crate::resume::rollback::Rollback;
+use crate::send::backfill::{Backfilling, may_overtake};
+use crate::send::batch_set::BatchSet;
+use crate::send::pipeline::Pipeline;
+use crate::send::reader::{IDLE_WAIT, ReadLimits, Reader};
+use crate::send::rejection::Rejections;
+use crate::send::retention::Retentions;
+use crate::send::scheduler::YIELD_MAX;
+use crate::send::thin::{Thinning, forget_floor};
+use crate::send::writer::{Outcome, Writer};
 use crate::session_end::SessionEnd;
-use crate::statistics::count_delivered;
+use crate::status::statistics::count_delivered;
 use crate::status::{RefusedTopic, State};
 use crate::store::Carrier;
-use crate::thin::{Thinning, forget_floor};
-use crate::writer::{Outcome, Writer};
 
 /// Interval at which unchanged positions are committed again. Kafka expires them after seven days.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(12 * 3600);
@@ -407,8 +407,7 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Publishes the errors of topics and partitions in the status. [`super::backlog`] publishes
-    /// the lag.
+    /// Publishes the errors of topics and partitions in the status. The backlog publishes the lag.
     fn publish(&mut self) {
         self.state.throughput.publish(self.pipeline.route.handle());
         let mut refused = self.pipeline.failed_topics.clone();

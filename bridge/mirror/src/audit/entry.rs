@@ -13,7 +13,7 @@ use crate::origin::{
     HEADER_CLUSTER, HEADER_OFFSET, HEADER_ORIGINAL_SITE, HEADER_PARTITION, HEADER_SITE,
     HEADER_TIMESTAMP, HEADER_TOPIC, Origin, RecordHeader, original_key,
 };
-use crate::rebatch::is_loop;
+use crate::send::rebatch::is_loop;
 
 type Headers<'a> = [RecordHeader<'a>];
 

@@ -13,12 +13,12 @@ use super::cursor::Cursor;
 use super::entry::Decoder;
 use super::request::{Access, Result, Watch};
 use super::side::{Side, short_of_memory};
-use crate::backlog::sort_by_name;
 use crate::origin::Origin;
 use crate::placement::differ;
 use crate::position::group::decode_all;
 use crate::progress::BACKFILL_SUFFIX;
 use crate::settings::{Direction, Route};
+use crate::status::backlog::sort_by_name;
 use crate::store::{RouteStore, ids_differ};
 use crate::target;
 

@@ -19,7 +19,7 @@ use super::request::{Result, Verify};
 use super::search::{self, Before};
 use super::sides::{Lane, Mirrored, Sides};
 use crate::gap::Gap;
-use crate::reader::{is_compacted, was_compacted};
+use crate::send::reader::{is_compacted, was_compacted};
 
 const GAPS_LISTED_MAX: usize = 100;
 

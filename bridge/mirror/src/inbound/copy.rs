@@ -21,7 +21,7 @@ use crate::memory::Share;
 use crate::origin::{
     HEADER_CLUSTER, HEADER_OFFSET, HEADER_PARTITION, HEADER_TIMESTAMP, HEADER_TOPIC, original_key,
 };
-use crate::rebatch::loops::{self, HEADER_COPIED_TO};
+use crate::send::rebatch::loops::{self, HEADER_COPIED_TO};
 
 /// Commands after which the rest of a partition's response is fetched again, so that outcomes are
 /// reported before the ledger is full.

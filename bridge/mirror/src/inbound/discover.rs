@@ -11,9 +11,9 @@ use super::copy::Copied;
 use super::positions::{InboundPositions, Subscription, TopicOffsets};
 use super::session::InboundSession;
 use super::state::InboundEnd;
-use crate::backlog::sort_by_name;
 use crate::pattern::{literal, unmatched};
 use crate::session_end::concerns_topic;
+use crate::status::backlog::sort_by_name;
 
 /// The approximate size of a topic and of a partition in a Metadata response.
 const TOPIC_BYTES: usize = 30;

@@ -16,7 +16,7 @@ use super::session::{End, InboundSession};
 use super::state::InboundEnd;
 use super::timekeeping::{NO_TIME, batches, can_expire};
 use super::writer::LocalWriter;
-use crate::backlog::log_range;
+use crate::status::backlog::log_range;
 
 /// A position that has only passed the commands of other sites is stored at this interval.
 const STORE_SKIPPED_EVERY: Duration = Duration::from_secs(3_600);

@@ -15,7 +15,7 @@ use super::upward::Upward;
 use crate::backoff;
 use crate::context::RouteContext;
 use crate::settings::LinkKind;
-use crate::statistics::Throughput;
+use crate::status::statistics::Throughput;
 
 /// The check whether this gateway runs downward routes.
 pub(super) const STANDBY: Standby = Standby { topics: Some(&[]), interval: Duration::from_secs(1) };

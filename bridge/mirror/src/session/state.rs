@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use weir_client::CoverageLookup;
 
-use crate::batch_set::BatchSet;
 use crate::context::RouteContext;
-use crate::link::Link;
 use crate::progress::Lane;
-use crate::scheduler::Turn;
+use crate::send::batch_set::BatchSet;
+use crate::send::link::Link;
+use crate::send::scheduler::Turn;
 use crate::settings::{Route, TRANSACTION_BYTES_MIN};
 use crate::shutdown::Shutdown;
-use crate::statistics::Throughput;
+use crate::status::statistics::Throughput;
 
 /// The next batch set grows after one that took less than `QUICK`, and shrinks after one that took
 /// more than `SLOW`.

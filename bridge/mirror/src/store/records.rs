@@ -23,7 +23,7 @@ pub(crate) struct RouteRecord {
     pub history: RouteHistory,
     #[serde(skip)]
     pub floor: Floor,
-    /// The site's name in the route's identity (see [`crate::identity`]).
+    /// The site's name in the route's identity (see [`crate::resume::identity`]).
     #[serde(skip)]
     pub site: Option<String>,
 }
@@ -45,7 +45,7 @@ impl RouteRecord {
     }
 }
 
-/// The raw offsets that [`crate::thin`] must not skip, because rows that cover them may never reach
+/// The raw offsets that thinning must not skip, because rows that cover them may never reach
 /// the target.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Floor {
@@ -125,7 +125,7 @@ pub(crate) struct Carrier {
     pub origin: String,
 }
 
-/// The source offsets that belong to the backfill topic (see [`crate::refill`]).
+/// The source offsets that belong to the backfill topic (see [`crate::resume::refill`]).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Backfilled {
     pub target_id: TopicId,

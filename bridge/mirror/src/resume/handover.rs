@@ -1,0 +1,263 @@
+//! Keeps track of what a topic at a centre has received, whichever route has carried it.
+//!
+//! The site has one record for each source topic and destination. It belongs to the route that has
+//! last sent there, and changes hands before the first session after an edit:
+//!
+//! | edit | the record |
+//! |---|---|
+//! | the topic moves to another route, or its route is renamed | is taken from the earlier route |
+//! | the route gets another prefix or centre | is set aside, and a new one starts |
+//! | any route returns to an earlier destination | is taken from where it was set aside |
+//!
+//! A record that is taken is first brought up to date from the group of its last carrier, whose
+//! commits are ahead of it. Its new route may have an older position in its own group, which the
+//! record then supersedes.
+
+use weir_client::{Partition, Topic, Transaction, TransactionalId};
+use weir_protocol::types::TopicId;
+
+use crate::context::RouteContext;
+use crate::placement::differ;
+use crate::position::Positions;
+use crate::position::group::decode_all;
+use crate::resume::rollback::end_of;
+use crate::session_end::{SessionEnd, is_refusal};
+use crate::status::backlog::mirrored_topics;
+use crate::store::{AllRecords, Carrier, PartitionProgress, TopicRecord, ids_differ};
+
+/// The timeout of a producer that only fences its predecessor.
+const FENCING_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
+
+struct Handover<'a> {
+    route: &'a RouteContext,
+    own: &'a Carrier,
+    /// The positions in the route's own group.
+    committed: &'a Positions,
+    all: AllRecords,
+    /// The site's cluster id, and the first leader epoch after each of its restores.
+    site: String,
+    restores: Vec<i32>,
+}
+
+/// Gives a route the records for its topics and its destination. Does nothing the second time.
+pub(crate) async fn take_over(
+    route: &RouteContext,
+    own: &Carrier,
+    committed: &Positions,
+) -> Result<(), SessionEnd> {
+    if route.store().has_taken_over(&own.centre) {
+        return Ok(());
+    }
+    let all = route.store().read_all().await.map_err(SessionEnd::Source)?;
+    let Some(all) = all else { return Ok(()) };
+    let cluster = route.local().cluster(None).await.map_err(SessionEnd::Source)?;
+    let gateway = cluster.brokers.keys().next().copied().unwrap_or_default();
+    let restores = match route.local().restore_epochs(gateway).await {
+        Err(error) if error.handling(None).repeats() => return Err(SessionEnd::Source(error)),
+        result => result.unwrap_or_default(),
+    };
+    let site = cluster.cluster_id.clone().unwrap_or_else(|| "unknown".into());
+    let handover = Handover { route, own, committed, all, site, restores };
+    for topic in mirrored_topics(route.filter(), cluster) {
+        handover.settle(&topic).await?;
+    }
+    route.store().set_taken_over(&own.centre);
+    if route.store().has_unsaved() {
+        route.save().await;
+    }
+    Ok(())
+}
+
+/// Removes the committed positions that the site's records have superseded.
+pub(crate) fn drop_superseded(route: &RouteContext, committed: &mut Positions) {
+    committed.retain(|(target, partition), position| {
+        let name = target.strip_prefix(&route.settings().prefix);
+        let record = name.and_then(|name| route.store().topic(name));
+        record.is_none_or(|it| it.superseded.get(partition) != Some(&position.progress))
+    });
+}
+
+impl Handover<'_> {
+    async fn settle(&self, topic: &Topic) -> Result<(), SessionEnd> {
+        let (route, store) = (self.route, self.route.store());
+        let (target, mut own) = (route.target_name(&topic.name), store.topic(&topic.name));
+        let candidates = self.candidates(topic, &target);
+        let has_moved = |it: &TopicRecord| !["", &self.own.centre].contains(&&*it.carrier.centre);
+        let mut id = TopicId::NONE;
+        if !candidates.is_empty() || own.as_ref().is_some_and(has_moved) {
+            id = match route.remote().topic_id(&target).await {
+                Err(error) if is_refusal(&error) => TopicId::NONE,
+                found => found.map_err(SessionEnd::Target)?,
+            };
+        }
+        let has_id = |it: &TopicRecord| it.target_id == id && id != TopicId::NONE;
+        let is_elsewhere = |it: &mut TopicRecord| {
+            it.placement.is_for_other_topic(&target) || has_moved(it) && !has_id(it)
+        };
+        if let Some(earlier) = own.take_if(is_elsewhere) {
+            self.set_aside(topic, earlier);
+        }
+        for ((name, rest), record) in candidates {
+            let own = store.topic(&topic.name).filter(TopicRecord::is_confirmed);
+            // Both routes may be sending it, under different addresses of the centre.
+            let is_shared =
+                own.is_some() && *rest == topic.name && route.other(name, rest).is_some();
+            if is_shared || !has_id(record) && record.carrier.centre != self.own.centre {
+                continue;
+            }
+            let is_current = |it: &TopicRecord| {
+                !ids_differ(it.source_id, topic.id) && !ids_differ(it.target_id, id)
+            };
+            let record = TopicRecord { carrier: self.carrier(name, record), ..record.clone() };
+            if is_current(&record) {
+                store.set_topic(
+                    &topic.name,
+                    self.update(topic, record, own.filter(is_current)).await?,
+                );
+                log::info!(
+                    "mirror {}: {target} continues where mirror {name} has left it",
+                    route.name()
+                );
+            } else if own.is_none() {
+                store.set_topic(&topic.name, record);
+            }
+            store.take_topic(name, rest);
+        }
+        // A backlog that is still held has turned out to be that of another centre.
+        if let Some(mut own) = store.topic(&topic.name).filter(TopicRecord::is_unsent) {
+            own.partitions.iter_mut().for_each(|it| it.position = it.position.max(it.first));
+            store.set_topic(&topic.name, own);
+        }
+        Ok(())
+    }
+
+    /// The records of other routes and earlier destinations that may be about a target topic.
+    fn candidates(&self, topic: &Topic, target: &str) -> Vec<(&(String, String), &TopicRecord)> {
+        let settings = self.route.settings();
+        let is_in_use = |name: &str| {
+            name == settings.name
+                || self.route.other(name, &topic.name).is_some_and(|other| {
+                    other.prefix == settings.prefix
+                        && other.bootstrap.iter().any(|it| settings.bootstrap.contains(it))
+                })
+        };
+        let all = self.all.topics.iter().filter(|((name, rest), record)| {
+            rest.split(' ').next() == Some(&topic.name)
+                && !record.placement.is_for_other_topic(target)
+                && (*rest != topic.name || !is_in_use(name))
+        });
+        all.collect()
+    }
+
+    /// The carrier of a route's record. Earlier releases did not store it.
+    fn carrier(&self, name: &str, record: &TopicRecord) -> Carrier {
+        if !record.carrier.group.is_empty() {
+            return record.carrier.clone();
+        }
+        let saved = self.all.routes.get(name).cloned().unwrap_or_default();
+        let (group, origin) =
+            (saved.identity(&self.site, name), format!("{}{}", self.site, saved.suffix));
+        Carrier { centre: String::new(), route: name.into(), group, origin }
+    }
+
+    /// Keeps the record for an earlier destination, and starts a new one at the same first offsets.
+    fn set_aside(&self, topic: &Topic, earlier: TopicRecord) {
+        let (store, name) = (self.route.store(), self.route.name());
+        let start = |it: &PartitionProgress| PartitionProgress {
+            position: it.first,
+            target_next: -1,
+            ..*it
+        };
+        let is_same = !ids_differ(earlier.source_id, topic.id);
+        let partitions = earlier.partitions.iter().filter(|_| is_same).map(start).collect();
+        store.set_topic(
+            &topic.name,
+            TopicRecord { source_id: topic.id, partitions, ..TopicRecord::default() },
+        );
+        let key = format!("{} {} {}", topic.name, earlier.placement.topic, earlier.carrier.centre);
+        log::warn!(
+            "mirror {name}: {} has a new destination, which gets all that it lacks",
+            topic.name
+        );
+        store.set_topic(&key, TopicRecord { carrier: self.carrier(name, &earlier), ..earlier });
+    }
+
+    /// Adds to a record what its carrier has committed since, and what this route has sent.
+    async fn update(
+        &self,
+        topic: &Topic,
+        mut record: TopicRecord,
+        own: Option<TopicRecord>,
+    ) -> Result<TopicRecord, SessionEnd> {
+        let (target, theirs) =
+            (self.route.target_name(&topic.name), self.positions_of(&record.carrier).await?);
+        record.superseded.clear();
+        for partition in &topic.partitions {
+            let (index, key) = (partition.index, (target.clone(), partition.index));
+            let began = record.history.sending_epochs.get(index as usize).copied();
+            let restore =
+                self.restores.iter().copied().find(|epoch| began.is_some_and(|it| *epoch > it));
+            let mut progress = record
+                .progress(index)
+                .union(&own.as_ref().map(|it| it.progress(index)).unwrap_or_default());
+            let mut target_next = -1;
+            let both = [theirs.get(&key), self.committed.get(&key)].into_iter().flatten();
+            for position in both.filter(|it| !ids_differ(it.topic_id, topic.id)) {
+                let mut sent = position.progress.clone();
+                sent.truncate(
+                    self.end(topic, partition, [position.epoch, restore.map(|it| it - 1)]).await?,
+                );
+                // A position that has been superseded hides a backlog.
+                if self.all.topics.values().all(|it| {
+                    it.superseded.get(&index) != Some(&position.progress)
+                        || it.target_id != record.target_id
+                }) {
+                    progress = progress.union(&sent);
+                }
+                if !differ(position.shared, record.placement.shared) {
+                    target_next = target_next.max(position.target_next);
+                }
+            }
+            let stored = record.set_progress(index, &progress);
+            stored.target_next = stored.target_next.max(target_next);
+            let outdated = self.committed.get(&key).filter(|it| it.progress != progress);
+            record.superseded.extend(outdated.map(|it| (index, it.progress.clone())));
+            if restore.is_some() && self.route.store().route().history.pending_restores.is_empty() {
+                record.history.unmarked.insert(index);
+            }
+        }
+        Ok(record)
+    }
+
+    /// The offset at which the first of some leader epochs has ended. A position beyond it belongs
+    /// to a history that was rolled back.
+    async fn end(
+        &self,
+        topic: &Topic,
+        partition: &Partition,
+        epochs: [Option<i32>; 2],
+    ) -> Result<i64, SessionEnd> {
+        let Some(epoch) = epochs.into_iter().flatten().min() else { return Ok(i64::MAX) };
+        Ok(end_of(self.route, topic, partition, epoch).await?.map_or(i64::MAX, |end| end.offset))
+    }
+
+    /// The positions in another route's group, once its last transaction has ended. There are none
+    /// if this route may not read them. The target's records then show the rest.
+    async fn positions_of(&self, carrier: &Carrier) -> Result<Positions, SessionEnd> {
+        let (route, target) = (self.route, self.route.remote());
+        if carrier.group == self.own.group {
+            return Ok(Positions::new());
+        }
+        let read = async {
+            if route.settings().transactional && !route.has_other(&carrier.route) {
+                let id = TransactionalId { id: carrier.group.clone(), timeout: FENCING_TIMEOUT };
+                Transaction::start(target.clone(), &id).await?;
+            }
+            target.committed(&carrier.group, None, true).await
+        };
+        match read.await {
+            Err(error) if is_refusal(&error) => Ok(Positions::new()),
+            committed => Ok(decode_all(&committed.map_err(SessionEnd::Target)?)),
+        }
+    }
+}

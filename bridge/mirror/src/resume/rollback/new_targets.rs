@@ -1,0 +1,115 @@
+//! Follows the target topics that a lost history has already filled again.
+//!
+//! The saved progress of a restored gateway may be that of a topic which the centre has since
+//! deleted, or which had another prefix. Starting over would repeat what the lost history has sent
+//! to its successor. Where that cannot be established, records are repeated rather than skipped.
+
+use weir_client::{Result, Topic};
+
+use crate::context::RouteContext;
+use crate::origin::Origin;
+use crate::position::Position;
+use crate::progress::Lane;
+use crate::resume::recover::{has_record, last_position};
+use crate::session_end::{SessionEnd, is_refusal};
+use crate::status::backlog::log_range;
+use crate::store::{TopicRecord, ids_differ};
+
+/// The positions that the lost history has committed, each with its source partition.
+type Committed<'a> = [(i32, &'a Position)];
+
+pub(super) async fn follow_new_targets(
+    route: &RouteContext,
+    topic: &Topic,
+    committed: &Committed<'_>,
+) -> std::result::Result<(), SessionEnd> {
+    let saved = route.store().topic(&topic.name).filter(|it| !ids_differ(it.source_id, topic.id));
+    let Some(saved) = saved.filter(|_| !committed.is_empty()) else { return Ok(()) };
+    let mut follower = Follower { route, topic, committed, record: saved.clone() };
+    let followed = async {
+        let is_backfill_gone = follower.follow_backfill().await?;
+        follower.follow_live(is_backfill_gone).await
+    };
+    match followed.await {
+        Err(error) if !is_refusal(&error) => {
+            return Err(SessionEnd::Target(error));
+        }
+        _ if follower.record != saved => route.store().set_topic(&topic.name, follower.record),
+        _ => {}
+    }
+    Ok(())
+}
+
+struct Follower<'a> {
+    route: &'a RouteContext,
+    topic: &'a Topic,
+    committed: &'a Committed<'a>,
+    record: TopicRecord,
+}
+
+impl Follower<'_> {
+    /// Marks the ranges as lost that a new backfill topic lacks. Returns whether the saved one is
+    /// gone without a successor.
+    async fn follow_backfill(&mut self) -> Result<bool> {
+        if !self.record.has_backfilled() {
+            return Ok(false);
+        }
+        let remote = self.route.remote();
+        let name = Lane::Backfill.topic(&self.route.target_name(&self.topic.name));
+        let Some(target) = remote.find_topic(&name).await? else { return Ok(true) };
+        if !ids_differ(self.record.backfilled.target_id, target.id) {
+            return Ok(false);
+        }
+        let mut backfilled = self.record.backfilled.clone();
+        for (index, ranges) in backfilled.partitions.iter_mut() {
+            let mut sent =
+                self.route.local().log_start(&self.topic.name, *index).await.unwrap_or(0);
+            let position = self.committed.iter().find(|(it, _)| it == index);
+            if let Some(at) = position.and_then(|it| partition_in(&target, *it)) {
+                let range = log_range(remote, at).await?;
+                sent = sent.max(last_position(remote, &self.origin(*index), at, range).await?);
+            }
+            ranges.lose_from(sent);
+        }
+        backfilled.target_id = target.id;
+        self.record.backfilled = backfilled;
+        self.record.backfills.clear();
+        Ok(false)
+    }
+
+    /// Voids the saved progress if the committed positions are those of a new target topic.
+    async fn follow_live(&mut self, is_backfill_gone: bool) -> Result<()> {
+        let name = self.route.target_name(&self.topic.name);
+        let mut sent = self.committed.iter().filter(|(_, it)| it.target_next > 0).peekable();
+        if sent.peek().is_none() {
+            return Ok(());
+        }
+        let target = self.route.remote().find_topic(&name).await?;
+        let Some(target) = target.filter(|it| ids_differ(self.record.target_id, it.id)) else {
+            return Ok(());
+        };
+        // A position may have outlived the topic that it was committed for.
+        for &(index, position) in sent {
+            let Some(at) = partition_in(&target, (index, position)) else { return Ok(()) };
+            if !has_record(self.route, &self.origin(index), at, position.target_next).await? {
+                return Ok(());
+            }
+        }
+        self.record.start_over(target.id, is_backfill_gone);
+        Ok(())
+    }
+
+    fn origin(&self, partition: i32) -> Origin {
+        let (cluster, topic) = (&*self.record.carrier.origin, &*self.topic.name);
+        Origin { cluster: cluster.into(), topic: topic.into(), partition, ..Origin::default() }
+    }
+}
+
+/// The target's partition to which a position belongs, if it exists.
+fn partition_in<'a>(
+    target: &'a Topic,
+    (index, position): (i32, &Position),
+) -> Option<(&'a str, i32)> {
+    let index = position.shared.map_or(index, |shared| shared.index);
+    ((index as usize) < target.partitions.len()).then_some((&target.name, index))
+}
