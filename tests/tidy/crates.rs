@@ -48,9 +48,9 @@ fn breaches(name: &str, manifest: &str) -> Vec<String> {
         let other = entry.strip_prefix("weir-").and_then(|it| it.split(['.', ' ', ']']).next());
         let Some(other) = other.filter(|_| section.contains("dependencies")) else { continue };
         let is_dev = section.contains("dev-dependencies");
-        // A crate depends on itself to enable its test features, and the MQTT simulation drives the
-        // real node.
-        let is_for_tests = other == name || name == "mqtt" && ["core", "log"].contains(&other);
+        // A crate depends on itself to enable its test features, and simulations drive real nodes.
+        let is_for_tests = [name, "cluster"].contains(&other)
+            || name == "mqtt" && ["core", "log"].contains(&other);
         if !(allowed.contains(other) || is_dev && is_for_tests) {
             found.push(format!("weir-{name} depends on weir-{other}"));
         }

@@ -1,7 +1,6 @@
 //! Tests which messages the delivery log stores, and when it is trimmed.
 
 use super::backlog::{arrivals, catch_up, offline, padded, publish_all, slow, take_all};
-use super::cluster::Delays;
 use super::connected;
 use super::listener::Listener;
 use super::safeguards::holds_only_with;
@@ -10,6 +9,7 @@ use super::subscribing::{SUBACK, subscribe};
 use super::wire::{connect, packets, publish};
 use super::world::World;
 use crate::delivery::{LOG, Safeguard};
+use weir_cluster::Delays;
 
 /// Lets the gateways park small backlogs and trim their log.
 fn run_maintenance(world: &mut World) {

@@ -13,7 +13,6 @@ mod bridges;
 mod budget;
 mod bursts;
 mod clocks;
-mod cluster;
 mod cuts;
 mod delivery_log;
 mod downlinks;

@@ -2,7 +2,6 @@
 //! last message of each topic, although gateways freeze, lag or lose power meanwhile. Some of the
 //! messages are records of Kafka clients, which one gateway at a time copies.
 
-use super::cluster::Delays;
 use super::listener::Listener;
 use super::seeds::for_each_seed;
 use super::site::{FAILOVER_SECONDS, GATEWAYS, connected_at};
@@ -11,6 +10,7 @@ use super::wire::{connect, packet, packets, publish, pubrel, text};
 use super::world::{Device, World, defaults, text_of};
 use crate::rules::settings;
 use std::collections::BTreeMap;
+use weir_cluster::Delays;
 use weir_protocol::rng::Rng;
 
 struct Scene {

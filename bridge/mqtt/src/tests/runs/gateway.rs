@@ -5,8 +5,8 @@ use super::faults::Fault;
 use super::run::Run;
 use crate::delivery::LOG;
 use crate::rules::settings;
-use crate::tests::cluster::Delays;
 use crate::tests::site::FAILOVER_SECONDS;
+use weir_cluster::Delays;
 use weir_net::runtime;
 use weir_protocol::rng::Rng;
 

@@ -9,11 +9,11 @@ use super::store::Store;
 use super::wills::Wills;
 use crate::delivery::Safeguard;
 use crate::rules::settings;
-use crate::tests::cluster::Flash;
 use crate::tests::subscribing::subscribe;
 use crate::tests::wire::{Connect, Packet, Will, decode, packet, publish, pubrel, text};
 use crate::tests::world::World;
 use std::time::Duration;
+use weir_cluster::Flash;
 use weir_net::runtime;
 use weir_protocol::rng::Rng;
 

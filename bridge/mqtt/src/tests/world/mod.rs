@@ -14,7 +14,6 @@ mod kafka;
 pub(super) use devices::Device;
 pub(super) use kafka::{header, record, text_of};
 
-use super::cluster::{Cluster, Delays, Machine};
 use crate::Status;
 use crate::rules::settings;
 use devices::Socket;
@@ -23,6 +22,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use weir_client::Client;
+use weir_cluster::{Cluster, Delays, Machine};
 use weir_log::{Card, YEAR_SECONDS};
 use weir_net::auth::Authority;
 use weir_net::runtime;

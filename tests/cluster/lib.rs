@@ -7,15 +7,17 @@
 //!
 //! Time is simulated and advances only from deadline to deadline, so a run can be repeated.
 
+#![allow(clippy::unwrap_used)]
+
 mod flash;
 mod link;
 mod machine;
 mod network;
 mod trace;
 
-pub(super) use flash::Flash;
-pub(super) use link::Delays;
-pub(super) use machine::Machine;
+pub use flash::Flash;
+pub use link::Delays;
+pub use machine::Machine;
 
 use async_channel::{Receiver, Sender};
 use bytes::Bytes;
@@ -35,7 +37,7 @@ use weir_protocol::wire::ApiKey;
 /// The shortest step of the clock, for a node whose deadline stays in the past.
 const STEP_MIN: Duration = Duration::from_micros(100);
 
-pub(super) struct Cluster {
+pub struct Cluster {
     pub machines: Vec<Machine>,
     /// When a Kafka request or response last moved.
     pub active_at: Instant,
@@ -53,10 +55,15 @@ pub(super) struct Cluster {
 impl Cluster {
     /// Machines with empty media. None of them runs yet.
     pub fn new(count: usize) -> Cluster {
+        Cluster::numbered(0, count)
+    }
+
+    /// One of several clusters in a simulation. Each number leads to another cluster id.
+    pub fn numbered(number: u8, count: usize) -> Cluster {
         let simulation = Simulation::start();
         trace::start();
         Cluster {
-            machines: (1..=count as i32).map(|id| Machine::new(NodeId(id))).collect(),
+            machines: (1..=count as i32).map(|id| Machine::new(number, NodeId(id))).collect(),
             active_at: runtime::now(),
             fetches_count: 0,
             links: Vec::new(),

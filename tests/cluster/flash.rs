@@ -8,7 +8,7 @@ const PAGE_BYTES: usize = 16 << 10;
 
 /// Sparse, because a log zeroes whole slots ahead of its writes. Clones share their pages.
 #[derive(Clone, Default)]
-pub(in crate::tests) struct Flash {
+pub struct Flash {
     pages: BTreeMap<usize, Rc<Vec<u8>>>,
     len: usize,
     /// Position and previous contents of each write since the last flush.
@@ -16,7 +16,7 @@ pub(in crate::tests) struct Flash {
 }
 
 impl Flash {
-    pub fn len(&self) -> u64 {
+    pub fn medium_bytes(&self) -> u64 {
         self.len as u64
     }
 

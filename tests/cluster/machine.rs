@@ -17,7 +17,7 @@ use weir_protocol::types::{Nanos, NodeId, Time, WallTime};
 const SLOT_BYTES: u32 = 4 << 20;
 const SLOTS: u32 = 128;
 
-pub(in crate::tests) struct Machine {
+pub struct Machine {
     pub id: NodeId,
     pub flash: Flash,
     pub delays: Delays,
@@ -42,6 +42,8 @@ pub(in crate::tests) struct Machine {
     /// Whether the node has found that it cannot write.
     pub(super) is_fenced: Arc<AtomicBool>,
     pub(super) process: Option<Process>,
+    /// Distinguishes the machine from those of other clusters.
+    serial: u8,
     starts_count: u64,
 }
 
@@ -62,9 +64,10 @@ pub(super) struct Process {
 }
 
 impl Machine {
-    pub(super) fn new(id: NodeId) -> Machine {
+    pub(super) fn new(cluster: u8, id: NodeId) -> Machine {
         Machine {
             id,
+            serial: cluster << 4 | id.0 as u8,
             flash: Flash::default(),
             delays: Delays::default(),
             steps_left: usize::MAX,
@@ -111,19 +114,19 @@ impl Machine {
         *self.site.lock().unwrap() = SiteView::default();
         (self.steps_left, self.delays) = (usize::MAX, Delays::default());
         (self.is_frozen, self.holds_flushes) = (false, false);
-        let store = [self.id.0 as u8; 16];
+        let store = [self.serial; 16];
         let settings = Settings {
             node: self.id,
             rack: None,
             advertised_host: format!("gateway-{}", self.id.0),
             advertised_port: 9092,
             advertised_tls: None,
-            start: match self.flash.len() {
+            start: match self.flash.medium_bytes() {
                 0 => Start::Format { store, slot_bytes: SLOT_BYTES, slots: SLOTS },
                 _ => Start::Recover,
             },
             history: History { restored: std::mem::take(&mut self.is_restored), durable_group: 0 },
-            medium_bytes: self.flash.len(),
+            medium_bytes: self.flash.medium_bytes(),
             flush_cap: None,
             flush_window: FLUSH_WINDOW,
             flush_interval: weir_core::node::FLUSH_INTERVAL,
@@ -144,7 +147,7 @@ impl Machine {
             local_access: Default::default(),
             replica_limits: Default::default(),
             unguarded: Default::default(),
-            seed: self.starts_count << 8 | self.id.0 as u64,
+            seed: self.starts_count << 8 | u64::from(self.serial),
             nonces: Default::default(),
         };
         let now = runtime::now();

@@ -16,7 +16,7 @@ use weir_protocol::wire::{ApiKey, Frame, Message, decode_request_header, encode_
 
 /// Delays between a gateway's MQTT broker and the nodes. Nothing is lost or made up.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::tests) struct Delays {
+pub struct Delays {
     /// Produce requests do not reach the nodes.
     pub produce_requests: bool,
     /// Records are appended and can be read, but the Produce responses wait.
