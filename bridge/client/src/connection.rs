@@ -176,7 +176,12 @@ impl Connection {
 
     /// Tries the addresses of a name until one responds to ApiVersions.
     async fn dial(address: &str, settings: &Arc<ConnectionSettings>) -> Result<Connection> {
-        let (dialer, timeout) = (&settings.dialer, settings.connect_timeout);
+        #[cfg(feature = "testing")]
+        if let Some(memory) = crate::simulated::connect(address) {
+            return Connection::start(address, Transport::Memory(memory?), settings).await;
+        }
+        let dialer = &settings.dialer;
+        let timeout = settings.connect_timeout;
         if let Some(sasl) = &settings.sasl {
             await_provider(sasl, &settings.tokens, dialer).await?;
         }

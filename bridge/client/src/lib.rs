@@ -54,6 +54,8 @@ mod routing;
 mod scan;
 mod secret;
 mod selection;
+#[cfg(feature = "testing")]
+pub mod simulated;
 mod standby;
 mod state_topic;
 mod stream;

@@ -16,7 +16,7 @@
 //! ```
 
 use std::rc::Rc;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use futures_lite::FutureExt;
 use weir_client::{Cluster, Error, ErrorKind, Role};
@@ -67,7 +67,7 @@ pub(crate) struct Outbound {
 
 impl Outbound {
     pub fn new(route: Rc<RouteContext>, backlog: Backlog, state: SessionState) -> Outbound {
-        let seed = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |t| t.as_nanos() as u64);
+        let seed = runtime::random();
         Outbound {
             identity: Identity::new(route.clone()),
             route,

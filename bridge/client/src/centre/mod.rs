@@ -1,5 +1,5 @@
-//! A simulated central Kafka for tests. It serves the protocol on loopback, in this process, and
-//! injects the faults that a test scripts.
+//! A simulated central Kafka for tests. It serves the protocol on loopback, or in memory if time is
+//! simulated, and injects the faults that a test scripts.
 //!
 //! ```text
 //! Centre        the test's handle: topics, the script, the records received
@@ -11,7 +11,7 @@
 //! ```
 //!
 //! The test controls time: transactions time out and offsets expire on its command. Only slow links
-//! and quotas take real time, as configured by the test.
+//! and quotas take time, as configured by the test.
 
 mod coordinator;
 mod handlers;
@@ -126,7 +126,7 @@ impl Centre {
             logins_rejected: 0,
             batch_bytes: 0,
             unthrottled: 0,
-            link_free: Instant::now(),
+            link_free: weir_net::runtime::now(),
             held: Duration::ZERO,
         };
         let centre = Centre(Arc::new(Mutex::new(state)));

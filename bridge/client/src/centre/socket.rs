@@ -1,17 +1,20 @@
 //! The nodes' listeners and framing, with simulated link conditions.
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Mutex, Weak};
 use std::time::{Duration, Instant};
 
 use async_net::{TcpListener, TcpStream};
 use bytes::Bytes;
 use futures_lite::{AsyncReadExt, AsyncWriteExt};
+use weir_net::runtime;
 use weir_protocol::wire::{AnyRequest, ApiKey, Frame, decode_request_header};
 
 use super::handlers::Reply;
 use super::logins::Login;
 use super::{State, lock};
+use crate::{MemoryConnection, simulated};
 
 #[derive(Debug)]
 pub(super) struct Node {
@@ -20,8 +23,11 @@ pub(super) struct Node {
     pub task: Option<smol::Task<()>>,
 }
 
-/// Listens at an address, or at a free port.
+/// Listens at an address, or at a free port. In simulated time, it listens in memory.
 pub(super) fn listen(node: i32, address: Option<SocketAddr>, state: Weak<Mutex<State>>) -> Node {
+    if runtime::simulated::now().is_some() {
+        return listen_in_memory(node, address, state);
+    }
     let address = address.unwrap_or((Ipv4Addr::LOCALHOST, 0).into());
     let listener = std::net::TcpListener::bind(address).expect("loopback has a free port");
     let address = listener.local_addr().expect("the listener is bound");
@@ -32,12 +38,7 @@ pub(super) fn listen(node: i32, address: Option<SocketAddr>, state: Weak<Mutex<S
         let connections = smol::Executor::new();
         let accept = async {
             while let Ok((stream, _)) = listener.accept().await {
-                let state = state.clone();
-                connections
-                    .spawn(async move {
-                        let _ = serve(node, stream, state).await;
-                    })
-                    .detach();
+                connections.spawn(Session::new(node, state.clone()).serve(stream)).detach();
             }
         };
         connections.run(accept).await;
@@ -45,35 +46,80 @@ pub(super) fn listen(node: i32, address: Option<SocketAddr>, state: Weak<Mutex<S
     Node { address, task: Some(task) }
 }
 
-async fn serve(node: i32, mut stream: TcpStream, state: Weak<Mutex<State>>) -> std::io::Result<()> {
-    let (mut silent_until, mut login) = (Instant::now(), Login::default());
-    loop {
-        let mut size = [0; 4];
-        stream.read_exact(&mut size).await?;
-        let mut frame = vec![0; u32::from_be_bytes(size) as usize];
-        stream.read_exact(&mut frame).await?;
-        let arrived = Instant::now();
-        let Some(shared) = state.upgrade() else { return Ok(()) };
+fn listen_in_memory(node: i32, address: Option<SocketAddr>, state: Weak<Mutex<State>>) -> Node {
+    static HOSTS: AtomicU16 = AtomicU16::new(1);
+    let address = address.unwrap_or_else(|| {
+        // Port 1 cannot be that of another test's listener.
+        let [high, low] = HOSTS.fetch_add(1, Ordering::Relaxed).to_be_bytes();
+        ([127, 1, high, low], 1).into()
+    });
+    let (opened, accepted) = async_channel::unbounded();
+    simulated::listen(&address.to_string(), move || {
+        let (requests, received) = async_channel::unbounded();
+        let (responses, replies) = async_channel::unbounded();
+        opened.try_send((received, responses)).ok()?;
+        Some(MemoryConnection { requests, replies })
+    });
+    let task = runtime::spawn(async move {
+        let mut connections = Vec::new();
+        while let Ok((requests, responses)) = accepted.recv().await {
+            let mut session = Session::new(node, state.clone());
+            connections.push(runtime::spawn(async move {
+                while let Ok(request) = requests.recv().await
+                    && let Ok(response) = session.handle(request).await
+                    && responses.try_send(response).is_ok()
+                {}
+            }));
+        }
+    });
+    Node { address, task: Some(task) }
+}
+
+/// A node's end of one connection.
+struct Session {
+    node: i32,
+    state: Weak<Mutex<State>>,
+    login: Login,
+    silent_until: Instant,
+}
+
+impl Session {
+    fn new(node: i32, state: Weak<Mutex<State>>) -> Session {
+        Session { node, state, login: Login::default(), silent_until: runtime::now() }
+    }
+
+    async fn serve(mut self, mut stream: TcpStream) -> std::io::Result<()> {
+        loop {
+            let mut size = [0; 4];
+            stream.read_exact(&mut size).await?;
+            let mut frame = vec![0; u32::from_be_bytes(size) as usize];
+            stream.read_exact(&mut frame).await?;
+            for piece in self.handle(frame.into()).await?.0 {
+                stream.write_all(&piece).await?;
+            }
+        }
+    }
+
+    /// Returns the response after the delays of the link. An error closes the connection.
+    async fn handle(&mut self, frame: Bytes) -> std::io::Result<Frame> {
+        let shared = || self.state.upgrade().ok_or(std::io::ErrorKind::BrokenPipe);
         let transfer_time = {
+            let shared = shared()?;
             let mut state = lock(&shared);
-            state.unthrottled += usize::from(arrived < silent_until);
+            state.unthrottled += usize::from(runtime::now() < self.silent_until);
             state.link_time(frame.len())
         };
-        drop(shared);
-        smol::Timer::after(transfer_time).await;
-        smol::Timer::at(silent_until).await;
-        let Some(shared) = state.upgrade() else { return Ok(()) };
-        let (reply, throttle, held) = {
+        runtime::sleep(transfer_time).await;
+        runtime::sleep_until(self.silent_until).await;
+        let (response, throttle, held) = {
+            let shared = shared()?;
             let mut state = lock(&shared);
-            let (reply, throttle) = respond(node, &frame.into(), &mut state, &mut login)?;
-            (reply, throttle, std::mem::take(&mut state.held))
+            let (response, throttle) = respond(self.node, &frame, &mut state, &mut self.login)?;
+            (response, throttle, std::mem::take(&mut state.held))
         };
-        drop(shared);
-        smol::Timer::after(held).await;
-        silent_until = Instant::now() + throttle;
-        for piece in reply.0 {
-            stream.write_all(&piece).await?;
-        }
+        runtime::sleep(held).await;
+        self.silent_until = runtime::now() + throttle;
+        Ok(response)
     }
 }
 
@@ -82,7 +128,7 @@ impl State {
     /// sender has given up.
     fn link_time(&mut self, bytes: usize) -> Duration {
         let Some(rate) = self.script.link_bytes_per_second else { return Duration::ZERO };
-        let now = Instant::now();
+        let now = runtime::now();
         let takes = Duration::from_secs_f64(bytes as f64 / rate as f64);
         self.link_free = self.link_free.max(now) + takes;
         self.link_free - now

@@ -1,7 +1,6 @@
 //! The state of a downward route that outlives its sessions.
 
 use std::collections::{BTreeSet, HashMap};
-use std::hash::{BuildHasher, RandomState};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -93,7 +92,7 @@ pub(super) struct Inbound {
 impl Inbound {
     pub fn new(route: Rc<RouteContext>, upward: Upward, downlinks: DownlinkGate) -> Inbound {
         Inbound {
-            backoff: backoff::for_link(RandomState::new().hash_one(route.name())),
+            backoff: backoff::for_link(weir_net::runtime::random()),
             commands: Commands::new(&route),
             time: Timekeeper::new(route.local().true_time()),
             spare: Client::new(route.remote().settings().clone()),

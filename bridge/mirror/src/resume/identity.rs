@@ -12,10 +12,9 @@
 //! A route without a token may still have run before: the first release saved nothing at the site.
 //! The target's positions and ACLs then decide.
 
-use std::hash::{BuildHasher, RandomState};
 use std::rc::Rc;
-use std::time::SystemTime;
 
+use weir_net::runtime::random;
 use weir_protocol::error::ErrorCode;
 
 use crate::context::RouteContext;
@@ -162,9 +161,4 @@ pub(crate) async fn catch_up(route: &RouteContext) {
 /// The end of an identity that was renewed.
 pub(crate) fn suffix(number: u32) -> String {
     format!(".{number:08x}")
-}
-
-/// Returns a random number that differs between two copies of a card, even if their clocks agree.
-fn random() -> u64 {
-    RandomState::new().hash_one(SystemTime::now())
 }

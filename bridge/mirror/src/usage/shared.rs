@@ -1,9 +1,8 @@
 //! Feeds the ledger from the meters and the clocks, saves it, and reports its state.
 
 use std::cell::{Cell, RefCell, RefMut};
-use std::hash::{BuildHasher, RandomState};
 use std::rc::Rc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use smol::lock::Mutex;
 use weir_client::{Client, Meter, Result, StateTopic};
@@ -62,7 +61,7 @@ impl Usage {
     /// `client` connects to this site, and must not be used for long-polling fetches. `routes` are
     /// registered with `handle` in the same order, now or later.
     pub fn new(client: Client, routes: &[Route], handle: &Handle) -> Usage {
-        let ledger = Ledger::new(routes, RandomState::new().hash_one(SystemTime::now()));
+        let ledger = Ledger::new(routes, runtime::random());
         let metered = |(index, route): (usize, &Route)| {
             let as_metered = Route { link: LinkKind::Metered, linger_ms: None, ..route.clone() };
             let is_urgent = as_metered.linger() < LINGER_METERED;

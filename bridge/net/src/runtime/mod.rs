@@ -1,7 +1,7 @@
 //! The clocks, timers, tasks and outgoing sockets of the Kafka client and the MQTT broker.
 //!
 //! These are the system's clocks and smol's timers and executor. They are behind this module so
-//! that the MQTT simulation can run the same code on one thread and in simulated time.
+//! that simulations can run the same code on one thread and in simulated time.
 
 pub mod meter;
 #[cfg(feature = "testing")]
@@ -15,6 +15,7 @@ mod unsent;
 pub use unsent::limit_unsent;
 
 use smol::{LocalExecutor, Task};
+use std::hash::{BuildHasher, RandomState};
 use std::pin::Pin;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -47,6 +48,16 @@ pub fn wall_ms() -> i64 {
         return wall_ms;
     }
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as i64
+}
+
+/// Returns a random number that is not a secret. It differs between two copies of a card, even if
+/// their clocks agree.
+pub fn random() -> u64 {
+    #[cfg(feature = "testing")]
+    if let Some(number) = simulated::random() {
+        return number;
+    }
+    RandomState::new().hash_one(SystemTime::now())
 }
 
 pub async fn sleep(duration: Duration) {

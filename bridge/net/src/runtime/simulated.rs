@@ -9,6 +9,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
+use weir_protocol::rng::Rng;
 
 /// The wall clock at the start of a simulation: January 2026.
 const WALL_START_MS: i64 = 1_767_225_600_000;
@@ -23,6 +24,7 @@ struct State {
     /// By deadline and order of creation.
     timers: BTreeMap<(Instant, u64), Waker>,
     timers_count: u64,
+    rng: Rng,
     executor: Rc<Executor<'static>>,
     /// Sockets for the connections that a gateway opens to other brokers.
     sockets: (Sender<TcpStream>, Receiver<TcpStream>),
@@ -39,9 +41,17 @@ impl Simulation {
     pub fn start() -> Simulation {
         STATE.with_borrow_mut(|state| {
             let state = state.get_or_insert_with(|| {
-                let (start, executor) = (Instant::now(), Rc::default());
-                let (timers, sockets) = (BTreeMap::new(), async_channel::unbounded());
-                State { start, now: start, timers, timers_count: 0, executor, sockets, users: 0 }
+                let start = Instant::now();
+                State {
+                    start,
+                    now: start,
+                    timers: BTreeMap::new(),
+                    timers_count: 0,
+                    rng: Rng::new(0),
+                    executor: Rc::default(),
+                    sockets: async_channel::unbounded(),
+                    users: 0,
+                }
             });
             state.users += 1;
             Simulation { executor: state.executor.clone() }
@@ -130,6 +140,10 @@ pub fn now() -> Option<Instant> {
 
 pub(super) fn wall_ms() -> Option<i64> {
     with(|state| WALL_START_MS + (state.now - state.start).as_millis() as i64)
+}
+
+pub(super) fn random() -> Option<u64> {
+    with(|state| state.rng.below(u64::MAX))
 }
 
 /// Waits until the test offers a socket. A simulated gateway never opens one itself.
