@@ -153,7 +153,10 @@ fn the_function_rule_finds_a_long_function() {
 }
 
 /// Directories whose code receives the time as an argument, so that the simulation controls it.
-const WITHOUT_CLOCK: [&str; 7] = [
+const WITHOUT_CLOCK: [&str; 10] = [
+    "bridge/mqtt/src/commands",
+    "bridge/mqtt/src/cut",
+    "bridge/mqtt/src/source",
     "bridge/mqtt/src/ingest",
     "bridge/mqtt/src/connection",
     "bridge/mqtt/src/delivery",

@@ -1,4 +1,4 @@
-//! The current time, as passed to the hub by its callers. Only [`super::net`] reads the clocks.
+//! The current time, as passed to the hub by its callers. Only the tasks read the clocks.
 
 use std::time::Instant;
 

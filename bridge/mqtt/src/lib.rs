@@ -9,10 +9,12 @@
 //! encoding    payloads that rules encode with a schema
 //! waiting     payloads whose schema is not available yet
 //! connection  the state of each connection, its login and its permissions
-//! session     persistent state: sessions, wills and sources
+//! session     persistent state: sessions and wills
 //! delivery    subscriptions, retained messages and delivery to subscribers
 //! notices     coordination of the delivery log between gateways
-//! cut         a time without the site; merge: which of its records enter the site
+//! commands    downlinks: records of Kafka topics that are sent to devices, each once
+//! cut         service without the site, and the merge that ends it
+//! source      connections to other brokers
 //! hub         the handlers for each packet and event, without I/O
 //! net         sockets, and the tasks that perform the hub's Kafka requests
 //! thread      the start and the end of the broker's thread
@@ -25,6 +27,7 @@
 //! ```
 
 mod clock;
+mod commands;
 mod connection;
 mod cut;
 mod delivery;
@@ -34,7 +37,6 @@ mod history;
 mod hub;
 mod ingest;
 mod lazy_box;
-mod merge;
 mod net;
 mod notices;
 mod packet;
@@ -42,6 +44,7 @@ mod rules;
 mod safeguard;
 mod session;
 mod slab;
+mod source;
 mod status;
 mod thread;
 mod topics;
@@ -66,7 +69,7 @@ use net::accept::bind_to;
 use net::clients::Query;
 use net::reactor::{Reactor, Transport};
 use rules::Rules;
-use session::sources::Source;
+use source::Source;
 use status::Counters;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;

@@ -1,16 +1,19 @@
 //! The MQTT thread: restores the hub, runs its tasks, and winds it down.
 
+use crate::commands::tasks::copier::LOGGING_EPOCH;
 use crate::cut::Cut;
+use crate::cut::tasks::alone;
+use crate::cut::tasks::local_store::LocalStore;
 use crate::encoding::Encoder;
 use crate::hub::{Hub, Parts};
 use crate::ingest::{Ingest, topics};
 use crate::net::clients::Query;
-use crate::net::context::Context;
-use crate::net::local_store::LocalStore;
+use crate::net::context::{Context, clock};
 use crate::net::reactor::{Reactor, Transport};
-use crate::net::{self, Net, alone, source};
+use crate::net::{self, Net};
 use crate::rules::{Rules, settings};
-use crate::session::{self, sources::Source};
+use crate::session;
+use crate::source::{self, Source};
 use crate::status::Counters;
 use crate::websocket::OriginCheck;
 use async_channel::Receiver;
@@ -75,7 +78,7 @@ pub(crate) fn run(setup: Setup, downlinks: Option<DownlinksStarting>) {
         });
     }
     let (starting, started) = async_channel::bounded(1);
-    let run_source = |number| source::run(net.clone(), number, upgraded, starting.clone());
+    let run_source = |number| source::tasks::run(net.clone(), number, upgraded, starting.clone());
     let spawn_source = |number| runtime::spawn_local(&executor, run_source(number));
     let sources: Vec<_> = (0..setup.sources.len()).map(spawn_source).collect();
     drop(starting);
@@ -83,7 +86,7 @@ pub(crate) fn run(setup: Setup, downlinks: Option<DownlinksStarting>) {
         let started = started.clone();
         let accept = net.clone().accept(listener, setup.serving.clone());
         runtime::spawn_local(&executor, async move {
-            source::wait_for_sessions(started).await;
+            source::tasks::wait_for_sessions(started).await;
             accept.await;
         })
     };
@@ -146,7 +149,7 @@ async fn begin_in_site(
         }
     }
     let upgraded = client.topic(&session::topic(node)).await.is_ok()
-        && client.topic(session::sources::TOPIC).await.is_err();
+        && client.topic(source::TOPIC).await.is_err();
     let context = new_context(setup, client, producer, executor);
     context.hub().set_site_time(setup.local.site().time);
     net::start::start(&context).await;
@@ -191,7 +194,7 @@ fn new_context(
 ) -> Rc<Context> {
     let (is_site, (producer_id, epoch)) =
         (!setup.local.is_standalone(), producer.unwrap_or((-1, 0)));
-    let epoch = if is_site { net::copier::LOGGING_EPOCH } else { epoch };
+    let epoch = if is_site { LOGGING_EPOCH } else { epoch };
     let mut ingest = Ingest::new(setup.local.node(), producer_id, epoch);
     ingest.set_read_only(client.is_read_only(), runtime::now());
     if producer.is_none() {
@@ -206,7 +209,7 @@ fn new_context(
         time: setup.local.true_time(),
         is_site,
     };
-    let mut hub = Hub::new(&setup.settings, parts, net::clock());
+    let mut hub = Hub::new(&setup.settings, parts, clock());
     hub.set_sources(&setup.sources);
     Context::new(hub, client, LocalStore(setup.local.clone()), executor)
 }

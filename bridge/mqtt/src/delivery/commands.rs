@@ -11,7 +11,7 @@
 //! | a client connected here just before the failure was detected | the same, for all its filters |
 //!
 //! The [journal](super::journal) excludes the commands that a client has had, and a persistent
-//! session gets only mirrored ones. [`crate::net::unfinished`] stores the offsets.
+//! session gets only mirrored ones. [`crate::commands::tasks::unfinished`] stores the offsets.
 
 use super::entry::{Arrival, Source};
 use super::filters::Subscription;

@@ -10,7 +10,7 @@
 //! A clean session leaves no other trace, so the journal is read back before commands are
 //! [redelivered](super::commands). Many devices take a new client identifier for each connection.
 //! So once any client of the failed gateway has answered, only the others that the command was for
-//! get it again. [`crate::net::journal`] does the I/O.
+//! get it again. [`crate::commands::tasks::journal`] does the I/O.
 
 use super::entry::Entry;
 use super::message::Message;

@@ -13,11 +13,11 @@
 
 use super::Hub;
 use crate::clock::Clock;
+use crate::cut::merge::{Delivered, RecentPublishes};
 use crate::cut::{Correction, Cut, Offsets, hash};
 use crate::delivery::{LOG, Message, Outputs, entry};
 use crate::encoding::Header;
 use crate::ingest::{AckToken, Outcome, PartitionHandle};
-use crate::merge::{Delivered, RecentPublishes};
 use crate::packet::{Incoming, MqttError, reason};
 use crate::session::Session;
 use crate::slab::Key;

@@ -1,5 +1,5 @@
-//! Copies messages from users' topics into the delivery log, for [`crate::net::feeds`] and
-//! for shared subscriptions whose offsets lie in such topics.
+//! Copies messages from users' topics into the delivery log, for the feeds of downlinks and for
+//! shared subscriptions whose offsets lie in such topics.
 
 use super::Hub;
 use super::store::retained_record;

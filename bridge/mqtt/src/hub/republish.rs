@@ -9,12 +9,12 @@ use crate::delivery::Link;
 use crate::delivery::filters::Options;
 use crate::packet::{Acknowledged, Acknowledgement, Version, reason};
 use crate::session::Session;
-use crate::session::sources::BrokerLink;
 use crate::slab::Key;
+use crate::source::BrokerLink;
 use std::rc::Rc;
 use std::time::Instant;
 
-pub(super) use crate::session::sources::{is_of_source, session_name};
+pub(super) use crate::source::{is_of_source, session_name};
 
 impl Hub {
     /// Logs the sessions of sources that no longer publish. They stay until they expire, because

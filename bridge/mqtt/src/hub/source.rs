@@ -6,8 +6,8 @@ use crate::connection::{Blocked, Connection};
 use crate::ingest::{AckToken, Kind, Record, TopicNumber};
 use crate::packet::client::{self, BrokerPacket, StateMessage};
 use crate::packet::{MqttError, Version, acknowledgement};
-use crate::session::sources::{Hello, Outcome, Source, Sources, TOPIC};
 use crate::slab::Key;
+use crate::source::{Hello, Outcome, Source, Sources, TOPIC};
 use async_channel::Receiver;
 use std::time::{Duration, Instant};
 

@@ -8,8 +8,8 @@ use crate::connection::Blocked;
 use crate::delivery::Message;
 use crate::ingest::AckToken;
 use crate::packet::{Incoming, MqttError, Publish, is_reserved};
-use crate::session::sources::{Ledger, Verdict, agreed_key, encode_agreed};
 use crate::slab::Key;
+use crate::source::{Ledger, Verdict, agreed_key, encode_agreed};
 use crate::topics::Internal;
 use std::rc::Rc;
 

@@ -1,7 +1,8 @@
 //! Performs the hub's [`Action`]s, and gives it their results.
 
-use super::context::{Context, all_topics};
-use super::{clock, merge, shared, takeover};
+use super::context::{Context, all_topics, clock};
+use super::{shared, takeover};
+use crate::cut::tasks::merge;
 use crate::delivery::entry::Source;
 use crate::delivery::{LOG, RETAINED, Read, ReplayPlan, replay};
 use crate::hub::{Action, ReadResult};

@@ -1,8 +1,9 @@
 //! The state that the hub's tasks share: the hub, a Kafka client and the executor.
 
-use super::local_store::{LocalStore, headers};
 use super::signal::Signal;
+use crate::clock::Clock;
 use crate::cut::Cut;
+use crate::cut::tasks::local_store::{LocalStore, headers};
 use crate::delivery::LOG;
 use crate::hub::Hub;
 use smol::{LocalExecutor, Task};
@@ -82,7 +83,7 @@ impl Context {
 
     /// The site's time, by which messages are dated and expire. This gateway's clock may be wrong.
     pub fn site_ms(&self) -> i64 {
-        self.peek().site_clock(super::clock()).wall_ms
+        self.peek().site_clock(clock()).wall_ms
     }
 
     /// Returns the hub for the owner of the sockets, which flushes it.
@@ -237,7 +238,7 @@ impl Context {
 }
 
 /// Fetches from one partition. The only error code in a response is `OFFSET_OUT_OF_RANGE`.
-pub(super) async fn fetch_one(
+pub(crate) async fn fetch_one(
     client: &Client,
     from: FetchFrom,
     max_wait: Duration,
@@ -250,7 +251,7 @@ pub(super) async fn fetch_one(
 }
 
 /// Lists the cluster's topics, retrying forever.
-pub(super) async fn all_topics(client: &Client) -> Vec<Topic> {
+pub(crate) async fn all_topics(client: &Client) -> Vec<Topic> {
     loop {
         match client.cluster(None).await {
             Ok(cluster) => return cluster.topics,
@@ -276,4 +277,18 @@ pub(super) async fn end_of(
             Err(_) => runtime::sleep(PAUSE).await,
         }
     }
+}
+
+#[cfg(test)]
+thread_local! {
+    /// The time by which the wall clock of the simulated gateway that is running is ahead.
+    pub(crate) static CLOCK_OFFSET_MS: Cell<i64> = const { Cell::new(0) };
+}
+
+/// Reads the monotonic clock and the wall clock.
+pub(crate) fn clock() -> Clock {
+    let wall_ms = runtime::wall_ms();
+    #[cfg(test)]
+    let wall_ms = wall_ms + CLOCK_OFFSET_MS.get();
+    Clock { now: runtime::now(), wall_ms }
 }

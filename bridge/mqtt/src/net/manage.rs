@@ -1,7 +1,6 @@
 //! Carries out the requests of [`Devices`](crate::devices::Devices), each in its own task.
 
-use super::clock;
-use super::context::Context;
+use super::context::{Context, clock};
 use crate::connection::access::Viewer;
 use crate::delivery::filters::is_match;
 use crate::delivery::{LOG, PREVIEW_BYTES, RETAINED, each_retained};

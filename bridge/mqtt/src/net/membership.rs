@@ -7,7 +7,7 @@
 //! The user data of a subscription is the weight in four bytes, and that of an assignment is the
 //! stripes in eight. Either may be followed by an offset in eight bytes and its metadata.
 
-use super::unfinished::in_log;
+use crate::commands::tasks::unfinished::in_log;
 use crate::delivery::LOG;
 use crate::delivery::stripes::{Stripes, merge};
 use bytes::Bytes;

@@ -7,7 +7,7 @@
 //! ```text
 //! accept     new connections, TLS             serve       reads and writes all connections
 //! reactor    socket readiness                 websocket   MQTT over WebSocket
-//! produce    records to partition leaders     source      connections to other brokers
+//! produce    records to partition leaders
 //! receive_buffers  the kernel memory of fast publishers
 //! ```
 //!
@@ -17,52 +17,45 @@
 //! start      from the log to a running hub    restore     sessions of an earlier run
 //! actions    the hub's I/O requests           tails       partitions that it follows
 //! shared     shared subscriptions             membership  how gateways divide their messages
-//! feeds      downlinks; copier: their copies  unfinished  unacknowledged downlink commands
 //! takeover   sessions of other gateways       clients     the status, for other threads
-//! manage     an operator's requests           alone       service without the site
-//! merge      the return to the site           local_store the gateway's own partitions
 //! waiting    messages that are encoded late   expiry      expired retained messages
+//! manage     an operator's requests
 //! ```
+//!
+//! [Commands](crate::commands::tasks), [cuts](crate::cut::tasks) and
+//! [sources](crate::source::tasks) have their tasks in their own directories.
 
 pub(super) mod accept;
 pub(super) mod actions;
-pub(super) mod alone;
 pub(super) mod clients;
 pub(super) mod context;
-pub(super) mod copier;
 pub(super) mod devices;
 mod expiry;
-mod feeds;
 #[cfg(test)]
 mod inspect;
-mod journal;
-pub(super) mod local_store;
 pub(super) mod manage;
 mod membership;
-mod merge;
 mod produce;
 pub(super) mod reactor;
 mod receive_buffers;
-mod restore;
+pub(super) mod restore;
 mod serve;
 mod shared;
 mod signal;
-pub(super) mod source;
 pub(super) mod start;
-mod tails;
-mod takeover;
-mod unfinished;
+pub(super) mod tails;
+pub(super) mod takeover;
 mod waiting;
 mod websocket;
 
 use self::clients::Query;
-use self::context::Context;
+use self::context::{Context, clock};
 use self::reactor::{Reactor, Ready, TRANSPORTS};
 use self::receive_buffers::ReceiveBuffers;
 use self::signal::Signal;
-use super::clock::Clock;
 use super::hub::{Action, Hub};
 use super::websocket::OriginCheck;
+use crate::cut::tasks::alone;
 use crate::ingest::LOCAL;
 use crate::slab::Key;
 use async_channel::Receiver;
@@ -126,6 +119,10 @@ impl Net {
             tick: Signal::default(),
             tick_at: Cell::new(None),
         })
+    }
+
+    pub fn context(&self) -> &Rc<Context> {
+        &self.context
     }
 
     /// Starts the tasks that serve the connections and produce their records.
@@ -251,18 +248,4 @@ impl Net {
             }
         }
     }
-}
-
-#[cfg(test)]
-thread_local! {
-    /// The time by which the wall clock of the simulated gateway that is running is ahead.
-    pub(crate) static CLOCK_OFFSET_MS: Cell<i64> = const { Cell::new(0) };
-}
-
-/// Reads the monotonic clock and the wall clock.
-pub(super) fn clock() -> Clock {
-    let wall_ms = runtime::wall_ms();
-    #[cfg(test)]
-    let wall_ms = wall_ms + CLOCK_OFFSET_MS.get();
-    Clock { now: runtime::now(), wall_ms }
 }

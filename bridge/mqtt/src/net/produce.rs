@@ -4,7 +4,7 @@
 //! A standalone gateway is the only broker, so it needs only one such task.
 
 use super::Net;
-use super::clock;
+use super::context::clock;
 use crate::ingest::Ingest;
 use futures_lite::future;
 use std::rc::Rc;

@@ -3,8 +3,9 @@
 //! One task serves all connections in turn, so an idle connection needs neither a task nor a
 //! buffer.
 
+use super::context::clock;
 use super::receive_buffers::CHECKED_READ_BYTES;
-use super::{Net, READ_BYTES, clock};
+use super::{Net, READ_BYTES};
 use crate::connection::{Connection, Event};
 use crate::slab::Key;
 use futures_lite::future;

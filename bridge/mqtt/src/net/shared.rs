@@ -20,9 +20,9 @@
 //! `kafka-consumer-groups`. Messages from those offsets onward are copied into the log for it.
 
 use super::context::{Context, end_of, fetch_one};
-use super::copier::{Copier, Purpose};
 use super::membership::Member;
-use super::unfinished::in_log;
+use crate::commands::tasks::copier::{Copier, Purpose};
+use crate::commands::tasks::unfinished::in_log;
 use crate::delivery::LOG;
 use crate::delivery::groups::shared_filter;
 use crate::delivery::stripes::merge;

@@ -1,9 +1,10 @@
 //! Restores the hub's state from the last run, and starts the tasks that feed it.
 
 use super::context::{Context, all_topics, end_of};
-use super::copier::{LOGGING_EPOCH, Purpose};
-use super::unfinished::Unfinished;
-use super::{expiry, feeds, journal, restore, tails, takeover, unfinished, waiting};
+use super::{expiry, restore, tails, takeover, waiting};
+use crate::commands::tasks::copier::{LOGGING_EPOCH, Purpose};
+use crate::commands::tasks::unfinished::Unfinished;
+use crate::commands::tasks::{feeds, journal, unfinished};
 use crate::delivery::{Ends, LOG};
 use crate::hub::Tail;
 use crate::hub::restore::Restored;
@@ -85,7 +86,7 @@ async fn load(context: &Rc<Context>, missing: &[String]) {
 }
 
 /// Starts the tasks that follow the site's topics.
-pub(super) fn follow_site(context: &Rc<Context>, unfinished: Unfinished) {
+pub(crate) fn follow_site(context: &Rc<Context>, unfinished: Unfinished) {
     context.spawn_in_era(tails::follow(context.clone(), Tail::Retained));
     context.spawn_in_era(tails::follow(context.clone(), Tail::Notices));
     if context.peek().notices().is_site() {
@@ -158,7 +159,7 @@ async fn wait_for_storage(context: &Context) -> (i64, i16) {
 
 /// Creates the rules' topics, so that consumers find them before the first reading. They are opened
 /// only with that reading, because until then an operator may create them with other partitions.
-pub(super) async fn create_rule_topics(context: &Context) {
+pub(crate) async fn create_rule_topics(context: &Context) {
     let (client, mut missing) = (context.client(), context.peek().rule_topics());
     let topics = all_topics(client).await;
     missing.retain(|spec| topics.iter().all(|topic| topic.name != spec.name));
@@ -171,7 +172,7 @@ pub(super) async fn create_rule_topics(context: &Context) {
 
 /// Starts new feeds at the end of their topics, so that no old command is sent, and announces this
 /// gateway. Returns those end offsets.
-pub(super) async fn position_feeds(context: &Context, topics: &[Topic], log_end: i64) -> Ends {
+pub(crate) async fn position_feeds(context: &Context, topics: &[Topic], log_end: i64) -> Ends {
     let downlinks = context.peek().delivery().downlinks().clone();
     let (imports, is_import_new) = {
         let mut hub = context.peek();

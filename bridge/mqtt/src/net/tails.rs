@@ -1,7 +1,6 @@
 //! Reads the partitions whose ends the hub follows.
 
-use super::clock;
-use super::context::{Context, fetch_one};
+use super::context::{Context, clock, fetch_one};
 use crate::hub::Tail;
 use futures_lite::future;
 use std::rc::Rc;
@@ -51,7 +50,7 @@ pub(super) async fn catch_up(context: &Context, tail: Tail) {
 
 /// Reads a tail up to where its partition ends now. Its fetches do not wait for records, because
 /// they share their connection with other requests.
-pub(super) async fn read_to_end(context: &Context, tail: Tail) -> Result<(), Error> {
+pub(crate) async fn read_to_end(context: &Context, tail: Tail) -> Result<(), Error> {
     let (client, topic) = (context.client(), tail.topic());
     let mut end = client.log_end(&topic, 0).await?;
     let mut backoff = Backoff::new(Duration::from_millis(1), PAUSE);

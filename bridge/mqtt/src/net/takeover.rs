@@ -1,8 +1,8 @@
 //! Reads the sessions of other gateways for [`crate::hub::takeover`], and learns which
 //! gateways are online.
 
-use super::context::Context;
-use super::{clock, restore, tails};
+use super::context::{Context, clock};
+use super::{restore, tails};
 use crate::delivery::Safeguard;
 use crate::hub::Tail;
 use crate::hub::restore::Restored;
@@ -57,7 +57,7 @@ async fn open(context: &Context, node: NodeId) -> Result<Option<PartitionHandle>
 }
 
 /// Tells the notices which gateways are online, if that is known, and returns them.
-pub(super) async fn note_present(context: &Context) -> SmallSet<NodeId> {
+pub(crate) async fn note_present(context: &Context) -> SmallSet<NodeId> {
     let nodes = list_online(context).await.unwrap_or_default();
     if !nodes.is_empty() {
         context.hub().notices().set_present(&nodes, runtime::now());
@@ -66,7 +66,7 @@ pub(super) async fn note_present(context: &Context) -> SmallSet<NodeId> {
 }
 
 /// Reads the other gateways' sessions from this gateway's replicas, when it starts alone.
-pub(super) async fn learn_replicas(context: &Context, topics: &[String]) -> Result<(), Error> {
+pub(crate) async fn learn_replicas(context: &Context, topics: &[String]) -> Result<(), Error> {
     for node in topics.iter().filter_map(|topic| session::node_of(topic)) {
         learn(context, node, runtime::now()).await?;
     }

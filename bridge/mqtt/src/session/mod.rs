@@ -46,7 +46,6 @@ mod checks;
 mod copies;
 mod record;
 mod remote;
-pub(crate) mod sources;
 mod store;
 mod wills;
 

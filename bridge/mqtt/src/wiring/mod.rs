@@ -6,7 +6,7 @@ mod dead_letters;
 use crate::packet::Properties;
 use crate::rules::settings::{Downlink, Mqtt, Source};
 use crate::rules::{Mapped, Message, Rules, matches_pattern};
-use crate::session::sources;
+use crate::source;
 
 /// The compiled rules. They are numbered as in the configuration, followed by the default rule.
 pub struct Wiring(Rules);
@@ -33,14 +33,14 @@ impl Wiring {
 
     /// Returns the rules for a source's incoming messages, and for its outgoing ones.
     pub fn rules_of(&self, source: &Source) -> (Vec<usize>, Vec<usize>) {
-        let Ok(source) = sources::Source::new(source) else { return Default::default() };
+        let Ok(source) = source::Source::new(source) else { return Default::default() };
         let (mut incoming, mut outgoing) = (Vec::new(), Vec::new());
         for filter in source.incoming.filters().keys() {
-            let local = source.incoming.remap(sources::unshared(filter));
+            let local = source.incoming.remap(source::unshared(filter));
             local.iter().for_each(|filter| self.add_rules(filter, &mut incoming));
         }
         for filter in source.outgoing.filters().keys() {
-            self.add_rules(sources::unshared(filter), &mut outgoing);
+            self.add_rules(source::unshared(filter), &mut outgoing);
         }
         (incoming, outgoing)
     }

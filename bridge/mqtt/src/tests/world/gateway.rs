@@ -1,13 +1,13 @@
 //! The MQTT thread of a gateway: its real tasks, polled by the test.
 
 use crate::hub::Hub;
+use crate::net::Net;
 use crate::net::clients::Query;
 use crate::net::context::Context;
 use crate::net::reactor::Reactor;
-use crate::net::{Net, source};
 use crate::rules::Rules;
 use crate::rules::settings;
-use crate::session::sources::Source;
+use crate::source::{Source, tasks};
 use crate::status::{Counters, Status};
 use crate::thread::{Setup, begin, wind_down};
 use async_channel::Sender;
@@ -133,9 +133,9 @@ async fn start(
     net.start(setup.query_receiver);
     let (starting, sources_started) = async_channel::bounded(1);
     for number in 0..setup.sources.len() {
-        context.spawn(source::run(net.clone(), number, upgraded, starting.clone()));
+        context.spawn(tasks::run(net.clone(), number, upgraded, starting.clone()));
     }
     drop(starting);
-    source::wait_for_sessions(sources_started).await;
+    tasks::wait_for_sessions(sources_started).await;
     let _ = started.set((context, net));
 }

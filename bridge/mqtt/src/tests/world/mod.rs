@@ -303,7 +303,7 @@ impl World {
         let mut has_moved = self.write_sockets();
         for (gateway, machine) in self.gateways.iter().zip(&self.cluster.machines) {
             if let Some(gateway) = gateway.as_ref().filter(|_| machine.is_running()) {
-                crate::net::CLOCK_OFFSET_MS.set(machine.clock_offset_ms);
+                crate::net::context::CLOCK_OFFSET_MS.set(machine.clock_offset_ms);
                 has_moved |= gateway.run();
             }
         }

@@ -1,8 +1,8 @@
 //! Reads the site's partitions and the local ones for a merge.
 
+use crate::cut::tasks::local_store::READ_BYTES;
 use crate::delivery::each_record;
 use crate::net::context::{Context, fetch_one};
-use crate::net::local_store::READ_BYTES;
 use std::ops::ControlFlow;
 use std::time::Duration;
 use weir_client::{Error, ErrorKind, FetchFrom, Fetched, join_all};

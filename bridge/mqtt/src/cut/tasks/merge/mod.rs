@@ -22,15 +22,16 @@ mod site;
 mod turn;
 mod writer;
 
-pub(super) use resends::search as search_resends;
+pub(crate) use resends::search as search_resends;
 
-use super::context::{Context, all_topics};
-use super::copier::LOGGING_EPOCH;
-use super::{clock, start, tails, takeover, unfinished};
+use crate::commands::tasks::copier::LOGGING_EPOCH;
+use crate::commands::tasks::unfinished;
 use crate::cut::Offsets;
 use crate::delivery::{LOG, RETAINED};
 use crate::hub::{Hub, Rejoin, Tail};
 use crate::ingest::{TopicMetadata, TopicNumber, topics};
+use crate::net::context::{Context, all_topics, clock};
+use crate::net::{start, tails, takeover};
 use futures_lite::future;
 use messages::Messages;
 use sessions::Sessions;

@@ -6,10 +6,10 @@
 //! copied from, so a successor finds in the log what was copied after that position, and no message
 //! is copied twice.
 
-use super::context::Context;
 use super::copier::{self, Copier, Purpose};
 use crate::delivery::{LOG, copied_from};
 use crate::hub::Hub;
+use crate::net::context::Context;
 use crate::notices::{Cursor, Position};
 use crate::rules::matches_pattern;
 use futures_lite::future::{self, BoxedLocal, FutureExt};
@@ -48,7 +48,7 @@ const PRUNE_EVERY: Duration = Duration::from_secs(60);
 
 const PAUSE: Duration = Duration::from_millis(200);
 
-pub(super) fn key(purpose: Purpose, topic: &str) -> String {
+pub(crate) fn key(purpose: Purpose, topic: &str) -> String {
     format!("{}/{topic}", if purpose == Purpose::Import { "import" } else { "downlink" })
 }
 

@@ -2,7 +2,7 @@
 //!
 //! TLS and WebSocket run in a task behind a socket pair, so the hub always sees a plain socket.
 
-use crate::session::sources::Source;
+use crate::source::Source;
 use crate::websocket::client as websocket;
 use futures_lite::{AsyncRead, AsyncWrite, future};
 use futures_rustls::TlsConnector;

@@ -8,10 +8,10 @@
 //! The commit's metadata is an offset in the [journal](super::journal). All events about the
 //! commands from the committed offset on follow it.
 
-use super::context::Context;
 use super::copier::Purpose;
 use super::{feeds, journal};
 use crate::delivery::{LOG, Returning};
+use crate::net::context::Context;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -50,7 +50,7 @@ const NOTICED_WITHIN: Duration = Duration::from_secs(15);
 
 /// The state that outlives [`learn`].
 #[derive(Debug, Default)]
-pub(super) struct Unfinished {
+pub(crate) struct Unfinished {
     /// For offsets of the delivery log, the offset in the journal before their first event.
     starts: BTreeMap<i64, i64>,
     /// While clients may return: until when, and how far the journal has been read.
@@ -62,7 +62,7 @@ fn group(node: NodeId) -> String {
 }
 
 /// An offset in the delivery log, as a group commits it.
-pub(super) fn in_log(offset: i64) -> CommittedOffset {
+pub(crate) fn in_log(offset: i64) -> CommittedOffset {
     let metadata = String::new();
     CommittedOffset { topic: LOG.into(), partition: 0, offset, leader_epoch: -1, metadata }
 }
@@ -87,7 +87,7 @@ async fn ends(context: &Context) -> Result<(i64, i64), Error> {
 }
 
 /// Loads the offset up to which this gateway's clients had acknowledged commands when it stopped.
-pub(super) async fn learn(context: &Context, topics: &[Topic]) -> Unfinished {
+pub(crate) async fn learn(context: &Context, topics: &[Topic]) -> Unfinished {
     let mut unfinished = Unfinished::default();
     if context.peek().delivery().downlinks().is_empty() {
         return unfinished;
@@ -122,7 +122,7 @@ pub(super) async fn learn(context: &Context, topics: &[Topic]) -> Unfinished {
 }
 
 /// Moves the offset to the end of the log, since no client returns after a cut.
-pub(super) async fn forget(context: &Context) {
+pub(crate) async fn forget(context: &Context) {
     if context.peek().delivery().downlinks().is_empty() {
         return;
     }
@@ -193,7 +193,7 @@ async fn has_uncopied(context: &Context, topics: &[Topic]) -> bool {
 }
 
 /// Periodically commits the offset that connected clients have acknowledged.
-pub(super) async fn run(context: Rc<Context>, mut unfinished: Unfinished) {
+pub(crate) async fn run(context: Rc<Context>, mut unfinished: Unfinished) {
     if context.peek().delivery().downlinks().is_empty() {
         return;
     }

@@ -2,7 +2,7 @@
 //!
 //! Queued messages cross first, because they are older than any retained value. Then the source
 //! subscribes again, which brings the retained values of its incoming topics. For every other topic
-//! of the [ledger](crate::session::sources::Ledger) it subscribes to that one topic for a moment.
+//! of the [ledger](crate::source::Ledger) it subscribes to that one topic for a moment.
 //!
 //! Why not resend everything, as Mosquitto does: the other side would store old values as new
 //! readings, and a cleared value would never cross. Why ask for single topics: a wildcard's answer
@@ -12,10 +12,9 @@
 use super::local::LocalState;
 use crate::hub::Hub;
 use crate::ingest::AckToken;
-use crate::net::clock;
-use crate::net::context::Context;
+use crate::net::context::{Context, clock};
 use crate::packet::client;
-use crate::session::sources::{Absence, Flow, Repair, Source, Traffic};
+use crate::source::{Absence, Flow, Repair, Source, Traffic};
 use crate::status::SourceStatus;
 use std::rc::Rc;
 use std::time::{Duration, Instant};

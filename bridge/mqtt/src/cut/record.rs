@@ -1,9 +1,4 @@
-//! A cut: a time in which this gateway serves its devices without its site.
-//!
-//! The gateway then works like a standalone one, on its [local store](weir_protocol::local). The
-//! local delivery log and retained messages continue the site's offsets from where this gateway had
-//! read them, so a subscriber needs no change when a cut begins. When the site is back, the local
-//! records are [merged](crate::merge) into it.
+//! The stored form of a [cut](super).
 //!
 //! The last record of the store's state partition describes the current cut. Its value is the
 //! format byte 1 and a [`Cut`], encoded by position with postcard. A record without a value says

@@ -11,11 +11,11 @@ mod compare;
 mod local;
 mod transport;
 
-use super::context::Context;
-use super::{Net, clock};
 use crate::hub::Hub;
+use crate::net::Net;
+use crate::net::context::{Context, clock};
 use crate::packet::Publish;
-use crate::session::sources::{Flow, Hello, Record, Source, TOPIC, agreed_key, decode_agreed};
+use crate::source::{Flow, Hello, Record, Source, TOPIC, agreed_key, decode_agreed};
 use async_channel::{Receiver, Sender};
 use compare::Comparison;
 use futures_lite::future;
@@ -52,7 +52,7 @@ pub(crate) async fn wait_for_sessions(started: Receiver<()>) {
 
 /// Runs a source forever. It drops `starting` when clients may publish.
 pub(crate) async fn run(net: Rc<Net>, number: usize, is_upgraded: bool, starting: Sender<()>) {
-    let context = &net.context;
+    let context = net.context();
     let source = context.peek().sources().get(number).clone();
     let (name, publishes) = (&source.settings.name, !source.outgoing.is_empty());
     let mut starting = publishes.then_some(starting);
@@ -172,7 +172,7 @@ async fn serve(
     comparison: &mut Comparison<'_>,
     site: &str,
 ) -> io::Result<()> {
-    let (context, password) = (&*net.context, source.read_password()?);
+    let (context, password) = (&**net.context(), source.read_password()?);
     comparison.prepare().await;
     let (socket, relay) = transport::open(source).await?;
     let hello = Hello { site, password: &password };

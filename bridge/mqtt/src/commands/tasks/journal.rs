@@ -1,8 +1,7 @@
 //! Writes and reads the [journal of commands](weir_client::commands), and looks after held
 //! commands. Without commands it does nothing.
 
-use super::clock;
-use super::context::Context;
+use crate::net::context::{Context, clock};
 use std::rc::Rc;
 use std::time::Duration;
 use weir_client::commands::{Event, JOURNAL};
@@ -21,7 +20,7 @@ struct Task<'a> {
 }
 
 /// Serves the journal forever.
-pub(super) async fn run(context: Rc<Context>) {
+pub(crate) async fn run(context: Rc<Context>) {
     let client = context.new_client();
     let mut task = Task { context: &context, client, has_topic: false, searched_to: 0 };
     // A gateway that is cut off later could not look this up.
@@ -49,7 +48,7 @@ pub(super) async fn run(context: Rc<Context>) {
 }
 
 /// Stands in for [`run`] during a cut, when a held command can only be given up.
-pub(super) async fn run_alone(context: Rc<Context>) {
+pub(crate) async fn run_alone(context: Rc<Context>) {
     context.hub().resume_commands(clock());
     loop {
         context.journal_wanted(None).await;

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! They compare the local store with what the site has stored around the time of the cut, and keep
-//! hashes, never payloads. [`crate::net::merge`] reads and writes for them.
+//! hashes, never payloads. [`crate::cut::tasks::merge`] reads and writes for them.
 
 mod conflicts;
 mod delivered;

@@ -4,13 +4,13 @@
 use super::search::Search;
 use super::site::{self, read_local, visit};
 use super::writer::Writer;
+use crate::cut::merge::{Conflicts, Duplicates, is_resent, topic_of};
 use crate::cut::{Correction, Cut, Mark, Offsets, hash};
 use crate::delivery::{
     LOG, Message, Newest, RETAINED, Retained, Safeguard, SiteLog, entry, header_of, mark_of,
 };
 use crate::encoding::Header;
 use crate::ingest::Record as NewRecord;
-use crate::merge::{Conflicts, Duplicates, is_resent, topic_of};
 use crate::net::context::Context;
 use crate::session::{WILL, parse_exchange};
 use crate::slab::Key;

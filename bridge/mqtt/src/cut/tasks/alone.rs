@@ -10,15 +10,17 @@
 //!
 //! Each change between alone and in the site cancels the tasks of the previous state.
 
-use super::context::Context;
 use super::local_store::{LocalStore, READ_BYTES};
-use super::{clock, journal, merge, restore, takeover};
+use super::merge;
+use crate::commands::tasks::journal;
+use crate::cut::merge::{Delivered, LAST_ENTRIES};
 use crate::cut::{Cut, Offsets};
 use crate::delivery::{LOG, RETAINED, Safeguard};
 use crate::hub::restore::Restored;
 use crate::hub::{FROZEN_FROM, Tail};
 use crate::ingest::topics::is_storage_error;
-use crate::merge::{Delivered, LAST_ENTRIES};
+use crate::net::context::{Context, clock};
+use crate::net::{restore, takeover};
 use crate::session;
 use futures_lite::future;
 use std::rc::Rc;

@@ -1,10 +1,9 @@
 //! Reads and changes this gateway's retained messages on behalf of a source.
 
 use crate::delivery::{Message, RETAINED, each_retained};
-use crate::net::clock;
-use crate::net::context::Context;
+use crate::net::context::{Context, clock};
 use crate::packet::Publish;
-use crate::session::sources::{Flow, Ledger, Local, Source, Value, value_of};
+use crate::source::{Flow, Ledger, Local, Source, Value, value_of};
 use futures_lite::future;
 use std::collections::BTreeMap;
 use std::rc::Rc;

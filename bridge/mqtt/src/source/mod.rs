@@ -1,10 +1,12 @@
-//! The client side of this gateway's connections to other brokers (`[[mqtt.source]]`), without I/O.
+//! The client side of this gateway's connections to other brokers (`[[mqtt.source]]`). Only the
+//! tasks perform I/O.
 //!
 //! ```text
 //! settings, topics   the configuration       subscriptions, record  the filters at the broker
 //! link, bridge_bit   one connection          suspects               messages that end it
 //! traffic, replays   which messages are new  ledger, digest         the retained values
 //! plain              brokers that know no bridges
+//! tasks              connects, and compares the retained messages of both brokers
 //! ```
 
 mod bridge_bit;
@@ -17,6 +19,7 @@ mod replays;
 mod settings;
 mod subscriptions;
 mod suspects;
+pub(crate) mod tasks;
 mod topics;
 mod traffic;
 

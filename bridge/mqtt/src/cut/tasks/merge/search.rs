@@ -1,12 +1,12 @@
-//! Does the reading by which a merge finds its [duplicates](crate::merge::Duplicates), and
+//! Does the reading by which a merge finds its [duplicates](crate::cut::merge::Duplicates), and
 //! announces the publishes that devices may still resend.
 
 use super::site::read_local;
 use super::writer::Writer;
 use super::{site, turn};
+use crate::cut::merge::{Conflicts, Duplicates, is_resent, is_unreleased};
 use crate::cut::{Correction, Cut, hash};
 use crate::delivery::{LOG, header_of, mark_of};
-use crate::merge::{Conflicts, Duplicates, is_resent, is_unreleased};
 use crate::net::context::Context;
 use crate::notices::Unreleased;
 use std::cell::RefCell;

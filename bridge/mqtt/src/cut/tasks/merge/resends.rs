@@ -26,7 +26,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 type Found = HashMap<u64, Option<Missing>>;
 
-pub(in crate::net) async fn search(context: &Context) {
+pub(crate) async fn search(context: &Context) {
     let attempt = async {
         turn::wait(context).await?;
         future::or(search_in_turn(context), turn::keep(context)).await

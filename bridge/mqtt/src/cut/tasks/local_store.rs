@@ -184,7 +184,7 @@ impl LocalStore {
     }
 }
 
-pub(super) fn headers(fetched: &Fetched) -> impl Iterator<Item = Header> + use<> {
+pub(crate) fn headers(fetched: &Fetched) -> impl Iterator<Item = Header> + use<> {
     Batches::new(fetched).map_while(|batch| match batch.ok()? {
         Batch::Data(header, _) | Batch::Skipped(header) => Some(header),
     })

@@ -4,14 +4,13 @@
 //! off does not know that another has taken over, and its writes may arrive late. So each copier is
 //! a producer with a higher epoch than its predecessor, which the leaders then fence.
 
-use super::clock;
-use super::context::Context;
 use crate::delivery::filters::is_match;
 use crate::delivery::groups::shared_filter;
 use crate::delivery::{Audience, Converter, LOG, Message, RETAINED, copied, scan};
 use crate::encoding::Payload;
 use crate::hub::{Copies, Forward};
 use crate::ingest::{TopicSpec, topics};
+use crate::net::context::{Context, clock};
 use crate::notices::Cursor;
 use bytes::Bytes;
 use std::ops::ControlFlow;
@@ -31,7 +30,7 @@ const PAUSE: Duration = Duration::from_millis(5);
 
 /// Selects the records to copy, and their audience.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Purpose<'a> {
+pub(crate) enum Purpose<'a> {
     /// Records that Kafka clients wrote to the topic of a downlink.
     Downlink,
     /// The publishes that gateways with an earlier release stored.
@@ -40,7 +39,7 @@ pub(super) enum Purpose<'a> {
     Group(&'a str),
 }
 
-pub(super) struct Copier {
+pub(crate) struct Copier {
     converter: Converter,
     /// `None` on a standalone gateway.
     producer: Option<Producer>,
