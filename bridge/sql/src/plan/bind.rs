@@ -338,10 +338,13 @@ fn unknown(function: &str) -> String {
 }
 
 /// Lets values of unknown type be ordered as the numbers or times that they spell. Beside a number
-/// they are that anyway, and beside a `STRING` or a word such as `'m'` they stay text.
+/// they are that anyway, and beside a `STRING` or a word such as `'m'` they stay text. So they do
+/// beside a `COALESCE` that may return a value which was cast to `STRING`.
 pub fn infer_types(operands: &mut [Typed]) {
+    let is_cast = |expr: &Expr| matches!(expr, Expr::Call(Function::Cast(Type::String), _));
     let decides = |(expr, kind): &Typed| match expr {
         Expr::Constant(text @ Value::Text(_)) => matches!(text.clone().inferred(), Value::Text(_)),
+        Expr::Call(Function::Coalesce, branches) if branches.iter().any(is_cast) => true,
         _ => *kind == Type::String || kind.is_number() && operands.len() == 2,
     };
     if operands.iter().any(|it| it.1 == Type::Any) && !operands.iter().any(decides) {

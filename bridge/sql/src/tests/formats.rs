@@ -56,6 +56,13 @@ fn text_is_ordered_as_the_number_or_the_time_that_it_spells() {
 }
 
 #[test]
+fn a_number_that_was_cast_to_a_string_is_ordered_as_text_after_coalesce() {
+    Query::new("SELECT COALESCE(name, CAST(n AS STRING)) < word AS is_before FROM t")
+        .add(1, "k", r#"{"n":7,"word":"pump"}"#)
+        .check(&[r#"k {"is_before":true}"#]);
+}
+
+#[test]
 fn a_star_keeps_the_fields_of_an_object() {
     let mut query = Query::new("SELECT *, a * 2 AS b FROM t");
     query.add(1, "k", r#"{"a": 1, "b": "old"}"#).check(&[r#"k {"a":1,"b":2}"#]);
