@@ -111,11 +111,12 @@ fn parse(mut default: LevelFilter, filter: &str) -> Result<Filters, String> {
 
 impl Log for Logger {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        metadata.level() <= self.level_of(metadata.target())
+        metadata.level() <= self.level_of(&targets::released(metadata.target()))
     }
 
     fn log(&self, record: &Record<'_>) {
-        if !self.enabled(record.metadata()) {
+        let target = targets::released(record.target());
+        if record.level() > self.level_of(&target) {
             return;
         }
         let mut skipped = 0;
@@ -130,7 +131,6 @@ impl Log for Logger {
         if skipped > 0 {
             message += &format!(" ({skipped} more times since this was last logged)");
         }
-        let target = targets::released(record.target());
         let line = match self.style {
             Style::Journal => format!("<{}>{target}: {message}\n", priority(record.level())),
             Style::Plain => format!("{} {:5} {target}: {message}\n", now(), record.level()),
@@ -149,9 +149,8 @@ impl Log for Logger {
 }
 
 impl Logger {
-    fn level_of(&self, module: &str) -> LevelFilter {
-        let target = targets::released(module);
-        let matching = self.targets.iter().filter(|(path, _)| targets::is_within(&target, path));
+    fn level_of(&self, target: &str) -> LevelFilter {
+        let matching = self.targets.iter().filter(|(path, _)| targets::is_within(target, path));
         let longest = matching.min_by_key(|(path, _)| Reverse(path.len()));
         longest.map_or(self.default, |(_, level)| *level)
     }
@@ -200,7 +199,7 @@ mod tests {
         let logger = Logger { default, targets, style: Style::Plain, limits: Mutex::default() };
         assert_eq!(logger.level_of("weir::driver"), LevelFilter::Warn);
         assert_eq!(logger.level_of("weir_core::node"), LevelFilter::Debug);
-        assert_eq!(logger.level_of("weir_log::commit"), LevelFilter::Trace);
+        assert_eq!(logger.level_of(&targets::released("weir_log::commit")), LevelFilter::Trace);
         assert_eq!(logger.level_of("weir_core::logger"), LevelFilter::Debug);
         assert!(parse(LevelFilter::Info, "loud").unwrap_err().contains("loud"));
     }

@@ -28,7 +28,7 @@ use weir_client::LocalNode;
 use weir_client::{Bootstrap, Client, Standby};
 use weir_mirror::State;
 use weir_mirror::fleet::{Observation, Reporter, Settings};
-use weir_net::runtime::{lock, unblock};
+use weir_net::runtime::{lock, unblock, within};
 
 /// A gateway that has had no controller for this long reports by itself, because the gateway that
 /// should report may be dead. An election is much shorter.
@@ -203,7 +203,7 @@ async fn run(config: &Config, observer: &Observer, port: Arc<dyn LocalNode>, end
     let sensors = async { match watcher.run(settings, observer, &counts).await {} };
     let end = async { end.recv().await.unwrap_or(End::Reload) };
     let end = or(end, or(Box::pin(reports), Box::pin(sensors))).await;
-    or(Box::pin(watcher.close(&counts)), async { timeout().await.unwrap_or(()) }).await;
+    within(SITE_TIMEOUT, Box::pin(watcher.close(&counts))).await;
     if end != End::Reload {
         peers.withdraw().await;
         reporter.report_stop(end == End::Shutdown).await;
@@ -252,8 +252,8 @@ impl Site {
             true
         } else if status.node.controller_reachable {
             self.isolated_since = None;
-            let role = or(async { STANDBY.check(&self.client).await.ok() }, timeout()).await;
-            role.map_or(was_responsible, |role| role.is_first)
+            let role = within(SITE_TIMEOUT, STANDBY.check(&self.client)).await;
+            role.and_then(Result::ok).map_or(was_responsible, |role| role.is_first)
         } else {
             let isolated = self.isolated_since.get_or_insert_with(Instant::now).elapsed();
             was_responsible || isolated >= ISOLATED_AFTER
@@ -276,8 +276,8 @@ impl Site {
         if !status.node.controller_reachable {
             return (1, self.gateways.1);
         }
-        let site = or(Box::pin(async { cluster::status(&self.client).await.ok() }), timeout());
-        if let Some(site) = site.await {
+        let site = within(SITE_TIMEOUT, Box::pin(cluster::status(&self.client)));
+        if let Some(Ok(site)) = site.await {
             let is_up = |gateway: &&cluster::Gateway| site.is_up(gateway);
             self.others = site.gateways.iter().filter(is_up).map(|gateway| gateway.node).collect();
             self.gateways = (self.others.len() as u32, site.gateways.len() as u32);
@@ -285,9 +285,4 @@ impl Site {
         }
         self.gateways
     }
-}
-
-async fn timeout<T>() -> Option<T> {
-    Timer::after(SITE_TIMEOUT).await;
-    None
 }

@@ -1,12 +1,12 @@
 //! Passes the problems of a site's other gateways to the one that reports.
 
+use super::SITE_TIMEOUT;
 use super::summary::most_urgent;
-use super::timeout;
-use smol::future::or;
 use std::time::{Duration, Instant};
 use weir_client::Client;
 use weir_mirror::fleet::Saved;
 use weir_mirror::fleet::record::{Problem, Severity};
+use weir_net::runtime::within;
 
 /// The shortest time between two writes, so that a flapping problem does not wear the cards.
 const WRITE_INTERVAL: Duration = Duration::from_secs(15);
@@ -64,8 +64,8 @@ impl Peers {
         self.attempted = Some(Instant::now());
         let name = id.to_string();
         let values = [(&*name, Some(&problems).filter(|it| !it.is_empty()))];
-        let write = Box::pin(async { self.saved.write(&values).await.ok() });
-        if or(write, timeout()).await.is_some() {
+        let write = within(SITE_TIMEOUT, Box::pin(self.saved.write(&values)));
+        if matches!(write.await, Some(Ok(_))) {
             *written = problems;
         } else {
             // The write may still take effect, so the next call reads it back.
@@ -79,7 +79,7 @@ impl Peers {
             self.published.retain(|(other, _)| *other != id);
             self.published.extend(problems.map(|problems| (id, problems)));
         };
-        let read = Box::pin(async { self.saved.read(&mut apply).await.ok() });
-        or(read, timeout()).await.is_some()
+        let read = within(SITE_TIMEOUT, Box::pin(self.saved.read(&mut apply)));
+        matches!(read.await, Some(Ok(_)))
     }
 }
