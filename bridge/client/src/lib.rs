@@ -6,6 +6,7 @@
 //! Transaction    a transactional producer on top of a client
 //! Consumer       a member of a consumer group on top of a client
 //! RecordCursor   the batches and records of one fetch          for readers that track offsets
+//! Follower       a reader's lag, stalls and holds              for mirrors, sinks and others
 //! StateTopic     a compacted topic that stores a component's state
 //! Standby        the choice of the gateway that runs a job
 //! ```
@@ -17,6 +18,7 @@ mod admin;
 mod assignor;
 mod aws;
 mod aws_keys;
+mod bucket;
 #[cfg(test)]
 mod budget_tests;
 #[cfg(feature = "testing")]
@@ -32,6 +34,7 @@ mod cursor_tests;
 mod epochs;
 mod error;
 mod fetch;
+mod follower;
 mod frames;
 mod gate;
 mod group;
@@ -69,6 +72,7 @@ mod versions;
 
 pub use admin::NewTopic;
 pub use aws::{Aws, region_of};
+pub use bucket::Bucket;
 pub use consumer::prepare_rejoin;
 pub use consumer::{Consumer, ConsumerSettings, Polled};
 pub use coverage::{Coverage, CoverageLookup, PendingCoverage};
@@ -77,6 +81,7 @@ pub use epochs::EpochEnd;
 pub use error::{Error, ErrorKind, RecordError, Result};
 pub use fetch::join_all;
 pub use fetch::{EARLIEST, FetchFrom, FetchLimits, Fetched, LATEST, OffsetAt};
+pub use follower::{Bounds, Edge, Follower, FollowerKind, Place, STUCK_AFTER, Waiting, hold_from};
 pub use frames::without_size;
 pub use gate::{DownlinkGate, DownlinksStarting};
 pub use group::CommittedOffset;
@@ -88,7 +93,7 @@ pub use metadata::{Cluster, Partition, Topic};
 pub use murmur::{murmur2, partition_of_key};
 pub use oauth::{ClientAuth, OAuth};
 pub use open_batch::{OpenBatch, RecordBatch, RecordRef};
-pub use produce::{Acks, ProduceTimes, Produced, ToPartition};
+pub use produce::{Acks, ProduceTimes, Produced, ToPartition, patience};
 pub use proxy::Proxy;
 pub use records::record_timestamp;
 pub use records::{Batch, Batches, OwnedRecord, decode_records, open_section};

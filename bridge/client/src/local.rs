@@ -1,6 +1,6 @@
 //! The connection to the node in the same process.
 
-use crate::TrueTime;
+use crate::{FollowerKind, TrueTime};
 use async_channel::{Receiver, Sender};
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -53,14 +53,11 @@ pub trait LocalNode: Send + Sync {
     /// Whether the node runs without a listener for peers, so that no other gateway can join it.
     fn is_standalone(&self) -> bool;
 
-    /// Tells the node which records retention must spare, without waiting for it. Returns the
+    /// Tells the node which records retention must spare, without waiting for it. Mirrors get the
     /// node's response to an earlier call, if there is a new one.
-    fn hold(&self, _holds: Holds) -> Option<Outlooks> {
+    fn hold(&self, _kind: FollowerKind, _holds: Holds) -> Option<Outlooks> {
         None
     }
-
-    /// Tells the node which records retention must spare for sinks, in addition to the mirrors'.
-    fn hold_for_sinks(&self, _holds: Holds) {}
 
     /// Whether this gateway's storage accepts no writes at all. It may become writable again.
     fn is_read_only(&self) -> bool {

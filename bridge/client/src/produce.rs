@@ -216,9 +216,14 @@ impl Client {
         Ok(Produced {
             base_offset: answer.base_offset,
             log_append_time_ms: answer.log_append_time_ms,
-            patience: Duration::from_millis(response.throttle_time_ms.min(0).unsigned_abs().into()),
+            patience: patience(response),
         })
     }
+}
+
+/// The time for which the next records may wait. A gateway sends it as a negative throttle time.
+pub fn patience(response: &ProduceResponse) -> Duration {
+    Duration::from_millis(response.throttle_time_ms.min(0).unsigned_abs().into())
 }
 
 /// Whether a retry of the same batch may succeed.

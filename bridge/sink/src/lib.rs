@@ -40,10 +40,9 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use positions::Positions;
+use positions::{History, Positions};
 use template::Template;
-use weir_client::LocalNode;
-use weir_client::TopicFilter;
+use weir_client::{FollowerKind, LocalNode, TopicFilter};
 use weir_net::auth::Authority;
 use weir_net::runtime::{self, lock};
 use weir_schema::{Registry, STACK_BYTES};
@@ -95,8 +94,7 @@ struct Sink {
     is_active: Cell<bool>,
     /// Whether stopping now would repeat records after the restart.
     is_busy: Cell<bool>,
-    /// The time after which records that are still waiting count as stalled.
-    progress_due: Cell<Instant>,
+    history: RefCell<History>,
     /// Makes the sender drop its batch and start again from the positions.
     restart: (async_channel::Sender<()>, async_channel::Receiver<()>),
 }
@@ -115,7 +113,7 @@ impl Sinks {
     pub fn set(&self, settings: &[Settings]) -> Result<(), String> {
         self.stop();
         let mut thread = lock(&self.thread);
-        self.node.hold_for_sinks(supervisor::initial_holds(settings));
+        self.node.hold(FollowerKind::Sinks, supervisor::initial_holds(settings));
         let before = self.status();
         let (mut sinks, pause) = (Vec::new(), self.node.safe_mode().message());
         for settings in settings {
@@ -191,19 +189,17 @@ impl Sinks {
 impl Sink {
     fn new(parts: (Settings, TopicFilter, Template, Arc<Mutex<Report>>)) -> Sink {
         let (settings, filter, template, report) = parts;
-        let (positions, is_active, is_busy) = Default::default();
-        let (restart, progress_due) = (async_channel::bounded(1), Cell::new(runtime::now()));
         Sink {
             settings,
             filter,
             template,
-            positions,
+            positions: Positions::default(),
             replay: None,
             report,
-            is_active,
-            is_busy,
-            progress_due,
-            restart,
+            is_active: Cell::new(false),
+            is_busy: Cell::new(false),
+            history: RefCell::new(History::new(runtime::now())),
+            restart: async_channel::bounded(1),
         }
     }
 
@@ -216,24 +212,31 @@ impl Sink {
         self.restart.0.try_send(()).ok();
     }
 
-    /// Notes that the sink is not stalled until `delay` has passed and a batch has lingered.
-    fn expect_progress_after(&self, delay: Duration) {
+    /// Notes that the sink is not stalled until `delay` has passed.
+    fn rest_for(&self, delay: Duration) {
         let now = runtime::now();
-        self.progress_due.set(now.checked_add(delay + self.settings.linger).unwrap_or(now));
+        self.history.borrow_mut().rest_until(now.checked_add(delay).unwrap_or(now));
     }
 
     /// Updates the lag, and the time at which the sink was last moving.
     fn report_lag(&self) {
-        let (lag, mut report) = (self.positions.lag(), lock(&self.report));
-        let state = report.status.state;
-        if lag == Some(0) || state == SinkState::Paused {
-            self.expect_progress_after(Duration::ZERO);
-        }
-        if lag.is_some() || matches!(state, SinkState::Standby | SinkState::Paused) {
-            let unblocked_at = runtime::now() - self.positions.blocked_for();
-            report.moving_at = Some(unblocked_at.min(self.progress_due.get()));
-        }
-        report.status.backlog = lag;
+        let history = &mut *self.history.borrow_mut();
+        let mut report = lock(&self.report);
+        report.status.backlog = self.positions.observe(history);
+        let Settings { linger, batch_bytes, .. } = self.settings;
+        let now = runtime::now();
+        report.moving_at = Some(match report.status.state {
+            SinkState::Paused => {
+                history.rest_until(now);
+                now
+            }
+            SinkState::Standby => {
+                let pause = self.settings.pause_after(batch_bytes);
+                history.stalled_from(linger + supervisor::COMMIT_INTERVAL + pause)
+            }
+            _ if report.status.backlog.is_none() => return,
+            _ => history.stalled_from(linger).min(now - self.positions.failing_for()),
+        });
     }
 
     fn report_failure(&self, message: String) {

@@ -11,23 +11,16 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use weir_protocol::error::ErrorCode;
-use weir_protocol::types::{Offset, TopicId};
-use weir_protocol::wire::list_offsets::{
-    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
-};
+use weir_protocol::types::TopicId;
 
 use super::settings::Settings;
-use weir_client::StartAt;
 use weir_client::{
-    Broker, Client, CommittedOffset, EARLIEST, Fetched, LATEST, Result, Topic, join_all,
+    Bounds, Client, CommittedOffset, Edge, Fetched, Follower, Place, Result, StartAt, Topic,
 };
 use weir_net::runtime;
 
 /// Offsets expire seven days after their commit, so unchanged ones are committed again this often.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(24 * 3_600);
-
-const READ_UNCOMMITTED: i8 = 0;
-const READ_COMMITTED: i8 = 1;
 
 const METADATA_PREFIX: &str = "v1 ";
 
@@ -54,10 +47,10 @@ pub(super) struct Partition {
     pub lost_until: Cell<i64>,
     /// Whether the topic is known to be, or to have been, compacted.
     pub is_compacted: Cell<bool>,
-    /// `None` unless the leader responded to the last request for it.
-    high_watermark: Cell<Option<i64>>,
-    /// The offset that fetches cannot get past, and the times of the first and last that tried.
-    blocked: Cell<Option<(i64, Instant, Instant)>>,
+    /// `None` unless the leader responded to the last request for them.
+    bounds: Cell<Option<Bounds>>,
+    /// The times of the first and the last of the fetches that have failed in a row.
+    failing: Cell<Option<(Instant, Instant)>>,
     /// The stored offset that it started at, until the sink has replaced that with a commit.
     started_at: Cell<Option<i64>>,
 }
@@ -72,9 +65,10 @@ pub(super) struct Positions {
     /// Whether `partitions` has all partitions of the sink's topics.
     is_complete: Cell<bool>,
     refreshed_at: Cell<Option<Instant>>,
-    /// On standby: the sum of the group's offsets, if records were waiting at the last check.
-    waiting_at: Cell<Option<i64>>,
 }
+
+/// The history of a sink's positions.
+pub(super) type History = Follower<(TopicId, i32)>;
 
 /// Finds the entry of a partition in a list.
 type Index<'a> = HashMap<(&'a str, i32), usize>;
@@ -95,18 +89,19 @@ impl Positions {
         Positions { partitions: vec![partition].into(), ..Positions::default() }
     }
 
-    /// Includes the records behind an open transaction. `None` if any partition's end is unknown.
-    pub fn lag(&self) -> Option<u64> {
-        let lag = |it: &Rc<Partition>| {
-            let end = it.high_watermark.get()?.max(it.end.get());
-            Some((end - it.done.get().offset).max(0) as u64)
+    /// Adds the positions to the history, and returns the lag if it is known.
+    pub fn observe(&self, history: &mut History) -> Option<u64> {
+        self.is_complete.get().then_some(())?;
+        let place = |it: &Rc<Partition>| {
+            let bounds = it.bounds.get().map(|bounds| Bounds {
+                stable: bounds.stable.max(it.end.get()),
+                end: it.known_end(),
+                ..bounds
+            });
+            ((it.topic_id, it.index), Place::new(it.done.get().offset, bounds))
         };
-        self.partitions
-            .borrow()
-            .iter()
-            .map(lag)
-            .sum::<Option<u64>>()
-            .filter(|_| self.is_complete.get())
+        history.observe(self.partitions.borrow().iter().map(place), runtime::now());
+        history.lag()
     }
 
     /// Makes the lag unknown until the next [`Positions::follow`].
@@ -114,10 +109,10 @@ impl Positions {
         self.is_complete.set(false);
     }
 
-    /// The longest time for which an error or an open transaction has blocked a partition.
-    pub fn blocked_for(&self) -> Duration {
-        let blocked = |it: &Rc<Partition>| it.blocked.get().map(|(_, first, last)| last - first);
-        self.partitions.borrow().iter().filter_map(blocked).max().unwrap_or_default()
+    /// The longest time for which the fetches of a partition have been failing.
+    pub fn failing_for(&self) -> Duration {
+        let failing = |it: &Rc<Partition>| it.failing.get().map(|(first, last)| last - first);
+        self.partitions.borrow().iter().filter_map(failing).max().unwrap_or_default()
     }
 
     /// Reads the group's offsets.
@@ -144,7 +139,8 @@ impl Positions {
         let stored = index(&committed);
         let (mut partitions, mut new, mut is_reset) = (Vec::new(), Vec::new(), false);
         for &topic in topics {
-            for number in topic.partitions.iter().map(|partition| partition.index) {
+            for listed in &topic.partitions {
+                let number = listed.index;
                 let key = (topic.name.as_str(), number);
                 let running = running.get(&key).map(|at| &old[*at]);
                 let running = running.filter(|partition| partition.topic_id == topic.id);
@@ -164,24 +160,23 @@ impl Positions {
                         let at = Position { offset: stored.offset, epoch: stored.leader_epoch };
                         partitions.push(Partition::new(topic, number, at));
                     }
-                    (None, None) => new.push(Partition::new(topic, number, Position::at(0))),
+                    (None, None) => new.push((topic, listed)),
                 }
             }
         }
         // Topics and partitions that appear later have no old records to skip.
         let is_first_start = !self.has_started.get() && committed.is_empty();
         let skips = is_first_start && settings.start == StartAt::Latest;
-        let at = if skips { LATEST } else { EARLIEST };
-        let starts = list_offsets(client, topics, &new, (at, READ_COMMITTED)).await;
-        self.is_complete.set(!starts.contains(&None));
-        if skips && starts.contains(&None) {
+        let edge = if skips { Edge::Stable } else { Edge::Start };
+        let wanted: Vec<_> = new.iter().map(|(topic, it)| (topic.name.as_str(), *it)).collect();
+        let starts = client.edges(&wanted, edge, Duration::MAX).await;
+        self.is_complete.set(starts.len() == new.len());
+        if skips && starts.len() < new.len() {
             return false;
         }
-        for (partition, start) in new.into_iter().zip(starts) {
-            let Some(start) = start.map(Position::at) else { continue };
-            partition.done.set(start);
-            partition.read.set(start);
-            partitions.push(partition);
+        for (topic, listed) in new {
+            let Some(start) = starts.get(&(topic.name.clone(), listed.index)) else { continue };
+            partitions.push(Partition::new(topic, listed.index, Position::at(*start)));
         }
         self.has_started.set(true);
         *self.partitions.borrow_mut() = partitions;
@@ -228,43 +223,37 @@ impl Positions {
         self.commit(client, settings, true).await
     }
 
-    pub async fn update_ends(&self, client: &Client, topics: &[&Topic]) {
-        let partitions = self.partitions();
-        let ends = list_offsets(client, topics, &partitions, (LATEST, READ_UNCOMMITTED)).await;
-        for (partition, end) in partitions.iter().zip(ends) {
-            partition.high_watermark.set(end);
+    pub async fn update_bounds(&self, client: &Client, topics: &[&Topic]) {
+        let mut bounds = client.bounds(topics, &self.stored_offsets()).await;
+        for partition in self.partitions() {
+            partition.bounds.set(bounds.remove(&(partition.topic.clone(), partition.index)));
         }
     }
 
-    /// On standby: whether records were waiting at the last call, and none was committed since.
-    pub async fn is_stalled_elsewhere(&self, client: &Client, topics: &[&Topic]) -> bool {
-        let mut partitions = Vec::new();
-        for (topic, (_, offsets)) in topics.iter().zip(self.unsent(topics)) {
-            let at = |(index, offset): (i32, Offset)| {
-                Partition::new(topic, index, Position::at(offset.0))
-            };
-            partitions.extend((0..).zip(offsets).map(at));
-        }
-        let ends = list_offsets(client, topics, &partitions, (LATEST, READ_COMMITTED)).await;
-        let done = || partitions.iter().map(|partition| partition.done.get().offset);
-        let is_behind = done().zip(ends).any(|(done, end)| end.is_some_and(|end| end > done));
-        let waiting_at = is_behind.then(|| done().fold(0, i64::wrapping_add));
-        self.waiting_at.replace(waiting_at) == waiting_at && is_behind
+    /// On standby: the group's offsets among the records that another gateway could have sent.
+    pub async fn places_elsewhere(
+        &self,
+        client: &Client,
+        topics: &[&Topic],
+    ) -> Vec<((TopicId, i32), Place)> {
+        let stored = self.stored_offsets();
+        let bounds = client.bounds(topics, &stored).await;
+        let place = |((name, index), bounds): ((String, i32), Bounds)| {
+            let topic = topics.iter().find(|topic| topic.name == name)?;
+            let bounds = Bounds { end: bounds.stable, ..bounds };
+            Some(((topic.id, index), Place::new(stored(topic, index), Some(bounds))))
+        };
+        bounds.into_iter().filter_map(place).collect()
     }
 
-    /// Returns the first offset of each partition that the sink would need after a crash.
-    pub fn unsent(&self, topics: &[&Topic]) -> Vec<(TopicId, Vec<Offset>)> {
-        let committed = self.committed.borrow();
-        let stored = index(&committed);
-        let mut unsent = Vec::new();
-        for topic in topics {
-            let first = |number| {
-                let found = stored.get(&(topic.name.as_str(), number)).map(|at| &committed[*at]);
-                Offset(found.filter(|it| is_of(it, topic.id)).map_or(0, |it| it.offset))
-            };
-            unsent.push((topic.id, (0..topic.partitions.len() as i32).map(first).collect()));
+    /// Returns a lookup of the first offset of a partition that the sink would need after a crash.
+    pub fn stored_offsets(&self) -> impl Fn(&Topic, i32) -> i64 + use<> {
+        let by_partition = |it: &CommittedOffset| ((it.topic.clone(), it.partition), it.clone());
+        let stored: HashMap<_, _> = self.committed.borrow().iter().map(by_partition).collect();
+        move |topic, index| {
+            let found = stored.get(&(topic.name.clone(), index));
+            found.filter(|it| is_of(it, topic.id)).map_or(0, |it| it.offset)
         }
-        unsent
     }
 }
 
@@ -279,29 +268,25 @@ impl Partition {
             end: Cell::new(0),
             lost_until: Cell::new(0),
             is_compacted: Cell::new(false),
-            high_watermark: Cell::new(None),
-            blocked: Cell::new(None),
+            bounds: Cell::new(None),
+            failing: Cell::new(None),
             started_at: Cell::new(Some(position.offset)),
         })
     }
 
     /// The latest end that a fetch or the supervisor has seen.
     pub fn known_end(&self) -> i64 {
-        self.end.get().max(self.high_watermark.get().unwrap_or(0))
+        self.end.get().max(self.bounds.get().map_or(0, |bounds| bounds.end))
     }
 
-    /// Notes the partition's end, and whether a fetch at the read position was blocked.
+    /// Notes the partition's end, or that a fetch has failed.
     pub fn note_response(&self, response: &Fetched) {
-        let (offset, is_fine) = (self.read.get().offset, response.error_code == ErrorCode::NONE);
-        if is_fine {
-            self.end.set(response.last_stable_offset);
+        let now = runtime::now();
+        let first = self.failing.take().map_or(now, |(first, _)| first);
+        match response.error_code {
+            ErrorCode::NONE => self.end.set(response.last_stable_offset),
+            _ => self.failing.set(Some((first, now))),
         }
-        let is_blocked = !is_fine || (self.end.get()..response.high_watermark).contains(&offset);
-        let earlier = self.blocked.get().filter(|(at, ..)| *at == offset);
-        self.blocked.set(is_blocked.then(|| {
-            let now = runtime::now();
-            (offset, earlier.map_or(now, |(_, first, _)| first), now)
-        }));
     }
 
     /// Returns how many of these missing offsets an earlier read has not counted already.
@@ -325,51 +310,6 @@ fn is_reset_by_operator(stored: &CommittedOffset) -> bool {
 
 fn is_of(stored: &CommittedOffset, topic: TopicId) -> bool {
     is_reset_by_operator(stored) || stored.metadata == metadata(topic)
-}
-
-/// Lists offsets with one request for each leader. Unlike [`Client::list_offsets`], it does not
-/// wait for a partition that has no leader.
-async fn list_offsets(
-    client: &Client,
-    topics: &[&Topic],
-    partitions: &[Rc<Partition>],
-    (timestamp, isolation_level): (i64, i8),
-) -> Vec<Option<i64>> {
-    let wanted: Index<'_> =
-        partitions.iter().enumerate().map(|(at, it)| ((it.topic.as_str(), it.index), at)).collect();
-    let mut requests: Vec<(i32, ListOffsetsRequest)> = Vec::new();
-    for topic in topics {
-        for partition in topic.partitions.iter().filter(|partition| partition.leader >= 0) {
-            if !wanted.contains_key(&(topic.name.as_str(), partition.index)) {
-                continue;
-            }
-            let at = requests.iter().position(|(leader, _)| *leader == partition.leader);
-            let at = at.unwrap_or_else(|| {
-                let request =
-                    ListOffsetsRequest { replica_id: -1, isolation_level, ..Default::default() };
-                requests.push((partition.leader, request));
-                requests.len() - 1
-            });
-            let (asked, partition_index) = (&mut requests[at].1.topics, partition.index);
-            let one = ListOffsetsPartition { partition_index, timestamp, ..Default::default() };
-            match asked.last_mut().filter(|last| last.name == topic.name) {
-                Some(last) => last.partitions.push(one),
-                None => {
-                    asked.push(ListOffsetsTopic { name: topic.name.clone(), partitions: vec![one] })
-                }
-            }
-        }
-    }
-    let responses = requests.iter().map(|(to, request)| client.request(Broker::Node(*to), request));
-    let mut offsets = vec![None; partitions.len()];
-    for topic in join_all(responses).await.into_iter().flatten().flat_map(|it| it.topics) {
-        for found in topic.partitions.iter().filter(|it| !it.error_code.is_error()) {
-            if let Some(at) = wanted.get(&(topic.name.as_str(), found.partition_index)) {
-                offsets[*at] = Some(found.offset.max(0));
-            }
-        }
-    }
-    offsets
 }
 
 #[cfg(test)]
@@ -427,9 +367,11 @@ mod tests {
         smol::block_on(async {
             let (_centre, client, topic) = start().await;
             let (positions, settings) = (Positions::default(), Settings::default());
-            let is_stalled = async || {
+            let mut history = History::new(runtime::now());
+            let mut is_stalled = async || {
                 positions.load(&client, &settings).await.unwrap();
-                positions.is_stalled_elsewhere(&client, &[&topic]).await
+                let places = positions.places_elsewhere(&client, &[&topic]).await;
+                !history.observe(places, runtime::now())
             };
             assert_eq!([is_stalled().await, is_stalled().await], [false, true]);
             reset(&client, 3).await;

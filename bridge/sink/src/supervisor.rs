@@ -1,19 +1,19 @@
 //! Runs the sinks: follows the cluster, commits positions, and reports them to retention.
 //!
-//! The first serving gateway of a site sends. Every gateway reports holds, because each applies
-//! retention to its own replicas. Nothing fences the previous sender after a failover: if both run
-//! for a moment, records are repeated but none is skipped.
+//! The first serving gateway of a site sends. Nothing fences the previous sender after a failover:
+//! if both run for a moment, records are repeated but none is skipped.
 
 use std::time::Duration;
 use weir_protocol::client_ids::SINK_CLIENT_ID;
 
 use futures_lite::future;
 use weir_protocol::holds::{Holds, RouteHolds};
-use weir_protocol::limits::SINK_PRIORITY;
 
 use super::sender::Sender;
 use super::{Context, Settings, Sink, SinkState, endpoint};
-use weir_client::{Bootstrap, Client, Result, Role, Standby, Topic, join_all};
+use weir_client::{
+    Bootstrap, Client, FollowerKind, Result, Role, Standby, Topic, hold_from, join_all,
+};
 use weir_net::runtime::{self, lock};
 
 /// The pause between two passes. It grows by a millisecond for each partition of the site.
@@ -22,7 +22,7 @@ const STANDBY: Standby = Standby { topics: None, interval: INTERVAL };
 /// The pause while the node or the group coordinator is starting.
 const START_INTERVAL: Duration = Duration::from_millis(200);
 /// Each commit is a flush. A crash repeats the records that were sent since the last one.
-const COMMIT_INTERVAL: Duration = Duration::from_secs(5);
+pub(super) const COMMIT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The times that a shutdown waits for responses, and then for the last commit.
 const RESPONSE_GRACE: Duration = Duration::from_millis(500);
@@ -30,17 +30,12 @@ const COMMIT_GRACE: Duration = Duration::from_secs(3);
 
 /// Returns the holds that apply until the first report: they cover no topic, so all are held.
 pub(super) fn initial_holds(sinks: &[Settings]) -> Holds {
-    Holds { routes: sinks.iter().filter_map(route_holds).collect(), ..Holds::default() }
+    let routes = sinks.iter().filter_map(|settings| hold(settings, &[], &|_, _| 0));
+    Holds { routes: routes.collect(), ..Holds::default() }
 }
 
-fn route_holds(settings: &Settings) -> Option<RouteHolds> {
-    settings.retention_waits.then(|| RouteHolds {
-        // No mirror can have this name.
-        name: format!("sink {}", settings.name),
-        priority: SINK_PRIORITY,
-        retention_waits: true,
-        ..RouteHolds::default()
-    })
+fn hold(sink: &Settings, topics: &[&Topic], at: &dyn Fn(&Topic, i32) -> i64) -> Option<RouteHolds> {
+    sink.retention_waits.then(|| hold_from(&format!("sink {}", sink.name), topics, at))
 }
 
 pub(super) async fn run(context: &Context, sinks: &[Sink], stopped: async_channel::Receiver<()>) {
@@ -127,16 +122,10 @@ async fn pass(context: &Context, sinks: &[Sink], client: &Client, is_due: bool) 
             false => stand_by(sink, client, &topics, is_due).await,
         };
         // After an error the offsets are older ones, which hold more than necessary.
-        let mut holds = route_holds(&sink.settings);
-        if let Some(holds) = &mut holds {
-            holds.unsent.extend(sink.positions.unsent(&topics));
-        }
-        (holds, updated)
+        (hold(&sink.settings, &topics, &sink.positions.stored_offsets()), updated)
     });
     let (routes, updates): (Vec<_>, Vec<_>) = join_all(updates).await.into_iter().unzip();
-    let mut holds = Holds { routes: routes.into_iter().flatten().collect(), ..Holds::default() };
-    holds.topics.extend(topics.iter().map(|topic| (topic.id, topic.partitions.len())));
-    context.node.hold_for_sinks(holds);
+    client.hold(FollowerKind::Sinks, topics, routes.into_iter().flatten().collect());
     updates.into_iter().collect::<Result<()>>()?;
     Ok(topics.iter().map(|topic| topic.partitions.len()).sum())
 }
@@ -155,7 +144,7 @@ async fn lead(sink: &Sink, client: &Client, topics: &[&Topic], is_due: bool) -> 
         sink.restart_sender();
     }
     let committed = positions.commit(client, settings, is_due).await;
-    positions.update_ends(client, topics).await;
+    positions.update_bounds(client, topics).await;
     sink.update(|status| match client.safe_mode().message() {
         Some(message) => (status.state, status.error) = (SinkState::Paused, Some(message)),
         None if status.state == SinkState::Retrying => {}
@@ -189,8 +178,9 @@ async fn stand_by(sink: &Sink, client: &Client, topics: &[&Topic], is_due: bool)
     sink.report_lag();
     lock(&sink.report).unmatched_since = None;
     positions.load(client, settings).await?;
-    if is_due && !positions.is_stalled_elsewhere(client, topics).await {
-        sink.expect_progress_after(COMMIT_INTERVAL + settings.pause_after(settings.batch_bytes));
+    if is_due {
+        let places = positions.places_elsewhere(client, topics).await;
+        sink.history.borrow_mut().observe(places, runtime::now());
     }
     closed
 }

@@ -166,6 +166,13 @@ pub struct Position {
     pub reload_end: Option<i64>,
 }
 
+impl InputPositions {
+    /// The next offset to read, if these are positions in that topic and have the partition.
+    pub fn offset(&self, topic: TopicId, index: i32) -> Option<i64> {
+        Some(self.partitions.get(index as usize).filter(|_| self.topic_id == topic)?.offset)
+    }
+}
+
 impl Position {
     pub fn reloads(&self, offset: i64) -> bool {
         // A restore lowers the end of the history.

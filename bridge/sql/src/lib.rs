@@ -58,7 +58,7 @@ use async_channel::{Receiver, Sender};
 use futures_lite::FutureExt;
 
 use shared::Shared;
-use weir_client::LocalNode;
+use weir_client::{FollowerKind, LocalNode, hold_from};
 use weir_net::auth::{Authority, User};
 use weir_net::runtime::{LocalBoxed, lock, sleep};
 use weir_protocol::small::OrderBy;
@@ -95,6 +95,13 @@ impl Queries {
         Queries { shared, thread: Arc::default(), created: async_channel::bounded(1) }
     }
 
+    /// Makes retention spare all records until [`Queries::watch`] has found out which are needed.
+    /// Call it before the node's first retention pass.
+    pub fn hold_everything(&self) {
+        let hold = hold_from(run::holds::NAME, &[], &|_, _| 0);
+        self.shared.client().hold(FollowerKind::Queries, &[], vec![hold]);
+    }
+
     /// Starts the thread whenever the site has queries. Run it once the gateway serves.
     pub fn watch(self) -> LocalBoxed<'static, ()> {
         Box::pin(async move {
@@ -104,9 +111,13 @@ impl Queries {
                 let connected = client.get_or_insert_with(|| self.shared.client());
                 let definitions = Box::pin(self.shared.read_definitions(connected)).await;
                 let has_queries = definitions.map(|all| catalog::queries(&all).next().is_some());
-                if has_queries == Ok(true) {
-                    client = None;
-                    self.run_thread().await;
+                match has_queries {
+                    Ok(true) => {
+                        client = None;
+                        self.run_thread().await;
+                    }
+                    Ok(false) => _ = connected.hold(FollowerKind::Queries, &[], Vec::new()),
+                    Err(_) => _ = Box::pin(run::holds::report(&self.shared, connected)).await,
                 }
                 let may_change = has_queries != Ok(false) || !self.shared.is_standalone();
                 if !may_change {

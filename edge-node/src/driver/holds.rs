@@ -1,8 +1,9 @@
-//! Passes the holds of mirrors and sinks from their threads to the node, and its outlooks back.
+//! Passes the holds of followers from their threads to the node, and its outlooks back.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
-use weir_client::Outlooks;
+use weir_client::{FollowerKind, Outlooks};
 use weir_core::node::{Input, Node};
 use weir_net::runtime::lock;
 use weir_protocol::holds::{Holds, RouteHolds};
@@ -13,7 +14,8 @@ const OUTLOOK_SHARE: u32 = 200;
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
 /// Time for which retention still waits for a mirror or sink that a reload has removed. The file
-/// may have been incomplete.
+/// may have been incomplete. A query or a downlink that is added again does not resume, so
+/// retention does not wait for those.
 const REMOVED_KEPT_FOR: Duration = Duration::from_secs(3_600);
 
 /// Holds the newest report in each direction. It does not wake the driver, which runs at least once
@@ -23,48 +25,46 @@ pub struct Mailbox(Arc<Mutex<Contents>>);
 
 #[derive(Debug, Default)]
 struct Contents {
-    mirrors: Holds,
-    sinks: Holds,
+    reports: BTreeMap<FollowerKind, Holds>,
     /// The last holds of removed routes, and the time at which they end.
     removed: Vec<(Holds, Instant)>,
-    /// Whether each report is newer than the node's.
-    has_mirror_update: bool,
-    has_sink_update: bool,
+    /// Whether the node has yet to get the reports.
+    has_update: bool,
+    /// Whether the mirrors have reported their positions since then.
+    wants_outlooks: bool,
     holds_all: bool,
     outlooks: Option<Outlooks>,
     next_outlook: Option<Instant>,
 }
 
 impl Mailbox {
-    pub fn exchange(&self, holds: Holds) -> Option<Outlooks> {
-        let mut contents = lock(&self.0);
-        let Contents { removed, mirrors, .. } = &mut *contents;
-        note_removed(removed, mirrors, &holds);
-        (contents.mirrors, contents.has_mirror_update) = (holds, true);
-        contents.outlooks.take()
-    }
-
-    pub fn set_sinks(&self, holds: Holds) {
-        let mut contents = lock(&self.0);
-        let Contents { removed, sinks, .. } = &mut *contents;
-        note_removed(removed, sinks, &holds);
-        contents.has_sink_update |= holds != contents.sinks;
-        contents.sinks = holds;
+    pub fn exchange(&self, kind: FollowerKind, holds: Holds) -> Option<Outlooks> {
+        let contents = &mut *lock(&self.0);
+        let before = contents.reports.entry(kind).or_default();
+        if matches!(kind, FollowerKind::Mirrors | FollowerKind::Sinks) {
+            note_removed(&mut contents.removed, before, &holds);
+        }
+        let is_of_mirrors = kind == FollowerKind::Mirrors;
+        if is_of_mirrors {
+            contents.wants_outlooks = !holds.topics.is_empty();
+        }
+        contents.has_update |= is_of_mirrors || holds != *before;
+        *before = holds;
+        contents.outlooks.take_if(|_| is_of_mirrors)
     }
 
     /// Gives a new report to the node, if there is one. `holds_all` makes retention spare every
     /// record, at the lowest priority.
     pub fn deliver(&self, now: Time, node: &mut Node, holds_all: bool) {
         let mut contents = lock(&self.0);
-        let has_mirror_update = std::mem::take(&mut contents.has_mirror_update);
         let count = contents.removed.len();
         contents.removed.retain(|(holds, end)| !holds.routes.is_empty() && Instant::now() < *end);
         let held_all = std::mem::replace(&mut contents.holds_all, holds_all);
         let has_changed = contents.removed.len() < count || held_all != holds_all;
-        if !std::mem::take(&mut contents.has_sink_update) && !has_mirror_update && !has_changed {
+        if !std::mem::take(&mut contents.has_update) && !has_changed {
             return;
         }
-        let mut holds = merge(&contents.mirrors, &contents.sinks);
+        let mut holds = merge(contents.reports.values());
         for (removed, _) in &contents.removed {
             if holds.routes.is_empty() {
                 holds.topics.clone_from(&removed.topics);
@@ -81,10 +81,10 @@ impl Mailbox {
                 unsent,
             });
         }
-        let is_complete = has_mirror_update && !contents.mirrors.topics.is_empty();
+        let wants_outlooks = std::mem::take(&mut contents.wants_outlooks);
         node.handle(now, Input::Holds(holds));
         let at = Instant::now();
-        if is_complete && contents.next_outlook.is_none_or(|next| next <= at) {
+        if wants_outlooks && contents.next_outlook.is_none_or(|next| next <= at) {
             contents.outlooks = Some(Outlooks { at, routes: node.outlooks() });
             // A thread that was merely preempted must not stall the forecast for long.
             let pause = (at.elapsed() * OUTLOOK_SHARE).min(PAUSE_MAX);
@@ -105,17 +105,46 @@ fn note_removed(removed: &mut Vec<(Holds, Instant)>, before: &Holds, new: &Holds
     }
 }
 
-/// Joins two reports. A partition is covered only if every report that has routes covers it.
-fn merge(mirrors: &Holds, sinks: &Holds) -> Holds {
-    if mirrors.routes.is_empty() {
-        return sinks.clone();
-    }
-    let mut merged = mirrors.clone();
-    if !sinks.routes.is_empty() {
-        merged.routes.extend_from_slice(&sinks.routes);
+/// Joins reports. A partition is covered only if every report that has routes covers it.
+fn merge<'a>(reports: impl Iterator<Item = &'a Holds>) -> Holds {
+    let mut reports = reports.filter(|report| !report.routes.is_empty());
+    let mut merged = reports.next().cloned().unwrap_or_default();
+    for report in reports {
+        merged.routes.extend_from_slice(&report.routes);
         for (topic, count) in &mut merged.topics {
-            *count = sinks.topics.get(topic).map_or(0, |other| *other.min(count));
+            *count = report.topics.get(topic).map_or(0, |other| *other.min(count));
         }
     }
     merged
+}
+
+#[cfg(test)]
+mod tests {
+    use weir_protocol::types::TopicId;
+
+    use super::*;
+
+    fn report(name: &str, partitions: usize) -> Holds {
+        let routes = vec![weir_client::hold_from(name, &[], &|_, _| 0)];
+        Holds { routes, topics: [(TopicId::NONE, partitions)].into() }
+    }
+
+    #[test]
+    fn only_followers_with_holds_limit_the_covered_partitions() {
+        let merged = merge([report("a", 3), Holds::default(), report("b", 2)].iter());
+        assert_eq!((merged.routes.len(), merged.topics[&TopicId::NONE]), (2, 2));
+    }
+
+    #[test]
+    fn the_holds_of_queries_and_downlinks_end_with_them_but_those_of_sinks_linger() {
+        use FollowerKind::{Downlinks, Queries, Sinks};
+        for (kind, lingering) in [(Sinks, 1), (Queries, 0), (Downlinks, 0)] {
+            let mailbox = Mailbox::default();
+            mailbox.exchange(kind, report("a", 1));
+            mailbox.exchange(kind, Holds::default());
+            let contents = lock(&mailbox.0);
+            assert_eq!(merge(contents.reports.values()), Holds::default());
+            assert_eq!(contents.removed.len(), lingering, "{kind:?}");
+        }
+    }
 }

@@ -15,7 +15,7 @@ use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Poll, Waker};
-use weir_client::{LocalNode, MemoryConnection, Outlooks, SiteView, TrueTime};
+use weir_client::{FollowerKind, LocalNode, MemoryConnection, Outlooks, SiteView, TrueTime};
 use weir_core::node::Input;
 use weir_net::SafeMode;
 use weir_net::budget::Budget;
@@ -98,12 +98,8 @@ impl LocalNode for Port {
         self.node
     }
 
-    fn hold(&self, holds: Holds) -> Option<Outlooks> {
-        self.holds.exchange(holds)
-    }
-
-    fn hold_for_sinks(&self, holds: Holds) {
-        self.holds.set_sinks(holds);
+    fn hold(&self, kind: FollowerKind, holds: Holds) -> Option<Outlooks> {
+        self.holds.exchange(kind, holds)
     }
 
     fn is_read_only(&self) -> bool {

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use weir_client::LocalNode;
-use weir_client::{Bootstrap, DownlinkGate, DownlinksStarting};
+use weir_client::{Bootstrap, DownlinkGate, DownlinksStarting, FollowerKind};
 use weir_mirror::Route;
 use weir_mqtt::Mqtt;
 use weir_mqtt::settings;
@@ -87,6 +87,7 @@ impl Bridge {
         };
         // A witness serves no clients.
         if config.node.roles.broker {
+            bridge.queries.hold_everything();
             *lock(&bridge.mqtt) = Some(bridge.start_mqtt(&config.mqtt, guard)?);
         }
         Ok(Arc::new(bridge))
@@ -261,7 +262,7 @@ impl Mirrors {
         downlinks: &DownlinkGate,
     ) -> Result<Mirrors, String> {
         let (handle, (stop, stopped)) = (weir_mirror::Handle::new(), async_channel::bounded(1));
-        port.hold(weir_mirror::initial_holds(&routes));
+        port.hold(FollowerKind::Mirrors, weir_mirror::initial_holds(&routes));
         let is_empty = routes.is_empty();
         let shown = handle.clone();
         let gateway = weir_mirror::Gateway {

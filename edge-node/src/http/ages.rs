@@ -9,10 +9,9 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::{Duration, Instant};
-use weir_admin::groups;
 use weir_admin::records::{age_ms, batch_timestamp, oldest_waiting};
 use weir_admin::text::moment::Moment;
-use weir_client::{Client, FetchFrom, Partition};
+use weir_client::{Client, Edge, FetchFrom, Partition};
 use weir_core::node::{OffsetStatus, Status, TopicStatus};
 use weir_net::runtime::sleep;
 use weir_protocol::small::{OrderBy, SmallMap};
@@ -236,7 +235,7 @@ pub async fn fill_in_lags(
     remote.retain(|(_, it)| is_certain(it) && !is_current(it));
     remote.order_by_key(|(name, partition)| (*name, partition.index));
     remote.dedup_by_key(|(name, partition)| (*name, partition.index));
-    let ends = groups::ends(client, &remote, timeout).await;
+    let ends = client.edges(&remote, Edge::End, timeout).await;
     for offset in status.groups.iter_mut().flat_map(|group| &mut group.offsets) {
         if !find(offset).is_some_and(|(_, partition)| is_current(partition)) {
             let end = ends.get(&(offset.topic.clone(), offset.partition));

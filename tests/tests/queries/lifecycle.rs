@@ -4,6 +4,11 @@ use crate::queries::operator::{Operator, eventually, gateway, started};
 use serde_json::json;
 use std::fs;
 use std::time::Duration;
+use weir_client::Broker;
+use weir_protocol::wire::topics::{
+    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
+};
+use weir_tests::numbered::client;
 use weir_tests::{Gateway, folder, long};
 
 const COPY: &str = "CREATE STREAM copy AS SELECT value AS n FROM readings";
@@ -67,7 +72,7 @@ fn pause_resume_and_drop_last_across_restarts() {
 }
 
 #[test]
-fn a_query_follows_its_input_through_new_partitions_deletion_and_retention() {
+fn a_query_follows_its_input_through_new_partitions_and_deletions() {
     let (mut gateway, operator) = started(gateway("queries-input"));
     operator.weir("topic create readings -p 1");
     operator.sql(COPY);
@@ -96,14 +101,45 @@ fn a_query_follows_its_input_through_new_partitions_deletion_and_retention() {
     operator.sql("PAUSE copy");
     operator.await_status("copy", json!({"state": "paused"}));
     operator.write("readings", "k=7 k=8");
-    operator.weir("topic alter readings --config retention.ms=1");
-    eventually(|| operator.results("readings"), Vec::is_empty);
-    operator.weir("topic alter readings --config retention.ms=-1");
+    let partitions = vec![DeleteRecordsPartition { partition_index: 0, offset: -1 }];
+    let topics = vec![DeleteRecordsTopic { name: "readings".into(), partitions }];
+    let request = DeleteRecordsRequest { topics, timeout_ms: 60_000 };
+    let client = client(&gateway.bootstrap());
+    smol::block_on(client.request(Broker::Leader("readings", 0), &request)).unwrap();
     operator.write("readings", "k=9");
     operator.await_status("copy", json!({"state": "paused", "missed": 2, "lag": 1}));
     operator.sql("RESUME copy");
     operator.await_numbers("copy", &[1, 2, 3, 4, 5, 6, 9]);
     operator.await_status("copy", json!({"missed": 2, "lag": 0}));
+}
+
+#[test]
+fn unread_records_outlive_retention_until_their_query_has_read_them_or_is_dropped() {
+    let (mut gateway, operator) = started(gateway("queries-held"));
+    let await_expiry = |topic| eventually(|| operator.results(topic), Vec::is_empty);
+    for topic in ["readings", "abandoned", "unread"] {
+        operator.weir(&format!("topic create {topic} -p 1"));
+    }
+    operator.sql(&format!("{COPY}; CREATE STREAM dropped AS SELECT value FROM abandoned"));
+    operator.sql("PAUSE ALL");
+    // The first report after a start covers both queries.
+    gateway.restart();
+    for topic in ["readings", "abandoned"] {
+        operator.write(topic, "k=1 k=2");
+        operator.weir(&format!("topic alter {topic} --config retention.ms=1"));
+    }
+    gateway.restart();
+    operator.write("unread", "k=1 k=2");
+    operator.weir("topic alter unread --config retention.ms=1");
+    await_expiry("unread");
+    operator.await_status("dropped", json!({"missed": 0, "lag": 2}));
+
+    operator.sql("RESUME copy");
+    operator.await_numbers("copy", &[1, 2]);
+    await_expiry("readings");
+    assert_eq!(operator.results("abandoned").len(), 2);
+    operator.sql("DROP STREAM copy; DROP STREAM dropped");
+    await_expiry("abandoned");
 }
 
 #[test]

@@ -1,32 +1,24 @@
 //! Measures a route's backlog using only the source, so that the lag is known while the link is
 //! down, while the route is paused, and right after startup.
-//!
-//! The lag reaches to the high watermark, so it includes the records behind an open transaction. It
-//! is unknown while a leader does not respond.
 
 mod stall;
-mod waiting;
 
 use std::cell::RefCell;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use weir_client::{
-    Bootstrap, Broker, Client, Cluster, EARLIEST, FetchFrom, FetchLimits, LATEST, RecordCursor,
-    Result, Settings, Topic, TopicFilter, join_all, record_timestamp,
+    Bootstrap, Bounds, Broker, Client, Cluster, EARLIEST, Edge, FetchFrom, FetchLimits, Follower,
+    LATEST, Place, RecordCursor, Result, Settings, Topic, TopicFilter, Waiting, record_timestamp,
 };
 use weir_net::runtime::{self, wall_ms};
 use weir_protocol::client_ids::MIRROR_CLIENT_ID;
 use weir_protocol::small::{OrderBy, SmallMap};
-use weir_protocol::wire::list_offsets::{
-    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
-};
 use weir_protocol::wire::log_dirs::{DescribableLogDirTopic, DescribeLogDirsRequest};
 
 use self::stall::Stall;
-use self::waiting::Waiting;
 use crate::context::RouteContext;
 use crate::pattern::unmatched;
 use crate::settings::Route;
@@ -54,18 +46,13 @@ const TOPICS_WITHIN: Duration = Duration::from_secs(15);
 /// later ones.
 const READS_MAX: usize = 50;
 
-/// Kafka's isolation levels.
-const READ_UNCOMMITTED: i8 = 0;
-const READ_COMMITTED: i8 = 1;
-
 type Key = (String, i32);
 
 pub(crate) struct Backlog {
     source: Client,
     route: Rc<RouteContext>,
     others: Vec<Other>,
-    /// The partitions that have unsent records.
-    waiting: RefCell<HashMap<Key, Waiting>>,
+    follower: RefCell<Follower<Key>>,
     /// The patterns that select no topic, and since when.
     unmatched: RefCell<(Vec<String>, Instant)>,
 }
@@ -100,7 +87,8 @@ impl Backlog {
             }
         }
         let unmatched = RefCell::new((Vec::new(), runtime::now()));
-        Backlog { source, route, others, waiting: RefCell::default(), unmatched }
+        let follower = RefCell::new(Follower::new(runtime::now()));
+        Backlog { source, route, others, follower, unmatched }
     }
 
     /// Keeps the status up to date. Never returns.
@@ -111,7 +99,8 @@ impl Backlog {
             self.refresh().await;
             let (linger, mut interval) = (self.route.account().linger(), REFRESH_INTERVAL);
             self.route.handle().update(|status| {
-                let stalled = stall.observe(status, meter.bytes(), runtime::now());
+                let follower = &mut self.follower.borrow_mut();
+                let stalled = stall.observe(follower, status, meter.bytes(), runtime::now());
                 status.stalled_seconds = stalled.saturating_sub(linger).as_secs();
                 if status.lag == 0 && status.state != State::Streaming {
                     interval = REFRESH_INTERVAL_EMPTY;
@@ -126,7 +115,7 @@ impl Backlog {
     pub async fn refresh(&self) {
         let handle = self.route.handle();
         if !handle.is_active() {
-            return self.waiting.borrow_mut().clear();
+            return self.follower.borrow_mut().forget();
         }
         let mut topics = match self.source.cluster(None).await {
             Ok(cluster) => mirrored_topics(self.route.filter(), cluster),
@@ -136,19 +125,21 @@ impl Backlog {
             }
         };
         sort_by_name(&mut topics);
-        let ends = list_offsets(&self.source, &topics, LATEST, READ_UNCOMMITTED).await;
+        let position =
+            |topic: &Topic, index| self.route.store().progress(topic, index).oldest_unsent();
+        let bounds = self.source.bounds(&topics.iter().collect::<Vec<_>>(), &position).await;
         // Another gateway may have taken over meanwhile.
         if handle.is_active() {
             self.report_overlaps(&topics);
             self.report_unmatched(&topics);
-            self.count(&topics, &ends);
-            self.measure(topics, &ends).await;
+            self.count(&topics, &bounds);
+            self.measure(topics, &bounds).await;
         }
     }
 
-    fn count(&self, topics: &[Topic], ends: &HashMap<Key, i64>) {
-        let (waiting, now) = (&mut *self.waiting.borrow_mut(), runtime::now());
-        let (mut rows, mut earlier) = (HashMap::new(), std::mem::take(waiting));
+    fn count(&self, topics: &[Topic], all: &BTreeMap<Key, Bounds>) {
+        let mut rows = HashMap::new();
+        let mut places = Vec::new();
         self.route.handle().update(|status| {
             for row in status.partitions.drain(..) {
                 rows.insert((row.topic.clone(), row.partition), row);
@@ -156,27 +147,27 @@ impl Backlog {
             for topic in topics {
                 for partition in &topic.partitions {
                     let key = (topic.name.clone(), partition.index);
-                    let (row, end) = (rows.remove(&key), ends.get(&key).copied());
-                    let is_first = row.as_ref().is_none_or(|row| row.lag == LAG_UNKNOWN);
-                    let mut row = row.unwrap_or_default();
+                    let bounds = all.get(&key).copied();
+                    let mut row = rows.remove(&key).unwrap_or_default();
                     (row.topic, row.partition) = key.clone();
                     row.target_topic = self.route.target_name(&topic.name);
-                    row.source_end = end.unwrap_or(row.source_end);
-                    row.lag = end.map_or(LAG_UNKNOWN, |_| 0);
+                    row.source_end = bounds.map_or(row.source_end, |it| it.end);
+                    row.lag = bounds.map_or(LAG_UNKNOWN, |_| 0);
                     let stored = self.route.store().partition_progress(topic, partition.index);
                     let progress = self.route.store().progress(topic, partition.index);
                     row.moved(&progress, stored.target_next);
-                    let mut history = earlier.remove(&key).filter(|_| row.lag != 0);
-                    if row.lag > 0 {
-                        let unsent = progress.oldest_unsent()..row.source_end;
-                        history.get_or_insert_default().observe(unsent, is_first, now);
+                    if let Some(bounds) = bounds.filter(|_| row.lag > 0) {
+                        row.deleted = progress.unsent_before(bounds.start) as u64;
                     }
-                    waiting.extend(history.map(|history| (key, history)));
+                    let position = progress.oldest_unsent();
+                    let read_ahead = progress.position - position - progress.backlog_count();
+                    places.push((key, Place { position, read_ahead, bounds }));
                     status.partitions.push(row);
                 }
             }
             status.update_totals();
         });
+        self.follower.borrow_mut().observe(places, runtime::now());
     }
 
     fn report_unmatched(&self, topics: &[Topic]) {
@@ -214,37 +205,28 @@ impl Backlog {
         }
     }
 
-    /// Estimates the size and age of the unsent records, and looks for open transactions and for
-    /// records that have been deleted.
-    async fn measure(&self, mut topics: Vec<Topic>, ends: &HashMap<Key, i64>) {
+    /// Estimates the size and age of the unsent records.
+    async fn measure(&self, mut topics: Vec<Topic>, all: &BTreeMap<Key, Bounds>) {
         for Topic { name, partitions, .. } in &mut topics {
             partitions.retain(|partition| {
                 let key = (name.clone(), partition.index);
-                ends.contains_key(&key) && self.waiting.borrow().contains_key(&key)
+                all.contains_key(&key)
+                    && self.follower.borrow_mut().partition(&key).is_some_and(|it| it.has_records())
             });
         }
-        let stable = offsets(&self.source, &topics, LATEST).await;
-        let starts = offsets(&self.source, &topics, EARLIEST).await;
         let bytes = sizes(&self.source, &topics).await;
-        self.read_timestamps(&starts).await;
-        let (waiting, now) = (&mut *self.waiting.borrow_mut(), runtime::now());
-        let now_ms = wall_ms();
+        self.read_timestamps(all).await;
+        let follower = &mut *self.follower.borrow_mut();
+        let now = runtime::now();
         self.route.handle().update(|status| {
             for row in status.partitions.iter_mut().filter(|row| row.lag != 0) {
                 let key = (row.topic.clone(), row.partition);
-                let Some(waiting) = waiting.get_mut(&key) else { continue };
-                let open = stable.get(&key).filter(|stable| Some(*stable) < ends.get(&key));
-                waiting.observe_transaction(open.copied(), now);
+                let Some(waiting) = follower.partition(&key) else { continue };
                 row.open_transaction_ms =
                     waiting.transaction_age(now).map(|age| age.as_millis() as u64);
-                row.oldest_waiting_ms = waiting.age_ms(now, now_ms);
-                let Some(start) = starts.get(&key) else { continue };
-                if let Ok(at) = topics.binary_search_by(|topic| topic.name.cmp(&row.topic)) {
-                    let progress = self.route.store().progress(&topics[at], row.partition);
-                    row.deleted = progress.unsent_before(*start) as u64;
-                }
-                if let Some(size) = bytes.get(&key) {
-                    let share = row.lag as f64 / (row.source_end - start).max(1) as f64;
+                row.oldest_waiting_ms = waiting.age_ms(now, wall_ms());
+                if let Some((size, bounds)) = bytes.get(&key).zip(all.get(&key)) {
+                    let share = row.lag as f64 / (row.source_end - bounds.start).max(1) as f64;
                     row.bytes_waiting = (*size as f64 * share.clamp(0.0, 1.0)) as u64;
                 }
             }
@@ -255,7 +237,7 @@ impl Backlog {
     }
 
     /// Reads the timestamps of the oldest unsent records, starting with the most outdated ones.
-    async fn read_timestamps(&self, starts: &HashMap<Key, i64>) {
+    async fn read_timestamps(&self, all: &BTreeMap<Key, Bounds>) {
         let (mut usual_wait, now) = (self.route.account().linger() + COMMIT_WITHIN, runtime::now());
         self.route.handle().update(|status| {
             if status.state != State::Streaming {
@@ -264,16 +246,16 @@ impl Backlog {
         });
         let wanted = |(key, waiting): (&Key, &Waiting)| {
             let (read_at, position) = waiting.wanted(usual_wait, now)?;
-            Some((read_at, key.clone(), position, *starts.get(key)?))
+            Some((read_at, key.clone(), position, all.get(key)?.start))
         };
-        let mut wanted: Vec<_> = self.waiting.borrow().iter().filter_map(wanted).collect();
+        let mut wanted: Vec<_> = self.follower.borrow().partitions().filter_map(wanted).collect();
         wanted.order_by_key(|(read_at, ..)| *read_at);
         for (_, key, position, start) in wanted.into_iter().take(READS_MAX) {
             let timestamp = match self.time_at(&key, position.max(start)).await {
                 Ok(timestamp) => timestamp,
                 Err(error) => return log::debug!("mirror: measuring the backlog: {error}"),
             };
-            if let Some(waiting) = self.waiting.borrow_mut().get_mut(&key) {
+            if let Some(waiting) = self.follower.borrow_mut().partition(&key) {
                 waiting.note_timestamp(position, timestamp, now);
             }
         }
@@ -308,46 +290,9 @@ pub(crate) async fn log_range(client: &Client, partition: (&str, i32)) -> Result
 /// Lists the log start offsets or last stable offsets of all partitions of `topics`, with one
 /// request per leader. Unavailable partitions are omitted.
 pub(crate) async fn offsets(client: &Client, topics: &[Topic], at: i64) -> HashMap<Key, i64> {
-    list_offsets(client, topics, at, READ_COMMITTED).await
-}
-
-async fn list_offsets(
-    client: &Client,
-    topics: &[Topic],
-    at: i64,
-    isolation_level: i8,
-) -> HashMap<Key, i64> {
-    let ask = |(leader, topics): (i32, SmallMap<String, Vec<i32>>)| {
-        let query = ListOffsetsPartition { timestamp: at, ..Default::default() };
-        let partition = |partition_index| ListOffsetsPartition { partition_index, ..query };
-        let topics = topics.into_iter().map(|(name, partitions)| ListOffsetsTopic {
-            name,
-            partitions: partitions.into_iter().map(partition).collect(),
-        });
-        let request = ListOffsetsRequest {
-            replica_id: -1,
-            isolation_level,
-            topics: topics.collect(),
-            timeout_ms: client.settings().request_timeout.as_millis() as i32,
-        };
-        async move { client.request(Broker::Node(leader), &request).await }
-    };
-    let mut found = HashMap::new();
-    for response in join_all(by_leader(topics).into_iter().map(ask)).await {
-        let response = match response {
-            Ok(response) => response,
-            Err(error) => {
-                log::debug!("mirror: {error}");
-                continue;
-            }
-        };
-        for topic in response.topics {
-            for result in topic.partitions.iter().filter(|result| !result.error_code.is_error()) {
-                found.insert((topic.name.clone(), result.partition_index), result.offset);
-            }
-        }
-    }
-    found
+    let partitions: Vec<_> = topics.iter().flat_map(Topic::named_partitions).collect();
+    let edge = if at == EARLIEST { Edge::Start } else { Edge::Stable };
+    client.edges(&partitions, edge, Duration::MAX).await.into_iter().collect()
 }
 
 /// Returns the size in bytes of each partition on its leader.

@@ -1,21 +1,18 @@
 //! Store and forward: reports undelivered records to the local node, so that retention spares them,
 //! and forecasts when the disk budget will no longer allow that.
 //!
-//! This runs on every gateway of a site, because each applies retention to its own replicas. The
-//! gateway that runs a route has its positions in memory. The others read the saved ones, which are
-//! never ahead, so they hold a little more than necessary.
+//! The gateway that runs a route has its positions in memory. The others read the saved ones, which
+//! are never ahead, so they hold a little more than necessary.
 
 mod forecast;
 
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use weir_client::{Bootstrap, Client, LocalNode, Result, Settings, Topic};
+use weir_client::{Bootstrap, Client, FollowerKind, Result, Settings, Topic, hold_from};
 use weir_net::runtime;
 use weir_protocol::client_ids::MIRROR_CLIENT_ID;
 use weir_protocol::holds::{Holds, RouteHolds};
-use weir_protocol::types::Offset;
 
 use self::forecast::Forecast;
 use crate::context::RouteContext;
@@ -62,7 +59,6 @@ fn without_positions(route: &Route) -> RouteHolds {
 
 /// Reports the holds of all upward routes.
 pub(crate) struct Holder {
-    node: Option<Arc<dyn LocalNode>>,
     client: Client,
     routes: Vec<HeldRoute>,
 }
@@ -78,13 +74,9 @@ struct HeldRoute {
 
 impl Holder {
     pub fn new(source: &Bootstrap) -> Holder {
-        let node = match source {
-            Bootstrap::Local(node) => Some(node.clone()),
-            Bootstrap::Tcp(_) => None,
-        };
         let settings = Settings::new(source.clone(), MIRROR_CLIENT_ID);
         let client = Client::new(Settings { retry_for: Duration::from_secs(2), ..settings });
-        Holder { node, client, routes: Vec::new() }
+        Holder { client, routes: Vec::new() }
     }
 
     /// Adds an upward route.
@@ -97,12 +89,12 @@ impl Holder {
     /// Reports the holds periodically, and never returns. After an error, the node keeps the
     /// previous report, which holds at least as many records.
     pub async fn run(mut self) {
-        let Some(node) = self.node.take().filter(|_| !self.routes.is_empty()) else {
+        if self.routes.is_empty() || matches!(self.client.settings().bootstrap, Bootstrap::Tcp(_)) {
             return std::future::pending().await;
-        };
+        }
         loop {
             let start = runtime::now();
-            let pause = match self.report(&*node).await {
+            let pause = match self.report().await {
                 Ok(()) => runtime::elapsed(start) * REPORT_SHARE,
                 Err(error) => {
                     log::debug!("mirror: reporting the unsent records: {error}");
@@ -116,17 +108,18 @@ impl Holder {
         }
     }
 
-    async fn report(&mut self, node: &dyn LocalNode) -> Result<()> {
+    async fn report(&mut self) -> Result<()> {
         let mut topics = self.client.cluster(None).await?.topics;
         topics.retain(|topic| !topic.error_code.is_error());
-        let mut holds = Holds::default();
-        holds.topics.extend(topics.iter().map(|topic| (topic.id, topic.partitions.len())));
+        let mut holds = Vec::new();
         for route in &mut self.routes {
             let own = route.holds(&topics).await?;
-            holds.routes.extend(route.row_holds(&topics, &own));
-            holds.routes.push(own);
+            holds.extend(route.row_holds(&topics, &own));
+            holds.push(own);
         }
-        let Some(outlooks) = node.hold(holds) else { return Ok(()) };
+        let Some(outlooks) = self.client.hold(FollowerKind::Mirrors, &topics, holds) else {
+            return Ok(());
+        };
         for HeldRoute { route, forecast, .. } in &mut self.routes {
             let Some(outlook) = outlooks.routes.get(route.name()) else { continue };
             let mut state = State::default();
@@ -156,15 +149,10 @@ impl HeldRoute {
             }
             &self.saved
         };
-        let unsent = |topic: &Topic| {
-            let indexes = 0..topic.partitions.len() as i32;
-            let first = |index| Offset(store.progress(topic, index).oldest_unsent());
-            (topic.id, indexes.map(first).collect())
-        };
+        let position = |topic: &Topic, index| store.progress(topic, index).oldest_unsent();
         let mirrored = topics.iter().filter(|topic| self.route.filter().matches(&topic.name));
-        let mut holds = without_positions(self.route.settings());
-        holds.unsent.extend(mirrored.map(unsent));
-        Ok(holds)
+        let RouteHolds { unsent, .. } = hold_from("", &mirrored.collect::<Vec<_>>(), &position);
+        Ok(RouteHolds { unsent, ..without_positions(self.route.settings()) })
     }
 
     fn row_holds(&self, topics: &[Topic], own: &RouteHolds) -> Option<RouteHolds> {

@@ -313,8 +313,7 @@ impl Ingest {
         }
         self.brokers[broker].pace.on_response(now.saturating_duration_since(sent.at));
         let mut result = ProduceResult::default();
-        let patience =
-            Duration::from_millis(response.throttle_time_ms.min(0).unsigned_abs().into());
+        let patience = weir_client::patience(&response);
         sent.partitions.iter().for_each(|it| self.partitions[*it].patience.allowed(patience));
         let mut missing = sent.partitions;
         for topic in response.responses {

@@ -11,6 +11,7 @@ use super::coverage::{self, FILTERS_MAX};
 use crate::delivery::filters::{Filters, Options, Subscription};
 use crate::slab::Key;
 use std::time::{Duration, Instant};
+use weir_client::Bucket;
 
 /// A filter with wildcards listens to this many messages at once, and to one more each interval.
 const BURST: u32 = 100;
@@ -51,8 +52,8 @@ impl Distinct {
 /// The filters of all gateways.
 #[derive(Debug, Default)]
 pub(super) struct Listeners {
-    /// Sorted. A filter with wildcards has the time at which its whole burst is available again.
-    all: Vec<(String, Option<Instant>)>,
+    /// Sorted. Only a filter with wildcards is limited by its bucket.
+    all: Vec<(String, Bucket)>,
     /// Each subscriber is an index into `all`, plus one.
     tree: Filters,
     found: Vec<Subscription>,
@@ -68,7 +69,7 @@ impl Listeners {
         }
         let before = std::mem::take(self).all;
         for (filter, number) in filters.into_iter().zip(1..) {
-            let known = before.iter().find(|it| it.0 == filter).and_then(|it| it.1);
+            let known = before.iter().find(|it| it.0 == filter).map(|it| it.1).unwrap_or_default();
             let subscriber = Key::from_bits(number);
             self.tree.insert(filter, Subscription { subscriber, options: Options::default() });
             self.all.push((filter.into(), known));
@@ -81,11 +82,10 @@ impl Listeners {
         self.tree.matches(topic, &mut self.found);
         let mut listens = false;
         for subscription in &self.found {
-            let (filter, rested_at) = &mut self.all[subscription.subscriber.to_bits() as usize - 1];
-            let owed = rested_at.map_or(Duration::ZERO, |at| at.saturating_duration_since(now));
-            listens |= filter == topic || owed < BURST * INTERVAL;
+            let (filter, bucket) = &mut self.all[subscription.subscriber.to_bits() as usize - 1];
+            listens |= filter == topic || bucket.owed(now) < BURST * INTERVAL;
             // A filter that collects gets no allowance at all, until it has been quiet for a while.
-            *rested_at = Some(now + (owed + INTERVAL).min((BURST + 2) * INTERVAL));
+            bucket.spend(now, INTERVAL, (BURST + 2) * INTERVAL);
         }
         listens
     }

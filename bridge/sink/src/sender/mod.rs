@@ -129,7 +129,7 @@ impl<'a> Sender<'a> {
     fn has_replayed(&self, started: Instant) -> bool {
         let Some(replay) = &self.sink.replay else { return false };
         let done = replay.partition.done.get().offset;
-        let is_blocked = self.sink.positions.blocked_for() >= REPLAY_TIME;
+        let is_blocked = self.sink.positions.failing_for() >= REPLAY_TIME;
         let may_end = done > replay.offsets.start && self.ahead.is_empty();
         done >= replay.offsets.end
             || is_blocked
@@ -271,7 +271,6 @@ impl<'a> Sender<'a> {
         }
         for (partition, next) in self.reached.drain(..) {
             partition.done.set(next);
-            self.sink.expect_progress_after(Duration::ZERO);
         }
         self.batcher.trim(&self.items);
         self.sink.report_lag();
@@ -293,7 +292,7 @@ impl<'a> Sender<'a> {
             // A backlog must not keep the other sinks from running.
             return future::yield_now().await;
         }
-        self.sink.expect_progress_after(delay);
+        self.sink.rest_for(delay);
         self.rest(delay).await;
     }
 

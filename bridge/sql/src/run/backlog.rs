@@ -1,13 +1,11 @@
 //! Measures the unread input of queries that are not reading it, such as paused ones.
 
-use std::collections::HashMap;
-use std::ops::Range;
-
-use weir_protocol::types::TopicId;
+use std::collections::{BTreeMap, HashMap};
 
 use crate::catalog::{Progress, Query};
 use crate::status::QueryStatus;
-use weir_client::Client;
+use weir_client::{Bounds, Client, Follower, Place, Topic};
+use weir_net::runtime;
 
 /// A query's input after its committed positions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -18,50 +16,45 @@ pub struct Backlog {
     pub missed: u64,
 }
 
-/// The offsets of topics, each of which is looked up once for all queries.
+/// The bounds of topics, each of which is looked up once for all queries.
 #[derive(Default)]
 pub struct Survey {
-    topics: HashMap<String, Option<Offsets>>,
+    topics: HashMap<String, Option<Topic>>,
+    bounds: BTreeMap<(String, i32), Bounds>,
 }
-
-/// A topic's id, and the offsets that each of its partitions holds.
-type Offsets = (TopicId, Vec<Range<i64>>);
 
 impl Backlog {
     pub fn report(self, status: &mut QueryStatus) {
-        (status.lag, status.counters.missed) = (self.lag, self.missed.max(status.counters.missed));
+        status.lag = self.lag;
+        status.counters.missed = self.missed.max(status.counters.missed);
     }
 }
 
 impl Survey {
     pub async fn backlog(&mut self, client: &Client, query: &Query, at: &Progress) -> Backlog {
-        let mut backlog = Backlog { lag: Some(0), missed: at.counters.missed };
         let query = query.replaced(at).map_or(query, |(_, before)| before);
+        let mut places = Vec::new();
         for (source, positions) in query.inputs.iter().zip(&at.inputs) {
             if !self.topics.contains_key(&source.topic) {
-                self.topics.insert(source.topic.clone(), offsets(client, &source.topic).await);
+                let topic = client.topic(&source.topic).await.ok();
+                self.bounds.extend(client.bounds(&Vec::from_iter(&topic), &|_, _| 0).await);
+                self.topics.insert(source.topic.clone(), topic);
             }
-            let Some((id, partitions)) = &self.topics[&source.topic] else {
-                backlog.lag = None;
+            let Some(topic) = &self.topics[&source.topic] else {
+                places.push(Place::new(0, None));
                 continue;
             };
-            let known = if *id == positions.topic_id { &positions.partitions[..] } else { &[] };
-            for (index, Range { start, end }) in partitions.iter().enumerate() {
-                let offset = known.get(index).map_or(0, |position| position.offset);
-                backlog.missed += (start - offset).max(0) as u64;
-                backlog.lag = backlog.lag.map(|lag| lag + (end - offset.max(*start)).max(0) as u64);
-            }
+            places.extend(topic.partitions.iter().map(|partition| {
+                let bounds = self.bounds.get(&(topic.name.clone(), partition.index));
+                Place::new(
+                    positions.offset(topic.id, partition.index).unwrap_or(0),
+                    bounds.copied(),
+                )
+            }));
         }
-        backlog
+        let mut follower = Follower::new(runtime::now());
+        follower.observe(places.into_iter().enumerate(), runtime::now());
+        let lag = follower.lag().map(|lag| lag.saturating_sub(follower.missed()));
+        Backlog { lag, missed: at.counters.missed + follower.missed() }
     }
-}
-
-async fn offsets(client: &Client, name: &str) -> Option<Offsets> {
-    let (topic, mut partitions) = (client.topic(name).await.ok()?, Vec::new());
-    for partition in &topic.partitions {
-        (partition.leader >= 0).then_some(())?;
-        let start = client.log_start(name, partition.index).await.ok()?;
-        partitions.push(start..client.log_end(name, partition.index).await.ok()?);
-    }
-    Some((topic.id, partitions))
 }

@@ -1,7 +1,6 @@
 //! The position in one input partition, and the records that have been fetched but not yet read.
 
 use std::ops::Range;
-use std::time::{Duration, Instant};
 
 use weir_protocol::batch::{self, Header};
 use weir_protocol::bytes::SliceReader;
@@ -9,8 +8,7 @@ use weir_protocol::bytes::SliceReader;
 use super::clock::{LONG_AGO, Moment};
 use crate::catalog::Position;
 use crate::format::Record;
-use weir_client::{OpenBatch, RecordCursor, headers, record_timestamp};
-use weir_net::runtime::{elapsed, now};
+use weir_client::{Bounds, OpenBatch, Place, RecordCursor, headers, record_timestamp};
 
 /// The most generations of open windows, and the most ranges of records in no window, that a
 /// position remembers. Further ones are merged.
@@ -27,8 +25,6 @@ pub struct Cursor {
     ends: Option<(i64, i64)>,
     /// The high watermark of the last fetch that succeeded.
     known_end: i64,
-    /// The offset at which an open transaction holds back the reader, and since when.
-    held: Option<(i64, Instant)>,
     fetched: Option<RecordCursor>,
     fetched_bytes: usize,
     /// The batch that is being read, and its records unless they cannot be decompressed.
@@ -189,12 +185,10 @@ impl Cursor {
     }
 
     /// A fetch that lacked memory leaves the last known end as a lower bound.
-    pub fn knows_lag(&self) -> bool {
-        self.is_finished() || !self.has_failed() || self.is_starved && self.lag() > 0
-    }
-
-    pub fn held_for(&self) -> Option<Duration> {
-        self.held.map(|(_, since)| elapsed(since))
+    pub fn place(&self) -> Place {
+        let is_known = !self.has_failed() || self.is_starved && self.lag() > 0;
+        let (stable, end) = self.ends.unwrap_or((self.known_end, self.known_end));
+        Place::new(self.position.offset, is_known.then_some(Bounds { start: 0, stable, end }))
     }
 
     pub fn buffered_bytes(&self) -> usize {
@@ -340,9 +334,6 @@ impl Cursor {
         self.arrivals.horizon = self.horizon();
         let unreached = self.arrivals.goal.filter(|(end, _)| self.position.offset < *end);
         self.arrivals.goal = unreached.or(Some((high, self.arrivals.asked_at)));
-        let before = self.held.filter(|(offset, _)| *offset == stable);
-        let is_held = (stable..high).contains(&self.position.offset);
-        self.held = is_held.then(|| before.unwrap_or_else(|| (stable, now())));
         self.fetched_bytes = fetched.release_records();
         self.fetched = Some(fetched);
     }

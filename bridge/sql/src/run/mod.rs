@@ -9,7 +9,7 @@
 //! | `writer`, `outbox` | turn results into record batches, and produce them |
 //! | `entry`, `session`, `runner` | run all persistent queries in one transaction, on one thread |
 //! | `handover` | carries positions over to the definition that replaces a query |
-//! | `backlog` | measures the lag of queries that are not running |
+//! | `backlog`, `holds` | measure the lag of queries that are not running; hold back retention |
 //! | `space`, `orphans` | keep queries from filling the log, and clean up after dropped ones |
 
 mod backlog;
@@ -17,6 +17,7 @@ pub mod clock;
 mod cursor;
 mod entry;
 mod handover;
+pub mod holds;
 mod inputs;
 mod orphans;
 mod outbox;

@@ -6,6 +6,8 @@
 
 use std::time::{Duration, Instant};
 
+use weir_client::Bucket;
+
 /// The commits in a row that never wait, so that an alarm and its end go out at once.
 const BURST: u32 = 8;
 
@@ -15,26 +17,20 @@ const INTERVAL_MAX: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub struct Pace {
     interval: Duration,
-    /// The time at which the whole burst is available again.
-    rested_at: Option<Instant>,
+    bucket: Bucket,
 }
 
 impl Pace {
     pub fn allows(&self, now: Instant) -> bool {
-        self.interval.is_zero() || self.owed(now) <= (BURST - 1) * self.interval
+        self.interval.is_zero() || self.bucket.owed(now) <= (BURST - 1) * self.interval
     }
 
     /// Notes a commit of results, after which the next may wait for `interval`.
     pub fn committed(&mut self, now: Instant, interval: Duration) {
         self.interval = interval.min(INTERVAL_MAX);
         if !interval.is_zero() {
-            self.rested_at =
-                Some(now + (self.owed(now) + self.interval).min(BURST * self.interval));
+            self.bucket.spend(now, self.interval, BURST * self.interval);
         }
-    }
-
-    fn owed(&self, now: Instant) -> Duration {
-        self.rested_at.map_or(Duration::ZERO, |at| at.saturating_duration_since(now))
     }
 }
 

@@ -10,6 +10,7 @@ use futures_lite::FutureExt;
 
 use super::backlog::Survey;
 use super::entry::Halt;
+use super::holds;
 use super::outbox::Failure;
 use super::session::{End, Session};
 use crate::catalog::{self, Definition, Entries, TOPIC};
@@ -69,7 +70,8 @@ pub async fn run(shared: &Shared) {
         shared.stopped().await;
         sleep(STOP_WITHIN).await;
     };
-    Box::pin(work).or(deadline).await;
+    let holds = async { match holds::keep(shared).await {} };
+    Box::pin(work).or(deadline).or(Box::pin(holds)).await;
     shared.set_status(Vec::new());
 }
 

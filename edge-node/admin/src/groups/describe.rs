@@ -1,6 +1,5 @@
 //! Describes a group of any protocol: its members, committed offsets and lag.
 
-use super::ends;
 use super::offsets::committed;
 use crate::Result;
 use crate::error::check_response;
@@ -8,7 +7,7 @@ use crate::records::{Offsets, age_ms, oldest_waiting};
 use crate::text::moment::Moment;
 use serde::Serialize;
 use std::time::Duration;
-use weir_client::{Broker, Client, CommittedOffset, FetchFrom};
+use weir_client::{Broker, Client, CommittedOffset, Edge, FetchFrom};
 use weir_protocol::error::ErrorCode;
 use weir_protocol::wire::consumer_group::ConsumerGroupDescribeRequest;
 use weir_protocol::wire::group::DescribeGroupsRequest;
@@ -170,5 +169,5 @@ async fn ends_of(client: &Client, committed: &[CommittedOffset]) -> Result<Offse
         let topic = topics.iter().find(|topic| topic.name == offset.topic)?;
         Some((&*topic.name, topic.partitions.iter().find(|it| it.index == offset.partition)?))
     });
-    Ok(ends(client, &partitions.collect::<Vec<_>>(), ENDS_TIMEOUT).await)
+    Ok(client.edges(&partitions.collect::<Vec<_>>(), Edge::End, ENDS_TIMEOUT).await)
 }

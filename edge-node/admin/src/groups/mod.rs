@@ -1,11 +1,9 @@
 //! Lists, describes, resets and deletes consumer groups, share groups and streams groups.
 
 mod describe;
-mod ends;
 mod offsets;
 
 pub use describe::{Description, describe};
-pub use ends::ends;
 pub use offsets::{Reset, ResetTo, reset};
 
 use super::Result;

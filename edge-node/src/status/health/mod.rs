@@ -3,6 +3,7 @@
 //!
 //! `monitoring/alerts.yml` expresses the urgent ones as Prometheus alerts.
 
+mod followers;
 mod gateway;
 mod history;
 mod mqtt;

@@ -1,20 +1,25 @@
 //! The health rules for continuous queries.
 
+use super::followers::Follower;
 use super::{Findings, Tally, UPGRADE, count, reason};
 use crate::status::{Kind, Status};
-use std::time::Duration;
-use weir_admin::text::units::format_age;
 use weir_sql::{Counters, QueryState, QueryStatus};
 
 impl Findings {
     pub(super) fn queries(&mut self, status: &Status) {
         for query in &status.queries {
-            self.about(Kind::Query, &query.name).query(query);
+            let follower = Follower {
+                subject: format!("Query {}", query.name),
+                lag: query.lag,
+                stalled_seconds: query.stuck_seconds.unwrap_or(0),
+            };
+            self.about(Kind::Query, &query.name).query(query, &follower);
+            self.missed("QUERY MISSED", &follower, Tally::Stored(query.counters.missed));
             self.query_losses(query);
         }
     }
 
-    fn query(&mut self, query: &QueryStatus) {
+    fn query(&mut self, query: &QueryStatus, follower: &Follower) {
         let (name, reason) = (&query.name, reason(&query.error));
         match query.state {
             QueryState::Failed => {
@@ -35,19 +40,13 @@ impl Findings {
                 let Some(lag @ 1..) = query.lag.filter(|_| query.error.is_none()) else { return };
                 let summary =
                     format!("Query {name} is paused with {} unread.", count(lag, "record"));
-                self.warning(
-                    "QUERY PAUSED",
-                    summary,
-                    "RESUME or DROP it. Retention does not wait.",
-                );
+                let advice = "RESUME or DROP it. Retention waits for it until the log is full.";
+                self.warning("QUERY PAUSED", summary, advice);
             }
             QueryState::Starting | QueryState::Running if query.error.is_none() => {
-                let Some(seconds) = query.stuck_seconds else { return };
-                let age = format_age(Duration::from_secs(seconds));
-                let summary = format!("Query {name} has been held up for {age}.");
                 let advice = "An open transaction on its input, or a schema that is unavailable, \
                               may be holding it up.";
-                self.warning("QUERY STUCK", summary, advice);
+                self.stuck("QUERY STUCK", follower, advice);
             }
             QueryState::Starting | QueryState::Running | QueryState::Waiting => {
                 let summary = format!("Query {name} is waiting{reason}.");
@@ -57,11 +56,7 @@ impl Findings {
     }
 
     fn query_losses(&mut self, query: &QueryStatus) {
-        let (name, Counters { missed, late, unreadable, .. }) = (&query.name, query.counters);
-        let advice = "Raise retention.ms of its input, or flash.bytes.";
-        self.loss("QUERY MISSED", Tally::Stored(missed), advice, |lost| {
-            format!("Query {name} has missed {}, deleted before being read.", count(lost, "record"))
-        });
+        let (name, Counters { late, unreadable, .. }) = (&query.name, query.counters);
         let advice = "Check the clocks of the senders, or create it with a longer GRACE PERIOD.";
         self.loss("QUERY LATE", Tally::Stored(late), advice, |lost| {
             format!("Query {name} has left out {}.", count(lost, "late record"))

@@ -1,5 +1,6 @@
 //! The health rules for sinks.
 
+use super::followers::Follower;
 use super::{Findings, Tally, UPGRADE, count, reason};
 use crate::status::{Kind, Status};
 use std::time::Duration;
@@ -8,20 +9,24 @@ use weir_sink::{SinkState, SinkStatus};
 
 /// A failure that the first retries overcome is ordinary.
 const FAILING_SECONDS_MIN: u64 = 10;
-/// Longer than a request's default timeout, and than an election.
-const STALLED_SECONDS_MIN: u64 = 40;
 /// On a new gateway, the first reading creates its topic.
 const UNMATCHED_SECONDS_MIN: u64 = 30;
 
 impl Findings {
     pub(super) fn sinks(&mut self, status: &Status) {
         for sink in &status.sinks {
-            self.about(Kind::Sink, &sink.name).sink_state(sink);
+            let follower = Follower {
+                subject: format!("Sink {}", sink.name),
+                lag: sink.backlog,
+                stalled_seconds: sink.stalled_seconds,
+            };
+            self.about(Kind::Sink, &sink.name).sink_state(sink, &follower);
+            self.missed("SINK MISSED", &follower, Tally::SinceStart(sink.records_missed));
             self.sink_losses(sink);
         }
     }
 
-    fn sink_state(&mut self, sink: &SinkStatus) {
+    fn sink_state(&mut self, sink: &SinkStatus, follower: &Follower) {
         let (name, reason) = (&sink.name, reason(&sink.error));
         let age = |seconds| format_age(Duration::from_secs(seconds));
         match sink.state {
@@ -41,30 +46,15 @@ impl Findings {
                 let summary = format!("Sink {name} is in an unknown state{reason}.");
                 self.warning("UNKNOWN STATE", summary, UPGRADE);
             }
-            SinkState::Standby if sink.stalled_seconds >= STALLED_SECONDS_MIN => {
-                let age = age(sink.stalled_seconds);
-                let summary = format!("Sink {name} has made no progress on any gateway for {age}.");
-                let advice = "Check it on the gateway with the lowest id, which runs the sinks.";
-                self.warning("SINK STUCK", summary, advice);
-            }
-            _ if sink.stalled_seconds >= STALLED_SECONDS_MIN => {
-                let age = age(sink.stalled_seconds);
-                let (summary, advice) = match sink.backlog {
-                    Some(lag) => (
-                        format!(
-                            "Sink {name} has been stuck for {age}, with {} waiting.",
-                            count(lag, "record")
-                        ),
-                        "Check that its server responds, and that no transaction is left open.",
-                    ),
-                    None => (
-                        format!(
-                            "Sink {name} has not been able to read all its partitions for {age}."
-                        ),
-                        "Check that its topics and __consumer_offsets have leaders.",
-                    ),
+            state if follower.is_stuck() => {
+                let advice = match (state, sink.backlog) {
+                    (SinkState::Standby, _) => {
+                        "Check it on the gateway with the lowest id, which runs the sinks."
+                    }
+                    (_, None) => "Check that its topics and __consumer_offsets have leaders.",
+                    _ => "Check that its server responds, and that no transaction is left open.",
                 };
-                self.warning("SINK STUCK", summary, advice);
+                self.stuck("SINK STUCK", follower, advice);
             }
             _ if sink.unmatched_seconds >= UNMATCHED_SECONDS_MIN => {
                 let summary = format!("Sink {name} matches no topic, so it sends nothing.");
@@ -76,11 +66,6 @@ impl Findings {
 
     fn sink_losses(&mut self, sink: &SinkStatus) {
         let (name, records) = (&sink.name, |lost| count(lost, "record"));
-        let (tally, advice) =
-            (Tally::SinceStart(sink.records_missed), "Raise retention.ms or flash.bytes.");
-        self.loss("SINK MISSED", tally, advice, |lost| {
-            format!("Sink {name} has missed {}, deleted before being sent.", records(lost))
-        });
         let tally = Tally::SinceStart(sink.records_damaged);
         self.loss("SINK SKIPPED", tally, "Check the card with weir log check.", |lost| {
             format!("Sink {name} has skipped {}, lost to damage in the log.", records(lost))

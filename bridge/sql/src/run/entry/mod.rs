@@ -35,7 +35,7 @@ use crate::meter::Overrun;
 use crate::plan::Change;
 use crate::shared::Shared;
 use crate::status::{Counters, QueryState, QueryStatus};
-use weir_client::{Client, FetchFrom};
+use weir_client::{Client, FetchFrom, Follower, STUCK_AFTER};
 use weir_net::budget::Pool;
 use weir_net::runtime::wall_ms;
 
@@ -44,9 +44,6 @@ const PATIENCE: Duration = Duration::from_millis(200);
 
 /// Shorter waits for memory are ordinary turn-taking, and are not reported.
 const STARVED_AFTER: Duration = Duration::from_secs(5);
-
-/// A query with unread records that has not moved for this long is stuck.
-const STUCK_AFTER: Duration = Duration::from_secs(30);
 
 const STATE_ADVICE: &str =
     "Raise queries.state_bytes and restart, or use fewer keys or shorter windows";
@@ -92,9 +89,11 @@ struct Running {
     changed_at: Option<Instant>,
     /// Whether it has records in the open transaction.
     has_sent: bool,
-    /// The task's mileage, and since when its turns have left it there despite unread records.
-    mileage: i64,
-    blocked_since: Option<Instant>,
+    follower: Follower<(usize, i32)>,
+    /// The time for which it had stalled at its last turn.
+    stalled_for: Duration,
+    /// Since when its turns have lacked the memory to move.
+    starved_since: Option<Instant>,
 }
 
 impl Entry {
@@ -407,12 +406,10 @@ impl Entry {
             (status.counters, status.state_bytes) = (task.counters(), task.state_bytes() as u64);
         }
         self.backlog.report(&mut status);
-        if let Some(Running { task, blocked_since, .. }) = &self.running
-            && self.is_working()
-        {
-            status.lag = task.knows_lag().then(|| task.lag());
-            let blocked = blocked_since.map(|since| since.elapsed()).max(task.held_for());
-            status.stuck_seconds = blocked.filter(|it| *it >= STUCK_AFTER).map(|it| it.as_secs());
+        if let Some(running) = self.running.as_ref().filter(|_| self.is_working()) {
+            status.lag = running.follower.lag();
+            let is_stuck = running.stalled_for >= STUCK_AFTER;
+            status.stuck_seconds = is_stuck.then_some(running.stalled_for.as_secs());
         }
         status
     }
@@ -432,19 +429,18 @@ impl Entry {
 
 impl Running {
     fn new(task: Task, writer: Writer, refusal: Option<String>) -> Running {
-        let (mileage, is_new) = (task.mileage(), true);
-        let (error, changed_at, has_sent, blocked_since) = Default::default();
         Running {
             task,
             writer,
-            error,
+            error: None,
             refusal,
-            is_new,
+            is_new: true,
             handover: None,
-            changed_at,
-            has_sent,
-            mileage,
-            blocked_since,
+            changed_at: None,
+            has_sent: false,
+            follower: Follower::new(Instant::now()),
+            stalled_for: Duration::ZERO,
+            starved_since: None,
         }
     }
 
@@ -458,14 +454,16 @@ impl Running {
             self.task.note_committed();
             self.refusal.take_if(|_| turn == Turn::Idle);
         }
-        let has_moved = std::mem::replace(&mut self.mileage, self.task.mileage()) != self.mileage;
-        let has_read_all = self.task.knows_lag() && self.task.lag() == 0 && turn != Turn::Starved;
-        if has_moved || has_read_all || self.writer.has_pending() && turn == Turn::More {
-            self.blocked_since = None;
-            return;
+        let now = Instant::now();
+        let has_moved = self.follower.observe(self.task.places(), now);
+        if self.writer.has_pending() && turn == Turn::More {
+            self.follower.rest_until(now);
         }
-        let since = *self.blocked_since.get_or_insert_with(Instant::now);
-        if turn == Turn::Starved && since.elapsed() >= STARVED_AFTER {
+        self.stalled_for =
+            now.saturating_duration_since(self.follower.stalled_from(Duration::ZERO));
+        let is_starved = turn == Turn::Starved && (!has_moved || self.follower.lag() == Some(0));
+        self.starved_since = is_starved.then(|| self.starved_since.unwrap_or(now));
+        if self.starved_since.is_some_and(|since| now - since >= STARVED_AFTER) {
             weir_protocol::limit_reached!("query: a query is waiting for memory");
             self.error.get_or_insert_with(|| "the gateway is short of memory".into());
         }

@@ -25,7 +25,7 @@ use crate::plan::{Mode, Plan};
 use crate::source::Format;
 use crate::status::Counters;
 use crate::value::Value;
-use weir_client::{Client, FetchFrom};
+use weir_client::{Client, FetchFrom, Place};
 use weir_net::budget::{Budget, Pool, Shortage};
 use weir_net::runtime::sleep;
 use weir_schema::Registry;
@@ -218,24 +218,14 @@ impl Task {
         self.inputs.cursors().iter().map(|cursor| cursor.lag()).sum()
     }
 
-    /// Whether [`Task::lag`] rests on the end of every partition.
-    pub fn knows_lag(&self) -> bool {
-        self.inputs.cursors().iter().all(Cursor::knows_lag)
-    }
-
-    /// The longest time for which an open transaction has been holding back a partition.
-    pub fn held_for(&self) -> Option<Duration> {
-        self.inputs.cursors().iter().filter_map(Cursor::held_for).max()
+    /// Its place in each partition, by input and partition.
+    pub fn places(&self) -> impl Iterator<Item = ((usize, i32), Place)> {
+        self.inputs.cursors().iter().map(|it| ((it.input(), it.partition()), it.place()))
     }
 
     /// Returns the size of the records that it has read since the last call.
     pub fn take_read_bytes(&mut self) -> u64 {
         std::mem::take(&mut self.read_bytes)
-    }
-
-    /// A number that changes whenever the query moves in its inputs.
-    pub fn mileage(&self) -> i64 {
-        self.inputs.cursors().iter().fold(0, |sum, it| sum.wrapping_add(it.position().offset))
     }
 
     /// The memory of the records that have been fetched but not read.

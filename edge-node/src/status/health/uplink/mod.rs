@@ -3,10 +3,12 @@
 #[cfg(test)]
 mod tests;
 
+use super::followers::Follower;
 use super::{Findings, Tally, UPGRADE, clause, count, reason};
 use crate::status::{Kind, Status};
 use std::time::Duration;
 use weir_admin::text::units::{format_age, format_bytes};
+use weir_client::STUCK_AFTER;
 use weir_mirror::fleet;
 use weir_mirror::{Direction, MonthStatus, RouteStatus, State};
 
@@ -15,10 +17,6 @@ const LOSS_WARNING_SECONDS: u64 = 3 * 86_400;
 const LOSS_CRITICAL_SECONDS: u64 = 6 * 3_600;
 /// A streaming mirror is behind if a record has waited longer than any linger.
 const BEHIND_MS: u64 = 15 * 60_000;
-/// Producers commit their transactions much sooner than this.
-const STUCK_MS: u64 = 20_000;
-/// Longer than the default request timeout, so that a link that fails is reported as down.
-const STALLED_SECONDS: u64 = 40;
 /// A gateway that has no topics at all gets this long for its first reading.
 const FIRST_READING_SECONDS: u64 = 45;
 /// A forecast is too rough for a warning until this share of the budget is used.
@@ -121,25 +119,26 @@ impl Findings {
         let name = &route.name;
         let longest = route.partitions.iter().max_by_key(|row| row.open_transaction_ms);
         if let Some(row) = longest
-            && let Some(ms @ STUCK_MS..) = row.open_transaction_ms
+            && let Some(open) = row.open_transaction_ms.map(Duration::from_millis)
+            && open >= STUCK_AFTER
         {
             let (topic, partition) = (&row.topic, row.partition);
             let summary = format!(
                 "Mirror {name} has waited {} behind an open transaction in {topic}-{partition}.",
-                format_age(Duration::from_millis(ms))
+                format_age(open)
             );
             let advice = "It continues when the producer ends the transaction or times out. \
                           kafka-transactions.sh finds and aborts one that hangs.";
             self.warning("MIRROR STUCK", summary, advice);
-        } else if route.stalled_seconds >= STALLED_SECONDS
-            && route.failure.is_none()
-            && route.refused.is_empty()
-        {
-            let time = format_age(Duration::from_secs(route.stalled_seconds));
-            let summary = format!("Mirror {name} has made no progress for {time}.");
+        } else if route.failure.is_none() && route.refused.is_empty() {
+            let follower = Follower {
+                subject: format!("Mirror {name}"),
+                lag: route.backlog(),
+                stalled_seconds: route.stalled_seconds,
+            };
             let advice = "A mirror with a higher priority may be using the link. If not, weir \
                           mirror status has its last error.";
-            self.warning("MIRROR STUCK", summary, advice);
+            self.stuck("MIRROR STUCK", &follower, advice);
         }
         // In any other state, the reason for the backlog has a warning of its own.
         let late = route.oldest_waiting_ms.filter(|ms| *ms > BEHIND_MS);

@@ -29,7 +29,7 @@ fn a_mirror_that_does_not_deliver_has_a_warning() {
         (json!({ "state": { "state": "connecting" }, "failure": "timed out" }), &["MIRROR DOWN"]),
         (json!({ "lag": 9, "oldest_waiting_ms": 1_000_000 }), &["MIRROR BEHIND"]),
         (open(3_000), &[]),
-        (open(30_000), &["MIRROR STUCK"]),
+        (open(40_000), &["MIRROR STUCK"]),
         (json!({ "stalled_seconds": 30 }), &[]),
         (json!({ "stalled_seconds": 40, "lag": -1 }), &["MIRROR STUCK"]),
         (json!({ "stalled_seconds": 40, "refused": [{}] }), &["MIRROR BLOCKED"]),

@@ -1,18 +1,20 @@
 //! Tracks how long a partition's records have been waiting. Reads no clock.
 //!
 //! The age of a backlog is that of its oldest record's timestamp. Timestamps come from clients, so
-//! they count only once a record has outlasted the usual wait: a route that keeps up is never
-//! behind. The ends of the log at earlier measurements give a lower bound that no clock affects.
+//! they count only once a record has outlasted the usual wait: a follower that keeps up is
+//! never behind. Earlier ends of the log give a lower bound that no clock affects.
 
 use std::time::{Duration, Instant};
+
+use super::Bounds;
 
 /// Number of earlier ends that are kept for a partition.
 const ENDS_MAX: usize = 8;
 
-/// The history of one partition's backlog. It is dropped when nothing waits.
+/// The history of one partition's backlog.
 #[derive(Debug, Default)]
-pub(super) struct Waiting {
-    /// The first unsent offset.
+pub struct Waiting {
+    /// The first unread offset.
     position: i64,
     /// Ends beyond `position`, each with the time at which it was first seen. Oldest first.
     ends: Vec<(i64, Instant)>,
@@ -24,19 +26,39 @@ pub(super) struct Waiting {
     read: Option<(i64, Instant)>,
     /// The first offset of an open transaction, and when it was first seen.
     transaction: Option<(i64, Instant)>,
+    /// The time at which the follower had read everything before that transaction.
+    blocked_since: Option<Instant>,
 }
 
 impl Waiting {
-    /// Notes the unsent offsets. `is_first` if the previous lag was unknown.
-    pub fn observe(&mut self, unsent: std::ops::Range<i64>, is_first: bool, now: Instant) {
-        self.position = unsent.start;
-        self.ends.retain(|(end, _)| unsent.start < *end && *end <= unsent.end);
+    /// Starts the history of a partition whose records before `end` are of unknown age.
+    pub(super) fn inherited(end: i64) -> Waiting {
+        Waiting { inherited_end: end, ..Waiting::default() }
+    }
+
+    /// Returns what still holds while the bounds are unknown.
+    pub(super) fn out_of_sight(self) -> Option<Waiting> {
+        self.has_records().then_some(Waiting { transaction: None, blocked_since: None, ..self })
+    }
+
+    pub fn has_records(&self) -> bool {
+        !self.ends.is_empty()
+    }
+
+    pub(super) fn observe(&mut self, position: i64, bounds: Bounds, now: Instant) {
+        let Bounds { stable, end, .. } = bounds;
+        let same = self.transaction.filter(|(before, _)| *before == stable);
+        self.transaction = (stable.max(position) < end).then(|| same.unwrap_or((stable, now)));
+        let blocked_since = same.and(self.blocked_since).unwrap_or(now);
+        self.blocked_since = (stable..end).contains(&position).then_some(blocked_since);
+        self.position = position;
+        self.ends.retain(|(earlier, _)| position < *earlier && *earlier <= end);
         if self.ends.is_empty() {
-            (self.timestamp, self.read) = (None, None);
-            self.inherited_end = if is_first { unsent.end } else { 0 };
+            self.timestamp = None;
+            self.read = None;
         }
-        if self.ends.last().is_none_or(|(end, _)| *end < unsent.end) {
-            self.ends.push((unsent.end, now));
+        if self.ends.last().map_or(position, |(last, _)| *last) < end {
+            self.ends.push((end, now));
         }
         if self.ends.len() > ENDS_MAX {
             let span = |at: &usize| self.ends[at + 1].1 - self.ends[at - 1].1;
@@ -45,12 +67,11 @@ impl Waiting {
         }
     }
 
-    /// Notes the first offset of the oldest open transaction, if there is one.
-    pub fn observe_transaction(&mut self, first: Option<i64>, now: Instant) {
-        let same = self.transaction.filter(|(before, _)| Some(*before) == first);
-        self.transaction = same.or(first.map(|first| (first, now)));
+    pub(super) fn blocked_since(&self) -> Option<Instant> {
+        self.blocked_since
     }
 
+    /// The time for which the same open transaction has hidden the end of the partition.
     pub fn transaction_age(&self, now: Instant) -> Option<Duration> {
         self.transaction.map(|(_, since)| now - since)
     }
@@ -67,7 +88,7 @@ impl Waiting {
         self.read = Some((position, now));
     }
 
-    /// The age of the oldest unsent record. `None` until that of an inherited one has been read.
+    /// The age of the oldest unread record. `None` until that of an inherited one has been read.
     pub fn age_ms(&self, now: Instant, wall_ms: i64) -> Option<u64> {
         let by_timestamp = self.timestamp.map_or(0, |it| wall_ms.saturating_sub(it).max(0) as u64);
         let is_known = self.read.is_some() || self.position >= self.inherited_end;
@@ -75,7 +96,8 @@ impl Waiting {
     }
 
     fn is_overdue(&self, usual_wait: Duration, now: Instant) -> bool {
-        self.position < self.inherited_end || self.waited(now) > usual_wait
+        let is_inherited = self.position < self.inherited_end && self.has_records();
+        is_inherited || self.waited(now) > usual_wait
     }
 
     fn waited(&self, now: Instant) -> Duration {
@@ -92,10 +114,12 @@ mod tests {
 
     /// The age in seconds at each second, given the unsent offsets and the records' timestamps.
     fn ages(unsent: impl Fn(i64) -> std::ops::Range<i64>, timestamp: i64) -> Vec<u64> {
-        let (start, mut waiting) = (Instant::now(), Waiting::default());
+        let start = Instant::now();
+        let mut waiting = Waiting::inherited(unsent(0).end);
         let measure = |second: i64| {
             let now = start + Duration::from_secs(second as u64);
-            waiting.observe(unsent(second), second == 0, now);
+            let std::ops::Range { start: position, end } = unsent(second);
+            waiting.observe(position, Bounds { start: 0, stable: end, end }, now);
             if let Some((_, position)) = waiting.wanted(USUAL_WAIT, now) {
                 waiting.note_timestamp(position, Some(timestamp), now);
             }
@@ -112,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn old_timestamps_do_not_make_a_route_that_keeps_up_late() {
+    fn old_timestamps_do_not_make_a_follower_that_keeps_up_late() {
         let ages = ages(|second| second * 10..second * 10 + 5, 0);
         assert!(ages[1..].iter().all(|age| *age == 0));
     }
@@ -128,13 +152,13 @@ mod tests {
 
     #[test]
     fn only_the_same_open_transaction_grows_older() {
-        let (start, mut waiting) = (Instant::now(), Waiting::default());
-        for (second, first, age) in [(0, Some(5), Some(0)), (9, Some(5), Some(9))]
-            .into_iter()
-            .chain([(11, Some(8), Some(0)), (13, None, None)])
+        let start = Instant::now();
+        let mut waiting = Waiting::default();
+        for (second, stable, age) in
+            [(0, 5, Some(0)), (9, 5, Some(9)), (11, 8, Some(0)), (13, 9, None)]
         {
             let now = start + Duration::from_secs(second);
-            waiting.observe_transaction(first, now);
+            waiting.observe(0, Bounds { start: 0, stable, end: 9 }, now);
             assert_eq!(waiting.transaction_age(now).map(|it| it.as_secs()), age);
         }
     }
