@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 use weir_tests::tools::{Background, command, run, run_with_input};
-use weir_tests::{Gateway, Site, wait_for};
+use weir_tests::{Gateway, Site, numbered, wait_for};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -134,6 +134,34 @@ fn of_several_gateways_one_retains_a_record() {
     let bootstrap = site.bootstrap();
     let line = format!("kcat -b {bootstrap} -C -t __mqtt_retained -o beginning -e -q");
     assert_eq!(run(&mut command(&line)).success().lines().count(), 50, "each is written once");
+}
+
+#[test]
+fn commands_outlive_retention_until_the_downlink_has_read_them() {
+    let mut site = Site::new("downlink-held", 3);
+    for number in 1..=3 {
+        site.gateway(number).reconfigure(|text| format!("{text}{DOWNLINK}"));
+    }
+    let mut site = site.started();
+    let away = "-i away -c -q 1 -t site/+/set";
+    run(&mut command(&format!("mosquitto_sub {} -E {away}", at(site.gateway(1))))).success();
+    for topic in ["commands", "unread"] {
+        site.create(topic, 1, 3, 2);
+    }
+    // A downlink cannot copy a record while the retained messages accept no writes.
+    site.weir("topic alter __mqtt_retained --config min.insync.replicas=3").success();
+    site.kill(3);
+    let client = numbered::client(&site.gateway(1).bootstrap());
+    let log_start = |topic| smol::block_on(client.log_start(topic, 0)).ok();
+    for topic in ["commands", "unread"] {
+        write(site.gateway(1), topic, "pump:on\nvalve:open\n");
+        site.weir(&format!("topic alter {topic} --config retention.ms=1")).success();
+    }
+    wait_for("other records expire", PATIENCE, || log_start("unread").filter(|it| *it == 2));
+    assert_eq!(wait_for("the log start", PATIENCE, || log_start("commands")), 0);
+    site.gateway(3).start();
+    assert_eq!(hears(site.gateway(1), 2, away), ["site/pump/set on", "site/valve/set open"]);
+    wait_for("the commands expire", PATIENCE, || log_start("commands").filter(|it| *it == 2));
 }
 
 #[test]

@@ -146,6 +146,7 @@ impl Mqtt {
         let sources: Result<Vec<_>, _> = settings.source.iter().map(Source::new).collect();
         let sources = sources.map_err(StartError)?;
         let bound = bind_all(settings, acceptor.is_some())?;
+        commands::tasks::backlog::reset_holds(&*local, !settings.downlink.is_empty());
         counters.queued_bytes_max.store(QUEUED_BYTES_MAX as u64, Relaxed);
         *runtime::lock(&counters.sources) = sources.iter().map(Source::status).collect();
         let listeners = bound.chunk_by(|a, b| a.transport == b.transport).map(|same| {

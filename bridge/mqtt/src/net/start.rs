@@ -4,7 +4,7 @@ use super::context::{Context, all_topics, end_of};
 use super::{expiry, restore, tails, takeover, waiting};
 use crate::commands::tasks::copier::{LOGGING_EPOCH, Purpose};
 use crate::commands::tasks::unfinished::Unfinished;
-use crate::commands::tasks::{feeds, journal, unfinished};
+use crate::commands::tasks::{backlog, feeds, journal, unfinished};
 use crate::delivery::{Ends, LOG};
 use crate::hub::Tail;
 use crate::hub::restore::Restored;
@@ -95,6 +95,7 @@ pub(crate) fn follow_site(context: &Rc<Context>, unfinished: Unfinished) {
     }
     context.spawn_in_era(expiry::run(context.clone()));
     context.spawn_in_era(feeds::run(context.clone()));
+    context.spawn_in_era(backlog::watch(context.clone()));
     context.spawn_in_era(unfinished::run(context.clone(), unfinished));
     context.spawn_in_era(journal::run(context.clone()));
     context.spawn_in_era(waiting::run(context.clone()));

@@ -212,6 +212,28 @@ fn the_position_of_a_deleted_topic_is_deleted() {
 }
 
 #[test]
+fn a_downlink_is_stuck_only_while_an_open_transaction_holds_it_up() {
+    let mut world = with_commands();
+    world.passes(60);
+    assert!(!world.status().downlink_stuck);
+    let id = TransactionalId { id: "control".into(), timeout: Duration::from_secs(600) };
+    let client = world.client();
+    let mut transaction = world.block_on(Transaction::start(client, &id)).unwrap();
+    let topic = "commands-1".to_string();
+    world.block_on(transaction.add(&[(topic.clone(), 0)], "control")).unwrap();
+    let mut batch = weir_protocol::batch::Builder::new();
+    batch.push(weir_net::runtime::wall_ms(), None, Some(b"close"), &[]);
+    let batch = batch.build(Some(transaction.stamp(&topic, 0, 1))).into();
+    let batches = [ToPartition { topic, partition: 0, batch }];
+    world.block_on(transaction.produce(&batches, ProduceTimes::default())).remove(0).unwrap();
+    world.passes(50);
+    assert!(world.status().downlink_stuck);
+    world.block_on(transaction.end(true)).unwrap();
+    world.passes(10);
+    assert!(!world.status().downlink_stuck);
+}
+
+#[test]
 fn commands_that_were_deleted_before_they_were_sent_are_counted() {
     let mut world = with_commands();
     world.kill(0);

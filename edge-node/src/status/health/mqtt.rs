@@ -125,7 +125,8 @@ impl Findings {
         }
         if mqtt.downlink_stuck {
             let summary = "Downlinks cannot copy their records to subscribers.";
-            self.warning("DOWNLINK STUCK", summary, "The journal has the reason.");
+            let advice = "Check the journal, and that no transaction is left open.";
+            self.warning("DOWNLINK STUCK", summary, advice);
         }
     }
 

@@ -39,9 +39,6 @@ const IMPORT_AFTER_ABSENCE: Duration = Duration::from_secs(3_600);
 /// Retriable errors are logged as warnings once they have lasted this long.
 const WARN_AFTER: Duration = Duration::from_secs(60);
 
-/// The status reports errors once they have lasted this long.
-const STUCK_AFTER: Duration = Duration::from_secs(30);
-
 /// A position is deleted when its topic is missing twice at this interval. Once would not do on a
 /// site, where another gateway may learn of a new topic first.
 const PRUNE_EVERY: Duration = Duration::from_secs(60);
@@ -89,7 +86,7 @@ struct Feeds {
 /// Runs this gateway's feeds forever.
 pub(crate) async fn run(context: Rc<Context>) {
     copier::enable_fencing(&context).await;
-    let (mut warn_at, mut worked_at) = (runtime::now() + WARN_AFTER, runtime::now());
+    let mut warn_at = runtime::now() + WARN_AFTER;
     loop {
         let now = runtime::now();
         let (by_key, pending, idle, copied) = Default::default();
@@ -100,17 +97,13 @@ pub(crate) async fn run(context: Rc<Context>) {
         let error = loop {
             let has_downlinks = !context.peek().delivery().downlinks().is_empty();
             if !has_downlinks && !context.peek().notices().offers_import() {
-                context.peek().counters().downlink_stuck.store(false, Relaxed);
                 return context.hub().set_feeds_pin(None);
             }
             if let Err(error) = feeds.step(&context).await {
                 break error;
             }
-            (warn_at, worked_at) = (runtime::now() + WARN_AFTER, runtime::now());
-            context.peek().counters().downlink_stuck.store(false, Relaxed);
+            warn_at = runtime::now() + WARN_AFTER;
         };
-        let is_stuck = runtime::elapsed(worked_at) >= STUCK_AFTER;
-        context.peek().counters().downlink_stuck.store(is_stuck, Relaxed);
         let mut level = log::Level::Debug;
         if !error.is_retriable() || runtime::now() >= warn_at {
             (level, warn_at) = (log::Level::Warn, runtime::now() + WARN_AFTER);
@@ -360,7 +353,7 @@ impl Feed {
                 context.peek().counters().downlink_missed.fetch_add(missed as u64, Relaxed);
                 log::warn!(
                     "mqtt: {missed} records of {}-{} were deleted before they were sent to \
-                     subscribers. Raise the topic's retention",
+                     subscribers. Raise flash.bytes if the log is full",
                     partition.0,
                     partition.1
                 );

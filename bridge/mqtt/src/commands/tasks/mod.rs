@@ -2,11 +2,13 @@
 //!
 //! ```text
 //! feeds       follows the topics of downlinks
+//! backlog     holds back retention for them, and notices a stall
 //! copier      copies their records into the delivery log
 //! journal     writes and reads what has become of each command
 //! unfinished  stores how far connected clients have acknowledged
 //! ```
 
+pub(crate) mod backlog;
 pub(crate) mod copier;
 pub(crate) mod feeds;
 pub(crate) mod journal;
