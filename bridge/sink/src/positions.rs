@@ -68,7 +68,7 @@ pub(super) struct Positions {
 }
 
 /// The history of a sink's positions.
-pub(super) type History = Follower<(TopicId, i32)>;
+pub(super) type History = Follower<(String, i32)>;
 
 /// Finds the entry of a partition in a list.
 type Index<'a> = HashMap<(&'a str, i32), usize>;
@@ -98,7 +98,7 @@ impl Positions {
                 end: it.known_end(),
                 ..bounds
             });
-            ((it.topic_id, it.index), Place::new(it.done.get().offset, bounds))
+            ((it.topic.clone(), it.index), Place::new(it.done.get().offset, bounds))
         };
         history.observe(self.partitions.borrow().iter().map(place), runtime::now());
         history.lag()
@@ -224,9 +224,10 @@ impl Positions {
     }
 
     pub async fn update_bounds(&self, client: &Client, topics: &[&Topic]) {
-        let mut bounds = client.bounds(topics, &self.stored_offsets()).await;
+        let places = client.places(topics, &self.stored_offsets()).await;
         for partition in self.partitions() {
-            partition.bounds.set(bounds.remove(&(partition.topic.clone(), partition.index)));
+            let place = places.get(&(partition.topic.clone(), partition.index));
+            partition.bounds.set(place.and_then(|place| place.bounds));
         }
     }
 
@@ -235,15 +236,11 @@ impl Positions {
         &self,
         client: &Client,
         topics: &[&Topic],
-    ) -> Vec<((TopicId, i32), Place)> {
-        let stored = self.stored_offsets();
-        let bounds = client.bounds(topics, &stored).await;
-        let place = |((name, index), bounds): ((String, i32), Bounds)| {
-            let topic = topics.iter().find(|topic| topic.name == name)?;
-            let bounds = Bounds { end: bounds.stable, ..bounds };
-            Some(((topic.id, index), Place::new(stored(topic, index), Some(bounds))))
-        };
-        bounds.into_iter().filter_map(place).collect()
+    ) -> impl Iterator<Item = ((String, i32), Place)> + use<> {
+        let places = client.places(topics, &self.stored_offsets()).await;
+        places.into_iter().filter_map(|(key, Place { position, bounds, .. })| {
+            Some((key, Place::new(position, Some(Bounds { end: bounds?.stable, ..bounds? }))))
+        })
     }
 
     /// Returns a lookup of the first offset of a partition that the sink would need after a crash.

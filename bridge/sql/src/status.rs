@@ -60,12 +60,6 @@ pub enum QueryState {
     Unknown,
 }
 
-impl QueryStatus {
-    pub fn known_lag(&self) -> Option<u64> {
-        self.lag
-    }
-}
-
 impl fmt::Display for QueryState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // A formatter serializes a variant as its name.

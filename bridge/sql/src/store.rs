@@ -1,6 +1,5 @@
 //! Reads the partitions of `__queries`, and changes the definitions in it.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -43,7 +42,6 @@ pub struct Followed<T> {
     /// The copy is loaded even while memory is short, since `DROP` needs it.
     memory: Mutex<Reservation>,
     bytes_of: fn(&T) -> usize,
-    has_been_read: AtomicBool,
 }
 
 /// New definitions by name. `None` removes one.
@@ -57,21 +55,11 @@ struct Versioned {
 impl<T: DeserializeOwned> Followed<T> {
     pub fn new(partition: i32, budget: &Budget, bytes_of: fn(&T) -> usize) -> Followed<T> {
         let memory = Mutex::new(budget.empty(Pool::State));
-        Followed {
-            partition,
-            copy: Mutex::default(),
-            memory,
-            bytes_of,
-            has_been_read: false.into(),
-        }
+        Followed { partition, copy: Mutex::default(), memory, bytes_of }
     }
 
     pub fn last_read(&self) -> Entries<T> {
         lock(&self.copy).2.clone()
-    }
-
-    pub fn has_been_read(&self) -> bool {
-        self.has_been_read.load(Relaxed)
     }
 
     pub async fn read(&self, client: &Client, reach: Reach) -> weir_client::Result<Entries<T>> {
@@ -96,7 +84,6 @@ impl<T: DeserializeOwned> Followed<T> {
                 |error: &weir_client::Error| error.code() == Some(ErrorCode::OFFSET_OUT_OF_RANGE);
             if read.as_ref().is_err_and(is_beyond) {
                 *lock(&self.copy) = Default::default();
-                self.has_been_read.store(false, Relaxed);
             }
             offset = read?;
         }
@@ -106,7 +93,6 @@ impl<T: DeserializeOwned> Followed<T> {
             lock(&self.memory).force_resize(bytes);
             *copy = (id, offset, entries);
         }
-        self.has_been_read.store(true, Relaxed);
         Ok(copy.2.clone())
     }
 }

@@ -10,7 +10,7 @@ use weir_protocol::wire::list_offsets::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };
 
-use crate::{Broker, Client, EARLIEST, LATEST, Partition, Topic, join_all};
+use crate::{Broker, Client, EARLIEST, LATEST, Partition, Place, Topic, join_all};
 
 /// The offsets that a partition holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,30 +31,36 @@ pub enum Edge {
 }
 
 impl Client {
-    /// Returns the bounds of the available partitions, by topic name and index. If a partition ends
-    /// at or before its `position`, only its end is looked up, and its start counts as 0.
-    pub async fn bounds(
+    /// Returns a follower's place in each partition, by topic name and index. Of a partition that
+    /// ends at its `position`, only the end is looked up, and the start counts as 0.
+    pub async fn places(
         &self,
         topics: &[&Topic],
         position: &dyn Fn(&Topic, i32) -> i64,
-    ) -> BTreeMap<(String, i32), Bounds> {
-        let all: Vec<_> = topics.iter().flat_map(|topic| topic.named_partitions()).collect();
-        let ends = self.edges(&all, Edge::End, Duration::MAX).await;
-        let mut behind = Vec::new();
+    ) -> BTreeMap<(String, i32), Place> {
+        let mut wanted: Vec<_> = topics.iter().flat_map(|it| it.named_partitions()).collect();
+        let ends = self.edges(&wanted, Edge::End, Duration::MAX).await;
+        let mut places = BTreeMap::new();
+        wanted.clear();
         for topic in topics {
-            behind.extend(topic.named_partitions().filter(|(name, Partition { index, .. })| {
-                ends.get(&(name.to_string(), *index))
-                    .is_some_and(|it| position(topic, *index) < *it)
-            }));
+            for (name, partition) in topic.named_partitions() {
+                let key = (name.to_string(), partition.index);
+                let bounds = ends.get(&key).map(|&end| Bounds { start: 0, stable: end, end });
+                let place = Place::new(position(topic, partition.index), bounds);
+                if bounds.is_some_and(|bounds| place.position < bounds.end) {
+                    wanted.push((name, partition));
+                }
+                places.insert(key, place);
+            }
         }
-        let stable = self.edges(&behind, Edge::Stable, Duration::MAX).await;
-        let starts = self.edges(&behind, Edge::Start, Duration::MAX).await;
-        let bounds = |(key, end)| {
-            let start = starts.get(&key).copied().unwrap_or(0);
-            let stable = stable.get(&key).copied().unwrap_or(end);
-            (key, Bounds { start, stable, end })
-        };
-        ends.into_iter().map(bounds).collect()
+        let stable = self.edges(&wanted, Edge::Stable, Duration::MAX).await;
+        let starts = self.edges(&wanted, Edge::Start, Duration::MAX).await;
+        for (key, place) in &mut places {
+            let Some(bounds) = &mut place.bounds else { continue };
+            bounds.start = starts.get(key).copied().unwrap_or(0);
+            bounds.stable = stable.get(key).copied().unwrap_or(bounds.end);
+        }
+        places
     }
 
     /// Returns the offsets that the leaders report within `limit`, by topic name and index.

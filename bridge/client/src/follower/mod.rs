@@ -90,11 +90,6 @@ impl<K: Hash + Eq> Follower<K> {
         is_moving
     }
 
-    /// Drops the history of the partitions, because another gateway follows them.
-    pub fn forget(&mut self) {
-        *self = Follower::new(self.moved_at);
-    }
-
     /// The unread offsets, including the missed ones. `None` if the end of a partition is unknown.
     pub fn lag(&self) -> Option<u64> {
         self.lag

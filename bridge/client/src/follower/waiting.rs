@@ -36,12 +36,12 @@ impl Waiting {
         Waiting { inherited_end: end, ..Waiting::default() }
     }
 
-    /// Returns what still holds while the bounds are unknown.
+    /// Returns the part of the history that is still valid while the bounds are unknown.
     pub(super) fn out_of_sight(self) -> Option<Waiting> {
         self.has_records().then_some(Waiting { transaction: None, blocked_since: None, ..self })
     }
 
-    pub fn has_records(&self) -> bool {
+    fn has_records(&self) -> bool {
         !self.ends.is_empty()
     }
 

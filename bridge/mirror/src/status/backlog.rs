@@ -10,8 +10,8 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use weir_client::{
-    Bootstrap, Bounds, Broker, Client, Cluster, EARLIEST, Edge, FetchFrom, FetchLimits, Follower,
-    LATEST, Place, RecordCursor, Result, Settings, Topic, TopicFilter, Waiting, record_timestamp,
+    Bootstrap, Broker, Client, Cluster, EARLIEST, Edge, FetchFrom, FetchLimits, Follower, LATEST,
+    Place, RecordCursor, Result, Settings, Topic, TopicFilter, Waiting, record_timestamp,
 };
 use weir_net::runtime::{self, wall_ms};
 use weir_protocol::client_ids::MIRROR_CLIENT_ID;
@@ -115,7 +115,7 @@ impl Backlog {
     pub async fn refresh(&self) {
         let handle = self.route.handle();
         if !handle.is_active() {
-            return self.follower.borrow_mut().forget();
+            return;
         }
         let mut topics = match self.source.cluster(None).await {
             Ok(cluster) => mirrored_topics(self.route.filter(), cluster),
@@ -127,17 +127,17 @@ impl Backlog {
         sort_by_name(&mut topics);
         let position =
             |topic: &Topic, index| self.route.store().progress(topic, index).oldest_unsent();
-        let bounds = self.source.bounds(&topics.iter().collect::<Vec<_>>(), &position).await;
+        let places = self.source.places(&topics.iter().collect::<Vec<_>>(), &position).await;
         // Another gateway may have taken over meanwhile.
         if handle.is_active() {
             self.report_overlaps(&topics);
             self.report_unmatched(&topics);
-            self.count(&topics, &bounds);
-            self.measure(topics, &bounds).await;
+            self.count(&topics, &places);
+            self.measure(topics, &places).await;
         }
     }
 
-    fn count(&self, topics: &[Topic], all: &BTreeMap<Key, Bounds>) {
+    fn count(&self, topics: &[Topic], all: &BTreeMap<Key, Place>) {
         let mut rows = HashMap::new();
         let mut places = Vec::new();
         self.route.handle().update(|status| {
@@ -147,7 +147,7 @@ impl Backlog {
             for topic in topics {
                 for partition in &topic.partitions {
                     let key = (topic.name.clone(), partition.index);
-                    let bounds = all.get(&key).copied();
+                    let bounds = all.get(&key).and_then(|place| place.bounds);
                     let mut row = rows.remove(&key).unwrap_or_default();
                     (row.topic, row.partition) = key.clone();
                     row.target_topic = self.route.target_name(&topic.name);
@@ -206,12 +206,11 @@ impl Backlog {
     }
 
     /// Estimates the size and age of the unsent records.
-    async fn measure(&self, mut topics: Vec<Topic>, all: &BTreeMap<Key, Bounds>) {
+    async fn measure(&self, mut topics: Vec<Topic>, all: &BTreeMap<Key, Place>) {
         for Topic { name, partitions, .. } in &mut topics {
             partitions.retain(|partition| {
-                let key = (name.clone(), partition.index);
-                all.contains_key(&key)
-                    && self.follower.borrow_mut().partition(&key).is_some_and(|it| it.has_records())
+                let place = all[&(name.clone(), partition.index)];
+                place.bounds.is_some_and(|bounds| place.position < bounds.end)
             });
         }
         let bytes = sizes(&self.source, &topics).await;
@@ -225,7 +224,9 @@ impl Backlog {
                 row.open_transaction_ms =
                     waiting.transaction_age(now).map(|age| age.as_millis() as u64);
                 row.oldest_waiting_ms = waiting.age_ms(now, wall_ms());
-                if let Some((size, bounds)) = bytes.get(&key).zip(all.get(&key)) {
+                if let Some((size, bounds)) =
+                    bytes.get(&key).zip(all.get(&key).and_then(|it| it.bounds))
+                {
                     let share = row.lag as f64 / (row.source_end - bounds.start).max(1) as f64;
                     row.bytes_waiting = (*size as f64 * share.clamp(0.0, 1.0)) as u64;
                 }
@@ -237,7 +238,7 @@ impl Backlog {
     }
 
     /// Reads the timestamps of the oldest unsent records, starting with the most outdated ones.
-    async fn read_timestamps(&self, all: &BTreeMap<Key, Bounds>) {
+    async fn read_timestamps(&self, all: &BTreeMap<Key, Place>) {
         let (mut usual_wait, now) = (self.route.account().linger() + COMMIT_WITHIN, runtime::now());
         self.route.handle().update(|status| {
             if status.state != State::Streaming {
@@ -246,7 +247,7 @@ impl Backlog {
         });
         let wanted = |(key, waiting): (&Key, &Waiting)| {
             let (read_at, position) = waiting.wanted(usual_wait, now)?;
-            Some((read_at, key.clone(), position, all.get(key)?.start))
+            Some((read_at, key.clone(), position, all.get(key)?.bounds?.start))
         };
         let mut wanted: Vec<_> = self.follower.borrow().partitions().filter_map(wanted).collect();
         wanted.order_by_key(|(read_at, ..)| *read_at);

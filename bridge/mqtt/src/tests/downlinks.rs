@@ -221,9 +221,7 @@ fn a_downlink_is_stuck_only_while_an_open_transaction_holds_it_up() {
     let mut transaction = world.block_on(Transaction::start(client, &id)).unwrap();
     let topic = "commands-1".to_string();
     world.block_on(transaction.add(&[(topic.clone(), 0)], "control")).unwrap();
-    let mut batch = weir_protocol::batch::Builder::new();
-    batch.push(weir_net::runtime::wall_ms(), None, Some(b"close"), &[]);
-    let batch = batch.build(Some(transaction.stamp(&topic, 0, 1))).into();
+    let batch = record("", b"close", &[], Some(transaction.stamp(&topic, 0, 1)));
     let batches = [ToPartition { topic, partition: 0, batch }];
     world.block_on(transaction.produce(&batches, ProduceTimes::default())).remove(0).unwrap();
     world.passes(50);

@@ -1,11 +1,13 @@
 //! Measures the unread input of queries that are not reading it, such as paused ones.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
+use std::time::Duration;
 
 use crate::catalog::{Progress, Query};
 use crate::status::QueryStatus;
-use weir_client::{Bounds, Client, Follower, Place, Topic};
+use weir_client::{Bounds, Client, Edge, Follower, Place};
 use weir_net::runtime;
+use weir_protocol::types::TopicId;
 
 /// A query's input after its committed positions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -19,8 +21,7 @@ pub struct Backlog {
 /// The bounds of topics, each of which is looked up once for all queries.
 #[derive(Default)]
 pub struct Survey {
-    topics: HashMap<String, Option<Topic>>,
-    bounds: BTreeMap<(String, i32), Bounds>,
+    topics: HashMap<String, (TopicId, Vec<Option<Bounds>>)>,
 }
 
 impl Backlog {
@@ -36,25 +37,26 @@ impl Survey {
         let mut places = Vec::new();
         for (source, positions) in query.inputs.iter().zip(&at.inputs) {
             if !self.topics.contains_key(&source.topic) {
-                let topic = client.topic(&source.topic).await.ok();
-                self.bounds.extend(client.bounds(&Vec::from_iter(&topic), &|_, _| 0).await);
-                self.topics.insert(source.topic.clone(), topic);
+                self.topics.insert(source.topic.clone(), look_up(client, &source.topic).await);
             }
-            let Some(topic) = &self.topics[&source.topic] else {
-                places.push(Place::new(0, None));
-                continue;
-            };
-            places.extend(topic.partitions.iter().map(|partition| {
-                let bounds = self.bounds.get(&(topic.name.clone(), partition.index));
-                Place::new(
-                    positions.offset(topic.id, partition.index).unwrap_or(0),
-                    bounds.copied(),
-                )
-            }));
+            let (id, partitions) = &self.topics[&source.topic];
+            let position = |index| positions.offset(*id, index).unwrap_or(0);
+            places
+                .extend((0..).zip(partitions).map(|(index, it)| Place::new(position(index), *it)));
         }
         let mut follower = Follower::new(runtime::now());
         follower.observe(places.into_iter().enumerate(), runtime::now());
         let lag = follower.lag().map(|lag| lag.saturating_sub(follower.missed()));
         Backlog { lag, missed: at.counters.missed + follower.missed() }
     }
+}
+
+/// Leaves out the last stable offsets, because each request for an end may cost a flush.
+async fn look_up(client: &Client, name: &str) -> (TopicId, Vec<Option<Bounds>>) {
+    let Ok(topic) = client.topic(name).await else { return (TopicId::NONE, vec![None]) };
+    let all: Vec<_> = topic.named_partitions().collect();
+    let starts = client.edges(&all, Edge::Start, Duration::MAX).await;
+    let ends = client.edges(&all, Edge::End, Duration::MAX).await;
+    let bounds = |key| Some(Bounds { start: *starts.get(&key)?, stable: 0, end: *ends.get(&key)? });
+    (topic.id, all.iter().map(|(_, it)| bounds((name.into(), it.index))).collect())
 }

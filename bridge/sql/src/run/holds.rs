@@ -5,8 +5,6 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use weir_protocol::types::TopicId;
-
 use crate::catalog::{self, Progress, Query};
 use crate::shared::Shared;
 use crate::store::Reach;
@@ -28,20 +26,20 @@ pub async fn keep(shared: &Shared) -> Infallible {
     }
 }
 
-/// Returns the number of partitions in the site. Until `__queries` has been read, any topic may be
-/// an input.
+/// Returns the number of partitions in the site. While the definitions cannot be read, any topic
+/// may be an input.
 pub async fn report(shared: &Shared, client: &Client) -> Result<usize> {
     let topics = client.cluster(None).await?.topics;
-    // After an error, the older copies only hold more than necessary.
+    let definitions = shared.definitions().read(client, Reach::Visible).await;
+    // After an error, the older positions only hold more than necessary.
     let _ = shared.progress().read(client, Reach::Visible).await;
     let progress = shared.progress().last_read();
-    let definitions = shared.definitions().last_read();
-    let queries: Vec<_> = catalog::queries(&definitions)
+    let queries: Vec<_> = (definitions.iter().flat_map(catalog::queries))
         .map(|(_, query)| (query, query.progress(&progress).unwrap_or_default()))
         .collect();
-    let position = |topic: &Topic, index| match shared.definitions().has_been_read() {
-        true => first_unread(&queries, (&topic.name, topic.id), index),
-        false => Some(0),
+    let position = |topic: &Topic, index| match definitions {
+        Ok(_) => first_unread(&queries, topic, index),
+        Err(_) => Some(0),
     };
     let inputs: Vec<_> = topics.iter().filter(|topic| position(topic, 0).is_some()).collect();
     let hold = hold_from(NAME, &inputs, &|topic, index| position(topic, index).unwrap_or(0));
@@ -51,14 +49,10 @@ pub async fn report(shared: &Shared, client: &Client) -> Result<usize> {
 
 /// Returns the first offset of a partition that any query needs. A query without a position in one
 /// of its inputs, such as a topic that was created again, will read it from the start.
-fn first_unread(
-    queries: &[(&Query, Progress)],
-    (name, id): (&str, TopicId),
-    index: i32,
-) -> Option<i64> {
+fn first_unread(queries: &[(&Query, Progress)], topic: &Topic, index: i32) -> Option<i64> {
     let of_query = |(query, progress): &(&Query, Progress)| {
-        let stored = progress.inputs.iter().filter_map(|input| input.offset(id, index)).min();
-        stored.or_else(|| query.inputs.iter().any(|input| input.topic == name).then_some(0))
+        let stored = progress.inputs.iter().filter_map(|input| input.offset(topic.id, index)).min();
+        stored.or_else(|| query.inputs.iter().any(|input| input.topic == topic.name).then_some(0))
     };
     queries.iter().filter_map(of_query).min()
 }

@@ -321,7 +321,7 @@ fn queries(out: &mut Lines, status: &Status) {
         let Counters { records_in, records_out, late, unreadable, .. } = query.counters;
         let [read, written, late, unreadable] =
             [records_in, records_out, late, unreadable].map(format_count);
-        let lag = known(query.known_lag());
+        let lag = known(query.lag);
         let memory = format_bytes(query.state_bytes);
         table.row(&[&query.name, &query.state, &lag, &read, &written, &late, &unreadable, &memory]);
     }

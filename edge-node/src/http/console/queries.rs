@@ -116,7 +116,7 @@ fn row(snapshot: &Snapshot, query: &QueryStatus) -> Markup {
             td { a href=(format!("topic?name={}", query.output)) { (name) } }
             td { span class=(class) { (query.state) } }
             td.n { (rate(snapshot.rate(read))) }
-            td.n { (query.known_lag().map_or("unknown".into(), format_count)) }
+            td.n { (query.lag.map_or("unknown".into(), format_count)) }
             td.n { (format_count(counters.records_in)) }
             td.n { (format_count(counters.records_out)) }
             td.n { (format_count(counters.late)) }

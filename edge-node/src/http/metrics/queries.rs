@@ -18,7 +18,7 @@ pub fn queries(page: &mut Page, status: &Status) {
     }
     let mut lags = page.gauge("weir_query_lag", "Input records not read yet.");
     for query in queries.clone() {
-        query.known_lag().into_iter().for_each(|lag| lags.with(&[("query", &query.name)], lag));
+        query.lag.into_iter().for_each(|lag| lags.with(&[("query", &query.name)], lag));
     }
     let mut each = |name: &'static str, help: &str, value: fn(&QueryStatus) -> u64| {
         let mut metric = page.metric(name, help, kind(name));

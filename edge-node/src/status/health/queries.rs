@@ -1,6 +1,5 @@
 //! The health rules for continuous queries.
 
-use super::followers::Follower;
 use super::{Findings, Tally, UPGRADE, count, reason};
 use crate::status::{Kind, Status};
 use weir_sql::{Counters, QueryState, QueryStatus};
@@ -8,18 +7,13 @@ use weir_sql::{Counters, QueryState, QueryStatus};
 impl Findings {
     pub(super) fn queries(&mut self, status: &Status) {
         for query in &status.queries {
-            let follower = Follower {
-                subject: format!("Query {}", query.name),
-                lag: query.lag,
-                stalled_seconds: query.stuck_seconds.unwrap_or(0),
-            };
-            self.about(Kind::Query, &query.name).query(query, &follower);
-            self.missed("QUERY MISSED", &follower, Tally::Stored(query.counters.missed));
+            self.about(Kind::Query, &query.name).query(query);
+            self.missed("QUERY MISSED", Tally::Stored(query.counters.missed));
             self.query_losses(query);
         }
     }
 
-    fn query(&mut self, query: &QueryStatus, follower: &Follower) {
+    fn query(&mut self, query: &QueryStatus) {
         let (name, reason) = (&query.name, reason(&query.error));
         match query.state {
             QueryState::Failed => {
@@ -46,7 +40,7 @@ impl Findings {
             QueryState::Starting | QueryState::Running if query.error.is_none() => {
                 let advice = "An open transaction on its input, or a schema that is unavailable, \
                               may be holding it up.";
-                self.stuck("QUERY STUCK", follower, advice);
+                self.stuck("QUERY STUCK", (query.stuck_seconds.unwrap_or(0), query.lag), advice);
             }
             QueryState::Starting | QueryState::Running | QueryState::Waiting => {
                 let summary = format!("Query {name} is waiting{reason}.");

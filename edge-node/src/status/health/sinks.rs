@@ -1,6 +1,5 @@
 //! The health rules for sinks.
 
-use super::followers::Follower;
 use super::{Findings, Tally, UPGRADE, count, reason};
 use crate::status::{Kind, Status};
 use std::time::Duration;
@@ -15,18 +14,13 @@ const UNMATCHED_SECONDS_MIN: u64 = 30;
 impl Findings {
     pub(super) fn sinks(&mut self, status: &Status) {
         for sink in &status.sinks {
-            let follower = Follower {
-                subject: format!("Sink {}", sink.name),
-                lag: sink.backlog,
-                stalled_seconds: sink.stalled_seconds,
-            };
-            self.about(Kind::Sink, &sink.name).sink_state(sink, &follower);
-            self.missed("SINK MISSED", &follower, Tally::SinceStart(sink.records_missed));
+            self.about(Kind::Sink, &sink.name).sink_state(sink);
+            self.missed("SINK MISSED", Tally::SinceStart(sink.records_missed));
             self.sink_losses(sink);
         }
     }
 
-    fn sink_state(&mut self, sink: &SinkStatus, follower: &Follower) {
+    fn sink_state(&mut self, sink: &SinkStatus) {
         let (name, reason) = (&sink.name, reason(&sink.error));
         let age = |seconds| format_age(Duration::from_secs(seconds));
         match sink.state {
@@ -46,7 +40,7 @@ impl Findings {
                 let summary = format!("Sink {name} is in an unknown state{reason}.");
                 self.warning("UNKNOWN STATE", summary, UPGRADE);
             }
-            state if follower.is_stuck() => {
+            state => {
                 let advice = match (state, sink.backlog) {
                     (SinkState::Standby, _) => {
                         "Check it on the gateway with the lowest id, which runs the sinks."
@@ -54,13 +48,13 @@ impl Findings {
                     (_, None) => "Check that its topics and __consumer_offsets have leaders.",
                     _ => "Check that its server responds, and that no transaction is left open.",
                 };
-                self.stuck("SINK STUCK", follower, advice);
+                let is_stuck =
+                    self.stuck("SINK STUCK", (sink.stalled_seconds, sink.backlog), advice);
+                if !is_stuck && sink.unmatched_seconds >= UNMATCHED_SECONDS_MIN {
+                    let summary = format!("Sink {name} matches no topic, so it sends nothing.");
+                    self.warning("SINK IDLE", summary, "Correct sink.topics, or create the topic.");
+                }
             }
-            _ if sink.unmatched_seconds >= UNMATCHED_SECONDS_MIN => {
-                let summary = format!("Sink {name} matches no topic, so it sends nothing.");
-                self.warning("SINK IDLE", summary, "Correct sink.topics, or create the topic.");
-            }
-            _ => {}
         }
     }
 
@@ -112,6 +106,8 @@ mod tests {
             let labels = found.iter().map(|it| it.label.to_string());
             let labels: String = labels.filter(|label| label.starts_with("SINK")).collect();
             assert_eq!(labels, expected, "{sink}");
+            let mut own = found.iter().filter(|it| it.kind == Kind::Sink);
+            assert!(own.all(|it| it.summary.starts_with("Sink ")), "{sink}");
         }
     }
 }

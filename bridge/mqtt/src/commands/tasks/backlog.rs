@@ -7,6 +7,7 @@ use super::copier::Purpose;
 use super::feeds;
 use crate::net::context::Context;
 use crate::rules::matches_pattern;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -17,7 +18,6 @@ use weir_client::{
 use weir_net::runtime;
 use weir_protocol::client_ids::SINK_CLIENT_ID;
 use weir_protocol::holds::Holds;
-use weir_protocol::types::TopicId;
 
 const INTERVAL: Duration = Duration::from_secs(2);
 const NAME: &str = "all downlinks";
@@ -48,7 +48,10 @@ pub(crate) async fn watch(context: Rc<Context>) {
 }
 
 /// Reports the holds, and returns the places in the partitions that this gateway copies.
-async fn report(context: &Context, client: &Client) -> Result<Vec<((TopicId, i32), Place)>, Error> {
+async fn report(
+    context: &Context,
+    client: &Client,
+) -> Result<BTreeMap<(String, i32), Place>, Error> {
     let all = client.cluster(None).await?.topics;
     let mut topics: Vec<&Topic> = all.iter().collect();
     topics.retain(|topic| context.peek().delivery().downlinks().of(&topic.name).is_some());
@@ -60,11 +63,5 @@ async fn report(context: &Context, client: &Client) -> Result<Vec<((TopicId, i32
     };
     client.hold(FollowerKind::Downlinks, &all, vec![hold_from(NAME, &topics, &position)]);
     topics.retain(|it| context.peek().notices().reads_downlink(|by| matches_pattern(by, &it.name)));
-    let bounds = client.bounds(&topics, &position).await;
-    let partitions = topics.iter().flat_map(|it| it.partitions.iter().map(move |p| (*it, p.index)));
-    let place = |(topic, index): (&Topic, i32)| {
-        let bounds = bounds.get(&(topic.name.clone(), index)).copied();
-        ((topic.id, index), Place::new(position(topic, index), bounds))
-    };
-    Ok(partitions.map(place).collect())
+    Ok(client.places(&topics, &position).await)
 }

@@ -72,7 +72,7 @@ impl<'a> Graph<'a> {
                 .map(|counter| self.rates.of(counter));
             let figures = match query.state {
                 QueryState::Running => format!("{} in · {} out", each(read), each(written)),
-                state => match query.known_lag() {
+                state => match query.lag {
                     Some(lag) => format!("{state} · lag {}", format_count(lag)),
                     None => state.to_string(),
                 },

@@ -3,7 +3,6 @@
 #[cfg(test)]
 mod tests;
 
-use super::followers::Follower;
 use super::{Findings, Tally, UPGRADE, clause, count, reason};
 use crate::status::{Kind, Status};
 use std::time::Duration;
@@ -131,14 +130,9 @@ impl Findings {
                           kafka-transactions.sh finds and aborts one that hangs.";
             self.warning("MIRROR STUCK", summary, advice);
         } else if route.failure.is_none() && route.refused.is_empty() {
-            let follower = Follower {
-                subject: format!("Mirror {name}"),
-                lag: route.backlog(),
-                stalled_seconds: route.stalled_seconds,
-            };
             let advice = "A mirror with a higher priority may be using the link. If not, weir \
                           mirror status has its last error.";
-            self.stuck("MIRROR STUCK", &follower, advice);
+            self.stuck("MIRROR STUCK", (route.stalled_seconds, route.backlog()), advice);
         }
         // In any other state, the reason for the backlog has a warning of its own.
         let late = route.oldest_waiting_ms.filter(|ms| *ms > BEHIND_MS);
