@@ -13,6 +13,7 @@ mod flash;
 mod link;
 mod machine;
 mod network;
+pub mod seeds;
 mod trace;
 
 pub use flash::Flash;

@@ -138,7 +138,7 @@ pub(crate) struct TargetBatch {
 
 impl TargetBatch {
     /// A batch of repacked records with the source offsets from `first` to `last`.
-    fn new(header: Header, codec: Codec, section: Bytes, (first, last): (i64, i64)) -> Self {
+    pub fn new(header: Header, codec: Codec, section: Bytes, (first, last): (i64, i64)) -> Self {
         let (passed, is_marker, is_thinned, is_restore) = (false, false, false, false);
         TargetBatch {
             header,

@@ -1,8 +1,11 @@
-//! Tests of routes and their parts.
+//! Tests of routes and their parts, in simulated time.
 
-mod backfill;
+#![allow(clippy::unwrap_used)]
+
+mod lives;
 mod rebatch;
 mod route;
 mod shared;
 mod trouble;
+mod world;
 mod writer;

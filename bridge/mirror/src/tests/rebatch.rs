@@ -1,9 +1,5 @@
 //! Tests how the source's batches are converted for the target.
 
-#![allow(clippy::unwrap_used)]
-
-use std::time::{SystemTime, UNIX_EPOCH};
-
 use bytes::Bytes;
 use weir_client::{OwnedRecord, compress, decode_records};
 use weir_protocol::batch::{
@@ -233,7 +229,8 @@ fn rejected_records_are_split_then_lose_their_timestamp_then_become_a_gap() {
 
 #[test]
 fn only_timestamps_that_are_ahead_are_removed() {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as i64;
+    let _world = super::world::World::start();
+    let now = weir_net::runtime::wall_ms();
     let day = 86_400_000;
     let batch = |at: i64| {
         let mut builder = Builder::new();

@@ -1,120 +1,20 @@
-//! Tests complete routes between two simulated clusters: UpstreamExactlyOnce and NoSilentGap must
-//! hold whatever happens to the gateway, the link, or the topics on either side.
-
-#![allow(clippy::unwrap_used)]
+//! Tests the starts and identities of routes between two simulated clusters.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
 
-use futures_lite::FutureExt;
 use weir_client::centre::Centre;
-use weir_client::{
-    Acks, Bootstrap, Client, CommittedOffset, CoverageLookup, DownlinkGate, OwnedRecord,
-    PendingCoverage, StartAt,
-};
-use weir_protocol::batch::Builder;
-use weir_protocol::rng::Rng;
+use weir_client::{CommittedOffset, OwnedRecord, StartAt};
 use weir_protocol::wire::ApiKey;
 
+use super::world::{Process, World, block_on, produce, sleep_ms, wait};
+use crate::State;
 use crate::gap::{GAP, Gap};
 use crate::settings::Route;
-use crate::{Handle, State};
-
-/// A gateway's process. Dropping it ends it immediately, like a power cut.
-pub(super) struct Process {
-    pub handle: Handle,
-    stop: async_channel::Sender<()>,
-    kill: Option<async_channel::Sender<()>>,
-    thread: Option<std::thread::JoinHandle<()>>,
-}
 
 impl Process {
     fn start(source: &Centre, target: &Centre, start: StartAt) -> Process {
         Process::with(source, target, Route { start, ..Route::default() })
     }
-
-    pub fn with(source: &Centre, target: &Centre, route: Route) -> Process {
-        Process::named("r", source, target, route)
-    }
-
-    fn named(name: &str, source: &Centre, target: &Centre, route: Route) -> Process {
-        let route = Route {
-            name: name.into(),
-            bootstrap: target.bootstrap(),
-            topics: vec!["t.*".into()],
-            prefix: "m.".into(),
-            linger_ms: Some(0),
-            request_timeout_ms: 1_000,
-            ..route
-        };
-        let source = Bootstrap::Tcp(source.bootstrap());
-        let handle = Handle::new();
-        let ((stop, stopped), (kill, killed)) =
-            (async_channel::bounded(1), async_channel::bounded::<()>(1));
-        let shared = handle.clone();
-        let thread = std::thread::spawn(move || {
-            let coverages = || Box::new(NoQueries) as Box<dyn CoverageLookup>;
-            let gateway = crate::Gateway { downlinks: DownlinkGate::default(), coverages };
-            let run = crate::run(vec![route], source, gateway, shared, stopped);
-            let killed = async {
-                let _ = killed.recv().await;
-                Ok(())
-            };
-            smol::block_on(run.or(killed)).unwrap();
-        });
-        Process { handle, stop, kill: Some(kill), thread: Some(thread) }
-    }
-
-    /// Shuts down gracefully.
-    pub fn stop(mut self) {
-        self.stop.close();
-        self.thread.take().unwrap().join().unwrap();
-    }
-
-    pub fn wait(&self, what: &str, holds: impl Fn(&crate::RouteStatus) -> bool) {
-        wait(
-            what,
-            || self.handle.snapshot().routes.first().is_some_and(&holds),
-            || format!("{:#?}", self.handle.snapshot()),
-        );
-    }
-
-    /// Makes the route discover topics immediately.
-    pub fn rediscover(&self) {
-        self.wait("the route", |_| true);
-        self.handle.pause("r").unwrap();
-        self.wait("the pause", |route| route.state == State::Paused);
-        self.handle.resume("r").unwrap();
-        // The resume is saved by then, so a power cut does not undo it.
-        self.wait("the route to go on", |route| route.state != State::Paused);
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        self.kill.take();
-        if let Some(thread) = self.thread.take() {
-            thread.join().unwrap();
-        }
-    }
-}
-
-pub(super) fn wait(what: &str, mut holds: impl FnMut() -> bool, describe: impl Fn() -> String) {
-    let start = Instant::now();
-    while !holds() {
-        assert!(start.elapsed() < Duration::from_secs(240), "waited for {what}: {}", describe());
-        std::thread::sleep(Duration::from_millis(10));
-    }
-}
-
-/// Appends a batch of numbered records, `tag:number`.
-pub(super) fn produce(source: &Centre, topic: &str, tag: &str, numbers: std::ops::Range<i64>) {
-    let mut builder = Builder::new();
-    for number in numbers {
-        builder.push(1_000, None, Some(format!("{tag}:{number}").as_bytes()), &[]);
-    }
-    let batch = builder.build(None).into();
-    smol::block_on(source.client().produce(topic, 0, batch, Acks::All)).unwrap();
 }
 
 /// The records that have arrived in a target topic, even if retention has deleted them since.
@@ -160,99 +60,9 @@ impl Arrived {
     }
 }
 
-/// Runs a random sequence of events on a gateway, a link and two clusters.
-fn live(seed: u64) {
-    let (source, target) = (Centre::named("site", 1), Centre::named("centre", 1));
-    let mut rng = Rng::new(seed);
-    let mut process = Process::start(&source, &target, StartAt::Earliest);
-    let (mut arrived, mut run, mut end, mut is_up) = (Arrived::default(), 0, 0, true);
-    source.create("t", 1);
-    let mut happened = Vec::new();
-    for _ in 0..10 {
-        let count = 1 + rng.below(20) as i64;
-        produce(&source, "t", &run.to_string(), end..end + count);
-        end += count;
-        std::thread::sleep(Duration::from_millis(rng.below(300)));
-        let event = rng.below(7);
-        happened.push(event);
-        match event {
-            0 => process = restarted(process, &source, &target),
-            1 if is_up => {
-                target.stop_node(1);
-                is_up = false;
-            }
-            1 | 2 if !is_up => {
-                target.start_node(1);
-                is_up = true;
-            }
-            3 if !is_up => {
-                // A week without a link, possibly with a shorter retention at the source.
-                arrived.read(&target);
-                target.forget_positions();
-                target.forget_producers();
-                if rng.below(2) == 0 {
-                    target.forget_records();
-                }
-            }
-            4 => {
-                (run, end) = (run + 1, 0);
-                source.create("t", 1);
-            }
-            5 if is_up => {
-                arrived = Arrived::default();
-                target.create("m.t", 1);
-            }
-            6 => source.trim("t"),
-            _ => {}
-        }
-    }
-    if !is_up {
-        target.start_node(1);
-    }
-    process.rediscover();
-    let tag = run.to_string();
-    let run = format!("seed {seed}, events {happened:?}");
-    let has_come = || {
-        arrived.read(&target);
-        let found = arrived.check(&tag);
-        found.unwrap_or_else(|error| panic!("UpstreamExactlyOnce: {run}: {error}")) == end
-    };
-    let describe = || format!("{:#?}", process.handle.snapshot());
-    wait(&format!("{end} records, NoSilentGap: {run}"), has_come, describe);
-    // A restart must not resend anything.
-    let process = restarted(process, &source, &target);
-    process.wait("the next start", |route| route.state == State::Streaming);
-    std::thread::sleep(Duration::from_millis(300));
-    arrived.read(&target);
-    assert_eq!(arrived.check(&tag), Ok(end), "{run}");
-}
-
-fn restarted(process: Process, source: &Centre, target: &Centre) -> Process {
-    drop(process);
-    Process::start(source, target, StartAt::Earliest)
-}
-
-struct NoQueries;
-
-impl CoverageLookup for NoQueries {
-    fn get<'a>(&'a self, _: &'a Client, name: &'a str) -> PendingCoverage<'a> {
-        Box::pin(async move { Ok(Err(format!("there is no query named {name}"))) })
-    }
-}
-
-#[test]
-fn each_record_arrives_once_or_is_covered_by_a_gap_marker() {
-    let runs = std::env::var("SIM_RUNS").ok().and_then(|runs| runs.parse().ok()).unwrap_or(8);
-    let seeds: Vec<u64> = (0..runs).collect();
-    for seeds in seeds.chunks(8) {
-        let lives: Vec<_> =
-            seeds.iter().copied().map(|s| std::thread::spawn(move || live(s))).collect();
-        lives.into_iter().for_each(|run| run.join().unwrap());
-    }
-}
-
 #[test]
 fn two_gateways_from_one_card_get_different_identities() {
+    let _world = World::start();
     let (first, target) = (Centre::named("site", 1), Centre::named("centre", 1));
     first.create("t", 1);
     produce(&first, "t", "both", 0..10);
@@ -264,7 +74,7 @@ fn two_gateways_from_one_card_get_different_identities() {
     for number in 0..20 {
         produce(&first, "t", "first", number..number + 1);
         produce(&second, "t", "second", number..number + 1);
-        std::thread::sleep(Duration::from_millis(20));
+        sleep_ms(20);
     }
     let check = || {
         let mut arrived = Arrived::default();
@@ -279,6 +89,7 @@ fn two_gateways_from_one_card_get_different_identities() {
 /// After a site has restarted, two of its gateways may each believe for a moment that it is first.
 #[test]
 fn two_gateways_of_one_site_are_not_mistaken_for_copies() {
+    let _world = World::start();
     let (site, target) = (Centre::named("site", 1), Centre::named("centre", 1));
     site.create("t", 1);
     let check = || {
@@ -300,6 +111,7 @@ fn two_gateways_of_one_site_are_not_mistaken_for_copies() {
 
 #[test]
 fn the_records_of_a_deleted_topic_are_not_taken_for_those_of_its_successor() {
+    let _world = World::start();
     for has_arrived in [false, true] {
         let (source, target) = (Centre::named("site", 1), Centre::named("centre", 1));
         let start = || Process::with(&source, &target, Route::default());
@@ -333,6 +145,7 @@ fn the_records_of_a_deleted_topic_are_not_taken_for_those_of_its_successor() {
 
 #[test]
 fn a_route_resumes_where_the_first_release_stopped() {
+    let _world = World::start();
     let (source, target) = (Centre::named("site", 1), Centre::named("centre", 1));
     source.create("t", 1);
     produce(&source, "t", "x", 0..30);
@@ -345,7 +158,7 @@ fn a_route_resumes_where_the_first_release_stopped() {
         leader_epoch: -1,
         metadata: format!("weir1 {id} 0-19@0+20"),
     };
-    smol::block_on(target.client().commit("weir.site.r", &[offset])).unwrap();
+    block_on(target.client().commit("weir.site.r", &[offset])).unwrap();
     let process = Process::start(&source, &target, StartAt::Earliest);
     process.wait("the rest", |route| route.records > 0 && route.lag == 0);
     let expected: Vec<String> = (20..30).map(|number| format!("x:{number}")).collect();
@@ -354,6 +167,7 @@ fn a_route_resumes_where_the_first_release_stopped() {
 
 #[test]
 fn a_topic_newer_than_the_route_is_mirrored_from_its_start() {
+    let _world = World::start();
     let (source, target) = (Centre::named("site", 1), Centre::named("centre", 1));
     source.create("told", 1);
     produce(&source, "told", "old", 0..5);
@@ -380,6 +194,7 @@ fn a_topic_newer_than_the_route_is_mirrored_from_its_start() {
 
 #[test]
 fn a_route_that_is_renamed_before_it_has_sent_a_topic_keeps_its_start() {
+    let _world = World::start();
     for (start, expected) in [(StartAt::Latest, 2), (StartAt::Earliest, 7)] {
         let (source, target) = (Centre::named("site", 1), Centre::named("centre", 1));
         source.create("told", 1);
@@ -406,6 +221,7 @@ fn a_route_that_is_renamed_before_it_has_sent_a_topic_keeps_its_start() {
 
 #[test]
 fn a_route_from_latest_that_is_renamed_during_an_outage_knows_its_backlog() {
+    let _world = World::start();
     let (source, target) = (Centre::named("site", 1), Centre::named("centre", 1));
     source.create("t", 1);
     let process = Process::start(&source, &target, StartAt::Latest);
@@ -426,6 +242,7 @@ fn a_route_from_latest_that_is_renamed_during_an_outage_knows_its_backlog() {
 
 #[test]
 fn a_route_from_latest_does_not_inherit_the_backlog_for_another_centre() {
+    let _world = World::start();
     let (source, target) = (Centre::named("site", 1), Centre::named("centre", 1));
     source.create("t", 1);
     produce(&source, "t", "a", 0..3);

@@ -1,19 +1,14 @@
 //! Tests named sites and shared topics between simulated clusters.
 
-#![allow(clippy::unwrap_used)]
-
-use std::time::Duration;
-
 use weir_client::centre::Centre;
 use weir_client::compress::compress;
-use weir_client::{Acks, CommittedOffset, OwnedRecord, TransactionalId, partition_of_key};
+use weir_client::{Acks, CommittedOffset, OwnedRecord, partition_of_key};
 use weir_protocol::batch::{Builder, Codec, seal};
-use weir_protocol::rng::Rng;
 use weir_protocol::wire::ApiKey;
 
 use crate::gap::Gap;
-use crate::settings::{Order, Partitioning, Route};
-use crate::tests::route::{Process, produce, wait};
+use crate::settings::{Partitioning, Route};
+use crate::tests::world::{Process, World, block_on, produce, wait};
 use crate::{GAP, HEADER_SITE, State};
 
 fn route(site: &str, partition: Partitioning) -> Route {
@@ -31,7 +26,7 @@ fn header<'a>(record: &'a OwnedRecord, name: &str) -> Vec<&'a str> {
 
 /// The records of a topic at the target, by partition.
 fn partitions(target: &Centre, topic: &str) -> Vec<Vec<OwnedRecord>> {
-    let count = smol::block_on(target.client().topic(topic)).map_or(0, |it| it.partitions.len());
+    let count = block_on(target.client().topic(topic)).map_or(0, |it| it.partitions.len());
     (0..count).map(|partition| target.records(topic, partition)).collect()
 }
 
@@ -61,7 +56,7 @@ impl Site {
         }
         self.ends[partition] += count;
         let (client, batch) = (self.source.client(), builder.build(None).into());
-        smol::block_on(client.produce("t", partition as i32, batch, Acks::All)).unwrap();
+        block_on(client.produce("t", partition as i32, batch, Acks::All)).unwrap();
     }
 
     fn write_all(&mut self, count: i64) {
@@ -73,8 +68,6 @@ impl Site {
     fn check(&self, target: &Centre, process: &Process, run: &str) -> Vec<usize> {
         let mut used = Vec::new();
         let has_all = || {
-            // Reading everything is expensive, so it is done less often than `wait` would.
-            std::thread::sleep(Duration::from_millis(100));
             let lanes = ["m.t", "m.t.backfill"].map(|topic| partitions(target, topic));
             self.ends.iter().enumerate().all(|(source, end)| {
                 let (tag, mut all) = (format!("{}-{source}:", self.name), Vec::new());
@@ -100,75 +93,9 @@ impl Site {
     }
 }
 
-/// Two sites share a topic through power cuts, lost responses, expired positions and new
-/// partitions. In every other run, the first site also changes its partitioning.
-fn live(seed: u64) {
-    let (target, mut rng) = (Centre::named("centre", 1), Rng::new(seed));
-    target.script(|script| script.transactions_v2 = seed % 4 < 2);
-    ["m.t", "m.t.backfill"].into_iter().for_each(|topic| target.create(topic, 2));
-    let (mut site, mut other) = (Site::new("pump1", 3), Site::new("pump10", 1));
-    let neighbour = shared(&other.source, &target, other.name);
-    let order = if seed.is_multiple_of(3) { Order::LiveFirst } else { Order::Strict };
-    let mut settings = Route { order, ..route(site.name, Partitioning::Site) };
-    let (mut process, mut happened) =
-        (Process::with(&site.source, &target, settings.clone()), vec![]);
-    site.write_all(1);
-    let home = site.check(&target, &process, "the first records");
-    assert_eq!(home, [partition_of_key(b"pump1", 2) as usize]);
-    for _ in 0..8 {
-        let event = rng.below(5);
-        happened.push(event);
-        if event <= 1 {
-            target.script(|script| script.lose_response = Some(ApiKey::EndTxn));
-        }
-        for _ in 0..3 {
-            site.write(rng.below(site.ends.len() as u64) as usize, 1 + rng.below(400) as i64);
-            other.write(0, 1 + rng.below(50) as i64);
-        }
-        std::thread::sleep(Duration::from_millis(rng.below(150)));
-        drop(process);
-        // An open transaction times out long before positions expire.
-        let id = TransactionalId { id: "weir.site.pump1.pump1.r".into(), timeout: Duration::ZERO };
-        smol::block_on(target.client().init_producer_id(Some(&id))).unwrap();
-        match event {
-            0 => target.forget_positions(),
-            2 => {
-                let count = partitions(&target, "m.t").len() as i32 + 1;
-                smol::block_on(target.client().create_partitions("m.t", count)).unwrap();
-            }
-            3 => {
-                site.ends.push(0);
-                let (client, count) = (site.source.client(), site.ends.len() as i32);
-                smol::block_on(client.create_partitions("t", count)).unwrap();
-            }
-            _ => {}
-        }
-        if seed % 2 == 1 && rng.below(2) == 0 {
-            let is_shared = settings.partition == Partitioning::Site;
-            settings.partition = if is_shared { Partitioning::Source } else { Partitioning::Site };
-            happened.push(9);
-        }
-        site.write_all(300);
-        process = Process::with(&site.source, &target, settings.clone());
-    }
-    let run = format!("seed {seed}, events {happened:?}");
-    let used = site.check(&target, &process, &run);
-    assert!(seed % 2 == 1 || used == home, "the site has moved to {used:?}: {run}");
-    assert_eq!(other.check(&target, &neighbour, &run).len(), 1, "{run}");
-}
-
-#[test]
-fn each_site_s_records_arrive_once_and_in_order_in_a_shared_topic() {
-    let runs = std::env::var("SIM_RUNS").ok().and_then(|runs| runs.parse().ok()).unwrap_or(4);
-    for seeds in (0..runs).collect::<Vec<u64>>().chunks(4) {
-        let lives: Vec<_> =
-            seeds.iter().map(|&seed| std::thread::spawn(move || live(seed))).collect();
-        lives.into_iter().for_each(|run| run.join().unwrap());
-    }
-}
-
 #[test]
 fn a_lost_position_is_recovered_from_under_the_records_of_other_sites() {
+    let _world = World::start();
     let (mut site, target) = (Site::new("pump", 2), Centre::named("centre", 1));
     target.create("m.t", 1);
     site.write_all(5);
@@ -190,6 +117,7 @@ fn a_lost_position_is_recovered_from_under_the_records_of_other_sites() {
 
 #[test]
 fn an_unconfirmed_first_transaction_is_found_after_a_change_to_a_shared_topic() {
+    let _world = World::start();
     let (mut site, target) = (Site::new("pump", 2), Centre::named("centre", 1));
     site.write_all(5);
     target.script(|script| script.lose_response = Some(ApiKey::EndTxn));
@@ -203,6 +131,7 @@ fn an_unconfirmed_first_transaction_is_found_after_a_change_to_a_shared_topic() 
 
 #[test]
 fn a_recreated_shared_topic_is_noticed_although_others_have_filled_it() {
+    let _world = World::start();
     let (mut site, target) = (Site::new("pump", 2), Centre::named("centre", 1));
     target.create("m.t", 1);
     site.write_all(5);
@@ -216,13 +145,14 @@ fn a_recreated_shared_topic_is_noticed_although_others_have_filled_it() {
 
 #[test]
 fn copies_of_one_card_share_a_partition_without_losing_records() {
+    let _world = World::start();
     let (mut first, target) = (Site::new("pump", 3), Centre::named("centre", 1));
     first.write_all(5);
     let process = shared(&first.source, &target, "pump");
     process.wait("the first records", |route| route.records == 15);
     process.stop();
     assert_eq!(partitions(&target, "m.t").len(), 32);
-    smol::block_on(target.client().create_partitions("m.t", 33)).unwrap();
+    block_on(target.client().create_partitions("m.t", 33)).unwrap();
     let mut second = Site { name: "copy", source: first.source.copy(), ends: vec![0; 3] };
     let processes = [&first, &second].map(|site| shared(&site.source, &target, "pump"));
     for _ in 0..5 {
@@ -236,6 +166,7 @@ fn copies_of_one_card_share_a_partition_without_losing_records() {
 
 #[test]
 fn keys_and_headers_name_the_site_whatever_a_client_claims() {
+    let _world = World::start();
     for partition in [Partitioning::Source, Partitioning::Site] {
         let (source, target) = (Centre::named("site", 1), Centre::named("centre", 1));
         source.create("t", 1);
@@ -251,7 +182,7 @@ fn keys_and_headers_name_the_site_whatever_a_client_claims() {
         builder.push(1_000, Some(b""), None, &[]);
         let (batch, section) = builder.into_section();
         let batch = seal(batch, Codec::Lz4, &compress(Codec::Lz4, &section).unwrap(), None);
-        smol::block_on(source.client().produce("t", 0, batch.into(), Acks::All)).unwrap();
+        block_on(source.client().produce("t", 0, batch.into(), Acks::All)).unwrap();
         let process = Process::with(&source, &target, settings);
         process.wait("the other records", |route| route.records == 2);
 
@@ -271,6 +202,7 @@ fn keys_and_headers_name_the_site_whatever_a_client_claims() {
 
 #[test]
 fn a_route_keeps_the_identity_with_which_it_first_reached_the_target() {
+    let _world = World::start();
     for (names, identity) in [(["", "a", "b"], "weir.c.r"), (["a", "b", ""], "weir.site.a.c.r")] {
         let (mut site, target) = (Site::new("c", 1), Centre::named("centre", 1));
         // Being configured does not count.
@@ -290,6 +222,7 @@ fn a_route_keeps_the_identity_with_which_it_first_reached_the_target() {
 
 #[test]
 fn a_route_of_the_first_release_keeps_its_positions_when_its_site_is_named() {
+    let _world = World::start();
     for partition in [Partitioning::Source, Partitioning::Site] {
         let (mut site, target) = (Site::new("c", 2), Centre::named("centre", 1));
         site.write_all(30);
@@ -301,7 +234,7 @@ fn a_route_of_the_first_release_keeps_its_positions_when_its_site_is_named() {
             leader_epoch: -1,
             metadata: format!("weir1 {} 0-19@0+20", "01".repeat(16)),
         });
-        smol::block_on(target.client().commit("weir.c.r", &offsets)).unwrap();
+        block_on(target.client().commit("weir.c.r", &offsets)).unwrap();
         let process = Process::with(&site.source, &target, route("pump", partition));
         process.wait("the rest", |route| route.records > 0 && route.lag == 0);
         assert_eq!(count(&target), 20);
@@ -311,13 +244,14 @@ fn a_route_of_the_first_release_keeps_its_positions_when_its_site_is_named() {
 
 #[test]
 fn a_shared_topic_that_cannot_hold_the_positions_is_reported_and_left_alone() {
+    let _world = World::start();
     let (mut site, target) = (Site::new("pump", 101), Centre::named("centre", 1));
     target.create("m.t", 1);
     site.write(100, 1);
     let process = shared(&site.source, &target, site.name);
     process.wait("the reason", |it| it.refused.iter().any(|it| it.reason.contains("needs 2")));
     assert_eq!((partitions(&target, "m.t").len(), count(&target)), (1, 0));
-    smol::block_on(target.client().create_partitions("m.t", 2)).unwrap();
+    block_on(target.client().create_partitions("m.t", 2)).unwrap();
     process.rediscover();
     process.wait("the record", |route| route.records == 1);
 }

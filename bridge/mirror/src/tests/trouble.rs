@@ -1,7 +1,5 @@
 //! Tests routes whose source is short of memory or storage, or cannot be measured.
 
-#![allow(clippy::unwrap_used)]
-
 use bytes::Bytes;
 use weir_client::centre::Centre;
 use weir_client::{Acks, FetchFrom, FetchLimits, compress};
@@ -16,7 +14,7 @@ use crate::progress::Progress;
 use crate::send::rebatch::{Rebatcher, Room, Rules, Stop};
 use crate::settings::Route;
 use crate::store::{RouteStore, TopicRecord};
-use crate::tests::route::{Process, produce};
+use crate::tests::world::{Process, World, block_on, produce};
 
 /// A compressed batch whose records consist of zeros.
 fn zeros(sizes: &[usize]) -> Bytes {
@@ -64,11 +62,12 @@ fn large_records_that_compress_well_need_no_permit() {
 
 #[test]
 fn records_that_exceed_the_share_of_memory_arrive_once() {
+    let _world = World::start();
     let (source, target) = (Centre::named("site", 1), Centre::named("centre", 1));
     source.create("t", 2);
     for partition in [0, 1] {
         let batch = zeros(&[10, 7 << 20, 10]);
-        smol::block_on(source.client().produce("t", partition, batch, Acks::All)).unwrap();
+        block_on(source.client().produce("t", partition, batch, Acks::All)).unwrap();
     }
     let process = Process::with(&source, &target, Route::default());
     process.wait("all records", |route| route.records >= 6 && route.lag == 0);
@@ -80,6 +79,7 @@ fn records_that_exceed_the_share_of_memory_arrive_once() {
 
 #[test]
 fn a_route_that_cannot_save_sends_each_record_once_across_a_restart() {
+    let _world = World::start();
     let (source, target) = (Centre::named("site", 1), Centre::named("centre", 1));
     for topic in ["t", crate::store::TOPIC] {
         source.create(topic, 1);
@@ -99,6 +99,7 @@ fn a_route_that_cannot_save_sends_each_record_once_across_a_restart() {
 
 #[test]
 fn the_lag_is_unknown_while_a_leader_does_not_respond() {
+    let _world = World::start();
     let (source, target) = (Centre::named("site", 2), Centre::named("centre", 1));
     source.create("t", 2);
     source.create(crate::store::TOPIC, 1);
@@ -113,6 +114,7 @@ fn the_lag_is_unknown_while_a_leader_does_not_respond() {
 
 #[test]
 fn fetched_records_count_as_lag_before_the_next_measurement() {
+    let _world = World::start();
     let (source, target) = (Centre::named("site", 1), Centre::named("centre", 1));
     source.create("t", 1);
     let process = Process::with(&source, &target, Route::default());
@@ -120,7 +122,7 @@ fn fetched_records_count_as_lag_before_the_next_measurement() {
     let mut status = process.handle.snapshot().routes.remove(0);
     produce(&source, "t", "x", 0..20);
     let from = [FetchFrom::new("t", 0, 0)];
-    let fetched = smol::block_on(source.client().fetch(&from, FetchLimits::immediate(1))).unwrap();
+    let fetched = block_on(source.client().fetch(&from, FetchLimits::immediate(1))).unwrap();
     status.note_fetched(&fetched[0]);
     assert_eq!((status.backlog(), status.oldest_waiting_ms), (Some(20), Some(0)));
     assert!(status.backlog_bytes() > Some(0));
@@ -128,6 +130,7 @@ fn fetched_records_count_as_lag_before_the_next_measurement() {
 
 #[test]
 fn records_that_are_deleted_during_an_outage_are_reported_before_their_marker() {
+    let _world = World::start();
     let (source, target) = (Centre::named("site", 1), Centre::named("centre", 1));
     source.create("t", 1);
     produce(&source, "t", "x", 0..5);
@@ -145,6 +148,7 @@ fn records_that_are_deleted_during_an_outage_are_reported_before_their_marker() 
 
 #[test]
 fn a_late_save_of_the_previous_gateway_takes_no_position_back() {
+    let _world = World::start();
     let source = Centre::named("site", 1);
     let [previous, current] = [(); 2].map(|()| RouteStore::new(source.client(), "centre"));
     let commit = async |store: &RouteStore, position| {
@@ -158,7 +162,7 @@ fn a_late_save_of_the_previous_gateway_takes_no_position_back() {
         store.refresh().await.unwrap();
         (store.topic("t").unwrap().progress(0).position, store.has_unsaved())
     };
-    smol::block_on(async {
+    block_on(async {
         for store in [&previous, &current] {
             store.refresh().await.unwrap();
             store.set_topic("t", TopicRecord::default());

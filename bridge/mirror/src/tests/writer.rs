@@ -1,7 +1,5 @@
 //! Tests the writer against a simulated target that rejects batches or has a slow link.
 
-#![allow(clippy::unwrap_used)]
-
 use std::time::Duration;
 
 use weir_client::TransactionalId;
@@ -18,6 +16,7 @@ use crate::send::link::Link;
 use crate::send::rebatch::TargetBatch;
 use crate::send::writer::{Outcome, Writer, Written};
 use crate::settings::Route;
+use crate::tests::world::{World, block_on};
 
 const GROUP: &str = "weir.site.route";
 
@@ -59,18 +58,7 @@ fn part(writer: &Writer, topic: &str, to: i64, per_batch: usize, bytes: usize) -
         }
         let (header, section) = builder.into_section();
         let (first, last) = (offsets[0], offsets[offsets.len() - 1]);
-        let (section, codec) = (section.into(), Codec::None);
-        TargetBatch {
-            header,
-            codec,
-            section,
-            first,
-            last,
-            passed: false,
-            is_marker: false,
-            is_thinned: false,
-            is_restore: false,
-        }
+        TargetBatch::new(header, Codec::None, section.into(), (first, last))
     });
     PartitionBatches {
         key: key(topic),
@@ -102,13 +90,14 @@ fn numbers(range: std::ops::Range<i64>) -> Vec<String> {
 
 /// Two topics, one of which the centre rejects for a while.
 fn one_topic_waits(forbid: fn(&Centre), allow: fn(&Centre), code: ErrorCode, old: bool) {
+    let _world = World::start();
     let centre = Centre::start(1);
     if old {
         centre.script(|script| {
             script.versions_max.insert(ApiKey::InitProducerId, 1);
         });
     }
-    smol::block_on(async {
+    block_on(async {
         let mut writer = writer(&centre, &["bad", "good"], Duration::from_secs(2)).await;
         forbid(&centre);
         for to in [10, 20, 30] {
@@ -154,9 +143,10 @@ fn a_topic_without_replicas_or_without_a_leader_stops_no_other() {
 
 #[test]
 fn records_that_the_target_names_are_named_by_their_source_offsets() {
+    let _world = World::start();
     let centre = Centre::start(1);
     centre.script(|script| script.invalid = Some("7"));
-    smol::block_on(async {
+    block_on(async {
         let mut writer = writer(&centre, &["t"], Duration::from_secs(2)).await;
         let parts = vec![part(&writer, "t", 10, 5, 0)];
         let rejected = r#"refused [(7, "not a record for this topic")]"#;
@@ -168,9 +158,10 @@ fn records_that_the_target_names_are_named_by_their_source_offsets() {
 /// 400 KB over a link that needs two seconds for it, with a timeout of half a second.
 #[test]
 fn a_batch_set_crosses_a_slow_link_in_parts_and_once() {
+    let _world = World::start();
     let centre = Centre::start(1);
     centre.script(|script| script.link_bytes_per_second = Some(200_000));
-    smol::block_on(async {
+    block_on(async {
         let mut writer = writer(&centre, &["t"], Duration::from_millis(500)).await;
         let parts = vec![part(&writer, "t", 400, 10, 1_000)];
         assert_eq!(commit(&mut writer, parts).await, ["committed"]);
@@ -181,10 +172,11 @@ fn a_batch_set_crosses_a_slow_link_in_parts_and_once() {
 
 #[test]
 fn a_transaction_timeout_shrinks_the_next_transaction() {
+    let _world = World::start();
     let centre = Centre::start(1);
     centre.script(|script| script.transaction_bytes_max = Some(20_000));
     let link = link(Duration::from_secs(2));
-    smol::block_on(async {
+    block_on(async {
         for _ in 0..10 {
             let id = TransactionalId { id: GROUP.into(), timeout: link.transaction_timeout() };
             let started = Writer::start(centre.client(), Some(&id), GROUP.into(), link.clone());
@@ -207,9 +199,10 @@ fn a_transaction_timeout_shrinks_the_next_transaction() {
 /// As when a topic is compacted at the target and its records have no keys.
 #[test]
 fn a_rejected_batch_needs_no_new_producer() {
+    let _world = World::start();
     let centre = Centre::start(1);
     centre.script(|script| script.invalid = Some("7"));
-    smol::block_on(async {
+    block_on(async {
         let mut writer = writer(&centre, &["t", "other"], Duration::from_secs(2)).await;
         let parts = vec![part(&writer, "t", 10, 5, 0), part(&writer, "other", 5, 5, 0)];
         let rejected = r#"refused [(7, "not a record for this topic")]"#;

@@ -37,7 +37,7 @@ mod runs;
 mod safeguards;
 mod safekeeping;
 mod scram;
-mod seeds;
+use weir_cluster::seeds;
 mod sharing;
 mod site;
 mod site_retained;

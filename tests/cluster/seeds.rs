@@ -4,7 +4,7 @@
 
 use std::ops::Range;
 
-pub(super) fn seeds(count: u64) -> Range<u64> {
+pub fn seeds(count: u64) -> Range<u64> {
     if let Some(seed) = number("SIM_SEED") {
         return seed..seed + 1;
     }
@@ -13,7 +13,7 @@ pub(super) fn seeds(count: u64) -> Range<u64> {
 }
 
 /// Runs `test` for each seed, and names the seed if it fails.
-pub(super) fn for_each_seed(count: u64, test: impl Fn(u64) -> Result<(), String>) {
+pub fn for_each_seed(count: u64, test: impl Fn(u64) -> Result<(), String>) {
     for seed in seeds(count) {
         println!("SIM_SEED={seed}");
         test(seed).unwrap_or_else(|what| panic!("SIM_SEED={seed}: {what}"));

@@ -1,0 +1,143 @@
+//! Runs a route between two real nodes through faults from a seed, and checks UpstreamExactlyOnce.
+//!
+//! `SIM_SEED`, `SIM_FROM` and `SIM_RUNS` select the seeds, and `SIM_LOG=info` prints the log. A
+//! failure lists the fewest of its events that still cause one.
+
+mod checker;
+mod life;
+mod link;
+
+use weir_cluster::seeds::seeds;
+use weir_protocol::rng::Rng;
+
+use self::checker::Arrived;
+use self::life::Event::{self, *};
+use self::life::Life;
+use self::life::Shape::*;
+use self::link::Cut::*;
+use crate::progress::Lane;
+use crate::settings::{Order, Partitioning, Route};
+
+/// A life draws its faults from a few of these groups, so that rare ones meet.
+const FAULTS: [&[Event]; 13] = [
+    &[PowerCut],
+    &[Expiry],
+    &[Trim],
+    &[AddPartition],
+    &[RecreateSource],
+    &[DeleteTarget(Lane::Live), DeleteTarget(Lane::Backfill)],
+    &[Backup, Restore, Restore],
+    &[Backup, CopyCardBack, CopyCardBack],
+    &[BackUpCentre, RestoreCentre, RestoreCentre],
+    &[Rename],
+    &[ChangePrefix],
+    &[ChangeOrder],
+    &[ChangePartitioning],
+];
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Setting {
+    is_live_first: bool,
+    is_named: bool,
+    is_shared: bool,
+    has_two_partitions: bool,
+}
+
+fn draw(seed: u64) -> (Setting, Vec<Event>) {
+    let mut rng = Rng::new(seed);
+    let mut pick = |count: usize| rng.below(count as u64) as usize;
+    let naming = pick(3);
+    let setting = Setting {
+        is_live_first: pick(3) == 0,
+        is_named: naming > 0,
+        is_shared: naming > 1,
+        has_two_partitions: pick(2) == 0,
+    };
+    let groups = [(); 3].map(|()| FAULTS[pick(FAULTS.len())]);
+    let mut events = Vec::new();
+    for group in groups.iter().cycle().take(6) {
+        match pick(5) {
+            0 => events.push(CutLink(AtCommit)),
+            1 => events.push(CutLink(AfterRequests(pick(20) as u64))),
+            _ => events.push(MendLink),
+        }
+        events.push(Write([Small, Small, Small, Backlog, Compressed][pick(5)]));
+        events.push(WaitMs(pick(400) as u64));
+        // The first event of a group prepares the others.
+        events.push(if events.contains(&group[0]) { group[pick(group.len())] } else { group[0] });
+    }
+    (setting, events)
+}
+
+fn run(seed: u64, setting: Setting, events: &[Event]) -> Result<(Life, Arrived), String> {
+    let route = Route {
+        order: if setting.is_live_first { Order::LiveFirst } else { Order::Strict },
+        site: setting.is_named.then(|| "pump".into()),
+        partition: if setting.is_shared { Partitioning::Site } else { Partitioning::Source },
+        ..Route::default()
+    };
+    let mut life = Life::start(seed, route, 1 + usize::from(setting.has_two_partitions));
+    events.iter().try_for_each(|event| life.perform(*event))?;
+    life.finish().map(|arrived| (life, arrived))
+}
+
+/// Removes every event without which the life still fails, and describes that failure.
+fn shrink(seed: u64, setting: Setting, mut events: Vec<Event>, mut failure: String) -> String {
+    for index in (0..events.len()).rev() {
+        let mut fewer = events.clone();
+        fewer.remove(index);
+        if let Err(other) = run(seed, setting, &fewer) {
+            events = fewer;
+            failure = other;
+        }
+    }
+    format!("SIM_SEED={seed}: {setting:?} {events:?}: UpstreamExactlyOnce: {failure}")
+}
+
+fn check(setting: Setting, events: &[Event]) -> Arrived {
+    run(0, setting, events).unwrap_or_else(|failure| panic!("UpstreamExactlyOnce: {failure}")).1
+}
+
+#[test]
+fn each_record_arrives_once_or_is_covered_by_a_gap_marker() {
+    let failures = seeds(100).filter_map(|seed| {
+        let (setting, events) = draw(seed);
+        let failure = run(seed, setting, &events).err()?;
+        Some(shrink(seed, setting, events, failure))
+    });
+    let failures: Vec<String> = failures.take(5).collect();
+    assert!(failures.is_empty(), "{}", failures.join("\n\n"));
+}
+
+#[test]
+fn the_checker_finds_a_lost_a_repeated_and_a_misplaced_record() {
+    let (life, arrived) = run(0, Setting::default(), &[]).unwrap();
+    let changed = |change: fn(&mut Vec<weir_client::OwnedRecord>)| {
+        let mut arrived = arrived.clone();
+        change(&mut arrived.0[0]);
+        arrived.check_once_and_in_order().and(arrived.check_complete(life.source())).unwrap_err()
+    };
+    assert!(changed(|records| drop(records.remove(1))).contains("is missing"));
+    assert!(changed(|records| records.push(records[0].clone())).contains("twice"));
+    assert!(changed(|records| records.swap(0, 1)).contains("has come after"));
+}
+
+#[test]
+fn any_batch_arrives_once_although_its_commit_and_then_its_position_are_lost() {
+    for shape in [Small, Compressed, JustFits] {
+        let lost = [CutLink(AtCommit), Write(shape), WaitMs(2_000), Expiry];
+        let restored = [Backup, Write(shape), CatchUp, Restore, Expiry];
+        for events in [&lost[..], &restored] {
+            check(Setting::default(), &[&[Write(Small), CatchUp], events].concat());
+        }
+    }
+}
+
+#[test]
+fn new_records_overtake_a_backlog_but_not_a_few_records() {
+    for (shape, is_split) in [(Small, false), (Backlog, true)] {
+        let events = [Expiry, Write(shape), CatchUp];
+        let arrived = check(Setting { is_live_first: true, ..Setting::default() }, &events);
+        assert_eq!(!arrived.0[2].is_empty(), is_split);
+    }
+}
