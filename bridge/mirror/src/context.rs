@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use futures_lite::FutureExt;
-use weir_client::{Client, TopicFilter, matches_pattern};
+use weir_client::{Client, Result, TopicFilter, matches_pattern};
 use weir_net::runtime;
 
 use crate::login;
@@ -156,6 +156,16 @@ impl RouteContext {
     /// Whether the route still waits for partitions that have no leader.
     pub fn is_starting(&self) -> bool {
         runtime::elapsed(self.started) < LEADERS_WITHIN
+    }
+
+    /// The first leader epoch after each restore of the site, the oldest first.
+    pub async fn restores(&self) -> Result<Vec<i32>> {
+        let gateways = self.local.cluster(Some(&[])).await?.brokers;
+        let Some(gateway) = gateways.keys().next() else { return Ok(Vec::new()) };
+        match self.local.restore_epochs(*gateway).await {
+            Err(error) if error.handling(None).repeats() => Err(error),
+            result => Ok(result.unwrap_or_default()),
+        }
     }
 
     /// Notes that the source has gone back to before records that the target has. Later ones that

@@ -58,6 +58,12 @@ impl Gap {
     /// Skipped on purpose; the source may still have the records.
     pub const THINNED: &str = "thinned: replaced by the rows of a table";
 
+    /// A marker between two topics or histories. Its range is empty, because the number of unsent
+    /// records is no longer known.
+    pub fn between(position: i64, reason: &str) -> Gap {
+        Gap { from: position, to: position, reason: reason.into() }
+    }
+
     pub fn write(&self, builder: &mut Builder, origin: &Origin, thinned: Option<&Thinned>) {
         // A reason may contain a broker's error message, so it needs escaping for JSON.
         let reason = replace_controls(&self.reason, char::is_control, Replacement::Nothing);

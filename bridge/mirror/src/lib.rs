@@ -1,16 +1,16 @@
 //! Mirrors topics of this cluster to a central Kafka, exactly once and in order.
 //!
-//! The modules form five layers. Imports point down only, and never run in a circle.
+//! Imports point down only, and never run in a circle.
 //!
 //! ```text
 //! route            Outbound      runs an upward route: one session after another, with backoffs
 //!                  inbound       runs a downward route
 //!                  audit, fleet  verify a route, and report a site's state through one
 //! session          Session       both sides, from fencing to the first error
-//!                  Discovery     adds topics and partitions at their resume positions
-//!                  Backfilling   sends the backlog that new records have overtaken
+//! resume           Discovery     adds topics and partitions at their resume positions
+//! send             Backfilling   sends the backlog that new records have overtaken
 //!                  Thinning      skips a backlog that the rows of a windowed table summarise
-//! reader, writer   Reader        fetches, detects gaps, and repacks records into a BatchSet
+//!                  Reader        fetches, detects gaps, and repacks records into a BatchSet
 //!                  Writer        commits a BatchSet together with its source positions
 //! store            RouteStore    the state that the site saves: positions, pause, identity
 //!                  RouteContext  a route's settings, clients, store, status and budget
@@ -22,7 +22,7 @@
 //! this page is about upward ones.
 //!
 //! A transaction on the target contains the records *and* the source positions, committed as
-//! offsets of a group whose name is also the transactional id ([`identity`]). A session starts with
+//! offsets of a group whose name is also the transactional id ([`resume::identity`]). A session starts with
 //! InitProducerId, which fences the previous producer and ends its open transaction, and then reads
 //! the positions back. So it does not matter whether a response, a process or the target's producer
 //! state was lost. Every error is handled by starting a new session.
@@ -48,10 +48,10 @@
 //! Positions are stored under the *target's* topic names, because Kafka 4 rejects offsets for
 //! topics that it does not have (UNKNOWN_TOPIC_OR_PARTITION). The partition number is the same on
 //! both sides, and the name is the prefix followed by the source's name. A topic that many sites
-//! share has one partition for each site instead ([`partitioning`]), and its own position format.
+//! share has one partition for each site instead ([`resume::partitioning`]), and its own position format.
 //!
 //! The progress of a target topic is remembered apart from the route that has made it
-//! ([`handover`]). Topic configs are not mirrored, beyond what [`retention`] sets in a new topic.
+//! ([`resume::handover`]). Topic configs are not mirrored, beyond what [`send::retention`] sets in a new topic.
 
 mod acls;
 pub mod audit;
@@ -174,7 +174,7 @@ pub fn run(
                 downward.push((route, upward));
                 continue;
             }
-            let route = context(inbound::recognisable(settings, &routes));
+            let route = context(settings.clone());
             saving.push(route.clone());
             holder.add(route.clone());
             let backlog = Backlog::new(&source, route.clone(), &routes);

@@ -30,13 +30,6 @@ pub(super) fn is_legal(c: char) -> bool {
     c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-')
 }
 
-/// Whether a pattern may match a name with this prefix.
-pub(super) fn may_start_with(pattern: &str, prefix: &str) -> bool {
-    names(pattern).iter().any(|(name, is_prefix)| {
-        name == "*" || name.starts_with(prefix) || *is_prefix && prefix.starts_with(name.as_str())
-    })
-}
-
 /// Like [`alternatives`], but as narrow as possible where a pattern contains dots.
 pub(crate) fn names(pattern: &str) -> Vec<(String, bool)> {
     pub const ESCAPED_DOT: &str = "/";

@@ -101,6 +101,13 @@ impl Progress {
         self.advance(Lane::Live, self.position.min(offset));
     }
 
+    /// The part of the progress that lies before an offset.
+    pub fn before(&self, offset: i64) -> Progress {
+        let mut progress = self.clone();
+        progress.truncate(offset);
+        progress
+    }
+
     /// Jumps to `position`, leaving the skipped offsets to the backfill lane. Returns false if
     /// `position` is not ahead, or if there are too many ranges.
     pub fn overtake(&mut self, position: i64) -> bool {

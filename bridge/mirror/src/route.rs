@@ -19,7 +19,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use futures_lite::FutureExt;
-use weir_client::{Cluster, Error, ErrorKind, Role};
+use weir_client::{Error, ErrorKind, Role};
 use weir_net::{Backoff, runtime};
 use weir_protocol::error::ErrorCode;
 
@@ -173,7 +173,7 @@ impl Outbound {
         }
         self.route.handle().saved(self.route.store().is_paused());
         self.identity.publish();
-        self.note_restore(&cluster).await?;
+        self.note_restore().await?;
         let topics = mirrored_topics(self.route.filter(), cluster);
         start_offsets::note(&self.route, &topics).await.map_err(SessionEnd::Source)?;
         self.route.handle().set_active(true);
@@ -182,12 +182,8 @@ impl Outbound {
     }
 
     /// Records the site's restores that the route has not seen yet.
-    async fn note_restore(&mut self, cluster: &Cluster) -> Result<(), SessionEnd> {
-        let Some(gateway) = cluster.brokers.keys().next() else { return Ok(()) };
-        let mut epochs = match self.route.local().restore_epochs(*gateway).await {
-            Err(error) if error.handling(None).repeats() => return Err(SessionEnd::Source(error)),
-            result => result.unwrap_or_default(),
-        };
+    async fn note_restore(&mut self) -> Result<(), SessionEnd> {
+        let mut epochs = self.route.restores().await.map_err(SessionEnd::Source)?;
         let mut record = self.route.store().route();
         epochs.retain(|epoch| *epoch > record.history.last_restore);
         if let Some(last) = epochs.last().filter(|_| self.store_failures == 0) {

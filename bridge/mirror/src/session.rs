@@ -16,7 +16,7 @@ use crate::context::RouteContext;
 use crate::login;
 use crate::progress::{Key, Lane};
 use crate::resume::discover::{Discovered, Discovery};
-use crate::resume::handover::{drop_superseded, take_over};
+use crate::resume::handover::take_over;
 use crate::resume::identity::Identity;
 use crate::resume::refill::skip_backfilled;
 use crate::resume::rollback::Rollback;
@@ -71,7 +71,7 @@ impl<'a> Session<'a> {
             TransactionalId { id: id.clone(), timeout: state.link.transaction_timeout() };
         let transactional = route.settings().transactional.then_some(&transactional);
         let started = Writer::start(target, transactional, id.clone(), state.link.clone()).await;
-        let (mut writer, mut committed) = started.map_err(SessionEnd::Target)?;
+        let (mut writer, committed) = started.map_err(SessionEnd::Target)?;
         identity.confirm(&id).await?;
         writer.attach(route.account().clone(), route.store().clone());
         route.handle().update(|status| {
@@ -82,7 +82,7 @@ impl<'a> Session<'a> {
         let carrier = Carrier { centre, route: route.name().into(), group: id, origin };
         Box::pin(take_over(route, &carrier, &committed)).await?;
         state.is_new |= committed.is_empty() && route.store().route().tokens.is_empty();
-        let rollback = match Rollback::detect(route, &committed).await? {
+        let rollback = match Rollback::detect(route, &committed, &carrier.origin).await? {
             Some(rollback) if state.is_drained || !rollback.has_backlog() => {
                 state.is_drained = false;
                 rollback.resume(route, identity).await;
@@ -90,12 +90,11 @@ impl<'a> Session<'a> {
             }
             rollback => rollback,
         };
-        drop_superseded(route, &mut committed);
         let token = identity.token().await;
         let reader = Reader::new(route, state.link.clone(), &carrier.origin, &carrier.centre);
         let (skipped, failed_topics) = Default::default();
         Ok(Session {
-            discovery: Discovery::new(committed, token, state.is_new),
+            discovery: Discovery::new(token, state.is_new),
             backfilling: Backfilling::new(&reader),
             thinning: Thinning::new((state.coverages)()),
             pipeline: Pipeline {
@@ -289,8 +288,7 @@ impl<'a> Session<'a> {
         let committed = committed.ok_or(SessionEnd::OverBudget)?;
         (self.sent_at, self.took) = (runtime::now(), runtime::elapsed(start));
         self.is_late |= batch_set.is_full && self.took >= QUICK;
-        // Pass-through records have no origin headers, so only the saved position shows their
-        // progress.
+        // Saving spares a later search from reading a batch that was too large to unpack.
         let passed =
             batch_set.parts.iter().flat_map(|part| &part.batches).any(|batch| batch.passed);
         if committed.as_ref().is_ok_and(|it| self.confirm_epochs(&batch_set, it, all)) || passed {

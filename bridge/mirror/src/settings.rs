@@ -54,10 +54,6 @@ pub struct Route {
     pub transaction_bytes: usize,
     /// The largest request that the target accepts; 0 if that is not known.
     pub request_bytes_max: usize,
-    /// Compressed batches of at least this size are forwarded unchanged, without provenance
-    /// headers. This requires a prefix, because without one only the headers stop a loop. A value
-    /// of 0 or a site name disables it.
-    pub pass_through_bytes: usize,
     /// Whether records that an MQTT rule has encoded are sent with their original payload.
     pub send_original: bool,
     /// Replication factor of topics that are created on the target; -1 is the target's default.
@@ -181,7 +177,6 @@ impl Default for Route {
             linger_ms: None,
             transaction_bytes: 1 << 20,
             request_bytes_max: 0,
-            pass_through_bytes: 16 << 10,
             send_original: false,
             replication_factor: -1,
             request_timeout_ms: 20_000,

@@ -31,8 +31,7 @@ mod encoding;
 mod records;
 
 pub(crate) use records::{
-    BackfilledRanges, Carrier, Floor, PartitionProgress, Predecessor, RouteRecord, TopicHistory,
-    TopicRecord,
+    BackfilledRanges, Carrier, Floor, PartitionProgress, Predecessor, RouteRecord, TopicRecord,
 };
 
 use std::cell::RefCell;
@@ -169,7 +168,7 @@ impl RouteStore {
 
     /// Reads the records of all routes, unless the topic cannot be read.
     pub async fn read_all(&self) -> Result<Option<AllRecords>> {
-        if !self.0.state.borrow().is_read {
+        if !self.is_read() {
             return Ok(None);
         }
         let mut all = AllRecords::default();
@@ -211,6 +210,11 @@ impl RouteStore {
         self.0.state.borrow().route.clone().unwrap_or_default()
     }
 
+    /// Whether the saved records are known.
+    pub fn is_read(&self) -> bool {
+        self.0.state.borrow().is_read
+    }
+
     pub fn is_paused(&self) -> bool {
         self.0.state.borrow().is_paused
     }
@@ -219,11 +223,14 @@ impl RouteStore {
         self.0.state.borrow().topics.get(name).cloned()
     }
 
+    /// The record of a topic, unless the topic has been recreated since.
+    pub fn record(&self, topic: &Topic) -> Option<TopicRecord> {
+        self.0.state.borrow().record(topic).cloned()
+    }
+
     /// The confirmed position of a partition, unless the topic has been recreated since.
     pub fn partition_progress(&self, topic: &Topic, partition: i32) -> PartitionProgress {
-        let state = self.0.state.borrow();
-        let stored = state.record(topic).and_then(|it| it.partitions.get(partition as usize));
-        stored.copied().unwrap_or_default()
+        self.0.state.borrow().record(topic).map(|it| it.stored(partition)).unwrap_or_default()
     }
 
     /// The offsets that the target has of a partition, unless the topic has been recreated since.
@@ -300,7 +307,7 @@ impl RouteStore {
 
     /// Saves, with one more key and value in the same batch.
     pub async fn save_with(&self, extra: Option<(String, Vec<u8>)>) -> Result<()> {
-        if !self.0.state.borrow().is_read {
+        if !self.is_read() {
             return Err(Error::new(ErrorKind::Network, format!("{TOPIC} has not been read yet")));
         }
         let (names, records) = {

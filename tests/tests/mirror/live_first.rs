@@ -100,7 +100,7 @@ pub fn a_restore_does_not_repeat_the_refill_of_a_backfill_topic(mut way: Way) {
 
 fn begin(way: &mut Way) {
     // Only origin headers can tell what has arrived once the positions have expired.
-    way.start("order = 'live-first'\npass_through_bytes = 0\ntransaction_bytes = 65536");
+    way.start("order = 'live-first'\ntransaction_bytes = 65536");
     smol::block_on(create(&way.from, TOPIC, 1));
     way.write(0..100);
     way.check_lanes(ROUTE, 0, 100);

@@ -43,26 +43,13 @@ pub fn trimmed_records_leave_a_gap_marker_and_provenance_is_told(mut way: Way) {
             [weir_mirror::HEADER_TOPIC, weir_mirror::HEADER_PARTITION, weir_mirror::HEADER_OFFSET];
         assert_eq!(told.map(header), ["plant-a", "0", "169"]);
         assert_eq!(found[120].timestamp, first_timestamp() + 169);
-        a_large_compressed_batch_passes_through(&way, "plant-b", 6_000).await;
+        way.from.produce("plant-b", 0, batch(6_000..6_025, true), Acks::All).await.unwrap();
+        way.arrived("plant-b", 6_025).await;
+        let compressed = records(to, &way.target("plant-b"), 0).await;
+        assert!(compressed.iter().all(|record| !record.headers.is_empty()));
         let grown = numbers(&records(to, &way.target("plant-a"), 1).await);
         assert_eq!(grown, (0..100).collect::<Vec<_>>());
     });
-}
-
-/// A batch passes through only if it fits a request, and requests shrink while the centre is slow.
-/// This one is above `pass_through_bytes`, and small enough for a centre that takes seconds.
-async fn a_large_compressed_batch_passes_through(way: &Way<'_>, topic: &str, mut end: u32) {
-    const RECORDS: u32 = 25;
-    for _ in 0..20 {
-        way.from.produce(topic, 0, batch(end..end + RECORDS, true), Acks::All).await.unwrap();
-        end += RECORDS;
-        way.arrived(topic, end).await;
-        let arrived = records(&way.to, &way.target(topic), 0).await;
-        if arrived.iter().rev().take(RECORDS as usize).all(|record| record.headers.is_empty()) {
-            return;
-        }
-    }
-    panic!("every batch was repacked: {}", way.status());
 }
 
 pub fn what_the_target_refuses_comes_in_another_shape_or_as_a_gap(mut way: Way) {
@@ -95,7 +82,7 @@ pub fn what_the_target_refuses_comes_in_another_shape_or_as_a_gap(mut way: Way) 
 }
 
 pub fn what_the_target_forgets_is_not_sent_twice(mut way: Way) {
-    way.start("pass_through_bytes = 0");
+    way.start("");
     smol::block_on(async {
         create(&way.from, "plant-a", 1).await;
         produce(&way.from, "plant-a", 1, 1_000, Duration::ZERO).await;

@@ -31,8 +31,8 @@ pub(super) struct Entry {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// A record without this mirror's origin headers. At the centre, it is part of a pass-through
-    /// batch, was too large for the headers, or comes from another producer.
+    /// A record without this mirror's origin headers. At the centre, its batch was forwarded
+    /// unchanged, it was too large for the headers, or comes from another producer.
     Plain,
     /// A record on the gateway that the mirror may skip to break a loop.
     Loop,

@@ -35,8 +35,8 @@ mod timekeeping;
 mod upward;
 mod writer;
 
+pub(super) use upward::Upward;
 pub use upward::check_downward;
-pub(super) use upward::{Upward, recognisable};
 pub(crate) use writer::transactional_id;
 
 use std::rc::Rc;

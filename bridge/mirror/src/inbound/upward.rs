@@ -4,7 +4,7 @@ use weir_client::TopicFilter;
 use weir_protocol::types::is_reserved;
 
 use crate::acls::may_have_commands;
-use crate::pattern::{literal, may_start_with};
+use crate::pattern::literal;
 use crate::progress::BACKFILL_SUFFIX;
 use crate::settings::{Direction, Route};
 use crate::status::Handle;
@@ -96,19 +96,4 @@ fn copies_the_same(route: &Route, other: &Route) -> bool {
         && other.prefix == route.prefix
         && other.bootstrap.iter().any(|address| route.bootstrap.contains(address))
         && (covers(route, other) || covers(other, route))
-}
-
-/// Returns an upward route without pass-through if a downward route may read what it writes, so
-/// that each record has its origin headers.
-pub(crate) fn recognisable(up: &Route, routes: &[Route]) -> Route {
-    let filter = up.filter().unwrap_or_default();
-    let may_match = |pattern: &String| match literal(pattern) {
-        Some(name) => name.strip_prefix(&up.prefix).is_some_and(|name| filter.matches(name)),
-        None => may_start_with(pattern, &up.prefix),
-    };
-    let mut downward = routes.iter().filter(|route| route.direction == Direction::Down);
-    match downward.any(|down| down.topics.iter().any(may_match)) {
-        true => Route { pass_through_bytes: 0, ..up.clone() },
-        false => up.clone(),
-    }
 }

@@ -8,9 +8,9 @@ use weir_protocol::error::ErrorCode;
 use weir_protocol::small::SmallMap;
 use weir_protocol::types::TopicId;
 
-use crate::position::{Format, Positions};
+use crate::position::Format;
 use crate::progress::Lane;
-use crate::resume::admission::Admission;
+use crate::resume::apply::add_topic;
 use crate::resume::feature_level::position_format;
 use crate::resume::identity::catch_up;
 use crate::resume::topics::ensure_target;
@@ -36,7 +36,8 @@ const CHECK_INTERVAL_METERED: Duration = Duration::from_secs(3_600);
 
 /// Finds new topics and partitions for one session, and notices recreated topics.
 pub(crate) struct Discovery {
-    admission: Admission,
+    /// The token that marks positions as those of this process.
+    token: Option<u64>,
     /// Whether no earlier release has run this route.
     is_new_route: bool,
     due: Instant,
@@ -57,11 +58,10 @@ pub(crate) enum Discovered {
 }
 
 impl Discovery {
-    pub fn new(committed: Positions, token: Option<u64>, is_new_route: bool) -> Discovery {
+    pub fn new(token: Option<u64>, is_new_route: bool) -> Discovery {
         let now = runtime::now();
-        let (admission, retry) =
-            (Admission::new(committed, token), (now, backoff::for_rejection(0)));
-        Discovery { admission, is_new_route, due: now, target_checked: Some(now), retry }
+        let retry = (now, backoff::for_rejection(0));
+        Discovery { token, is_new_route, due: now, target_checked: Some(now), retry }
     }
 
     pub fn is_due(&self) -> bool {
@@ -136,7 +136,7 @@ impl Discovery {
             match ensure_target(pipeline, &topic, Lane::Live).await {
                 Ok(target) => {
                     pipeline.failed_topics.remove(&topic.name);
-                    Box::pin(self.admission.add(pipeline, &topic, target)).await?;
+                    Box::pin(add_topic(pipeline, &topic, target, self.token)).await?;
                     discovered = Discovered::NewPartitions;
                 }
                 // A topic that the target rejects must not stop the others.

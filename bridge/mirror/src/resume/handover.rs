@@ -13,14 +13,15 @@
 //! commits are ahead of it. Its new route may have an older position in its own group, which the
 //! record then supersedes.
 
-use weir_client::{Partition, Topic, Transaction, TransactionalId};
+use weir_client::{Topic, Transaction, TransactionalId};
 use weir_protocol::types::TopicId;
 
 use crate::context::RouteContext;
 use crate::placement::differ;
-use crate::position::Positions;
 use crate::position::group::decode_all;
-use crate::resume::rollback::end_of;
+use crate::position::{Position, Positions};
+use crate::resume::decide::history::inherited;
+use crate::resume::evidence::Prober;
 use crate::session_end::{SessionEnd, is_refusal};
 use crate::status::backlog::mirrored_topics;
 use crate::store::{AllRecords, Carrier, PartitionProgress, TopicRecord, ids_differ};
@@ -51,11 +52,7 @@ pub(crate) async fn take_over(
     let all = route.store().read_all().await.map_err(SessionEnd::Source)?;
     let Some(all) = all else { return Ok(()) };
     let cluster = route.local().cluster(None).await.map_err(SessionEnd::Source)?;
-    let gateway = cluster.brokers.keys().next().copied().unwrap_or_default();
-    let restores = match route.local().restore_epochs(gateway).await {
-        Err(error) if error.handling(None).repeats() => return Err(SessionEnd::Source(error)),
-        result => result.unwrap_or_default(),
-    };
+    let restores = route.restores().await.map_err(SessionEnd::Source)?;
     let site = cluster.cluster_id.clone().unwrap_or_else(|| "unknown".into());
     let handover = Handover { route, own, committed, all, site, restores };
     for topic in mirrored_topics(route.filter(), cluster) {
@@ -66,15 +63,6 @@ pub(crate) async fn take_over(
         route.save().await;
     }
     Ok(())
-}
-
-/// Removes the committed positions that the site's records have superseded.
-pub(crate) fn drop_superseded(route: &RouteContext, committed: &mut Positions) {
-    committed.retain(|(target, partition), position| {
-        let name = target.strip_prefix(&route.settings().prefix);
-        let record = name.and_then(|name| route.store().topic(name));
-        record.is_none_or(|it| it.superseded.get(partition) != Some(&position.progress))
-    });
 }
 
 impl Handover<'_> {
@@ -192,6 +180,7 @@ impl Handover<'_> {
         let (target, theirs) =
             (self.route.target_name(&topic.name), self.positions_of(&record.carrier).await?);
         record.superseded.clear();
+        let has_restore = !self.route.store().route().history.pending_restores.is_empty();
         for partition in &topic.partitions {
             let (index, key) = (partition.index, (target.clone(), partition.index));
             let began = record.history.sending_epochs.get(index as usize).copied();
@@ -200,13 +189,13 @@ impl Handover<'_> {
             let mut progress = record
                 .progress(index)
                 .union(&own.as_ref().map(|it| it.progress(index)).unwrap_or_default());
+            let prober = Prober::new(self.route, (topic, partition), &self.own.origin);
             let mut target_next = -1;
             let both = [theirs.get(&key), self.committed.get(&key)].into_iter().flatten();
+            // After a card was copied back, leader epochs repeat and cannot limit a position.
+            let both = both.filter(|it| restore.is_some() || has_restore || self.is_known(it));
             for position in both.filter(|it| !ids_differ(it.topic_id, topic.id)) {
-                let mut sent = position.progress.clone();
-                sent.truncate(
-                    self.end(topic, partition, [position.epoch, restore.map(|it| it - 1)]).await?,
-                );
+                let sent = prober.decide(|findings| inherited(position, restore, findings)).await?;
                 // A position that has been superseded hides a backlog.
                 if self.all.topics.values().all(|it| {
                     it.superseded.get(&index) != Some(&position.progress)
@@ -222,23 +211,18 @@ impl Handover<'_> {
             stored.target_next = stored.target_next.max(target_next);
             let outdated = self.committed.get(&key).filter(|it| it.progress != progress);
             record.superseded.extend(outdated.map(|it| (index, it.progress.clone())));
-            if restore.is_some() && self.route.store().route().history.pending_restores.is_empty() {
+            if restore.is_some() && !has_restore {
                 record.history.unmarked.insert(index);
             }
         }
         Ok(record)
     }
 
-    /// The offset at which the first of some leader epochs has ended. A position beyond it belongs
-    /// to a history that was rolled back.
-    async fn end(
-        &self,
-        topic: &Topic,
-        partition: &Partition,
-        epochs: [Option<i32>; 2],
-    ) -> Result<i64, SessionEnd> {
-        let Some(epoch) = epochs.into_iter().flatten().min() else { return Ok(i64::MAX) };
-        Ok(end_of(self.route, topic, partition, epoch).await?.map_or(i64::MAX, |end| end.offset))
+    /// Whether one of the site's processes has committed a position.
+    fn is_known(&self, position: &Position) -> bool {
+        position
+            .token
+            .is_none_or(|token| self.all.routes.values().any(|it| it.tokens.contains(&token)))
     }
 
     /// The positions in another route's group, once its last transaction has ended. There are none

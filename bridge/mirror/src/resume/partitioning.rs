@@ -8,22 +8,19 @@
 //!
 //! A site creates a missing shared topic, but never changes an existing one.
 
-use weir_client::{LATEST, Topic, murmur2, partition_of_key};
+use weir_client::{Topic, murmur2, partition_of_key};
 
 use crate::placement::{Placement, SitePartition, differ};
-use crate::position::Positions;
+use crate::position::Position;
 use crate::position::shared::fits;
-use crate::progress::{Key, Lane};
-use crate::resume::topics::TargetTopic;
+use crate::resume::decide::TargetTopic;
 use crate::send::pipeline::Pipeline;
-use crate::session_end::{SessionEnd, concerns_topic};
-use crate::store::{TopicRecord, ids_differ};
+use crate::store::ids_differ;
 
 /// Returns a topic's placement for this session, keeping the parts of the saved one that are
 /// still valid.
 pub(crate) fn choose_placement(
     pipeline: &Pipeline<'_>,
-    committed: &Positions,
     topic: &Topic,
     target: &TargetTopic,
 ) -> Placement {
@@ -39,7 +36,8 @@ pub(crate) fn choose_placement(
         let site_hash = murmur2(site.as_bytes());
         let written = pipeline.writer.written.get(&(topic.name.as_str().into(), 0));
         let current = written.map(|it| &it.position);
-        let current = current.or(committed.get(&(name.clone(), 0)));
+        let is_valid = |it: &&Position| saved.superseded.get(&0) != Some(&it.progress);
+        let current = current.or(pipeline.writer.committed(&name, 0).filter(is_valid));
         let holds = |it: &SitePartition| {
             it.site_hash == site_hash && (it.index as usize) < target.partitions
         };
@@ -59,38 +57,6 @@ pub(crate) fn choose_placement(
         (placement.since, placement.unconfirmed) = Default::default();
     }
     placement
-}
-
-/// Continues a partition in another partition of the target. The saved target offsets are those
-/// of the old one, and are replaced.
-pub(crate) async fn move_partition(
-    pipeline: &Pipeline<'_>,
-    (topic, source): &Key,
-    record: &mut TopicRecord,
-    placement: &mut Placement,
-) -> Result<(), SessionEnd> {
-    let (index, partition) = (*source as usize, placement.partition(*source));
-    let end = async |lane: Lane| {
-        pipeline.route.remote().offset_at(&lane.topic(&placement.topic), partition, LATEST).await
-    };
-    record.partitions[index].target_next = end(Lane::Live).await.map_err(SessionEnd::Target)?;
-    if let Some(backfill) = record.backfills.get_mut(source) {
-        backfill.target_start = match end(Lane::Backfill).await {
-            Err(error) if concerns_topic(&error) => 0,
-            found => found.map_err(SessionEnd::Target)?,
-        };
-    }
-    let position = record.partitions[index].position;
-    placement.since.resize(placement.since.len().max(index + 1), 0);
-    placement.since[index] = position;
-    log::warn!(
-        "mirror {}: from offset {position} on, {topic}-{source} goes to partition {partition} \
-         of {}, because the route's partitioning or the site's name has changed. Consumers may \
-         read these records before earlier ones",
-        pipeline.route.name(),
-        placement.topic
-    );
-    Ok(())
 }
 
 /// Whether a topic's positions would still fit the commit metadata with `more` backlog ranges.

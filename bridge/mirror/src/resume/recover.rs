@@ -1,9 +1,8 @@
-//! Recovers an expired position from the records on the target.
+//! Recovers a position from the records on the target.
 //!
 //! Kafka deletes offsets that have not been committed for seven days (`offsets.retention.minutes`),
-//! which happens when the link is down for a week. The records remain, and repacked ones carry
-//! their source offset. Pass-through batches do not, so everything after the last repacked record
-//! is sent again, and a message is logged.
+//! which happens when the link is down for a week. The records remain, and their headers give their
+//! source offsets. The few that have no headers are [compared with the source](super::headerless).
 //!
 //! In a shared topic, other sites bury those records. So the site saves where they are before it
 //! commits them ([`crate::placement::Placement::unconfirmed`]), and only that range is searched.
@@ -11,246 +10,278 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use weir_client::{
-    Client, Error, ErrorKind, FetchFrom, FetchLimits, OwnedRecord, RecordCursor, Result,
-};
+use weir_client::{Error, ErrorKind, FetchFrom, FetchLimits, OwnedRecord, RecordCursor, Result};
 use weir_net::runtime;
+use weir_protocol::batch::Header;
 
 use crate::context::RouteContext;
 use crate::gap::{GAP, Gap, is_marker_key};
 use crate::origin::{HEADER_CLUSTER, HEADER_OFFSET, HEADER_PARTITION, HEADER_TOPIC, Origin};
-use crate::progress::{Key, Lane};
-use crate::send::pipeline::Pipeline;
+use crate::progress::Lane;
+use crate::resume::decide::Finding;
+use crate::resume::headerless::{Fingerprint, open, original_timestamp, position_after};
 use crate::status::backlog::log_range;
-use crate::store::TopicRecord;
 
-/// A partition is searched backwards from its end, in at most `STEPS` steps of `STEP_OFFSETS`.
-const STEPS: i64 = 20;
-pub(crate) const STEP_OFFSETS: i64 = 1_000;
-const SEARCH_OFFSETS: i64 = STEPS * STEP_OFFSETS;
+/// A partition is searched backwards from its end, in at most `STEPS` steps of `STEP_OFFSETS`. A
+/// larger batch is one step.
+const STEPS: usize = 20;
+const STEP_OFFSETS: i64 = 1_000;
+const SEARCH_OFFSETS: i64 = STEPS as i64 * STEP_OFFSETS;
 
 /// Maximum wait for other sites' open transactions, which hide the records after them.
 const STABLE_WITHIN: Duration = Duration::from_secs(30);
 
-/// A topic at the target, and a partition of it.
-type Partition<'a> = (&'a str, i32);
+/// The values of `weir.cluster` that a search accepts.
+pub(crate) enum Sender {
+    /// That of the route, and that of an earlier carrier.
+    Identity(Option<String>),
+    /// That of the site, with the suffix of any restore.
+    Site,
+}
 
-/// A source partition, and the values of `weir.cluster` that count as this site's.
-type Origins<'a> = (&'a Origin, &'a dyn Fn(&str) -> bool);
+/// A search for one source partition's records in one partition of the target.
+pub(crate) struct Search<'a> {
+    route: &'a RouteContext,
+    origin: Origin,
+    topic: String,
+    partition: i32,
+    sender: Sender,
+}
 
-/// Searches a lane's topic, from an offset on, for the position after the route's last record.
-pub(crate) async fn recover_position(
-    pipeline: &Pipeline<'_>,
-    key: &Key,
-    lane: Lane,
-    from: i64,
-) -> Result<Option<i64>> {
-    let (target, origin) = (pipeline.route.remote(), pipeline.reader.origin(key));
-    let TopicRecord { placement, carrier, .. } =
-        pipeline.route.store().topic(&key.0).unwrap_or_default();
-    // Another route may have sent the last records.
-    let inherited = Some(&*carrier.origin).filter(|_| carrier.route != pipeline.route.name());
-    let origin = (&origin, &(|it: &str| it == &*origin.cluster || Some(it) == inherited) as _);
-    let topic = lane.topic(&pipeline.route.target_name(&key.0));
-    let at = (topic.as_str(), placement.partition(key.1));
-    if placement.shared.is_none() {
-        let Range { start, end } = log_range(target, at).await?;
-        return search(target, at, origin, start.max(from).max(end - SEARCH_OFFSETS)..end).await;
+/// Something that a scan finds at the target.
+enum Seen {
+    /// A record or a marker of the source partition, with the position after it.
+    Own(Finding),
+    /// The marker after which the offsets of a recreated topic begin, with the position before it.
+    Recreation(Finding),
+    /// A batch without such records.
+    Other(Fingerprint),
+}
+
+impl<'a> Search<'a> {
+    pub fn new(route: &'a RouteContext, origin: Origin, at: (Lane, i32), sender: Sender) -> Self {
+        let topic = at.0.topic(&route.target_name(&origin.topic));
+        Search { route, origin, topic, partition: at.1, sender }
     }
-    let mut within = placement.unconfirmed[lane as usize].clone();
-    within.start = within.start.max(from);
-    if pipeline.rollback.is_some() {
-        // The range is as old as the backup, and later records follow it.
-        within.end += SEARCH_OFFSETS;
+
+    /// Returns the position after the last record from a target offset on. The records before the
+    /// position `after` are known to have been sent.
+    pub async fn near_end(&self, from: i64, after: i64) -> Result<Option<Finding>> {
+        let Range { start, end } = self.range().await?;
+        self.backwards(start.max(from)..end, STEPS, after).await
     }
-    if within.is_empty() {
-        return Ok(None);
-    }
-    // Wait for the transactions of other sites that hide part of the range.
-    let (started, mut stable) = (runtime::now(), log_range(target, at).await?);
-    let from = [FetchFrom::new(at.0, at.1, stable.end)];
-    let limits =
-        FetchLimits { max_wait: Duration::ZERO, partition_max_bytes: 1, ..FetchLimits::default() };
-    let fetched = target.fetch(&from, limits).await?;
-    let end = fetched.first().map_or(stable.end, |it| it.high_watermark.max(stable.end));
-    let end = end.min(within.end);
-    while stable.end < end {
-        if runtime::elapsed(started) > STABLE_WITHIN {
-            let context = format!("an open transaction hides the end of {}-{}", at.0, at.1);
-            return Err(Error::new(ErrorKind::TimedOut, context));
+
+    /// The same for a shared topic, within the saved range. After a restore, that range is as old
+    /// as the backup, and later records follow it.
+    pub async fn among_other_sites(
+        &self,
+        mut within: Range<i64>,
+        is_restored: bool,
+        after: i64,
+    ) -> Result<Option<Finding>> {
+        within.end += if is_restored { SEARCH_OFFSETS } else { 0 };
+        if within.is_empty() {
+            return Ok(None);
         }
-        runtime::sleep(Duration::from_secs(1)).await;
-        stable = log_range(target, at).await?;
-    }
-    search(target, at, origin, within.start.max(stable.start)..end).await
-}
-
-/// Checks that the target still has the last record that it confirmed, before `target_next`. If
-/// not, as after a restore, returns the position after the last record that it has, or 0.
-pub(crate) async fn find_loss(
-    pipeline: &Pipeline<'_>,
-    key: &Key,
-    at: Partition<'_>,
-    target_next: i64,
-) -> Result<Option<i64>> {
-    let (target, origin) = (pipeline.route.remote(), pipeline.reader.origin(key));
-    let range = log_range(target, at).await?;
-    if target_next <= range.start || has_record(pipeline.route, &origin, at, target_next).await? {
-        return Ok(None);
-    }
-    last_position(target, &origin, at, range).await.map(Some)
-}
-
-/// Returns the position after this site's last record near the end of a range, or 0.
-pub(crate) async fn last_position(
-    target: &Client,
-    origin: &Origin,
-    at: Partition<'_>,
-    Range { start, end }: Range<i64>,
-) -> Result<i64> {
-    let origin: Origins = (origin, &|it| is_same_site(it, origin));
-    Ok(search(target, at, origin, start.max(end - SEARCH_OFFSETS)..end).await?.unwrap_or(0))
-}
-
-/// Whether the target has a record of this site just before `target_next`.
-pub(crate) async fn has_record(
-    route: &RouteContext,
-    origin: &Origin,
-    at: Partition<'_>,
-    target_next: i64,
-) -> Result<bool> {
-    let (target, last) = (route.remote(), target_next - 1);
-    let origin: Origins = (origin, &|it| is_same_site(it, origin));
-    let from = FetchFrom::new(at.0, at.1, last);
-    let cursor = RecordCursor::fetch_with_retries(target, from, FetchLimits::immediate(1)).await?;
-    let mut is_lost = cursor.is_out_of_range() || cursor.response().high_watermark <= last;
-    for batch in cursor.take(1) {
-        let batch = batch?;
-        is_lost |= batch.header().base_offset.0 <= last && !batch.is_data();
-        // A record without origin headers may have passed through.
-        let is_foreign = |it: &OwnedRecord| {
-            it.offset == last
-                && it.headers.iter().any(|(name, _)| name == HEADER_OFFSET)
-                && source_position_after(it, origin).is_none()
-        };
-        is_lost |= route.is_shared() && batch.open()?.decode(last)?.iter().any(is_foreign);
-    }
-    Ok(!is_lost)
-}
-
-/// A restore adds a suffix to the value of `weir.cluster`.
-fn is_same_site(cluster: &str, origin: &Origin) -> bool {
-    cluster.starts_with(origin.cluster.split('.').next().unwrap_or_default())
-}
-
-/// Returns the source position after the last record with this origin in a range of the target's
-/// offsets.
-async fn search(
-    target: &Client,
-    at: Partition<'_>,
-    origin: Origins<'_>,
-    Range { start, mut end }: Range<i64>,
-) -> Result<Option<i64>> {
-    while start < end {
-        let from = (end - STEP_OFFSETS).max(start);
-        let mut found = None;
-        let visit = |record: &OwnedRecord| match source_position_after(record, origin) {
-            Some(_) if starts_topic(record) => found = Some(0),
-            position => found = position.max(found),
-        };
-        scan(target, at, from..end, visit).await?;
-        if let Some(position) = found {
-            log::warn!(
-                "mirror: the target no longer has a committed position for {}-{}; recovered \
-                 position {position} from its records",
-                origin.0.topic,
-                origin.0.partition
-            );
-            return Ok(Some(position));
-        }
-        end = from;
-    }
-    Ok(None)
-}
-
-/// Returns the position that a source topic had reached before it was recreated, according to the
-/// target's records from `from` on. The search is bounded, so the result may be too low, never too
-/// high.
-pub(crate) async fn before_recreation(
-    target: &Client,
-    at: Partition<'_>,
-    origin: &Origin,
-    from: i64,
-) -> Result<Option<i64>> {
-    let range = log_range(target, at).await?;
-    if from < range.start {
-        // Retention may have deleted the marker, and the records after it are another topic's.
-        return Ok(None);
-    }
-    let (mut found, mut is_over) = (None, false);
-    let visit = |record: &OwnedRecord| {
-        let origin = (origin, &(|it: &str| it == &*origin.cluster) as _);
-        let Some(position) = source_position_after(record, origin).filter(|_| !is_over) else {
-            return;
-        };
-        is_over = starts_topic(record);
-        found = found.max(Some(position));
-    };
-    let end = range.end.min(from + SEARCH_OFFSETS);
-    scan(target, at, from..end, visit).await?;
-    Ok(found)
-}
-
-/// Whether a record is the gap marker after which the offsets of a recreated topic begin.
-fn starts_topic(record: &OwnedRecord) -> bool {
-    let is_reason = |value: &[u8]| value == Gap::RECREATED.as_bytes();
-    is_marker_key(record.key.as_deref())
-        && record.headers.iter().any(|it| it.0 == GAP && it.1.as_deref().is_some_and(is_reason))
-}
-
-/// Visits the committed records of a partition at the target.
-async fn scan(
-    target: &Client,
-    (topic, partition): Partition<'_>,
-    offsets: Range<i64>,
-    mut visit: impl FnMut(&OwnedRecord),
-) -> Result<()> {
-    let mut offset = offsets.start;
-    while offset < offsets.end {
-        let from = FetchFrom::new(topic, partition, offset);
-        let limits = FetchLimits { max_wait: Duration::ZERO, ..FetchLimits::default() };
-        let Some(mut cursor) = RecordCursor::fetch(target, from, limits).await? else { break };
-        for batch in cursor.by_ref() {
-            let open = batch?.open()?;
-            for record in open.unread() {
-                visit(&open.owned(&record?));
+        let started = runtime::now();
+        let mut stable = self.range().await?;
+        let end = self.fetch_one(stable.end).await?.response().high_watermark;
+        let end = end.max(stable.end).min(within.end);
+        while stable.end < end {
+            if runtime::elapsed(started) > STABLE_WITHIN {
+                let Search { topic, partition, .. } = self;
+                let context = format!("an open transaction hides the end of {topic}-{partition}");
+                return Err(Error::new(ErrorKind::TimedOut, context));
             }
+            runtime::sleep(Duration::from_secs(1)).await;
+            stable = self.range().await?;
         }
-        if cursor.offset() == offset {
-            break;
-        }
-        offset = cursor.offset();
+        self.backwards(within.start.max(stable.start)..end, usize::MAX, after).await
     }
-    Ok(())
+
+    /// Checks that the target still has the last record that it confirmed, before `target_next`. If
+    /// not, as after a restore, returns the position after the last record that it has, or 0.
+    pub async fn loss(&self, target_next: i64) -> Result<Option<Finding>> {
+        if target_next <= self.range().await?.start || self.has_record(target_next).await? {
+            return Ok(None);
+        }
+        Ok(self.end().await?.or(Some(0.into())))
+    }
+
+    /// Returns the position after the last record, or 0 if there has never been one.
+    pub async fn end(&self) -> Result<Option<Finding>> {
+        let range = self.range().await?;
+        let is_complete = range.start == 0 && range.end <= SEARCH_OFFSETS;
+        Ok(self.backwards(range, STEPS, 0).await?.or(is_complete.then(|| 0.into())))
+    }
+
+    /// Whether the target has a record of this site just before `target_next`.
+    pub async fn has_record(&self, target_next: i64) -> Result<bool> {
+        let last = target_next - 1;
+        let cursor = self.fetch_one(last).await?;
+        let mut is_lost = cursor.is_out_of_range() || cursor.response().high_watermark <= last;
+        for batch in cursor.take(1) {
+            let batch = batch?;
+            is_lost |= batch.header().base_offset.0 <= last && !batch.is_data();
+            let is_foreign = |it: &OwnedRecord| {
+                it.offset == last
+                    && header(it, HEADER_OFFSET).is_some()
+                    && self.see(it, batch.header()).is_none()
+            };
+            is_lost |= self.route.is_shared() && batch.open()?.decode(last)?.iter().any(is_foreign);
+        }
+        Ok(!is_lost)
+    }
+
+    /// Returns the position that the source topic had reached before it was recreated, according to
+    /// the records from `from` on. The search is bounded, so it may be too low, but never too high.
+    pub async fn before_recreation(&self, from: i64) -> Result<Option<Finding>> {
+        let range = self.range().await?;
+        if from < range.start {
+            // Retention may have deleted the marker, and the records after it are another topic's.
+            return Ok(None);
+        }
+        let mut found = None;
+        let mut is_over = false;
+        let visit = |seen| {
+            if let (Seen::Own(own) | Seen::Recreation(own), false) = (&seen, is_over) {
+                found = Some(later(found, *own));
+                is_over = matches!(seen, Seen::Recreation(_));
+            }
+        };
+        self.scan(from..range.end.min(from + SEARCH_OFFSETS), visit).await?;
+        Ok(found)
+    }
+
+    async fn range(&self) -> Result<Range<i64>> {
+        log_range(self.route.remote(), (&self.topic, self.partition)).await
+    }
+
+    async fn fetch_one(&self, offset: i64) -> Result<RecordCursor> {
+        let from = FetchFrom::new(&self.topic, self.partition, offset);
+        RecordCursor::fetch_with_retries(self.route.remote(), from, FetchLimits::immediate(1)).await
+    }
+
+    async fn backwards(
+        &self,
+        range: Range<i64>,
+        steps: usize,
+        after: i64,
+    ) -> Result<Option<Finding>> {
+        let Range { start, mut end } = range;
+        let mut found = None;
+        // The batches after the last record that has headers.
+        let mut others = Vec::new();
+        for _ in 0..steps {
+            if start >= end || found.is_some() {
+                break;
+            }
+            let mut from = (end - STEP_OFFSETS).max(start);
+            let mut step = Vec::new();
+            let offsets = from..end;
+            let visit = |seen| match seen {
+                Seen::Own(own) => {
+                    found = Some(later(found, own));
+                    step.clear();
+                }
+                Seen::Recreation(marker) => {
+                    found = Some(Finding { offset: 0, ..marker });
+                    step.clear();
+                }
+                Seen::Other(batch) => {
+                    from = from.min(batch.offsets().start);
+                    step.extend((batch.offsets().start < end).then_some(batch));
+                }
+            };
+            self.scan(offsets, visit).await?;
+            others.splice(..0, step);
+            end = from;
+        }
+        let Origin { topic, partition, .. } = &self.origin;
+        let known = found.map_or(0, |it| it.offset).max(after);
+        let found =
+            position_after(self.route.local(), &self.origin, known, &others).await?.or(found);
+        if let Some(Finding { offset: position, .. }) = found {
+            log::warn!(
+                "mirror: the target no longer has a committed position for {topic}-{partition}; \
+                 recovered position {position} from its records"
+            );
+        }
+        Ok(found)
+    }
+
+    /// Visits the committed records in a range of offsets, and possibly some later ones.
+    async fn scan(&self, offsets: Range<i64>, mut visit: impl FnMut(Seen)) -> Result<()> {
+        let mut offset = offsets.start;
+        while offset < offsets.end {
+            let from = FetchFrom::new(&self.topic, self.partition, offset);
+            let limits = FetchLimits { max_wait: Duration::ZERO, ..FetchLimits::default() };
+            let cursor = RecordCursor::fetch(self.route.remote(), from, limits).await?;
+            let Some(mut cursor) = cursor else { break };
+            for batch in cursor.by_ref() {
+                let batch = batch?;
+                let open = open(&batch)?;
+                let records =
+                    open.iter().flat_map(|it| it.unread().flatten().map(|r| it.owned(&r)));
+                if records.filter_map(|it| self.see(&it, batch.header())).map(&mut visit).count()
+                    == 0
+                    && batch.is_data()
+                {
+                    visit(Seen::Other(Fingerprint::of_batch(batch.header(), open.as_ref())));
+                }
+            }
+            if cursor.offset() == offset {
+                break;
+            }
+            offset = cursor.offset();
+        }
+        Ok(())
+    }
+
+    /// Returns `None` for a record with another origin.
+    fn see(&self, record: &OwnedRecord, batch: &Header) -> Option<Seen> {
+        let Origin { cluster, topic, partition, .. } = &self.origin;
+        let sender = header(record, HEADER_CLUSTER)?;
+        let is_sender = match &self.sender {
+            Sender::Identity(other) => sender == &**cluster || Some(sender) == other.as_deref(),
+            Sender::Site => sender.starts_with(cluster.split('.').next().unwrap_or_default()),
+        };
+        if !is_sender
+            || header(record, HEADER_TOPIC)? != &**topic
+            || header(record, HEADER_PARTITION)?.parse() != Ok(*partition)
+        {
+            return None;
+        }
+        let offset: i64 = header(record, HEADER_OFFSET)?.parse().ok()?;
+        let epoch = sender.split_once('.').and_then(|it| i32::from_str_radix(it.1, 16).ok());
+        let other_identity = (sender != &**cluster).then(|| epoch.unwrap_or(0));
+        let timestamp = original_timestamp(batch, record.timestamp);
+        let at = |offset| Finding {
+            offset,
+            target_next: record.offset + 1,
+            other_identity,
+            timestamp: None,
+        };
+        Some(match header(record, GAP).filter(|_| is_marker_key(record.key.as_deref())) {
+            None => Seen::Own(Finding { timestamp, ..at(offset + 1) }),
+            Some(Gap::RECREATED) => Seen::Recreation(at(offset)),
+            // Thinned records are still at the source, so their end would not be found again.
+            Some(Gap::THINNED) => {
+                Seen::Own(at(serde_json::from_slice::<Gap>(record.value.as_deref()?).ok()?.to))
+            }
+            // From the start of a gap, the reader finds its end again.
+            Some(_) => Seen::Own(at(offset)),
+        })
+    }
 }
 
-/// Returns the source position after a record, if the record has this origin.
-fn source_position_after(record: &OwnedRecord, (origin, is_ours): Origins<'_>) -> Option<i64> {
-    // Use the last header of each name, because every hop appends its own.
-    let header = |name: &str| {
-        let found = record.headers.iter().rev().find(|(key, _)| key == name)?;
-        std::str::from_utf8(found.1.as_deref()?).ok()
-    };
-    let ours = is_ours(header(HEADER_CLUSTER)?)
-        && header(HEADER_TOPIC)? == &*origin.topic
-        && header(HEADER_PARTITION)?.parse() == Ok(origin.partition);
-    let offset: i64 = header(HEADER_OFFSET)?.parse().ok()?;
-    // Resume at the start of a marker's gap, from where the reader finds its end again.
-    let marker = is_marker_key(record.key.as_deref()) && header(GAP).is_some();
-    if marker && header(GAP) == Some(Gap::THINNED) {
-        // Thinned records are still at the source, so their end would not be found again.
-        let value: serde_json::Value = serde_json::from_slice(record.value.as_deref()?).ok()?;
-        return value["to"].as_i64().filter(|_| ours);
-    }
-    ours.then_some(if marker { offset } else { offset + 1 })
+/// Combines a record with the ones before it, whose positions may be higher.
+fn later(before: Option<Finding>, record: Finding) -> Finding {
+    Finding { offset: before.map_or(0, |it| it.offset).max(record.offset), ..record }
+}
+
+/// Returns the last header of a name, because every hop appends its own.
+fn header<'a>(record: &'a OwnedRecord, name: &str) -> Option<&'a str> {
+    let found = record.headers.iter().rev().find(|(key, _)| key == name)?;
+    std::str::from_utf8(found.1.as_deref()?).ok()
 }

@@ -37,8 +37,10 @@ impl BackfilledRanges {
         self.all.drain(..self.all.len().saturating_sub(RANGES_MAX));
     }
 
-    /// Prepares for a live lane that starts over. The backfill topic has the ranges before `sent`.
-    pub fn start_over(&mut self, sent: i64) {
+    /// Prepares for a live lane that starts over. The backfill topic lacks the `backlog`.
+    pub fn start_over(&mut self, backlog: &[Range<i64>], is_backfill_lost: bool) {
+        let sent =
+            if is_backfill_lost { 0 } else { backlog.first().map_or(i64::MAX, |it| it.start) };
         let sent = self.lost.drain(..).next().map_or(sent, |lost| lost.start.min(sent));
         clip(&mut self.all, 0..sent);
         self.skipped.clone_from(&self.all);
@@ -59,7 +61,7 @@ impl BackfilledRanges {
         progress.backlog.clear();
     }
 
-    /// Notes that a new backfill topic has only the ranges before `sent`.
+    /// Notes that the backfill topic has only the ranges before `sent`.
     pub fn lose_from(&mut self, sent: i64) {
         (self.lost, self.skipped) = (self.all.clone(), Vec::new());
         clip(&mut self.lost, sent..i64::MAX);
@@ -86,9 +88,8 @@ impl TopicRecord {
     /// Forgets what the live lane has sent, because it went to another topic than this one.
     pub fn start_over(&mut self, target_id: TopicId, is_backfill_lost: bool) {
         for (index, ranges) in self.backfilled.partitions.iter_mut() {
-            let unsent = self.backfills.get(index).and_then(|it| it.backlog.first());
-            let sent = unsent.map_or(i64::MAX, |range| range.start);
-            ranges.start_over(if is_backfill_lost { 0 } else { sent });
+            let backlog = self.backfills.get(index).map_or(&[][..], |it| &it.backlog);
+            ranges.start_over(backlog, is_backfill_lost);
         }
         for stored in &mut self.partitions {
             (stored.position, stored.target_next) = (stored.first, -1);
@@ -183,7 +184,7 @@ mod tests {
     #[test]
     fn a_live_lane_that_starts_over_leaves_out_only_what_the_backfill_topic_has() {
         let mut ranges = backfilled();
-        ranges.start_over(33);
+        ranges.start_over(&[33..40, 50..60], false);
         ranges.resume(&Progress::at(0));
         assert_eq!(ranges.skipped, [10..20, 30..33]);
         assert!(!ranges.allows_jump(20) && ranges.allows_jump(33));

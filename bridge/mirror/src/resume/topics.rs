@@ -2,21 +2,12 @@
 
 use weir_client::{Broker, Error, ErrorKind, NewTopic, Topic};
 use weir_protocol::error::ErrorCode;
-use weir_protocol::types::TopicId;
 
 use crate::position::shared::SOURCE_PARTITIONS_MAX;
 use crate::progress::Lane;
+use crate::resume::decide::TargetTopic;
 use crate::send::pipeline::Pipeline;
 use crate::send::retention;
-
-/// The metadata of a topic on the target.
-pub(crate) struct TargetTopic {
-    /// `TopicId::NONE` from brokers older than Kafka 2.8.
-    pub id: TopicId,
-    /// Whether the topic has just been created.
-    pub is_new: bool,
-    pub partitions: usize,
-}
 
 /// The partitions of a shared topic that a site creates: about 30 sites each in a fleet of 1,000.
 const SHARED_PARTITIONS: usize = 32;

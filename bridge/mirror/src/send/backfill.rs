@@ -14,9 +14,8 @@ use weir_net::runtime;
 use weir_protocol::types::TopicId;
 
 use crate::position::Format;
-use crate::progress::{Key, Lane, Progress};
+use crate::progress::{Key, Lane};
 use crate::resume::partitioning::ranges_fit;
-use crate::resume::recover::recover_position;
 use crate::resume::topics::ensure_target;
 use crate::send::batch_set::BatchSet;
 use crate::send::pipeline::Pipeline;
@@ -255,19 +254,4 @@ pub(crate) async fn ensure_backfill(
         }
         Err(error) => Err(SessionEnd::Target(error)),
     }
-}
-
-/// Advances `progress` by the backlog records that reached the backfill topic after the last
-/// save.
-pub(crate) async fn recover_backfill(
-    pipeline: &Pipeline<'_>,
-    key: &Key,
-    from: i64,
-    progress: &mut Progress,
-) -> Result<(), SessionEnd> {
-    match recover_position(pipeline, key, Lane::Backfill, from).await {
-        Err(error) if concerns_topic(&error) => {}
-        found => progress.advance(Lane::Backfill, found.map_err(SessionEnd::Target)?.unwrap_or(0)),
-    }
-    Ok(())
 }

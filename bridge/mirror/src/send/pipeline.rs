@@ -27,3 +27,10 @@ pub(crate) struct Pipeline<'a> {
     /// Source topics that could not be prepared on the target, each with the error.
     pub failed_topics: BTreeMap<String, String>,
 }
+
+impl Pipeline<'_> {
+    /// The offset up to which a partition may be sent, while that happens under an old identity.
+    pub fn fork(&self, key: &Key) -> Option<i64> {
+        self.rollback.as_ref().map(|rollback| rollback.end(key))
+    }
+}

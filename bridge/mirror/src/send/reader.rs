@@ -23,7 +23,6 @@ use crate::send::link::Link;
 use crate::send::rebatch::{Rebatcher, Room, Rules, Stop, TargetBatch, Workarounds};
 use crate::status::RouteHandle;
 use crate::status::backlog::log_range;
-use crate::store::RouteStore;
 
 /// Maximum time that one fetch waits for new records.
 pub(crate) const IDLE_WAIT: Duration = Duration::from_secs(2);
@@ -100,11 +99,9 @@ pub(crate) struct Reader {
     source: Client,
     /// The origin of all its records, without their topic and partition.
     origin: Origin,
-    pass_through_bytes: usize,
     sends_original: bool,
     /// Provides the batch size limits.
     link: Link,
-    store: RouteStore,
     handle: RouteHandle,
     memory: Share,
     /// The room in the batch set that is being read.
@@ -127,7 +124,6 @@ impl Reader {
     /// on records.
     pub fn new(route: &RouteContext, link: Link, cluster: &str, target_cluster: &str) -> Reader {
         let settings = route.settings();
-        let keeps_names = settings.prefix.is_empty();
         Reader {
             lane: Lane::Live,
             source: route.local().clone(),
@@ -138,10 +134,8 @@ impl Reader {
                 is_shared: route.is_shared(),
                 ..Origin::default()
             },
-            pass_through_bytes: if keeps_names { 0 } else { settings.pass_through_bytes },
             sends_original: settings.send_original,
             link,
-            store: route.store().clone(),
             handle: route.handle().clone(),
             memory: route.memory().clone(),
             room: Room::default(),
@@ -412,11 +406,7 @@ impl Reader {
         let partition = &self.partitions[index];
         open.entry(partition.key.clone()).or_insert_with(|| {
             let target_topic = self.lane.topic(&format!("{}{}", self.prefix, partition.key.0));
-            // Without saved positions, only origin headers show the progress once the target has
-            // expired its own.
-            let may_pass = !self.store.is_unwritable();
             let rules = Rules {
-                pass_through_bytes: if may_pass { self.pass_through_bytes } else { 0 },
                 batch_bytes: self.link.batch_bytes(&target_topic),
                 sends_original: self.sends_original,
                 end: partition.end,

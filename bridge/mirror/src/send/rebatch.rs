@@ -1,13 +1,8 @@
 //! Converts the source's batches into batches for the target.
 //!
-//! Small batches are unpacked, given provenance headers, and repacked into larger zstd batches.
-//! Large compressed batches pass through with only a new batch header, because repacking would cost
-//! the gateway more than it saves on the link. They carry no provenance headers, so a loop
-//! through them cannot be detected. Pass-through is
-//! therefore disabled on routes that keep topic names, where a loop would form immediately. It is
-//! also disabled for batches whose records name this site, since the target would otherwise see a
-//! client's claim about their origin as the last one, and for a named site, whose records carry its
-//! name ([`crate::origin`]).
+//! Batches are unpacked, given provenance headers, and repacked into larger zstd batches. Only a
+//! compressed batch that is too large to unpack passes through, with a new batch header. A loop
+//! through such a batch cannot be detected.
 
 pub(crate) mod loops;
 mod room;
@@ -43,9 +38,6 @@ const NO_TIMESTAMP: i64 = -1;
 /// The rules for building one partition's batches.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Rules {
-    /// Compressed batches of at least this size pass through, if they are no larger than
-    /// `batch_bytes`. 0 disables pass-through.
-    pub pass_through_bytes: usize,
     /// Uncompressed size at which a batch is closed.
     pub batch_bytes: usize,
     /// Codecs that the target does not support.
@@ -139,17 +131,16 @@ pub(crate) struct TargetBatch {
 impl TargetBatch {
     /// A batch of repacked records with the source offsets from `first` to `last`.
     pub fn new(header: Header, codec: Codec, section: Bytes, (first, last): (i64, i64)) -> Self {
-        let (passed, is_marker, is_thinned, is_restore) = (false, false, false, false);
         TargetBatch {
             header,
             codec,
             section,
             first,
             last,
-            passed,
-            is_marker,
-            is_thinned,
-            is_restore,
+            passed: false,
+            is_marker: false,
+            is_thinned: false,
+            is_restore: false,
         }
     }
 
@@ -201,13 +192,9 @@ impl Rebatcher {
         let is_complete = base >= self.position
             && next <= self.rules.end
             && i64::from(header.records_count) == i64::from(header.last_offset_delta) + 1;
-        let large = self.rules.pass_through_bytes > 0
-            && (self.rules.pass_through_bytes..=self.rules.batch_bytes).contains(&batch.len())
-            && base >= self.rules.workarounds.unpack_until;
         let unsupported = &self.rules.unsupported_codecs;
         let plain = header.codec().is_none_or(|c| c == Codec::None || unsupported.contains(&c));
         let is_named = self.origin.site.is_some();
-        let may_pass = is_complete && large && !plain && !header.is_log_append_time() && !is_named;
         // In a shared topic, keys without the site's name could replace another site's records.
         let can_pass_through = is_complete
             && !plain
@@ -217,18 +204,8 @@ impl Rebatcher {
         let bytes_max =
             if can_pass_through && !is_named { UNPACKED_BYTES_MAX } else { SECTION_BYTES_MAX };
         let next = next.min(self.rules.end);
-        let is_passed = match may_pass {
-            true => self.names_this_site(header, batch).map(|names| !names),
-            false => Ok(false),
-        };
-        let result = is_passed.and_then(|is_passed| {
-            if is_passed {
-                self.pass_through(header, batch);
-                return Ok(());
-            }
-            let section = open_section(header, batch, bytes_max)?;
-            self.unpack(header, &section, can_pass_through)
-        });
+        let section = open_section(header, batch, bytes_max);
+        let result = section.and_then(|section| self.unpack(header, &section, can_pass_through));
         match result {
             Ok(()) => {}
             Err(error) if error.is_memory() => self.room.run_out(),
@@ -449,18 +426,6 @@ impl Rebatcher {
                 self.returned = Some(Gap { from: offset, to: offset + 1, reason });
             }
         }
-    }
-
-    /// Whether a record of a compressed batch has a header that names this site.
-    fn names_this_site(&mut self, header: &Header, batch: &Bytes) -> Result<bool, Error> {
-        let section = match open_section(header, batch, UNPACKED_BYTES_MAX) {
-            Err(error) if !error.is_memory() => return Ok(false),
-            section => section?,
-        };
-        self.room.note_unpacked(section.len());
-        let records = batch::records(&section, header.records_count).flatten();
-        let mut records = records.inspect(|record| self.schema_ids.note(record));
-        Ok(records.any(|record| loops::visits(&record, &self.origin.cluster) > 0))
     }
 }
 

@@ -102,7 +102,7 @@ pub(crate) struct TopicRecord {
     pub superseded: SmallMap<i32, Progress>,
     #[serde(skip)]
     pub backfilled: Backfilled,
-    /// By partition, until the target has confirmed anything of a recreated topic.
+    /// By partition, for a topic that was recreated.
     #[serde(skip)]
     pub predecessors: SmallMap<i32, Predecessor>,
 }
@@ -162,8 +162,21 @@ impl TopicRecord {
         self.target_id == TopicId::NONE && self.carrier.group.is_empty() && !self.is_confirmed()
     }
 
+    /// Notes that a session begins to send, given the leader epoch of each partition.
+    pub fn begin(&mut self, source_id: TopicId, epochs: Vec<i32>, target_id: TopicId) {
+        self.backfilled.partitions.retain(|_, ranges| !ranges.all.is_empty());
+        self.partitions.truncate(epochs.len());
+        self.history.sending_epochs = epochs;
+        self.source_id = source_id;
+        self.target_id = target_id;
+    }
+
+    pub fn stored(&self, partition: i32) -> PartitionProgress {
+        self.partitions.get(partition as usize).copied().unwrap_or_default()
+    }
+
     pub fn progress(&self, partition: i32) -> Progress {
-        let position = self.partitions.get(partition as usize).map_or(0, |stored| stored.position);
+        let position = self.stored(partition).position;
         let backlog = self.backfills.get(&partition).map(|it| it.backlog.clone());
         Progress { position, backlog: backlog.unwrap_or_default() }
     }

@@ -21,7 +21,6 @@ fn rebatcher(change: impl FnOnce(&mut Rules)) -> Rebatcher {
         is_shared: false,
     };
     let mut rules = Rules {
-        pass_through_bytes: 2_000,
         sends_original: false,
         batch_bytes: 10_000,
         unsupported_codecs: Vec::new(),
@@ -114,35 +113,31 @@ fn a_position_inside_a_batch_skips_the_mirrored_records() {
 }
 
 #[test]
-fn a_large_compressed_batch_passes_through_in_order() {
-    let large = noise(3_000);
+fn only_a_batch_that_is_too_large_to_unpack_passes_through() {
+    let (large, huge) = (noise(30_000), "x".repeat(9 << 20));
     let mut rebatcher = rebatcher(|_| ());
-    take(&mut rebatcher, source(100, &["a"], Codec::None, &[]));
-    take(&mut rebatcher, source(101, &[&large, "b"], Codec::Gzip, &[]));
+    take(&mut rebatcher, source(100, &[&large], Codec::Gzip, &[]));
+    take(&mut rebatcher, source(101, &[&huge, "b"], Codec::Zstd, &[]));
     take(&mut rebatcher, source(103, &["c"], Codec::None, &[]));
-    let arrived = arrived(&mut rebatcher);
-    let found: Vec<_> = arrived.iter().map(|records| values(records)).collect();
-    assert_eq!(found, [vec!["a".to_string()], vec![large.clone(), "b".into()], vec!["c".into()]]);
+    let offset = |record: &OwnedRecord| header(record, HEADER_OFFSET);
+    let offsets: Vec<_> = arrived(&mut rebatcher).concat().iter().map(offset).collect();
+    assert_eq!(offsets, [Some("100".into()), None, None, Some("103".into())]);
     let batch = &rebatcher.batches[1];
-    assert!(batch.passed && batch.codec == Codec::Gzip && (batch.first, batch.last) == (101, 102));
-    assert_eq!(arrived[1][0].headers, []);
-    // Not where names are kept, not when it was refused, and not with the leader's time in it.
-    let unpacked = |change: fn(&mut Rules), append_time: bool| {
-        let mut rebatcher = self::rebatcher(change);
-        let (_, batch) = source(100, &[&large], Codec::Gzip, &[]);
-        let mut batch = batch.to_vec();
-        if append_time {
-            stamp_append_time(&mut batch, 5_000);
-        }
-        let (header, batch) = next_batch(&mut Bytes::from(batch)).unwrap().unwrap();
-        rebatcher.batch(&header, &batch);
-        let arrived = self::arrived(&mut rebatcher);
-        assert!(!rebatcher.batches[0].passed);
-        arrived[0][0].timestamp
-    };
-    assert_eq!(unpacked(|rules| rules.pass_through_bytes = 0, false), 1_000);
-    assert_eq!(unpacked(|rules| rules.workarounds.unpack_until = 101, false), 1_000);
-    assert_eq!(unpacked(|_| (), true), 5_000);
+    assert!(batch.passed && (batch.first, batch.last) == (101, 102));
+
+    // The target has rejected it as it was.
+    let mut rebatcher = self::rebatcher(|rules| rules.workarounds.unpack_until = 101);
+    take(&mut rebatcher, source(100, &[&huge], Codec::Zstd, &[]));
+    assert_eq!(offset(&arrived(&mut rebatcher)[0][0]).unwrap(), "100");
+}
+
+#[test]
+fn the_append_time_of_a_batch_becomes_that_of_its_records() {
+    let mut batch = source(100, &["a"], Codec::Gzip, &[]).1.to_vec();
+    stamp_append_time(&mut batch, 5_000);
+    let mut rebatcher = rebatcher(|_| ());
+    take(&mut rebatcher, next_batch(&mut Bytes::from(batch)).unwrap().unwrap());
+    assert_eq!(arrived(&mut rebatcher)[0][0].timestamp, 5_000);
 }
 
 /// The headers that a route of `cluster` appends to a record of that topic's partition 3.
@@ -202,10 +197,7 @@ fn headers_of_a_client_hide_no_record() {
         ("weir.gap", marker),
     ];
     let wanted = ["own id", "target's id", "102-103", "reply", "105-105"].map(String::from);
-    // The second batch is large enough to pass through.
-    for value in ["x".into(), noise(3_000)] {
-        assert_eq!(mirrored(&records, &value), (wanted.to_vec(), 4));
-    }
+    assert_eq!(mirrored(&records, "x"), (wanted.to_vec(), 4));
 }
 
 #[test]

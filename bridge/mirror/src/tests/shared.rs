@@ -171,7 +171,7 @@ fn keys_and_headers_name_the_site_whatever_a_client_claims() {
         let (source, target) = (Centre::named("site", 1), Centre::named("centre", 1));
         source.create("t", 1);
         produce(&source, "t", "trimmed", 0..1);
-        let settings = Route { pass_through_bytes: 1, ..route("pump", partition) };
+        let settings = route("pump", partition);
         let process = Process::with(&source, &target, settings.clone());
         process.wait("the first record", |route| route.records == 1);
         process.stop();

@@ -28,6 +28,7 @@ const MOVED: &[(&str, &str)] = &[
     ("weir_mirror::context", "weir_bridge::mirror::route"),
     ("weir_mirror::fleet", "weir_bridge::fleet"),
     ("weir_mirror::resume", "weir_bridge::mirror"),
+    ("weir_mirror::resume::apply", "weir_bridge::mirror::admission"),
     ("weir_mirror::resume::feature_level", "weir_bridge::mirror::level"),
     ("weir_mirror::resume::partitioning", "weir_bridge::mirror::placement"),
     ("weir_mirror::resume::topics", "weir_bridge::mirror::discover"),

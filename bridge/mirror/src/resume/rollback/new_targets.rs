@@ -10,9 +10,8 @@ use crate::context::RouteContext;
 use crate::origin::Origin;
 use crate::position::Position;
 use crate::progress::Lane;
-use crate::resume::recover::{has_record, last_position};
+use crate::resume::recover::{Search, Sender};
 use crate::session_end::{SessionEnd, is_refusal};
-use crate::status::backlog::log_range;
 use crate::store::{TopicRecord, ids_differ};
 
 /// The positions that the lost history has committed, each with its source partition.
@@ -23,31 +22,31 @@ pub(super) async fn follow_new_targets(
     topic: &Topic,
     committed: &Committed<'_>,
 ) -> std::result::Result<(), SessionEnd> {
-    let saved = route.store().topic(&topic.name).filter(|it| !ids_differ(it.source_id, topic.id));
+    let saved = route.store().record(topic);
     let Some(saved) = saved.filter(|_| !committed.is_empty()) else { return Ok(()) };
-    let mut follower = Follower { route, topic, committed, record: saved.clone() };
+    let mut targets = NewTargets { route, topic, committed, record: saved.clone() };
     let followed = async {
-        let is_backfill_gone = follower.follow_backfill().await?;
-        follower.follow_live(is_backfill_gone).await
+        let is_backfill_gone = targets.follow_backfill().await?;
+        targets.follow_live(is_backfill_gone).await
     };
     match followed.await {
         Err(error) if !is_refusal(&error) => {
             return Err(SessionEnd::Target(error));
         }
-        _ if follower.record != saved => route.store().set_topic(&topic.name, follower.record),
+        _ if targets.record != saved => route.store().set_topic(&topic.name, targets.record),
         _ => {}
     }
     Ok(())
 }
 
-struct Follower<'a> {
+struct NewTargets<'a> {
     route: &'a RouteContext,
     topic: &'a Topic,
     committed: &'a Committed<'a>,
     record: TopicRecord,
 }
 
-impl Follower<'_> {
+impl NewTargets<'_> {
     /// Marks the ranges as lost that a new backfill topic lacks. Returns whether the saved one is
     /// gone without a successor.
     async fn follow_backfill(&mut self) -> Result<bool> {
@@ -65,9 +64,9 @@ impl Follower<'_> {
             let mut sent =
                 self.route.local().log_start(&self.topic.name, *index).await.unwrap_or(0);
             let position = self.committed.iter().find(|(it, _)| it == index);
-            if let Some(at) = position.and_then(|it| partition_in(&target, *it)) {
-                let range = log_range(remote, at).await?;
-                sent = sent.max(last_position(remote, &self.origin(*index), at, range).await?);
+            if let Some(search) = position.and_then(|it| self.search(Lane::Backfill, &target, *it))
+            {
+                sent = sent.max(search.end().await?.map_or(0, |it| it.offset));
             }
             ranges.lose_from(sent);
         }
@@ -90,8 +89,10 @@ impl Follower<'_> {
         };
         // A position may have outlived the topic that it was committed for.
         for &(index, position) in sent {
-            let Some(at) = partition_in(&target, (index, position)) else { return Ok(()) };
-            if !has_record(self.route, &self.origin(index), at, position.target_next).await? {
+            let Some(search) = self.search(Lane::Live, &target, (index, position)) else {
+                return Ok(());
+            };
+            if !search.has_record(position.target_next).await? {
                 return Ok(());
             }
         }
@@ -99,17 +100,19 @@ impl Follower<'_> {
         Ok(())
     }
 
-    fn origin(&self, partition: i32) -> Origin {
-        let (cluster, topic) = (&*self.record.carrier.origin, &*self.topic.name);
-        Origin { cluster: cluster.into(), topic: topic.into(), partition, ..Origin::default() }
+    /// A search in the target's partition to which a position belongs, if that exists.
+    fn search(
+        &self,
+        lane: Lane,
+        target: &Topic,
+        committed: (i32, &Position),
+    ) -> Option<Search<'_>> {
+        let (partition, position) = committed;
+        let index = position.shared.map_or(partition, |shared| shared.index);
+        let cluster = self.record.carrier.origin.as_str().into();
+        let topic = self.topic.name.as_str().into();
+        let origin = Origin { cluster, topic, partition, ..Origin::default() };
+        let exists = (index as usize) < target.partitions.len();
+        exists.then(|| Search::new(self.route, origin, (lane, index), Sender::Site))
     }
-}
-
-/// The target's partition to which a position belongs, if it exists.
-fn partition_in<'a>(
-    target: &'a Topic,
-    (index, position): (i32, &Position),
-) -> Option<(&'a str, i32)> {
-    let index = position.shared.map_or(index, |shared| shared.index);
-    ((index as usize) < target.partitions.len()).then_some((&target.name, index))
 }

@@ -34,7 +34,7 @@ use self::slice::Slice;
 use crate::backoff;
 use crate::position::group::decode_all;
 use crate::position::{Format, Position, Positions};
-use crate::progress::{Key, Lane, Progress};
+use crate::progress::{Key, Lane};
 use crate::send::batch_set::{BatchSet, PartitionBatches};
 use crate::send::link::Link;
 use crate::send::rejection::{BatchRejection, concerns_codec, concerns_size};
@@ -198,9 +198,9 @@ impl Writer {
         (self.account, self.store) = (Some(account), Some(store));
     }
 
-    /// The progress that the group has committed for a source partition, under a target topic.
-    pub fn committed(&self, target_topic: &str, partition: i32) -> Option<&Progress> {
-        self.stored.get(&(target_topic.into(), partition)).map(|position| &position.progress)
+    /// The position that the group has committed for a source partition, under a target topic.
+    pub fn committed(&self, target_topic: &str, partition: i32) -> Option<&Position> {
+        self.stored.get(&(target_topic.into(), partition))
     }
 
     /// Whether any partition has records left for the backfill lane.

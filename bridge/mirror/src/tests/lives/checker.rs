@@ -1,6 +1,6 @@
 //! UpstreamExactlyOnce: compares the centre's records with those that the site has.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use weir_client::{Client, OwnedRecord};
 
@@ -17,12 +17,12 @@ pub(super) struct Partition {
     pub start: usize,
 }
 
-pub(super) fn value(partition: usize, number: u64, padding: &str) -> String {
-    format!("{partition}:{number}:{padding}")
+pub(super) fn value(partition: usize, number: u64, padding: &[u8]) -> Vec<u8> {
+    [format!("{partition}:{number}:").as_bytes(), padding].concat()
 }
 
 /// The committed records of a target topic and its backfill topic, by their partitions.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(super) struct Arrived(pub Vec<Vec<OwnedRecord>>);
 
 impl Arrived {
@@ -42,11 +42,11 @@ impl Arrived {
 
     /// Fails if a record has arrived twice, or before an earlier one of its source partition.
     pub fn check_once_and_in_order(&self) -> Result<(), String> {
-        let mut counts = BTreeMap::new();
+        let mut seen = BTreeSet::new();
         for records in &self.0 {
             let mut last = BTreeMap::new();
             for (partition, number) in records.iter().filter_map(parse) {
-                if counts.insert(number, ()).is_some() {
+                if !seen.insert(number) {
                     return Err(format!("record {number} of partition {partition} has come twice"));
                 }
                 if let Some(later) = last.insert(partition, number).filter(|it| *it > number) {
@@ -57,18 +57,24 @@ impl Arrived {
         Ok(())
     }
 
-    /// Fails if a record is missing, unless the source has deleted it and a marker says so.
-    pub fn check_complete(&self, source: &[Partition]) -> Result<(), String> {
-        let arrived: BTreeMap<u64, usize> =
-            self.0.iter().flatten().filter_map(parse).map(|(at, number)| (number, at)).collect();
-        let gaps: Vec<(usize, Gap)> = self.0.iter().flatten().filter_map(gap).collect();
+    /// Fails if a record is missing, unless the source has deleted it and a marker says so, or it
+    /// or its marker was among the records that the centre has `deleted`.
+    pub fn check_complete(&self, source: &[Partition], deleted: &Arrived) -> Result<(), String> {
+        let numbers = |it: &Arrived| -> BTreeSet<u64> {
+            it.0.iter().flatten().filter_map(parse).map(|(_, number)| number).collect()
+        };
+        let [arrived, had_arrived] = [self, deleted].map(numbers);
+        let gaps: Vec<_> = self.0.iter().chain(&deleted.0).flatten().filter_map(gap).collect();
         for (index, partition) in source.iter().enumerate() {
             let is_marked = |offset: usize| {
                 let covers = |gap: &Gap| (gap.from..gap.to).contains(&(offset as i64));
-                offset < partition.start && gaps.iter().any(|it| it.0 == index && covers(&it.1))
+                gaps.iter().any(|it| it.0 == index && covers(&it.1))
             };
             for (offset, number) in partition.numbers.iter().enumerate() {
-                if !arrived.contains_key(number) && !is_marked(offset) {
+                let is_gone = offset < partition.start;
+                if !(arrived.contains(number)
+                    || is_gone && (had_arrived.contains(number) || is_marked(offset)))
+                {
                     return Err(format!("record {number} at {index}:{offset} is missing"));
                 }
             }
@@ -89,7 +95,8 @@ impl Arrived {
 
 /// The source partition and the number of a record. `None` for a marker.
 fn parse(record: &OwnedRecord) -> Option<(usize, u64)> {
-    let mut words = std::str::from_utf8(record.value.as_deref()?).ok()?.splitn(3, ':');
+    let words = record.value.as_deref()?.splitn(3, |byte| *byte == b':');
+    let mut words = words.take(2).flat_map(std::str::from_utf8);
     Some((words.next()?.parse().ok()?, words.next()?.parse().ok()?))
 }
 

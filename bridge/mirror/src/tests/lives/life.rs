@@ -59,6 +59,8 @@ pub(super) enum Shape {
     Backlog,
     /// A compressed batch of more than 16 KiB.
     Compressed,
+    /// A compressed batch that is too large to unpack.
+    Huge,
     /// A record that the centre accepts only without origin headers.
     JustFits,
 }
@@ -80,6 +82,10 @@ pub(super) struct Life {
     records_count: u64,
     backup: Option<Backup>,
     centre_backup: Option<Flash>,
+    /// The records of the backfill topics that the centre has deleted.
+    deleted: Arrived,
+    /// Whether the centre has deleted a topic since its backup.
+    is_target_recreated: bool,
     has_lost_positions: bool,
     was_shared: bool,
     /// The row of the manual's promises that allows records to arrive twice.
@@ -112,6 +118,8 @@ impl Life {
             records_count: 0,
             backup: None,
             centre_backup: None,
+            deleted: Arrived::default(),
+            is_target_recreated: false,
             has_lost_positions: false,
             exception: None,
             _world: world,
@@ -121,7 +129,10 @@ impl Life {
             let topic = NewTopic::new(&life.target(lane), 2, &[("max.message.bytes", &limit)]);
             block_on(life.centre.1.create_topic(&topic)).unwrap();
         }
+        life.link.fail();
         life.start_mirror();
+        // Records that are deleted before the route has seen their topic are not its own.
+        life.process.as_ref().unwrap().wait("the start", |route| route.backlog().is_some());
         life
     }
 
@@ -143,6 +154,10 @@ impl Life {
             Event::RecreateSource => self.recreate_source(),
             Event::DeleteTarget(lane) => {
                 let name = self.target(lane);
+                self.is_target_recreated = self.centre_backup.is_some();
+                if lane == Lane::Backfill {
+                    self.deleted.0.extend(Arrived::read(&self.centre.1, &name).0);
+                }
                 if block_on(self.centre.1.find_topic(&name)).unwrap().is_some() {
                     block_on(self.centre.1.delete_topic(&name)).unwrap();
                 }
@@ -202,7 +217,7 @@ impl Life {
             if self.exception.is_none() {
                 arrived.check_once_and_in_order().map_err(explain)?;
             }
-            match arrived.check_complete(&self.source) {
+            match arrived.check_complete(&self.source, &self.deleted) {
                 Ok(()) => return Ok(arrived),
                 Err(what) if is_over => return Err(explain(what)),
                 // Without that, an idle route checks the centre's topics only every 15 minutes.
@@ -242,14 +257,14 @@ impl Life {
         match shape {
             Shape::Small => (0..self.source.len()).for_each(|partition| {
                 let count = 1 + self.rng.below(4);
-                self.append(partition, count, "", Codec::None);
+                self.append(partition, count, b"", Codec::None);
             }),
-            Shape::Backlog => self.append(one, 18, &"-".repeat(4_000), Codec::None),
+            Shape::Backlog => self.append(one, 18, &[0; 4_000], Codec::None),
             Shape::Compressed => {
-                let padding = self.noise(20_000);
+                let padding = self.noise(10_000);
                 self.append(one, 2, &padding, Codec::Lz4);
             }
-            // The centre's limit applies to compressed batches, and this text shrinks by an eighth.
+            Shape::Huge => self.append(one, 9, &vec![0; 1 << 20], Codec::Zstd),
             Shape::JustFits => {
                 let padding = self.noise(MESSAGE_BYTES_MAX - 100);
                 self.append(one, 1, &padding, Codec::None);
@@ -257,15 +272,15 @@ impl Life {
         }
     }
 
-    fn noise(&mut self, bytes: usize) -> String {
-        (0..bytes).map(|_| char::from(self.rng.below(128) as u8)).collect()
+    fn noise(&mut self, bytes: usize) -> Vec<u8> {
+        (0..bytes).map(|_| self.rng.below(256) as u8).collect()
     }
 
-    fn append(&mut self, partition: usize, count: u64, padding: &str, codec: Codec) {
+    fn append(&mut self, partition: usize, count: u64, padding: &[u8], codec: Codec) {
         let mut builder = Builder::new();
         for number in self.records_count..self.records_count + count {
             let value = value(partition, number, padding);
-            builder.push(weir_net::runtime::wall_ms(), None, Some(value.as_bytes()), &[]);
+            builder.push(weir_net::runtime::wall_ms(), None, Some(&value), &[]);
             self.source[partition].numbers.push(number);
         }
         self.records_count += count;
@@ -325,7 +340,11 @@ impl Life {
             (self.was_shared && self.has_lost_positions, "a shared topic's position has expired"),
         ];
         self.exception = exceptions.iter().find(|it| it.0).map(|it| it.1).or(self.exception);
-        self.source = backup.source.clone();
+        let lost = std::mem::replace(&mut self.source, backup.source.clone());
+        // A record that has had its gap marker is not sent when it comes back.
+        for (partition, lost) in self.source.iter_mut().zip(lost) {
+            partition.start = partition.start.max(lost.start.min(partition.numbers.len()));
+        }
         let flash = backup.flash.clone();
         self.restart_site(|machine| {
             machine.flash = flash;
@@ -340,6 +359,9 @@ impl Life {
         self.centre.0.with(|cluster| cluster.machines[0].flash = flash);
         self.centre.0.power_on();
         self.centre.1.reset();
+        if self.is_target_recreated {
+            self.exception = Some("a topic is recreated on the target");
+        }
         sleep_ms(600);
     }
 }

@@ -54,7 +54,7 @@ fn draw(seed: u64) -> (Setting, Vec<Event>) {
         has_two_partitions: pick(2) == 0,
     };
     let groups = [(); 3].map(|()| FAULTS[pick(FAULTS.len())]);
-    let mut events = Vec::new();
+    let mut events = vec![MendLink];
     for group in groups.iter().cycle().take(6) {
         match pick(5) {
             0 => events.push(CutLink(AtCommit)),
@@ -100,12 +100,19 @@ fn check(setting: Setting, events: &[Event]) -> Arrived {
 
 #[test]
 fn each_record_arrives_once_or_is_covered_by_a_gap_marker() {
-    let failures = seeds(100).filter_map(|seed| {
+    let live = |seed| {
         let (setting, events) = draw(seed);
         let failure = run(seed, setting, &events).err()?;
         Some(shrink(seed, setting, events, failure))
+    };
+    let count = if std::env::var_os("WEIR_TESTS_LONG").is_some() { 10_000 } else { 100 };
+    let threads = std::thread::available_parallelism().map_or(1, usize::from);
+    let share =
+        |first| seeds(count).skip(first).step_by(threads).filter_map(live).take(6).collect();
+    let failures: Vec<String> = std::thread::scope(|scope| {
+        let threads: Vec<_> = (0..threads).map(|first| scope.spawn(move || share(first))).collect();
+        threads.into_iter().flat_map(|it| -> Vec<String> { it.join().unwrap() }).collect()
     });
-    let failures: Vec<String> = failures.take(5).collect();
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
 }
 
@@ -115,7 +122,10 @@ fn the_checker_finds_a_lost_a_repeated_and_a_misplaced_record() {
     let changed = |change: fn(&mut Vec<weir_client::OwnedRecord>)| {
         let mut arrived = arrived.clone();
         change(&mut arrived.0[0]);
-        arrived.check_once_and_in_order().and(arrived.check_complete(life.source())).unwrap_err()
+        arrived
+            .check_once_and_in_order()
+            .and(arrived.check_complete(life.source(), &Arrived::default()))
+            .unwrap_err()
     };
     assert!(changed(|records| drop(records.remove(1))).contains("is missing"));
     assert!(changed(|records| records.push(records[0].clone())).contains("twice"));
@@ -124,13 +134,45 @@ fn the_checker_finds_a_lost_a_repeated_and_a_misplaced_record() {
 
 #[test]
 fn any_batch_arrives_once_although_its_commit_and_then_its_position_are_lost() {
-    for shape in [Small, Compressed, JustFits] {
+    for shape in [Small, Compressed, Huge, JustFits] {
         let lost = [CutLink(AtCommit), Write(shape), WaitMs(2_000), Expiry];
-        let restored = [Backup, Write(shape), CatchUp, Restore, Expiry];
+        let restored = [Expiry, Write(shape), Backup, CatchUp, Expiry, Restore];
         for events in [&lost[..], &restored] {
-            check(Setting::default(), &[&[Write(Small), CatchUp], events].concat());
+            let arrived = check(Setting::default(), &[&[Write(Small), CatchUp], events].concat());
+            let has_headers = arrived.0[0].iter().all(|record| !record.headers.is_empty());
+            assert_eq!(has_headers, matches!(shape, Small | Compressed), "{shape:?}");
         }
     }
+}
+
+#[test]
+fn a_card_from_before_the_first_session_skips_nothing() {
+    let copied = [Backup, PowerCut, Write(Small), CatchUp];
+    check(
+        Setting::default(),
+        &[&copied[..], &[CutLink(AfterRequests(0)), CopyCardBack, Write(Backlog)]].concat(),
+    );
+}
+
+#[test]
+fn a_copied_card_does_not_count_the_records_of_its_lost_history() {
+    let sent = [Backup, Write(Small), CatchUp, Expiry];
+    check(Setting::default(), &[&sent[..], &[CopyCardBack, Write(Backlog)]].concat());
+    let set_aside = [CatchUp, ChangePrefix, CatchUp, Backup, ChangePrefix, CopyCardBack];
+    let sent = [Write(Small), CatchUp, CutLink(AfterRequests(0)), CopyCardBack, Write(Backlog)];
+    check(Setting::default(), &[&set_aside[..], &sent].concat());
+}
+
+#[test]
+fn a_backup_from_before_a_site_left_its_shared_topic_repeats_nothing() {
+    let events = [CatchUp, ChangePartitioning, Write(Small), Backup, CatchUp, Restore];
+    check(Setting { is_named: true, is_shared: true, ..Setting::default() }, &events);
+}
+
+#[test]
+fn a_recovered_position_does_not_outlast_its_target_topic() {
+    let recovered = [MendLink, CutLink(AtCommit), Write(Small), WaitMs(2_000), Expiry, CatchUp];
+    check(Setting::default(), &[&recovered[..], &[DeleteTarget(Lane::Live)]].concat());
 }
 
 #[test]

@@ -1,0 +1,411 @@
+//! Decides where a partition resumes. Nothing here does I/O: a decision that lacks a fact returns
+//! the [`Probe`] for it, and is made again once that has been looked up.
+//!
+//! ```text
+//! source topic   target topic   committed on the target   resumes
+//! unchanged      recreated      any                       at the route's first offset
+//! unchanged      unchanged      a position                there
+//! unchanged      unchanged      nothing                   after the last record that it has
+//! unchanged      restored       nothing                   the same, before the saved position
+//! restored       unchanged      for a later topic         after this topic's last record
+//! recreated      any            for the old topic         at offset 0, after a gap marker
+//! replaced       any            for its placeholder       at offset 0
+//! new            any            nothing                   at offset 0
+//! ```
+//!
+//! It uses offset 0 rather than the log start offset, so that records deleted by retention before
+//! the first contact are reported as a gap like any other.
+//!
+//! An edit, a restore or a copied card first corrects the saved record ([`history`]), and the
+//! partition then resumes by the same table.
+
+mod backlog;
+pub(crate) mod history;
+#[cfg(test)]
+mod tests;
+
+use weir_protocol::types::TopicId;
+
+use self::backlog::Lanes;
+use crate::gap::Gap;
+use crate::placement::{Placement, differ};
+use crate::position::Position;
+use crate::progress::{Lane, Progress};
+use crate::store::{PartitionProgress, Predecessor, TopicRecord, ids_differ};
+
+/// The offsets at the end of a target partition that are searched for a first transaction. Earlier
+/// records may be those of another card, and are not worth their traffic.
+const FIRST_TRANSACTION_OFFSETS: i64 = 1_000;
+
+/// The metadata of a topic on the target.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TargetTopic {
+    /// `TopicId::NONE` from brokers older than Kafka 2.8.
+    pub id: TopicId,
+    /// Whether the topic has just been created.
+    pub is_new: bool,
+    pub partitions: usize,
+}
+
+/// Everything that a session knows about a partition before it adds it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Evidence<'a> {
+    pub partition: i32,
+    pub source_id: TopicId,
+    pub target: TargetTopic,
+    /// The site's record for this source topic. It is empty if there is none.
+    pub saved: &'a TopicRecord,
+    /// The site's record for an earlier source topic of this name.
+    pub earlier: Option<&'a TopicRecord>,
+    /// The position in the route's group, even if the site's record supersedes it.
+    pub in_group: Option<&'a Position>,
+    /// The placement for this session.
+    pub placement: &'a Placement,
+    /// Whether the route has had a site's name from its start.
+    pub is_named: bool,
+    pub is_backfill_lost: bool,
+    /// The number of lost ranges that may still become a backlog.
+    pub refill_room: usize,
+    /// The offset at which the session must stop, while it sends what precedes a restore.
+    pub fork: Option<i64>,
+}
+
+/// A fact about one partition that takes a request. Each is an offset, or nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Probe {
+    /// The log start offset; like its end, nothing while the partition has no leader.
+    SourceStart,
+    SourceEnd,
+    /// The offset itself, unless the source lacks it or has a record with another timestamp there.
+    SourceHas {
+        offset: i64,
+        timestamp: i64,
+    },
+    /// The end of a leader epoch at the source, if it is known.
+    EpochEnd(i32),
+    /// The point of the first restore after a leader epoch, if there was one.
+    RestoreAfter(i32),
+    /// The end of a partition of the target topic.
+    TargetEnd(i32),
+    /// The same for either lane; nothing if the target rejects the request.
+    TargetEndIfAny(Lane, i32),
+    /// The source position after a lane's last record at the target, from a target offset on.
+    /// `after` is the position that the lane is known to have reached.
+    LastSent {
+        lane: Lane,
+        from: i64,
+        after: i64,
+    },
+    /// Nothing if the target still has the record before this offset. Otherwise the source position
+    /// after the last record that it has.
+    Loss(i64),
+    /// The source position after the last record of the backfill topic: 0 if that has never had
+    /// one, and nothing if that is unknown.
+    BackfillEnd,
+    /// The position that the topic had reached when it was recreated, from a target offset on.
+    BeforeRecreation(i64),
+}
+
+/// The result of a probe.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Finding {
+    pub offset: i64,
+    /// The target's offset after the record that a search has found; -1 if there is none.
+    pub target_next: i64,
+    /// Set if another identity has sent that record: the epoch of the restore that began it, or 0.
+    pub other_identity: Option<i32>,
+    /// The record's timestamp, if it is that of the original.
+    pub timestamp: Option<i64>,
+}
+
+impl From<i64> for Finding {
+    fn from(offset: i64) -> Finding {
+        Finding { offset, target_next: -1, other_identity: None, timestamp: None }
+    }
+}
+
+/// The results of the probes so far.
+#[derive(Debug, Default)]
+pub(crate) struct Findings(Vec<(Probe, Option<Finding>)>);
+
+/// A result, or the probe that it still needs.
+pub(crate) type Decided<T> = Result<T, Probe>;
+
+impl Findings {
+    pub fn add(&mut self, probe: Probe, finding: Option<Finding>) {
+        self.0.push((probe, finding));
+    }
+
+    fn find(&self, probe: Probe) -> Decided<Option<Finding>> {
+        self.0.iter().find(|it| it.0 == probe).map(|it| it.1).ok_or(probe)
+    }
+
+    fn get(&self, probe: Probe) -> Decided<Option<i64>> {
+        Ok(self.find(probe)?.map(|it| it.offset))
+    }
+
+    /// The position after a record at the target, limited to the history that the source shares
+    /// with the record's sender.
+    fn shared(&self, record: Finding) -> Decided<i64> {
+        let Some(epoch) = record.other_identity else { return Ok(record.offset) };
+        Ok(record.offset.min(self.get(Probe::RestoreAfter(epoch))?.unwrap_or(0)))
+    }
+
+    /// The end of the leader epoch that a list gives for a partition.
+    fn epoch_end(&self, epochs: &[i32], partition: i32) -> Decided<Option<i64>> {
+        epochs.get(partition as usize).map_or(Ok(None), |epoch| self.get(Probe::EpochEnd(*epoch)))
+    }
+}
+
+/// The reason why records that the target had confirmed are sent again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Resend {
+    TargetRecreated,
+    TargetLostRecords,
+}
+
+/// The point at which the live lane resumes.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Resume {
+    pub progress: Progress,
+    pub target_next: i64,
+    /// The leader epoch that was committed with the position.
+    pub epoch: Option<i32>,
+    /// The marker that precedes the first record.
+    pub gap: Option<Gap>,
+    pub resend: Option<Resend>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Decision {
+    pub resume: Resume,
+    pub lanes: Lanes,
+    /// Whether it continues in another partition of the target.
+    pub has_moved: bool,
+    predecessor: Option<Predecessor>,
+    /// The position in the group, if the next session must not resume there.
+    superseded: Option<Progress>,
+}
+
+pub(crate) fn decide(evidence: &Evidence<'_>, findings: &Findings) -> Decided<Decision> {
+    let Evidence { partition, saved, placement, .. } = *evidence;
+    let mut resume = evidence.resume(findings)?;
+    let backlog = resume.progress.backlog.clone();
+    let mut lanes = backlog::decide(evidence, findings, &mut resume)?;
+    let position = resume.progress.position;
+
+    // A later search must not mistake the earlier topic's records for those of a recreated one.
+    let at = placement.partition(partition);
+    let mut predecessor = saved.predecessors.get(&partition).copied();
+    if let Some(marker) = &resume.gap {
+        let target_end = findings.get(Probe::TargetEndIfAny(Lane::Live, at))?.unwrap_or(0);
+        predecessor = Some(Predecessor { position: marker.from, target_end });
+    } else if resume.resend == Some(Resend::TargetRecreated) || evidence.has_moved() {
+        predecessor = None;
+    }
+    if evidence.committed().is_none() && saved.history.unmarked.contains(&partition) {
+        resume.gap.get_or_insert(Gap::between(position, Gap::RESTORED));
+    }
+
+    // The saved target offsets are those of the old partition.
+    let has_sent = resume.target_next >= 0 || position > evidence.stored().first;
+    let has_moved = has_sent && evidence.has_moved();
+    if has_moved {
+        resume.target_next = findings.get(Probe::TargetEnd(at))?.unwrap_or(0);
+        if !resume.progress.backlog.is_empty() {
+            lanes.start = findings.get(Probe::TargetEndIfAny(Lane::Backfill, at))?.unwrap_or(0);
+        }
+    }
+
+    let is_replaced = evidence.committed().is_none() || resume.progress.backlog != backlog;
+    let in_group = evidence.in_group.map(|it| it.progress.clone());
+    let superseded = in_group.filter(|it| is_replaced && *it != resume.progress);
+    Ok(Decision { resume, lanes, has_moved, predecessor, superseded })
+}
+
+impl Decision {
+    /// Enters the decision in the site's record of the topic.
+    pub fn enter(&self, partition: i32, record: &mut TopicRecord) {
+        let Resume { progress, target_next, .. } = &self.resume;
+        record.set_progress(partition, progress).target_next = *target_next;
+        if let Some(backfill) = record.backfills.get_mut(&partition) {
+            backfill.target_start = self.lanes.start;
+        }
+        record.backfilled.partitions.insert(partition, self.lanes.ranges.clone());
+        record.predecessors.remove(&partition);
+        record.predecessors.extend(self.predecessor.map(|it| (partition, it)));
+        record.superseded.remove(&partition);
+        record.superseded.extend(self.superseded.clone().map(|it| (partition, it)));
+        if self.has_moved {
+            let since = &mut record.placement.since;
+            since.resize(since.len().max(partition as usize + 1), 0);
+            since[partition as usize] = progress.position;
+        }
+    }
+}
+
+impl Evidence<'_> {
+    fn stored(&self) -> PartitionProgress {
+        self.saved.stored(self.partition)
+    }
+
+    fn committed(&self) -> Option<&Position> {
+        self.in_group.filter(|it| self.saved.superseded.get(&self.partition) != Some(&it.progress))
+    }
+
+    /// Whether the target has the partition to which the saved offsets refer.
+    fn has_saved_partition(&self) -> bool {
+        (self.saved.placement.partition(self.partition) as usize) < self.target.partitions
+    }
+
+    /// Implements the table at the top.
+    fn resume(&self, findings: &Findings) -> Decided<Resume> {
+        let stored = self.stored();
+        let progress = self.saved.progress(self.partition);
+        let mut saved = Resume { progress, target_next: stored.target_next, ..Resume::default() };
+        let is_confirmed = stored.target_next >= 0;
+        if (is_confirmed || stored.position > stored.first) && self.is_target_recreated(findings)? {
+            let progress = Progress::at(stored.first);
+            let resend = Some(Resend::TargetRecreated);
+            return Ok(Resume { progress, target_next: -1, resend, ..saved });
+        }
+        match (self.committed(), self.earlier) {
+            (Some(committed), _) if !ids_differ(committed.topic_id, self.source_id) => {
+                let Position { progress, target_next, epoch, .. } = committed.clone();
+                // A target that was restored has gone back.
+                let is_behind = progress.position < stored.position && target_next >= 0;
+                let target_next = target_next.max(if is_behind { 0 } else { stored.target_next });
+                return Ok(Resume { progress, target_next, epoch, ..saved });
+            }
+            // The position is that of an earlier topic at a target that was restored, or of a later
+            // topic in a history that was rolled back.
+            (Some(_), _) if is_confirmed => {
+                if self.has_saved_partition()
+                    && !self.rewind_to_loss(findings, &mut saved)?
+                    && self.fork.is_some()
+                {
+                    let found = findings.get(Probe::BeforeRecreation(stored.target_next))?;
+                    saved.progress.position = stored.position.max(found.unwrap_or(0));
+                }
+            }
+            (Some(old), _) => saved.gap = self.marker_after(old.topic_id, old.progress.position),
+            (None, Some(old)) => {
+                let position = old.partitions.get(self.partition as usize).map(|it| it.position);
+                saved.gap = position.and_then(|it| self.marker_after(old.source_id, it));
+            }
+            (None, None) if self.target.is_new || !self.has_saved_partition() => {}
+            (None, None) if self.rewind_to_loss(findings, &mut saved)? => {}
+            (None, None) => self.add_unsaved(findings, &mut saved)?,
+        }
+        Ok(saved)
+    }
+
+    fn is_target_recreated(&self, findings: &Findings) -> Decided<bool> {
+        if self.target.is_new || ids_differ(self.saved.target_id, self.target.id) {
+            return Ok(true);
+        }
+        if self.target.id != TopicId::NONE || self.committed().is_some() {
+            return Ok(false);
+        }
+        // Without topic ids, the only sign is a partition that has lost all the route's records.
+        let target_next = self.stored().target_next;
+        Ok(!self.has_saved_partition()
+            || target_next > 0
+                && findings.find(Probe::Loss(target_next))?.is_some_and(|it| it.target_next < 0))
+    }
+
+    /// The marker between the records of a deleted topic and those of this one. A rule's topic that
+    /// was replaced before it held a record needs none: the node gives it a UUID of version 8, and
+    /// both the same second half (`metadata::plan::placeholder`).
+    fn marker_after(&self, old: TopicId, position: i64) -> Option<Gap> {
+        let is_placeholder = old.0[6] >> 4 == 8 && old.0[8..] == self.source_id.0[8..];
+        (!is_placeholder).then(|| Gap::between(position, Gap::RECREATED))
+    }
+
+    /// Moves the saved position back if the target has lost records that it had confirmed. Returns
+    /// whether it has.
+    fn rewind_to_loss(&self, findings: &Findings, resume: &mut Resume) -> Decided<bool> {
+        let Evidence { partition, saved, .. } = *self;
+        let PartitionProgress { position, first, target_next } = self.stored();
+        if target_next <= 0 || position <= saved.placement.since(partition).max(first) {
+            return Ok(false);
+        }
+        let Some(last) = findings.find(Probe::Loss(target_next))? else { return Ok(false) };
+        let predecessor = saved.predecessors.get(&partition);
+        if let Some(predecessor) = predecessor.filter(|it| last.target_next <= it.target_end) {
+            resume.gap = Some(Gap::between(predecessor.position, Gap::RECREATED));
+            resume.progress.position = first;
+            resume.target_next = -1;
+        } else {
+            resume.progress.position = findings.shared(last)?.clamp(first, position);
+            resume.target_next = last.target_next;
+        }
+        resume.resend = Some(Resend::TargetLostRecords);
+        Ok(true)
+    }
+
+    /// Moves the saved position past the records that have arrived since it was saved.
+    fn add_unsaved(&self, findings: &Findings, resume: &mut Resume) -> Decided<()> {
+        let Evidence { partition, saved, .. } = *self;
+        let PartitionProgress { position, target_next, .. } = self.stored();
+        let Some(from) = self.search_start(findings)? else { return Ok(()) };
+        match findings.find(Probe::LastSent { lane: Lane::Live, from, after: position })? {
+            Some(found) => {
+                // The target's records may be those of a history that was rolled back.
+                let shared = findings.epoch_end(&saved.history.sending_epochs, partition)?;
+                if let (None, None, Some(timestamp)) = (shared, self.fork, found.timestamp)
+                    && findings
+                        .get(Probe::SourceHas { offset: found.offset - 1, timestamp })?
+                        .is_none()
+                {
+                    return Ok(());
+                }
+                resume.progress.position =
+                    position.max(found.offset.min(shared.unwrap_or(i64::MAX)));
+                resume.target_next = found.target_next;
+            }
+            None if target_next < 0 => {
+                let predecessor = saved.predecessors.get(&partition);
+                resume.gap = predecessor.map(|it| Gap::between(it.position, Gap::RECREATED));
+            }
+            None => {}
+        }
+        Ok(())
+    }
+
+    /// The target offset from which on there may be records that the site has not saved.
+    fn search_start(&self, findings: &Findings) -> Decided<Option<i64>> {
+        let Evidence { partition, saved, .. } = *self;
+        let PartitionProgress { position, target_next, .. } = self.stored();
+        let is_new_to_shared = self.placement.shared.is_some() && saved.placement.topic.is_empty();
+        if is_new_to_shared && self.is_named && saved.placement.shared.is_none() {
+            // The route has never written there, so all records are those of other sites.
+            return Ok(None);
+        }
+        let floor = saved.predecessors.get(&partition).map(|it| it.target_end);
+        // The first release saved nothing, and a shared topic is searched only in a saved range.
+        if target_next >= 0 || saved.predates_route || saved.placement.shared.is_some() {
+            return Ok(Some(target_next.max(floor.unwrap_or(0))));
+        }
+        if saved.history.sending_epochs.is_empty() || is_new_to_shared {
+            return Ok(None);
+        }
+        // Even the first transaction may have arrived without its response.
+        if findings.get(Probe::SourceEnd)?.is_some_and(|end| end <= position) {
+            return Ok(floor);
+        }
+        let end = findings.get(Probe::TargetEnd(partition))?.filter(|end| *end > 0);
+        Ok(end.map(|end| (end - FIRST_TRANSACTION_OFFSETS).max(0)).max(floor))
+    }
+
+    /// Whether the saved or the committed state puts the records in another partition of the same
+    /// target topic.
+    fn has_moved(&self) -> bool {
+        let Evidence { saved, placement, .. } = *self;
+        // A first transaction may have arrived without being saved as confirmed.
+        let has_begun = saved.is_confirmed() || !saved.placement.topic.is_empty();
+        let is_saved = has_begun && !saved.placement.is_for_other_topic(&placement.topic);
+        self.committed().is_some_and(|it| differ(it.shared, placement.shared))
+            || is_saved && differ(saved.placement.shared, placement.shared)
+    }
+}

@@ -1,0 +1,152 @@
+//! Looks up the facts that a decision asks for, at the source and at the target.
+
+use weir_client::{
+    EpochEnd, Error, ErrorKind, FetchFrom, FetchLimits, LATEST, Partition, RecordCursor, Topic,
+};
+
+use crate::context::RouteContext;
+use crate::origin::Origin;
+use crate::progress::Lane;
+use crate::resume::decide::{Decided, Finding, Findings, Probe};
+use crate::resume::headerless::open;
+use crate::resume::recover::{Search, Sender};
+use crate::session_end::{SessionEnd, concerns_topic, is_refusal};
+
+type Probed = Result<Option<Finding>, Error>;
+
+/// Runs the probes for one source partition.
+pub(crate) struct Prober<'a> {
+    route: &'a RouteContext,
+    topic: &'a Topic,
+    partition: &'a Partition,
+    /// The `weir.cluster` header of the route's records.
+    cluster: &'a str,
+}
+
+impl<'a> Prober<'a> {
+    pub fn new(
+        route: &'a RouteContext,
+        (topic, partition): (&'a Topic, &'a Partition),
+        cluster: &'a str,
+    ) -> Prober<'a> {
+        Prober { route, topic, partition, cluster }
+    }
+
+    /// Makes a decision, with as many probes as it needs.
+    pub async fn decide<T>(
+        &self,
+        decide: impl Fn(&Findings) -> Decided<T>,
+    ) -> Result<T, SessionEnd> {
+        let mut findings = Findings::default();
+        loop {
+            match decide(&findings) {
+                Ok(decision) => return Ok(decision),
+                Err(probe) => findings.add(probe, Box::pin(self.probe(probe)).await?),
+            }
+        }
+    }
+
+    /// Returns the end of a leader epoch at the source. `None` if the source does not support the
+    /// request, or if the partition has no leader, which must not block the others for long.
+    pub async fn epoch_end(&self, epoch: i32) -> Result<Option<EpochEnd>, SessionEnd> {
+        if self.partition.leader < 0 && !self.route.is_starting() {
+            return Ok(None);
+        }
+        match self.route.local().epoch_end(&self.topic.name, self.partition.index, epoch).await {
+            Err(error) if error.kind == ErrorKind::Unsupported => Ok(None),
+            result => result.map_err(SessionEnd::Source),
+        }
+    }
+
+    async fn probe(&self, probe: Probe) -> Result<Option<Finding>, SessionEnd> {
+        let (name, index) = (&self.topic.name, self.partition.index);
+        let source = self.route.local();
+        let found = match probe {
+            Probe::SourceStart if self.partition.leader < 0 => return Ok(None),
+            Probe::SourceStart => {
+                let start = source.log_start(name, index).await.map_err(SessionEnd::Source)?;
+                return Ok(Some(start.into()));
+            }
+            Probe::SourceEnd => return Ok(source.log_end(name, index).await.ok().map(Into::into)),
+            Probe::SourceHas { offset, timestamp } => {
+                let has = self.source_has(offset, timestamp).await.map_err(SessionEnd::Source)?;
+                return Ok(has.then(|| offset.into()));
+            }
+            Probe::EpochEnd(epoch) => {
+                return Ok(self.epoch_end(epoch).await?.map(|it| it.offset.into()));
+            }
+            Probe::RestoreAfter(epoch) => {
+                let restores = self.route.restores().await.map_err(SessionEnd::Source)?;
+                let Some(first) = restores.into_iter().find(|it| *it > epoch) else {
+                    return Ok(None);
+                };
+                return Ok(self.epoch_end(first - 1).await?.map(|it| it.offset.into()));
+            }
+            Probe::TargetEnd(partition) => self.target_end(Lane::Live, partition).await,
+            Probe::TargetEndIfAny(lane, partition) => {
+                none_if(concerns_topic, self.target_end(lane, partition).await)
+            }
+            Probe::LastSent { lane: Lane::Live, from, after } => {
+                self.last_sent(Lane::Live, from, after).await
+            }
+            Probe::LastSent { lane, from, after } => {
+                none_if(concerns_topic, self.last_sent(lane, from, after).await)
+            }
+            Probe::Loss(target_next) => {
+                none_if(is_refusal, self.search(Lane::Live, Sender::Site).loss(target_next).await)
+            }
+            Probe::BackfillEnd => {
+                none_if(concerns_topic, self.search(Lane::Backfill, Sender::Site).end().await)
+            }
+            Probe::BeforeRecreation(from) => {
+                self.search(Lane::Live, Sender::Identity(None)).before_recreation(from).await
+            }
+        };
+        found.map_err(SessionEnd::Target)
+    }
+
+    /// A record that retention or compaction has deleted counts as the same.
+    async fn source_has(&self, offset: i64, timestamp: i64) -> Result<bool, Error> {
+        let (source, index) = (self.route.local(), self.partition.index);
+        let from = FetchFrom::new(&self.topic.name, index, offset);
+        let cursor = RecordCursor::fetch_with_retries(source, from, FetchLimits::immediate(1));
+        let Some(batch) = cursor.await?.next() else {
+            return Ok(offset < source.log_end(&self.topic.name, index).await?);
+        };
+        let open = open(&batch?)?;
+        let mut records = open.iter().flat_map(|it| it.records().flatten());
+        Ok(records.all(|it| it.offset != offset || it.timestamp == timestamp))
+    }
+
+    async fn target_end(&self, lane: Lane, partition: i32) -> Probed {
+        let topic = lane.topic(&self.route.target_name(&self.topic.name));
+        self.route.remote().offset_at(&topic, partition, LATEST).await.map(|it| Some(it.into()))
+    }
+
+    async fn last_sent(&self, lane: Lane, from: i64, after: i64) -> Probed {
+        let store = self.route.store();
+        let saved = store.topic(&self.topic.name).unwrap_or_default();
+        // Another route may have sent the last records.
+        let inherited = (saved.carrier.route != self.route.name()).then_some(saved.carrier.origin);
+        let search = self.search(lane, Sender::Identity(inherited));
+        if saved.placement.shared.is_none() {
+            return search.near_end(from, after).await;
+        }
+        let range = &saved.placement.unconfirmed[lane as usize];
+        let is_restored = !store.route().history.pending_restores.is_empty();
+        search.among_other_sites(range.start.max(from)..range.end, is_restored, after).await
+    }
+
+    /// A search in the partition to which the site's record refers.
+    fn search(&self, lane: Lane, sender: Sender) -> Search<'a> {
+        let (topic, partition) = (self.topic.name.as_str(), self.partition.index);
+        let saved = self.route.store().topic(topic).unwrap_or_default();
+        let cluster = self.cluster.into();
+        let origin = Origin { cluster, topic: topic.into(), partition, ..Origin::default() };
+        Search::new(self.route, origin, (lane, saved.placement.partition(partition)), sender)
+    }
+}
+
+fn none_if(is_harmless: fn(&Error) -> bool, found: Probed) -> Probed {
+    found.or_else(|error| if is_harmless(&error) { Ok(None) } else { Err(error) })
+}
