@@ -13,7 +13,7 @@ use weir_client::{Fetched, OpenBatch, RecordCursor, RecordRef, Result, Topic, he
 use weir_net::runtime::wall_ms;
 use weir_protocol::batch::{Header, Record};
 
-use super::commands::{Ledger, Outcome};
+use super::commands::{OpenCommands, Outcome};
 use super::expiry::{Age, Clocks, Timing, Verdict, lifetime};
 use super::writer::LocalWriter;
 use crate::encoded::SchemaIds;
@@ -46,7 +46,7 @@ pub(super) struct Copier<'a> {
     /// The site's name, if the topic also has the commands of other sites.
     pub addressee: Option<&'a str>,
     /// Present if the records are commands.
-    pub ledger: Option<&'a mut Ledger>,
+    pub ledger: Option<&'a mut OpenCommands>,
     pub memory: &'a Share,
     /// Whether an upward route writes the topic without transactions.
     pub has_plain_writer: bool,

@@ -21,7 +21,7 @@ use weir_protocol::error::ErrorCode;
 use weir_protocol::small::SmallMap;
 use weir_protocol::types::TopicId;
 
-use super::commands::Ledger;
+use super::commands::OpenCommands;
 use crate::store::ids_differ;
 
 pub(super) use weir_client::reserved::DOWNWARD_POSITIONS as TOPIC;
@@ -50,7 +50,7 @@ pub(super) struct TopicOffsets {
     pub newest: SmallMap<i32, Newest>,
     /// Present if the topic has had a downlink.
     #[serde(skip)]
-    pub ledger: Option<Ledger>,
+    pub ledger: Option<OpenCommands>,
 }
 
 /// The highest timestamp among the records from an offset up to the position.

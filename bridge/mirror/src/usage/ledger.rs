@@ -43,7 +43,7 @@ const BATCH_BYTES_MIN: u64 = 4 << 10;
 const RUNNING_SAVE_MS: u64 = 15 * 60_000;
 
 #[derive(Default)]
-pub(super) struct Ledger {
+pub(super) struct MonthlyUsage {
     record: Record,
     routes: Vec<Entry>,
     uplink: Uplink,
@@ -103,7 +103,7 @@ pub(super) enum Admission {
     Stop,
 }
 
-/// A record to be saved. Pass it to [`Ledger::saved`] afterwards.
+/// A record to be saved. Pass it to [`MonthlyUsage::saved`] afterwards.
 pub(super) struct Snapshot {
     record: Record,
     generation: u64,
@@ -121,9 +121,9 @@ pub(crate) fn batch_bytes(route: &Route) -> usize {
     usize::try_from((budget / TRANSFERS_MIN).max(BATCH_BYTES_MIN)).unwrap_or(usize::MAX)
 }
 
-impl Ledger {
+impl MonthlyUsage {
     /// `writer` must differ from that of every other ledger, past or present.
-    pub fn new(routes: &[Route], writer: u64) -> Ledger {
+    pub fn new(routes: &[Route], writer: u64) -> MonthlyUsage {
         let entry = |route: &Route| Entry {
             name: route.name.clone(),
             limits: Budgets::of(route, routes),
@@ -132,11 +132,11 @@ impl Ledger {
             claimed: 0,
             is_connected: false,
         };
-        Ledger {
+        MonthlyUsage {
             record: Record { writer, ..Record::default() },
             routes: routes.iter().map(entry).collect(),
             uplink: routes.first().map(|route| route.uplink).unwrap_or_default(),
-            ..Ledger::default()
+            ..MonthlyUsage::default()
         }
     }
 
@@ -186,7 +186,7 @@ impl Ledger {
     }
 
     /// Decides on traffic of about `cost` bytes. Unless it must wait or stop, the route claims them
-    /// until [`Ledger::release`].
+    /// until [`MonthlyUsage::release`].
     pub fn admit(&mut self, route: usize, cost: u64) -> Admission {
         let (used, limits) = (self.used(route), self.routes[route].limits);
         let needed = cost.saturating_add(self.routes[route].spare);

@@ -3,7 +3,7 @@
 //! ```text
 //! Calendar   decides when a month ends, whatever the clock does
 //! Budgets    the budgets that apply to one route
-//! Ledger     the counts, the reservations and the decisions; pure, like the two above
+//! MonthlyUsage     the counts, the reservations and the decisions; pure, like the two above
 //! Usage      connects the ledger to the meters, the clocks and `__mirrors`
 //! Account    one route's view of all this
 //! ```

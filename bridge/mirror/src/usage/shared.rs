@@ -8,7 +8,7 @@ use smol::lock::Mutex;
 use weir_client::{Client, Meter, Result, StateTopic};
 use weir_net::runtime::{self, wall_ms};
 
-use super::ledger::{Ledger, Snapshot, Stage};
+use super::ledger::{MonthlyUsage, Snapshot, Stage};
 use crate::settings::{LINGER_METERED, LinkKind, Route};
 use crate::status::{Handle, RouteHandle};
 use crate::store::{self, RouteStore, TOPIC};
@@ -35,7 +35,7 @@ struct Inner {
     client: Client,
     handle: Handle,
     routes: Vec<Metered>,
-    ledger: RefCell<Ledger>,
+    ledger: RefCell<MonthlyUsage>,
     /// The running time up to which the ledger has been advanced.
     advanced: Cell<Instant>,
     /// The read position in `__mirrors`. It is locked for reads and writes,
@@ -61,7 +61,7 @@ impl Usage {
     /// `client` connects to this site, and must not be used for long-polling fetches. `routes` are
     /// registered with `handle` in the same order, now or later.
     pub fn new(client: Client, routes: &[Route], handle: &Handle) -> Usage {
-        let ledger = Ledger::new(routes, runtime::random());
+        let ledger = MonthlyUsage::new(routes, runtime::random());
         let metered = |(index, route): (usize, &Route)| {
             let as_metered = Route { link: LinkKind::Metered, linger_ms: None, ..route.clone() };
             let is_urgent = as_metered.linger() < LINGER_METERED;
@@ -108,8 +108,8 @@ impl Usage {
     /// Saves the exact counts. Call it after the routes have been dropped.
     pub async fn close(&self) {
         let needs_time = self.is_active() && self.update().depends_on_running_time();
-        let is_due = |ledger: &Ledger| needs_time || !ledger.is_saved_exactly();
-        if let Err(error) = self.save_if(&is_due, Ledger::exact_snapshot).await {
+        let is_due = |ledger: &MonthlyUsage| needs_time || !ledger.is_saved_exactly();
+        if let Err(error) = self.save_if(&is_due, MonthlyUsage::exact_snapshot).await {
             log::warn!("mirror: cannot save this month's traffic: {error}");
         }
     }
@@ -118,12 +118,12 @@ impl Usage {
         &self.0.routes[index]
     }
 
-    pub(super) fn ledger(&self) -> RefMut<'_, Ledger> {
+    pub(super) fn ledger(&self) -> RefMut<'_, MonthlyUsage> {
         self.0.ledger.borrow_mut()
     }
 
     /// Returns the ledger after bringing it up to date with the meters and the clocks.
-    pub(super) fn update(&self) -> RefMut<'_, Ledger> {
+    pub(super) fn update(&self) -> RefMut<'_, MonthlyUsage> {
         let mut ledger = self.ledger();
         let elapsed_ms = runtime::elapsed(self.0.advanced.get()).as_millis() as u64;
         self.0.advanced.set(self.0.advanced.get() + Duration::from_millis(elapsed_ms));
@@ -160,7 +160,7 @@ impl Usage {
         if self.0.failed_at.get().is_some_and(|at| runtime::elapsed(at) < SAVE_RETRY) {
             return;
         }
-        let saved = self.save_if(&Ledger::must_save, Ledger::snapshot).await;
+        let saved = self.save_if(&MonthlyUsage::must_save, MonthlyUsage::snapshot).await;
         let failed_before = self.0.failed_at.replace(saved.is_err().then(runtime::now));
         if let (Err(error), None) = (saved, failed_before) {
             log::warn!(
@@ -206,8 +206,8 @@ impl Usage {
 
     async fn save_if(
         &self,
-        is_due: &dyn Fn(&Ledger) -> bool,
-        snapshot: fn(&Ledger) -> Snapshot,
+        is_due: &dyn Fn(&MonthlyUsage) -> bool,
+        snapshot: fn(&MonthlyUsage) -> Snapshot,
     ) -> Result<()> {
         let mut topic = self.0.topic.lock().await;
         if !is_due(&self.update()) {
@@ -251,7 +251,7 @@ impl Metered {
 }
 
 /// Describes the use of each budget that applies to a route.
-fn describe(ledger: &Ledger, route: usize) -> String {
+fn describe(ledger: &MonthlyUsage, route: usize) -> String {
     let (limits, used) = (ledger.limits(route), ledger.used(route));
     let own = limits.own.map(|own| format!("it has used {} of {own} bytes", used.route));
     let all = limits.uplink.map(|uplink| {

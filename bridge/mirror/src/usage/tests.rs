@@ -4,7 +4,7 @@ use weir_protocol::rng::Rng;
 
 use super::CONNECT_BYTES;
 use super::calendar::{MONTH_MS_MAX, month_of, start_of};
-use super::ledger::{Admission, Ledger, Stage, cost};
+use super::ledger::{Admission, MonthlyUsage, Stage, cost};
 use super::limits::Budgets;
 use crate::settings::{Route, Uplink};
 
@@ -15,7 +15,7 @@ const JANUARY_2027: i32 = 2027 * 12;
 /// A gateway whose store is one value, and a modem that counts what was really sent.
 struct World {
     routes: Vec<Route>,
-    ledger: Ledger,
+    ledger: MonthlyUsage,
     stored: Vec<u8>,
     starts: u64,
     saves: u64,
@@ -25,7 +25,7 @@ struct World {
 
 impl World {
     fn new(routes: Vec<Route>, now_s: i64) -> World {
-        let (ledger, modem) = (Ledger::new(&routes, 0), vec![0; routes.len()]);
+        let (ledger, modem) = (MonthlyUsage::new(&routes, 0), vec![0; routes.len()]);
         let mut world =
             World { routes, ledger, stored: Vec::new(), starts: 0, saves: 0, now_s, modem };
         world.crash();
@@ -39,7 +39,7 @@ impl World {
 
     fn crash(&mut self) {
         self.starts += 1;
-        self.ledger = Ledger::new(&self.routes, self.starts);
+        self.ledger = MonthlyUsage::new(&self.routes, self.starts);
         self.ledger.advance(self.now_s, 0);
         self.ledger.adopt(&self.stored);
     }
@@ -202,7 +202,7 @@ fn two_routes_cannot_both_claim_the_rest_and_a_renamed_one_still_counts() {
 fn a_gateway_that_was_replaced_continues_from_its_successor() {
     let mut world = World::single();
     world.send(0, 10_000);
-    let mut frozen = std::mem::replace(&mut world.ledger, Ledger::new(&[], 0));
+    let mut frozen = std::mem::replace(&mut world.ledger, MonthlyUsage::new(&[], 0));
     world.crash();
     while world.send(0, MB) {}
     frozen.adopt(&world.stored);

@@ -37,7 +37,7 @@ const UNANSWERED: &str = "it may have been sent, but no client has acknowledged 
 const CARD_LOST: &str = "the gateway's card was replaced or restored while it was open";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Ledger {
+pub(crate) struct OpenCommands {
     /// The site's last restore, once the ledger has been brought up to date with it.
     pub restore: i32,
     /// The serial of the last note; 0 before the first.
@@ -76,7 +76,7 @@ struct Open {
     announced: Vec<(i32, u64)>,
 }
 
-impl Ledger {
+impl OpenCommands {
     pub fn has_open(&self) -> bool {
         !self.open.is_empty()
     }
@@ -92,7 +92,7 @@ impl Ledger {
         earlier.is_none_or(|it| it.due.iter().any(|due| due.contains(&id.offset)))
     }
 
-    /// Opens a command that [is due](Ledger::is_due).
+    /// Opens a command that [is due](OpenCommands::is_due).
     pub fn take(&mut self, id: &CommandId, deadline_ms: Option<i64>) {
         let may_be_sent = self.earlier.get(&id.partition).is_some_and(|it| id.offset < it.taken);
         let open =
@@ -275,8 +275,8 @@ mod tests {
         CommandId { topic: "t".into(), partition: 0, offset, timestamp: 100 }
     }
 
-    fn taken(offsets: Range<i64>) -> Ledger {
-        let mut ledger = Ledger::default();
+    fn taken(offsets: Range<i64>) -> OpenCommands {
+        let mut ledger = OpenCommands::default();
         offsets.for_each(|offset| ledger.take(&id(offset), Some(1_000)));
         ledger
     }
@@ -286,7 +286,7 @@ mod tests {
         Delivery { node, entry: (0, 0), command, mqtt_topic, recipient: 0, audience, step }
     }
 
-    fn closed(ledger: &mut Ledger, now: Instant, true_ms: i64) -> Vec<(i64, Outcome)> {
+    fn closed(ledger: &mut OpenCommands, now: Instant, true_ms: i64) -> Vec<(i64, Outcome)> {
         ledger.close(now, Some(true_ms)).iter().map(|it| (it.offset, it.outcome)).collect()
     }
 

@@ -19,7 +19,7 @@ mod note;
 mod receipt;
 mod steps;
 
-pub(super) use ledger::Ledger;
+pub(super) use ledger::OpenCommands;
 pub(super) use receipt::{Outcome, Receipt};
 
 use std::collections::HashMap;

@@ -8,7 +8,7 @@ use weir_client::{Client, Error, FetchFrom, FetchLimits, Topic, murmur2};
 use weir_net::runtime::{self, LocalBoxed};
 
 use super::note::{Note, fallback_group};
-use super::{Ledger, Receipt};
+use super::{OpenCommands, Receipt};
 use crate::inbound::positions::{InboundPositions, TopicOffsets};
 use crate::inbound::session::InboundSession;
 use crate::inbound::state::InboundEnd;
@@ -238,7 +238,7 @@ impl InboundSession<'_> {
     }
 
     pub fn has_open_commands(&self) -> bool {
-        self.ledgers().flat_map(|(_, it)| &it.ledger).any(Ledger::has_open)
+        self.ledgers().flat_map(|(_, it)| &it.ledger).any(OpenCommands::has_open)
     }
 
     /// Resolves when the journal may have new events, and they can be reported.
