@@ -56,8 +56,7 @@ pub fn batch(numbers: Range<u32>, large: bool) -> Bytes {
 pub fn stamped_batch(numbers: Range<u32>, large: bool, stamp: Option<ProducerStamp>) -> Bytes {
     let mut builder = Builder::new();
     for number in numbers {
-        // Padding that does not compress to nothing, or no batch would be large enough to pass
-        // through, and no log would fill up.
+        // Padding that does not compress to nothing, or no log would fill up.
         let mut rng = Rng::new(u64::from(number));
         let padding: String = (0..if large { 1_000 } else { 90 })
             .map(|_| char::from(b'!' + rng.below(94) as u8))

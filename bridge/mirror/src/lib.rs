@@ -22,10 +22,10 @@
 //! this page is about upward ones.
 //!
 //! A transaction on the target contains the records *and* the source positions, committed as
-//! offsets of a group whose name is also the transactional id ([`resume::identity`]). A session starts with
-//! InitProducerId, which fences the previous producer and ends its open transaction, and then reads
-//! the positions back. So it does not matter whether a response, a process or the target's producer
-//! state was lost. Every error is handled by starting a new session.
+//! offsets of a group whose name is also the transactional id ([`resume::identity`]). A session
+//! starts with InitProducerId, which fences the previous producer and ends its open transaction,
+//! and then reads the positions back. So it does not matter whether a response, a process or the
+//! target's producer state was lost. Every error is handled by starting a new session.
 //!
 //! Two gateways with the same identity, from a copied card or a restored backup, would resume at
 //! each other's positions. So each process marks its positions ([`position`]). A gateway that finds
@@ -48,10 +48,12 @@
 //! Positions are stored under the *target's* topic names, because Kafka 4 rejects offsets for
 //! topics that it does not have (UNKNOWN_TOPIC_OR_PARTITION). The partition number is the same on
 //! both sides, and the name is the prefix followed by the source's name. A topic that many sites
-//! share has one partition for each site instead ([`resume::partitioning`]), and its own position format.
+//! share has one partition for each site instead ([`resume::partitioning`]), and its own position
+//! format.
 //!
 //! The progress of a target topic is remembered apart from the route that has made it
-//! ([`resume::handover`]). Topic configs are not mirrored, beyond what [`send::retention`] sets in a new topic.
+//! ([`resume::handover`]). Topic configs are not mirrored, beyond what [`send::retention`] sets in
+//! a new topic.
 
 mod acls;
 pub mod audit;

@@ -146,5 +146,5 @@ fn traffic(section: &mut Section, route: &mut Route) {
     assign(&mut route.request_bytes_max, section.bytes("request_bytes_max", 0..=1 << 30));
     route.send_original = section.boolean("send_original").unwrap_or(route.send_original);
     // Earlier releases forwarded batches of this size without origin headers.
-    let _: Option<usize> = section.bytes("pass_through_bytes", 0..=1 << 30);
+    section.bytes("pass_through_bytes", 0..=1 << 30);
 }

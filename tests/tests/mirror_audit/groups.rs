@@ -1,6 +1,6 @@
 //! `weir mirror offsets` moves a group without skipping or repeating a record.
 
-use super::{PATIENCE, Station, TARGET, TOPIC, abort_some, end, weir_centre};
+use super::{PATIENCE, Station, TARGET, TOPIC, abort_some, append, end, weir_centre};
 use serde_json::Value;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -127,8 +127,8 @@ fn write_until(station: &Station, seed: u64, read: &AtomicU32, stop: &AtomicBool
             std::thread::sleep(Duration::from_millis(5));
             continue;
         }
-        let (passes, count) = (rng.below(3) == 0, 1 + rng.below(60) as u32);
-        station.write(written..written + count, passes);
+        let (is_large, count) = (rng.below(3) == 0, 1 + rng.below(60) as u32);
+        station.write(written..written + count, is_large);
         written += count;
         match rng.below(12) {
             0 => abort_some(&station.local, TOPIC),
@@ -175,6 +175,13 @@ fn a_move_reads_little_even_without_origin_headers() {
     let station = Station::new("search", &centre.bootstrap(), "");
     station.write(0..3_000, true);
     station.wait_until_mirrored();
+    station.pause();
+    let sent = station.sent_without_headers(0..3_000);
+    let group = station.route()["transactional_id"].as_str().unwrap().to_string();
+    let positions = smol::block_on(station.centre.committed(&group, None, true)).unwrap();
+    super::verify::recreate(&station.centre, TARGET, &[]);
+    sent.chunks(30).for_each(|batch| append(&station.centre, TARGET, batch));
+    smol::block_on(station.centre.commit(&group, &positions)).unwrap();
     let all = station.verify(&[])["bytes_read"].as_u64().unwrap();
     commit(&station.local, TOPIC, 1_234);
     for (side, client, topic, next) in

@@ -15,7 +15,7 @@ use weir_protocol::batch::Builder;
 use weir_protocol::wire::topics::{
     DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
 };
-use weir_tests::numbered::{batch, client, create_with, stamped_batch};
+use weir_tests::numbered::{batch, client, create_with, records, stamped_batch};
 use weir_tests::{Gateway, wait_for};
 
 const TOPIC: &str = "numbers";
@@ -53,11 +53,10 @@ impl Station {
         Station { local: client(&gateway.bootstrap()), centre: client(centre), gateway }
     }
 
-    /// `passes`: in batches that the mirror forwards without origin headers.
-    fn write(&self, numbers: Range<u32>, passes: bool) {
-        let step = if passes { 30 } else { 1_000 };
+    fn write(&self, numbers: Range<u32>, is_large: bool) {
+        let step = if is_large { 30 } else { 1_000 };
         for first in numbers.clone().step_by(step) {
-            let batch = batch(first..numbers.end.min(first + step as u32), passes);
+            let batch = batch(first..numbers.end.min(first + step as u32), is_large);
             smol::block_on(self.local.produce(TOPIC, 0, batch, Acks::All)).unwrap();
         }
     }
@@ -68,6 +67,14 @@ impl Station {
             let route = self.route();
             (route["partitions"][0]["source_position"] == end && route["lag"] == 0).then_some(())
         });
+    }
+
+    /// Returns the centre's records, some of them without origin headers, as earlier releases sent
+    /// those of large compressed batches.
+    fn sent_without_headers(&self, indexes: Range<usize>) -> Vec<OwnedRecord> {
+        let mut all = smol::block_on(records(&self.centre, TARGET, 0));
+        all[indexes].iter_mut().for_each(|record| record.headers.clear());
+        all
     }
 
     fn route(&self) -> Value {

@@ -18,7 +18,7 @@ fn record(key: &str, value: &str) -> OwnedRecord {
     }
 }
 
-fn recreate(client: &Client, topic: &str, configs: &[(&str, &str)]) {
+pub(super) fn recreate(client: &Client, topic: &str, configs: &[(&str, &str)]) {
     smol::block_on(client.delete_topic(topic)).unwrap();
     smol::block_on(create_with(client, topic, 1, configs));
 }
@@ -45,8 +45,7 @@ fn each_kind_of_difference_is_named_with_and_without_origin_headers() {
     station.wait_until_mirrored();
     station.agrees(count);
     station.pause();
-    let originals = smol::block_on(records(&station.centre, TARGET, 0));
-    assert!(originals[345].headers.is_empty() && !originals[500].headers.is_empty());
+    let originals = station.sent_without_headers(300..390);
     for (kind, fields, edit) in edits {
         for at in [345, count as usize - 100] {
             let mut edited = originals.clone();
