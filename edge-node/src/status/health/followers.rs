@@ -1,6 +1,7 @@
 //! The health rules that mirrors, sinks and queries share.
 
 use super::{Findings, Tally, count};
+use crate::status::Kind;
 use std::time::Duration;
 use weir_admin::text::units::format_age;
 use weir_client::STUCK_AFTER;
@@ -39,6 +40,11 @@ impl Findings {
 
     /// The follower's kind and name, such as `Sink history`.
     fn subject(&self) -> String {
-        format!("{:?} {}", self.kind, self.name)
+        let kind = match self.kind {
+            Kind::Mirror => "Mirror",
+            Kind::Sink => "Sink",
+            _ => "Query",
+        };
+        format!("{kind} {}", self.name)
     }
 }
