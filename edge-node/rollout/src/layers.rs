@@ -10,9 +10,10 @@
 //!
 //! A layer on trial is thus used by one run only, and going back needs no write.
 
-use crate::restart::{self, Restart};
+use crate::process::{FAILED_STARTS, Process, Program, START_ERROR};
 use crate::updater::Updater;
 use crate::{Result, file};
+use async_channel::{Receiver, Sender};
 use log::{error, info, warn};
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
@@ -20,9 +21,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use weir_config::{Config, Sources};
-use weir_machine::spawn_thread;
 use weir_mirror::fleet::orders::Policy;
-use weir_net::runtime::lock;
+use weir_net::runtime::{lock, now};
 
 const FILE: &str = "orders.json";
 /// The time that an orderly stop may take before a restart is forced.
@@ -35,9 +35,14 @@ type Read = Box<dyn Fn() -> Result<Sources> + Send + Sync>;
 pub struct Layers {
     path: PathBuf,
     read: Read,
+    /// As of the last start or reload, so that going back does not depend on a half-edited file.
+    sources: Mutex<Sources>,
     state: Mutex<State>,
     trials: Arc<Trials>,
-    restart: Restart,
+    updater: Updater,
+    process: Arc<dyn Process>,
+    /// Closed once a restart is requested.
+    restart: (Sender<()>, Receiver<()>),
     /// The time at which a gateway that hangs is restarted by force.
     guard: Mutex<Option<Instant>>,
 }
@@ -49,15 +54,16 @@ pub struct Trials {
     release: AtomicBool,
 }
 
-struct State {
-    /// As of the last start or reload, so that going back does not depend on a half-edited file.
-    sources: Sources,
-    stored: Stored,
+#[derive(Clone, Default)]
+pub(crate) struct State {
+    pub stored: Stored,
     /// The end of the trial that this run has started.
-    deadline: Option<Instant>,
-    start_error: Option<String>,
+    pub deadline: Option<Instant>,
+    /// The reason why the last start with the kept layer has failed, and how many have.
+    pub start_error: Option<String>,
+    pub failed_starts: u32,
     /// The reason why the kept layer is not in use.
-    suspended: Option<String>,
+    pub suspended: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -128,28 +134,39 @@ impl Trials {
 impl Layers {
     /// Returns the configuration to start with. Only the gateway's own settings can make it fail.
     pub fn open(read: Read) -> Result<(Arc<Layers>, Config)> {
+        Layers::open_in(Arc::new(Program(std::env::current_exe().unwrap_or_default())), read)
+    }
+
+    pub(crate) fn open_in(process: Arc<dyn Process>, read: Read) -> Result<(Arc<Layers>, Config)> {
         let sources = read()?;
         let own = sources.load()?;
         let path = own.node.data.join(FILE);
-        let (stored, start_error) = (file::load(&path), restart::start_error());
-        let state = State { sources, stored, deadline: None, start_error, suspended: None };
-        let (trials, guard) = Default::default();
-        let (state, restart) = (Mutex::new(state), Restart::new());
-        let layers = Arc::new(Layers { path, read, state, trials, restart, guard });
-        match (layers.stored().trial, policy(&own)) {
+        let variable = |name| process.variable(name)?.into_string().ok();
+        let layers = Arc::new(Layers {
+            state: Mutex::new(State {
+                stored: file::load(&path),
+                start_error: variable(START_ERROR),
+                failed_starts: variable(FAILED_STARTS).and_then(|it| it.parse().ok()).unwrap_or(0),
+                ..State::default()
+            }),
+            sources: Mutex::new(sources),
+            trials: Arc::default(),
+            updater: Updater::new(&own.node.data, &*process),
+            restart: async_channel::bounded(1),
+            guard: Mutex::default(),
+            path,
+            read,
+            process,
+        });
+        match (layers.state().stored.trial, policy(&own)) {
             (Some(trial), Some(policy)) if trial.is_armed => {
-                if let Err(why) =
-                    layers.check(&trial.layer).and_then(|_| layers.begin(trial, policy))
-                {
-                    layers.abandon(Cause::Layer, &why);
-                }
+                layers.begin(trial, policy).unwrap_or_else(|why| layers.abandon(Cause::Layer, &why))
             }
             _ => layers.abandon(Cause::Interruption, "the gateway stopped during the trial"),
         }
-        let updater = Updater::new(&own.node.data);
-        if updater.is_trying() {
+        if layers.updater.is_trying() {
             layers.trials.release.store(true, Ordering::Relaxed);
-            updater.set_uplink("waiting", "the gateway is starting");
+            layers.updater.set_uplink("waiting", "the gateway is starting");
         }
         let config = layers.on_top_of(own)?;
         Ok((layers, config))
@@ -158,19 +175,18 @@ impl Layers {
     /// Reads the gateway's own settings again, and returns them with the layer.
     pub fn reload(&self) -> Result<Config> {
         let sources = (self.read)()?;
-        let (own, mut state) = (sources.load()?, lock(&self.state));
+        let own = sources.load()?;
         // A reload rejects a file that has become empty.
-        if !own.has_file_settings && state.sources.load()?.has_file_settings {
+        if !own.has_file_settings && lock(&self.sources).load()?.has_file_settings {
             return Ok(own);
         }
-        state.sources = sources;
-        drop(state);
+        *lock(&self.sources) = sources;
         self.on_top_of(own)
     }
 
     /// The configuration that should be in use.
     pub fn config(&self) -> Result<Config> {
-        let own = lock(&self.state).sources.load()?;
+        let own = lock(&self.sources).load()?;
         self.on_top_of(own)
     }
 
@@ -180,48 +196,41 @@ impl Layers {
 
     /// Resolves when the gateway should stop, and then call [`Layers::start_again`].
     pub async fn restart_requested(&self) {
-        self.restart.requested().await;
+        let _ = self.restart.1.recv().await;
     }
 
     /// Replaces the process. Returns only on failure, with a message.
     pub fn start_again(&self) -> String {
-        self.restart.execute(None)
+        self.process.execute(&[])
     }
 
     /// Handles the error that has ended the gateway. If a layer may be its cause, this starts again
     /// without that layer. Otherwise it returns the error.
     pub fn recover(&self, error: String) -> String {
         let why = format!("the gateway does not start with it: {error}");
-        if self.deadline().is_some() {
+        let state = self.state();
+        if state.deadline.is_some() {
             self.abandon(Cause::Layer, &why);
             return self.start_again();
         }
-        if self.stored().kept.text.is_empty() || self.suspended().is_some() {
+        if state.stored.kept.text.is_empty() || state.suspended.is_some() {
             return error;
         }
-        self.restart.execute(Some(&why))
+        let count = state.failed_starts.saturating_add(1).to_string();
+        self.process.execute(&[(START_ERROR, &why), (FAILED_STARTS, &count)])
     }
 
-    pub(crate) fn stored(&self) -> Stored {
-        lock(&self.state).stored.clone()
+    pub(crate) fn state(&self) -> State {
+        lock(&self.state).clone()
     }
 
-    pub(crate) fn deadline(&self) -> Option<Instant> {
-        lock(&self.state).deadline
-    }
-
-    pub(crate) fn suspended(&self) -> Option<String> {
-        lock(&self.state).suspended.clone()
-    }
-
-    /// Whether the kept layer is suspended because a start with it has failed.
-    pub(crate) fn has_start_error(&self) -> bool {
-        lock(&self.state).start_error.is_some()
+    pub(crate) fn updater(&self) -> &Updater {
+        &self.updater
     }
 
     /// Returns the configuration that a layer would result in.
     pub(crate) fn check(&self, layer: &Layer) -> Result<Config> {
-        let sources = lock(&self.state).sources.clone();
+        let sources = lock(&self.sources).clone();
         let config = sources.load_with(&layer.text).map_err(|why| why.replace('\n', "; "))?;
         match (sources.load()?.footprint().shortfall(), config.footprint().shortfall()) {
             (None, Some(shortfall)) => Err(format!("it does not fit the memory: {shortfall}")),
@@ -239,14 +248,16 @@ impl Layers {
     }
 
     pub(crate) fn begin(self: &Arc<Self>, trial: Trial, policy: &Policy) -> Result<()> {
-        let (serial, within) = (trial.layer.serial, policy.confirm_within);
-        let deadline = Instant::now() + within;
+        self.check(&trial.layer)?;
+        let serial = trial.layer.serial;
+        let within = policy.confirm_within;
+        let deadline = now() + within;
         self.set_guard(deadline + within.min(STOP_WITHIN))?;
         let trial = Some(Trial { is_armed: false, ..trial });
-        let stored = Stored { trial, setback: None, ..self.stored() };
+        let stored = Stored { trial, setback: None, ..self.state().stored };
         self.store(stored).inspect_err(|_| self.end_guard())?;
         lock(&self.state).deadline = Some(deadline);
-        self.hold_records(true);
+        self.trials.layer.store(true, Ordering::Relaxed);
         info!("orders: trying the settings of order {serial} for up to {within:?}");
         Ok(())
     }
@@ -254,7 +265,7 @@ impl Layers {
     /// Lets the next start continue the trial.
     pub(crate) fn arm(&self) -> Result<()> {
         self.check_restart()?;
-        let mut stored = self.stored();
+        let mut stored = self.state().stored;
         stored.trial.iter_mut().for_each(|trial| trial.is_armed = true);
         self.store(stored)?;
         lock(&self.state).deadline = None;
@@ -271,7 +282,7 @@ impl Layers {
 
     /// Ends the trial, if there is one. The caller must apply the old layer or restart.
     pub(crate) fn abandon(&self, cause: Cause, why: &str) {
-        let Some(Trial { layer, interruptions, .. }) = self.stored().trial else { return };
+        let Some(Trial { layer, interruptions, .. }) = self.state().stored.trial else { return };
         warn!("orders: going back from the settings of order {}: {why}", layer.serial);
         let interruptions = interruptions + u32::from(cause == Cause::Interruption);
         self.set_back(Setback { serial: layer.serial, interruptions, cause, why: why.into() });
@@ -283,17 +294,18 @@ impl Layers {
         file::save(&self.path, &state.stored).unwrap_or_else(|why| warn!("orders: {why}"));
     }
 
-    /// Makes retention wait if `is_needed`, and in any case during a trial or a suspension.
-    pub(crate) fn hold_records(&self, is_needed: bool) {
-        let holds = is_needed || self.deadline().is_some() || self.suspended().is_some();
+    /// Makes retention wait unless the gateway runs the layer with this serial, and no trial.
+    pub(crate) fn hold_records(&self, serial: u64) {
+        let State { stored, deadline, suspended, .. } = &*lock(&self.state);
+        let holds = stored.kept.serial != serial || deadline.is_some() || suspended.is_some();
         self.trials.layer.store(holds, Ordering::Relaxed);
     }
 
     /// Stops the gateway and starts it again. Never returns.
     pub(crate) async fn restart(self: &Arc<Self>) {
         info!("orders: restarting the gateway");
-        self.set_guard(Instant::now() + STOP_WITHIN).unwrap_or_else(|why| warn!("orders: {why}"));
-        self.restart.request();
+        self.set_guard(now() + STOP_WITHIN).unwrap_or_else(|why| warn!("orders: {why}"));
+        self.restart.0.close();
         std::future::pending().await
     }
 
@@ -301,24 +313,29 @@ impl Layers {
         lock(&self.guard).take();
     }
 
-    /// The guard has a thread of its own, because any other may be the one that hangs.
+    /// Restarts a gateway that hangs. Returns only if there is no need, or with the failure.
+    pub(crate) fn enforce_guard(&self) -> Option<String> {
+        lock(&self.guard).filter(|at| now() >= *at)?;
+        if self.state().deadline.is_some() {
+            self.abandon(Cause::Layer, "the gateway did not become ready with it");
+        }
+        Some(self.start_again())
+    }
+
     fn set_guard(self: &Arc<Self>, at: Instant) -> Result<()> {
         *lock(&self.guard) = Some(at);
         let layers = self.clone();
         let guard = move || {
             while *lock(&layers.guard) == Some(at) {
-                if Instant::now() >= at {
-                    if layers.deadline().is_some() {
-                        layers.abandon(Cause::Layer, "the gateway did not become ready with it");
-                    }
-                    error!("orders: {}", layers.start_again());
+                if let Some(why) = layers.enforce_guard() {
+                    error!("orders: {why}");
                     std::process::exit(1);
                 }
                 std::thread::sleep(GUARD_INTERVAL);
             }
         };
-        let thread = spawn_thread("weir-trial", 256 << 10, Box::new(guard));
-        thread.map(drop).map_err(|error| format!("cannot start a thread: {error}"))
+        let spawned = self.process.spawn_guard(Box::new(guard));
+        spawned.map_err(|error| format!("cannot start a thread: {error}"))
     }
 
     fn store(&self, stored: Stored) -> Result<()> {
@@ -332,10 +349,10 @@ impl Layers {
         let state = &mut *lock(&self.state);
         let Stored { kept, trial, .. } = &state.stored;
         let loaded = match (trial, &state.start_error) {
-            (Some(trial), _) => return state.sources.load_with(&trial.layer.text),
+            (Some(trial), _) => return lock(&self.sources).load_with(&trial.layer.text),
             _ if kept.text.is_empty() => return Ok(own),
             (None, Some(why)) => Err(why.clone()),
-            (None, None) => state.sources.load_with(&kept.text),
+            (None, None) => lock(&self.sources).load_with(&kept.text),
         };
         state.suspended = loaded.as_ref().err().map(|why| unused(kept, why));
         if let Some(message) = &state.suspended {

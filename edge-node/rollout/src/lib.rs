@@ -3,7 +3,7 @@
 //! | module | purpose |
 //! |---|---|
 //! | `signature`, `order`, `outcome` | the records at the centre, which are untrusted input |
-//! | `layers`, `restart` | the settings that a gateway starts with, and the way back from a trial |
+//! | `layers`, `process` | the settings that a gateway starts with, and the way back from a trial |
 //! | `updater` | the files that a gateway shares with its card's updater |
 //! | `agent` | the thread of a gateway that takes orders |
 //! | `operator` | signs orders, sends them in waves, and follows them |
@@ -17,7 +17,7 @@ mod layers;
 pub mod operator;
 mod order;
 mod outcome;
-mod restart;
+mod process;
 mod signature;
 #[cfg(test)]
 mod tests;

@@ -12,12 +12,14 @@
 //! `RUN` is `$GATEWAY_RUN`, or else `/run/gateway`.
 
 use crate::order::Release;
+use crate::process::Process;
 use crate::{Result, file};
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 pub struct Updater {
     run: PathBuf,
+    uplink: PathBuf,
     directory: PathBuf,
 }
 
@@ -36,9 +38,11 @@ pub enum Progress {
 }
 
 impl Updater {
-    pub fn new(data: &Path) -> Updater {
-        let run = env::var_os("GATEWAY_RUN").map_or("/run/gateway".into(), PathBuf::from);
-        Updater { run, directory: data.join("update") }
+    pub fn new(data: &Path, process: &dyn Process) -> Updater {
+        let run = process.variable("GATEWAY_RUN").unwrap_or("/run/gateway".into()).into();
+        let directories = process.variable("RUNTIME_DIRECTORY").unwrap_or("/run/weir".into());
+        let uplink = env::split_paths(&directories).next().unwrap_or_default().join("uplink");
+        Updater { run, uplink, directory: data.join("update") }
     }
 
     pub fn is_trying(&self) -> bool {
@@ -56,13 +60,11 @@ impl Updater {
 
     /// Returns whether the updater can read the state now.
     pub fn set_uplink(&self, state: &str, why: &str) -> bool {
-        let directories = env::var_os("RUNTIME_DIRECTORY").unwrap_or("/run/weir".into());
-        let path = env::split_paths(&directories).next().unwrap_or_default().join("uplink");
         let text = format!("state={state}\nwhy={}\n", why.replace(char::is_control, " "));
-        if fs::read_to_string(&path).is_ok_and(|written| written == text) {
+        if fs::read_to_string(&self.uplink).is_ok_and(|written| written == text) {
             return true;
         }
-        let written = file::write(&path, text.as_bytes());
+        let written = file::write(&self.uplink, text.as_bytes());
         written
             .inspect_err(|why| log::warn!("orders: {why}. The update cannot be confirmed"))
             .is_ok()

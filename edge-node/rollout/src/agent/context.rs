@@ -1,23 +1,25 @@
 //! The agent's access to its gateway and to the centre.
 
+use super::inbox::explain;
+use super::proof::main_route;
+use super::step::{Event, Request};
 use crate::Result;
-use crate::layers::Layers;
-use crate::updater::Updater;
-use std::cell::Cell;
-use std::ops::Deref;
+use crate::layers::{Layers, policy};
+use crate::order::partition;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
-use weir_client::{Bootstrap, Client, LocalNode, Meter};
+use std::time::Duration;
+use weir_client::reserved::{FLEET_ORDERS, FLEET_RESULTS};
+use weir_client::{
+    Acks, Client, CommittedOffset, FetchFrom, FetchLimits, LATEST, LocalNode, Meter, RecordCursor,
+};
 use weir_config::Config;
 use weir_mirror::Route;
-use weir_mirror::fleet::orders::Policy;
-use weir_mirror::fleet::{self, budget_left};
-use weir_net::Backoff;
+use weir_mirror::fleet;
+use weir_mirror::fleet::orders::{Policy, group};
 use weir_net::runtime::{LocalBoxed, within};
 use weir_sql::Queries;
 
-/// The longest wait for the site's own storage.
-const SITE_TIMEOUT: Duration = Duration::from_secs(5);
+const PROBE_WITHIN: Duration = Duration::from_secs(45);
 
 /// The running gateway, which lives in the crate above this one.
 pub trait Host: Send + Sync {
@@ -36,18 +38,10 @@ pub trait Host: Send + Sync {
     fn diagnostics(&self) -> LocalBoxed<'_, serde_json::Value>;
 }
 
-pub struct Gateway {
-    host: Arc<dyn Host>,
-    layers: Arc<Layers>,
-    updater: Updater,
-    local: Client,
-    news: Cell<u64>,
-}
-
-/// A gateway that takes orders, with its configuration at the start of a round.
+/// A gateway that takes orders, with the configuration that the machine has last seen.
 pub struct Context<'a> {
-    gateway: &'a Gateway,
-    pub config: &'a Config,
+    pub host: &'a dyn Host,
+    pub layers: &'a Layers,
     pub site: &'a fleet::Settings,
     pub policy: &'a Policy,
     pub route: &'a Route,
@@ -61,93 +55,51 @@ pub struct Visit {
     account: Option<Meter>,
 }
 
-/// Spaces out the attempts at something that costs traffic.
-#[derive(Default)]
-pub struct Retry {
-    failures: u32,
-    last: Option<(Instant, String)>,
-}
-
-impl Gateway {
-    pub fn new(host: Arc<dyn Host>, layers: Arc<Layers>) -> Gateway {
-        let settings = weir_client::Settings::new(Bootstrap::Local(host.port()), "weir-fleet");
-        Gateway {
-            local: Client::new(weir_client::Settings { retry_for: SITE_TIMEOUT / 2, ..settings }),
-            updater: Updater::new(&host.config().node.data),
-            news: Cell::new(host.fleet().delivered_news()),
-            host,
-            layers,
-        }
-    }
-
-    pub fn host(&self) -> &Arc<dyn Host> {
-        &self.host
-    }
-
-    pub fn layers(&self) -> &Arc<Layers> {
-        &self.layers
-    }
-
-    pub fn updater(&self) -> &Updater {
-        &self.updater
-    }
-
-    /// A client of the gateway's own site.
-    pub fn local(&self) -> &Client {
-        &self.local
-    }
-
-    pub fn node(&self) -> i32 {
-        self.host.port().node().0
-    }
-
-    pub fn news(&self) -> u64 {
-        self.news.get()
-    }
-
-    /// Makes a report due after this round. Returns a number for [`Gateway::has_reported`].
-    pub fn request_report(&self) -> u64 {
-        self.news.set(self.news.get() + 1);
-        self.news.get()
-    }
-
-    pub fn has_reported(&self, news: u64) -> bool {
-        self.host.fleet().delivered_news() >= news
-    }
-
-    pub fn visit(&self, route: &Route) -> Visit {
-        let (meter, account) = (Meter::new(0), self.host.mirrors().meter(&route.name));
-        Visit { client: fleet::connect(route, meter.clone()), meter, account }
-    }
-}
-
 impl<'a> Context<'a> {
-    pub fn new(gateway: &'a Gateway, config: &'a Config) -> Option<Context<'a>> {
-        let (site, route) = config.reporting()?;
-        Some(Context { gateway, config, site, policy: site.orders.as_ref()?, route })
-    }
-
-    /// `u64::MAX` without a budget.
-    pub fn budget_left(&self) -> u64 {
-        budget_left(self.route, &self.host.mirrors().snapshot())
-    }
-}
-
-impl Deref for Context<'_> {
-    type Target = Gateway;
-
-    fn deref(&self) -> &Gateway {
-        self.gateway
+    pub fn new(host: &'a dyn Host, layers: &'a Layers, config: &'a Config) -> Context<'a> {
+        let found = config.reporting().zip(policy(config));
+        let ((site, route), policy) = found.expect("the machine has checked that");
+        Context { host, layers, site, policy, route }
     }
 }
 
 impl Visit {
+    pub fn new(host: &dyn Host, route: &Route) -> Visit {
+        let meter = Meter::new(0);
+        let account = host.mirrors().meter(&route.name);
+        Visit { client: fleet::connect(route, meter.clone()), meter, account }
+    }
+
     pub fn client(&self) -> &Client {
         &self.client
     }
 
     pub fn bytes(&self) -> u64 {
         self.meter.bytes()
+    }
+
+    pub async fn request(&self, context: &Context<'_>, request: Request) -> Event {
+        let group = group(&context.site.name);
+        let topic = FLEET_ORDERS.to_string();
+        let partition = partition(&context.site.name);
+        let event = match request {
+            Request::ReadNote => {
+                let notes = self.client.committed(&group, Some(&[(topic, partition)]), false).await;
+                notes.map(|all| Event::Noted(all.first().and_then(|it| it.metadata.parse().ok())))
+            }
+            Request::WriteNote(serial, offset) => {
+                let metadata = serial.to_string();
+                let note = CommittedOffset { topic, partition, offset, leader_epoch: -1, metadata };
+                self.client.commit(&group, &[note]).await.map(|()| Event::Done)
+            }
+            Request::Send(outcome) => {
+                let key = context.host.fleet().key().expect("the machine has waited for the key");
+                let batch = outcome.sign(&key).build(None).into();
+                let sent = self.client.produce(FLEET_RESULTS, 0, batch, Acks::All).await;
+                sent.map(|_| Event::Sent(outcome))
+            }
+        };
+        event.unwrap_or_else(|error| Event::Refused(explain(&error)))
     }
 }
 
@@ -157,26 +109,24 @@ impl Drop for Visit {
     }
 }
 
-impl Retry {
-    /// Fails with the last error until the next attempt is due.
-    pub fn admit(&self, pause_max: Duration) -> Result<()> {
-        let pause = Backoff::new(Duration::from_millis(250), pause_max).delay_after(self.failures);
-        match &self.last {
-            Some((at, why)) if at.elapsed() < pause => Err(why.clone()),
-            _ => Ok(()),
-        }
-    }
-
-    pub fn note<T>(&mut self, result: Result<T>) -> Result<T> {
-        self.last = result.as_ref().err().map(|why| (Instant::now(), why.clone()));
-        self.failures = if result.is_ok() { 0 } else { self.failures.saturating_add(1) };
-        result
-    }
-}
-
-/// Limits the time of a request to the gateway's own site.
-pub async fn at_site<T, E: ToString>(request: impl Future<Output = Result<T, E>>) -> Result<T> {
-    let result = within(SITE_TIMEOUT, Box::pin(request)).await;
-    let result = result.map_or(Err("timed out".into()), |it| it.map_err(|it| it.to_string()));
-    result.map_err(|why| format!("the site's storage is unavailable: {why}"))
+/// Opens a new connection with a configuration, which need not be in use.
+pub async fn probe(host: &dyn Host, config: &Config) -> Result<()> {
+    let Some(route) = main_route(config) else { return Ok(()) };
+    let visit = Visit::new(host, route);
+    let request = async {
+        let Some((site, _)) = config.reporting().filter(|(site, _)| site.orders.is_some()) else {
+            return visit.client().cluster(Some(&[])).await.map(drop);
+        };
+        // Unlike the other requests, this one is not retried, so its error is not a mere timeout.
+        visit.client().topic(FLEET_ORDERS).await?;
+        let partition = partition(&site.name);
+        let end = visit.client().offset_at(FLEET_ORDERS, partition, LATEST).await?;
+        let from = FetchFrom::new(FLEET_ORDERS, partition, end);
+        RecordCursor::fetch_with_retries(visit.client(), from, FetchLimits::immediate(1))
+            .await
+            .map(drop)
+    };
+    let limit = policy(config).map_or(PROBE_WITHIN, |it| PROBE_WITHIN.min(it.confirm_within / 2));
+    let result = within(limit, Box::pin(request)).await.ok_or("the centre does not respond")?;
+    result.map_err(|error| explain(&error))
 }

@@ -4,17 +4,20 @@
 //! replaced card, which has forgotten the command, finds it there. Kafka keeps the note for a week,
 //! and no command is valid for longer.
 
-use super::context::{Context, Retry};
-use super::inbox::explain;
 use super::ledger::Queued;
-use super::store::Store;
+use super::site::SiteState;
+use super::step::{Action, Event, Flow, Input, Request, Retry, perform};
 use crate::Result;
-use crate::order::{Command, partition};
+use crate::order::Command;
 use crate::outcome::{Outcome, Reply};
-use weir_client::reserved::{FLEET_ORDERS, FLEET_RESULTS};
-use weir_client::{Acks, CommittedOffset};
-use weir_mirror::fleet::orders::group;
+use std::ops::ControlFlow::Continue;
 
+/// | state of the oldest command | event | actions | next |
+/// |---|---|---|---|
+/// | queued | the centre has no note of it | write the note, save | assigned |
+/// | queued | it has expired, or another run has noted it | send a failure | sent |
+/// | assigned | each gateway has replied, or cannot | send the replies | sent |
+/// | sent | | save | removed |
 #[derive(Default)]
 pub struct Dispatch {
     retry: Retry,
@@ -24,79 +27,73 @@ pub struct Dispatch {
 }
 
 impl Dispatch {
-    pub async fn step(&mut self, context: &Context<'_>, store: &mut Store) -> Result<()> {
-        let Some(queued) = store.ledger().commands.first().cloned() else { return Ok(()) };
-        // A report yields the site's key and the centre's time.
-        let known = context.host().fleet().key().zip(context.local().true_time().now_ms());
-        let Some((key, now_ms)) = known else {
-            if !std::mem::replace(&mut self.has_requested_report, true) {
-                context.request_report();
+    pub fn step(&mut self, input: &Input) -> Flow<Result<()>> {
+        let site = input.site;
+        match &input.event {
+            Event::Refused(why) => return Continue(self.retry.note(input.now, Err(why.clone()))),
+            Event::Done => return Continue(self.retry.note(input.now, Ok(()))),
+            Event::Sent(Outcome { serial, command, replies, .. }) => {
+                for Reply { gateway, message, .. } in replies {
+                    log::info!(
+                        "orders: order {serial}, {command}, on gateway {gateway}: {message}"
+                    );
+                }
+                return perform([site.changed(|it| it.commands.retain(|it| it.serial != *serial))]);
             }
-            return Err("a command waits until a report tells the centre's time".into());
+            _ => {}
+        }
+        let Some((queued, (fleet, _))) = site.ledger.commands.first().zip(input.config.reporting())
+        else {
+            return Continue(Ok(()));
         };
-        self.retry.admit(context.site.interval)?;
+        // A report yields the site's key and the centre's time.
+        let Some(now_ms) = input.true_ms.filter(|_| input.has_key) else {
+            if !std::mem::replace(&mut self.has_requested_report, true) {
+                input.request_report();
+            }
+            return Continue(Err("a command waits until a report tells the centre's time".into()));
+        };
+        if let Err(why) = self.retry.admit(input.now, fleet.interval) {
+            return Continue(Err(why));
+        }
+        let serial = queued.serial;
         let is_expired = now_ms > queued.expires_ms;
-        let failed = |why: &str| Some(vec![Reply::new(context.node(), Err(why.into()))]);
-        let replies = if !queued.gateways.is_empty() {
-            collect(store, &queued, is_expired)
-        } else if is_expired {
-            failed("it expired before the site could run it")
-        } else {
-            let is_new = self.note(context, queued.serial, store.ledger().position.offset).await;
-            if self.retry.note(is_new.map_err(|error| explain(&error)))? {
+        let failed = |why: &str| Some(vec![Reply::new(site.node, Err(why.into()))]);
+        let replies = match input.event {
+            _ if !queued.gateways.is_empty() => collect(site, queued, is_expired),
+            _ if is_expired => failed("it expired before the site could run it"),
+            Event::Noted(noted) if noted >= Some(serial) && self.noting != serial => {
+                failed("the site took it before a power cut or a restore, and does not repeat it")
+            }
+            Event::Noted(_) => {
+                self.noting = serial;
                 let gateways = match queued.command {
                     Command::Restart | Command::Acknowledge { .. } | Command::Diagnostics => {
-                        store.present()
+                        site.present.clone()
                     }
-                    _ => vec![context.node()],
+                    _ => vec![site.node],
                 };
-                return store.update(|ledger| ledger.commands[0].gateways = gateways).await;
+                let assign = site.changed(|it| it.commands[0].gateways = gateways);
+                let note = Request::WriteNote(serial, site.ledger.position.offset);
+                return perform([Action::Centre(note), assign]);
             }
-            failed("the site took it before a power cut or a restore, and does not repeat it")
+            _ => return perform([Action::Centre(Request::ReadNote)]),
         };
-        let Some(replies) = replies else { return Ok(()) };
-        let (site, serial, command) =
-            (context.site.name.clone(), queued.serial, queued.command.name());
-        let outcome = Outcome { site, serial, command: command.into(), replies };
-        let (visit, batch) = (context.visit(context.route), outcome.sign(&key).build(None));
-        let sent = visit.client().produce(FLEET_RESULTS, 0, batch.into(), Acks::All).await;
-        self.retry.note(sent.map_err(|error| explain(&error)))?;
-        for Reply { gateway, message, .. } in &outcome.replies {
-            log::info!("orders: order {serial}, {command}, on gateway {gateway}: {message}");
-        }
-        store.update(|ledger| _ = ledger.commands.remove(0)).await
-    }
-
-    /// Returns false if the centre has a note of the command already.
-    async fn note(
-        &mut self,
-        context: &Context<'_>,
-        serial: u64,
-        offset: i64,
-    ) -> weir_client::Result<bool> {
-        let (visit, group) = (context.visit(context.route), group(&context.site.name));
-        let (topic, partition) = (FLEET_ORDERS.to_string(), partition(&context.site.name));
-        let notes =
-            visit.client().committed(&group, Some(&[(topic.clone(), partition)]), false).await?;
-        if self.noting != serial && notes.iter().any(|it| it.metadata.parse().ok() >= Some(serial))
-        {
-            return Ok(false);
-        }
-        self.noting = serial;
-        let metadata = serial.to_string();
-        let note = CommittedOffset { topic, partition, offset, leader_epoch: -1, metadata };
-        visit.client().commit(&group, &[note]).await.map(|()| true)
+        let Some(replies) = replies else { return Continue(Ok(())) };
+        let command = queued.command.name().into();
+        let outcome = Outcome { site: fleet.name.clone(), serial, command, replies };
+        perform([Action::Centre(Request::Send(outcome))])
     }
 }
 
 /// Returns `None` while a gateway may still reply.
-fn collect(store: &Store, queued: &Queued, is_expired: bool) -> Option<Vec<Reply>> {
+fn collect(site: &SiteState, queued: &Queued, is_expired: bool) -> Option<Vec<Reply>> {
     let reply = |node: &i32| {
-        let member = store.members().get(node);
+        let member = site.members.get(node);
         let started = member.filter(|it| it.command == queued.serial);
         let why = match started {
             Some(member) if member.reply.is_some() => return member.reply.clone(),
-            _ if !store.present().contains(node) => "the gateway is offline",
+            _ if !site.present.contains(node) => "the gateway is offline",
             None if member.is_none() => "the gateway takes no orders",
             None if is_expired => "it expired before the gateway could run it",
             _ => return None,

@@ -7,7 +7,7 @@
 //! A metered site waits after a look that has found nothing, until its allowance has paid for it.
 
 use super::context::{Context, Visit};
-use super::ledger::{Ledger, Position};
+use super::ledger::{OrderLedger, Position};
 use crate::layers::Layer;
 use crate::order::{self, Order, partition};
 use crate::signature::Keys;
@@ -17,6 +17,7 @@ use weir_client::reserved::{FLEET_ORDERS, FLEET_STATUS};
 use weir_client::{Broker, Error, FetchFrom, LATEST, OwnedRecord};
 use weir_mirror::LinkKind;
 use weir_mirror::fleet::State;
+use weir_net::runtime::now;
 use weir_protocol::error::ErrorCode;
 use weir_protocol::wire::list_offsets::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
@@ -61,22 +62,27 @@ impl Inbox {
     }
 
     /// Returns the new ledger, if a look was due and may have found something.
-    pub async fn look(&mut self, context: &Context<'_>, ledger: &Ledger) -> Option<Ledger> {
-        let state = context.host().fleet().state();
+    pub async fn look(
+        &mut self,
+        context: &Context<'_>,
+        ledger: &OrderLedger,
+    ) -> Option<OrderLedger> {
+        let state = context.host.fleet().state();
         // The first report opens the connection, and tells the time.
         if matches!(state, State::Starting | State::Standby)
-            || self.last.is_some_and(|(at, bytes)| at.elapsed() < pause(context, state, bytes))
+            || self.last.is_some_and(|(at, bytes)| now() - at < pause(context, state, bytes))
         {
             return None;
         }
-        self.last = Some((Instant::now(), PEEK_BYTES));
+        self.last = Some((now(), PEEK_BYTES));
         let keys = Keys::read(&context.policy.keys);
         let keys = keys.map_err(|why| self.fault = Some(why)).ok()?;
         if self.is_unchanged(context, &ledger.position).await == Some(true) {
             (self.fruitless, self.failures, self.fault) = (0, 0, None);
             return None;
         }
-        let (visit, mut next) = (context.visit(context.route), ledger.clone());
+        let visit = Visit::new(context.host, context.route);
+        let mut next = ledger.clone();
         let read = read(context, &visit, &keys, &mut next).await;
         let has_order = next.pending() != ledger.pending() || next.commands != ledger.commands;
         if has_order || next.position != ledger.position && state != State::OverBudget {
@@ -86,7 +92,7 @@ impl Inbox {
         }
         let bytes = u32::try_from(visit.bytes()).unwrap_or(u32::MAX);
         let bytes = if self.fruitless > FRUITLESS_MAX { bytes } else { 0 };
-        self.last = Some((Instant::now(), bytes.saturating_add(PEEK_BYTES)));
+        self.last = Some((now(), bytes.saturating_add(PEEK_BYTES)));
         self.failures = if read.is_ok() || state == State::Failing { 0 } else { self.failures + 1 };
         let error = read.err().filter(|it| !is_of_link(it) || self.failures > FAILURES_MAX);
         self.fault = error.map(|error| explain(&error));
@@ -97,7 +103,7 @@ impl Inbox {
     async fn is_unchanged(&mut self, context: &Context<'_>, at: &Position) -> Option<bool> {
         /// Kafka's replica id for a client that may ask a follower.
         const DEBUGGING: i32 = -2;
-        let link = context.host().fleet().open_link();
+        let link = context.host.fleet().open_link();
         let link = link.filter(|_| at.site == context.site.name && !at.is_behind)?;
         self.peeks = (self.peeks + 1) % PEEKS_PER_CHECK;
         if self.peeks == 1 && link.topic_id(FLEET_ORDERS).await.ok()? != at.topic {
@@ -131,7 +137,8 @@ fn is_of_link(error: &Error) -> bool {
 }
 
 fn pause(context: &Context, state: State, bytes: u32) -> Duration {
-    let (route, interval) = (context.route, context.site.interval);
+    let route = context.route;
+    let interval = context.site.interval;
     let has_budget = route.bytes_per_month > 0 || route.uplink.bytes_per_month > 0;
     let allowance = match state {
         State::OverBudget => ALLOWANCE_OVER_BUDGET_BYTES,
@@ -146,9 +153,10 @@ async fn read(
     context: &Context<'_>,
     visit: &Visit,
     keys: &Keys,
-    ledger: &mut Ledger,
+    ledger: &mut OrderLedger,
 ) -> Result<(), Error> {
-    let (site, topic) = (context.site.name.clone(), visit.client().topic(FLEET_ORDERS).await?.id);
+    let site = context.site.name.clone();
+    let topic = visit.client().topic(FLEET_ORDERS).await?.id;
     let mut from = FetchFrom::new(FLEET_ORDERS, partition(&site), 0);
     if (&site, topic) == (&ledger.position.site, ledger.position.topic) {
         from.offset = ledger.position.offset;
@@ -172,8 +180,9 @@ async fn read(
         let start = from.offset;
         let read = topic::read(visit.client(), &mut from, &mut visit_record).await;
         if read.is_ok() || from.offset != start {
-            let (site, is_behind) = (site.clone(), read != Ok(true));
-            ledger.position = Position { site, topic, offset: from.offset, is_behind };
+            let is_behind = read != Ok(true);
+            ledger.position =
+                Position { site: site.clone(), topic, offset: from.offset, is_behind };
         }
         if read? {
             break;
@@ -182,10 +191,15 @@ async fn read(
     Ok(())
 }
 
-fn take(context: &Context, record: &OwnedRecord, keys: &Keys, ledger: &mut Ledger) -> Result<()> {
+fn take(
+    context: &Context,
+    record: &OwnedRecord,
+    keys: &Keys,
+    ledger: &mut OrderLedger,
+) -> Result<()> {
     let Some(order) = Order::accept(record, context.site, keys)? else { return Ok(()) };
     let forgotten_ms = order.expires_ms.saturating_add(FORGOTTEN_AFTER_MS);
-    if order.command.is_some() && context.local().true_time().now_ms() > Some(forgotten_ms) {
+    if order.command.is_some() && context.host.port().true_time().now_ms() > Some(forgotten_ms) {
         log::info!("orders: ignoring order {}, which expired long ago", order.serial);
         return Ok(());
     }
@@ -204,5 +218,5 @@ fn permit(context: &Context, order: &Order) -> Result<()> {
     }
     change.queries.as_deref().map(order::declarations).transpose()?;
     let layer = change.config.clone().map(|text| Layer { serial: *serial, text });
-    layer.iter().try_for_each(|layer| context.layers().check(layer).map(drop))
+    layer.iter().try_for_each(|layer| context.layers.check(layer).map(drop))
 }

@@ -1,99 +1,65 @@
-//! The work that the first gateway does for its whole site.
+//! Decides, on the first gateway, whether the site keeps an order.
 
-use super::context::Context;
-use super::dispatch::Dispatch;
-use super::inbox::Inbox;
 use super::queries::Queries;
-use super::store::{Lane, Store};
-use crate::Result;
+use super::site::{Lane, SiteState};
+use super::step::{Flow, Input, perform};
+use std::ops::ControlFlow::Continue;
 use weir_mirror::fleet::orders::{Attempt, Orders, Stage};
 use weir_protocol::small::OrderBy;
 
-#[derive(Default)]
-pub struct Lead {
-    inbox: Inbox,
-    queries: Queries,
-    dispatch: Dispatch,
-}
-
-impl Lead {
-    pub async fn step(&mut self, context: &Context<'_>, store: &mut Store) -> Result<()> {
-        // Settings on trial may lead nowhere, or to another cluster.
-        if context.layers().deadline().is_some() {
-            return Ok(());
-        }
-        let kept = context.layers().stored().kept;
-        if store.ledger().predates(&kept) {
-            store.update(|ledger| ledger.adopt(kept)).await?;
-        }
-        charge_downloads(context, store).await?;
-        // An order that is stuck must not keep the next one from being read.
-        let advanced = self.advance(context, store).await;
-        if let Some(ledger) = self.inbox.look(context, store.ledger()).await {
-            store.save(ledger).await?;
-        }
-        advanced.and(self.dispatch.step(context, store).await)
+/// Makes at most one change to the ledger.
+///
+/// | part of the order | event | next |
+/// |---|---|---|
+/// | release | all gateways have kept it | settings |
+/// | settings | all gateways that are present have kept them | queries |
+/// | queries | they have passed their own trial | kept |
+/// | any | one gateway has failed | failed |
+pub fn advance(input: &Input, queries: &mut Queries) -> Flow {
+    let site = input.site;
+    let kept = &input.layers.stored.kept;
+    if site.ledger.predates(kept) {
+        return perform([site.changed(|it| it.adopt(kept.clone()))]);
     }
-
-    pub fn faults(&self) -> Vec<String> {
-        Vec::from_iter(self.inbox.fault().map(|why| format!("cannot read orders: {why}")))
+    if let Some((serial, _)) = site.ledger.next_release() {
+        let Attempt { state, why, .. } = site.progress(Lane::Release, serial);
+        match state {
+            Stage::Kept => return perform([site.changed(|it| it.keep_release(serial))]),
+            Stage::Failed => return perform([site.changed(|it| it.fail(serial, &why))]),
+            _ => {}
+        }
     }
-
-    async fn advance(&mut self, context: &Context<'_>, store: &mut Store) -> Result<()> {
-        if let Some((serial, _)) = store.ledger().next_release() {
-            let Attempt { state, why, .. } = store.progress(Lane::Release, serial);
-            match state {
-                Stage::Kept => store.update(|ledger| ledger.keep_release(serial)).await?,
-                Stage::Failed => store.update(|ledger| ledger.fail(serial, &why)).await?,
-                _ => {}
+    let Some((serial, change)) = site.ledger.next_change() else { return Continue(()) };
+    if site.ledger.query_trial.is_none() {
+        match change.config.as_ref().map(|_| site.progress(Lane::Settings, serial)) {
+            Some(Attempt { state: Stage::Failed, why, .. }) => {
+                return perform([site.changed(|it| it.fail(serial, &why))]);
             }
+            _ if site.ledger.position.is_behind => return Continue(()),
+            Some(Attempt { state: Stage::Kept, .. }) | None => {}
+            Some(_) => return Continue(()),
         }
-        let Some((serial, change)) = store.ledger().next_change() else { return Ok(()) };
-        if store.ledger().query_trial.is_none() {
-            match change.config.as_ref().map(|_| store.progress(Lane::Settings, serial)) {
-                Some(Attempt { state: Stage::Failed, why, .. }) => {
-                    return store.update(|ledger| ledger.fail(serial, &why)).await;
-                }
-                _ if store.ledger().position.is_behind => return Ok(()),
-                Some(Attempt { state: Stage::Kept, .. }) | None => {}
-                Some(_) => return Ok(()),
-            }
-        }
-        match change.queries.clone() {
-            Some(script) => self.queries.step(context, store, serial, &script).await,
-            None => store.update(|ledger| ledger.keep_change(serial, None)).await,
-        }
+    }
+    match &change.queries {
+        Some(script) => queries.step(input, serial, script),
+        None => perform([site.changed(|it| it.keep_change(serial, None))]),
     }
 }
 
 /// Describes the site's orders for its reports.
-pub fn describe(store: &Store) -> Orders {
-    if !store.is_loaded() {
+pub fn describe(site: &SiteState) -> Orders {
+    if !site.is_loaded {
         return Orders { unknown: true, ..Orders::default() };
     }
-    let mut orders = store.ledger().summary();
-    for (&serial, change) in store.ledger().pending() {
+    let mut orders = site.ledger.summary();
+    for (&serial, change) in site.ledger.pending() {
         let lane = change.config.as_ref().and(Some(Lane::Settings));
         let lane = change.release.as_ref().and(Some(Lane::Release)).or(lane);
         // Only the ledger says that an order has ended.
-        let progress = lane.map(|lane| store.progress(lane, serial));
+        let progress = lane.map(|lane| site.progress(lane, serial));
         let progress = progress.filter(|it| !matches!(it.state, Stage::Kept | Stage::Failed));
         orders.tried.push(progress.unwrap_or_else(|| Attempt::new(serial, Stage::Trying, "")));
     }
     orders.tried.order_by_key(|attempt| attempt.serial);
     orders
-}
-
-/// Adds the other gateways' downloads to the month's traffic, which only this gateway counts.
-async fn charge_downloads(context: &Context<'_>, store: &mut Store) -> Result<()> {
-    let Some(meter) = context.host().mirrors().meter(&context.route.name) else { return Ok(()) };
-    let owing = store.members().iter().find_map(|(node, member)| {
-        let charged = store.ledger().charged.get(node).copied().unwrap_or(0);
-        (member.downloaded_bytes > charged).then_some((*node, charged..member.downloaded_bytes))
-    });
-    if let Some((node, bytes)) = owing {
-        store.update(|ledger| _ = ledger.charged.insert(node, bytes.end)).await?;
-        meter.add(bytes.end - bytes.start);
-    }
-    Ok(())
 }

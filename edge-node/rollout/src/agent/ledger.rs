@@ -21,7 +21,7 @@ const TEXTS: [fn(&mut Change) -> &mut Option<String>; 2] =
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Ledger {
+pub struct OrderLedger {
     pub position: Position,
     /// The highest serial so far of each kind of order. Kinds are counted apart, because a command
     /// may overtake a change that waits for its wave.
@@ -75,7 +75,7 @@ pub struct Queued {
     pub gateways: Vec<i32>,
 }
 
-impl Ledger {
+impl OrderLedger {
     /// Takes a genuine order, unless it is a replay. `refusal` makes a change fail at once.
     pub fn accept(&mut self, order: Order, refusal: Option<String>) -> Result<()> {
         let Order { serial, mut change, command, expires_ms, .. } = order;
@@ -125,7 +125,7 @@ impl Ledger {
         layer.serial > self.newest("config").max(self.config.serial)
     }
 
-    /// Takes a layer that [`Ledger::predates`].
+    /// Takes a layer that [`OrderLedger::predates`].
     pub fn adopt(&mut self, layer: Layer) {
         self.config = layer;
         self.pending.values_mut().chain(self.shelved.values_mut()).for_each(|it| it.config = None);

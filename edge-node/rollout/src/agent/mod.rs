@@ -4,12 +4,16 @@
 //! failed. Every gateway carries out its own part, and publishes its progress in the [`store`].
 //! Each round starts from what is stored, so any gateway can continue after a crash or a failover.
 //!
-//! | module | runs on | purpose |
+//! The [`machine`] decides, without I/O. This module gives it facts and performs its actions.
+//!
+//! | modules | I/O | purpose |
 //! |---|---|---|
-//! | `inbox` | the first gateway | reads and verifies orders, within a small data allowance |
-//! | `lead`, `queries`, `dispatch` | the first gateway | the site's part of an order |
-//! | `settings`, `release`, `download`, `commands` | each gateway | its own part of an order |
-//! | `proof` | each gateway | finds out whether the centre is reached |
+//! | `machine`, `step` | no | the order of a round; events and actions |
+//! | `site`, `ledger` | no | the state that a site shares |
+//! | `settings`, `release`, `commands`, `proof` | no | each gateway's part of an order |
+//! | `lead`, `queries`, `dispatch` | no | the site's part, on the first gateway |
+//! | `store`, `run` | yes | the site's storage; commands and statements |
+//! | `context`, `inbox`, `download` | yes | the centre: probes, orders and releases |
 
 mod commands;
 mod context;
@@ -18,35 +22,39 @@ mod download;
 mod inbox;
 mod lead;
 pub(crate) mod ledger;
+pub(crate) mod machine;
 mod proof;
 mod queries;
 pub(crate) mod release;
+mod run;
 mod settings;
+pub(crate) mod site;
+pub(crate) mod step;
 pub(crate) mod store;
 
 pub use context::Host;
 
-use crate::Result;
-use crate::layers::{Layers, policy};
-use commands::Commands;
-use context::{Context, Gateway};
-use lead::Lead;
-use proof::Proof;
-use release::Releases;
-use settings::Settings;
-use smol::LocalExecutor;
+use crate::layers::{Layer, Layers, policy};
+use crate::order::{Command, Release};
+use crate::outcome::Reply;
+use crate::{Result, file};
+use context::{Context, Visit, probe};
+use download::Download;
+use inbox::Inbox;
+use machine::{BUSY_PAUSE, Machine};
+use release::Update;
+use smol::{LocalExecutor, Task};
+use std::cell::OnceCell;
+use std::rc::Rc;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
-use store::{Member, Store};
+use step::{Action, Chunk, Event, Facts};
+use store::Store;
+use weir_config::Config;
 use weir_machine::spawn_thread;
-use weir_mirror::fleet::orders::{Orders, Stage};
-use weir_net::runtime::{lock, sleep};
+use weir_mirror::fleet::orders::Orders;
+use weir_net::runtime::{lock, now, sleep, spawn_local, wall_ms};
 
-/// The pause between two rounds, while there is work and otherwise.
-const BUSY_PAUSE: Duration = Duration::from_millis(250);
-const IDLE_PAUSE: Duration = Duration::from_secs(1);
-/// Errors are reported once they have lasted longer than a failover.
-const STUCK_AFTER: Duration = Duration::from_secs(20);
+const UPDATE_FILE: &str = "update.json";
 
 /// Starts the thread when it is needed. The thread ends by itself.
 #[derive(Default)]
@@ -63,18 +71,19 @@ impl Agent {
         }
         let flag = self.is_running.clone();
         let run = move || {
-            let (gateway, tasks) = (Gateway::new(host, layers), LocalExecutor::new());
-            let mut rounds = Rounds::new(&gateway);
+            let tasks = Rc::new(LocalExecutor::new());
+            let mut performer = Performer::new(host.clone(), layers.clone(), tasks.clone());
+            let mut machine = Machine::default();
             let continues = || {
                 let mut is_running = lock(&flag);
-                *is_running = is_needed(&**gateway.host(), gateway.layers());
+                *is_running = is_needed(&*host, &layers);
                 if !*is_running {
-                    gateway.layers().trials().release_records();
+                    layers.trials().release_records();
                 }
                 *is_running
             };
             while continues() {
-                smol::block_on(tasks.run(Box::pin(rounds.next(&gateway, &tasks))));
+                smol::block_on(tasks.run(Box::pin(performer.round(&mut machine))));
             }
         };
         let thread = spawn_thread("weir-orders", weir_schema::STACK_BYTES, Box::new(run));
@@ -88,121 +97,194 @@ fn is_needed(host: &dyn Host, layers: &Layers) -> bool {
     policy(&config).is_some() && config.node.roles.broker || layers.trials().holds_level()
 }
 
-/// The state that the thread keeps in memory.
-struct Rounds {
+/// Performs the machine's actions.
+pub(crate) struct Performer {
+    host: Arc<dyn Host>,
+    layers: Arc<Layers>,
+    /// As of the last facts.
+    config: Arc<Config>,
     store: Store,
-    lead: Lead,
-    settings: Settings,
-    releases: Releases,
-    commands: Commands,
-    /// Present until this run has told the updater that it has reached the centre.
-    uplink: Option<Proof>,
-    shown: Option<Orders>,
+    update: Update,
+    inbox: Inbox,
+    download: Option<Download>,
+    /// The connection for this round's commands.
+    visit: Option<Visit>,
+    tasks: Rc<LocalExecutor<'static>>,
+    /// The serial of the command that was started last, its task, and its reply.
+    command: Option<(u64, Task<()>, Rc<OnceCell<Reply>>)>,
     faults: Vec<String>,
-    failing_since: Option<Instant>,
 }
 
-impl Rounds {
-    fn new(gateway: &Gateway) -> Rounds {
-        Rounds {
-            store: Store::new(gateway),
-            lead: Lead::default(),
-            settings: Settings::default(),
-            releases: Releases::new(&gateway.host().config().node.data),
-            commands: Commands::default(),
-            uplink: Some(Proof::default()),
-            shown: None,
+impl Performer {
+    pub fn new(
+        host: Arc<dyn Host>,
+        layers: Arc<Layers>,
+        tasks: Rc<LocalExecutor<'static>>,
+    ) -> Self {
+        Performer {
+            config: host.config(),
+            store: Store::new(host.port()),
+            update: file::load(&host.config().node.data.join(UPDATE_FILE)),
+            inbox: Inbox::default(),
+            download: None,
+            visit: None,
+            command: None,
             faults: Vec::new(),
-            failing_since: None,
+            host,
+            layers,
+            tasks,
         }
     }
 
-    async fn next(&mut self, gateway: &Gateway, tasks: &LocalExecutor<'static>) {
-        if !gateway.host().is_serving().await {
+    async fn round(&mut self, machine: &mut Machine) {
+        if !self.host.is_serving().await {
             return sleep(BUSY_PAUSE).await;
         }
-        self.confirm_update(gateway).await;
-        // Going back must work without the site's storage.
-        self.settings.supervise(gateway).await;
-        let config = gateway.host().config();
-        let result = match Context::new(gateway, &config) {
-            Some(context) => self.step(&context, tasks).await,
-            None if policy(&config).is_none() || !config.node.roles.broker => Ok(()),
-            None => Err("the site has no mirror to read orders through".into()),
-        };
-        self.failing_since =
-            self.failing_since.or(Some(Instant::now())).filter(|_| result.is_err());
-        let is_stuck = self.failing_since.is_some_and(|since| since.elapsed() >= STUCK_AFTER);
-        let error = result.inspect_err(|why| log::debug!("orders: {why}")).err();
-        self.show(gateway, error.filter(|_| is_stuck));
-        if !self.releases.take_progress() {
-            let is_busy =
-                self.store.has_changed_recently() || gateway.layers().deadline().is_some();
-            sleep(if is_busy { BUSY_PAUSE } else { IDLE_PAUSE }).await;
-        }
-    }
-
-    async fn step(&mut self, context: &Context<'_>, tasks: &LocalExecutor<'static>) -> Result<()> {
-        self.store.refresh(context.policy).await?;
-        if self.shown.is_none() {
-            self.show(context, None);
-        }
-        let store = &mut self.store;
-        self.commands.step(context, store, tasks).await?;
-        let release = self.releases.step(context, store).await?;
-        let is_updating = self.releases.is_installing() || context.updater().is_trying();
-        let settings = self.settings.step(context, store, is_updating).await?;
-        let is_busy = is_updating || context.layers().deadline().is_some();
-        store.publish(Member { settings: Some(settings), release, is_busy, ..store.own() }).await?;
-        match store.is_first() {
-            true => self.lead.step(context, store).await,
-            false => {
-                self.lead = Lead::default();
-                Ok(())
+        let mut event = Event::Due;
+        loop {
+            let mut actions = machine.step(event, &self.facts(), now()).into_iter();
+            event = Event::Done;
+            while let (Event::Done, Some(action)) = (&event, actions.next()) {
+                event = self.perform(action).await.unwrap_or_else(Event::Failed);
+            }
+            if matches!(event, Event::Due) {
+                return;
             }
         }
     }
 
-    async fn confirm_update(&mut self, gateway: &Gateway) {
-        let (updater, config) = (gateway.updater(), gateway.host().config());
-        if !updater.is_trying() {
-            return gateway.layers().trials().release_level();
+    pub fn facts(&mut self) -> Facts<'_> {
+        self.config = self.host.config();
+        let site = self.store.site();
+        if !site.is_first() {
+            self.inbox = Inbox::default();
         }
-        let Some(proof) = &mut self.uplink else { return };
-        let is_told = match proof.check(gateway, &config, None).await {
-            Ok(()) if config.mirrors.is_empty() => updater.set_uplink("none", ""),
-            Ok(()) => updater.set_uplink("confirmed", ""),
-            Err(why) => {
-                updater.set_uplink("waiting", &why);
-                false
-            }
-        };
-        self.uplink.take_if(|_| is_told);
+        let oldest = site.ledger.commands.first().map(|it| it.serial);
+        self.command.take_if(|(serial, ..)| Some(*serial) != oldest);
+        let updater = self.layers.updater();
+        let fleet = self.host.fleet();
+        Facts {
+            config: self.config.clone(),
+            site,
+            layers: self.layers.state(),
+            holds_level: self.layers.trials().holds_level(),
+            update: &self.update,
+            progress: self.update.request().map(|id| updater.progress(id)),
+            is_trying: updater.is_trying(),
+            installed: updater.installed(),
+            routes: self.host.mirrors().snapshot().routes,
+            delivered_news: fleet.delivered_news(),
+            report_error: self.config.fleet.as_ref().and_then(|it| fleet.snapshot(it).error),
+            has_key: fleet.key().is_some(),
+            true_ms: self.host.port().true_time().now_ms(),
+            wall_ms: wall_ms(),
+            inbox_fault: self.inbox.fault(),
+            reply: self.command.as_ref().and_then(|(.., reply)| reply.get().cloned()),
+        }
     }
 
-    /// Passes the state on to the status and the reports.
-    fn show(&mut self, gateway: &Gateway, error: Option<String>) {
-        let mut orders = lead::describe(&self.store);
-        let stages = |it: &Orders| {
-            let tried: Vec<(u64, Stage)> =
-                it.tried.iter().map(|it| (it.serial, it.state)).collect();
-            (it.config, it.queries, it.release, tried)
-        };
-        if self.shown.as_ref().is_some_and(|shown| stages(shown) != stages(&orders)) {
-            gateway.request_report();
+    /// An error is an [`Event::Failed`].
+    pub async fn perform(&mut self, action: Action) -> Result<Event> {
+        let host = &*self.host;
+        let layers = &self.layers;
+        let context = || Context::new(host, layers, &self.config);
+        let refusable = |done: Result<()>| Ok(done.map_or_else(Event::Refused, |()| Event::Done));
+        match action {
+            Action::Read => {
+                self.store.refresh(context().policy).await?;
+                layers.hold_records(self.store.site().ledger.config().serial);
+            }
+            Action::Survey => self.store.survey().await?,
+            Action::Publish(own) => self.store.publish(own).await?,
+            Action::Save(ledger) => self.store.save(ledger).await?,
+            Action::ListGateways => return self.store.online().await.map(Event::Online),
+            Action::Probe(layer) => return Ok(Event::Probed(self.probe(layer).await)),
+            Action::Resume(route) => _ = host.mirrors().resume(&route),
+            Action::Look => {
+                if let Some(ledger) = self.inbox.look(&context(), &self.store.site().ledger).await {
+                    self.store.save(ledger.into()).await?;
+                }
+                download::charge_standbys(&context(), &mut self.store).await?;
+            }
+            Action::Check(layer) => return refusable(layers.check(&layer).map(drop)),
+            Action::CheckRestart => return refusable(layers.check_restart()),
+            Action::Begin(trial) => return refusable(layers.begin(trial, context().policy)),
+            Action::Arm => return refusable(layers.arm()),
+            Action::Keep(layer) => layers.keep(layer)?,
+            Action::Abandon(cause, why) => layers.abandon(cause, &why),
+            Action::SetBack(setback) => layers.set_back(setback),
+            Action::Apply => return Ok(Event::Applied(host.apply().await)),
+            Action::EndGuard => layers.end_guard(),
+            Action::Restart => layers.restart().await,
+            Action::Download(release) => return self.download(&release).await,
+            Action::SaveUpdate(update) => {
+                file::save(&self.config.node.data.join(UPDATE_FILE), &update)?;
+                self.update = update;
+            }
+            Action::Install(id, release) => layers.updater().request(&id, &release)?,
+            Action::ClearDownload => {
+                self.download = None;
+                layers.updater().clear();
+            }
+            Action::SetUplink(state, why) => {
+                if layers.updater().set_uplink(state, &why) && state != "waiting" {
+                    return Ok(Event::Confirmed);
+                }
+            }
+            Action::ReleaseLevel => layers.trials().release_level(),
+            Action::ListQueries => {
+                let current = host.queries().declarations().await.map_err(|it| it.message)?;
+                return Ok(Event::Queries(current, host.queries().status()));
+            }
+            Action::Execute(all, may_retry) => return run::statements(host, all, may_retry).await,
+            Action::Run(serial, command) => self.start(serial, command),
+            Action::Centre(request) => {
+                let visit = self.visit.get_or_insert_with(|| Visit::new(host, context().route));
+                return Ok(visit.request(&context(), request).await);
+            }
+            Action::Show(orders, faults) => self.show(orders, faults),
+            Action::Pause(pause) => {
+                self.visit = None;
+                sleep(pause).await;
+                return Ok(Event::Due);
+            }
         }
-        (orders.installed, orders.news) = (gateway.updater().installed(), gateway.news());
-        self.shown = Some(orders.clone()).filter(|orders| !orders.unknown);
-        let own = self.store.own().settings.filter(|it| it.state == Stage::Failed);
-        let differs = own.filter(|it| it.serial == self.store.ledger().config().serial);
-        let differs = differs.map(|it| format!("its settings differ from the site's: {}", it.why));
-        let mut faults = self.lead.faults();
-        faults.extend(error.into_iter().chain(differs));
+        Ok(Event::Done)
+    }
+
+    async fn probe(&self, layer: Option<Layer>) -> Result<()> {
+        match (probe(&*self.host, &self.config).await, layer) {
+            (Err(_), Some(layer)) => probe(&*self.host, &self.layers.check(&layer)?).await,
+            (reached, _) => reached,
+        }
+    }
+
+    async fn download(&mut self, release: &Release) -> Result<Event> {
+        let context = Context::new(&*self.host, &self.layers, &self.config);
+        let open = || Download::open(&self.layers.updater().download(), release);
+        let download = match self.download.take().map_or_else(open, Ok) {
+            Ok(download) => self.download.insert(download),
+            Err(why) => return Ok(Event::Downloaded(Err(why))),
+        };
+        let chunk = download.step(&context, release).await;
+        download.charge(&context, &mut self.store, matches!(chunk, Ok(Chunk::Advanced(_)))).await?;
+        Ok(Event::Downloaded(chunk))
+    }
+
+    fn start(&mut self, serial: u64, command: Command) {
+        let running = Box::pin(run::command(self.host.clone(), command));
+        let reply = Rc::new(OnceCell::new());
+        let slot = reply.clone();
+        let task = spawn_local(&self.tasks, async move { _ = slot.set(running.await) });
+        self.command = Some((serial, task, reply));
+    }
+
+    fn show(&mut self, orders: Orders, mut faults: Vec<String>) {
         for fault in faults.iter().filter(|fault| !self.faults.contains(fault)) {
             log::warn!("orders: {fault}");
         }
         self.faults.clone_from(&faults);
-        faults.extend(gateway.layers().suspended());
-        gateway.host().fleet().set_orders(orders, faults);
+        faults.extend(self.layers.state().suspended);
+        self.host.fleet().set_orders(orders, faults);
     }
 }

@@ -4,19 +4,24 @@
 //! place, which keeps their positions and state. Those that the order lacks are dropped only
 //! after the trial, because that cannot be undone.
 
-use super::context::Context;
-use super::ledger::{Ledger, QueryTrial};
+use super::ledger::QueryTrial;
 use super::settings::INTERRUPTIONS_MAX;
-use super::store::Store;
-use crate::{Result, order};
+use super::step::{Action, Event, Flow, Input, perform};
+use crate::order;
+use std::ops::ControlFlow::Continue;
 use std::time::{Duration, Instant};
-use weir_net::auth::User;
-use weir_protocol::auth::Principal;
-use weir_sql::{Declaration, ErrorKind, Options, Piece, Position, QueryState};
+use weir_sql::{Declaration, QueryState};
 
 /// The time that changed queries get to fail on their first records.
 const SOAK: Duration = Duration::from_secs(2);
 
+/// | state | event | actions | next |
+/// |---|---|---|---|
+/// | any, in a new run | | save the way back | started; failing the fourth time |
+/// | started | | execute what differs | applied, or failing |
+/// | applied | a changed query does not run | save the failure | failing |
+/// | applied | they run, and a report has arrived | drop the surplus, save | kept |
+/// | failing | | execute the earlier definitions, save | failed |
 #[derive(Default)]
 pub struct Queries {
     /// The order that this gateway works on, and since when.
@@ -26,113 +31,100 @@ pub struct Queries {
 }
 
 impl Queries {
-    pub async fn step(
-        &mut self,
-        context: &Context<'_>,
-        store: &mut Store,
-        serial: u64,
-        script: &str,
-    ) -> Result<()> {
+    pub fn step(&mut self, input: &Input, serial: u64, script: &str) -> Flow {
+        let site = input.site;
         let wanted = match order::declarations(script) {
             Ok(wanted) => wanted,
-            Err(why) => return store.update(|ledger| ledger.fail(serial, &why)).await,
+            Err(why) => return perform([site.changed(|it| it.fail(serial, &why))]),
         };
-        let current = context.host().queries().declarations().await.map_err(|it| it.message)?;
-        let mut trial = store.ledger().query_trial.clone().unwrap_or_else(|| {
+        let (current, states) = match (&input.event, site.ledger.query_trial.clone()) {
+            (Event::Queries(current, states), _) => (current, states),
+            (Event::Executed(error), Some(trial)) => {
+                return self.executed(input, trial, wanted, error.clone());
+            }
+            _ => return perform([Action::ListQueries]),
+        };
+        let mut trial = site.ledger.query_trial.clone().unwrap_or_else(|| {
+            self.started = None;
             let before = current.iter().filter(|it| find(&wanted, &it.name).is_some());
             QueryTrial { serial, before: before.cloned().collect(), starts: 0, failure: None }
         });
-        if let Some(why) = &trial.failure {
-            let why = match self.run(context, undo(&trial, &wanted, &current)).await? {
-                Some(rest) => format!("{why}. Not everything could be undone: {rest}"),
-                None => why.clone(),
-            };
-            return store.update(|ledger| ledger.fail(serial, &why)).await;
+        if trial.failure.is_some() {
+            return self.execute(input, undo(&trial, &wanted, current));
         }
         if self.started.is_none_or(|(started, _)| started != serial) {
             trial.starts += 1;
             let why = "the gateway kept stopping during the trial of the queries";
             trial.failure = (trial.starts > INTERRUPTIONS_MAX).then(|| why.into());
-            store.update(|ledger| ledger.query_trial = Some(trial)).await?;
-            *self = Queries { started: Some((serial, Instant::now())), applied: None };
-            return Ok(());
+            *self = Queries { started: Some((serial, input.now)), applied: None };
+            return perform([site.changed(|it| it.query_trial = Some(trial))]);
         }
         let Some((applied_at, report)) = self.applied else {
-            let changed = wanted.iter().filter(|it| differs(it, &current));
-            let statements = changed.map(|it| (it.name.clone(), it.statement()));
-            trial.failure = self.run(context, statements.collect()).await?;
-            store.update(|ledger| ledger.query_trial = Some(trial)).await?;
-            self.applied = Some((Instant::now(), context.request_report()));
-            return Ok(());
+            let changed = wanted.iter().filter(|it| differs(it, current));
+            return self
+                .execute(input, changed.map(|it| (it.name.clone(), it.statement())).collect());
         };
-        let mut states = context.host().queries().status();
-        states.retain(|it| find(&wanted, &it.name).is_some_and(|it| differs(it, &trial.before)));
-        let is_starting = states.iter().any(|it| it.state == QueryState::Starting);
-        if applied_at.elapsed() < if is_starting { context.policy.confirm_within } else { SOAK } {
-            return Ok(());
+        let is_changed = |name| find(&wanted, name).is_some_and(|it| differs(it, &trial.before));
+        let mut states = states.iter().filter(|it| is_changed(&it.name));
+        let is_starting = states.clone().any(|it| it.state == QueryState::Starting);
+        if input.now - applied_at < if is_starting { input.policy().confirm_within } else { SOAK } {
+            return Continue(());
         }
         let stuck = [QueryState::Failed, QueryState::Denied, QueryState::Starting];
         // A query's error may quote a record.
-        let stuck = states.iter().find(|it| stuck.contains(&it.state));
-        trial.failure = stuck.map(|it| format!("query {} has the state {}", it.name, it.state));
-        if trial.failure.is_none() && context.has_reported(report) {
-            return self.keep(context, store, serial, wanted).await;
+        if let Some(query) = states.find(|it| stuck.contains(&it.state)) {
+            trial.failure = Some(format!("query {} has the state {}", query.name, query.state));
+            return perform([site.changed(|it| it.query_trial = Some(trial))]);
         }
-        store.update(|ledger| ledger.query_trial = Some(trial)).await
+        match input.delivered_news >= report {
+            true => self.execute(input, surplus(input, &wanted).map(|it| removal(it)).collect()),
+            false => Continue(()),
+        }
     }
 
-    async fn keep(
-        &self,
-        context: &Context<'_>,
-        store: &mut Store,
-        serial: u64,
+    fn execute(&self, input: &Input, statements: Vec<(String, String)>) -> Flow {
+        let time_max = input.policy().confirm_within * 2;
+        let may_retry = self.started.is_none_or(|(_, at)| input.now - at <= time_max);
+        perform([Action::Execute(statements, may_retry)])
+    }
+
+    fn executed(
+        &mut self,
+        input: &Input,
+        mut trial: QueryTrial,
         wanted: Vec<Declaration>,
-    ) -> Result<()> {
-        let mut surplus = store.ledger().names().to_vec();
-        surplus.retain(|name| find(&wanted, name).is_none());
-        let failure = self.run(context, surplus.iter().map(|it| removal(it)).collect()).await?;
-        // The next order tries again to drop them.
-        surplus.retain(|_| failure.is_some());
-        let names = wanted.into_iter().map(|it| it.name).chain(surplus).collect();
-        let keep = |ledger: &mut Ledger| {
-            ledger.keep_change(serial, Some(names));
-            if let Some(why) = failure {
-                ledger.fail(serial, &format!("it is in effect, but cannot drop {why}"));
-            }
-        };
-        store.update(keep).await
-    }
-
-    /// Runs statements, each with its name, in any order that their dependencies allow. Returns the
-    /// first that keeps failing. An error is one of the site, and the caller should try again.
-    async fn run(
-        &self,
-        context: &Context<'_>,
-        mut statements: Vec<(String, String)>,
-    ) -> Result<Option<String>> {
-        let user = User { principal: Principal::Gateway, host: String::new() };
-        let is_late =
-            self.started.is_some_and(|(_, at)| at.elapsed() > context.policy.confirm_within * 2);
-        let may_recover = !is_late && !context.local().safe_mode().is_on();
-        loop {
-            let (count, mut first_error) = (statements.len(), None);
-            for (name, text) in std::mem::take(&mut statements) {
-                let start = Position { line: 1, column: 1 };
-                let piece = Piece { text: &text, start, is_terminated: true };
-                let done = context.host().queries().execute(piece, &user, Options::default()).await;
-                let Err(error) = done else { continue };
-                let why = format!("query {name}: {}", error.message);
-                if error.kind == ErrorKind::Unavailable && may_recover {
-                    return Err(why);
-                }
-                first_error.get_or_insert(why);
-                statements.push((name, text));
-            }
-            if statements.len() == count {
-                return Ok(first_error);
-            }
+        error: Option<String>,
+    ) -> Flow {
+        let serial = trial.serial;
+        if trial.failure.is_none() && self.applied.is_none() && error.is_none() {
+            self.applied = Some((input.now, input.request_report()));
+            return Continue(());
         }
+        perform([input.site.changed(|ledger| match (&trial.failure, error) {
+            (Some(why), None) => ledger.fail(serial, why),
+            (Some(why), Some(rest)) => {
+                ledger.fail(serial, &format!("{why}. Not everything could be undone: {rest}"));
+            }
+            (None, error) if self.applied.is_none() => {
+                trial.failure = error;
+                ledger.query_trial = Some(trial);
+            }
+            (None, error) => {
+                // The next order tries again to drop them.
+                let left = surplus(input, &wanted).filter(|_| error.is_some());
+                let names = wanted.iter().map(|it| &it.name).chain(left).cloned().collect();
+                ledger.keep_change(serial, Some(names));
+                if let Some(why) = error {
+                    ledger.fail(serial, &format!("it is in effect, but cannot drop {why}"));
+                }
+            }
+        })])
     }
+}
+
+/// The names that earlier orders have defined, and this one lacks.
+fn surplus<'a>(input: &'a Input, wanted: &[Declaration]) -> impl Iterator<Item = &'a String> {
+    input.site.ledger.names().iter().filter(|name| find(wanted, name).is_none())
 }
 
 /// The statements that restore the definitions from before a trial. Topics stay.

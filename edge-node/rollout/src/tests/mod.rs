@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
-use crate::agent::ledger::Ledger;
+use crate::agent::ledger::OrderLedger;
 use crate::agent::release::Update;
 use crate::agent::store::Entry;
 use crate::layers::Stored;
@@ -98,7 +98,7 @@ fn no_corrupted_order_is_accepted_or_panics() {
         assert!(accepted.ok().flatten().is_none_or(|order| order == genuine), "seed {seed}");
         // The parsers behind the signature get the same, as if an operator had signed it.
         if let Ok(order) = Order::decode(&mutated(ORDER)) {
-            let _ = Ledger::default().accept(order, None);
+            let _ = OrderLedger::default().accept(order, None);
         }
         let Change { config, queries, .. } = genuine.change.clone();
         let [config, queries, keys] = [config.unwrap(), queries.unwrap(), KEY.into()]
@@ -133,7 +133,7 @@ fn settings(serial: u64) -> Order {
 
 #[test]
 fn a_superseded_order_is_tried_only_if_its_successor_fails() {
-    let mut ledger = Ledger::default();
+    let mut ledger = OrderLedger::default();
     (1..=3).for_each(|serial| ledger.accept(settings(serial), None).unwrap());
     assert_eq!(ledger.wanted_layer().serial, 3);
     ledger.fail(3, "no");
@@ -147,7 +147,7 @@ fn a_superseded_order_is_tried_only_if_its_successor_fails() {
 
 #[test]
 fn a_command_may_overtake_a_wave_and_a_package_does_not_supersede_a_system() {
-    let (mut ledger, package) = (Ledger::default(), Order::decode(ORDER).unwrap());
+    let (mut ledger, package) = (OrderLedger::default(), Order::decode(ORDER).unwrap());
     let command = Order { serial: 9, command: Some(Command::Restart), ..Order::default() };
     let mut system = Order { serial: 6, ..package.clone() };
     system.change.release.as_mut().unwrap().is_package = false;
