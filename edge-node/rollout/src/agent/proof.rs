@@ -72,16 +72,14 @@ impl Proof {
     }
 }
 
-/// Names the mirrors that cannot send now, and the topics that their targets reject. If queries are
-/// pending, the main mirror may be changed to topics that do not exist yet.
+/// Names the mirrors that cannot send now, and the topics that their targets reject.
 pub fn troubles(input: &Input) -> Vec<String> {
-    let has_queries = input.site.ledger.pending().values().any(|it| it.queries.is_some());
     let mut found = Vec::new();
     for route in &input.routes {
         let has_topic =
             route.direction == Direction::Up && (route.lag < 0 || !route.partitions.is_empty());
         let is_main = main_route(&input.config).is_some_and(|main| main.name == route.name);
-        if is_main && (has_queries || !has_topic) {
+        if is_main && !has_topic {
             found.push(NO_TOPIC.into());
         }
         found.extend(route.refused.iter().map(|it| format!("{} {}", route.name, it.topic)));
@@ -111,11 +109,19 @@ fn mirrors_work(input: &Input, main: &Route, excused: Option<&[String]>) -> Resu
     }
     let is_empty = |it: &RouteStatus| it.state == State::Streaming && it.partitions.is_empty();
     match input.routes.iter().any(|it| it.name == main.name && is_empty(it)) {
-        true if !is_excused(&NO_TOPIC.into()) => {
+        true if !is_excused(&NO_TOPIC.into()) && !awaits_query(input, main) => {
             Err(format!("mirror {} no longer selects any topic", main.name))
         }
         _ => Ok(()),
     }
+}
+
+/// Whether a mirror selects a topic that pending queries name, and so may be about to create.
+fn awaits_query(input: &Input, route: &Route) -> bool {
+    let scripts = input.site.ledger.pending().values().filter_map(|it| it.queries.as_deref());
+    let is_separator = |it: char| !it.is_ascii_alphanumeric() && !"._-".contains(it);
+    let mut words = scripts.flat_map(|script| script.split(is_separator));
+    route.filter().is_ok_and(|filter| words.any(|word| filter.matches(word)))
 }
 
 fn has_reported(input: &Input, report: u64) -> Result<()> {
