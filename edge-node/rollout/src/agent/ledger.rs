@@ -184,6 +184,7 @@ impl OrderLedger {
             change.queries.take_if(|_| Some(*serial) < self.queries);
             !change.is_empty()
         });
+        self.unshelve();
     }
 
     pub fn fail(&mut self, serial: u64, why: &str) {
@@ -192,17 +193,7 @@ impl OrderLedger {
         self.shelved.remove(&serial);
         self.query_trial.take_if(|trial| trial.serial == serial);
         self.failed.push(Attempt::new(serial, Stage::Failed, first_chars(why, REASON_BYTES_MAX)));
-        for text in TEXTS {
-            if self.pending.values_mut().all(|it| text(it).is_none())
-                && let Some((serial, change)) = self
-                    .shelved
-                    .iter_mut()
-                    .rev()
-                    .find_map(|(serial, it)| Some((*serial, text(it).take()?)))
-            {
-                *text(self.pending.entry(serial).or_default()) = Some(change);
-            }
-        }
+        self.unshelve();
     }
 
     /// The part of a report that does not depend on the gateways' progress.
@@ -232,6 +223,21 @@ impl OrderLedger {
         self.shelved.retain(|_, change| !change.is_empty());
         while self.shelved.len() > SHELVED_MAX {
             self.shelved.pop_first();
+        }
+    }
+
+    /// Brings back the newest settings and queries that nothing supersedes any more. Settings wait
+    /// while their order's queries are on trial, whose success would keep them untried.
+    fn unshelve(&mut self) {
+        let on_trial = self.query_trial.as_ref().map(|trial| trial.serial);
+        for text in TEXTS {
+            let mut shelved = self.shelved.iter_mut().map(|(serial, it)| (*serial, text(it)));
+            if self.pending.values_mut().all(|it| text(it).is_none())
+                && let Some((serial, newest)) = shelved.rfind(|(_, it)| it.is_some())
+                && Some(serial) != on_trial
+            {
+                *text(self.pending.entry(serial).or_default()) = newest.take();
+            }
         }
     }
 
