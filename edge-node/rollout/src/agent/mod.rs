@@ -153,6 +153,11 @@ impl Performer {
         }
     }
 
+    #[cfg(test)]
+    pub fn site(&self) -> &site::SiteState {
+        self.store.site()
+    }
+
     pub fn facts(&mut self) -> Facts<'_> {
         self.config = self.host.config();
         let site = self.store.site();

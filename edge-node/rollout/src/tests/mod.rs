@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod sim;
+
 use crate::agent::ledger::OrderLedger;
 use crate::agent::release::Update;
 use crate::agent::store::Entry;

@@ -1,0 +1,147 @@
+//! Runs the agents of a site in simulated time, with faults, and checks NeverLockedOut.
+//!
+//! ```text
+//! world    the site, the centre and the faults      board    a card, its boots and its updater
+//! orders   good and harmful orders                  gateway  one run of the process
+//! checker  NeverLockedOut
+//! ```
+//!
+//! The machine, its performer, the layers and their files, the reporter and the nodes are the real
+//! ones. The centre is the simulated one of `weir-client`. Mirrors, queries and the updater are
+//! stand-ins; `tests/fleet/orders` and `board_image` run the real ones.
+//!
+//! `SIM_SEED=` repeats one seed, `SIM_RUNS=` sets how many run, and `SIM_FROM=` the first one.
+//! `SIM_LOG=info` prints the gateways' log.
+
+mod board;
+mod checker;
+mod gateway;
+mod orders;
+mod world;
+
+use gateway::Sabotage;
+use orders::{Harm, Part};
+use weir_protocol::rng::Rng;
+use world::{Fault, PowerCut, Scenario, World};
+
+fn is_long() -> bool {
+    std::env::var_os("WEIR_TESTS_LONG").is_some()
+}
+
+fn one_order(gateways: usize, parts: &[Part]) -> Scenario {
+    Scenario { gateways, orders: vec![(0, parts.into())], ..Scenario::default() }
+}
+
+/// Cuts the power after the first action that changes anything, then after the second, and so on.
+fn cut_after_every_action(gateways: usize, parts: &[Part], is_whole_site: bool) {
+    for actions in 1.. {
+        let cuts = vec![PowerCut { actions, is_whole_site }];
+        let scenario = Scenario { cuts, ..one_order(gateways, parts) };
+        let cuts = World::run(&scenario).unwrap_or_else(|why| panic!("{why}\nin {scenario:?}"));
+        if cuts == 0 {
+            return assert!(actions > 1, "{parts:?} took no action");
+        }
+    }
+}
+
+#[test]
+fn one_gateway_survives_a_power_cut_after_every_action() {
+    for part in Part::ALL {
+        cut_after_every_action(1, &[part], true);
+    }
+    cut_after_every_action(1, &Part::GOOD_CHANGES, true);
+}
+
+#[test]
+fn three_gateways_survive_a_power_cut_after_every_action() {
+    if !is_long() {
+        return cut_after_every_action(3, &[Part::SETTINGS], false);
+    }
+    for is_whole_site in [false, true] {
+        Part::ALL.iter().for_each(|part| cut_after_every_action(3, &[*part], is_whole_site));
+        cut_after_every_action(3, &Part::GOOD_CHANGES, is_whole_site);
+    }
+}
+
+#[test]
+fn no_site_is_locked_out_by_random_orders_and_faults() {
+    let number = |name| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
+    let from = number("SIM_SEED").or(number("SIM_FROM")).unwrap_or(1);
+    let runs = number("SIM_SEED").and(Some(1)).or(number("SIM_RUNS"));
+    let failure = |seed| {
+        let scenario = random(&mut Rng::new(seed));
+        World::run(&scenario).err().map(|why| format!("SIM_SEED={seed}: {why}\nin {scenario:?}"))
+    };
+    let seeds = from..from + runs.unwrap_or(if is_long() { 1_000 } else { 50 });
+    let failures: Vec<String> = seeds.filter_map(failure).take(10).collect();
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+#[test]
+fn settings_that_return_during_the_trial_of_their_queries_are_tried() {
+    let harmful = Part::Settings { harm: Some(Harm::CutsLink), restarts: false };
+    let invalid = Part::Release(Some(Harm::Invalid));
+    let orders = vec![(0, vec![harmful, Part::QUERIES]), (0, vec![harmful, invalid])];
+    World::run(&Scenario { gateways: 1, orders, ..Scenario::default() }).unwrap();
+}
+
+#[test]
+fn pending_queries_do_not_excuse_a_misspelt_topic() {
+    let misspelt = Part::Settings { harm: Some(Harm::SelectsNoTopic), restarts: false };
+    World::run(&one_order(1, &[misspelt, Part::QUERIES])).unwrap();
+}
+
+#[test]
+fn the_checker_finds_each_sabotage() {
+    let settings = |harm| Part::Settings { harm: Some(harm), restarts: true };
+    for (sabotage, part, finding) in [
+        (Sabotage::KeepsUnproven, settings(Harm::CutsLink), "has kept harmful"),
+        (Sabotage::HasNoGuard, settings(Harm::Hangs), "does not serve"),
+        (Sabotage::ConfirmsBlindly, Part::Release(Some(Harm::CutsLink)), "kept"),
+        (Sabotage::SkipsUndo, Part::Queries(Some(Harm::Fails)), "its queries"),
+        (Sabotage::SkipsTurn, Part::Restart, "turn"),
+    ] {
+        let gateways = if sabotage == Sabotage::SkipsTurn { 3 } else { 1 };
+        let scenario = Scenario { sabotage: Some(sabotage), ..one_order(gateways, &[part]) };
+        let why = World::run(&scenario).expect_err("the sabotage goes unnoticed");
+        assert!(why.starts_with("NeverLockedOut") && why.contains(finding), "{sabotage:?}: {why}");
+    }
+}
+
+fn random(rng: &mut Rng) -> Scenario {
+    let gateways = if rng.percent(20) { 3 } else { 1 };
+    let mut scenario = Scenario { gateways, is_eager: rng.percent(10), ..Scenario::default() };
+    for _ in 0..=rng.below(3) {
+        let mut parts = Vec::<Part>::new();
+        for _ in 0..=rng.below(2) {
+            let part = Part::ALL[rng.below(Part::ALL.len() as u64) as usize];
+            if parts.iter().all(|other| other.can_join(part)) {
+                parts.push(part);
+            }
+        }
+        scenario.orders.push((rng.below(6_000), parts));
+    }
+    scenario.orders.sort_by_key(|(at_ms, _)| *at_ms);
+    for _ in 0..rng.below(4) {
+        let actions = 1 + rng.below(8 * gateways as u64);
+        scenario.cuts.push(PowerCut { actions, is_whole_site: rng.percent(30) });
+    }
+    for _ in 0..rng.below(3) {
+        let gateway = rng.below(gateways as u64) as usize;
+        let fault = match rng.below(8) {
+            0 | 1 => Fault::LinkDown,
+            2 => Fault::PowerOff(gateway),
+            3 if gateways == 1 => Fault::NewCard,
+            3 => Fault::Isolated(gateway),
+            4 => Fault::PortTaken(gateway),
+            5 => Fault::CardFull(gateway),
+            6 => Fault::LosesResponse,
+            _ => Fault::WrongClock(gateway, (rng.below(21) as i64 - 10) * 31_536_000_000),
+        };
+        let from_ms = rng.below(8_000);
+        // The others skip a gateway that is absent for 30 seconds.
+        let lasts_ms = if gateways > 1 && rng.percent(25) { 40_000 } else { rng.below(7_000) };
+        scenario.faults.push((from_ms..from_ms + lasts_ms, fault));
+    }
+    scenario
+}
