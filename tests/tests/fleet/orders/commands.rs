@@ -1,7 +1,7 @@
 //! Commands report their results, and run at most once.
 
 use super::*;
-use weir_tests::numbered;
+use weir_tests::{long, numbered, skipped};
 
 #[test]
 fn commands_report_their_results_and_a_new_card_repeats_none() {
@@ -19,6 +19,11 @@ fn commands_report_their_results_and_a_new_card_repeats_none() {
     check(run("acknowledge mirror-paused"), 1, &["cannot be acknowledged"]);
     check(run("resume other"), 1, &["there is no mirror other"]);
     check(run("resume central"), 0, &["resumed"]);
+    assert!(operator.fleet("results --site commands-a").success().contains("resumed"));
+    if !long() {
+        return skipped("commands that expire, and a new card: tests/run --long");
+    }
+
     check(run("restart --expires 0s"), 1, &["expired"]);
     operator.write("toml", mirror("priority = 3"));
     let kept = operator.send("a", "apply -c toml");

@@ -1,4 +1,7 @@
 //! Orders that cut the link or prevent a start lose no site and no reading, whenever it is killed.
+//!
+//! A normal run has only the two harms that need more than the agent, whose simulation has the
+//! others: the guard's thread, and the hold on retention.
 
 use super::*;
 use std::net::TcpListener;
@@ -33,24 +36,26 @@ fn harmful(kind: u64, operator: &Operator, deaf: u16) -> String {
 
 #[test]
 fn harmful_orders_and_kills_lose_no_site_and_no_reading() {
-    let (sites, orders) = if long() { (10, 20) } else { (5, 1) };
+    let (sites, orders) = if long() { (0..10, 20) } else { (3..5, 1) };
     let seed = std::env::var("SIM_FROM").map_or(1, |it| it.parse().unwrap());
-    let (operator, deaf) = (&Operator::new("lockout"), TcpListener::bind("127.0.0.1:0").unwrap());
+    let operator = &Operator::new("lockout");
+    let deaf = TcpListener::bind("127.0.0.1:0").unwrap();
     let deaf = deaf.local_addr().unwrap().port();
     tools::run(Command::new("mkfifo").arg(operator.folder.join("pipe"))).success();
     let live = |number: u64| {
-        let (site, mut rng) = (number.to_string(), Rng::new(seed * 1_000 + number));
+        let site = number.to_string();
+        let mut rng = Rng::new(seed * 1_000 + number);
         let mut gateway = operator.gateway(&site, "").set(MAY_SET).set("fleet.confirm_within=4s");
         start(&mut gateway);
-        let (bootstrap, is_over) =
-            (gateway.bootstrap(), std::sync::Arc::new(AtomicBool::new(false)));
+        let bootstrap = gateway.bootstrap();
+        let is_over = std::sync::Arc::new(AtomicBool::new(false));
         let flag = is_over.clone();
         let writer = std::thread::spawn(move || write_readings(&bootstrap, &flag));
         let mut kills = 0;
         for round in 0..orders {
             operator.write(&site, harmful(number + round, operator, deaf));
             let serial = operator.send(&site, &format!("apply -c {site}"));
-            for _ in 0..rng.below(3) {
+            for _ in 0..if long() { rng.below(3) } else { 0 } {
                 std::thread::sleep(Duration::from_millis(rng.below(4_000)));
                 gateway.kill();
                 gateway.launch();
@@ -70,10 +75,10 @@ fn harmful_orders_and_kills_lose_no_site_and_no_reading() {
         (kills, count)
     };
     let (kills, readings) = std::thread::scope(|scope| {
-        let all: Vec<_> = (0..sites).map(|number| scope.spawn(move || live(number))).collect();
+        let all: Vec<_> = sites.clone().map(|number| scope.spawn(move || live(number))).collect();
         all.into_iter().map(|it| it.join().unwrap()).fold((0, 0), |a, b| (a.0 + b.0, a.1 + b.1))
     });
-    let orders = sites * orders;
+    let orders = (sites.end - sites.start) * orders;
     say(&format!(
         "SIM_FROM={seed}: {orders} orders, {kills} kills, {readings} readings, none lost"
     ));

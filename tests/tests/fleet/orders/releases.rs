@@ -96,19 +96,26 @@ fn a_release_obeys_the_budget_resumes_and_is_confirmed_only_through_the_centre()
     await_bytes(2_500_000);
     gateway.stop();
     gateway.start();
-    let first = take(&gateway, &release);
-    set(&gateway, "result", &format!("{first}state=interrupted\nwhy=a power cut\n"));
-    let second = take(&gateway, &release);
-    assert!(first != second && second.contains("rollback=no"));
+    let mut request = take(&gateway, &release);
+    if long() {
+        set(&gateway, "result", &format!("{request}state=interrupted\nwhy=a power cut\n"));
+        let first = std::mem::replace(&mut request, take(&gateway, &release));
+        assert_ne!(first, request);
+    }
+    assert!(request.contains("rollback=no"));
     let used = poll("the count", || Some(month_bytes(&gateway)).filter(|it| *it > 4_000_000));
     assert!(used < 6_000_000, "{used}");
 
-    operator.link.take_down();
+    if long() {
+        operator.link.take_down();
+    }
     boot_on_trial(&mut gateway);
-    poll("a reason", || (!uplink(&gateway).contains("is starting")).then_some(()));
-    assert!(uplink(&gateway).contains("state=waiting"));
-    operator.link.repair();
-    keep(&gateway, &second);
+    if long() {
+        poll("a reason", || (!uplink(&gateway).contains("is starting")).then_some(()));
+        assert!(uplink(&gateway).contains("state=waiting"));
+        operator.link.repair();
+    }
+    keep(&gateway, &request);
     operator.await_shown("a", &format!("release of order {serial} installed 2"));
     assert!(!download.exists());
 
@@ -116,6 +123,9 @@ fn a_release_obeys_the_budget_resumes_and_is_confirmed_only_through_the_centre()
     operator.send("a", "apply --release release --rollback");
     let request = take(&gateway, &older);
     assert!(request.contains("rollback=yes"));
+    if !long() {
+        return skipped("updates that fail or are interrupted: tests/run --long");
+    }
     set(&gateway, "result", &format!("{request}state=failed\nuplink=yes\nwhy=no uplink\n"));
     operator.await_shown("a", "has failed: no uplink");
 }
