@@ -162,7 +162,9 @@ class Life:
         # Exactly half, so that a few seeds have both kinds. Parity already decides other things.
         drawn |= {"aged"} if self.seed % 4 < 2 else set()
         drawn |= {"site"} if self.options.site else set()
-        return (drawn | set(self.options.also)) - set(self.options.without)
+        drawn = (drawn | set(self.options.also)) - set(self.options.without)
+        # A spare that replaces a voter needs two addresses, and a gateway has only one relay.
+        return drawn - {"resizing"} if {"site", "cuts"} <= drawn else drawn
 
     def _enabled(self, entries):
         without = self.options.without

@@ -100,10 +100,10 @@ def write_with_mqtt_headers(life):
 class Publisher:
     """A client with a clean session and a single connection."""
 
-    def __init__(self, life, will=None):
+    def __init__(self, life, will=None, gateway=None):
         self._life = life
         self.name = f"publisher-{life.ledger.next_number()}"
-        self.gateway = life.some_gateway()
+        self.gateway = gateway or life.some_gateway()
         version = life.random.choice([3, 5])
         review(life)
 

@@ -256,11 +256,15 @@ def assert_in_site(life):
             raise NotYet(f"{gateway} answers /readyz?site with {status}: {body:.200}")
 
 
-def assert_whole(life):
+def assert_gateways_are_whole(life):
     assert_in_site(life)
     for gateway in life.site.gateways:
         if shown := gateway.api("status")["mqtt"].get("cut"):
             raise NotYet(f"{gateway} is ready in its site, but shows the cut {shown}")
+
+
+def assert_whole(life):
+    assert_gateways_are_whole(life)
     for sensor in [*life.sensors, *life.switches.values()]:
         if sensor.pending:
             raise NotYet(f"{sensor} still waits with {sensor.pending}")
