@@ -124,10 +124,6 @@ pub(super) fn random() -> Result<[u8; 32], String> {
 async fn within_timeout<T>(
     request: impl Future<Output = weir_client::Result<T>>,
 ) -> Result<T, String> {
-    let timeout = async {
-        runtime::sleep(TIMEOUT).await;
-        Err(format!("{TOPIC} is not available"))
-    };
-    let request = async { request.await.map_err(|error| error.to_string()) };
-    futures_lite::future::or(Box::pin(request), timeout).await
+    let result = runtime::within(TIMEOUT, Box::pin(request)).await;
+    result.ok_or_else(|| format!("{TOPIC} is not available"))?.map_err(|error| error.to_string())
 }
