@@ -9,8 +9,8 @@ pub use memory::Memory;
 /// The log target of [`crate::limit_reached`].
 pub const LOG_TARGET: &str = "weir::limit";
 
-/// The priority of a sink's unsent records. It is below that of any mirror, so a full log deletes
-/// them first.
+/// The priority of the records that a sink, a query or a downlink has not read. It is below that of
+/// any mirror, so a full log deletes them first.
 pub const SINK_PRIORITY: i32 = -101;
 
 /// Logs that a limit was reached: which one, what that means for clients, and what to do.

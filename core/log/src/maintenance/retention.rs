@@ -128,7 +128,9 @@ impl Expiry {
         let records = self.expired_early_records - before;
         const GAP: &str = "The target gets a gap marker for them. Restore the link";
         let (whose, advice) = match rank {
-            Rank::Unsent(SINK_PRIORITY) => ("a sink has not sent".into(), "Restore its server"),
+            Rank::Unsent(SINK_PRIORITY) => {
+                ("a sink, a query or a downlink has not read".into(), "Find it with `weir status`")
+            }
             Rank::Unsent(priority) => {
                 (format!("a mirror of priority {priority} has not sent"), GAP)
             }
