@@ -7,8 +7,9 @@ const FIELDS_MAX: usize = 15;
 /// Lines in all `impl Node` blocks, including comments and blank lines.
 const NODE_LINES_LIMIT: usize = 7_500;
 
-const COMPONENTS: [&str; 12] = [
+const COMPONENTS: [&str; 13] = [
     "Hub",
+    "Commands",
     "Delivery",
     "Connections",
     "SessionStore",

@@ -226,8 +226,8 @@ async fn watch_schemas(context: Rc<Context>, registry: Registry) {
 /// Stops reading, stores the accepted messages, disconnects the clients and publishes their wills.
 /// Wills for which there is no time are published after the next start.
 pub(crate) async fn wind_down(context: &Context) {
-    context.hub().delivery().clearances().stop();
-    let answered = context.until(&|hub| !hub.delivery().journal().awaits_answers());
+    context.hub().delivery().commands().clearances().stop();
+    let answered = context.until(&|hub| !hub.delivery().commands().journal().awaits_answers());
     future::or(answered, runtime::sleep(ANSWER_TIMEOUT)).await;
     let finish = async {
         context.hub().connections().stop_reading();

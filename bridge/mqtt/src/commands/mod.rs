@@ -1,3 +1,48 @@
 //! Commands: records of a downlink's Kafka topic, which are sent to devices as MQTT messages.
+//!
+//! A command travels through the delivery log like any message. [`Commands`] has the state that
+//! keeps it from being repeated, late or lost, and sees no subscriber and no connection.
+//!
+//! ```text
+//! clearance   whether a command may be sent now     journal  what has become of each command
+//! redelivery  commands for clients that return      tasks    the I/O, and the feeds of downlinks
+//! ```
 
+pub(crate) mod clearance;
+pub(crate) mod journal;
+pub(crate) mod redelivery;
 pub(crate) mod tasks;
+
+use crate::slab::Key;
+use clearance::Clearances;
+use journal::Journal;
+use redelivery::Redelivery;
+use weir_client::TrueTime;
+use weir_protocol::types::NodeId;
+
+#[derive(Debug, Default)]
+pub(crate) struct Commands {
+    journal: Journal,
+    clearances: Clearances,
+    redelivery: Redelivery,
+}
+
+impl Commands {
+    pub fn new(node: NodeId, time: TrueTime) -> Commands {
+        let redelivery = Redelivery::default();
+        Commands { journal: Journal::new(node.0), clearances: Clearances::new(time), redelivery }
+    }
+
+    pub fn journal(&mut self) -> &mut Journal {
+        &mut self.journal
+    }
+
+    pub fn clearances(&mut self) -> &mut Clearances {
+        &mut self.clearances
+    }
+
+    pub fn subscriber_removed(&mut self, key: Key) {
+        self.journal.disconnected(key);
+        self.clearances.end_hold(key);
+    }
+}

@@ -40,6 +40,7 @@ impl Delivery {
     /// Continues in the local log, which ends at `end`.
     pub fn leave_site(&mut self, cut: &Cut, end: i64) {
         self.log.set_cut(Some(cut));
+        self.commands.journal().set_paused(true);
         self.restart_requests();
         self.reset_log(end, end);
         for (_, subscriber) in self.subscribers.iter_mut() {
@@ -112,6 +113,7 @@ impl Delivery {
         // Entries from a replica that the site has replaced count as local ones.
         let local = self.log.cut_start().unwrap_or(0).min(unread.start)..self.log.end();
         self.log.set_cut(None);
+        self.commands.journal().set_paused(false);
         self.log.reset(unread.end, unread.end);
         self.retained.replace(retained);
         let is_local = |origin: &Origin| match origin.source {

@@ -1,107 +1,120 @@
-//! Redelivers downlink commands to new subscriptions after a gateway has failed.
-//!
-//! Most devices have no persistent session, and would miss a command that was in flight. On a new
-//! card no device has one, and mirrored commands may arrive before the devices do.
-//!
-//! | event | result |
-//! |---|---|
-//! | all connected clients have acknowledged a command | the gateway's offset passes it |
-//! | the gateway restarts, and a client subscribes within a minute | it starts at that offset |
-//! | another gateway fails, and a client subscribes here within a minute | at that gateway's |
-//! | a client connected here just before the failure was detected | the same, for all its filters |
-//!
-//! The [journal](super::journal) excludes the commands that a client has had, and a persistent
-//! session gets only mirrored ones. [`crate::commands::tasks::unfinished`] stores the offsets.
+//! Applies the decisions of [`Commands`] to the subscribers.
 
-use super::entry::{Arrival, Source};
+use super::entry::{Arrival, Entry, Source};
 use super::filters::Subscription;
 use super::jobs::{History, Job, Scope, Task};
-use super::journal::Journal;
 use super::message::Message;
 use super::subscriber::Subscriber;
 use super::{Delivery, Outputs, Safeguard};
+use crate::clock::Clock;
+use crate::commands::Commands;
+use crate::commands::clearance::{Clearance, Turn};
+use crate::commands::journal::{Recipient, recipient_of};
+use crate::commands::redelivery::Returning;
 use crate::slab::Key;
-
-#[derive(Debug, Default)]
-pub(super) struct Commands {
-    /// The offset after the newest command.
-    end: i64,
-    /// The first command that the stored offset has not passed.
-    uncommitted: Option<i64>,
-    /// The offset at which new subscriptions start while clients are expected to return.
-    returning: Option<i64>,
-    /// Whether they also get the commands that local clients have written.
-    returns_all: bool,
-}
-
-/// The reason why clients are expected to connect.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Returning {
-    /// Their gateway has failed.
-    AfterFailure,
-    /// This gateway has started for the first time, perhaps in place of another.
-    ToNewCard,
-}
-
-impl Commands {
-    pub fn logged(&mut self, message: &Message, offset: i64) {
-        if message.is_command() {
-            self.end = offset + 1;
-            self.uncommitted.get_or_insert(offset);
-        }
-    }
-
-    pub fn return_now(&self) -> bool {
-        self.returning.is_some() && self.returns_all
-    }
-
-    pub fn pin(&self) -> Option<i64> {
-        self.uncommitted.into_iter().chain(self.returning).min()
-    }
-}
+use weir_client::commands::Event;
 
 impl Delivery {
-    /// The offset below which no connected or returning client lacks a command. Returns `None` if
-    /// there has been no command since the stored offset.
+    pub fn commands(&mut self) -> &mut Commands {
+        &mut self.commands
+    }
+
+    /// The offset below which no connected or returning client lacks a command.
     pub fn commands_finished_to(&self) -> Option<i64> {
         let all = self.subscribers.iter().filter(|_| Safeguard::Unfinished.holds());
         let unfinished = all.filter_map(|(_, subscriber)| first_unfinished(subscriber));
-        let end = self.commands.end.min(self.log.durable());
-        let first = self.commands.uncommitted?;
-        let lowest = first.max(self.tracking.journal.floor()).min(end);
-        Some(unfinished.chain(self.commands.returning).fold(end, i64::min).max(lowest))
-    }
-
-    pub fn commands_committed(&mut self, offset: i64) {
-        self.commands.uncommitted = (offset < self.commands.end).then_some(offset);
-        self.tracking.journal.forget_below(offset);
+        self.commands.finished_to(unfinished, self.log.durable())
     }
 
     /// Makes the clients of a lost gateway start at its offset: clients that subscribe from now on,
-    /// and clients whose connection `is_new`.
+    /// and clients that have connected `since` some time.
     pub fn expect_returning_clients(
         &mut self,
         (from, why): (i64, Returning),
-        is_new: impl Fn(Key) -> bool,
+        since: Option<std::time::Instant>,
         outputs: &mut Outputs,
     ) {
-        let from = self.commands.returning.map_or(from, |known| known.min(from));
-        self.commands.returning = Some(from);
-        self.commands.returns_all |= why == Returning::AfterFailure;
-        self.commands.end = self.commands.end.max(self.log.end());
-        self.commands.uncommitted = Some(self.commands.uncommitted.map_or(from, |it| it.min(from)));
-        let online =
-            self.subscribers.iter().filter_map(|(key, it)| Some((key, it.online.as_ref()?)));
-        let new = online.filter(|(_, online)| is_new(online.link.connection));
+        self.commands.expect_clients(from..self.log.end(), why);
+        let new = self.subscribers.iter().filter(|(_, it)| {
+            let link = it.online.as_ref().map(|online| online.link.connection);
+            link.and_then(|it| outputs.connections.get(it))
+                .is_some_and(|it| Some(it.since()) >= since)
+        });
         for key in new.map(|(key, _)| key).collect::<Vec<_>>() {
             self.repeat_commands(key, None);
             self.flush(key, outputs);
         }
     }
 
-    pub fn clients_have_returned(&mut self) {
-        (self.commands.returning, self.commands.returns_all) = (None, false);
-        self.tracking.journal.clients_have_returned();
+    /// The journal's next events. `gateways` counts those that may have a subscriber for a topic.
+    pub fn unwritten_events(&mut self, gateways: &dyn Fn(&str) -> u32) -> Vec<Event> {
+        self.commands.journal().unwritten_events(gateways, &mut |topic| {
+            self.found.clear();
+            self.filters.matches(topic, &mut self.found);
+            let all = self.found.iter().filter_map(|it| self.subscribers.get(it.subscriber));
+            all.filter(|it| !it.is_persistent).map(|it| recipient_of(&it.client_id)).collect()
+        })
+    }
+
+    pub(super) fn turn(&self, clock: Clock) -> Turn {
+        Turn { log_durable: self.log.durable(), is_unwritable: self.outlet.is_unwritable, clock }
+    }
+
+    /// Decides on a subscriber's next message. Never returns [`Clearance::Hold`].
+    pub(super) fn clear_next<'a>(
+        &mut self,
+        key: Key,
+        entry: &'a Entry,
+        qos: u8,
+        clock: Clock,
+    ) -> Clearance<'a> {
+        let turn = &self.turn(clock);
+        let Some(subscriber) = self.subscribers.get(key) else { return Clearance::Skip };
+        match self.commands.clear(entry, subscriber.as_recipient(qos), turn) {
+            Clearance::Hold => {
+                let queued = subscriber.queue.items().map(|item| &item.entry);
+                match self.commands.gives_up((key, &subscriber.client_id), entry, queued, clock) {
+                    true => Clearance::Skip,
+                    false => Clearance::Wait,
+                }
+            }
+            Clearance::Wait => {
+                // The commands that can follow at once share the flush.
+                for item in subscriber.queue.items().take(subscriber.window_capacity()) {
+                    self.commands.clear(&item.entry, subscriber.as_recipient(item.terms.qos), turn);
+                }
+                Clearance::Wait
+            }
+            clearance => {
+                self.commands.clearances().end_hold(key);
+                clearance
+            }
+        }
+    }
+
+    /// Notes a message that was sent to a subscriber, in case it is a command.
+    pub(super) fn note_sent(
+        &mut self,
+        packet: (Key, u16),
+        entry: &Entry,
+        to: Recipient,
+        at: Clock,
+    ) {
+        if entry.message().is_tracked(to.qos) {
+            self.commands.journal().sent(packet, entry, to);
+            if to.qos == 0 {
+                self.note_answer(packet, false, at);
+            }
+        }
+    }
+
+    /// Stores a client's answer to a command without delay, so that no restart repeats it.
+    pub(super) fn note_answer(&mut self, packet: (Key, u16), is_rejected: bool, clock: Clock) {
+        let Some(subscriber) = self.subscribers.get(packet.0) else { return };
+        if self.commands.answered(packet, &subscriber.client_id, is_rejected, clock) {
+            self.outlet.unwritten.extend(subscriber.is_persistent.then_some(subscriber.session));
+            self.groups.hurry_commits();
+        }
     }
 
     /// Reports a mirrored command that none of the subscriptions just found will get.
@@ -114,12 +127,12 @@ impl Delivery {
             && !self.groups.has_match(message.topic)
             && message.tag().is_some()
         {
-            self.tracking.journal.unmatched((offset, message), self.commands.returning.is_some());
+            self.commands.unmatched((offset, message));
         }
     }
 
     pub(super) fn repeat_commands(&mut self, key: Key, path: Option<&str>) {
-        let Some(from) = self.commands.returning.filter(|from| *from < self.commands.end) else {
+        let Some(from) = self.commands.redelivered_from() else {
             return;
         };
         let scope = Scope::Commands { path: path.map(String::from) };
@@ -134,18 +147,10 @@ impl Delivery {
 }
 
 /// Whether a command from before a subscription is redelivered to it.
-pub(super) fn is_redelivered(
-    (commands, journal): (&Commands, &Journal),
-    subscriber: &Subscriber,
-    Arrival { message, origin, .. }: &Arrival,
-) -> bool {
-    let is_wanted = !subscriber.is_persistent
-        && (commands.returns_all || commands.returning.is_none())
-        || message.tag().is_some();
-    is_wanted
-        && subscriber.window.iter().all(|sent| sent.origin != *origin)
-        && (journal.may_redeliver((origin.offset, message), &subscriber.client_id)
-            || !Safeguard::Journal.holds())
+pub(super) fn is_redelivered(commands: &Commands, to: &Subscriber, arrival: &Arrival) -> bool {
+    let entry = (arrival.origin.offset, &arrival.message);
+    to.window.iter().all(|sent| sent.origin != arrival.origin)
+        && commands.is_redelivered(entry, &to.client_id, !to.is_persistent)
 }
 
 /// The lowest offset of a command that a clean session may lack, or that is being redelivered.

@@ -101,7 +101,7 @@ impl Origin {
 }
 
 impl Entry {
-    pub(super) fn new(message: &Message, origin: Origin, since: Instant) -> Entry {
+    pub fn new(message: &Message, origin: Origin, since: Instant) -> Entry {
         let (size, bytes) = (message.size(), encode(message).into());
         Entry(Rc::new(Shared { origin, since, size, bytes }))
     }
@@ -118,7 +118,7 @@ impl Entry {
         &self.0.bytes
     }
 
-    pub(super) fn origin(&self) -> &Origin {
+    pub fn origin(&self) -> &Origin {
         &self.0.origin
     }
 

@@ -218,7 +218,7 @@ impl Delivery {
     pub fn reset_log(&mut self, durable: i64, end: i64) {
         self.log.reset(durable, end);
         self.groups.log_ends_at(durable);
-        self.commands = Default::default();
+        self.commands.reset_offsets();
         (self.maintenance.previous_end, self.maintenance.opened_at) = (durable, durable);
         for key in self.subscribers.iter().map(|(key, _)| key).collect::<Vec<_>>() {
             self.clamp(key);

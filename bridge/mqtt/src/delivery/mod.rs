@@ -13,7 +13,7 @@
 //! maintenance  limits, losses and trimming     capacity, gaps, statistics
 //! record       a subscriber on flash           legacy
 //! groups       shared subscriptions            sharing, stripes, withheld
-//! commands     their redelivery after a crash  journal, clearance
+//! commands     their part in sending commands
 //! unstored     delivery while nothing can be written
 //! alone        delivery without the site       exclusions, excluding, overtaken
 //! bridging     retained messages for another broker
@@ -24,7 +24,6 @@ mod alone;
 mod bridging;
 mod broadcast;
 mod capacity;
-mod clearance;
 mod commands;
 mod distribute;
 pub(crate) mod entry;
@@ -35,7 +34,6 @@ mod gaps;
 pub(crate) mod groups;
 mod inspect;
 mod jobs;
-mod journal;
 mod legacy;
 mod log;
 mod maintenance;
@@ -65,7 +63,6 @@ mod withheld;
 pub(crate) use super::safeguard::Safeguard;
 pub(crate) use alone::SiteLog;
 pub(crate) use capacity::Granted;
-pub(crate) use commands::Returning;
 pub(crate) use exclusions::Heard;
 pub(crate) use inspect::{BacklogRead, PREVIEW_BYTES, each_retained};
 pub(crate) use jobs::ReplayPlan;
@@ -81,16 +78,14 @@ pub(crate) use subscribing::{RetainedRequest, plain_filter};
 use super::clock::Clock;
 use super::connection::Connections;
 use super::connection::access::Access;
+use crate::commands::Commands;
 use crate::rules::Downlinks;
 use crate::rules::settings;
 use crate::slab::{Key, Slab};
 use broadcast::Broadcast;
 use capacity::Capacity;
-use clearance::Clearances;
-use commands::Commands;
 use filters::{Filters, Subscription};
 use groups::Groups;
-use journal::Journal;
 use log::Log;
 use maintenance::{Maintenance, QueueLimits};
 use outlet::Outlet;
@@ -123,18 +118,10 @@ pub(crate) struct Delivery {
     syncs: Syncs,
     converter: Converter,
     commands: Commands,
-    tracking: Tracking,
     maintenance: Maintenance,
     /// Reused from message to message, so that matching allocates nothing.
     found: Vec<Subscription>,
     broadcast: Broadcast,
-}
-
-/// The state that keeps commands from being repeated or late.
-#[derive(Debug, Default)]
-struct Tracking {
-    journal: Journal,
-    clearances: Clearances,
 }
 
 /// The connections that packets go to, their permissions, and the time.
@@ -151,7 +138,7 @@ impl Delivery {
         Delivery {
             outlet: Outlet { capacity: Capacity::new(settings.memory), ..Outlet::default() },
             converter: Converter::new(downlinks),
-            tracking: Tracking { journal: Journal::new(node.0), clearances: Clearances::new(time) },
+            commands: Commands::new(node, time),
             maintenance: Maintenance::new(
                 settings.flash_bytes,
                 QueueLimits { bytes: settings.session_queue_bytes, age },

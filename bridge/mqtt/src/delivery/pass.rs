@@ -229,13 +229,9 @@ impl Delivery {
                     let terms = history_terms(subscriber, &history.scope, matching, arrival);
                     let is_due = |_: &Terms| {
                         !matches!(history.scope, Scope::Commands { .. })
-                            || is_redelivered(
-                                (&self.commands, &self.tracking.journal),
-                                subscriber,
-                                arrival,
-                            )
+                            || is_redelivered(&self.commands, subscriber, arrival)
                     };
-                    terms.filter(is_due).inspect(|_| self.tracking.journal.matched(offset))
+                    terms.filter(is_due).inspect(|_| self.commands.journal().matched(offset))
                 }
                 _ => return false,
             },

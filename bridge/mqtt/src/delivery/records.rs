@@ -208,15 +208,11 @@ impl Delivery {
     }
 
     /// Takes the true time from the entry of a command, which another gateway has just written.
-    fn learn_time(&self, record: &Record, written_ms: i64, clock: Clock) {
+    fn learn_time(&mut self, record: &Record, written_ms: i64, clock: Clock) {
         let text = header_of(record, headers::TRUE_TIME).and_then(|it| str::from_utf8(it).ok());
-        if let Some(ms) = text.and_then(|text| text.parse::<i64>().ok())
-            && !self.tracking.clearances.time().is_fresh()
-        {
-            self.tracking
-                .clearances
-                .time()
-                .learn(clock.now, ms + (clock.wall_ms - written_ms).max(0));
+        let time = self.commands.clearances().time();
+        if let Some(ms) = text.and_then(|it| it.parse::<i64>().ok()).filter(|_| !time.is_fresh()) {
+            time.learn(clock.now, ms + (clock.wall_ms - written_ms).max(0));
         }
     }
 

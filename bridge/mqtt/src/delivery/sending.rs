@@ -1,9 +1,7 @@
 //! Sends a subscriber's queued messages as capacity allows, and handles its acknowledgements.
 
-use super::clearance::{Clearance, Clearing};
 use super::entry::{Arrival, Entry, Origin};
 use super::jobs::Task;
-use super::journal::Recipient;
 use super::log::Log;
 use super::outlet::{Outlet, Readiness};
 use super::queue::{Slot, Terms};
@@ -11,6 +9,8 @@ use super::subscriber::Subscriber;
 use super::window::Sent;
 use super::{Delivery, Outputs};
 use crate::clock::Clock;
+use crate::commands::clearance::Clearance;
+use crate::commands::journal::Recipient;
 use crate::connection::Blocked;
 use crate::connection::Connection;
 use crate::packet::{Acknowledged, Acknowledgement};
@@ -134,21 +134,6 @@ impl Delivery {
             Clearance::Wait | Clearance::Hold => return Readiness::Gateway,
         }
         Readiness::Ready
-    }
-
-    fn clear_next<'a>(
-        &mut self,
-        key: Key,
-        entry: &'a Entry,
-        qos: u8,
-        clock: Clock,
-    ) -> Clearance<'a> {
-        let Some(subscriber) = self.subscribers.get(key) else { return Clearance::Skip };
-        let (clearances, journal, log) =
-            (&mut self.tracking.clearances, &mut self.tracking.journal, &self.log);
-        let is_unwritable = self.outlet.is_unwritable;
-        let mut clearing = Clearing { clearances, journal, log, is_unwritable, clock };
-        clearing.clear_next((key, subscriber), entry, qos)
     }
 
     fn command_sent(&mut self, packet: (Key, u16), entry: &Entry, qos: u8, clock: Clock) {

@@ -1,14 +1,14 @@
 //! Hands out the messages of shared subscriptions to members in turn.
 
-use super::clearance::{Clearance, Clearing};
 use super::entry::{Arrival, Entry};
 use super::filters::is_match;
 use super::groups::Group;
-use super::journal::Recipient;
 use super::message::{Audience, PacketFields};
 use super::outlet::{Readiness, log_too_large};
 use super::queue::{ITEM_BYTES, Terms};
 use super::{Delivery, Outputs};
+use crate::commands::clearance::Clearance;
+use crate::commands::journal::Recipient;
 use crate::slab::Key;
 
 /// The result of offering a message to a group's members.
@@ -123,12 +123,10 @@ impl Delivery {
         if group.members.is_empty() && !entry.message().has_expired(outputs.clock.wall_ms) {
             return Turn::Waits;
         }
-        let (clearances, journal, log) =
-            (&mut self.tracking.clearances, &mut self.tracking.journal, &self.log);
-        let (is_unwritable, clock) = (self.outlet.is_unwritable, outputs.clock);
-        let mut clearing = Clearing { clearances, journal, log, is_unwritable, clock };
+        let clock = outputs.clock;
+        let turn = &self.turn(clock);
         let to = Recipient { name, qos: 1, is_persistent: true };
-        let message = match clearing.clear(entry, to) {
+        let message = match self.commands.clear(entry, to, turn) {
             Clearance::Send(message) => message.aged(clock.wall_ms).without_tag(),
             Clearance::Skip => return Turn::Done,
             Clearance::Wait | Clearance::Hold => return Turn::Waits,

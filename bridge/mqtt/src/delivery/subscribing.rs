@@ -32,8 +32,7 @@ impl Delivery {
     pub fn remove(&mut self, key: Key) {
         self.groups.disconnected(key);
         self.waiting.remove(&key);
-        self.tracking.journal.disconnected(key);
-        self.tracking.clearances.end_hold(key);
+        self.commands.subscriber_removed(key);
         let Some(subscriber) = self.subscribers.remove(key) else { return };
         self.schedule_read(key);
         self.outlet.capacity.changed(subscriber.memory(), (false, 0));
@@ -82,7 +81,7 @@ impl Delivery {
     pub fn disconnected(&mut self, key: Key) {
         self.groups.disconnected(key);
         self.waiting.remove(&key);
-        self.tracking.journal.disconnected(key);
+        self.commands.journal().disconnected(key);
         if self.subscribers.get(key).is_some_and(|subscriber| !subscriber.is_persistent) {
             return self.remove(key);
         }

@@ -70,7 +70,9 @@ impl Hub {
             .or_else(|| self.delivery.next_plan().map(|(key, plan)| Action::PlanReplay(key, plan)))
             .or_else(|| self.poll_rounds())
             .or_else(|| self.rounds.safekeeping().poll())
-            .or_else(|| self.delivery.journal().take_wanted().then_some(Action::ServeJournal))
+            .or_else(|| {
+                self.delivery.commands().journal().take_wanted().then_some(Action::ServeJournal)
+            })
             .or_else(|| self.sessions.take_trimmed().map(Action::TrimSessions))
             .or_else(|| self.delivery.groups_mut().next_new().map(Action::JoinGroup))
             .or_else(|| self.remote.next_read().map(|(id, it)| Action::MoveSession(id, it.into())))

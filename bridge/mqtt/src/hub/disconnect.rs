@@ -160,11 +160,11 @@ impl Hub {
     }
 
     /// Whether all accepted messages, including wills, are in the log or cannot be written.
-    pub fn is_idle(&self) -> bool {
+    pub fn is_idle(&mut self) -> bool {
         self.wills.is_empty()
             && !self.has_unwritten()
             && self.ingest.is_idle()
-            && self.delivery.is_journal_settled()
+            && self.delivery.commands().journal().is_settled()
     }
 
     /// Disconnects all clients for shutdown. They have not withdrawn their wills, so those are

@@ -4,7 +4,8 @@
 use super::Hub;
 use super::store::retained_record;
 use crate::clock::Clock;
-use crate::delivery::{Audience, Message, Returning, entry};
+use crate::commands::redelivery::Returning;
+use crate::delivery::{Audience, Message, entry};
 use crate::ingest::AckToken;
 use crate::packet::{Incoming, Properties, Publish, property};
 use crate::topics::Internal;
@@ -90,7 +91,7 @@ impl Hub {
                 || matches!(message.audience, Audience::Group(_))
                 || self.notices.is_needed(message.topic, clock.now);
             if is_needed {
-                let time = self.delivery.clearances().time().now_ms();
+                let time = self.delivery.commands().clearances().time().now_ms();
                 let time = tag.and_then(|tag| tag.deadline_ms).and(time).map(|ms| ms.to_string());
                 let time = time.as_ref().map(|it| (headers::TRUE_TIME, Some(it.as_bytes())));
                 let headers = [&headers, time.as_slice()].concat();
@@ -122,12 +123,8 @@ impl Hub {
         from: (i64, Returning),
         since: Option<std::time::Instant>,
     ) {
-        let new =
-            self.connections.iter().filter(|(_, it)| since.is_none_or(|since| it.since() >= since));
-        let new: Vec<_> = new.map(|(key, _)| key).collect();
         let (delivery, mut outputs) = self.outputs();
-        let is_new = |key| new.binary_search(&key).is_ok();
-        delivery.expect_returning_clients(from, is_new, &mut outputs);
+        delivery.expect_returning_clients(from, since, &mut outputs);
     }
 
     /// The next events for the journal of commands.

@@ -363,7 +363,10 @@ impl Hub {
         let is_writable = !self.is_unwritable(Internal::Sessions);
         for key in if is_writable { self.sessions.take_dirty() } else { Vec::new() } {
             let Some(session) = self.sessions.get_mut(key) else { continue };
-            if session.subscriber.is_some_and(|it| self.delivery.is_ahead_of_journal(it)) {
+            if session
+                .subscriber
+                .is_some_and(|it| self.delivery.commands().journal().has_unwritten_answer(it))
+            {
                 self.sessions.defer(key);
                 continue;
             }

@@ -26,7 +26,7 @@ pub(crate) async fn run(context: Rc<Context>) {
     // A gateway that is cut off later could not look this up.
     let mut needs_restore = !context.peek().delivery().downlinks().is_empty();
     loop {
-        let has_held = context.peek().delivery().clearances().take_held();
+        let has_held = context.peek().delivery().commands().clearances().take_held();
         if has_held || std::mem::take(&mut needs_restore) {
             task.find_decisions(has_held)
                 .await
@@ -37,7 +37,7 @@ pub(crate) async fn run(context: Rc<Context>) {
             task.write().await.inspect_err(|error| log::debug!("mqtt: {error}")).is_err();
         if has_failed {
             task.has_topic = false;
-            context.peek().delivery().journal().written(None);
+            context.peek().delivery().commands().journal().written(None);
             context.hub().resume_commands(clock());
         }
         match has_failed || has_held {
@@ -52,7 +52,7 @@ pub(crate) async fn run_alone(context: Rc<Context>) {
     context.hub().resume_commands(clock());
     loop {
         context.journal_wanted(None).await;
-        while context.peek().delivery().clearances().take_held() {
+        while context.peek().delivery().commands().clearances().take_held() {
             context.hub().resume_commands(clock());
             runtime::sleep(RETRY_EVERY).await;
         }
@@ -64,7 +64,7 @@ pub(crate) async fn run_alone(context: Rc<Context>) {
 pub(super) async fn load(context: &Context, from: i64, failed: Option<i32>) -> Result<i64, Error> {
     let each = |record| {
         if let Some(Event::Delivery(event)) = Event::decode(&record) {
-            context.peek().delivery().journal().read(&event, failed);
+            context.peek().delivery().commands().journal().read(&event, failed);
         }
     };
     context.client().read_to_end(JOURNAL, 0, Some(from), each).await
@@ -82,7 +82,7 @@ impl Task<'_> {
                 self.has_topic = true;
             }
             self.client.write_journal(&events).await?;
-            self.context.peek().delivery().journal().written(Some(events.len()));
+            self.context.peek().delivery().commands().journal().written(Some(events.len()));
             self.context.hub().resume_commands(clock());
         }
     }
@@ -98,18 +98,18 @@ impl Task<'_> {
 
     /// Looks up the site's last restore, and if `is_needed` what the mirror has decided since.
     async fn find_decisions(&mut self, is_needed: bool) -> Result<(), Error> {
-        let known = self.context.peek().delivery().clearances().restore();
+        let known = self.context.peek().delivery().commands().clearances().restore();
         let restore = match known {
             Some(restore) => restore,
             None => self.client.last_restore().await?,
         };
-        self.context.peek().delivery().clearances().set_restore(restore);
+        self.context.peek().delivery().commands().clearances().set_restore(restore);
         if restore > 0 && is_needed {
             let each = |record| {
                 let mut hub = self.context.peek();
                 Event::decode(&record)
                     .into_iter()
-                    .for_each(|it| hub.delivery().clearances().read(it));
+                    .for_each(|it| hub.delivery().commands().clearances().read(it));
             };
             let from = Some(self.searched_to);
             self.searched_to = self.client.read_to_end(JOURNAL, 0, from, each).await?;

@@ -10,7 +10,8 @@
 
 use super::copier::Purpose;
 use super::{feeds, journal};
-use crate::delivery::{LOG, Returning};
+use crate::commands::redelivery::Returning;
+use crate::delivery::LOG;
 use crate::net::context::Context;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -154,7 +155,7 @@ impl Unfinished {
     /// gateway, so their answers there are read.
     async fn follow_return(&mut self, context: &Context) {
         self.returning.take_if(|(until, _)| runtime::now() > *until).into_iter().for_each(|_| {
-            context.hub().delivery().clients_have_returned();
+            context.hub().delivery().commands().clients_have_returned();
         });
         let is_site = context.peek().notices().is_site();
         if let Some((_, read_to)) = self.returning.as_mut().filter(|_| is_site) {
@@ -223,7 +224,7 @@ pub(crate) async fn run(context: Rc<Context>, mut unfinished: Unfinished) {
             }
         }
         (last, last_bytes) = (finished, bytes);
-        context.hub().delivery().commands_committed(offset);
+        context.hub().delivery().commands().committed(offset);
     }
 }
 

@@ -8,14 +8,13 @@
 //! | no subscription matches a mirrored one | `Unmatched` | |
 //!
 //! A clean session leaves no other trace, so the journal is read back before commands are
-//! [redelivered](super::commands). Many devices take a new client identifier for each connection.
+//! [redelivered](super::redelivery). Many devices take a new client identifier for each connection.
 //! So once any client of the failed gateway has answered, only the others that the command was for
-//! get it again. [`crate::commands::tasks::journal`] does the I/O.
+//! get it again. [`super::tasks::journal`] does the I/O.
 
-use super::entry::Entry;
-use super::message::Message;
-use super::{Delivery, Safeguard};
 use crate::cut::hash;
+use crate::delivery::entry::Entry;
+use crate::delivery::{Message, Safeguard};
 use crate::slab::Key;
 use std::collections::{BTreeMap, VecDeque};
 use weir_client::commands::{self, Event, Step};
@@ -49,6 +48,8 @@ pub(crate) struct Journal {
     written: u64,
     /// Whether the last write has failed. Commands do not wait for the journal then.
     is_failing: bool,
+    /// Whether the journal is out of reach, because the gateway is cut off.
+    is_paused: bool,
     is_wanted: bool,
 }
 
@@ -68,7 +69,7 @@ struct Mark {
 
 /// A client, or a shared subscription, and the QoS with which it gets a command.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Recipient<'a> {
+pub(crate) struct Recipient<'a> {
     pub name: &'a str,
     pub qos: u8,
     pub is_persistent: bool,
@@ -84,13 +85,21 @@ impl Journal {
         std::mem::take(&mut self.is_wanted)
     }
 
+    pub fn set_paused(&mut self, is_paused: bool) {
+        self.is_paused = is_paused;
+    }
+
+    pub(super) fn is_paused(&self) -> bool {
+        self.is_paused
+    }
+
     pub(super) fn wake(&mut self) {
         self.is_wanted = true;
     }
 
     /// Whether no event waits for a write that can succeed.
     pub fn is_settled(&self) -> bool {
-        self.unwritten.is_empty() || self.is_failing
+        self.unwritten.is_empty() || self.is_failing || self.is_paused
     }
 
     /// Whether a connected client has not answered a command yet.
@@ -98,9 +107,31 @@ impl Journal {
         !self.in_flight.is_empty()
     }
 
-    /// Whether an answer of a subscriber waits for a write that can succeed.
-    pub(super) fn has_unwritten_answer(&self, key: Key) -> bool {
-        self.answers.contains_key(&key) && !self.is_failing
+    /// Whether an answer of a subscriber waits for a write that can succeed. Its session must not
+    /// be stored yet: a crash between the two writes would leave a command without its receipt.
+    pub fn has_unwritten_answer(&self, key: Key) -> bool {
+        self.answers.contains_key(&key) && !self.is_failing && !self.is_paused
+    }
+
+    /// The next events to write. For an MQTT topic, `gateways` counts those that may have a
+    /// subscriber, and `audience` lists the [clients](recipient_of) with a clean session here.
+    pub fn unwritten_events(
+        &mut self,
+        gateways: &dyn Fn(&str) -> u32,
+        audience: &mut dyn FnMut(&str) -> Vec<u64>,
+    ) -> Vec<Event> {
+        let mut events = Vec::new();
+        for index in 0..self.unwritten.len().min(WRITE_MAX) {
+            let mut event = self.unwritten[index].clone();
+            if let Step::Unmatched { gateways: count } = &mut event.step {
+                *count = gateways(&event.mqtt_topic);
+            } else if !std::mem::replace(&mut self.mark(event.entry, ANYONE).is_listed, true) {
+                event.audience = audience(&event.mqtt_topic);
+                self.unwritten[index].audience.clone_from(&event.audience);
+            }
+            events.push(Event::Delivery(event));
+        }
+        events
     }
 
     /// Notes that the first `count` events are durable, or with `None` that a write has failed.
@@ -140,9 +171,9 @@ impl Journal {
 
     /// Writes `Sending` unless this run has done so. Returns whether the command may go.
     pub(super) fn announce(&mut self, entry: (i64, &Message), to: Recipient) -> bool {
-        let (key, recipient) = (key_of(entry), recipient_of(to.name));
-        let known = self.get(key, recipient).sending;
-        let sending = known.unwrap_or_else(|| {
+        let key = key_of(entry);
+        let recipient = recipient_of(to.name);
+        let sending = self.get(key, recipient).sending.unwrap_or_else(|| {
             self.push(self.event(entry, to.name, Step::Sending { qos: to.qos }));
             let count = self.written + self.unwritten.len() as u64;
             *self.mark(key, recipient).sending.insert(count)
@@ -166,7 +197,7 @@ impl Journal {
     }
 
     /// Notes that a command was sent. With QoS 0, call [`Journal::answered`] next.
-    pub(super) fn sent(&mut self, packet: (Key, u16), entry: &Entry, to: Recipient) {
+    pub fn sent(&mut self, packet: (Key, u16), entry: &Entry, to: Recipient) {
         let Some(offset) = entry.origin().log_offset() else { return };
         let event = self.event((offset, &entry.message()), to.name, Step::Sending { qos: to.qos });
         self.in_flight.insert(packet, event);
@@ -188,7 +219,7 @@ impl Journal {
         true
     }
 
-    pub(super) fn disconnected(&mut self, key: Key) {
+    pub fn disconnected(&mut self, key: Key) {
         if !self.in_flight.is_empty() {
             self.in_flight.retain(|(subscriber, _), _| *subscriber != key);
         }
@@ -205,7 +236,7 @@ impl Journal {
         }
     }
 
-    pub(super) fn matched(&mut self, offset: i64) {
+    pub fn matched(&mut self, offset: i64) {
         self.unmatched.remove(&offset);
     }
 
@@ -246,8 +277,8 @@ impl Journal {
             Step::Withdrawn => return false,
         };
         let mark = self.mark(event.entry, event.recipient);
-        (mark.is_spent, mark.is_answered) =
-            (mark.is_spent | is_spent, mark.is_answered | is_answered);
+        mark.is_spent |= is_spent;
+        mark.is_answered |= is_answered;
         is_spent
     }
 
@@ -266,36 +297,11 @@ impl Journal {
     }
 }
 
-impl Delivery {
-    /// The next events to write. `gateways` counts those that may have a subscriber for a topic.
-    pub fn unwritten_events(&mut self, gateways: &dyn Fn(&str) -> u32) -> Vec<Event> {
-        let mut events = Vec::new();
-        for index in 0..self.tracking.journal.unwritten.len().min(WRITE_MAX) {
-            let mut event = self.tracking.journal.unwritten[index].clone();
-            if let Step::Unmatched { gateways: count } = &mut event.step {
-                *count = gateways(&event.mqtt_topic);
-            } else if !std::mem::replace(
-                &mut self.tracking.journal.mark(event.entry, ANYONE).is_listed,
-                true,
-            ) {
-                self.found.clear();
-                self.filters.matches(&event.mqtt_topic, &mut self.found);
-                let all = self.found.iter().filter_map(|it| self.subscribers.get(it.subscriber));
-                let clean = all.filter(|it| !it.is_persistent);
-                event.audience = clean.map(|it| recipient_of(&it.client_id)).collect();
-                self.tracking.journal.unwritten[index].audience.clone_from(&event.audience);
-            }
-            events.push(Event::Delivery(event));
-        }
-        events
-    }
-}
-
 /// The hash tells messages apart that have had the same offset, as after a restore or in a cut.
 fn key_of((offset, message): (i64, &Message)) -> (i64, u64) {
     (offset, hash(&[message.topic.as_bytes(), &message.time.to_be_bytes()]))
 }
 
-fn recipient_of(name: &str) -> u64 {
+pub(crate) fn recipient_of(name: &str) -> u64 {
     hash(&[name.as_bytes()])
 }

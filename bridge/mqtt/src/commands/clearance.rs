@@ -11,13 +11,11 @@
 //! A hold can last as long as the link is down. Later messages must not overtake the command, and
 //! local control must go on, so it is given up once it has kept them waiting for [`HOLD_MAX`].
 
-use super::Delivery;
-use super::entry::Entry;
-use super::journal::{Journal, Recipient};
-use super::log::Log;
-use super::message::Message;
-use super::subscriber::Subscriber;
+use super::Commands;
+use super::journal::Recipient;
 use crate::clock::Clock;
+use crate::delivery::Message;
+use crate::delivery::entry::Entry;
 use crate::slab::Key;
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
@@ -43,7 +41,7 @@ pub(crate) struct Clearances {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Clearance<'a> {
+pub(crate) enum Clearance<'a> {
     /// The message, with its expiry relative to the wall clock.
     Send(Message<'a>),
     Skip,
@@ -51,11 +49,11 @@ pub(super) enum Clearance<'a> {
     Hold,
 }
 
-/// The parts of the delivery that decide on a command.
-pub(super) struct Clearing<'a> {
-    pub clearances: &'a mut Clearances,
-    pub journal: &'a mut Journal,
-    pub log: &'a Log,
+/// The circumstances in which a command has its turn.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Turn {
+    /// The offset below which the delivery log is durable.
+    pub log_durable: i64,
     /// Whether nothing can be written, so that waiting for storage would be in vain.
     pub is_unwritable: bool,
     pub clock: Clock,
@@ -96,7 +94,7 @@ impl Clearances {
         }
     }
 
-    pub(super) fn end_hold(&mut self, key: Key) {
+    pub fn end_hold(&mut self, key: Key) {
         self.holds.remove(&key);
     }
 
@@ -122,7 +120,7 @@ impl Clearances {
                 return Clearance::Skip;
             }
             let seconds = ((deadline_ms - now_ms) / 1_000).clamp(1, u32::MAX.into());
-            (message.time, message.expiry) = (wall_ms, Some(seconds as u32));
+            message = Message { time: wall_ms, expiry: Some(seconds as u32), ..message };
         }
         match command_offset(entry, &message).map_or(Some(true), |_| self.is_due(&tag)) {
             Some(true) => Clearance::Send(message),
@@ -132,10 +130,10 @@ impl Clearances {
     }
 }
 
-impl Clearing<'_> {
+impl Commands {
     /// Decides on a message, which need not be a command.
-    pub fn clear<'a>(&mut self, entry: &'a Entry, to: Recipient) -> Clearance<'a> {
-        let clearance = self.clearances.check(entry, self.clock.wall_ms);
+    pub fn clear<'a>(&mut self, entry: &'a Entry, to: Recipient, turn: &Turn) -> Clearance<'a> {
+        let clearance = self.clearances.check(entry, turn.clock.wall_ms);
         if clearance == Clearance::Hold && !std::mem::replace(&mut self.clearances.has_held, true) {
             self.journal.wake();
         }
@@ -157,103 +155,43 @@ impl Clearing<'_> {
             return Clearance::Wait;
         }
         let needs_event = message.tag().is_some() || to.qos == 2 && !to.is_persistent;
-        let is_stored = offset < self.log.durable()
+        let is_stored = offset < turn.log_durable
             && (!needs_event || self.journal.announce((offset, &message), to));
-        if !is_stored && !self.is_unwritable && self.log.cut_id().is_none() {
+        if !is_stored && !turn.is_unwritable && !self.journal.is_paused() {
             return Clearance::Wait;
         }
         self.journal.release((offset, &message), to.name);
         clearance
     }
 
-    /// Decides on a subscriber's next message. Never returns [`Clearance::Hold`].
-    pub fn clear_next<'a>(
+    /// Whether a subscriber's held command is dropped. The `queued` messages wait with it.
+    pub fn gives_up<'a>(
         &mut self,
-        (key, subscriber): (Key, &Subscriber),
-        entry: &'a Entry,
-        qos: u8,
-    ) -> Clearance<'a> {
-        match self.clear(entry, subscriber.as_recipient(qos)) {
-            Clearance::Hold if self.gives_up(key, subscriber, entry) => Clearance::Skip,
-            Clearance::Hold => Clearance::Wait,
-            Clearance::Wait => {
-                // The commands that can follow at once share the flush.
-                for item in subscriber.queue.items().take(subscriber.window_capacity()) {
-                    self.clear(&item.entry, subscriber.as_recipient(item.terms.qos));
-                }
-                Clearance::Wait
-            }
-            clearance => {
-                self.clearances.end_hold(key);
-                clearance
-            }
-        }
-    }
-
-    fn gives_up(&mut self, key: Key, subscriber: &Subscriber, entry: &Entry) -> bool {
-        let now = self.clock.now;
+        (key, client): (Key, &str),
+        entry: &Entry,
+        mut queued: impl Iterator<Item = &'a Entry>,
+        Clock { now, wall_ms, .. }: Clock,
+    ) -> bool {
         let held = now.saturating_duration_since(*self.clearances.holds.entry(key).or_insert(now));
-        let is_delayed = |it: &super::queue::Item| {
-            matches!(self.clearances.check(&it.entry, self.clock.wall_ms), Clearance::Send(_))
-        };
+        let is_delayed = |it| matches!(self.clearances.check(it, wall_ms), Clearance::Send(_));
         let lifetime = entry.message().expiry.map(|seconds| Duration::from_secs(seconds.into()));
         let gives_up = lifetime.is_some_and(|lifetime| held >= lifetime)
-            || held >= HOLD_MAX && subscriber.queue.items().any(is_delayed);
+            || held >= HOLD_MAX && queued.any(is_delayed);
         if gives_up {
             weir_protocol::limit_reached!(
                 "mqtt: a command for {client:?} is dropped after {} s, because the gateway could \
                  not find out whether it is still due. That needs the link to the centre",
                 held.as_secs(),
-                client = subscriber.client_id
+                client = client
             );
         }
         gives_up
     }
-}
 
-impl Delivery {
-    pub fn journal(&mut self) -> &mut Journal {
-        &mut self.tracking.journal
-    }
-
-    pub fn is_journal_settled(&self) -> bool {
-        self.tracking.journal.is_settled() || self.log.cut_id().is_some()
-    }
-
-    /// Whether a subscriber's session must not be stored yet. A crash between the two writes would
-    /// leave a completed command without its receipt.
-    pub fn is_ahead_of_journal(&self, key: Key) -> bool {
-        self.tracking.journal.has_unwritten_answer(key) && self.log.cut_id().is_none()
-    }
-
-    pub fn clearances(&mut self) -> &mut Clearances {
-        &mut self.tracking.clearances
-    }
-
-    /// Notes a message that was sent to a subscriber, in case it is a command.
-    pub(super) fn note_sent(
-        &mut self,
-        packet: (Key, u16),
-        entry: &Entry,
-        to: Recipient,
-        at: Clock,
-    ) {
-        if entry.message().is_tracked(to.qos) {
-            self.tracking.journal.sent(packet, entry, to);
-            if to.qos == 0 {
-                self.note_answer(packet, false, at);
-            }
-        }
-    }
-
-    /// Stores a client's answer to a command without delay, so that no restart repeats it.
-    pub(super) fn note_answer(&mut self, packet: (Key, u16), is_rejected: bool, clock: Clock) {
-        let Some(subscriber) = self.subscribers.get(packet.0) else { return };
-        let time_ms = || self.tracking.clearances.time.now_ms().unwrap_or(-clock.wall_ms);
-        if self.tracking.journal.answered(packet, &subscriber.client_id, is_rejected, time_ms) {
-            self.outlet.unwritten.extend(subscriber.is_persistent.then_some(subscriber.session));
-            self.groups.hurry_commits();
-        }
+    /// Notes a client's answer to a packet. Returns whether that was a command.
+    pub fn answered(&mut self, packet: (Key, u16), client: &str, rejects: bool, at: Clock) -> bool {
+        let time_ms = || self.clearances.time.now_ms().unwrap_or(-at.wall_ms);
+        self.journal.answered(packet, client, rejects, time_ms)
     }
 }
 
@@ -265,28 +203,27 @@ fn command_offset(entry: &Entry, message: &Message) -> Option<i64> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::entry::Origin;
-    use super::super::message::Audience;
     use super::*;
+    use crate::delivery::Audience;
+    use crate::delivery::entry::Origin;
 
     #[test]
     fn an_expired_command_is_withdrawn_only_if_it_was_never_let_go() {
         for was_sent in [false, true] {
-            let (clock, mut log) = (Clock { now: Instant::now(), wall_ms: 0 }, Log::default());
-            log.advance(1, 0);
-            let (clearances, journal) = (&mut Clearances::default(), &mut Journal::new(1));
-            let mut it = Clearing { clearances, journal, log: &log, is_unwritable: false, clock };
+            let clock = Clock { now: Instant::now(), wall_ms: 0 };
+            let mut turn = Turn { log_durable: 1, is_unwritable: false, clock };
+            let mut it = Commands::default();
             let command =
                 Message { audience: Audience::Devices, expiry: Some(2), ..Message::default() };
             let entry = Entry::new(&command, Origin::in_log(0), clock.now);
             let pump = Recipient { name: "pump", qos: 2, is_persistent: false };
-            assert_eq!(it.clear(&entry, pump), Clearance::Wait);
+            assert_eq!(it.clear(&entry, pump, &turn), Clearance::Wait);
             it.journal.written(Some(1));
             if was_sent {
-                assert_eq!(it.clear(&entry, pump), Clearance::Send(command));
+                assert_eq!(it.clear(&entry, pump, &turn), Clearance::Send(command));
             }
-            it.clock.wall_ms = 5_000;
-            assert_eq!(it.clear(&entry, pump), Clearance::Skip);
+            turn.clock.wall_ms = 5_000;
+            assert_eq!(it.clear(&entry, pump, &turn), Clearance::Skip);
             assert_eq!(it.journal.is_settled(), was_sent);
         }
     }
