@@ -1,14 +1,19 @@
 //! The state of the MQTT broker's components is small and private, and the amount of code that can
-//! reach all of the node's state is limited.
+//! reach all of the node's or the hub's state is limited.
 
 use super::{product_code, product_files, report};
 
 const FIELDS_MAX: usize = 15;
 /// Lines in all `impl Node` blocks, including comments and blank lines.
 const NODE_LINES_LIMIT: usize = 7_500;
+/// The same for `impl Hub`.
+const HUB_LINES_LIMIT: usize = 4_000;
 
-const COMPONENTS: [&str; 13] = [
+const COMPONENTS: [&str; 16] = [
     "Hub",
+    "Alone",
+    "InSite",
+    "Rounds",
     "Commands",
     "Delivery",
     "Connections",
@@ -51,11 +56,36 @@ fn only_the_hub_directory_extends_the_hub() {
     report("impl Hub", outside.map(|(file, _)| file.display().to_string()).collect());
 }
 
+fn check_methods(directory: &str, name: &str, limit: usize) {
+    let head = format!("\nimpl {name} {{\n");
+    let files = product_files(directory);
+    let blocks = files.iter().flat_map(|(_, text)| text.split(&head).skip(1));
+    let count: usize = blocks.map(|it| it.lines().take_while(|line| *line != "}").count()).sum();
+    println!("impl {name}: {count} lines");
+    assert!((1..limit).contains(&count), "`impl {name}` has {count} lines");
+}
+
 #[test]
 fn the_methods_of_the_node_have_under_7_500_lines() {
-    let files = product_files("core/src");
-    let blocks = files.iter().flat_map(|(_, text)| text.split("\nimpl Node {\n").skip(1));
-    let count: usize = blocks.map(|it| it.lines().take_while(|line| *line != "}").count()).sum();
-    println!("impl Node: {count} lines");
-    assert!((1..NODE_LINES_LIMIT).contains(&count), "`impl Node` has {count} lines");
+    check_methods("core/src", "Node", NODE_LINES_LIMIT);
+}
+
+#[test]
+fn the_methods_of_the_hub_have_under_4_000_lines() {
+    check_methods("bridge/mqtt/src", "Hub", HUB_LINES_LIMIT);
+}
+
+/// The code that changes the mode may also use the state of a cut and of the site.
+#[test]
+fn only_the_mode_knows_whether_the_gateway_is_in_a_site() {
+    let mut found = Vec::new();
+    for (file, code) in product_code("bridge/mqtt/src") {
+        let mut words = vec!["Mode::Standalone", "Mode::InSite", "Mode::Alone", "is_standalone"];
+        if !file.starts_with("cut/tasks") && !file.starts_with("hub/alone.rs") {
+            words.extend([".alone()", "mode.site()", "mode().site()"]);
+        }
+        words.retain(|word| code.contains(word) && !file.starts_with("mode"));
+        found.extend(words.iter().map(|word| format!("{} uses {word}", file.display())));
+    }
+    report("ask `Mode` what to do", found);
 }

@@ -153,10 +153,13 @@ fn the_function_rule_finds_a_long_function() {
 }
 
 /// Directories whose code receives the time as an argument, so that the simulation controls it.
-const WITHOUT_CLOCK: [&str; 10] = [
+const WITHOUT_CLOCK: [&str; 13] = [
     "bridge/mqtt/src/commands",
     "bridge/mqtt/src/cut",
+    "bridge/mqtt/src/mode",
+    "bridge/mqtt/src/pipeline",
     "bridge/mqtt/src/source",
+    "bridge/mqtt/src/stats",
     "bridge/mqtt/src/ingest",
     "bridge/mqtt/src/connection",
     "bridge/mqtt/src/delivery",

@@ -6,17 +6,26 @@ use std::time::Instant;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Clock {
     pub now: Instant,
-    /// Milliseconds since 1970.
+    /// Milliseconds since 1970. In the hub they are read from the [clock that dates
+    /// entries](crate::mode::Mode::clock).
     pub wall_ms: i64,
+    /// The same by this gateway's own clock, which dates the users' records.
+    pub own_ms: i64,
 }
 
+/// A time, and what a wall clock showed then.
+pub(crate) type Reading = (Instant, i64);
+
 impl Clock {
-    /// Advances both clocks to the monotonic time `now`.
-    pub fn advance_to(&mut self, now: Instant) {
-        let passed = now.saturating_duration_since(self.now);
-        self.now += passed;
-        self.wall_ms += passed.as_millis() as i64;
+    pub fn new(now: Instant, wall_ms: i64) -> Clock {
+        Clock { now, wall_ms, own_ms: wall_ms }
     }
+}
+
+/// Returns what a wall clock shows at another time.
+pub(crate) fn time_at((read_at, time_ms): Reading, at: Instant) -> i64 {
+    let between = |from, to: Instant| to.saturating_duration_since(from).as_millis() as i64;
+    time_ms + between(read_at, at) - between(at, read_at)
 }
 
 /// Returns the earlier of two optional times.

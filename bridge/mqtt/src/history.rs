@@ -203,7 +203,7 @@ impl Event {
         let (kind, text, why) = self.cause.words();
         let ellipsis = if self.is_topic_cut { "…" } else { "" };
         devices::Event {
-            timestamp: clock.wall_ms - age.as_millis() as i64,
+            timestamp: clock.own_ms - age.as_millis() as i64,
             age_seconds: age.as_secs(),
             kind: kind.into(),
             is_problem: !matches!(kind, "connected" | "disconnected" | "deleted" | "expired"),

@@ -15,6 +15,9 @@
 //! commands    downlinks: records of Kafka topics that are sent to devices, each once
 //! cut         service without the site, and the merge that ends it
 //! source      connections to other brokers
+//! mode        standalone, in a site or alone, and the decisions that depend on that
+//! pipeline    the way of a message to its topic and its subscribers
+//! stats       totals, and the messages under `$SYS`
 //! hub         the handlers for each packet and event, without I/O
 //! net         sockets, and the tasks that perform the hub's Kafka requests
 //! thread      the start and the end of the broker's thread
@@ -37,14 +40,17 @@ mod history;
 mod hub;
 mod ingest;
 mod lazy_box;
+mod mode;
 mod net;
 mod notices;
 mod packet;
+mod pipeline;
 mod rules;
 mod safeguard;
 mod session;
 mod slab;
 mod source;
+mod stats;
 mod status;
 mod thread;
 mod topics;
@@ -52,10 +58,10 @@ mod waiting;
 mod websocket;
 mod wiring;
 
-pub use hub::sys::is_read_only;
 pub use net::devices::Devices;
 pub use packet::sparkplug::birth_of;
 pub use rules::{KafkaTopics, settings};
+pub use stats::sys::is_read_only;
 pub use status::{
     ClientStatus, CutStatus, Histogram, Missed, RefusedClient, SourceStatus, Status, SubjectStatus,
     SubscriberLag, Waiting,

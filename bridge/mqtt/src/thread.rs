@@ -1,19 +1,19 @@
 //! The MQTT thread: restores the hub, runs its tasks, and winds it down.
 
-use crate::commands::tasks::copier::LOGGING_EPOCH;
 use crate::cut::Cut;
 use crate::cut::tasks::alone;
 use crate::cut::tasks::local_store::LocalStore;
 use crate::encoding::Encoder;
 use crate::hub::{Hub, Parts};
 use crate::ingest::{Ingest, topics};
+use crate::mode::Mode;
 use crate::net::clients::Query;
 use crate::net::context::{Context, clock};
 use crate::net::reactor::{Reactor, Transport};
 use crate::net::{self, Net};
 use crate::rules::{Rules, settings};
 use crate::session;
-use crate::source::{self, Source};
+use crate::source::{self, Source, Sources};
 use crate::status::Counters;
 use crate::websocket::OriginCheck;
 use async_channel::Receiver;
@@ -105,7 +105,8 @@ pub(crate) async fn begin(
     setup: &Setup,
     executor: Weak<LocalExecutor<'static>>,
 ) -> Option<(Rc<Context>, bool)> {
-    let (store, mut may_be_alone) = (LocalStore(setup.local.clone()), !setup.local.is_standalone());
+    let store = LocalStore(setup.local.clone());
+    let mut may_be_alone = Mode::new(&*setup.local).may_be_cut_off();
     let (context, upgraded) = loop {
         let cut_off = async {
             if !may_be_alone {
@@ -151,7 +152,6 @@ async fn begin_in_site(
     let upgraded = client.topic(&session::topic(node)).await.is_ok()
         && client.topic(source::TOPIC).await.is_err();
     let context = new_context(setup, client, producer, executor);
-    context.hub().set_site_time(setup.local.site().time);
     net::start::start(&context).await;
     Ok((context, upgraded))
 }
@@ -161,7 +161,7 @@ fn new_client(setup: &Setup) -> Client {
     // All users of this client retry after a failure.
     settings.retry_for = Duration::from_secs(5);
     settings.connect_timeout = Duration::from_secs(3);
-    if !setup.local.is_standalone() {
+    if Mode::new(&*setup.local).may_be_cut_off() {
         // A gateway that has lost power does not close its connections.
         settings.request_timeout = Duration::from_secs(5);
     }
@@ -192,10 +192,9 @@ fn new_context(
     producer: Option<(i64, i16)>,
     executor: Weak<LocalExecutor<'static>>,
 ) -> Rc<Context> {
-    let (is_site, (producer_id, epoch)) =
-        (!setup.local.is_standalone(), producer.unwrap_or((-1, 0)));
-    let epoch = if is_site { LOGGING_EPOCH } else { epoch };
-    let mut ingest = Ingest::new(setup.local.node(), producer_id, epoch);
+    let mode = Mode::new(&*setup.local);
+    let (producer_id, epoch) = producer.unwrap_or((-1, 0));
+    let mut ingest = Ingest::new(setup.local.node(), producer_id, mode.producer_epoch(epoch));
     ingest.set_read_only(client.is_read_only(), runtime::now());
     if producer.is_none() {
         ingest.suspend(runtime::now());
@@ -207,10 +206,10 @@ fn new_context(
         authority: setup.authority.clone(),
         ingest,
         time: setup.local.true_time(),
-        is_site,
+        mode,
+        sources: Sources::new(&setup.sources, &setup.settings, setup.counters.clone()),
     };
-    let mut hub = Hub::new(&setup.settings, parts, clock());
-    hub.set_sources(&setup.sources);
+    let hub = Hub::new(&setup.settings, parts, clock());
     Context::new(hub, client, LocalStore(setup.local.clone()), executor)
 }
 
@@ -218,7 +217,7 @@ fn new_context(
 async fn watch_schemas(context: Rc<Context>, registry: Registry) {
     loop {
         let seen = registry.changes();
-        context.hub().schemas_changed();
+        context.hub().retry_waiting();
         registry.changed(seen).await;
     }
 }
@@ -233,7 +232,7 @@ pub(crate) async fn wind_down(context: &Context) {
         context.hub().connections().stop_reading();
         context.hub().ingest().stop_waiting();
         context.until(&|hub| hub.is_idle()).await;
-        context.hub().shut_down(runtime::now());
+        context.hub().shut_down();
         future::yield_now().await;
         context.until(&|hub| hub.is_idle()).await;
         context

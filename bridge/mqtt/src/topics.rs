@@ -1,11 +1,8 @@
-//! Maps messages to Kafka topics using the rules, and tracks the gateway's internal topics.
+//! Maps messages to Kafka topics using the rules.
 
 use super::connection::Blocked;
-use super::delivery::{LOG, RETAINED};
 use super::encoding::{Encoder, Form, Verdict};
-use super::notices;
 use super::packet::Incoming;
-use super::session;
 use super::status::Diverted;
 use crate::ingest::{Ingest, Kind, PartitionHandle, TopicNumber, TopicSpec};
 use crate::rules::settings;
@@ -22,8 +19,6 @@ pub(crate) struct TopicMap {
     /// For each rule its dead-letter topic, if it has a subject.
     dead_letters: Vec<Option<TopicNumber>>,
     default: TopicNumber,
-    /// Indexed by [`Internal`].
-    internal: [TopicNumber; 4],
     /// Topics that rules with captures have created. Topics that existed at startup stay in use
     /// beyond `generated_max`, so that a name keeps its topic across a restart.
     generated: HashSet<String>,
@@ -34,15 +29,6 @@ pub(crate) struct TopicMap {
     mapped: Mapped,
     encoder: Encoder,
     waiting: Queues,
-}
-
-/// The gateway's own topics, each with one partition. They are opened at the start.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Internal {
-    Sessions,
-    Retained,
-    Notices,
-    Log,
 }
 
 /// The partition and form in which a message is stored.
@@ -77,14 +63,7 @@ impl TopicMap {
         settings: &settings::Mqtt,
         ingest: &mut Ingest,
     ) -> TopicMap {
-        let retention_ms = i64::from(settings.session_queue_seconds) * 1_000;
-        // A request lists its topics in this order, so a retained copy precedes its message.
-        let internal = [
-            ingest.topic(&session::topic(ingest.node()), 1, Kind::Compacted),
-            ingest.topic(RETAINED, 1, Kind::Compacted),
-            ingest.topic(notices::TOPIC, 1, Kind::Compacted),
-            ingest.topic(LOG, 1, Kind::Expiring { retention_ms }),
-        ];
+        ingest.add_internal_topics(i64::from(settings.session_queue_seconds) * 1_000);
         let topic =
             |rule| Some(ingest.topic(rules.topic(rule)?, rules.partitions(rule), Kind::Plain));
         let fixed: Vec<_> = (0..rules.len()).map(topic).collect();
@@ -97,7 +76,6 @@ impl TopicMap {
             fixed,
             dead_letters,
             default,
-            internal,
             generated: HashSet::new(),
             generated_max: settings.topics_max,
             is_limit_logged: false,
@@ -106,17 +84,6 @@ impl TopicMap {
             encoder,
             waiting: Queues::default(),
         }
-    }
-
-    pub fn internal(&self) -> [TopicNumber; 4] {
-        self.internal
-    }
-
-    pub fn internal_partition(&self, topic: Internal, ingest: &Ingest) -> PartitionHandle {
-        ingest
-            .partitions_of(self.internal[topic as usize])
-            .next()
-            .expect("it was opened at the start")
     }
 
     /// Returns the rules' topics that have fixed names, and the dead-letter topics.
@@ -270,8 +237,7 @@ impl TopicMap {
         if ingest.has_capacity_everywhere() {
             return Ok(partition);
         }
-        let retained =
-            message.publish.retain.then(|| self.internal_partition(Internal::Retained, ingest));
+        let retained = message.publish.retain.then(|| ingest.retained());
         let full = retained.into_iter().chain([partition]).find(|it| !ingest.has_capacity(*it));
         full.map_or(Ok(partition), |full| Err(Blocked::Queue(full)))
     }

@@ -210,7 +210,7 @@ mod tests {
     #[test]
     fn an_expired_command_is_withdrawn_only_if_it_was_never_let_go() {
         for was_sent in [false, true] {
-            let clock = Clock { now: Instant::now(), wall_ms: 0 };
+            let clock = Clock::new(Instant::now(), 0);
             let mut turn = Turn { log_durable: 1, is_unwritable: false, clock };
             let mut it = Commands::default();
             let command =

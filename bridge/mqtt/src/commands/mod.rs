@@ -5,10 +5,12 @@
 //!
 //! ```text
 //! clearance   whether a command may be sent now     journal  what has become of each command
-//! redelivery  commands for clients that return      tasks    the I/O, and the feeds of downlinks
+//! redelivery  commands for clients that return      forward  from a record to an entry
+//! tasks       the I/O, and the feeds of downlinks
 //! ```
 
 pub(crate) mod clearance;
+mod forward;
 pub(crate) mod journal;
 pub(crate) mod redelivery;
 pub(crate) mod tasks;

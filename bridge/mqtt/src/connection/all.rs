@@ -3,6 +3,7 @@
 
 use super::input_memory::InputMemory;
 use super::{Blocked, Connection, Receipts, ServedBy};
+use crate::clock::earlier;
 use crate::slab::{Key, Slab};
 use std::collections::{HashMap, VecDeque};
 use std::rc::Rc;
@@ -35,6 +36,8 @@ pub(crate) struct Connections {
     nameless: Rc<str>,
     is_stopping: bool,
     receipts: Receipts,
+    /// The earliest deadline that has arisen since the last tick.
+    tick_before: Option<Instant>,
 }
 
 impl Connections {
@@ -72,6 +75,16 @@ impl Connections {
 
     pub fn receipts(&mut self) -> &mut Receipts {
         &mut self.receipts
+    }
+
+    /// Schedules a tick, which handles timeouts and lets blocked connections try again.
+    pub fn tick_by(&mut self, when: Option<Instant>) {
+        self.tick_before = earlier(self.tick_before, when);
+    }
+
+    /// Takes the time of the next tick, if a new deadline has arisen.
+    pub fn take_deadline(&mut self) -> Option<Instant> {
+        self.tick_before.take()
     }
 
     /// Schedules a connection to be served.

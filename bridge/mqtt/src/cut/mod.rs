@@ -6,11 +6,15 @@
 //! records are [merged](crate::cut::merge) into it.
 //!
 //! ```text
-//! record  the stored description of a cut, and the marks of merged records
-//! merge   which of its records enter the site
-//! tasks   leaving the site, the local store, and the reads and writes of a merge
+//! record   the stored description of a cut, and the marks of merged records
+//! alone    the state of a gateway that serves alone
+//! merge    which of its records enter the site
+//! contest  which gateway keeps a session
+//! tasks    leaving the site, the local store, and the reads and writes of a merge
 //! ```
 
+pub(crate) mod alone;
+pub(crate) mod contest;
 pub(crate) mod merge;
 mod record;
 pub(crate) mod tasks;

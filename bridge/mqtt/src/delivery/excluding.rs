@@ -86,19 +86,19 @@ impl Delivery {
     }
 
     /// The exclusions for a session's record; see [`Exclusions::encode`].
-    pub fn stored_exclusions(&self, key: Key, is_cut: bool, clock: Clock) -> Vec<u8> {
+    pub fn stored_exclusions(&self, key: Key, may_merge: bool, clock: Clock) -> Vec<u8> {
         let exclusions = self.subscribers.get(key).and_then(|it| it.exclusions.as_deref());
-        exclusions.map(|it| it.encode(is_cut, clock)).unwrap_or_default()
+        exclusions.map(|it| it.encode(may_merge, clock)).unwrap_or_default()
     }
 
-    /// Forgets the exclusions that no entry can meet any more. With `is_cut`, some gateway may have
-    /// entries to merge.
-    pub fn prune_exclusions(&mut self, is_cut: bool, now: Instant) {
+    /// Forgets the exclusions that no entry can meet any more. With `may_merge`, some gateway may
+    /// have entries to merge.
+    pub fn prune_exclusions(&mut self, may_merge: bool, now: Instant) {
         self.retained.last_entries.age();
         self.log.newest().age();
         for (_, subscriber) in self.subscribers.iter_mut() {
             let has_backlog = subscriber.queue.backlog().is_some();
-            let is_done = !is_cut && subscriber.is_drained();
+            let is_done = !may_merge && subscriber.is_drained();
             subscriber.exclusions.take_if(|it| it.prune(has_backlog, is_done, now));
         }
     }

@@ -221,9 +221,9 @@ impl Exclusions {
     }
 
     /// Encodes what a session's record must keep, if anything. The times of its subscriptions
-    /// matter only if there `is_cut`.
-    pub fn encode(&self, is_cut: bool, clock: Clock) -> Vec<u8> {
-        if self.heard.is_empty() && (!is_cut || self.subscribed.is_empty()) {
+    /// matter only if some gateway `may_merge` a cut.
+    pub fn encode(&self, may_merge: bool, clock: Clock) -> Vec<u8> {
+        if self.heard.is_empty() && (!may_merge || self.subscribed.is_empty()) {
             return Vec::new();
         }
         let age = |at: &Instant| clock.now.saturating_duration_since(*at).as_millis() as i64;

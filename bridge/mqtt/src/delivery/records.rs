@@ -174,10 +174,16 @@ fn log_unreadable(topic: &str, error: &Error) {
 }
 
 impl Delivery {
-    /// Delivers what was read at the end of a site's delivery log.
-    pub fn log_read(&mut self, fetched: &Fetched, outputs: &mut Outputs) {
+    /// Delivers what was read at the end of a site's delivery log, and shows `each` entry.
+    pub fn log_read(
+        &mut self,
+        fetched: &Fetched,
+        outputs: &mut Outputs,
+        mut each: impl FnMut(&Record, i64),
+    ) {
         let (from, clock) = (self.log.end(), outputs.clock);
         let end = each_record(fetched, from, |batch, record, offset| {
+            each(record, offset);
             let value = record.value.unwrap_or_default();
             self.log.advance(offset + 1, value.len());
             let message = entry::decode(value).filter(|it| !it.has_expired(clock.wall_ms));

@@ -2,17 +2,13 @@
 
 use super::Hub;
 use super::login::PasswordCheck;
-use crate::clock::Clock;
-use crate::delivery::entry::Source;
 use crate::delivery::{Read, ReplayPlan};
 use crate::ingest::topics::is_storage_error;
 use crate::ingest::{TopicMetadata, TopicNumber, TopicSpec};
 use crate::session::ToRead;
 use crate::slab::Key;
-use std::ops::Range;
 use std::rc::Rc;
-use std::time::Instant;
-use weir_client::{Error, Fetched};
+use weir_client::Error;
 
 /// An I/O request. [`crate::net::actions::perform`] runs them concurrently.
 #[derive(Debug)]
@@ -48,14 +44,6 @@ pub(crate) enum Action {
     SearchMerges,
 }
 
-/// The outcome of an [`Action::Read`].
-#[derive(Debug)]
-pub(crate) enum ReadResult {
-    Fetched(Fetched),
-    /// The partition has no records from the requested offset up to this one.
-    DeletedUntil(i64),
-}
-
 impl Hub {
     /// Returns the next action. Call it until it returns `None` after each [`Hub::run_pending`].
     pub fn poll_action(&mut self) -> Option<Action> {
@@ -65,10 +53,10 @@ impl Hub {
         if self.ingest.has_leader_lookups() {
             return Some(Action::FindLeaders(self.ingest.take_leader_lookups()));
         }
-        (self.next_login().map(Action::CheckPassword))
+        (self.logins().next_check().map(Action::CheckPassword))
             .or_else(|| self.delivery.next_read().map(Action::Read))
             .or_else(|| self.delivery.next_plan().map(|(key, plan)| Action::PlanReplay(key, plan)))
-            .or_else(|| self.poll_rounds())
+            .or_else(|| self.rounds.poll(&self.mode, &self.notices, self.clock.now))
             .or_else(|| self.rounds.safekeeping().poll())
             .or_else(|| {
                 self.delivery.commands().journal().take_wanted().then_some(Action::ServeJournal)
@@ -81,13 +69,8 @@ impl Hub {
     }
 
     /// Handles the result of an [`Action::Open`]. Returns `false` if it must be retried.
-    pub fn opened(
-        &mut self,
-        spec: &TopicSpec,
-        result: Result<TopicMetadata, Error>,
-        now: Instant,
-    ) -> bool {
-        self.clock.advance_to(now);
+    pub fn opened(&mut self, spec: &TopicSpec, result: Result<TopicMetadata, Error>) -> bool {
+        let now = self.clock.now;
         let topic = spec.topic;
         let is_done = match result {
             Ok(found) => {
@@ -97,7 +80,7 @@ impl Hub {
                     .is_some_and(|partition| self.ingest.topic_id(*partition) != found.id);
                 self.ingest.opened(topic, &found, now);
                 if is_recreated {
-                    self.renew_positions(&before, topic);
+                    self.sessions.renew_positions(&before, topic, &self.ingest);
                 }
                 true
             }
@@ -110,45 +93,25 @@ impl Hub {
                 self.ingest.unusable(topic, &error, now)
             }
         };
-        self.wills.retry_now();
-        self.unblock();
+        self.retry_waiting();
         is_done
     }
 
-    /// Performs an [`Action::Open`] during a cut.
-    pub fn open_locally(&mut self, spec: &TopicSpec, now: Instant) {
-        self.ingest.open_locally(spec.topic, now);
-        self.resume_all();
-    }
-
-    /// Handles the result of an [`Action::Read`]. Returns whether it had records or a gap.
-    pub fn read_result(&mut self, read: &Read, result: &ReadResult, clock: Clock) -> bool {
-        self.clock = clock;
+    /// Lets the commands try again that wait for the journal, the true time or the mirror.
+    pub fn resume_commands(&mut self) {
+        self.sessions.end_deferrals();
         let (delivery, mut outputs) = self.outputs();
-        match result {
-            ReadResult::Fetched(fetched) => delivery.fetched(&read.from, fetched, &mut outputs),
-            ReadResult::DeletedUntil(start) => {
-                delivery.skip(&read.from, *start, &mut outputs);
-                true
-            }
-        }
+        delivery.resume(&mut outputs);
     }
 
-    /// Handles the result of an [`Action::PlanReplay`].
-    pub fn replay_planned(
-        &mut self,
-        replay: (Key, &ReplayPlan),
-        ranges: Vec<(Source, Range<i64>)>,
-        clock: Clock,
-    ) {
-        self.clock = clock;
-        let (delivery, mut outputs) = self.outputs();
-        delivery.planned(replay, ranges, &mut outputs);
+    /// A mark for [`Hub::is_flushed`]: everything that has been logged and retained so far.
+    pub fn flush_mark(&self) -> (i64, u64) {
+        (self.delivery.log_end(), self.ingest.pushed(self.ingest.retained()))
     }
 
-    /// Whether the rules may store publishes in a topic.
-    pub fn has_rule_for(&self, topic: &str) -> bool {
-        self.topics.may_hold(topic, "#")
+    pub fn is_flushed(&self, (log_end, retained): (i64, u64)) -> bool {
+        self.delivery.log_durable() >= log_end.min(self.delivery.log_end())
+            && self.ingest.done(self.ingest.retained()) >= retained
     }
 
     /// Whether a user's topic may hold messages that match a filter.

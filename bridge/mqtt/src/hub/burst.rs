@@ -4,11 +4,11 @@
 //! otherwise much of the work for a short reading.
 
 use super::Hub;
-use super::store::{Storing, with_headers};
 use crate::encoding::Form;
 use crate::ingest::{AckToken, Record};
 use crate::packet::sparkplug::certificate_of;
 use crate::packet::{Burst, Incoming, Publish, response};
+use crate::pipeline::{Storing, with_headers};
 use crate::slab::Key;
 
 impl Hub {
@@ -21,9 +21,13 @@ impl Hub {
         burst: &mut Burst,
     ) {
         // With a schema the payload decides, and during a cut each publish may be a resend.
-        if self.topics.subject().is_some() || self.cut().is_some() || self.ingest.has_outage() {
+        if self.topics.subject().is_some()
+            || self.mode.holds_acknowledgements()
+            || self.ingest.has_outage()
+        {
             return;
         }
+        let mut needs_only_record = None;
         let is_lazy = storing.token == AckToken::Lazy;
         while self.ingest.has_capacity_everywhere()
             && !(is_lazy && self.ingest.is_saturated(storing.target.partition))
@@ -32,18 +36,18 @@ impl Hub {
         {
             let publish = &Publish { packet_identifier, payload, ..*first.publish };
             match publish.qos {
-                0 => _ = self.push(&Incoming { publish, ..*first }, storing),
+                0 => _ = self.pipeline().push(&Incoming { publish, ..*first }, storing),
                 _ => self.at_least_once(key, &Incoming { publish, ..*first }, storing),
             }
             self.stats.traffic().packets_received += 1;
-            if self.needs_only_record(first, storing) {
+            if *needs_only_record.get_or_insert_with(|| self.needs_only_record(first, storing)) {
                 self.store_records(key, first, storing, burst);
             }
         }
     }
 
-    fn needs_only_record(&self, message: &Incoming, Storing { target, .. }: Storing) -> bool {
-        !self.may_be_delivered()
+    fn needs_only_record(&mut self, message: &Incoming, Storing { target, .. }: Storing) -> bool {
+        !self.pipeline().may_be_delivered()
             && matches!(target.form, Form::Plain)
             && target.diverted.is_none()
             && certificate_of(message.topic).is_none()
@@ -64,7 +68,7 @@ impl Hub {
             (payload, AckToken::Publish { connection: key, number })
         });
         with_headers(first, None, |headers| {
-            let (timestamp, key) = (self.clock.wall_ms, self.topics.record_key(first));
+            let (timestamp, key) = (self.clock.own_ms, self.topics.record_key(first));
             let last = Record { timestamp, key, value: None, headers };
             count = self.ingest.push_more(partition, &last, values) as u64;
         });
@@ -72,6 +76,6 @@ impl Hub {
             self.set_pace(key, partition);
         }
         self.stats.traffic().packets_received += count;
-        self.count_payloads(qos, count, bytes);
+        self.stats.count_publishes(qos, count, bytes);
     }
 }

@@ -1,12 +1,7 @@
-//! Limits on the state that MQTT clients can create: sessions, retained messages, wills and silent
-//! connections.
+//! Limits on the state that MQTT clients can create: sessions, wills and silent connections.
 
 use super::Hub;
-use crate::delivery::REPLACES;
-use crate::ingest::{AckToken, Record};
-use crate::packet::{Connect, MqttError, Publish, Version, reason};
-use crate::topics::Internal;
-use std::sync::atomic::Ordering::Relaxed;
+use crate::packet::{Connect, MqttError, Version, reason};
 use weir_protocol::limit_reached;
 
 /// Wills up to this size are bounded by the number of sessions.
@@ -16,67 +11,10 @@ pub(super) const TOO_MANY_CONNECTIONS: MqttError =
     MqttError::new(reason::QUOTA_EXCEEDED, "there are too many connections");
 pub(super) const TOO_MANY_SESSIONS: MqttError =
     MqttError::new(reason::QUOTA_EXCEEDED, "there are too many sessions");
-const WILL_TOO_LARGE: MqttError =
+pub(super) const WILL_TOO_LARGE: MqttError =
     MqttError::new(reason::QUOTA_EXCEEDED, "there is not enough memory for its will");
 
 impl Hub {
-    /// Whether the reason for a refusal is a limit that may still keep the client out.
-    pub(super) fn is_at_limit(&self, why: &str) -> bool {
-        why == TOO_MANY_CONNECTIONS.why && self.connections.len() >= self.settings.connections_max
-            || why == TOO_MANY_SESSIONS.why
-                && self.sessions.persistent_count() >= self.settings.sessions_max
-            || why == WILL_TOO_LARGE.why
-    }
-
-    /// Whether a publish may keep its retain flag. If so, capacity is reserved for it.
-    ///
-    /// At the limit only new topics are affected, as with EMQX's `max_retained_messages`. An MQTT 5
-    /// publisher gets "quota exceeded" (MQTT 5, 3.4.2.1). Other publishers cannot be notified, and
-    /// would resend forever if they were disconnected, so their message is stored and delivered,
-    /// but not retained.
-    pub(crate) fn may_retain(&mut self, topic: &str, publish: &Publish) -> bool {
-        if !publish.retain || publish.payload.is_empty() {
-            return true;
-        }
-        let (max, bytes_max) = (self.settings.retained_max, self.settings.memory.retained_bytes());
-        let retained = self.delivery.retained_mut();
-        if retained.has(topic) {
-            retained.expect_update(topic, self.site.clock(self.clock).wall_ms);
-            return true;
-        }
-        if retained.reserved_count() >= max {
-            self.stats.counters().not_retained.fetch_add(1, Relaxed);
-            limit_reached!(
-                "mqtt: the message for \"{topic:.100}\" is not retained: the limit of {max} \
-                 retained topics (mqtt.retained_max) has been reached. Clear unused topics with \
-                 an empty retained message, or raise the limit"
-            );
-            return false;
-        }
-        if !retained.reserve(topic, bytes_max) {
-            self.stats.counters().not_retained.fetch_add(1, Relaxed);
-            limit_reached!(
-                "mqtt: the message for \"{topic:.100}\" is not retained: the names of {} retained \
-                 topics have reached their limit of {} MiB of memory. Clear unused ones with an \
-                 empty retained message",
-                retained.reserved_count(),
-                bytes_max >> 20
-            );
-            return false;
-        }
-        true
-    }
-
-    /// Writes a record in place of the retained message at an offset, unless the queue is full.
-    pub fn replace_retained(&mut self, offset: i64, record: &Record) {
-        let (partition, offset) = (self.internal_partition(Internal::Retained), offset.to_string());
-        if self.ingest.has_capacity(partition) {
-            let headers = &[record.headers, &[(REPLACES, Some(offset.as_bytes()))]].concat();
-            let record = Record { headers, ..*record };
-            self.ingest.push(partition, &record, AckToken::Untracked, self.clock.now);
-        }
-    }
-
     pub(super) fn log_connections_limit(&self) {
         limit_reached!(
             "mqtt: the limit of {} connections (mqtt.connections_max) has been reached: new \
@@ -126,7 +64,7 @@ impl Hub {
                 && session.connection.is_none()
                 && session.holds_nothing()
                 && session.subscriber.is_none_or(|it| self.delivery.is_drained(it))
-                && !super::republish::is_of_source(&session.client_id)
+                && !crate::source::is_of_source(&session.client_id)
         });
         let oldest =
             unused.min_by_key(|(_, session)| (session.subscriber.is_some(), session.ended));

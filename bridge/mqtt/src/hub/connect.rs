@@ -9,10 +9,9 @@ use crate::history::{Cause, cut};
 use crate::packet::{Connack, Connect, MqttError, Version, Will, connack, disconnect, reason};
 use crate::session::{Session, SessionWill, WillState};
 use crate::slab::Key;
-use crate::topics::Internal;
 use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Client identifiers are stored in every record. The protocol requires at least 23 bytes.
 const CLIENT_ID_BYTES_MAX: usize = 256;
@@ -28,7 +27,7 @@ impl Hub {
         if let Some(auth) = connect.auth.take() {
             return self.start_scram(key, connect, &auth);
         }
-        if !self.authenticate(key, &connect)? {
+        if !self.logins().authenticate(key, &connect)? {
             return Ok(self.retry_later(key, Blocked::Login, None));
         }
         let (client_id, assigned) = self.client_id(&connect)?;
@@ -90,10 +89,10 @@ impl Hub {
         is_persistent: bool,
         is_clean: bool,
     ) -> Result<(), MqttError> {
-        if self.other_gateway_of(client_id).is_some() {
+        if self.directory().other_gateway_of(client_id).is_some() {
             let why = "its session is at another gateway, and cannot be stored here";
             let error = MqttError::new(reason::SERVER_UNAVAILABLE, why);
-            return if self.is_unwritable(Internal::Sessions) { Err(error) } else { Ok(()) };
+            return if !self.ingest.stores_sessions() { Err(error) } else { Ok(()) };
         }
         let resumes =
             !is_clean && self.sessions.of_client(client_id).is_some_and(Session::is_persistent);
@@ -119,7 +118,8 @@ impl Hub {
 
     /// Whether a CONNECT must be delayed because two clients keep taking over the same session. The
     /// delay slows their reconnects down, and a warning names both.
-    fn is_contended(&mut self, key: Key, client_id: &Rc<str>, now: Instant) -> bool {
+    fn is_contended(&mut self, key: Key, client_id: &Rc<str>) -> bool {
+        let now = self.clock.now;
         const OFTEN: u32 = 5;
         const PAUSE: Duration = Duration::from_secs(2);
         let session = self.sessions.of_client(client_id);
@@ -148,7 +148,7 @@ impl Hub {
         if let Some(connection) = self.connections.get_mut(key) {
             connection.delay_connect(now + PAUSE);
         }
-        self.tick_by(Some(now + PAUSE));
+        self.connections.tick_by(Some(now + PAUSE));
         true
     }
 
@@ -161,19 +161,18 @@ impl Hub {
         client_id: &Rc<str>,
         connect: &Connect,
     ) -> Option<Blocked> {
-        let now = self.clock.now;
-        if self.is_contended(key, client_id, now) {
+        if self.is_contended(key, client_id) {
             return Some(Blocked::DuplicateId);
         }
         if let Some(session) = self.sessions.find(client_id) {
-            self.expire_if_due(session, now);
+            self.expire_if_due(session);
         }
         if !self.is_session_here(client_id) {
             return Some(Blocked::RemoteSession);
         }
         let known = self.sessions.find(client_id);
         if let Some(old) = known.and_then(|session| self.sessions.get(session)?.connection) {
-            self.take_over(old, connect, now);
+            self.take_over(old, connect);
         }
         // Taking over may have ended the session.
         let known = self.sessions.find(client_id);
@@ -184,11 +183,12 @@ impl Hub {
                 self.note_clean_start(key, client_id);
             }
         }
-        let done = self.ingest.done(self.internal_partition(Internal::Sessions));
+        let done = self.ingest.done(self.ingest.sessions());
         if self.sessions.is_ending(client_id, done) {
             self.note_clean_start(key, client_id);
         }
-        let waits = self.wills.is_unfinished(client_id) && !self.is_full() && !self.has_outage();
+        let waits =
+            self.wills.is_unfinished(client_id) && !self.is_full() && !self.ingest.has_outage();
         waits.then_some(Blocked::Will)
     }
 
@@ -202,7 +202,7 @@ impl Hub {
 
     /// Notes that a persistent session has ended, which holds once the pending records are durable.
     pub(super) fn note_ended(&mut self, client_id: &Rc<str>) {
-        let partition = self.internal_partition(Internal::Sessions);
+        let partition = self.ingest.sessions();
         let (pushed, done) = (self.ingest.pushed(partition), self.ingest.done(partition));
         self.sessions.note_ended(client_id, pushed, done);
     }
@@ -231,7 +231,9 @@ impl Hub {
     /// Attaches a connection to a session. Returns `false` if the CONNACK must wait for a record to
     /// become durable.
     fn attach(&mut self, session_key: Key, key: Key, expiry: u32, will: Option<Will>) -> bool {
-        let (is_full, is_unwritable) = (self.is_full(), self.is_unwritable(Internal::Sessions));
+        let (is_full, is_unwritable) = (self.is_full(), !self.ingest.stores_sessions());
+        // After a cut, the gateway that has heard the client last keeps the session.
+        let may_diverge = self.mode.sessions_may_diverge(&self.sessions, self.clock.now);
         let Some(connection) = self.connections.get(key) else { return true };
         let (note_clean_start, owner) =
             (connection.has_ended_session(), Owner::of(connection.peer()));
@@ -239,13 +241,11 @@ impl Hub {
         let will =
             will.map(|will| Box::new(SessionWill { will, state: WillState::Held, missing: None }));
         let (first, has_will) = (!session.stored, will.is_some());
-        // After a cut, the gateway that has heard the client last keeps the session.
-        let may_be_cut = self.site.may_be_cut(self.clock.now);
-        let changed = may_be_cut
+        let changed = may_diverge
             || session.expiry != expiry
             || session.will != will
             || session.owner != owner;
-        if may_be_cut && !session.open.is_empty() {
+        if may_diverge && !session.open.is_empty() {
             session.open.values_mut().for_each(|it| it.is_restored |= it.pending == 0);
         }
         (session.owner, session.address) = (owner, connection.peer().address);
@@ -283,7 +283,7 @@ impl Hub {
     }
 
     /// Ends a connection because a newer one has the same client identifier.
-    fn take_over(&mut self, old: Key, by: &Connect, now: Instant) {
+    fn take_over(&mut self, old: Key, by: &Connect) {
         let Some(connection) = self.connections.get(old) else { return };
         let session_key = connection.session();
         if let Some(session) = session_key.and_then(|session| self.sessions.get_mut(session))
@@ -296,17 +296,17 @@ impl Hub {
             self.sessions.mark_dirty(session_key);
         }
         disconnect(self.version(old), reason::SESSION_TAKEN_OVER, self.output(old));
-        self.end_because(old, Cause::TakenOver, now);
+        self.end_because(old, Cause::TakenOver);
     }
 
     /// Ends a connection whose client and session have moved to another gateway.
-    pub(crate) fn end_taken_over(&mut self, key: Key, now: Instant) {
+    pub(crate) fn end_taken_over(&mut self, key: Key) {
         let Some(connection) = self.connections.get(key) else { return };
         if connection.source().is_some() {
-            return self.source_leaves(key, now);
+            return self.source_leaves(key);
         }
         disconnect(self.version(key), reason::SESSION_TAKEN_OVER, self.output(key));
-        self.end_because(key, Cause::Moved, now);
+        self.end_because(key, Cause::Moved);
     }
 }
 

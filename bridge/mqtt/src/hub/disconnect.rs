@@ -6,9 +6,8 @@ use crate::history::Cause;
 use crate::packet::{MqttError, disconnect, reason};
 use crate::session::{Release, SessionWill, WillState};
 use crate::slab::Key;
-use crate::topics::Internal;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 impl Hub {
     /// Handles a DISCONNECT. MQTT has no response to it, so closing the socket serves as one: a
@@ -26,10 +25,10 @@ impl Hub {
         if !with_will {
             self.withdraw_will(key);
         }
-        self.end_because(key, Cause::Left, self.clock.now);
+        self.end_because(key, Cause::Left);
         if is_stored && !self.is_full() {
-            self.flush_records(self.clock);
-            let partition = self.internal_partition(Internal::Sessions);
+            self.flush_records();
+            let partition = self.ingest.sessions();
             if self.ingest.has_pending(partition) {
                 self.connections.block(key, Blocked::Closing(self.ingest.pushed(partition) as u32));
             }
@@ -59,14 +58,14 @@ impl Hub {
     }
 
     /// Ends a connection whose socket has failed or was closed.
-    pub(crate) fn end(&mut self, key: Key, now: Instant) {
-        self.end_because(key, Cause::Lost, now);
+    pub(crate) fn end(&mut self, key: Key) {
+        self.end_because(key, Cause::Lost);
     }
 
     /// Ends a connection at the MQTT level. Its pending output is still written before the socket
     /// is closed.
-    pub(super) fn end_because(&mut self, key: Key, cause: Cause, now: Instant) {
-        self.clock.advance_to(now);
+    pub(super) fn end_because(&mut self, key: Key, cause: Cause) {
+        let now = self.clock.now;
         self.record_end(key, cause);
         let Some(connection) = self.connections.get_mut(key) else { return };
         if connection.has_ended() {
@@ -96,7 +95,7 @@ impl Hub {
             due = now + Duration::from_secs(will.delay.min(expiry).into());
             *state = WillState::Due(due);
         }
-        self.tick_by((due > now).then_some(due));
+        self.connections.tick_by((due > now).then_some(due));
         subscriber.into_iter().for_each(|subscriber| self.delivery.disconnected(subscriber));
         if expiry == 0 {
             return self.forget(session_key);
@@ -104,13 +103,13 @@ impl Hub {
         if subscriber.is_some() && is_persistent {
             self.sessions.mark_dirty(Some(session_key));
         }
-        self.send_will(session_key, now);
+        self.send_will(session_key);
         self.clear_idle_positions(Some(session_key));
     }
 
     /// Ends and removes a connection whose socket is being closed.
-    pub fn closed(&mut self, key: Key, now: Instant) {
-        self.end(key, now);
+    pub fn closed(&mut self, key: Key) {
+        self.end(key);
         self.release_input(key);
         let Some(mut connection) = self.connections.remove(key) else { return };
         self.auth.access().connection_closed(&self.connections);
@@ -135,7 +134,7 @@ impl Hub {
         }
         let moving =
             session_key.filter(|key| self.sessions.get(*key).is_some_and(|s| s.moves_to.is_some()));
-        moving.into_iter().for_each(|key| self.hand_over_session(key, self.clock));
+        moving.into_iter().for_each(|key| self.hand_over_session(key));
     }
 
     /// Ends a session. Its record stays until its client's will is in the log.
@@ -155,7 +154,7 @@ impl Hub {
     pub(super) fn drop_session(&mut self, session_key: Key) -> bool {
         let Some(session) = self.sessions.remove(session_key) else { return false };
         session.subscriber.into_iter().for_each(|subscriber| self.delivery.remove(subscriber));
-        self.site.abandon(session.id, session.open.values().map(|exchange| exchange.sequence));
+        self.mode.abandon(session.id, session.open.values().map(|exchange| exchange.sequence));
         session.stored
     }
 
@@ -169,18 +168,18 @@ impl Hub {
 
     /// Disconnects all clients for shutdown. They have not withdrawn their wills, so those are
     /// published (MQTT 3.1.1, 3.1.2.5), as Mosquitto does.
-    pub fn shut_down(&mut self, now: Instant) {
+    pub fn shut_down(&mut self) {
         let keys: Vec<Key> = self.connections.iter_mut().map(|(key, _)| key).collect();
         for key in keys {
             let Some(connection) = self.connections.get_mut(key) else { continue };
             if connection.source().is_some() {
-                self.source_leaves(key, now);
+                self.source_leaves(key);
                 continue;
             }
             if let Some(version) = connection.version().filter(|_| connection.is_open()) {
                 disconnect(version, reason::SERVER_SHUTTING_DOWN, self.output(key));
             }
-            self.end(key, now);
+            self.end(key);
         }
         let lagging = self.sessions.iter().filter(|(_, session)| session.record_before.is_some());
         for key in lagging.map(|(key, _)| key).collect::<Vec<_>>() {

@@ -5,37 +5,10 @@ use super::login::WRONG;
 use crate::connection::login::Login;
 use crate::history::{Cause, Event};
 use crate::slab::Key;
-use crate::status::RefusedClient;
 use std::net::IpAddr;
 use std::rc::Rc;
-use std::time::Instant;
-
-/// The status lists a refused client for longer than Paho's longest pause between attempts, which
-/// is two minutes.
-const REFUSED_SECONDS: u64 = 150;
-const REFUSED_LISTED_MAX: usize = 10;
 
 impl Hub {
-    /// See [`crate::Status::refused_clients`].
-    pub(super) fn refused_clients(&self, now: Instant) -> Vec<RefusedClient> {
-        let mut top: Vec<RefusedClient> = Vec::new();
-        for (client_id, history) in self.stats.history().iter() {
-            let Some((at, why)) = history.refusal() else { continue };
-            let (seconds, at_limit) =
-                (now.saturating_duration_since(at).as_secs(), self.is_at_limit(why));
-            let is_back =
-                self.sessions.of_client(client_id).is_some_and(|it| it.connection.is_some());
-            let rank = (!at_limit, seconds, client_id);
-            let index = top.partition_point(|it| (!it.at_limit, it.seconds, &*it.client_id) < rank);
-            if seconds < REFUSED_SECONDS && !is_back && index < REFUSED_LISTED_MAX {
-                let (client_id, reason) = (client_id.into(), why.into());
-                top.insert(index, RefusedClient { client_id, reason, seconds, at_limit });
-                top.truncate(REFUSED_LISTED_MAX);
-            }
-        }
-        top
-    }
-
     /// Records why a connection is about to end, and when it started.
     pub(super) fn record_end(&mut self, key: Key, cause: Cause) {
         let Some(connection) = self.connections.get_mut(key) else { return };
@@ -80,7 +53,7 @@ impl Hub {
     /// Records an event of a session that is about to end.
     pub(super) fn record_session_end(&mut self, session_key: Key, cause: Cause) {
         if let Some(client_id) = self.sessions.get(session_key).map(|it| it.client_id.clone())
-            && !super::republish::is_of_source(&client_id)
+            && !crate::source::is_of_source(&client_id)
         {
             self.record_of((&client_id, None), cause, None, None);
         }

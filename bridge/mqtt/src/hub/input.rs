@@ -6,12 +6,10 @@
 //! A packet keeps its memory until it is taken, so the limit also holds while the log is slow.
 
 use super::{Hub, Step};
-use crate::clock::Clock;
 use crate::connection::oversize::Oversize;
 use crate::connection::{Blocked, OUTPUT_BYTES_MAX};
 use crate::packet::{Burst, Framed, MqttError, Publish, Version, claimed_client_id, frame, reason};
 use crate::slab::Key;
-use crate::topics::Internal;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// The result of handling a packet or chunk, and its length. `None` if more bytes are needed.
@@ -20,10 +18,9 @@ type Progress = Result<Option<(Step, usize)>, MqttError>;
 impl Hub {
     /// Handles a connection's input and returns the number of bytes consumed. The caller passes the
     /// rest again when more input arrives or the connection is unblocked.
-    pub fn bytes(&mut self, key: Key, bytes: &[u8], clock: Clock) -> usize {
-        self.clock = clock;
+    pub fn bytes(&mut self, key: Key, bytes: &[u8]) -> usize {
         if let Some(connection) = self.connections.get_mut(key) {
-            connection.mark_seen(clock.now);
+            connection.mark_seen(self.clock.now);
         }
         let mut used = 0;
         loop {
@@ -57,7 +54,7 @@ impl Hub {
             }
             _ => {}
         }
-        self.reject(key, rejection, self.clock.now);
+        self.reject(key, rejection);
     }
 
     /// Handles one packet, a burst of publishes, or one chunk of an oversized packet.
@@ -172,13 +169,19 @@ impl Hub {
         }
     }
 
+    /// Lets the publishes and wills try again that wait for a topic, a schema or storage.
+    pub fn retry_waiting(&mut self) {
+        self.wills.retry_now();
+        self.unblock();
+    }
+
     /// Resumes the connections that are no longer blocked.
     pub fn unblock(&mut self) {
         let window = usize::from(self.settings.receive_maximum) / 2;
         let has_memory = self.connections.offer_input(self.settings.memory.mqtt_input_bytes());
-        let stored = self.ingest.done(self.internal_partition(Internal::Sessions)) as u32;
+        let stored = self.ingest.done(self.ingest.sessions()) as u32;
         let (has_outage, lacks_records) =
-            (self.has_outage(), self.is_unwritable(Internal::Sessions));
+            (self.ingest.has_outage(), !self.ingest.stores_sessions());
         self.connections.resume(|connection| match connection.blocked() {
             Some(Blocked::Queue(_) | Blocked::Will) if has_outage => true,
             Some(Blocked::Closing(_)) if lacks_records => true,

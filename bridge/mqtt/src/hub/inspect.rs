@@ -1,26 +1,46 @@
 //! Lists the clients for an operator, and describes one of them.
 
-use super::Hub;
-use super::republish::is_of_source;
+use super::capacity::{TOO_MANY_CONNECTIONS, TOO_MANY_SESSIONS, WILL_TOO_LARGE};
 use crate::clock::Clock;
-use crate::connection::Connection;
 use crate::connection::access::Viewer;
-use crate::delivery::{BacklogRead, Message, PREVIEW_BYTES, plain_filter};
+use crate::connection::{Connection, Connections};
+use crate::delivery::{BacklogRead, Delivery, Message, PREVIEW_BYTES, plain_filter};
 use crate::devices::{self, Details, Device, Error, Group, Search, State};
-use crate::history::{Cause, Event};
+use crate::history::{Cause, Event, History};
+use crate::mode::Mode;
 use crate::packet::{Version, Will};
-use crate::session::Session;
+use crate::rules::settings;
+use crate::session::{RemoteSessions, Session, SessionStore};
+use crate::slab::Key;
+use crate::source::is_of_source;
+use crate::status::{ClientStatus, RefusedClient};
 use std::collections::BinaryHeap;
 use std::net::IpAddr;
 use std::time::Instant;
-use weir_net::auth::User;
+use weir_protocol::small::OrderBy;
 
-impl Hub {
-    pub fn viewer(&mut self, user: User) -> Viewer {
-        self.auth.access().viewer(user)
-    }
+/// The status lists a refused client for longer than Paho's longest pause between attempts, which
+/// is two minutes.
+const REFUSED_SECONDS: u64 = 150;
+const REFUSED_LISTED_MAX: usize = 10;
 
-    pub fn list_devices(&self, search: &Search, viewer: &Viewer, clock: Clock) -> Vec<Group> {
+/// Maximum number of clients in a listing.
+const CLIENTS_MAX: usize = 2_000;
+
+/// The parts of the hub that know of clients, borrowed for reading.
+pub(crate) struct Directory<'a> {
+    pub settings: &'a settings::Mqtt,
+    pub mode: &'a Mode,
+    pub connections: &'a Connections,
+    pub sessions: &'a SessionStore,
+    pub remote: &'a RemoteSessions,
+    pub delivery: &'a Delivery,
+    pub history: &'a History,
+    pub clock: Clock,
+}
+
+impl Directory<'_> {
+    pub fn list_devices(&self, search: &Search, viewer: &Viewer) -> Vec<Group> {
         let text = search.text.to_lowercase();
         let mut found: [(u64, BinaryHeap<&str>); State::ALL.len()] = Default::default();
         for (client_id, state) in self.all_devices() {
@@ -44,11 +64,68 @@ impl Hub {
             if search.state.is_none_or(|wanted| wanted == state) {
                 let first = first.into_sorted_vec();
                 let devices = first.iter().take(search.limit);
-                let devices = devices.map(|id| self.device(id, state, viewer, clock)).collect();
+                let devices = devices.map(|id| self.device(id, state, viewer)).collect();
                 groups.push(Group { state, count, more: first.len() > search.limit, devices });
             }
         }
         groups
+    }
+
+    /// See [`crate::Status::refused_clients`].
+    pub(super) fn refused_clients(&self) -> Vec<RefusedClient> {
+        let mut top: Vec<RefusedClient> = Vec::new();
+        for (client_id, history) in self.history.iter() {
+            let Some((at, why)) = history.refusal() else { continue };
+            let (seconds, at_limit) =
+                (self.clock.now.saturating_duration_since(at).as_secs(), self.is_at_limit(why));
+            let is_back =
+                self.sessions.of_client(client_id).is_some_and(|it| it.connection.is_some());
+            let rank = (!at_limit, seconds, client_id);
+            let index = top.partition_point(|it| (!it.at_limit, it.seconds, &*it.client_id) < rank);
+            if seconds < REFUSED_SECONDS && !is_back && index < REFUSED_LISTED_MAX {
+                let (client_id, reason) = (client_id.into(), why.into());
+                top.insert(index, RefusedClient { client_id, reason, seconds, at_limit });
+                top.truncate(REFUSED_LISTED_MAX);
+            }
+        }
+        top
+    }
+
+    /// Whether the reason for a refusal is a limit that may still keep the client out.
+    fn is_at_limit(&self, why: &str) -> bool {
+        why == TOO_MANY_CONNECTIONS.why && self.connections.len() >= self.settings.connections_max
+            || why == TOO_MANY_SESSIONS.why
+                && self.sessions.persistent_count() >= self.settings.sessions_max
+            || why == WILL_TOO_LARGE.why
+    }
+
+    /// The connected clients, sorted by name.
+    pub fn clients(&self) -> Vec<ClientStatus> {
+        let open = self.connections.iter().map(|(_, connection)| connection);
+        let open = open.filter(|it| it.is_open() && it.source().is_none());
+        let status = |it: &Connection| ClientStatus {
+            client_id: it.client_id().to_string(),
+            user: it.peer().user().map(|user| user.to_string()),
+            address: it.peer().host(),
+            connected_seconds: self.clock.now.saturating_duration_since(it.since()).as_secs(),
+            silent_seconds: self.clock.now.saturating_duration_since(it.last_seen()).as_secs(),
+        };
+        let mut clients: Vec<ClientStatus> = open.take(CLIENTS_MAX).map(status).collect();
+        clients.order_by(|one, other| one.client_id.cmp(&other.client_id));
+        clients
+    }
+
+    /// The session that a known client has on this gateway, if it has one anywhere.
+    pub(super) fn local_session_of(&self, client_id: &str) -> Result<Option<Key>, Error> {
+        if self.remote.is_claimed(client_id) || self.remote.given(client_id).is_some() {
+            let why = "the session is moving between gateways: try again in a few seconds";
+            return Err(Error::Failed(why.into()));
+        }
+        match (self.state_of(client_id), self.other_gateway_of(client_id)) {
+            (None, _) => Err(Error::NoDevice { is_site: self.mode.clients_roam() }),
+            (Some(State::Elsewhere), Some(node)) => Err(Error::Elsewhere(node)),
+            _ => Ok(self.sessions.find(client_id)),
+        }
     }
 
     /// Describes a client. The read finds the waiting messages that are not in memory.
@@ -56,10 +133,9 @@ impl Hub {
         &self,
         client_id: &str,
         viewer: &Viewer,
-        clock: Clock,
     ) -> Result<(Details, Option<BacklogRead>), Error> {
         let state = self.state_of(client_id);
-        let state = state.ok_or(Error::NoDevice { is_site: self.notices.is_site() })?;
+        let state = state.ok_or(Error::NoDevice { is_site: self.mode.clients_roam() })?;
         let (session, connection) = self.session_in(client_id, state);
         let will = session.and_then(|session| Some(&session.will.as_ref()?.will));
         let shown_will = will.and_then(|will| describe_will(will, client_id, viewer));
@@ -76,7 +152,7 @@ impl Hub {
             (true, true) => "WebSocket over TLS",
         };
         let mut details = Details {
-            device: self.device(client_id, state, viewer, clock),
+            device: self.device(client_id, state, viewer),
             protocol: connection.and_then(|it| it.version()).map(|it| protocol(it).into()),
             transport: connection.map(|it| transport(it).into()),
             keep_alive_seconds: connection.map(|it| it.limits().keep_alive_seconds()),
@@ -89,7 +165,7 @@ impl Hub {
             waiting_messages: Vec::new(),
             will_delay_seconds: will.filter(|_| shown_will.is_some()).map(|will| will.delay),
             will: shown_will,
-            events: self.events_of((client_id, connection), usize::MAX, viewer, clock),
+            events: self.events_of((client_id, connection), usize::MAX, viewer),
         };
         let subscriber = session.and_then(|session| session.subscriber);
         let read = subscriber.and_then(|key| self.delivery.describe(key, viewer, &mut details));
@@ -106,7 +182,7 @@ impl Hub {
     }
 
     /// Returns `None` for an unknown client. The sessions of sources are not those of clients.
-    pub(super) fn state_of(&self, client_id: &str) -> Option<State> {
+    fn state_of(&self, client_id: &str) -> Option<State> {
         if is_of_source(client_id) {
             return None;
         }
@@ -116,7 +192,7 @@ impl Hub {
         Some(match self.sessions.of_client(client_id) {
             Some(session) if session.connection.is_some() => State::Connected,
             Some(_) => State::Offline,
-            None if self.stats.history().get(client_id)?.is_refused() => State::Refused,
+            None if self.history.get(client_id)?.is_refused() => State::Refused,
             None => State::Disconnected,
         })
     }
@@ -128,12 +204,11 @@ impl Hub {
         let with_session = local.map(|session| &*session.client_id).chain(remote);
         let with_session = with_session.filter_map(|id| Some((id, self.state_of(id)?)));
         let has_session = |state: State| !matches!(state, State::Refused | State::Disconnected);
-        let recent =
-            self.stats.history().iter().filter_map(|(id, history)| match self.state_of(id)? {
-                State::Connected => None,
-                _ if history.is_refused() => Some((id, State::Refused)),
-                state => (state == State::Disconnected).then_some((id, state)),
-            });
+        let recent = self.history.iter().filter_map(|(id, history)| match self.state_of(id)? {
+            State::Connected => None,
+            _ if history.is_refused() => Some((id, State::Refused)),
+            state => (state == State::Disconnected).then_some((id, state)),
+        });
         with_session.filter(move |(_, state)| has_session(*state)).chain(recent)
     }
 
@@ -163,17 +238,17 @@ impl Hub {
             (Some(it), _) => (it.owner.as_ref().map(|owner| &*owner.user), it.address),
             (None, State::Elsewhere) => (self.remote.owner(client_id).map(|it| &*it.user), None),
             (None, _) => {
-                let history = self.stats.history().get(client_id);
+                let history = self.history.get(client_id);
                 (history.and_then(|it| it.user()), history.and_then(|it| it.address()))
             }
         };
         (user.filter(|user| viewer.may_see_user(user)), address.map(|it| it.to_canonical()))
     }
 
-    fn device(&self, client_id: &str, state: State, viewer: &Viewer, clock: Clock) -> Device {
+    fn device(&self, client_id: &str, state: State, viewer: &Viewer) -> Device {
         let (session, connection) = self.session_in(client_id, state);
         let (user, address) = self.identity(client_id, state, viewer);
-        let seconds = |since: Instant| clock.now.saturating_duration_since(since).as_secs();
+        let seconds = |since: Instant| self.clock.now.saturating_duration_since(since).as_secs();
         let subscriber = session.and_then(|session| session.subscriber);
         let (waiting, waiting_is_estimate) =
             subscriber.map_or((0, false), |key| self.delivery.waiting_for(key));
@@ -188,7 +263,7 @@ impl Hub {
             offline_seconds: session.and_then(|session| session.ended).map(seconds),
             waiting,
             waiting_is_estimate,
-            last_event: self.events_of((client_id, connection), 1, viewer, clock).pop(),
+            last_event: self.events_of((client_id, connection), 1, viewer).pop(),
         }
     }
 
@@ -198,9 +273,8 @@ impl Hub {
         (client_id, connection): (&str, Option<&Connection>),
         limit: usize,
         viewer: &Viewer,
-        clock: Clock,
     ) -> Vec<devices::Event> {
-        let history = self.stats.history().get(client_id);
+        let history = self.history.get(client_id);
         let mut events: Vec<&Event> = history.iter().flat_map(|history| history.events()).collect();
         let open = connection.filter(|it| it.is_open());
         let start =
@@ -216,7 +290,7 @@ impl Hub {
                 viewer.sees_everything()
                     || is_complete && viewer.may_see_filter(plain_filter(topic))
             });
-            let described = event.describe(clock);
+            let described = event.describe(self.clock);
             if is_visible { described } else { devices::Event { topic: None, ..described } }
         };
         events.iter().take(limit).map(describe).collect()

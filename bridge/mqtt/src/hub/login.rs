@@ -17,9 +17,9 @@
 
 use super::Hub;
 use crate::clock::earlier;
-use crate::connection::Blocked;
 use crate::connection::access::Access;
 use crate::connection::login::{Login, PROOF_BYTES_MAX};
+use crate::connection::{Blocked, Connections};
 use crate::delivery::Safeguard;
 use crate::packet::{Connect, MqttError, Password, reason};
 use crate::slab::Key;
@@ -27,7 +27,6 @@ use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
-use weir_net::auth::Authority;
 use weir_net::listen::Admitted;
 use weir_protocol::auth::{Client, Principal};
 
@@ -50,7 +49,7 @@ pub(crate) struct PasswordCheck {
 }
 
 /// Authenticates clients and authorizes what they do.
-pub(super) struct Auth {
+pub(crate) struct Auth {
     access: Access,
     queue: VecDeque<PasswordCheck>,
     checks_count: usize,
@@ -66,32 +65,26 @@ impl Auth {
     pub fn access(&mut self) -> &mut Access {
         &mut self.access
     }
-}
-
-impl Hub {
-    pub fn authority(&self) -> &Arc<Authority> {
-        self.auth.access.authority()
-    }
 
     /// Whether all clients must log in. This includes local ones, since remote clients may connect
     /// through a local proxy.
     pub fn requires_login(&self) -> bool {
-        let rights = self.auth.access.authority().rights();
+        let rights = self.access.authority().rights();
         !rights.admits(&Client { principal: &Principal::Anonymous, host: "" })
     }
+}
 
-    /// Stores the address and TLS state of a new connection.
-    pub fn arrived(&mut self, key: Key, address: IpAddr, admitted: Admitted) {
-        let Some(connection) = self.connections.get_mut(key) else { return };
-        let peer = connection.peer_mut();
-        (peer.address, peer.is_encrypted) = (Some(address), admitted.tls.is_encrypted());
-        peer.permit = admitted.place.map(Box::new);
-        connection.socket_mut().start_tls(admitted.tls);
-    }
+/// The logins of all connections.
+pub(crate) struct Logins<'a> {
+    auth: &'a mut Auth,
+    connections: &'a mut Connections,
+    now: Instant,
+}
 
+impl Logins<'_> {
     /// Authenticates a CONNECT. Returns `false` if the result is not known yet, in which case the
     /// packet is handled again later.
-    pub(crate) fn authenticate(&mut self, key: Key, connect: &Connect) -> Result<bool, MqttError> {
+    pub fn authenticate(&mut self, key: Key, connect: &Connect) -> Result<bool, MqttError> {
         let Some(connection) = self.connections.get_mut(key) else { return Ok(true) };
         match connection.peer().login {
             Login::Complete => {
@@ -118,14 +111,14 @@ impl Hub {
                     self.auth.queue.push_back(PasswordCheck { connection: key, user, password });
                     self.warn_if_unencrypted(key);
                 }
-                _ => _ = self.finish_login(key, user, false, self.clock.now),
+                _ => _ = self.finish_login(key, user, false),
             },
             // If anonymous clients are allowed, an unknown user name counts as anonymous.
             _ if is_allowed_in => {
                 connection.peer_mut().login = Login::Complete;
                 return Ok(true);
             }
-            (Some(user), _) => _ = self.finish_login(key, user, false, self.clock.now),
+            (Some(user), _) => _ = self.finish_login(key, user, false),
             (None, _) => {
                 return Err(MqttError::new(reason::NOT_AUTHORIZED, "authentication is required"));
             }
@@ -133,21 +126,10 @@ impl Hub {
         Ok(false)
     }
 
-    /// Whether the session of a client identifier belongs to a user other than the connecting one.
-    pub(crate) fn belongs_to_another_user(&mut self, key: Key, client_id: &str) -> bool {
-        let rights = self.auth.access().rights();
-        let session = self.sessions.of_client(client_id);
-        let owner = session.map_or_else(|| self.remote.owner(client_id), |s| s.owner.as_ref());
-        let Some(connection) = self.connections.get(key) else { return false };
-        owner.is_some_and(|owner| {
-            let user = Principal::User((*owner.user).into());
-            connection.peer().principal != user && owner.exists(&rights) && Safeguard::Owner.holds()
-        })
-    }
-
-    /// Returns the next password to check. The result goes to [`Hub::checked`]. Checks for clients
-    /// that have disconnected are skipped, since all devices retry repeatedly after a power cut.
-    pub fn next_login(&mut self) -> Option<PasswordCheck> {
+    /// Returns the next password to check. The result goes to [`Logins::checked`]. Checks for
+    /// clients that have disconnected are skipped, since all devices retry repeatedly after a power
+    /// cut.
+    pub fn next_check(&mut self) -> Option<PasswordCheck> {
         while self.auth.checks_count < CHECKS_MAX {
             let check = self.auth.queue.pop_front()?;
             if self.connections.get(check.connection).is_some_and(|one| !one.has_ended()) {
@@ -159,11 +141,11 @@ impl Hub {
     }
 
     /// Handles the result of a password check.
-    pub fn checked(&mut self, check: &PasswordCheck, is_right: bool, now: Instant) {
+    pub fn checked(&mut self, check: &PasswordCheck, is_right: bool) {
         self.auth.checks_count -= 1;
         let connection = self.connections.get_mut(check.connection);
         if connection.is_some_and(|one| one.peer().login == Login::Checking)
-            && self.finish_login(check.connection, &check.user, is_right, now)
+            && self.finish_login(check.connection, &check.user, is_right)
         {
             self.connections.resume_from(check.connection, Blocked::Login);
         }
@@ -171,16 +153,10 @@ impl Hub {
 
     /// Records the result of a login attempt. Returns `true` if the client is logged in
     /// immediately, and `false` if the response is delayed.
-    pub(crate) fn finish_login(
-        &mut self,
-        key: Key,
-        user: &str,
-        is_right: bool,
-        now: Instant,
-    ) -> bool {
+    pub fn finish_login(&mut self, key: Key, user: &str, is_right: bool) -> bool {
         let pending = self.auth.access.authority().pending();
         let Some(connection) = self.connections.get_mut(key) else { return false };
-        let pause = pending.record_attempt(connection.peer().address, user, is_right, now);
+        let pause = pending.record_attempt(connection.peer().address, user, is_right, self.now);
         if is_right {
             connection.peer_mut().log_in(user.into());
             if pause.is_zero() {
@@ -196,8 +172,8 @@ impl Hub {
                  (client {client:?})"
             );
         }
-        connection.delay_login(now + pause);
-        self.tick_by(Some(now + pause));
+        connection.delay_login(self.now + pause);
+        self.connections.tick_by(Some(self.now + pause));
         false
     }
 
@@ -215,32 +191,12 @@ impl Hub {
         }
     }
 
-    /// Disconnects the clients that changed permissions no longer allow. Returns whether the
-    /// permissions have changed.
-    pub fn enforce_permissions(&mut self, now: Instant) -> bool {
-        if !self.auth.access().has_changed() {
-            return false;
-        }
-        let rights = self.auth.access().rights();
-        let others = self.connections.iter_mut().filter(|(_, connection)| {
-            let peer = connection.peer();
-            let is_known = matches!(peer.login, Login::Complete | Login::Succeeded);
-            is_known && !connection.has_ended() && !peer.is_allowed_in(&rights)
-        });
-        let revoked: Vec<Key> = others.map(|(key, _)| key).collect();
-        for key in revoked {
-            let why = "its user no longer exists, or authentication is now required";
-            self.reject(key, MqttError::new(reason::NOT_AUTHORIZED, why), now);
-        }
-        true
-    }
-
     /// Resumes the logins whose delay has expired. Returns the time at which the next one does.
-    pub(crate) fn expire_login_delays(&mut self, now: Instant) -> Option<Instant> {
+    pub fn expire_delays(&mut self) -> Option<Instant> {
         let (mut next, mut expired) = (None, Vec::new());
         for (key, connection) in self.connections.iter_mut() {
             let until = connection.login_delayed_until();
-            if until.is_none_or(|until| until > now) {
+            if until.is_none_or(|until| until > self.now) {
                 next = earlier(next, until);
                 continue;
             }
@@ -254,5 +210,56 @@ impl Hub {
         }
         expired.into_iter().for_each(|key| self.connections.resume_from(key, Blocked::Login));
         next
+    }
+}
+
+impl Hub {
+    pub fn auth(&mut self) -> &mut Auth {
+        &mut self.auth
+    }
+
+    pub fn logins(&mut self) -> Logins<'_> {
+        Logins { auth: &mut self.auth, connections: &mut self.connections, now: self.clock.now }
+    }
+
+    /// Stores the address and TLS state of a new connection.
+    pub fn arrived(&mut self, key: Key, address: IpAddr, admitted: Admitted) {
+        let Some(connection) = self.connections.get_mut(key) else { return };
+        let peer = connection.peer_mut();
+        (peer.address, peer.is_encrypted) = (Some(address), admitted.tls.is_encrypted());
+        peer.permit = admitted.place.map(Box::new);
+        connection.socket_mut().start_tls(admitted.tls);
+    }
+
+    /// Whether the session of a client identifier belongs to a user other than the connecting one.
+    pub(crate) fn belongs_to_another_user(&mut self, key: Key, client_id: &str) -> bool {
+        let rights = self.auth.access().rights();
+        let session = self.sessions.of_client(client_id);
+        let owner = session.map_or_else(|| self.remote.owner(client_id), |s| s.owner.as_ref());
+        let Some(connection) = self.connections.get(key) else { return false };
+        owner.is_some_and(|owner| {
+            let user = Principal::User((*owner.user).into());
+            connection.peer().principal != user && owner.exists(&rights) && Safeguard::Owner.holds()
+        })
+    }
+
+    /// Disconnects the clients that changed permissions no longer allow. Returns whether the
+    /// permissions have changed.
+    pub fn enforce_permissions(&mut self) -> bool {
+        if !self.auth.access().has_changed() {
+            return false;
+        }
+        let rights = self.auth.access().rights();
+        let others = self.connections.iter_mut().filter(|(_, connection)| {
+            let peer = connection.peer();
+            let is_known = matches!(peer.login, Login::Complete | Login::Succeeded);
+            is_known && !connection.has_ended() && !peer.is_allowed_in(&rights)
+        });
+        let revoked: Vec<Key> = others.map(|(key, _)| key).collect();
+        for key in revoked {
+            let why = "its user no longer exists, or authentication is self.clock.now required";
+            self.reject(key, MqttError::new(reason::NOT_AUTHORIZED, why));
+        }
+        true
     }
 }

@@ -1,30 +1,29 @@
 //! The MQTT broker without its I/O: bytes in, packets out, records to the log.
 //!
-//! One thread owns the hub. It passes bytes from sockets to [`Hub::bytes`], and results to the
-//! method that their [`Action`] names. Then it calls [`Hub::run_pending`], writes to the
-//! connections that have output, and performs the new actions. So acknowledgements that are ready
-//! together share a write.
+//! One thread owns the hub. It sets the time with [`Hub::at`], and passes bytes from sockets to
+//! [`Hub::bytes`], and results to the method that their [`Action`] names. Then it calls
+//! [`Hub::run_pending`], writes to the connections that have output, and performs the new actions.
+//! So acknowledgements that are ready together share a write.
 //!
-//! The hub only connects its components, each of which owns its state and never sees the hub.
+//! The hub only connects its components, each of which owns its state and never sees the hub. Work
+//! that needs several of them borrows just those: see [`Pipeline`], [`Directory`] and
+//! [`crate::source::endpoint::Endpoint`].
 //!
 //! ```text
 //! sockets    accepting and writing        input      bytes to packets
 //! connect    CONNECT; disconnect: its end login      user names and passwords; scram: AUTH
-//! publish    PUBLISH; store: its records  outcomes   from a durable record to PUBACK
-//! subscribe  SUBSCRIBE, acknowledgements  sys        messages under `$SYS`; stats: counters
+//! publish    PUBLISH                      outcomes   from a durable record to PUBACK
+//! subscribe  SUBSCRIBE, acknowledgements  unsubscribe  UNSUBSCRIBE
 //! wills      will messages                timers     timeouts and session expiry
 //! restore    sessions after a restart     takeover   sessions that move between gateways
 //! actions    the I/O that it requests     tails      partitions that it follows
-//! rounds     syncs and trimming           downlinks  messages from users' topics
-//! source     subscriptions at brokers     republish  messages to those brokers
-//! presence   clients without a stored session, on a site
-//! schemas    encoded records and dead letters
-//! burst      publishes to one topic that arrive together
-//! capacity   limits on sessions, retained messages and wills
+//! rounds     syncs and trimming           source     packets of other brokers
 //! events     the history of each client   inspect    what an operator is shown
 //! manage     an administrator's actions   outage     a full disk or a read-only card
-//! alone      service without the site     rejoin     the return to the site
-//! unsubscribe  UNSUBSCRIBE, and the end of a shared subscription
+//! alone      the start and the end of a cut
+//! presence   clients without a stored session, on a site
+//! burst      publishes to one topic that arrive together
+//! capacity   limits on sessions and wills
 //! safekeeping  what a full disk must not delete with the delivery log
 //! ```
 
@@ -32,68 +31,58 @@ mod actions;
 mod alone;
 mod burst;
 mod capacity;
-mod certificates;
 mod connect;
 mod disconnect;
-mod downlinks;
 mod events;
 mod input;
 mod inspect;
-pub(super) mod login;
+mod login;
 mod manage;
 mod outage;
 mod outcomes;
 mod presence;
 mod publish;
-mod rejoin;
-mod republish;
 pub(super) mod restore;
 mod rounds;
 mod safekeeping;
-mod schemas;
 mod scram;
 mod sockets;
 mod source;
-mod source_retained;
-mod stats;
-mod store;
 mod subscribe;
-pub(super) mod sys;
 mod tails;
 mod takeover;
 mod timers;
 mod unsubscribe;
 mod wills;
 
-pub(crate) use actions::{Action, ReadResult};
-pub(crate) use alone::FROZEN_FROM;
-pub(crate) use downlinks::{Copies, Forward};
-pub(crate) use rejoin::{Rejoin, SiteSessions};
+pub(crate) use actions::Action;
+pub(crate) use alone::Rejoin;
 pub(crate) use tails::Tail;
 
-use super::clock::Clock;
-use super::connection::access::Access;
-use super::connection::{Blocked, Connections};
-use super::delivery::{Delivery, Outputs};
-use super::encoding::Encoder;
-use super::history::Cause;
-use super::notices::Notices;
-use super::packet::{self, MqttError, Packet, Version, decode, disconnect, pingresp, reason};
-use super::session::{Release, RemoteSessions, Session, SessionRecord, SessionStore, Wills};
-use super::source::Sources;
-use super::status::{Counters, Diverted};
-use super::topics::{Internal, TopicMap};
-use crate::ingest::{AckToken, Ingest, PartitionHandle, Record};
-use crate::rules::Rules;
-use crate::rules::settings;
+use crate::clock::Clock;
+use crate::connection::access::Access;
+use crate::connection::{Blocked, Connections};
+use crate::delivery::{Delivery, Outputs};
+use crate::encoding::Encoder;
+use crate::history::Cause;
+use crate::ingest::{AckToken, Ingest, PartitionHandle};
+use crate::mode::Mode;
+use crate::notices::Notices;
+use crate::packet::{self, MqttError, Packet, Version, decode, disconnect, pingresp, reason};
+use crate::pipeline::Pipeline;
+use crate::rules::{Rules, settings};
+use crate::session::{Release, RemoteSessions, Session, SessionRecord, SessionStore, Wills};
 use crate::slab::Key;
-use alone::Site;
+use crate::source::Sources;
+use crate::stats::Stats;
+use crate::status::{Counters, Diverted};
+use crate::topics::TopicMap;
+use inspect::Directory;
 use login::Auth;
 use rounds::Rounds;
-use stats::Stats;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use weir_client::TrueTime;
 use weir_net::auth::Authority;
 use weir_protocol::small::SmallMap;
@@ -114,7 +103,7 @@ pub(crate) struct Hub {
     notices: Notices,
     rounds: Rounds,
     stats: Stats,
-    site: Site,
+    mode: Mode,
 }
 
 /// The dependencies of a hub, apart from its settings.
@@ -125,8 +114,8 @@ pub(crate) struct Parts {
     pub authority: Arc<Authority>,
     pub ingest: Ingest,
     pub time: TrueTime,
-    /// Whether other gateways may share the cluster.
-    pub is_site: bool,
+    pub mode: Mode,
+    pub sources: Sources,
 }
 
 /// The result of handling a valid packet.
@@ -138,27 +127,80 @@ pub(crate) enum Step {
 
 impl Hub {
     pub fn new(settings: &settings::Mqtt, parts: Parts, clock: Clock) -> Hub {
-        let Parts { rules, encoder, counters, authority, mut ingest, time, is_site } = parts;
+        let Parts { rules, encoder, counters, authority, mut ingest, time, mode, sources } = parts;
         let topics = TopicMap::new(rules.clone(), encoder, settings, &mut ingest);
-        if is_site {
-            ingest.keep_until_read(topics.internal()[Internal::Log as usize]);
+        if mode.reads_entries_back() {
+            ingest.keep_until_read();
         }
         Hub {
-            clock,
+            clock: mode.clock(clock),
             settings: settings.clone(),
             connections: Connections::default(),
             auth: Auth::new(Access::new(authority, Some(rules))),
             sessions: SessionStore::default(),
-            remote: RemoteSessions::new(ingest.node(), is_site),
+            remote: RemoteSessions::new(ingest.node(), mode.clients_roam()),
             wills: Wills::default(),
-            sources: Sources::new(counters.clone()),
+            sources,
             topics,
-            notices: Notices::new(ingest.node(), is_site),
+            notices: Notices::new(ingest.node(), mode.exchanges_notices()),
             delivery: Delivery::new(settings, ingest.node(), time),
             ingest,
             rounds: Rounds::new(clock.now),
             stats: Stats::new(counters, clock.now),
-            site: Site::default(),
+            mode,
+        }
+    }
+
+    /// Sets the time of the events that follow.
+    pub fn at(&mut self, clock: Clock) -> &mut Hub {
+        self.clock = self.mode.clock(clock);
+        self
+    }
+
+    pub fn mode(&mut self) -> &mut Mode {
+        &mut self.mode
+    }
+
+    pub fn topics(&mut self) -> &mut TopicMap {
+        &mut self.topics
+    }
+
+    pub fn rounds(&mut self) -> &mut Rounds {
+        &mut self.rounds
+    }
+
+    #[inline]
+    pub fn pipeline(&mut self) -> Pipeline<'_> {
+        self.split().1
+    }
+
+    fn with_rounds<T>(&mut self, run: impl FnOnce(&mut Rounds, &mut Pipeline) -> T) -> T {
+        let (rounds, mut pipeline) = self.split();
+        run(rounds, &mut pipeline)
+    }
+
+    #[inline]
+    fn split(&mut self) -> (&mut Rounds, Pipeline<'_>) {
+        let Hub { settings, mode, topics, ingest, delivery, notices, stats, connections, .. } =
+            self;
+        let outputs = Outputs { connections, access: self.auth.access(), clock: self.clock };
+        let pipeline =
+            Pipeline { settings, mode, topics, ingest, delivery, notices, stats, outputs };
+        (&mut self.rounds, pipeline)
+    }
+
+    pub fn directory(&self) -> Directory<'_> {
+        let Hub { settings, mode, connections, sessions, remote, delivery, clock, .. } = self;
+        let history = self.stats.history();
+        Directory {
+            settings,
+            mode,
+            connections,
+            sessions,
+            remote,
+            delivery,
+            history,
+            clock: *clock,
         }
     }
 
@@ -180,22 +222,25 @@ impl Hub {
     }
 
     /// Completes the work that recent events have made possible.
-    pub fn run_pending(&mut self, clock: Clock) {
-        self.clock = clock;
+    pub fn run_pending(&mut self) {
         self.follow_outage();
         if !self.wills.is_empty() {
-            self.publish_wills(clock);
-            self.tick_by(self.wills.deadline().map(|_| clock.now + Duration::from_secs(1)));
+            self.publish_wills();
+            self.connections
+                .tick_by(self.wills.deadline().map(|_| self.clock.now + Duration::from_secs(1)));
         }
-        self.advance_sync();
+        if self.with_rounds(Rounds::advance_sync) {
+            self.unblock();
+        }
         let claims_due = self.advance_claims();
-        self.tick_by(claims_due);
+        self.connections.tick_by(claims_due);
         self.release_held_back();
         let (delivery, mut outputs) = self.outputs();
         delivery.run_pending(&mut outputs);
         self.run_safekeeping();
         self.collect_unwritten();
-        self.tick_by(self.maintenance_deadline());
+        let due = self.with_rounds(|rounds, pipeline| rounds.maintenance_deadline(pipeline));
+        self.connections.tick_by(due);
         let (counters, counts) = (self.stats.counters(), self.delivery.counts());
         for (counter, value) in [
             (&counters.sessions, self.sessions.persistent_count() as u64),
@@ -215,18 +260,14 @@ impl Hub {
         }
     }
 
-    fn internal_partition(&self, topic: Internal) -> PartitionHandle {
-        self.topics.internal_partition(topic, &self.ingest)
-    }
-
     /// The protocol version in which to respond on a connection.
     fn version(&self, key: Key) -> Version {
         self.connections.get(key).and_then(|it| it.version()).unwrap_or_default()
     }
 
-    fn outputs(&mut self) -> (&mut Delivery, Outputs<'_>) {
+    pub fn outputs(&mut self) -> (&mut Delivery, Outputs<'_>) {
         let (connections, access) = (&mut self.connections, self.auth.access());
-        (&mut self.delivery, Outputs { connections, access, clock: self.site.clock(self.clock) })
+        (&mut self.delivery, Outputs { connections, access, clock: self.clock })
     }
 
     /// Handles any packet other than PUBLISH.
@@ -266,18 +307,16 @@ impl Hub {
 
     /// Returns a connection's output buffer, and counts one packet as sent.
     pub fn output(&mut self, key: Key) -> &mut Vec<u8> {
-        self.stats.traffic().packets_sent += 1;
-        let connection = self.connections.mark_dirty(key);
-        connection.expect("the connection has just sent a packet").socket_mut().output()
+        self.stats.traffic().output(&mut self.connections, key)
     }
 
     /// Ends a connection because of an error, and sends the reason code if the protocol version
     /// allows it.
-    pub fn reject(&mut self, key: Key, rejection: MqttError, now: Instant) {
+    pub fn reject(&mut self, key: Key, rejection: MqttError) {
         let Some(connection) = self.connections.get(key) else { return };
         if let Some(source) = connection.source() {
             self.sources.fail(source, rejection.why.into());
-            return self.end(key, now);
+            return self.end(key);
         }
         let (version, client) = (connection.version(), connection.claimed_client_id().clone());
         let new = connection.is_new() || connection.is_connecting();
@@ -297,7 +336,7 @@ impl Hub {
             Some(version) if !new => disconnect(version, rejection.reason, self.output(key)),
             _ => {}
         }
-        self.end_because(key, Cause::Ended(rejection), now);
+        self.end_because(key, Cause::Ended(rejection));
     }
 
     /// Handles a PUBREL by forgetting its packet identifier, durably if the session is persistent.
@@ -308,7 +347,7 @@ impl Hub {
         let known = exchange.is_some();
         // The PUBREC may have come from another gateway, which has then stored a resend.
         let doubtful = exchange.filter(|it| it.is_restored || it.pending > 0);
-        self.site.abandon(session.id, doubtful.into_iter().map(|it| it.sequence));
+        self.mode.abandon(session.id, doubtful.into_iter().map(|it| it.sequence));
         if known && session.is_persistent() {
             let version = session.next_version();
             session.releases.push_back((version, Release::Pubcomp(packet_identifier)));
@@ -335,32 +374,32 @@ impl Hub {
 
     /// Schedules a session's record to be written with all its pages.
     fn rewrite_session(&mut self, key: Key) {
-        self.subscriber_of(Some(key)).into_iter().for_each(|it| self.delivery.rewrite_pages(it));
+        self.sessions
+            .subscriber_of(Some(key))
+            .into_iter()
+            .for_each(|it| self.delivery.rewrite_pages(it));
         self.sessions.mark_dirty(Some(key));
     }
 
     /// Whether [`Hub::flush_records`] has anything to write.
     pub fn has_unwritten(&self) -> bool {
-        self.sessions.has_dirty() && !self.is_unwritable(Internal::Sessions)
-            || self.notices.has_unwritten() && self.writes_notices()
-    }
-
-    fn writes_notices(&self) -> bool {
-        !self.is_unwritable(Internal::Notices) && self.cut().is_none()
+        self.sessions.has_dirty() && self.ingest.stores_sessions()
+            || self.notices.has_unwritten() && self.mode.writes_notices(&self.ingest)
     }
 
     /// Whether all of this gateway's notices are durable.
     pub fn are_notices_stored(&self) -> bool {
-        let partition = self.internal_partition(Internal::Notices);
-        self.cut().is_none() && !self.notices.has_unwritten() && !self.ingest.has_pending(partition)
+        let partition = self.ingest.notices();
+        self.mode.coordinates()
+            && !self.notices.has_unwritten()
+            && !self.ingest.has_pending(partition)
     }
 
     /// Produces the records of the sessions and notices that have changed. Call it before a request
     /// is sent, so that many changes share one record. During an outage they all do.
-    pub fn flush_records(&mut self, clock: Clock) {
-        self.clock = clock;
+    pub fn flush_records(&mut self) {
         self.collect_unwritten();
-        let is_writable = !self.is_unwritable(Internal::Sessions);
+        let is_writable = self.ingest.stores_sessions();
         for key in if is_writable { self.sessions.take_dirty() } else { Vec::new() } {
             let Some(session) = self.sessions.get_mut(key) else { continue };
             if session
@@ -378,43 +417,30 @@ impl Hub {
             let (client_id, epoch) = (session.client_id.clone(), session.epoch);
             let record = self.sessions.get(key).map(|session| self.session_record(session));
             let token = AckToken::Session { session: key, version };
-            self.push_record(&client_id, record.as_ref(), epoch, &[], token, clock);
+            self.push_record(&client_id, record.as_ref(), epoch, &[], token);
             if is_awaited {
-                self.ingest.hurry(&client_id);
+                self.ingest.hurry(client_id.clone());
             }
             let Some(subscriber) = subscriber else { continue };
             self.delivery.record_written(subscriber, version);
             if self.delivery.is_ahead_of_log(subscriber) {
-                self.record_soon(key, clock.now);
+                self.connections.tick_by(self.sessions.record_soon(key, self.clock.now));
             }
         }
-        if !self.writes_notices() {
-            return;
+        if self.mode.writes_notices(&self.ingest) {
+            self.pipeline().write_notices();
         }
-        for (key, value) in self.notices.take_unwritten() {
-            let partition = self.internal_partition(Internal::Notices);
-            let retained = self.internal_partition(Internal::Retained);
-            let (key, value) = (key.as_bytes(), value.as_deref());
-            let record = Record { timestamp: clock.wall_ms, key, value, headers: &[] };
-            self.ingest.expedite(partition);
-            // A retained message without an entry must be stored before a new filter is
-            // acknowledged, or that subscription would get neither.
-            let token = AckToken::Untracked;
-            match self.notices.is_site() && self.ingest.has_pending(retained) {
-                true => {
-                    self.ingest.push_after(retained, false, partition, &record, token, clock.now)
-                }
-                false => self.ingest.push(partition, &record, token, clock.now),
-            }
-        }
-        if self.notices.take_awaited() {
-            self.ingest.hurry(&"".into());
-        }
+    }
+
+    /// When a session's client was last heard, by the clock that dates entries.
+    fn seen_ms(&self, session: &Session) -> i64 {
+        let connection = session.connection.and_then(|key| self.connections.get(key));
+        connection.map_or(session.seen_ms, |it| self.mode.time_at(it.last_seen(), self.clock))
     }
 
     /// Builds the record of a session's current state.
     fn session_record(&self, session: &Session) -> SessionRecord {
-        let log = self.internal_partition(Internal::Log);
+        let log = self.ingest.log();
         let end = |partition: PartitionHandle| {
             let (topic, index) = self.ingest.stored_in(partition);
             let read = if partition == log { self.delivery.log_durable() } else { 0 };
@@ -423,18 +449,17 @@ impl Hub {
             (topic, index, self.ingest.end(partition).max(if is_answered { read } else { 0 }))
         };
         let subscriber = session.subscriber.filter(|_| session.is_persistent());
-        let (may_be_cut, clock) =
-            (self.site.may_be_cut(self.clock.now), self.site.clock(self.clock));
+        let may_diverge = self.mode.sessions_may_diverge(&self.sessions, self.clock.now);
         let subscriber = subscriber.and_then(|key| {
             let mut record = Box::new(self.delivery.record(key)?);
-            record.exclusions = self.delivery.stored_exclusions(key, may_be_cut, clock);
+            record.exclusions = self.delivery.stored_exclusions(key, may_diverge, self.clock);
             Some(record)
         });
         let partitions = session.positions.iter().map(|it| it.partition);
-        let partitions = partitions.filter(|partition| *partition != log && self.cut().is_none());
+        let partitions = partitions.filter(|it| *it != log && self.mode.local_starts().is_none());
         let ids = partitions.map(|it| (self.ingest.name(it).0.into(), self.ingest.topic_id(it).0));
         let topic_ids = Vec::from_iter(SmallMap::from_iter(ids));
-        let seen_ms = if may_be_cut { self.seen_ms(session) } else { 0 };
+        let seen_ms = if may_diverge { self.seen_ms(session) } else { 0 };
         SessionRecord { subscriber, topic_ids, seen_ms, ..session.record(end) }
     }
 }

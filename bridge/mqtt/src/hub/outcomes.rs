@@ -1,32 +1,25 @@
 //! Passes the results of Produce requests to the clients and sessions that are waiting for them.
 
 use super::Hub;
-use crate::clock::Clock;
+use super::rounds::Rounds;
 use crate::delivery::LOG;
 use crate::ingest::{AckToken, LeftOut, Outcome, UnexpectedResponse};
 use crate::packet::{MqttError, pubrel, reason, response};
 use crate::session::Release;
 use crate::slab::Key;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Instant;
 use weir_protocol::error::ErrorCode;
 use weir_protocol::wire::Frame;
 
 impl Hub {
     /// Handles a broker's Produce response.
-    pub fn reply(
-        &mut self,
-        broker: usize,
-        frame: Frame,
-        clock: Clock,
-    ) -> Result<(), UnexpectedResponse> {
-        self.clock = clock;
+    pub fn reply(&mut self, broker: usize, frame: Frame) -> Result<(), UnexpectedResponse> {
         let mut done = Vec::new();
-        let result = self.ingest.reply(broker, frame, clock.now, &mut done)?;
-        self.connections.note_response(clock.now);
-        self.note_log_progress();
+        let result = self.ingest.reply(broker, frame, self.clock.now, &mut done)?;
+        self.connections.note_response(self.clock.now);
+        self.with_rounds(Rounds::note_log_progress);
         for (since, records) in result.durable {
-            let after = clock.now.saturating_duration_since(since);
+            let after = self.clock.now.saturating_duration_since(since);
             self.stats.counters().durable(after, records as u64);
         }
         for LeftOut { mqtt_topic, bytes, topic } in result.left_out {
@@ -39,17 +32,17 @@ impl Hub {
                 continue;
             }
             let limit = format!("max.message.bytes of topic {topic}");
-            self.stats.left_out(&mqtt_topic, bytes, &limit, clock.now);
+            self.stats.left_out(&mqtt_topic, bytes, &limit, self.clock.now);
         }
         // A client's consecutive publishes are acknowledged together with the last of them.
-        let may_combine = self.cut().is_none();
+        let may_combine = !self.mode.holds_acknowledgements();
         for run in done.chunk_by(|a, b| may_combine && are_durable_from_one_client(*a, *b)) {
             let [earlier @ .., (token, outcome)] = run else { continue };
             self.note_durable(earlier);
-            self.outcome(*token, *outcome, clock.now);
+            self.outcome(*token, *outcome);
         }
         self.follow_outage();
-        self.publish_wills(clock);
+        self.publish_wills();
         self.unblock();
         Ok(())
     }
@@ -65,7 +58,7 @@ impl Hub {
         }
     }
 
-    pub(super) fn outcome(&mut self, token: AckToken, outcome: Outcome, now: Instant) {
+    pub(super) fn outcome(&mut self, token: AckToken, outcome: Outcome) {
         let rejected = match outcome {
             Outcome::Durable => None,
             Outcome::Rejected(error) => {
@@ -77,17 +70,17 @@ impl Hub {
         match token {
             AckToken::Untracked | AckToken::Lazy | AckToken::Patient => {}
             AckToken::Publish { connection, number, .. } => {
-                self.acknowledge_or_end(connection, number, rejected, now);
+                self.acknowledge_or_end(connection, number, rejected);
             }
             AckToken::ExactlyOnce { session, packet_identifier, part } => {
                 let session_now = self.sessions.get_mut(session);
                 let exchange = session_now.and_then(|it| it.open.get_mut(&packet_identifier));
                 exchange.into_iter().for_each(|exchange| exchange.note_stored(part));
-                self.complete_exchange(session, packet_identifier, rejected, now);
+                self.complete_exchange(session, packet_identifier, rejected);
             }
             AckToken::Session { session, version } => match rejected {
                 None => self.session_durable(session, version),
-                Some(_) => self.session_rejected(session, now),
+                Some(_) => self.session_rejected(session),
             },
             AckToken::Will { session } => match rejected {
                 None => self.will_durable(session),
@@ -103,25 +96,25 @@ impl Hub {
             }
             AckToken::Source { connection } => match rejected {
                 None => self.source_durable(connection),
-                Some(_) => self.end(connection, now),
+                Some(_) => self.end(connection),
             },
         }
     }
 
     /// Acknowledges a publish. If its record was rejected, ends the connection instead, so that the
     /// client resends it.
-    fn acknowledge_or_end(&mut self, key: Key, number: u32, rejected: Option<u8>, now: Instant) {
+    fn acknowledge_or_end(&mut self, key: Key, number: u32, rejected: Option<u8>) {
         match rejected {
             None => self.acknowledge(key, number),
             Some(reason) => {
-                self.reject(key, MqttError::new(reason, "the log rejected its record"), now);
+                self.reject(key, MqttError::new(reason, "the log rejected its record"));
             }
         }
     }
 
     /// Notes that a record of a publish is durable, and sends the acknowledgements that are due.
     pub(super) fn acknowledge(&mut self, key: Key, number: u32) {
-        if self.holds_acknowledgement(key, number) {
+        if self.mode.hold_acknowledgement(key, number, self.clock.now) {
             return;
         }
         let count = self.connections.acknowledge(key, number);
@@ -138,7 +131,7 @@ impl Hub {
 
     fn note_answer(&mut self, key: Key) {
         if let Some(connection) = self.connections.get_mut(key) {
-            connection.acks_mut().pacing.answer(self.clock.wall_ms as u32);
+            connection.acks_mut().pacing.answer(self.clock.own_ms as u32);
         }
     }
 
@@ -147,7 +140,6 @@ impl Hub {
         session_key: Key,
         packet_identifier: u16,
         rejected: Option<u8>,
-        now: Instant,
     ) {
         let Some(session) = self.sessions.get_mut(session_key) else { return };
         let Some(exchange) = session.open.get_mut(&packet_identifier) else { return };
@@ -161,7 +153,7 @@ impl Hub {
             session.open.remove(&packet_identifier);
         }
         if let Some((connection, number)) = waiting {
-            self.acknowledge_or_end(connection, number, rejected, now);
+            self.acknowledge_or_end(connection, number, rejected);
         }
         self.clear_idle_positions(Some(session_key));
     }
@@ -178,14 +170,16 @@ impl Hub {
         }
         match self.knows_of_adoptions() {
             true => self.release_recorded(session_key),
-            false => self.site.hold_back(session_key),
+            false => _ = self.sessions.held_back().insert(session_key),
         }
     }
 
     /// Sends the packets that had to wait until [`Hub::knows_of_adoptions`].
     pub(super) fn release_held_back(&mut self) {
-        if self.site.holds_back() && self.knows_of_adoptions() {
-            self.site.take_held_back().into_iter().for_each(|key| self.release_recorded(key));
+        if !self.sessions.held_back().is_empty() && self.knows_of_adoptions() {
+            std::mem::take(self.sessions.held_back())
+                .into_iter()
+                .for_each(|key| self.release_recorded(key));
         }
     }
 
@@ -223,11 +217,11 @@ impl Hub {
 
     /// Disconnects a client whose session record was rejected, since its session cannot be
     /// persisted.
-    fn session_rejected(&mut self, session_key: Key, now: Instant) {
+    fn session_rejected(&mut self, session_key: Key) {
         let connection = self.sessions.get(session_key).and_then(|session| session.connection);
         if let Some(key) = connection {
             let reason = reason::IMPLEMENTATION_SPECIFIC_ERROR;
-            self.reject(key, MqttError::new(reason, "the log rejected its session"), now);
+            self.reject(key, MqttError::new(reason, "the log rejected its session"));
         }
     }
 }

@@ -5,11 +5,10 @@
 //! that goes back to sleep, costs no write.
 
 use super::Hub;
-use crate::clock::{Clock, earlier};
+use crate::clock::earlier;
 use crate::connection::access::Owner;
 use crate::ingest::AckToken;
 use crate::slab::Key;
-use crate::topics::Internal;
 use std::time::{Duration, Instant};
 use weir_client::headers;
 use weir_protocol::types::NodeId;
@@ -22,17 +21,19 @@ const CHECKED_WITHIN: Duration = Duration::from_secs(1);
 impl Hub {
     /// Schedules the announcement of a client that has just connected.
     pub(crate) fn announce_later(&mut self, key: Key) {
-        if let Some(connection) = self.connections.get(key).filter(|_| self.notices.is_site()) {
-            self.tick_by(Some(connection.since() + ANNOUNCE_AFTER));
+        if let Some(connection) =
+            self.connections.get(key).filter(|_| self.mode.announces_clients())
+        {
+            self.connections.tick_by(Some(connection.since() + ANNOUNCE_AFTER));
         }
     }
 
     /// Announces the clients that are due, and returns when the next one is.
-    pub(crate) fn announce_clients(&mut self, clock: Clock) -> Option<Instant> {
-        if !self.shares_log() || self.is_unwritable(Internal::Sessions) {
+    pub(crate) fn announce_clients(&mut self) -> Option<Instant> {
+        if !self.mode.announces_clients() || !self.ingest.stores_sessions() {
             return None;
         }
-        let recently = clock.now.checked_sub(CHECKED_WITHIN).unwrap_or(clock.now);
+        let recently = self.clock.now.checked_sub(CHECKED_WITHIN).unwrap_or(self.clock.now);
         let (mut next, mut due) = (None, Vec::new());
         for (_, connection) in self.connections.iter_mut() {
             let session = connection.session().and_then(|key| self.sessions.get(key));
@@ -41,7 +42,7 @@ impl Hub {
                 continue;
             }
             let when = connection.since() + ANNOUNCE_AFTER;
-            if when > clock.now {
+            if when > self.clock.now {
                 next = earlier(next, Some(when));
             } else if self.remote.checks().covers(recently) {
                 connection.mark_announced();
@@ -53,7 +54,7 @@ impl Hub {
         }
         for (client_id, user) in due {
             let here = [(headers::CLIENT_HERE, Some(user.as_bytes()))];
-            self.push_record(&client_id, None, 0, &here, AckToken::Untracked, clock);
+            self.push_record(&client_id, None, 0, &here, AckToken::Untracked);
         }
         next
     }
@@ -71,7 +72,7 @@ impl Hub {
         let Some(key) = session.connection else { return };
         if self.connections.get(key).is_some_and(|it| now > it.since() + ANNOUNCE_AFTER) {
             log::info!("mqtt: client \"{client_id}\" has moved to gateway {}", node.0);
-            self.end_taken_over(key, now);
+            self.end_taken_over(key);
         }
     }
 }

@@ -1,16 +1,15 @@
 //! Handles a PUBLISH and turns it into a record in the open batch.
 
-use super::store::Storing;
 use super::{Hub, Step};
 use crate::connection::Blocked;
 use crate::delivery::Safeguard;
-use crate::ingest::{AckToken, Part, PartitionHandle, TopicNumber};
-use crate::notices::Merged;
-use crate::packet::sparkplug::certificate_of;
+use crate::ingest::{AckToken, Part, PartitionHandle};
+use crate::notices::{Merged, fingerprint};
 use crate::packet::{Burst, Incoming, MqttError, Publish, Version, is_reserved, reason, response};
-use crate::session::{Exchange, Missing, Position, Session, exchange};
+use crate::pipeline::Storing;
+use crate::session::{Exchange, Missing, exchange};
 use crate::slab::Key;
-use crate::topics::{Internal, Target};
+use crate::topics::Target;
 use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -41,8 +40,8 @@ impl Hub {
             return self.publish_from_broker((key, number), &Publish { topic, ..*publish });
         }
         if is_reserved(topic) {
-            let may =
-                self.may_publish(key, topic, publish) && self.publish_sys(topic, publish.payload);
+            let may = self.may_publish(key, topic, publish)
+                && self.pipeline().publish_sys(topic, publish.payload);
             if !may {
                 self.record_denial(key, "Publish to a reserved topic denied", topic);
             }
@@ -53,15 +52,15 @@ impl Hub {
         if Safeguard::Publish.holds() && !self.may_publish(key, topic, publish) {
             return Ok(self.deny(key, topic, publish));
         }
-        if !self.notices.is_site()
+        if self.mode.waits_for_room()
             && let size = topic.len() + publish.properties.len() + publish.payload.len()
             && let Some(until) = self.delivery.awaits_room(topic, size, self.clock.now)
         {
-            self.tick_by(Some(until));
+            self.connections.tick_by(Some(until));
             return Ok(Step::Wait(Blocked::Subscriber));
         }
         let unretained = Publish { retain: false, ..*publish };
-        let publish = if self.may_retain(topic, publish) {
+        let publish = if !publish.retain || self.pipeline().may_retain(topic, publish) {
             publish
         } else if self.version(key) == Version::V5 && publish.qos > 0 {
             self.record_denial(key, "Publish rejected: too many retained topics", topic);
@@ -85,7 +84,7 @@ impl Hub {
         let source = connection.source();
         if !self.wills.is_empty() {
             let client_id = connection.client_id().clone();
-            self.publish_wills(self.clock);
+            self.publish_wills();
             if self.wills.is_due(&client_id) {
                 return Ok(Step::Wait(Blocked::Will));
             }
@@ -94,26 +93,27 @@ impl Hub {
         let client_id = connection.client_id().clone();
         let user = connection.peer().user().cloned();
         let message = Incoming { client_id: &client_id, user: user.as_deref(), topic, publish };
-        let is_lazy = publish.qos == 0 && !self.notices.is_site();
-        let of_source = source.map(|_| super::republish::session_name(&client_id));
+        let token =
+            if publish.qos == 0 { self.mode.qos_0_token(&message) } else { AckToken::Untracked };
+        let of_source = source.map(|_| crate::source::session_name(&client_id));
         let publisher = of_source.as_deref().unwrap_or(&client_id);
-        let routed = self.route(&message);
-        let target = match routed.and_then(|target| self.check_log_capacity(&message, target)) {
+        let mut pipeline = self.pipeline();
+        let routed = pipeline.route(&message);
+        let target = routed.and_then(|target| pipeline.check_log_capacity(&message, target));
+        let lacks_storage = pipeline.lacks_storage(&message, target);
+        let target = match target {
             _ if routed.is_ok_and(|target| !self.may_divert(key, target)) => {
                 return Ok(self.deny(key, topic, publish));
             }
-            target
-                if self.lacks_storage(&message, target)
-                    || self.cannot_acknowledge(key, publish.qos) =>
-            {
+            _ if lacks_storage || self.cannot_acknowledge(key, publish.qos) => {
                 match publish.qos {
-                    0 => self.publish_unstored(&message, publisher, routed.ok()),
+                    0 => self.pipeline().publish_unstored(&message, publisher, routed.ok()),
                     _ => self.refuse_unstored(key, &message)?,
                 }
                 return Ok(Step::Handled);
             }
             Ok(Target { partition, .. })
-                if is_lazy && self.ingest.is_saturated(partition)
+                if token == AckToken::Lazy && self.ingest.is_saturated(partition)
                     || self.ingest.is_busy_for(publish.payload.len(), self.settings.memory) =>
             {
                 return Ok(Step::Wait(Blocked::Queue(partition)));
@@ -121,11 +121,10 @@ impl Hub {
             Ok(target) => target,
             Err(why) => return Ok(Step::Wait(why)),
         };
-        let token = self.token_for_qos_0(&message);
-        let storing = Storing { target, publisher, identity: None, missing: None, token };
+        let storing = Storing::new(target, publisher, token);
         match publish.qos {
-            0 => _ = self.push(&message, storing),
-            1 if self.is_resent(&message) => self.acknowledge_unstored(key, publish, None),
+            0 => _ = self.pipeline().push(&message, storing),
+            1 if self.mode.is_resent(&message) => self.acknowledge_unstored(key, publish, None),
             1 => self.at_least_once(key, &message, storing),
             _ => {
                 let step = self.exactly_once(key, &message, storing);
@@ -145,26 +144,13 @@ impl Hub {
         Ok(Step::Handled)
     }
 
-    /// On a site, subscribers wait until retained messages and certificates are stored.
-    fn token_for_qos_0(&self, message: &Incoming) -> AckToken {
-        if message.publish.qos > 0 {
-            AckToken::Untracked
-        } else if !self.notices.is_site() {
-            AckToken::Lazy
-        } else if message.publish.retain || certificate_of(message.topic).is_some() {
-            AckToken::Untracked
-        } else {
-            AckToken::Patient
-        }
-    }
-
     pub(super) fn at_least_once(&mut self, key: Key, message: &Incoming, storing: Storing) {
         let Some(connection) = self.connections.get_mut(key) else { return };
         let number =
             connection.acks_mut().push(response::PUBACK, message.publish.packet_identifier);
         self.set_pace(key, storing.target.partition);
         let token = AckToken::Publish { connection: key, number };
-        let records = self.push(message, Storing { token, ..storing });
+        let records = self.pipeline().push(message, Storing { token, ..storing });
         if let Some(connection) = self.connections.get_mut(key) {
             connection.acks_mut().set_records(number, records);
         }
@@ -174,7 +160,7 @@ impl Hub {
     pub(super) fn set_pace(&mut self, key: Key, partition: PartitionHandle) {
         let Some(acks) = self.connections.get(key).map(|it| it.acks()) else { return };
         let is_awaited = acks.is_awaited(REACTION_TIME, self.clock.now);
-        for partition in [partition, self.internal_partition(Internal::Log)] {
+        for partition in [partition, self.ingest.log()] {
             if is_awaited {
                 self.ingest.expedite(partition);
             } else if acks.may_have_backlog() {
@@ -188,8 +174,8 @@ impl Hub {
         let Some(connection) = self.connections.get_mut(key) else { return };
         let acks = connection.acks_mut();
         let in_flight = acks.len();
-        if acks.pacing.ask(self.clock.wall_ms as u32, in_flight) {
-            self.ingest.hurry(connection.client_id());
+        if acks.pacing.ask(self.clock.own_ms as u32, in_flight) {
+            self.ingest.hurry(connection.client_id().clone());
         }
     }
 
@@ -221,10 +207,6 @@ impl Hub {
         let access = self.auth.access();
         let both = self.connections.get(key).zip(topic);
         both.is_none_or(|(one, topic)| access.allows_stored(one, MqttAction::Publish, topic))
-    }
-
-    pub(super) fn diverted_to(&self, target: Target) -> Option<&str> {
-        target.is_redirected().then(|| self.ingest.name(target.acl_partition).0)
     }
 
     fn deny(&mut self, key: Key, topic: &str, publish: &Publish) -> Step {
@@ -295,7 +277,8 @@ impl Hub {
     fn is_duplicate(&mut self, key: Key, publish: &Publish) -> bool {
         let Some(connection) = self.connections.get_mut(key) else { return false };
         let (session_key, identifier) = (connection.session(), publish.packet_identifier);
-        let is_from_backup = self.sessions.is_from_backup();
+        let may_be_stale = self.sessions.is_from_backup()
+            || self.mode.sessions_may_diverge(&self.sessions, self.clock.now);
         let Some(session) = session_key.and_then(|key| self.sessions.get_mut(key)) else {
             return false;
         };
@@ -303,9 +286,8 @@ impl Hub {
         // A client sets DUP when it resends a publish (MQTT-3.3.1-1). If the session may come from
         // a backup, or another gateway may have had its PUBREL, a publish without it is treated as
         // new. Otherwise the flag does not matter (MQTT-4.3.3-10).
-        let may_be_stale = is_from_backup || self.site.may_be_cut(self.clock.now);
         if exchange.is_restored && !publish.dup && may_be_stale {
-            self.site.abandon(session.id, [exchange.sequence].into_iter());
+            self.mode.abandon(session.id, [exchange.sequence].into_iter());
             session.open.remove(&identifier);
             self.sessions.mark_dirty(session_key);
             return false;
@@ -332,7 +314,7 @@ impl Hub {
         let is_persistent =
             self.sessions.get(session_key).is_some_and(|session| session.is_persistent());
         if is_persistent
-            && !(self.has_positions(session_key, storing.target.partition)
+            && !(self.sessions.has_positions(session_key, storing.target.partition, &self.ingest)
                 && self.is_known_publisher(session_key))
         {
             return Step::Wait(Blocked::Session);
@@ -354,56 +336,25 @@ impl Hub {
         let part = Part::RetainedCopy;
         let token = AckToken::ExactlyOnce { session: session_key, packet_identifier, part };
         let storing = Storing { identity: identity.as_deref(), missing, token, ..storing };
-        let records = if is_complete { 0 } else { self.push(message, storing) };
+        let records = if is_complete { 0 } else { self.pipeline().push(message, storing) };
         if let Some(session) = self.sessions.get_mut(session_key) {
             let pending = records.max(1);
             session.open.insert(packet_identifier, Exchange { pending, ..exchange });
         }
         if records == 0 {
-            self.complete_exchange(session_key, packet_identifier, None, self.clock.now);
+            self.complete_exchange(session_key, packet_identifier, None);
         }
         Step::Handled
     }
 
-    /// Whether a restart would search a partition and the delivery log for a session's publishes.
-    /// If not, this schedules the session record that makes it do so.
-    pub(super) fn has_positions(&mut self, session_key: Key, partition: PartitionHandle) -> bool {
-        let partitions = [partition, self.internal_partition(Internal::Log)];
-        if self.add_positions(session_key, &partitions) {
-            return false;
+    /// Whether a merge has stored a QoS 2 publish. During a cut, its own merge finds out.
+    fn find_in_merges(&mut self, message: &Incoming) -> Merged {
+        if self.notices.announced().is_empty() || !self.mode.coordinates() {
+            return Merged::No;
         }
-        self.sessions.get(session_key).is_none_or(|session| {
-            let mut positions =
-                session.positions.iter().filter(|it| partitions.contains(&it.partition));
-            positions.all(|position| session.is_durable(position.version))
-        })
-    }
-
-    /// Gives a session the positions that it lacks. Returns whether it lacked any.
-    fn add_positions(&mut self, session_key: Key, partitions: &[PartitionHandle]) -> bool {
-        let Some(session) = self.sessions.get_mut(session_key) else { return false };
-        let (version, known) = (session.next_version(), session.positions.len());
-        for &partition in partitions {
-            if session.positions.iter().all(|position| position.partition != partition) {
-                session.positions.push(Position { partition, version, used_since: None });
-            }
-        }
-        let is_new = session.positions.len() > known;
-        self.sessions.mark_dirty(is_new.then_some(session_key));
-        is_new
-    }
-
-    /// Gives the sessions that had positions in the `former` partitions of a recreated topic
-    /// positions in all of its new ones, since their waiting publishes may have moved to any.
-    pub(super) fn renew_positions(&mut self, former: &[PartitionHandle], topic: TopicNumber) {
-        let is_stale =
-            |it: &Session| it.positions.iter().any(|one| former.contains(&one.partition));
-        let stale = self.sessions.iter().filter(|(_, session)| is_stale(session));
-        let mut partitions: Vec<_> = self.ingest.partitions_of(topic).collect();
-        partitions.push(self.internal_partition(Internal::Log));
-        for key in stale.map(|(key, _)| key).collect::<Vec<_>>() {
-            self.add_positions(key, &partitions);
-            self.sessions.mark_dirty(Some(key));
-        }
+        let Publish { packet_identifier, payload, dup, .. } = *message.publish;
+        let client_id = message.client_id.as_bytes();
+        let fingerprint = fingerprint(client_id, packet_identifier, message.topic, payload);
+        self.notices.announced().check(fingerprint, dup, self.clock.now)
     }
 }

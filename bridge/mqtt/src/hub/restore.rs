@@ -9,6 +9,7 @@ use crate::session::{
     Missing, PageRecord, Role, Seen, Session, SessionRecord, UnreleasedPublish, parse_exchange,
 };
 use crate::slab::Key;
+use crate::source::endpoint;
 use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -195,7 +196,8 @@ impl Restored {
 impl Hub {
     /// The topics that must be open before anything else happens.
     pub fn internal_topics(&mut self) -> Vec<TopicSpec> {
-        let all = self.topics.internal().into_iter().chain(self.sources_topic());
+        let sources = (self.sources.count() > 0).then(|| endpoint::topic(&mut self.ingest));
+        let all = self.ingest.internal_topics().into_iter().chain(sources);
         all.map(|topic| self.ingest.spec(topic)).collect()
     }
 
@@ -209,7 +211,9 @@ impl Hub {
     /// notices must have been read.
     pub fn start<'a>(&mut self, topics: impl Iterator<Item = &'a str>, log_end: i64) {
         topics.for_each(|name| self.topics.exists(name));
-        self.log_opened(log_end);
+        self.rounds.log_opened(log_end);
+        self.delivery.reset_log(log_end, log_end);
+        self.delivery.set_trimmed(self.notices.trimmed_to().min(log_end));
     }
 
     /// Converts the subscribers of earlier releases. `ends` were found after `log_end`.
@@ -224,13 +228,13 @@ impl Hub {
 
     /// Installs the restored sessions. Sessions that were connected get new records without
     /// positions, so that a later start need not search the same records.
-    pub fn restored(&mut self, restored: Restored, now: Instant) {
-        self.install(restored, now);
-        self.report_obsolete_sources();
+    pub fn restored(&mut self, restored: Restored) {
+        self.install(restored);
+        self.sources.report_obsolete(&self.sessions);
     }
 
-    pub(super) fn install(&mut self, mut restored: Restored, now: Instant) {
-        self.clock.advance_to(now);
+    pub(super) fn install(&mut self, mut restored: Restored) {
+        let now = self.clock.now;
         restored.join_pages();
         let Restored { sessions, held, records_count, unreadable, is_from_backup, .. } = restored;
         self.counters().sessions_unreadable.fetch_add(unreadable.len() as u64, Relaxed);
@@ -244,7 +248,7 @@ impl Hub {
         for client_id in client_ids {
             let Stored { record, epoch, role, unreleased: found, .. } = &sessions[&client_id];
             if record.seen_ms > 0 {
-                self.site.notice_cut(now);
+                self.sessions.notice_cut(self.clock.now);
             }
             let rank = (*epoch, node);
             let is_outbid = self.remote.leader(&client_id).is_some_and(|it| it.rank() > rank);
@@ -296,11 +300,12 @@ impl Hub {
             return None;
         }
         if let Some(stored) = &record.subscriber {
-            let clock = self.site.clock(self.clock);
-            let subscriber = self.delivery.restore((key, client_id), stored, clock);
+            let subscriber = self.delivery.restore((key, client_id), stored, self.clock);
             self.sessions.get_mut(key)?.subscriber = Some(subscriber);
             // The client may still wait for the PUBRELs of a copy of the session that has ended.
-            if self.sessions.is_from_backup() || self.site.may_be_cut(now) {
+            if self.sessions.is_from_backup()
+                || self.mode.sessions_may_diverge(&self.sessions, self.clock.now)
+            {
                 self.delivery.move_identifiers(subscriber, self.sessions.next_id());
             }
             for path in self.delivery.paths_of(subscriber).filter(|path| !is_sys(path)) {
@@ -309,12 +314,13 @@ impl Hub {
             let pin = self.delivery.pin_of(subscriber);
             self.notices.set_keep_from(pin.min(self.notices.own_keep_from()));
         }
-        if !record.positions.is_empty() || record.is_upgraded || self.cut().is_some() {
+        if !record.positions.is_empty() || record.is_upgraded || self.mode.local_starts().is_some()
+        {
             self.rewrite_session(key);
         }
-        self.send_will(key, now);
+        self.send_will(key);
         // The tick finds when a delayed will is due, and when the session expires.
-        self.tick_by(Some(now));
+        self.connections.tick_by(Some(now));
         Some(key)
     }
 }

@@ -14,12 +14,15 @@
 //! | that gateway announces the trim offset, so no session counts it as a loss | it is durable |
 //! | the records are deleted | |
 
+use super::Action;
 use super::safekeeping::Safekeeping;
 use super::unsubscribe::DelayedUnsuback;
-use super::{Action, Hub};
-use crate::clock::{Clock, earlier};
-use crate::slab::Key;
-use crate::topics::Internal;
+use crate::delivery::Delivery;
+use crate::ingest::Ingest;
+use crate::mode::Mode;
+use crate::notices::Notices;
+use crate::pipeline::Pipeline;
+use crate::rules::settings;
 use std::time::{Duration, Instant};
 
 /// Maintenance runs after this many bytes were logged, so its flushes add little to those of the
@@ -39,7 +42,7 @@ const READ_WITHIN: Duration = Duration::from_secs(2);
 const TICK: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
-pub(super) struct Rounds {
+pub(crate) struct Rounds {
     sync: Sync,
     /// On a standalone gateway, the offset of the first entry that this run has logged.
     log_base: i64,
@@ -60,8 +63,6 @@ pub(super) struct Rounds {
     is_trim_wanted: bool,
     safekeeping: Safekeeping,
     unsubacks: Vec<DelayedUnsuback>,
-    /// The earliest deadline that has arisen since the last [`Hub::tick`].
-    tick_before: Option<Instant>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,265 +97,222 @@ impl Rounds {
             is_trim_wanted: false,
             safekeeping: Safekeeping::default(),
             unsubacks: Vec::new(),
-            tick_before: None,
         }
     }
 
-    pub fn unsubacks(&mut self) -> &mut Vec<DelayedUnsuback> {
+    pub(super) fn unsubacks(&mut self) -> &mut Vec<DelayedUnsuback> {
         &mut self.unsubacks
     }
 
-    pub fn safekeeping(&mut self) -> &mut Safekeeping {
+    pub(super) fn safekeeping(&mut self) -> &mut Safekeeping {
         &mut self.safekeeping
-    }
-}
-
-impl Hub {
-    /// Takes the time by which [`Hub::tick`] must be called, if a new deadline has arisen.
-    pub fn take_deadline(&mut self) -> Option<Instant> {
-        self.rounds.tick_before.take()
-    }
-
-    pub(super) fn tick_by(&mut self, when: Option<Instant>) {
-        self.rounds.tick_before = earlier(self.rounds.tick_before, when);
-    }
-
-    /// Starts the current rounds over, because the log has moved to or from the local store.
-    pub(super) fn restart_rounds(&mut self) {
-        let log = self.internal_partition(Internal::Log);
-        self.rounds.log_base = self.delivery.log_end() - self.ingest.done(log) as i64;
-        (self.rounds.pending_pin, self.rounds.feeds_pin) = (None, None);
-        self.rounds.is_trimming = false;
-        if std::mem::replace(&mut self.rounds.sync, Sync::Idle) != Sync::Idle {
-            self.delivery.syncs().request();
-        }
     }
 
     /// Initializes a delivery log that ends at `end`.
-    pub(super) fn log_opened(&mut self, end: i64) {
-        self.rounds.log_base = end;
-        self.delivery.reset_log(end, end);
-        self.delivery.set_trimmed(self.notices.trimmed_to().min(end));
+    pub fn log_opened(&mut self, end: i64) {
+        self.log_base = end;
+    }
+
+    /// Starts the current rounds over, because the log has moved to or from the local store.
+    pub fn restart(&mut self, ingest: &Ingest, delivery: &mut Delivery) {
+        self.log_base = delivery.log_end() - ingest.done(ingest.log()) as i64;
+        self.pending_pin = None;
+        self.feeds_pin = None;
+        self.is_trimming = false;
+        if std::mem::replace(&mut self.sync, Sync::Idle) != Sync::Idle {
+            delivery.syncs().request();
+        }
     }
 
     /// Tells the delivery how far the log is durable, if only this gateway writes it.
-    pub(super) fn note_log_progress(&mut self) {
-        if self.shares_log() {
+    pub fn note_log_progress(
+        &mut self,
+        Pipeline { mode, ingest, delivery, outputs, .. }: &mut Pipeline,
+    ) {
+        if mode.reads_entries_back() {
             return;
         }
-        let partition = self.internal_partition(Internal::Log);
-        let (durable, done) = (self.ingest.end(partition), self.ingest.done(partition) as i64);
-        let expected = self.rounds.log_base + done;
+        let durable = ingest.end(ingest.log());
+        let expected = self.log_base + ingest.done(ingest.log()) as i64;
         if durable != expected {
             log::warn!(
                 "mqtt: the delivery log ends at {durable} instead of {expected}, so subscribers \
                  that are catching up may miss messages or receive them twice"
             );
-            self.rounds.log_base = durable - done;
-            self.delivery.reset_log(durable, durable + self.delivery.log_end() - expected);
+            self.log_base += durable - expected;
+            delivery.reset_log(durable, durable + delivery.log_end() - expected);
         }
-        let (delivery, mut outputs) = self.outputs();
-        delivery.flushed(durable, &mut outputs);
+        delivery.flushed(durable, outputs);
     }
 
-    /// Whether the index of retained messages is up to date.
-    pub(super) fn is_retained_synced(&self) -> bool {
-        !self.shares_log() && self.is_retained_read_back()
-    }
-
-    /// Whether the index lacks retained messages that wait for a lazy flush. Requesting the end
-    /// offset of their partition starts that flush.
-    fn is_retained_unflushed(&self) -> bool {
-        let partition = self.internal_partition(Internal::Retained);
-        let known_durable = self.ingest.end(partition).max(self.delivery.retained().end());
-        known_durable < self.ingest.accepted_end(partition) && !self.ingest.is_unwritable(partition)
-    }
-
-    /// Advances the current sync as far as possible.
-    pub(super) fn advance_sync(&mut self) {
-        let now = self.clock.now;
+    /// Advances the current sync as far as possible. Returns whether one has finished.
+    pub fn advance_sync(&mut self, pipeline: &mut Pipeline) -> bool {
+        let Pipeline { mode, ingest, delivery, notices, outputs, .. } = pipeline;
+        let now = outputs.clock.now;
+        let mut has_finished = false;
         loop {
-            self.rounds.sync = match self.rounds.sync {
-                Sync::Idle if self.delivery.syncs().begin() => {
-                    self.ingest.stop_waiting();
-                    if self.synced_partitions().iter().any(|it| self.ingest.has_pending(*it)) {
-                        self.ingest.hurry(&"".into());
+            self.sync = match self.sync {
+                Sync::Idle if delivery.syncs().begin() => {
+                    ingest.stop_waiting();
+                    let partitions = [ingest.retained(), ingest.log()];
+                    if partitions.iter().any(|it| ingest.has_pending(*it)) {
+                        ingest.hurry("");
                     }
-                    Sync::Announcing(self.synced_partitions().map(|it| self.ingest.pushed(it)))
+                    Sync::Announcing(partitions.map(|it| ingest.pushed(it)))
                 }
-                Sync::Announcing(_) | Sync::ToQuery | Sync::Querying if self.is_isolated() => {
+                Sync::Announcing(_) | Sync::ToQuery | Sync::Querying
+                    if mode.is_isolated(ingest) =>
+                {
                     reading(0, 0, now)
                 }
-                Sync::ToQuery if self.cut().is_some() => {
-                    reading(0, self.ingest.accepted_end(self.synced_partitions()[0]), now)
+                Sync::ToQuery if mode.local_starts().is_some() => {
+                    reading(0, ingest.accepted_end(ingest.retained()), now)
                 }
-                Sync::Announcing([retained, log]) => {
-                    let partitions = self.synced_partitions();
-                    let waits = |partition, pushed| {
-                        self.ingest.done(partition) < pushed
-                            && !self.ingest.is_unwritable(partition)
-                    };
-                    if waits(partitions[0], retained) || waits(partitions[1], log) {
-                        return;
+                Sync::Announcing([pushed_retained, pushed_log]) => {
+                    let retained = ingest.retained();
+                    let waits = |it, pushed| ingest.done(it) < pushed && !ingest.is_unwritable(it);
+                    if waits(retained, pushed_retained) || waits(ingest.log(), pushed_log) {
+                        return has_finished;
                     }
-                    if let Err(until) = self.notices.check_announced(now)
-                        && self.writes_notices()
+                    if let Err(until) = notices.check_announced(now)
+                        && mode.writes_notices(ingest)
                     {
-                        return self.tick_by(until);
+                        outputs.connections.tick_by(until);
+                        return has_finished;
                     }
-                    match self.notices.is_site() || self.is_retained_unflushed() {
+                    // Requesting the end offset starts the lazy flush that the index may wait for.
+                    let durable = ingest.end(retained).max(delivery.retained().end());
+                    let is_unflushed =
+                        durable < ingest.accepted_end(retained) && !ingest.is_unwritable(retained);
+                    match mode.exchanges_notices() || is_unflushed {
                         true => Sync::ToQuery,
-                        false => reading(0, self.ingest.end(partitions[0]), now),
+                        false => reading(0, ingest.end(retained), now),
                     }
                 }
-                Sync::Reading { log_end, retained_end, until } => {
-                    let retained = self.delivery.retained().end();
-                    if self.delivery.log_end() >= log_end && retained >= retained_end {
-                        let (delivery, mut outputs) = self.outputs();
-                        delivery.syncs().finish();
-                        delivery.resume(&mut outputs);
-                        self.unblock();
-                        Sync::Idle
-                    } else if now >= until {
-                        Sync::ToQuery
-                    } else {
-                        return;
-                    }
+                Sync::Reading { log_end, retained_end, .. }
+                    if delivery.log_end() >= log_end
+                        && delivery.retained().end() >= retained_end =>
+                {
+                    delivery.syncs().finish();
+                    delivery.resume(outputs);
+                    has_finished = true;
+                    Sync::Idle
                 }
-                Sync::Idle | Sync::ToQuery | Sync::Querying => return,
+                Sync::Reading { until, .. } if now >= until => Sync::ToQuery,
+                _ => return has_finished,
             };
         }
-    }
-
-    fn synced_partitions(&self) -> [crate::ingest::PartitionHandle; 2] {
-        [self.internal_partition(Internal::Retained), self.internal_partition(Internal::Log)]
     }
 
     /// Handles the result of an [`Action::FindEnds`]: the end offsets of the log and the retained
     /// messages.
     pub fn ends_found(&mut self, ends: Option<(i64, i64)>, now: Instant) {
-        if self.rounds.sync == Sync::Querying {
-            self.rounds.sync =
-                ends.map_or(Sync::ToQuery, |(log, retained)| reading(log, retained, now));
+        if self.sync == Sync::Querying {
+            self.sync = ends.map_or(Sync::ToQuery, |(log, retained)| reading(log, retained, now));
         }
     }
 
-    pub(super) fn poll_rounds(&mut self) -> Option<Action> {
-        if matches!(self.rounds.sync, Sync::ToQuery) {
-            self.rounds.sync = Sync::Querying;
+    pub fn poll(&mut self, mode: &Mode, notices: &Notices, now: Instant) -> Option<Action> {
+        if matches!(self.sync, Sync::ToQuery) {
+            self.sync = Sync::Querying;
             return Some(Action::FindEnds);
         }
         // The local log is kept until it is merged.
-        if self.cut().is_some() {
+        if !mode.coordinates() {
             return None;
         }
-        if std::mem::take(&mut self.rounds.needs_log_start) {
+        if std::mem::take(&mut self.needs_log_start) {
             return Some(Action::FindLogStart);
         }
-        let keep_from = Some(self.notices.keep_from());
-        let is_due = !self.rounds.is_trimming && self.rounds.trimmed_for != keep_from;
-        (is_due && self.notices.trims(self.clock.now)).then(|| {
-            (self.rounds.is_trimming, self.rounds.trimmed_for) = (true, keep_from);
-            Action::TrimLog
-        })
+        let keep_from = Some(notices.keep_from());
+        if self.is_trimming || self.trimmed_for == keep_from || !notices.trims(now) {
+            return None;
+        }
+        self.is_trimming = true;
+        self.trimmed_for = keep_from;
+        Some(Action::TrimLog)
     }
 
     /// Ends an [`Action::TrimLog`].
     pub fn trim_done(&mut self) {
-        self.rounds.is_trimming = false;
-    }
-
-    /// Handles the result of an [`Action::FindLogStart`].
-    pub fn log_starts_at(&mut self, start: i64, clock: Clock) {
-        self.clock = clock;
-        let (delivery, mut outputs) = self.outputs();
-        delivery.log_starts_at(start.min(delivery.log_durable()), &mut outputs);
+        self.is_trimming = false;
     }
 
     /// Sets or clears the offset from which the log must be kept for the feeds' copies.
     pub fn set_feeds_pin(&mut self, offset: Option<i64>) {
-        self.rounds.feeds_pin = offset;
+        self.feeds_pin = offset;
     }
 
     /// Whether the log holds copies that the stored positions of the feeds do not cover.
-    pub(super) fn has_feeds_pin(&self) -> bool {
-        self.rounds.feeds_pin.is_some()
+    pub fn has_feeds_pin(&self) -> bool {
+        self.feeds_pin.is_some()
     }
 
     /// Schedules a trim without waiting for the log to grow, because a session has released it.
-    pub(super) fn trim_soon(&mut self) {
-        self.rounds.is_trim_wanted = true;
+    pub fn trim_soon(&mut self) {
+        self.is_trim_wanted = true;
     }
 
-    fn pin(&mut self, now: Instant) -> i64 {
-        self.delivery.pin(now).min(self.rounds.feeds_pin.unwrap_or(i64::MAX))
-    }
-
-    /// Returns the time at which [`Hub::run_maintenance`] is next due. An idle gateway without
+    /// Returns the time at which [`Rounds::maintain`] is next due. An idle gateway without
     /// subscribers needs none.
-    pub(super) fn maintenance_deadline(&self) -> Option<Instant> {
-        let Rounds { maintained_at, maintained_bytes, pending_pin, ticked_at, .. } = self.rounds;
-        let has_grown = self.delivery.appended_bytes() - maintained_bytes >= MAINTENANCE_BYTES;
-        if pending_pin.is_some() || has_grown || self.rounds.is_trim_wanted {
-            return Some(ticked_at + TICK);
+    pub fn maintenance_deadline(&self, pipeline: &Pipeline) -> Option<Instant> {
+        let Pipeline { settings, mode, delivery, notices, .. } = pipeline;
+        if self.pending_pin.is_some() || self.has_grown(delivery) || self.is_trim_wanted {
+            return Some(self.ticked_at + TICK);
         }
-        let is_in_use = self.delivery.subscribers_count() > 0
-            || self.notices.is_site()
-            || !self.notices.groups().is_empty()
-            || self.notices.own_keep_from() < self.delivery.log_durable();
-        is_in_use.then(|| (maintained_at + self.maintenance_period()).max(ticked_at + TICK))
+        let is_in_use = delivery.subscribers_count() > 0
+            || mode.exchanges_notices()
+            || !notices.groups().is_empty()
+            || notices.own_keep_from() < delivery.log_durable();
+        is_in_use.then(|| self.maintenance_due(settings).max(self.ticked_at + TICK))
     }
 
-    fn maintenance_period(&self) -> Duration {
-        (Duration::from_secs(self.settings.session_queue_seconds.into()) / 8).min(MAINTENANCE_EVERY)
+    fn has_grown(&self, delivery: &Delivery) -> bool {
+        delivery.appended_bytes() - self.maintained_bytes >= MAINTENANCE_BYTES
     }
 
-    pub(super) fn run_maintenance(&mut self, clock: Clock) {
-        let (now, sessions) = (clock.now, self.internal_partition(Internal::Sessions));
-        self.rounds.ticked_at = now;
-        let done = self.ingest.done(sessions);
-        if let Some((pin, _)) = self.rounds.pending_pin.take_if(|(_, after)| *after <= done) {
-            let pin = pin.min(self.pin(now));
-            self.notices.set_keep_from(pin);
+    fn maintenance_due(&self, settings: &settings::Mqtt) -> Instant {
+        let age_max = Duration::from_secs(settings.session_queue_seconds.into());
+        self.maintained_at + MAINTENANCE_EVERY.min(age_max / 8)
+    }
+
+    /// Returns an offset from which the log can be kept once the sessions are stored. With
+    /// `may_merge`, some gateway may still have to merge a cut.
+    pub fn maintain(&mut self, pipeline: &mut Pipeline, may_merge: bool) -> Option<i64> {
+        let Pipeline { settings, mode, ingest, delivery, notices, outputs, .. } = pipeline;
+        let now = outputs.clock.now;
+        self.ticked_at = now;
+        let feeds_pin = self.feeds_pin.unwrap_or(i64::MAX);
+        let done = ingest.done(ingest.sessions());
+        if let Some((pin, _)) = self.pending_pin.take_if(|(_, after)| *after <= done) {
+            notices.set_keep_from(pin.min(delivery.pin(now)).min(feeds_pin));
         }
-        let has_grown =
-            self.delivery.appended_bytes() - self.rounds.maintained_bytes >= MAINTENANCE_BYTES;
-        let is_wanted =
-            self.rounds.pending_pin.is_none() && std::mem::take(&mut self.rounds.is_trim_wanted);
-        if !has_grown && !is_wanted && now < self.rounds.maintained_at + self.maintenance_period() {
-            return;
+        let has_grown = self.has_grown(delivery);
+        let is_wanted = self.pending_pin.is_none() && std::mem::take(&mut self.is_trim_wanted);
+        if !has_grown && !is_wanted && now < self.maintenance_due(settings) {
+            return None;
         }
-        self.rounds.maintained_at = now;
-        self.rounds.needs_log_start = self.delivery.has_queued();
-        let (delivery, mut outputs) = self.outputs();
-        delivery.run_maintenance(&mut outputs);
-        self.delivery.prune_exclusions(self.site.may_be_cut(now), now);
-        let is_periodic = now >= self.rounds.periodic_at + TRIM_EVERY;
-        if is_periodic {
-            (self.rounds.periodic_at, self.rounds.trimmed_for) = (now, None);
-            if self.notices.is_site() {
-                self.notices.shrink(self.delivery.all_filters());
+        self.maintained_at = now;
+        self.needs_log_start = delivery.has_queued();
+        delivery.run_maintenance(outputs);
+        delivery.prune_exclusions(may_merge, now);
+        if now >= self.periodic_at + TRIM_EVERY {
+            self.periodic_at = now;
+            self.trimmed_for = None;
+            if mode.exchanges_notices() {
+                notices.shrink(delivery.all_filters());
             }
+        } else if !has_grown && !is_wanted {
+            return None;
         }
-        if has_grown || is_periodic || is_wanted {
-            self.rounds.maintained_bytes = self.delivery.appended_bytes();
-            let pin = self.pin(now);
-            if self.rounds.pending_pin.is_none() && pin != self.notices.own_keep_from() {
-                // A restart must not depend on finding these publishes in the trimmed log.
-                for key in self.sessions_with_open_publishes() {
-                    self.sessions.mark_outdated(Some(key));
-                }
-                self.flush_records(clock);
-                self.rounds.pending_pin = Some((pin, self.ingest.pushed(sessions)));
-            }
-        }
+        self.maintained_bytes = delivery.appended_bytes();
+        let pin = delivery.pin(now).min(feeds_pin);
+        (self.pending_pin.is_none() && pin != notices.own_keep_from()).then_some(pin)
     }
 
-    /// The stored sessions that have an unreleased QoS 2 publish.
-    pub(super) fn sessions_with_open_publishes(&self) -> Vec<Key> {
-        let open =
-            self.sessions.iter().filter(|(_, it)| !it.open.is_empty() && !it.positions.is_empty());
-        open.map(|(key, _)| key).collect()
+    /// Keeps the log from `pin` on, once so many session records are durable.
+    pub fn pin_after(&mut self, pin: i64, records: u64) {
+        self.pending_pin = Some((pin, records));
     }
 }
 

@@ -47,10 +47,10 @@ impl Hub {
         }
         let saves_all = grown >= 2 * step;
         *self.rounds.safekeeping() =
-            Safekeeping { round_bytes: appended, wants_positions: self.has_feeds_pin() };
+            Safekeeping { round_bytes: appended, wants_positions: self.rounds.has_feeds_pin() };
         self.delivery.park(saves_all);
         // A session is written once for each of its unreleased QoS 2 publishes.
-        for key in self.sessions_with_open_publishes() {
+        for key in self.sessions.with_open_publishes() {
             let Some(session) = self.sessions.get_mut(key) else { continue };
             let mut is_due = false;
             for exchange in session.open.values_mut().filter(|it| it.pending == 0 && it.rounds < 2)

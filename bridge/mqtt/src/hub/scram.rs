@@ -80,7 +80,7 @@ impl Hub {
         match exchange.finish(&packet.data) {
             Ok((_, response)) if is_new => {
                 scram.server_final = response;
-                match self.finish_login(key, &user, true, self.clock.now) {
+                match self.logins().finish_login(key, &user, true) {
                     true => self.resume_connect(key),
                     false => Ok(Step::Wait(Blocked::Login)),
                 }
@@ -90,7 +90,7 @@ impl Hub {
                 Ok(Step::Handled)
             }
             Err(Failed::Wrong) if is_new => {
-                self.finish_login(key, &user, false, self.clock.now);
+                self.logins().finish_login(key, &user, false);
                 Ok(Step::Wait(Blocked::Login))
             }
             Err(Failed::Malformed) => Err(MALFORMED),

@@ -1,21 +1,17 @@
-//! The hub's side of sockets: accepting, writing, and the lists that the status shows.
+//! The hub's side of sockets: accepting, writing, and the figures that the status shows.
 
 use super::Hub;
 use super::publish::REACTION_TIME;
 use crate::clock::earlier;
-use crate::connection::{Blocked, Connection, Connections, OUTPUT_BYTES_MAX};
+use crate::connection::{Blocked, Connections, OUTPUT_BYTES_MAX};
 use crate::slab::Key;
-use crate::status::{ClientStatus, Waiting};
+use crate::status::Waiting;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 use weir_net::runtime::lock;
-use weir_protocol::small::OrderBy;
 
 /// Number of connections beyond the limit that are accepted only to be rejected with a CONNACK.
 const SURPLUS_MAX: usize = 64;
-
-/// Maximum number of clients in a listing.
-const CLIENTS_MAX: usize = 2_000;
 
 impl Hub {
     /// The connections, for the code that reads their sockets.
@@ -25,25 +21,25 @@ impl Hub {
 
     /// Adds a connection for a new socket. Returns `None` if there are too many even to send a
     /// rejection.
-    pub fn accepted(&mut self, now: Instant) -> Option<Key> {
+    pub fn accepted(&mut self) -> Option<Key> {
         let count = self.connections.len();
         if count >= self.settings.connections_max + SURPLUS_MAX {
             return None;
         }
         self.stats.counters().connected.fetch_add(1, Relaxed);
         self.stats.counters().connections.fetch_add(1, Relaxed);
-        Some(self.connections.accept(now, count >= self.settings.connections_max))
+        Some(self.connections.accept(self.clock.now, count >= self.settings.connections_max))
     }
 
     /// Returns how long the sockets may go unread because publishes would only wait in the open
     /// batches. That is not the case while a subscriber is connected, nor right after a response,
     /// to which a client may be reacting.
-    pub fn read_pause(&self, now: Instant) -> Duration {
+    pub fn read_pause(&self) -> Duration {
         let has_responded =
-            self.connections.written_at().is_some_and(|at| now < at + REACTION_TIME);
+            self.connections.written_at().is_some_and(|at| self.clock.now < at + REACTION_TIME);
         match has_responded || self.delivery.has_connected_subscribers() {
             true => Duration::ZERO,
-            false => self.ingest.read_pause(now),
+            false => self.ingest.read_pause(self.clock.now),
         }
     }
 
@@ -52,15 +48,15 @@ impl Hub {
     }
 
     /// Writes as much of a connection's output as its socket accepts.
-    pub fn write(&mut self, key: Key, now: Instant) {
+    pub fn write(&mut self, key: Key) {
         let Some(connection) = self.connections.get_mut(key) else { return };
         let Some((written, result)) = connection.flush() else { return };
         self.stats.traffic().bytes_sent += written as u64;
         if result.is_err() {
             connection.socket_mut().discard_output();
-            return self.end(key, now);
+            return self.end(key);
         }
-        self.connections.note_written(now);
+        self.connections.note_written(self.clock.now);
         self.output_taken(key, written > 0);
     }
 
@@ -74,15 +70,15 @@ impl Hub {
         }
         if has_ended {
             self.connections.wake(key);
-        } else if has_capacity && let Some(subscriber) = self.subscriber_of(session) {
+        } else if has_capacity && let Some(subscriber) = self.sessions.subscriber_of(session) {
             let (delivery, mut outputs) = self.outputs();
             delivery.flush(subscriber, &mut outputs);
         }
     }
 
     /// Updates the parts of the status that are too costly to maintain continuously.
-    pub fn update_status(&self, now: Instant) {
-        let seconds = |since: Instant| now.saturating_duration_since(since).as_secs();
+    pub fn update_status(&self) {
+        let seconds = |since: Instant| self.clock.now.saturating_duration_since(since).as_secs();
         let mut connections = self.connections.iter();
         let waits_for_topic = connections.any(|(_, it)| it.blocked() == Some(Blocked::Topic));
         let opening_since = self.ingest.opening_since().filter(|_| waits_for_topic);
@@ -95,27 +91,12 @@ impl Hub {
         });
         *lock(&counters.behind) = self.delivery.lagging();
         *lock(&counters.missed) = self.delivery.top_losses();
-        *lock(&counters.refused_clients) = self.refused_clients(now);
+        *lock(&counters.refused_clients) = self.directory().refused_clients();
         counters.groups_withheld.store(self.delivery.groups().withheld_count() as u64, Relaxed);
         for number in 0..self.sources.count() {
-            let is_stuck = self.sources.link(number).is_some_and(|(_, link)| link.is_stuck(now));
+            let is_stuck =
+                self.sources.link(number).is_some_and(|(_, link)| link.is_stuck(self.clock.now));
             counters.source(number, |status| status.stuck = is_stuck);
         }
-    }
-
-    /// The connected clients, sorted by name.
-    pub fn clients(&self, now: Instant) -> Vec<ClientStatus> {
-        let open = self.connections.iter().map(|(_, connection)| connection);
-        let open = open.filter(|it| it.is_open() && it.source().is_none());
-        let status = |it: &Connection| ClientStatus {
-            client_id: it.client_id().to_string(),
-            user: it.peer().user().map(|user| user.to_string()),
-            address: it.peer().host(),
-            connected_seconds: now.saturating_duration_since(it.since()).as_secs(),
-            silent_seconds: now.saturating_duration_since(it.last_seen()).as_secs(),
-        };
-        let mut clients: Vec<ClientStatus> = open.take(CLIENTS_MAX).map(status).collect();
-        clients.order_by(|one, other| one.client_id.cmp(&other.client_id));
-        clients
     }
 }

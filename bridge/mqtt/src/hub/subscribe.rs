@@ -4,21 +4,17 @@ use super::{Hub, Step};
 use crate::connection::Blocked;
 use crate::delivery::filters::{LEVELS_MAX, Options};
 use crate::delivery::groups::{is_shared, shared_filter};
-use crate::delivery::{
-    Granted, Link, ReplayPlan, RetainedRequest, Safeguard, plain_filter, replay,
-};
+use crate::delivery::{Granted, Link, ReplayPlan, Safeguard, plain_filter, replay};
 use crate::packet::{
     Acknowledged, Acknowledgement, Filter, RetainHandling, Version, is_sys, pubrel, reason, suback,
 };
 use crate::session::Release;
 use crate::slab::Key;
-use crate::topics::Internal;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-/// Limits on how far a session's record may lag behind its client's acknowledgements. After a power
+/// Limit on how many of its client's acknowledgements a session's record may lack. After a power
 /// cut the client gets those messages again.
 const ACKNOWLEDGED_MAX: u32 = 1_000;
-const RECORD_AGE_MAX: Duration = Duration::from_secs(60);
 
 impl Hub {
     pub(super) fn subscribe(
@@ -42,14 +38,17 @@ impl Hub {
         let Some(subscriber) = self.subscriber(key, session_key) else { return Step::Handled };
         self.record_rejected(key, filters, &reasons);
         let mut sys = Vec::new();
+        let subscribed_ms = self.clock.wall_ms;
         for (filter, qos) in granted {
             let (path, identifier) = (filter.path.as_str(), filter.identifier);
             let (no_local, as_published) =
                 (filter.no_local || is_bridge, filter.as_published || is_bridge);
             let options = Options { qos, no_local, as_published, identifier, ..Options::default() };
             let is_new = self.delivery.subscribe(subscriber, path, options);
-            self.note_subscription(path);
-            if is_new && self.notices.is_site() {
+            if is_sys(path) {
+                self.connections.tick_by(self.stats.sys().schedule(self.clock.now));
+            }
+            if is_new && self.mode.exchanges_notices() {
                 self.delivery.note_subscribed(subscriber, path, self.clock.now);
             }
             let wants_retained = match filter.retained {
@@ -58,7 +57,6 @@ impl Hub {
                 RetainHandling::IfNew => is_new,
                 RetainHandling::Never => false,
             };
-            let subscribed_ms = self.site.clock(self.clock).wall_ms;
             match replay::split(path, subscribed_ms).and_then(|(_, since)| since) {
                 // The retained messages are among the stored ones.
                 Some(since_ms) => {
@@ -67,8 +65,9 @@ impl Hub {
                 }
                 None if wants_retained && is_sys(path) => sys.push(path),
                 None if wants_retained => {
-                    self.site.note_retained_request(subscriber, path);
-                    self.delivery.send_retained(subscriber, path, self.retained_request(is_new));
+                    self.mode.note_retained_request(subscriber, path);
+                    let request = self.pipeline().retained_request(is_new);
+                    self.delivery.send_retained(subscriber, path, request);
                 }
                 None => {}
             }
@@ -76,13 +75,25 @@ impl Hub {
         let mut packet = Vec::new();
         suback(self.version(key), packet_identifier, &reasons, &mut packet);
         self.respond(subscriber, &packet);
-        sys.into_iter().for_each(|filter| self.send_statistics(subscriber, filter));
+        for filter in sys {
+            let statistics = self.stats.statistics(&self.sessions, &self.delivery, self.clock.now);
+            let (delivery, mut outputs) = self.outputs();
+            for (topic, value) in &statistics {
+                delivery.send_sys((subscriber, filter), topic, value, &mut outputs);
+            }
+        }
         Step::Handled
     }
 
-    pub(super) fn retained_request(&self, is_new: bool) -> RetainedRequest {
-        let is_new_on_site = is_new && self.shares_log();
-        RetainedRequest { is_synced: self.is_retained_synced(), is_new_on_site, from: 0 }
+    /// Publishes the statistics to all subscribers if they are due. Returns when they are due next.
+    pub(super) fn publish_statistics(&mut self) -> Option<Instant> {
+        if self.stats.sys().take_due(self.clock.now) && self.delivery.is_sys_wanted() {
+            self.stats.sys().schedule(self.clock.now);
+            let statistics = self.stats.statistics(&self.sessions, &self.delivery, self.clock.now);
+            let (delivery, mut outputs) = self.outputs();
+            statistics.iter().for_each(|it| delivery.publish_sys(&it.0, &it.1, &mut outputs));
+        }
+        self.stats.sys().due()
     }
 
     fn record_rejected(&mut self, key: Key, filters: &[Filter], reasons: &[u8]) {
@@ -106,7 +117,7 @@ impl Hub {
         session_key: Key,
         granted: &[(&Filter, u8)],
     ) -> Option<Blocked> {
-        let subscriber = self.subscriber_of(Some(session_key));
+        let subscriber = self.sessions.subscriber_of(Some(session_key));
         let (mut is_new, mut lacks_offset) = (false, false);
         for path in granted.iter().map(|(filter, _)| &filter.path).filter(|path| !is_sys(path)) {
             self.notices.cover(plain_filter(path));
@@ -115,11 +126,11 @@ impl Hub {
                 is_shared(path) && self.delivery.groups_mut().begin(path) == Some(false);
             lacks_offset |= self.is_group_ending(path);
         }
-        if lacks_offset && !self.has_outage() {
+        if lacks_offset && !self.ingest.has_outage() {
             return Some(Blocked::Group);
         }
         let connection = self.connections.get_mut(key)?;
-        if connection.awaited_sync() == 0 && is_new && self.notices.is_site() {
+        if connection.awaited_sync() == 0 && is_new && self.mode.exchanges_notices() {
             connection.await_sync(self.delivery.syncs().request());
         }
         if !self.delivery.is_synced(connection.awaited_sync()) {
@@ -138,7 +149,8 @@ impl Hub {
 
     /// The granted QoS of each filter, or the reason why it is rejected.
     fn grant(&mut self, (key, session_key): (Key, Key), filters: &[Filter]) -> Vec<u8> {
-        let (subscriber, version) = (self.subscriber_of(Some(session_key)), self.version(key));
+        let (subscriber, version) =
+            (self.sessions.subscriber_of(Some(session_key)), self.version(key));
         let (access, connection) = (self.auth.access(), self.connections.get(key));
         access.refresh();
         let may =
@@ -168,10 +180,6 @@ impl Hub {
         filters.iter().map(grant).collect()
     }
 
-    pub(super) fn subscriber_of(&self, session: Option<Key>) -> Option<Key> {
-        self.sessions.get(session?)?.subscriber
-    }
-
     /// The subscriber of a connected session; a new one if it has none.
     fn subscriber(&mut self, key: Key, session_key: Key) -> Option<Key> {
         let session = self.sessions.get_mut(session_key)?;
@@ -180,7 +188,7 @@ impl Hub {
             session.subscriber = Some(self.delivery.insert(session_key, client_id, is_persistent));
             self.resume(key);
         }
-        self.subscriber_of(Some(session_key))
+        self.sessions.subscriber_of(Some(session_key))
     }
 
     /// Starts delivery to a client that has been accepted, if its session has a subscriber.
@@ -194,9 +202,10 @@ impl Hub {
         let link =
             Link { connection: key, version, receive_maximum, packet_bytes_max, bridge: None };
         self.delivery.set_persistent(subscriber, session.is_persistent());
-        let sys = self.delivery.paths_of(subscriber).find(|path| is_sys(path)).map(String::from);
-        sys.into_iter().for_each(|path| self.note_subscription(&path));
-        if self.is_unwritable(Internal::Sessions) && self.delivery.has_releases(subscriber) {
+        if self.delivery.paths_of(subscriber).any(is_sys) {
+            self.connections.tick_by(self.stats.sys().schedule(self.clock.now));
+        }
+        if !self.ingest.stores_sessions() && self.delivery.has_releases(subscriber) {
             self.connections.get_mut(key).into_iter().for_each(|it| it.require_reconnect());
         }
         let (delivery, mut outputs) = self.outputs();
@@ -209,7 +218,7 @@ impl Hub {
         let Some(session_key) = self.connections.get(key).and_then(|it| it.session()) else {
             return;
         };
-        let subscriber = self.subscriber_of(Some(session_key));
+        let subscriber = self.sessions.subscriber_of(Some(session_key));
         let (delivery, mut outputs) = self.outputs();
         let known =
             subscriber.is_some_and(|it| delivery.acknowledged(it, acknowledgement, &mut outputs));
@@ -231,17 +240,10 @@ impl Hub {
             session.acknowledged += 1;
             match session.acknowledged >= ACKNOWLEDGED_MAX {
                 true => self.sessions.mark_outdated(Some(session_key)),
-                false => self.record_soon(session_key, self.clock.now),
+                false => {
+                    self.connections.tick_by(self.sessions.record_soon(session_key, self.clock.now))
+                }
             }
-        }
-    }
-
-    /// Schedules the record of a persistent session to be written within [`RECORD_AGE_MAX`].
-    pub(super) fn record_soon(&mut self, session_key: Key, now: Instant) {
-        let Some(session) = self.sessions.get_mut(session_key) else { return };
-        if session.is_persistent() && session.record_before.is_none() {
-            session.record_before = Some(now + RECORD_AGE_MAX);
-            self.tick_by(Some(now + RECORD_AGE_MAX));
         }
     }
 }

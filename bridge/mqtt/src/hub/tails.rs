@@ -1,8 +1,8 @@
 //! Handles new records of the partitions that the gateway follows.
 
 use super::Hub;
-use crate::clock::Clock;
 use crate::delivery::{LOG, RETAINED, each_record};
+use crate::pipeline::Pipeline;
 use crate::session::Seen;
 use crate::{notices, session};
 use std::ops::ControlFlow;
@@ -44,8 +44,7 @@ impl Hub {
     }
 
     /// Handles the response to a fetch from [`Hub::tail_offset`] that was sent at `sent_at`.
-    pub fn tail_read(&mut self, tail: Tail, fetched: &Fetched, sent_at: Instant, clock: Clock) {
-        self.clock = clock;
+    pub fn tail_read(&mut self, tail: Tail, fetched: &Fetched, sent_at: Instant) {
         match tail {
             Tail::Log => {
                 for batch in Batches::new(fetched) {
@@ -53,21 +52,17 @@ impl Hub {
                         self.ingest.read_back(&header);
                     }
                 }
-                each_record(fetched, self.delivery.log_end(), |_, record, offset| {
-                    self.note_site_entry(record, offset);
-                    ControlFlow::Continue(())
-                });
-                let (delivery, mut outputs) = self.outputs();
-                delivery.log_read(fetched, &mut outputs);
+                let Pipeline { mode, delivery, mut outputs, .. } = self.pipeline();
+                delivery.log_read(fetched, &mut outputs, |it, offset| mode.note_entry(it, offset));
             }
             Tail::Retained => {
                 self.delivery.retained_mut().read(fetched);
-                if self.is_retained_read_back() {
+                if self.pipeline().is_retained_read_back() {
                     self.delivery.retained_mut().release_reserved();
                 }
             }
             Tail::Notices => {
-                if self.notices.read(fetched, sent_at, clock.now) {
+                if self.notices.read(fetched, sent_at, self.clock.now) {
                     let names = self.notices.groups().iter().cloned().collect();
                     self.delivery.groups_mut().set_stored(names);
                 }
@@ -78,7 +73,7 @@ impl Hub {
                 let next = each_record(fetched, self.remote.read_to(node), |_, record, offset| {
                     let header = |name: &str| record.headers.iter().find(|it| it.0 == name)?.1;
                     let contents = (record.key, record.value);
-                    let seen = Seen::new((node, offset), contents, header, clock.now);
+                    let seen = Seen::new((node, offset), contents, header, self.clock.now);
                     seen.into_iter().for_each(|seen| self.session_seen(seen));
                     ControlFlow::Continue(())
                 });
@@ -91,8 +86,7 @@ impl Hub {
     }
 
     /// Repositions a tail whose offset is outside its partition's range, `offsets`.
-    pub fn tail_moved(&mut self, tail: Tail, offsets: std::ops::Range<i64>, clock: Clock) {
-        self.clock = clock;
+    pub fn tail_moved(&mut self, tail: Tail, offsets: std::ops::Range<i64>) {
         let from = self.tail_offset(tail);
         if (offsets.start..=offsets.end).contains(&from) {
             return;
@@ -113,11 +107,5 @@ impl Hub {
             Tail::Notices => self.notices.skip_to(offsets.start),
             Tail::Sessions(node) => self.remote.set_read_to(node, offsets.start),
         }
-    }
-
-    pub(super) fn is_retained_read_back(&self) -> bool {
-        let partition = self.internal_partition(crate::topics::Internal::Retained);
-        !self.ingest.has_pending(partition)
-            && self.delivery.retained().end() >= self.ingest.accepted_end(partition)
     }
 }

@@ -31,7 +31,6 @@
 //! wait for two gateways with each subscription, and depend on a gateway that it does not use.
 
 use super::Hub;
-use crate::clock::Clock;
 use crate::delivery::Safeguard;
 use crate::ingest::{AckToken, Record};
 use crate::session::{
@@ -39,7 +38,6 @@ use crate::session::{
     WillState,
 };
 use crate::slab::Key;
-use crate::topics::Internal;
 use std::rc::Rc;
 use std::time::Instant;
 use weir_client::headers;
@@ -55,8 +53,8 @@ impl Hub {
 
     /// Whether this gateway knows where all sessions were when a connection was opened.
     pub(super) fn knows_sessions(&mut self, key: Key) -> bool {
-        let connection =
-            self.connections.get(key).filter(|_| self.notices.is_site() && !self.is_isolated());
+        let may_ask = self.mode.clients_roam() && !self.is_isolated();
+        let connection = self.connections.get(key).filter(|_| may_ask);
         connection.is_none_or(|connection| self.remote.checks().covers_or_fails(connection.since()))
     }
 
@@ -64,11 +62,9 @@ impl Hub {
     /// a check since the session's first position became durable, and since this gateway was last
     /// frozen: its sockets may still have publishes that their clients have resent elsewhere.
     pub(super) fn is_known_publisher(&mut self, key: Key) -> bool {
-        if !self.shares_log() || !Safeguard::StillHeld.holds() {
-            return true;
-        }
         let now = self.clock.now;
-        let awake_since = self.awake_since(now);
+        let awake_since = self.mode.awake_since(now).filter(|_| Safeguard::StillHeld.holds());
+        let Some(awake_since) = awake_since else { return true };
         let first = self.sessions.get_mut(key).and_then(|session| session.positions.first_mut());
         let used_since = first.map_or(awake_since, |it| *it.used_since.get_or_insert(now));
         self.remote.checks().covers_or_fails(used_since.max(awake_since))
@@ -79,27 +75,24 @@ impl Hub {
     /// An adopted session continues from its last record before the adoption. Its client may still
     /// be connected here, and would get every QoS 2 message twice that it completes meanwhile.
     pub(super) fn knows_of_adoptions(&mut self) -> bool {
-        if !self.shares_log() || !Safeguard::Adoptions.holds() {
-            return true;
-        }
-        let since = self.present_since(self.clock.now);
-        since.is_some_and(|since| self.remote.checks().covers_or_fails(since))
+        !Safeguard::Adoptions.holds()
+            || self.mode.knows_of_adoptions(self.remote.checks(), self.clock.now)
     }
 
     /// Handles the result of an [`super::Action::CheckSessions`].
-    pub fn sessions_checked(&mut self, has_passed: bool, clock: Clock) {
-        self.clock = clock;
+    pub fn sessions_checked(&mut self, has_passed: bool) {
         self.reconcile_sessions();
         match has_passed {
             true => self.remote.checks().pass(),
-            false => self.remote.checks().fail(self.notices.is_current(clock.now), clock.now),
+            false => {
+                self.remote.checks().fail(self.notices.is_current(self.clock.now), self.clock.now)
+            }
         }
         if self.remote.replace_unannounced(false) {
-            let next = self.announce_clients(clock);
-            self.tick_by(next);
+            let next = self.announce_clients();
+            self.connections.tick_by(next);
         }
-        self.wills.retry_now();
-        self.unblock();
+        self.retry_waiting();
     }
 
     /// Whether a client's session is here or does not exist. Otherwise it is fetched.
@@ -108,27 +101,26 @@ impl Hub {
             return session.moves_to.is_none();
         }
         // A cut ends this gateway's claims, also those for which a session was handed over.
-        let is_abandoned = self.cut().is_some() && self.remote.has_copy(client_id);
+        let is_abandoned = !self.mode.coordinates() && self.remote.has_copy(client_id);
         let is_given = self.remote.given(client_id).is_some() || is_abandoned;
         if self.remote.leader(client_id).is_none() && !is_given {
             return !self.remote.is_claimed(client_id);
         }
         match self.remote.contested_until(client_id, self.clock.now) {
-            Some(until) => self.tick_by(Some(until)),
+            Some(until) => self.connections.tick_by(Some(until)),
             None => self.remote.claim(client_id),
         }
         false
     }
 
     /// Writes the claim for a session whose record has been read.
-    pub fn write_claim(&mut self, client_id: &str, record: &SessionRecord, clock: Clock) {
-        self.clock = clock;
+    pub fn write_claim(&mut self, client_id: &str, record: &SessionRecord) {
         let Some(epoch) = self.remote.unwritten_epoch(client_id) else { return };
         let headers = [(headers::SESSION_CLAIMED, Some(&b"1"[..]))];
-        self.push_record(client_id, Some(record), epoch, &headers, AckToken::Untracked, clock);
-        self.ingest.hurry(&client_id.into());
+        self.push_record(client_id, Some(record), epoch, &headers, AckToken::Untracked);
+        self.ingest.hurry(client_id);
         self.remote.record_read(client_id, record);
-        let partition = self.internal_partition(Internal::Sessions);
+        let partition = self.ingest.sessions();
         self.remote.claim_written(client_id, self.ingest.pushed(partition));
     }
 
@@ -136,7 +128,7 @@ impl Hub {
         if !self.remote.has_claims() {
             return None;
         }
-        let done = self.ingest.done(self.internal_partition(Internal::Sessions));
+        let done = self.ingest.done(self.ingest.sessions());
         self.remote.advance(done, self.clock.now)
     }
 
@@ -146,26 +138,25 @@ impl Hub {
         (client_id, source): (&Rc<str>, &Entry),
         record: &SessionRecord,
         found: &[UnreleasedPublish],
-        clock: Clock,
     ) {
-        self.clock = clock;
         self.reconcile(client_id);
         self.remote.record_read(client_id, record);
         let Some(epoch) = self.remote.finish_claim(client_id, source) else { return };
         if source.role == Role::Holder {
-            self.site.notice_cut(clock.now);
+            self.sessions.notice_cut(self.clock.now);
         }
         let from = source.node.0;
         log::info!("mqtt: the session of \"{client_id}\" has moved here from gateway {from}");
         // The other gateways must see that it was held here, even if it ends right away.
         if record.expiry == 0 {
-            self.push_record(client_id, Some(record), epoch, &[], AckToken::Untracked, clock);
+            self.push_record(client_id, Some(record), epoch, &[], AckToken::Untracked);
         }
-        if let Some(key) = self.restore_session(client_id.clone(), record, found, clock.now, epoch)
+        if let Some(key) =
+            self.restore_session(client_id.clone(), record, found, self.clock.now, epoch)
         {
             self.sessions.get_mut(key).into_iter().for_each(|it| it.admits = it.next_version());
             self.rewrite_session(key);
-            self.flush_records(clock);
+            self.flush_records();
         }
         if self.wills.is_due(client_id) {
             // Session records store no address, so ACLs check the will against the client's new
@@ -173,19 +164,17 @@ impl Hub {
             let waiting = self.connections.iter_mut().find(|(_, it)| it.client_id() == client_id);
             self.wills.set_address(client_id, waiting.and_then(|(_, it)| it.peer().address));
         }
-        self.remote
-            .keep_stale_until(self.ingest.pushed(self.internal_partition(Internal::Sessions)));
+        self.remote.keep_stale_until(self.ingest.pushed(self.ingest.sessions()));
         self.unblock();
     }
 
     /// Updates the list of online gateways. The first of them adopts the sessions of gateways that
     /// stay offline.
-    pub fn set_online_gateways(&mut self, online: &SmallSet<NodeId>, clock: Clock) {
-        self.clock = clock;
-        self.notices.set_present(online, clock.now);
-        let lost = self.remote.set_online(online, clock.now);
+    pub fn set_online_gateways(&mut self, online: &SmallSet<NodeId>) {
+        self.notices.set_present(online, self.clock.now);
+        let lost = self.remote.set_online(online, self.clock.now);
         if !self.remote.offline().is_empty() {
-            self.site.notice_cut(clock.now);
+            self.sessions.notice_cut(self.clock.now);
         }
         for client_id in self.remote.unclaimed() {
             if self.remote.given(&client_id).is_some_and(|(record, _)| record.expiry > 0) {
@@ -195,16 +184,16 @@ impl Hub {
             }
         }
         let is_first = online.iter().next() == Some(&self.ingest.node());
-        if lost.is_empty() || !is_first || !self.notices.is_current(clock.now) {
+        if lost.is_empty() || !is_first || !self.notices.is_current(self.clock.now) {
             return;
         }
-        let done = self.ingest.done(self.internal_partition(Internal::Sessions));
+        let done = self.ingest.done(self.ingest.sessions());
         let leftovers = self.remote.take_leftovers(&lost, done);
-        let timestamp = self.site.clock(clock).wall_ms;
+        let timestamp = self.clock.wall_ms;
         for (partition, client_id) in leftovers.stale {
             let key = client_id.as_bytes();
             let record = Record { timestamp, key, value: None, headers: &[] };
-            self.ingest.push(partition, &record, AckToken::Untracked, clock.now);
+            self.ingest.push(partition, &record, AckToken::Untracked, self.clock.now);
         }
         for client_id in leftovers.orphans {
             if self.sessions.find(&client_id).is_none() {
@@ -277,10 +266,10 @@ impl Hub {
         }
         if let Some(connection) = connection {
             log::info!("mqtt: client \"{client_id}\" has moved to gateway {}", node.0);
-            self.end_taken_over(connection, self.clock.now);
+            self.end_taken_over(connection);
         }
         match is_handed_over {
-            true => self.hand_over_session(key, self.clock),
+            true => self.hand_over_session(key),
             // The client has started a new session there.
             false => self.forget(key),
         }
@@ -309,7 +298,7 @@ impl Hub {
     }
 
     /// Hands a claimed session over, once none of its records is in flight.
-    pub(crate) fn hand_over_session(&mut self, key: Key, clock: Clock) {
+    pub(crate) fn hand_over_session(&mut self, key: Key) {
         let Some(session) = self.sessions.get(key) else { return };
         let Some(node) = session.moves_to else { return };
         let is_due = session.will.as_ref().is_some_and(|it| matches!(it.state, WillState::Sent(_)));
@@ -324,8 +313,8 @@ impl Hub {
         // The claimant publishes the will, since it does so too if this record comes late.
         record.will.iter_mut().filter(|_| is_due).for_each(|will| will.delay = 0);
         self.push_given(&client_id, &record, (epoch, node));
-        subscriber.into_iter().for_each(|it| self.delivery.hand_over(it, clock.now));
-        self.remote.give(&client_id, record, epoch, clock.now);
+        subscriber.into_iter().for_each(|it| self.delivery.hand_over(it, self.clock.now));
+        self.remote.give(&client_id, record, epoch, self.clock.now);
         self.drop_session(key);
         self.unblock();
     }
@@ -346,21 +335,21 @@ impl Hub {
         }
         self.wills.cancel(key);
         self.wills.finished(&client_id);
-        connection.into_iter().for_each(|key| self.end_taken_over(key, self.clock.now));
+        connection.into_iter().for_each(|key| self.end_taken_over(key));
         self.forget(key);
     }
 
     fn push_given(&mut self, client_id: &str, record: &SessionRecord, (epoch, to): (u32, NodeId)) {
         let to = to.0.to_string();
         let given = [(headers::SESSION_GIVEN, Some(to.as_bytes()))];
-        self.push_record(client_id, Some(record), epoch, &given, AckToken::Untracked, self.clock);
-        self.ingest.hurry(&client_id.into());
+        self.push_record(client_id, Some(record), epoch, &given, AckToken::Untracked);
+        self.ingest.hurry(client_id);
     }
 
     /// Deletes this gateway's record for a client, unless it belongs to a session that is here.
     pub(super) fn delete_record(&mut self, client_id: &str) {
         if self.sessions.of_client(client_id).is_none_or(|session| !session.stored) {
-            self.push_record(client_id, None, 0, &[], AckToken::Untracked, self.clock);
+            self.push_record(client_id, None, 0, &[], AckToken::Untracked);
         }
     }
 
@@ -372,14 +361,13 @@ impl Hub {
         epoch: u32,
         more: &[(&str, Option<&[u8]>)],
         token: AckToken,
-        clock: Clock,
     ) {
-        let (key, timestamp) = (client_id.as_bytes(), self.site.clock(clock).wall_ms);
-        let partition = self.internal_partition(Internal::Sessions);
+        let (key, timestamp) = (client_id.as_bytes(), self.clock.wall_ms);
+        let partition = self.ingest.sessions();
         let pages = session.map(|session| session.encode_pages(client_id)).unwrap_or_default();
         for (key, value) in &pages {
             let page = Record { timestamp, key, value: Some(value), headers: &[] };
-            self.ingest.push(partition, &page, AckToken::Untracked, clock.now);
+            self.ingest.push(partition, &page, AckToken::Untracked, self.clock.now);
         }
         let value = session.map(SessionRecord::encode);
         let epoch = epoch.to_string();
@@ -393,7 +381,7 @@ impl Hub {
         headers.extend(session.filter(|it| it.is_idle()).map(|_| (IDLE_HEADER, None)));
         let headers = &headers[usize::from(epoch == "0")..];
         let record = Record { timestamp, key, value: value.as_deref(), headers };
-        self.ingest.push(partition, &record, token, clock.now);
+        self.ingest.push(partition, &record, token, self.clock.now);
         self.sessions.count_written(1 + pages.len());
     }
 }

@@ -1,12 +1,11 @@
 //! Handles timers: keep-alive, delayed wills and session expiry.
 
 use super::Hub;
-use crate::clock::{Clock, earlier};
+use crate::clock::earlier;
 use crate::history::Cause;
 use crate::packet::{MqttError, reason};
 use crate::session::{Session, WillState};
 use crate::slab::Key;
-use crate::topics::Internal;
 use std::time::{Duration, Instant};
 
 /// Returns the expiry time of an offline session. A session with a will lasts until that has been
@@ -18,10 +17,10 @@ fn expires_at(session: &Session) -> Option<Instant> {
 
 impl Hub {
     /// Checks the timeouts of all connections and sessions. Returns the next deadline.
-    pub fn tick(&mut self, clock: Clock) -> Option<Instant> {
-        self.clock = clock;
-        let now = clock.now;
-        let (mut silent, mut next) = (Vec::new(), self.tick_sources(now));
+    pub fn tick(&mut self) -> Option<Instant> {
+        let now = self.clock.now;
+        let mut silent = Vec::new();
+        let mut next = (0..self.sources.count()).filter_map(|it| self.source(it).tick()).min();
         for (key, connection) in self.connections.iter_mut() {
             next = earlier(next, connection.expire_connect_delay(now));
             match connection.deadline() {
@@ -33,11 +32,11 @@ impl Hub {
             }
         }
         self.connections.forget_old_takeovers(now);
-        next = earlier(next, self.expire_login_delays(now));
+        next = earlier(next, self.logins().expire_delays());
         next = earlier(next, self.release_unsubacks());
         self.unblock();
         for key in silent {
-            self.silent(key, now);
+            self.silent(key);
         }
         let (mut expired, mut due, mut late) = (Vec::new(), Vec::new(), Vec::new());
         for (key, session) in self.sessions.iter() {
@@ -58,29 +57,43 @@ impl Hub {
             next = Some(now);
         }
         next = earlier(next, self.advance_claims());
-        next = earlier(next, self.announce_clients(clock));
+        next = earlier(next, self.announce_clients());
         for key in late {
             self.sessions.mark_outdated(Some(key));
         }
         for key in expired {
-            self.expire_if_due(key, now);
+            self.expire_if_due(key);
         }
         self.wills.retry_now();
-        self.publish_wills(clock);
-        for key in
-            self.sessions.start_trim(self.ingest.end(self.internal_partition(Internal::Sessions)))
-        {
+        self.publish_wills();
+        for key in self.sessions.start_trim(self.ingest.end(self.ingest.sessions())) {
             self.rewrite_session(key);
         }
-        self.run_maintenance(clock);
-        next = earlier(next, self.maintenance_deadline());
-        earlier(earlier(next, self.wills.deadline()), self.publish_statistics(now))
+        [next, self.run_maintenance(), self.wills.deadline(), self.publish_statistics()]
+            .into_iter()
+            .flatten()
+            .min()
+    }
+
+    /// Returns when it is due next.
+    fn run_maintenance(&mut self) -> Option<Instant> {
+        let may_merge = self.mode.sessions_may_diverge(&self.sessions, self.clock.now);
+        if let Some(pin) = self.with_rounds(|rounds, pipeline| rounds.maintain(pipeline, may_merge))
+        {
+            // A restart must not depend on finding these publishes in the trimmed log.
+            for key in self.sessions.with_open_publishes() {
+                self.sessions.mark_outdated(Some(key));
+            }
+            self.flush_records();
+            self.rounds.pin_after(pin, self.ingest.pushed(self.ingest.sessions()));
+        }
+        self.with_rounds(|rounds, pipeline| rounds.maintenance_deadline(pipeline))
     }
 
     /// Ends a session that has expired. A tick may be a second late, so CONNECT checks this too.
-    pub(super) fn expire_if_due(&mut self, key: Key, now: Instant) {
+    pub(super) fn expire_if_due(&mut self, key: Key) {
         let Some(session) = self.sessions.get(key) else { return };
-        if expires_at(session).is_some_and(|end| end <= now) {
+        if expires_at(session).is_some_and(|end| end <= self.clock.now) {
             log::info!("mqtt: a session has expired (client {id:?})", id = session.client_id);
             // A client that has chosen a shorter interval no longer wants its messages.
             if let Some(subscriber) = session.subscriber
@@ -94,7 +107,7 @@ impl Hub {
         }
     }
 
-    fn silent(&mut self, key: Key, now: Instant) {
+    fn silent(&mut self, key: Key) {
         let Some(connection) = self.connections.get_mut(key) else { return };
         if connection.has_ended() {
             // The client is not reading its output, or its session cannot be stored.
@@ -103,6 +116,6 @@ impl Hub {
             return;
         }
         let reason = if connection.is_open() { reason::KEEP_ALIVE_TIMEOUT } else { 0 };
-        self.reject(key, MqttError::new(reason, "it timed out"), now);
+        self.reject(key, MqttError::new(reason, "it timed out"));
     }
 }

@@ -8,7 +8,6 @@ use super::Hub;
 use crate::delivery::groups::is_shared;
 use crate::packet::{reason, unsuback};
 use crate::slab::Key;
-use crate::topics::Internal;
 use std::time::{Duration, Instant};
 
 /// Maximum delay of an UNSUBACK, since the group's coordinator may be offline.
@@ -26,7 +25,7 @@ pub(super) struct DelayedUnsuback {
 impl Hub {
     pub(super) fn unsubscribe(&mut self, key: Key, packet_identifier: u16, filters: &[String]) {
         let session = self.connections.get(key).and_then(|it| it.session());
-        let subscriber = self.subscriber_of(session);
+        let subscriber = self.sessions.subscriber_of(session);
         let (mut reasons, mut groups) = (Vec::new(), Vec::new());
         for filter in filters {
             let existed = subscriber.is_some_and(|one| self.delivery.unsubscribe(one, filter));
@@ -46,18 +45,20 @@ impl Hub {
         self.sessions.mark_dirty(session.filter(is_persistent));
         let deadline = self.clock.now + DELAY_MAX;
         self.rounds.unsubacks().push(DelayedUnsuback { connection: key, packet, groups, deadline });
-        self.tick_by(Some(deadline));
+        self.connections.tick_by(Some(deadline));
     }
 
     /// Whether clients must wait for the deletion of a group.
     pub(super) fn is_group_ending(&self, name: &str) -> bool {
-        self.delivery.groups().is_abandoned(name) && self.cut().is_none() && !self.has_outage()
+        self.delivery.groups().is_abandoned(name)
+            && self.mode.coordinates()
+            && !self.ingest.has_outage()
     }
 
     /// Writes the sessions that have changed. Returns a condition that holds once they are durable.
     pub fn store_sessions(&mut self) -> impl Fn(&mut Hub) -> bool + use<> {
-        self.flush_records(self.clock);
-        let partition = self.internal_partition(Internal::Sessions);
+        self.flush_records();
+        let partition = self.ingest.sessions();
         let pushed = self.ingest.pushed(partition);
         move |hub| hub.ingest.done(partition) >= pushed
     }
@@ -83,7 +84,7 @@ impl Hub {
     }
 
     fn send_unsuback(&mut self, key: Key, packet: &[u8]) {
-        match self.subscriber_of(self.connections.get(key).and_then(|it| it.session())) {
+        match self.sessions.subscriber_of(self.connections.get(key).and_then(|it| it.session())) {
             Some(subscriber) => self.respond(subscriber, packet),
             None => self.output(key).extend(packet),
         }

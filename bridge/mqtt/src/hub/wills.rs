@@ -1,25 +1,23 @@
 //! Wills: published when a client vanishes, and remembered until they are durable.
 
 use super::Hub;
-use super::store::Storing;
-use crate::clock::Clock;
 use crate::history::Cause;
 use crate::ingest::AckToken;
 use crate::packet::{Incoming, Publish, is_reserved, property};
+use crate::pipeline::Storing;
 use crate::session::{DueWill, Missing, SessionWill, WILL, WillState};
 use crate::slab::Key;
-use crate::topics::{Internal, Target};
+use crate::topics::Target;
 use std::time::{Duration, Instant};
 
 impl Hub {
     /// Publishes the wills that are due, if their topics are open and have queue capacity.
-    pub fn publish_wills(&mut self, clock: Clock) {
-        self.clock = clock;
+    pub fn publish_wills(&mut self) {
         let mut has_published = false;
-        for mut will in self.wills.take_due(clock.now) {
+        for mut will in self.wills.take_due(self.clock.now) {
             match self.publish_will(&mut will) {
                 true => has_published = true,
-                false => self.wills.postpone(will, clock.now),
+                false => self.wills.postpone(will, self.clock.now),
             }
         }
         if has_published {
@@ -40,9 +38,11 @@ impl Hub {
     }
 
     /// Schedules a session's will for publication if it is due.
-    pub(crate) fn send_will(&mut self, session_key: Key, now: Instant) {
+    pub(crate) fn send_will(&mut self, session_key: Key) {
         let will = self.sessions.get(session_key).and_then(|session| session.will.as_ref());
-        if will.is_some_and(|will| matches!(will.state, WillState::Due(when) if when <= now)) {
+        if will.is_some_and(
+            |will| matches!(will.state, WillState::Due(when) if when <= self.clock.now),
+        ) {
             self.send_will_now(session_key);
         }
     }
@@ -84,7 +84,7 @@ impl Hub {
             self.forget(session_key);
         } else {
             self.sessions.mark_dirty(Some(session_key));
-            self.tick_by(expires);
+            self.connections.tick_by(expires);
         }
         self.clear_idle_positions(Some(session_key));
     }
@@ -102,21 +102,22 @@ impl Hub {
             return self.deny_will(will, publish.topic);
         }
         if is_reserved(publish.topic) {
-            self.publish_sys(publish.topic, publish.payload);
+            self.pipeline().publish_sys(publish.topic, publish.payload);
             self.will_durable(will.session);
             return true;
         }
-        let retain = publish.retain && self.may_retain(publish.topic, &publish);
+        let retain = publish.retain && self.pipeline().may_retain(publish.topic, &publish);
         let stored = Publish { retain, ..publish };
         let message = Incoming { publish: &stored, ..message };
-        let routed = self.route(&message);
-        let target = routed.and_then(|target| self.check_log_capacity(&message, target));
-        if let Some(topic) = routed.ok().and_then(|it| self.diverted_to(it)).map(String::from)
+        let mut pipeline = self.pipeline();
+        let routed = pipeline.route(&message);
+        let target = routed.and_then(|target| pipeline.check_log_capacity(&message, target));
+        let lacks_storage = pipeline.lacks_storage(&message, target);
+        if let Some(topic) = routed.ok().and_then(|it| pipeline.diverted_to(it)).map(String::from)
             && !self.auth.access().allows_will(sender, &message, Some(&topic))
         {
             return self.deny_will(will, publish.topic);
         }
-        let lacks_storage = self.lacks_storage(&message, target);
         if target.is_err() && !lacks_storage {
             return false;
         }
@@ -127,8 +128,12 @@ impl Hub {
         // A restart would publish any will that is in a durable session record.
         let is_durable = is_stored
             && session.is_some_and(|it| it.is_durable(it.admits))
-            && !self.is_unwritable(Internal::Sessions);
-        if is_durable && target.is_some_and(|it| !self.has_positions(will.session, it.partition)) {
+            && self.ingest.stores_sessions();
+        if is_durable
+            && target.is_some_and(|it| {
+                !self.sessions.has_positions(will.session, it.partition, &self.ingest)
+            })
+        {
             return false;
         }
         if is_stored && !self.is_isolated() && !self.knows_claims_at(ready_at) {
@@ -136,7 +141,7 @@ impl Hub {
             return false;
         }
         let Some(target) = target else {
-            self.publish_unstored(&message, client_id, routed.ok());
+            self.pipeline().publish_unstored(&message, client_id, routed.ok());
             self.will_durable(will.session);
             return true;
         };
@@ -157,12 +162,13 @@ impl Hub {
         let session = self.sessions.get_mut(will.session).filter(|_| needs_identity);
         let identity = session.map(|session| session.publishes_will(missing));
         let (identity, token) = (identity.as_deref(), AckToken::Will { session: will.session });
-        let storing = Storing { target, publisher: client_id, identity, missing, token };
         // Its expiry would count from the earlier time too.
         let expires = publish.properties.number(property::MESSAGE_EXPIRY_INTERVAL).is_some();
-        self.site.backdate(self.sessions.get(will.session).filter(|_| !expires));
-        let records = self.push(message, storing);
-        self.site.backdate(None);
+        let session = self.sessions.get(will.session).filter(|_| !expires);
+        let backdated_ms = session.and_then(|session| self.mode.will_time(session));
+        let storing =
+            Storing { target, publisher: client_id, identity, missing, token, backdated_ms };
+        let records = self.pipeline().push(message, storing);
         let held = self.sessions.get_mut(will.session).and_then(|session| session.will.as_mut());
         if let Some(WillState::Sent(pending)) = held.map(|will| &mut will.state) {
             *pending = records;
@@ -176,7 +182,7 @@ impl Hub {
     /// the will. That happens when this gateway is frozen or cut off.
     fn knows_claims_at(&mut self, time: Instant) -> bool {
         let (checks, now) = (self.remote.checks(), self.clock.now);
-        !self.notices.is_site()
+        !self.mode.clients_roam()
             || checks.covers(time)
             || checks.is_topic_unreadable(now) && self.notices.is_current(now)
     }

@@ -42,8 +42,8 @@ struct Waiting {
 }
 
 impl Deferred {
-    pub fn hurry(&mut self, client: &Rc<str>) {
-        self.hurried = (!self.waiting.is_empty()).then(|| (client.clone(), self.waiting.len()));
+    pub fn hurry(&mut self, client: impl Into<Rc<str>>) {
+        self.hurried = (!self.waiting.is_empty()).then(|| (client.into(), self.waiting.len()));
     }
 
     /// The partition that the oldest deferred record waits for.
@@ -57,23 +57,24 @@ impl Deferred {
 }
 
 impl Ingest {
-    /// Appends a record that must be stored after the last record pushed to `first`.
-    /// `is_standalone` means that no other gateway is involved in either partition.
+    /// Appends a record that must be stored after the last record pushed to `first`, if any. With
+    /// `may_share`, one node stores both partitions, so the two can be in the same request.
     pub fn push_after(
         &mut self,
-        first: PartitionHandle,
-        is_standalone: bool,
+        (first, may_share): (Option<PartitionHandle>, bool),
         handle: PartitionHandle,
         record: &Record,
         token: AckToken,
         now: Instant,
     ) {
-        let share_request = is_standalone
-            && self.partitions[first.index()].sends_all()
-            && self.queued_bytes() < REQUEST_BYTES;
-        match share_request {
-            true => self.push(handle, record, token, now),
-            false => self.defer((first, self.pushed(first)), handle, record, (token, now)),
+        let shares_request = |first: &PartitionHandle| {
+            may_share
+                && self.partitions[first.index()].sends_all()
+                && self.queued_bytes() < REQUEST_BYTES
+        };
+        match first.filter(|first| !shares_request(first)) {
+            Some(first) => self.defer((first, self.pushed(first)), handle, record, (token, now)),
+            None => self.push(handle, record, token, now),
         }
     }
 
@@ -123,7 +124,7 @@ impl Ingest {
         }
         let released = before - self.deferred.waiting.len();
         if let Some((client, count)) = self.deferred.hurried.take_if(|_| released > 0) {
-            self.hurry(&client);
+            self.hurry(client.clone());
             self.deferred.hurried = (count > released).then(|| (client, count - released));
         }
     }

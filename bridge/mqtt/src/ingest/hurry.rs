@@ -50,15 +50,15 @@ impl BrokerQueue {
 
 impl Ingest {
     /// Hurries every record that has been pushed, because this client is waiting.
-    pub fn hurry(&mut self, client: &Rc<str>) {
-        self.deferred.hurry(client);
+    pub fn hurry(&mut self, client: impl Into<Rc<str>> + Clone) {
+        self.deferred.hurry(client.clone());
         for broker in 0..self.brokers.len() {
             let queue = &self.brokers[broker];
             if queue.hurry.client.as_deref().is_none_or(str::is_empty)
                 && (queue.patient_requests().next().is_some()
-                    || self.unsent_since(broker).is_some())
+                    || self.unsent_since(broker, &[]).is_some())
             {
-                self.brokers[broker].hurry.client = Some(client.clone());
+                self.brokers[broker].hurry.client = Some(client.clone().into());
                 self.brokers[broker].pace.expedite();
             }
         }
@@ -74,11 +74,11 @@ impl Ingest {
         queue.hurry.client.clone()
     }
 
-    /// Notes that a request has taken all records that could be sent. Returns the arrival of its
-    /// oldest that will be acknowledged.
-    pub(super) fn take_hurry(&mut self, broker: usize) -> Option<Instant> {
+    /// Notes that a request has taken all records that the `included` partitions could send.
+    /// Returns the arrival of its oldest that will be acknowledged.
+    pub(super) fn take_hurry(&mut self, broker: usize, included: &[usize]) -> Option<Instant> {
         let Hurry { client, since } = std::mem::take(&mut self.brokers[broker].hurry);
-        if let Some(left) = self.unsent_since(broker) {
+        if let Some(left) = self.unsent_since(broker, included) {
             if client.is_some() {
                 self.brokers[broker].pace.expedite();
             }
@@ -88,10 +88,10 @@ impl Ingest {
     }
 
     /// The start of a broker's oldest unsent batch. Its partition is either listed, or has too many
-    /// in flight.
-    fn unsent_since(&self, broker: usize) -> Option<Instant> {
+    /// in flight, perhaps with those `included` in the newest request.
+    fn unsent_since(&self, broker: usize, included: &[usize]) -> Option<Instant> {
         let BrokerQueue { listed, requests, .. } = &self.brokers[broker];
-        let in_flight = requests.iter().flat_map(|sent| &sent.partitions);
+        let in_flight = requests.iter().flat_map(|sent| &sent.partitions).chain(included);
         listed.iter().chain(in_flight).filter_map(|it| self.partitions[*it].unsent_since()).min()
     }
 }

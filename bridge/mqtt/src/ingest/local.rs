@@ -142,8 +142,8 @@ fn end_of(ends: &mut Offsets, home: Home) -> &mut i64 {
 
 impl Ingest {
     /// Keeps the acknowledged batches of a site's delivery log until they are read back.
-    pub fn keep_until_read(&mut self, log: TopicNumber) {
-        self.local.log = Some(log);
+    pub fn keep_until_read(&mut self) {
+        self.local.log = Some(self.internal.log);
     }
 
     /// Notes a batch that the gateway has read from the delivery log.
@@ -156,12 +156,8 @@ impl Ingest {
 
     /// Redirects all queues to the local store, which ends at `ends`. Requests in flight are
     /// abandoned, and no new one is sent before [`Ingest::local_store_opened`].
-    pub fn leave_site(
-        &mut self,
-        [log, retained, sessions]: [TopicNumber; 3],
-        ends: Offsets,
-        now: Instant,
-    ) -> Interrupted {
+    pub fn leave_site(&mut self, ends: Offsets, now: Instant) -> Interrupted {
+        let [sessions, retained, _, log] = self.internal_topics();
         let topics = [(log, local::LOG), (retained, local::RETAINED), (sessions, local::SESSIONS)];
         self.local.store = Some(Store { topics, ends, is_open: false });
         self.producer.producer_id = -1;

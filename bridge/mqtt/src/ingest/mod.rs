@@ -34,6 +34,7 @@ use local::Local;
 pub(crate) use local::stamp_of;
 pub(crate) use memory::QUEUED_BYTES_MAX;
 use memory::QueueMemory;
+use offsets::Internal;
 use opening::Topic;
 pub(crate) use opening::{Kind, PartitionMetadata, TopicMetadata, TopicSpec};
 use outage::Outage;
@@ -104,6 +105,7 @@ pub(crate) struct Ingest {
     to_open: Vec<TopicNumber>,
     /// Fallback topic for the records of unusable topics.
     default: Option<TopicNumber>,
+    internal: Internal,
     transferred_count: u64,
     /// Topics that need a leader lookup.
     leader_lookups: Vec<TopicNumber>,
@@ -220,7 +222,7 @@ impl Ingest {
         }
         brokers::list(partition, handle.index(), &mut self.brokers);
         if is_waited_for && !matches!(token, AckToken::Session { .. }) {
-            self.hurry(&"".into());
+            self.hurry("");
         }
     }
 
@@ -286,11 +288,11 @@ impl Ingest {
         let is_lazy = !is_hurried && included.iter().all(|it| self.partitions[*it].is_sent_lazy());
         let haste = client.as_deref().map_or(Haste::Patient, Haste::Hurried);
         let request = self.encode(&included, bytes, (is_lazy, haste));
-        let (correlation_id, partitions) = (self.correlation_id, included);
-        let sent = Sent { correlation_id, partitions, at: now, is_lazy, is_hurried, since: None };
+        let since = self.take_hurry(broker, &included);
+        let correlation_id = self.correlation_id;
+        let sent =
+            Sent { correlation_id, partitions: included, at: now, is_lazy, is_hurried, since };
         self.brokers[broker].requests.push_back(sent);
-        let since = self.take_hurry(broker);
-        self.brokers[broker].requests.back_mut().into_iter().for_each(|it| it.since = since);
         Some(request)
     }
 

@@ -1,10 +1,57 @@
 //! The names, end offsets and counts of the partitions that records are produced to.
 
-use super::{Ingest, PartitionHandle, TopicNumber};
+use super::{Ingest, Kind, PartitionHandle, TopicNumber};
 use std::time::Instant;
-use weir_protocol::types::TopicId;
+use weir_protocol::local::{GATEWAYS_TOPIC, RETAINED_TOPIC, SESSIONS_PREFIX};
+use weir_protocol::types::{MQTT_DELIVERY, TopicId};
+
+/// The gateway's own topics, each with one partition. They are opened at the start.
+#[derive(Debug, Default)]
+pub(super) struct Internal {
+    pub sessions: TopicNumber,
+    pub retained: TopicNumber,
+    pub notices: TopicNumber,
+    pub log: TopicNumber,
+}
 
 impl Ingest {
+    /// Registers the gateway's own topics. Entries of the delivery log expire after `retention_ms`.
+    pub fn add_internal_topics(&mut self, retention_ms: i64) {
+        let sessions = format!("{SESSIONS_PREFIX}{}", self.node().0);
+        // A request lists its topics in this order, so a retained copy precedes its message.
+        self.internal = Internal {
+            sessions: self.topic(&sessions, 1, Kind::Compacted),
+            retained: self.topic(RETAINED_TOPIC, 1, Kind::Compacted),
+            notices: self.topic(GATEWAYS_TOPIC, 1, Kind::Compacted),
+            log: self.topic(MQTT_DELIVERY, 1, Kind::Expiring { retention_ms }),
+        };
+    }
+
+    pub fn internal_topics(&self) -> [TopicNumber; 4] {
+        let Internal { sessions, retained, notices, log } = self.internal;
+        [sessions, retained, notices, log]
+    }
+
+    pub fn sessions(&self) -> PartitionHandle {
+        self.only_partition(self.internal.sessions)
+    }
+
+    pub fn retained(&self) -> PartitionHandle {
+        self.only_partition(self.internal.retained)
+    }
+
+    pub fn notices(&self) -> PartitionHandle {
+        self.only_partition(self.internal.notices)
+    }
+
+    pub fn log(&self) -> PartitionHandle {
+        self.only_partition(self.internal.log)
+    }
+
+    fn only_partition(&self, topic: TopicNumber) -> PartitionHandle {
+        self.partitions_of(topic).next().expect("it was opened at the start")
+    }
+
     /// Returns the partitions of a topic, or none if it is not open yet.
     pub fn partitions_of(
         &self,

@@ -94,6 +94,11 @@ impl Ingest {
         self.outage.since.is_some()
     }
 
+    /// Whether the records of sessions can be written.
+    pub fn stores_sessions(&self) -> bool {
+        !self.has_outage() || !self.is_unwritable(self.sessions())
+    }
+
     /// Whether a partition is unwritable, or has records that are deferred until such a one is not.
     pub fn is_unwritable(&self, handle: PartitionHandle) -> bool {
         let is_held_up = || {

@@ -149,7 +149,7 @@ mod tests {
             let now = weir_net::runtime::now();
             let mut ingest = with_values(values, now);
             for _ in 0..2 {
-                ingest.hurry(&"ü".repeat(500).into());
+                ingest.hurry("ü".repeat(500));
                 assert!(values_of(&ingest.request(LOCAL, now).unwrap()) == values);
                 ingest.disconnected(LOCAL, now);
                 ingest.resume(now + Duration::from_secs(3));

@@ -8,7 +8,6 @@ use std::io;
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::rc::Rc;
 use weir_net::listen::Listener;
-use weir_net::runtime;
 
 /// Binds a socket without listening on it.
 pub(crate) fn bind_to(address: SocketAddr) -> io::Result<TcpListener> {
@@ -54,11 +53,12 @@ impl Net {
         (socket, from): (TcpStream, SocketAddr),
         transport: Transport,
     ) -> io::Result<()> {
-        let mut hub = self.hub.borrow_mut();
-        let authority = hub.authority();
-        let admitted = listener.admit((&socket, from), hub.requires_login(), authority);
+        let mut hub = self.context.hub_now();
+        let auth = hub.auth();
+        let admitted =
+            listener.admit((&socket, from), auth.requires_login(), auth.access().authority());
         let Some(admitted) = admitted else { return Ok(()) };
-        let Some(key) = hub.accepted(runtime::now()) else {
+        let Some(key) = hub.accepted() else {
             listener.refuse(from, "the number of connections is far above mqtt.connections_max");
             return Ok(());
         };

@@ -1,11 +1,11 @@
 //! Performs the hub's [`Action`]s, and gives it their results.
 
-use super::context::{Context, all_topics, clock};
+use super::context::{Context, all_topics};
 use super::{shared, takeover};
 use crate::cut::tasks::merge;
 use crate::delivery::entry::Source;
 use crate::delivery::{LOG, RETAINED, Read, ReplayPlan, replay};
-use crate::hub::{Action, ReadResult};
+use crate::hub::Action;
 use crate::ingest::{TopicSpec, topics};
 use crate::session;
 use std::ops::Range;
@@ -23,12 +23,16 @@ const PAUSE: Duration = Duration::from_millis(50);
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) async fn perform(context: Rc<Context>, action: Action) {
-    let (client, is_alone) = (context.client(), context.peek().cut().is_some());
+    let client = context.client();
+    let is_local = context.local_starts().is_some();
     match action {
-        Action::Open(spec) if is_alone => context.hub().open_locally(&spec, runtime::now()),
-        Action::CheckSessions if is_alone => context.hub().sessions_checked(true, clock()),
-        Action::JoinGroup(name) if is_alone => shared::admit(&context, &name),
-        Action::TrimSessions(below) if is_alone => {
+        Action::Open(spec) if is_local => {
+            context.hub().ingest().open_locally(spec.topic, runtime::now());
+            context.hub().resume_all();
+        }
+        Action::CheckSessions if is_local => context.hub().sessions_checked(true),
+        Action::JoinGroup(name) if is_local => shared::admit(&context, &name),
+        Action::TrimSessions(below) if is_local => {
             logged(context.store().trim(&[(local::SESSIONS, below)]).await);
         }
         Action::Open(spec) => open(&context, &spec).await,
@@ -38,20 +42,19 @@ pub(crate) async fn perform(context: Rc<Context>, action: Action) {
             }
         }
         Action::CheckPassword(check) => {
-            let authority = context.peek().authority().clone();
+            let authority = context.peek().auth().access().authority().clone();
             let is_right = authority.check(&check.user, &check.password.0).await;
-            context.hub().checked(&check, is_right, runtime::now());
+            context.hub().logins().checked(&check, is_right);
         }
         Action::Read(read) => {
-            let result = logged(fetch(&context, &read).await);
-            if !result.is_some_and(|result| context.hub().read_result(&read, &result, clock())) {
+            if logged(fetch(&context, &read).await) != Some(true) {
                 runtime::sleep(PAUSE).await;
             }
             context.hub().delivery().read_done(&read);
         }
         Action::PlanReplay(subscriber, plan) => {
-            let ranges = if is_alone { Vec::new() } else { plan_replay(&context, &plan).await };
-            context.hub().replay_planned((subscriber, &plan), ranges, clock());
+            let ranges = if is_local { Vec::new() } else { plan_replay(&context, &plan).await };
+            context.deliver(|it, outputs| it.planned((subscriber, &plan), ranges, outputs));
         }
         Action::FindEnds => {
             let ends =
@@ -60,16 +63,16 @@ pub(crate) async fn perform(context: Rc<Context>, action: Action) {
             if ends.is_none() {
                 runtime::sleep(PAUSE).await;
             }
-            context.hub().ends_found(ends, runtime::now());
+            context.hub().rounds().ends_found(ends, runtime::now());
         }
         Action::FindLogStart => {
             if let Some(start) = logged(client.log_start(LOG, 0).await) {
-                context.hub().log_starts_at(start, clock());
+                context.deliver(|it, out| it.log_starts_at(start.min(it.log_durable()), out));
             }
         }
         Action::TrimLog => {
             logged(trim_log(&context).await);
-            context.hub().trim_done();
+            context.hub().rounds().trim_done();
         }
         Action::StorePositions => context.want_positions(),
         Action::ServeJournal => context.want_journal(),
@@ -92,15 +95,20 @@ fn logged<T>(result: Result<T, Error>) -> Option<T> {
 async fn open(context: &Context, spec: &TopicSpec) {
     loop {
         let result = topics::open(context.client(), spec).await;
-        if context.hub().opened(spec, result, runtime::now()) {
+        if context.hub().opened(spec, result) {
             return;
         }
         runtime::sleep(Duration::from_secs(1)).await;
     }
 }
 
-async fn fetch(context: &Context, read: &Read) -> Result<ReadResult, Error> {
+/// Serves the subscribers that wait for a read. Returns whether it has found records or a gap.
+async fn fetch(context: &Context, read: &Read) -> Result<bool, Error> {
     let client = context.client();
+    let skip_to = |start| {
+        context.deliver(|delivery, outputs| delivery.skip(&read.from, start, outputs));
+        Ok(true)
+    };
     let ((topic, partition), offset) = (read.from.source.name(), read.from.offset);
     let is_log = read.from.source == Source::Log;
     let from = FetchFrom { topic: topic.into(), partition, offset };
@@ -109,24 +117,24 @@ async fn fetch(context: &Context, read: &Read) -> Result<ReadResult, Error> {
             // A leader that is not ready yet also returns this error.
             let cluster = client.cluster(Some(&[topic])).await?;
             let exists = cluster.topics.iter().any(|it| it.partitions.len() > partition as usize);
-            return if exists { Err(error) } else { Ok(ReadResult::DeletedUntil(i64::MAX)) };
+            return if exists { Err(error) } else { skip_to(i64::MAX) };
         }
         cursor => cursor?.response().clone(),
     };
-    if context.peek().cut().is_some() {
+    if context.local_starts().is_some() {
         if offset < fetched.log_start_offset {
-            return Ok(ReadResult::DeletedUntil(fetched.log_start_offset));
+            return skip_to(fetched.log_start_offset);
         }
     } else if fetched.records.is_empty() {
         let start = client.log_start(topic, partition).await?;
         if offset < start {
-            return Ok(ReadResult::DeletedUntil(start));
+            return skip_to(start);
         }
         if !is_log && offset >= client.log_end(topic, partition).await? {
-            return Ok(ReadResult::DeletedUntil(i64::MAX));
+            return skip_to(i64::MAX);
         }
     }
-    Ok(ReadResult::Fetched(fetched))
+    Ok(context.deliver(|delivery, outputs| delivery.fetched(&read.from, &fetched, outputs)))
 }
 
 /// Returns the offset range since a replay's start time in each partition that may hold its

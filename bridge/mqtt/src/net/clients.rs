@@ -7,7 +7,6 @@ use crate::status::ClientStatus;
 use async_channel::{Receiver, Sender};
 use std::rc::Rc;
 use weir_net::auth::User;
-use weir_net::runtime;
 
 pub(crate) enum Query {
     /// The channel closes when the status is up to date.
@@ -19,9 +18,9 @@ pub(crate) enum Query {
 pub(crate) async fn serve_queries(context: Rc<Context>, query_receiver: Receiver<Query>) {
     while let Ok(query) = query_receiver.recv().await {
         match query {
-            Query::Status(_done) => context.peek().update_status(runtime::now()),
+            Query::Status(_done) => context.hub_now().update_status(),
             Query::Clients(response) => {
-                _ = response.try_send(context.peek().clients(runtime::now()))
+                _ = response.try_send(context.hub_now().directory().clients())
             }
             // Its sender has reported a timeout while the broker was starting.
             Query::Manage(_, response) if response.is_closed() => {}

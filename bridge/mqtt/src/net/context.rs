@@ -2,9 +2,9 @@
 
 use super::signal::Signal;
 use crate::clock::Clock;
-use crate::cut::Cut;
+use crate::cut::Offsets;
 use crate::cut::tasks::local_store::{LocalStore, headers};
-use crate::delivery::LOG;
+use crate::delivery::{Delivery, LOG, Outputs};
 use crate::hub::Hub;
 use smol::{LocalExecutor, Task};
 use std::cell::{Cell, RefCell, RefMut};
@@ -68,7 +68,19 @@ impl Context {
     /// Borrows the hub to change it. It is flushed as soon as the calling task yields.
     pub fn hub(&self) -> RefMut<'_, Hub> {
         self.changed.notify();
-        self.hub.borrow_mut()
+        self.hub_now()
+    }
+
+    /// Borrows the hub and tells it the time, for a caller that flushes it or changes nothing.
+    pub fn hub_now(&self) -> RefMut<'_, Hub> {
+        RefMut::map(self.hub.borrow_mut(), |hub| hub.at(clock()))
+    }
+
+    /// Lets the delivery send to its subscribers.
+    pub fn deliver<T>(&self, run: impl FnOnce(&mut Delivery, &mut Outputs) -> T) -> T {
+        let mut hub = self.hub();
+        let (delivery, mut outputs) = hub.outputs();
+        run(delivery, &mut outputs)
     }
 
     /// Schedules a flush, after a change through [`Context::peek`].
@@ -76,14 +88,14 @@ impl Context {
         self.changed.notify();
     }
 
-    /// Borrows the hub without scheduling a flush.
+    /// Borrows the hub without scheduling a flush, for a call that does not depend on the time.
     pub fn peek(&self) -> RefMut<'_, Hub> {
         self.hub.borrow_mut()
     }
 
     /// The site's time, by which messages are dated and expire. This gateway's clock may be wrong.
     pub fn site_ms(&self) -> i64 {
-        self.peek().site_clock(clock()).wall_ms
+        self.peek().mode().clock(clock()).wall_ms
     }
 
     /// Returns the hub for the owner of the sockets, which flushes it.
@@ -172,19 +184,14 @@ impl Context {
         &self.store
     }
 
-    /// Changes the current cut, and returns when that is durable.
-    pub async fn update_cut(&self, update: impl FnOnce(&mut Cut)) -> Result<(), Error> {
-        let Some(mut cut) = self.peek().cut().cloned() else { return Ok(()) };
-        update(&mut cut);
-        self.store.store(Some(&cut)).await?;
-        self.peek().cut_mut().into_iter().for_each(|known| *known = cut.clone());
-        Ok(())
+    /// See [`crate::mode::Mode::local_starts`].
+    pub fn local_starts(&self) -> Option<Offsets> {
+        self.peek().mode().local_starts()
     }
 
     /// Fetches from a partition's leader, or during a cut from this gateway's own log.
     pub async fn fetch(&self, from: FetchFrom, max_bytes: i32) -> Result<RecordCursor, Error> {
-        let starts = self.peek().cut().map(|cut| cut.starts);
-        let Some(starts) = starts else {
+        let Some(starts) = self.local_starts() else {
             return fetch_one(&self.client, from, Duration::ZERO, max_bytes).await;
         };
         let (offset, is_before_cut) = (from.offset, from.topic == LOG && from.offset < starts.log);
@@ -213,8 +220,7 @@ impl Context {
         offset: i64,
         mut apply: impl FnMut(OwnedRecord),
     ) -> Result<i64, Error> {
-        let starts = self.peek().cut().map(|cut| cut.starts);
-        let Some(starts) = starts else {
+        let Some(starts) = self.local_starts() else {
             return self.client.read_to_end(topic, partition, Some(offset), apply).await;
         };
         let from = FetchFrom { topic: topic.into(), partition, offset };
@@ -290,5 +296,5 @@ pub(crate) fn clock() -> Clock {
     let wall_ms = runtime::wall_ms();
     #[cfg(test)]
     let wall_ms = wall_ms + CLOCK_OFFSET_MS.get();
-    Clock { now: runtime::now(), wall_ms }
+    Clock::new(runtime::now(), wall_ms)
 }

@@ -33,7 +33,7 @@ pub(super) async fn run(context: Rc<Context>) {
             context.retained_changed().await;
         }
         let is_responsible = context.peek().notices().trims(runtime::now());
-        if is_responsible && !context.peek().has_outage() {
+        if is_responsible && !context.peek().ingest().has_outage() {
             let due_ms = certain_ms(&context) - LINGER_MS;
             if runtime::now() >= delete_at
                 && context.peek().delivery().retained().has_expired(due_ms)
@@ -72,7 +72,7 @@ async fn delete_expired(context: &Context) {
             return;
         }
         for (topic, offset) in &expired {
-            hub.replace_retained(*offset, &tombstone(topic, timestamp));
+            hub.pipeline().replace_retained(*offset, &tombstone(topic, timestamp));
         }
         last = expired;
     }
@@ -94,7 +94,7 @@ async fn rewrite_shadowed(context: &Context) -> Result<(), Error> {
                 Record { timestamp, key: topic.as_bytes(), value: record.value, headers: &headers };
             // If compaction has removed the message already, the indexes must follow.
             let record = if found == offset { copy } else { tombstone(&topic, context.site_ms()) };
-            context.hub().replace_retained(offset, &record);
+            context.hub().pipeline().replace_retained(offset, &record);
             ControlFlow::Break(())
         });
         context.sync().await;

@@ -1,6 +1,6 @@
 //! Carries out the requests of [`Devices`](crate::devices::Devices), each in its own task.
 
-use super::context::{Context, clock};
+use super::context::Context;
 use crate::connection::access::Viewer;
 use crate::delivery::filters::is_match;
 use crate::delivery::{LOG, PREVIEW_BYTES, RETAINED, each_retained};
@@ -66,16 +66,16 @@ pub(super) async fn perform(
     user: User,
     request: Request,
 ) -> Result<Response, Error> {
-    let viewer = context.peek().viewer(user);
+    let viewer = context.peek().auth().access().viewer(user);
     let task = Task { context, viewer, deadline: runtime::now() + TIMEOUT };
     Ok(match request {
         Request::List(search) => {
-            Response::Groups(context.peek().list_devices(&search, &task.viewer, clock()))
+            Response::Groups(context.hub_now().directory().list_devices(&search, &task.viewer))
         }
         Request::Show(client_id) => Response::Details(Box::new(task.show(&client_id).await?)),
         Request::Disconnect(client_id) => {
             task.locate_sessions().await?;
-            context.hub().disconnect_device(&client_id, &task.viewer, clock())?;
+            context.hub().disconnect_device(&client_id, &task.viewer)?;
             Response::Done
         }
         Request::DeleteSession(client_id) => {
@@ -93,7 +93,7 @@ pub(super) async fn perform(
 
 impl Task<'_> {
     async fn show(&self, client_id: &str) -> Result<Details, Error> {
-        let shown = self.context.peek().show_device(client_id, &self.viewer, clock());
+        let shown = self.context.hub_now().directory().show_device(client_id, &self.viewer);
         let (mut details, read) = shown?;
         let Some(mut read) = read else { return Ok(details) };
         let mut bytes = 0;
@@ -114,7 +114,7 @@ impl Task<'_> {
 
     async fn delete_session(&self, client_id: &str) -> Result<(), Error> {
         self.locate_sessions().await?;
-        let session = self.context.hub().delete_session(client_id, &self.viewer, clock())?;
+        let session = self.context.hub().delete_session(client_id, &self.viewer)?;
         if !self.until(self.deadline, &|hub| !hub.has_session(session)).await {
             return Err(not_stored());
         }
@@ -125,7 +125,7 @@ impl Task<'_> {
 
     async fn publish(&self, message: &NewMessage) -> Result<Stored, Error> {
         while runtime::now() < self.deadline {
-            let published = self.context.hub().publish_for(message, &self.viewer, clock())?;
+            let published = self.context.hub().pipeline().publish_for(message, &self.viewer)?;
             match published {
                 Some((receipt, stored)) => return self.stored(receipt).await.map(|()| stored),
                 None => _ = runtime::sleep(RETRY_AFTER).await,
@@ -148,7 +148,7 @@ impl Task<'_> {
             return Err(Error::NotRetained);
         }
         if is_certificate(&topic) {
-            let receipt = self.context.hub().clear_certificate(&topic, &self.viewer, clock())?;
+            let receipt = self.context.hub().pipeline().clear_certificate(&topic, &self.viewer)?;
             return self.stored(receipt).await;
         }
         let empty = NewMessage { topic, payload: Vec::new(), qos: 1, retain: true };

@@ -49,7 +49,7 @@ mod waiting;
 mod websocket;
 
 use self::clients::Query;
-use self::context::{Context, clock};
+use self::context::Context;
 use self::reactor::{Reactor, Ready, TRANSPORTS};
 use self::receive_buffers::ReceiveBuffers;
 use self::signal::Signal;
@@ -152,13 +152,13 @@ impl Net {
 
     /// Lets the hub finish its pending work, writes its output, and spawns its actions.
     fn flush(&self) {
-        let (mut hub, clock) = (self.hub.borrow_mut(), clock());
+        let mut hub = self.context.hub_now();
         let mut has_written = true;
         // Writing the output frees buffer space, so the hub may be able to deliver more.
         while std::mem::take(&mut has_written) {
-            hub.run_pending(clock);
+            hub.run_pending();
             while let Some(key) = hub.connections().next_dirty() {
-                hub.write(key, clock.now);
+                hub.write(key);
                 has_written = true;
             }
         }
@@ -167,7 +167,7 @@ impl Net {
             let task = actions::perform(self.context.clone(), action);
             if is_login { self.context.spawn(task) } else { self.context.spawn_in_era(task) }
         }
-        if let Some(when) = hub.take_deadline() {
+        if let Some(when) = hub.connections().take_deadline() {
             self.tick_before(when);
         }
         // The local queue always has a task, so that task writes the session records and ends the
@@ -178,7 +178,7 @@ impl Net {
                 broker.notify();
             }
         }
-        let pause = if has_work { Duration::ZERO } else { hub.read_pause(clock.now) };
+        let pause = if has_work { Duration::ZERO } else { hub.read_pause() };
         self.reactor.pause_when_idle(pause);
     }
 
@@ -199,16 +199,16 @@ impl Net {
 
     /// Attaches a socket to a connection and registers it with the reactor.
     pub fn register(&self, key: Key, socket: TcpStream) -> io::Result<()> {
-        let (mut hub, now) = (self.hub.borrow_mut(), runtime::now());
+        let mut hub = self.context.hub_now();
         if let Err(error) = self.reactor.add_connection(&socket, key) {
-            hub.closed(key, now);
+            hub.closed(key);
             return Err(error);
         }
         if let Some(connection) = hub.connections().get_mut(key) {
             connection.socket_mut().attach(socket);
         }
         drop(hub);
-        self.tick_before(now + Duration::from_secs(10));
+        self.tick_before(runtime::now() + Duration::from_secs(10));
         Ok(())
     }
 
@@ -224,11 +224,11 @@ impl Net {
     /// deadlines that it finds share one tick a second.
     pub async fn run_ticks(self: Rc<Net>) {
         loop {
-            let clock = clock();
-            let next = self.hub.borrow_mut().tick(clock);
-            self.tick_at.set(next.map(|next| next.max(clock.now + Duration::from_secs(1))));
+            let now = runtime::now();
+            let next = self.context.hub_now().tick();
+            self.tick_at.set(next.map(|next| next.max(now + Duration::from_secs(1))));
             self.flush();
-            let due = || self.tick_at.get().map(|at| at.max(clock.now + TICK_GAP));
+            let due = || self.tick_at.get().map(|at| at.max(now + TICK_GAP));
             while due().is_none_or(|at| at > runtime::now()) {
                 self.tick.wait_until(due()).await;
             }
@@ -239,7 +239,7 @@ impl Net {
     async fn watch_node(self: Rc<Net>) {
         loop {
             runtime::sleep(PERMISSIONS_EVERY).await;
-            let has_changed = self.hub.borrow_mut().enforce_permissions(runtime::now());
+            let has_changed = self.context.hub_now().enforce_permissions();
             let is_read_only = self.context.client().is_read_only();
             if self.hub.borrow_mut().ingest().set_read_only(is_read_only, runtime::now())
                 || has_changed

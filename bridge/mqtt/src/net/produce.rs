@@ -4,7 +4,6 @@
 //! A standalone gateway is the only broker, so it needs only one such task.
 
 use super::Net;
-use super::context::clock;
 use crate::ingest::Ingest;
 use futures_lite::future;
 use std::rc::Rc;
@@ -84,17 +83,17 @@ impl Net {
         let signal = self.brokers.borrow()[broker].clone();
         loop {
             let (request, deadline) = {
-                let mut hub = self.hub.borrow_mut();
-                let clock = clock();
-                hub.flush_records(clock);
-                hub.ingest().resume(clock.now);
+                let mut hub = self.context.hub_now();
+                let now = runtime::now();
+                hub.flush_records();
+                hub.ingest().resume(now);
                 for (other, signal) in self.brokers.borrow().iter().enumerate() {
                     if other != broker && self.sends_now(hub.ingest(), other) {
                         signal.notify();
                     }
                 }
                 let sends = self.sends_now(hub.ingest(), broker);
-                let request = if sends { hub.ingest().request(broker, clock.now) } else { None };
+                let request = if sends { hub.ingest().request(broker, now) } else { None };
                 (request, hub.ingest().deadline())
             };
             match request {
@@ -121,11 +120,10 @@ impl Net {
 
     async fn handle_responses(&self, broker: usize, connection: &MemoryConnection) {
         while let Ok(first) = connection.replies.recv().await {
-            let clock = clock();
-            let mut hub = self.hub.borrow_mut();
+            let mut hub = self.context.hub_now();
             let mut next = Some(first);
             while let Some(frame) = next {
-                if hub.reply(broker, frame, clock).is_err() {
+                if hub.reply(broker, frame).is_err() {
                     log::error!("mqtt: unexpected response to a produce request");
                     return;
                 }

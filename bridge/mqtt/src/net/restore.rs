@@ -89,7 +89,7 @@ pub(super) async fn upgrade(
     let Some(named) = restored.legacy_topics() else { return };
     let deadline = runtime::now() + OFFLINE_WAIT_MAX;
     for topic in all_topics(context.client()).await {
-        if !named.contains(&topic.name) && !context.peek().has_rule_for(&topic.name) {
+        if !named.contains(&topic.name) && !context.peek().topics().may_hold(&topic.name, "#") {
             continue;
         }
         for index in topic.partitions.iter().map(|partition| partition.index) {

@@ -3,7 +3,6 @@
 //! One task serves all connections in turn, so an idle connection needs neither a task nor a
 //! buffer.
 
-use super::context::clock;
 use super::receive_buffers::CHECKED_READ_BYTES;
 use super::{Net, READ_BYTES};
 use crate::connection::{Connection, Event};
@@ -60,11 +59,11 @@ impl Net {
             None => return,
             Some(Event::Ended) => false,
             Some(Event::Writable) => {
-                self.hub.borrow_mut().write(key, runtime::now());
+                self.context.hub_now().write(key);
                 true
             }
             Some(Event::Unblocked) => self.with_input(key, |net, input| {
-                let used = net.hub.borrow_mut().bytes(key, input, clock());
+                let used = net.context.hub_now().bytes(key, input);
                 input.drain(..used);
                 true
             }),
@@ -144,11 +143,11 @@ impl Net {
         }
         if large {
             input.truncate(end);
-            let used = self.hub.borrow_mut().bytes(key, input, clock());
+            let used = self.context.hub_now().bytes(key, input);
             input.drain(..used);
         } else {
             let bytes = &buffer[..end];
-            let used = self.hub.borrow_mut().bytes(key, bytes, clock());
+            let used = self.context.hub_now().bytes(key, bytes);
             input.clear();
             input.extend_from_slice(&bytes[used..]);
         }
@@ -202,20 +201,20 @@ impl Net {
     /// Closes a connection. Closing with unread input would send a reset, which could overtake the
     /// last output. So the input is read and discarded for up to a second first.
     fn leave(self: &Rc<Net>, key: Key) {
-        let mut hub = self.hub.borrow_mut();
+        let mut hub = self.context.hub_now();
         let Some(connection) = hub.connections().get_mut(key) else { return };
         if connection.start_lingering() {
             drop(hub);
             return self.context.spawn(self.clone().linger(key));
         }
-        hub.closed(key, runtime::now());
+        hub.closed(key);
     }
 
     async fn linger(self: Rc<Net>, key: Key) {
         let stops = self.hub.borrow_mut().connections().is_stopping();
         let timeout = if stops { SHUTDOWN_LINGER } else { Duration::from_secs(1) };
         future::or(future::poll_fn(|cx| self.poll_end(cx, key)), runtime::sleep(timeout)).await;
-        self.hub.borrow_mut().closed(key, runtime::now());
+        self.context.hub_now().closed(key);
         self.flush();
     }
 

@@ -2,7 +2,7 @@
 
 use super::context::{Context, all_topics, end_of};
 use super::{expiry, restore, tails, takeover, waiting};
-use crate::commands::tasks::copier::{LOGGING_EPOCH, Purpose};
+use crate::commands::tasks::copier::Purpose;
 use crate::commands::tasks::unfinished::Unfinished;
 use crate::commands::tasks::{backlog, feeds, journal, unfinished};
 use crate::delivery::{Ends, LOG};
@@ -75,9 +75,9 @@ async fn load(context: &Rc<Context>, missing: &[String]) {
     takeover::learn_others(context, &topics).await;
     let ends = position_feeds(context, &topics, log_end).await;
     restore::upgrade(context, &mut restored, (ends, log_end)).await;
-    context.hub().disconnect_all(runtime::now());
-    context.hub().restored(restored, runtime::now());
-    let has_outage = context.peek().has_outage();
+    context.hub().disconnect_all();
+    context.hub().restored(restored);
+    let has_outage = context.peek().ingest().has_outage();
     let unfinished = match has_outage {
         true => Unfinished::default(),
         false => unfinished::learn(context, &topics).await,
@@ -89,8 +89,10 @@ async fn load(context: &Rc<Context>, missing: &[String]) {
 pub(crate) fn follow_site(context: &Rc<Context>, unfinished: Unfinished) {
     context.spawn_in_era(tails::follow(context.clone(), Tail::Retained));
     context.spawn_in_era(tails::follow(context.clone(), Tail::Notices));
-    if context.peek().notices().is_site() {
+    if context.peek().mode().reads_entries_back() {
         context.spawn_in_era(tails::follow(context.clone(), Tail::Log));
+    }
+    if context.peek().mode().clients_roam() {
         context.spawn_in_era(takeover::watch_site(context.clone()));
     }
     context.spawn_in_era(expiry::run(context.clone()));
@@ -151,8 +153,7 @@ async fn wait_for_storage(context: &Context) -> (i64, i16) {
             && let Ok(producer) = context.client().init_producer_id(None).await
             && open_internal(context).await
         {
-            let is_site = context.peek().notices().is_site();
-            let epoch = if is_site { LOGGING_EPOCH } else { producer.producer_epoch };
+            let epoch = context.peek().mode().producer_epoch(producer.producer_epoch);
             return (producer.producer_id, epoch);
         }
     }
@@ -185,7 +186,7 @@ pub(crate) async fn position_feeds(context: &Context, topics: &[Topic], log_end:
         let name = topic.name.as_str();
         let is_known = context.peek().notices().has_downlink(|it| matches_pattern(it, name));
         let downlink = downlinks.of(name).filter(|_| !is_known);
-        let is_imported = imports && is_import_new && context.peek().has_rule_for(name);
+        let is_imported = imports && is_import_new && context.peek().topics().may_hold(name, "#");
         if downlink.is_none() && !is_imported {
             continue;
         }

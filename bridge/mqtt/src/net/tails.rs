@@ -1,6 +1,6 @@
 //! Reads the partitions whose ends the hub follows.
 
-use super::context::{Context, clock, fetch_one};
+use super::context::{Context, fetch_one};
 use crate::hub::Tail;
 use futures_lite::future;
 use std::rc::Rc;
@@ -23,7 +23,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// Follows a tail forever.
 pub(crate) async fn follow(context: Rc<Context>, tail: Tail) {
-    let (client, wait) = match context.peek().notices().is_site() {
+    let (client, wait) = match context.peek().mode().exchanges_notices() {
         true => (context.new_client(), SITE_WAIT),
         false => (context.new_background_client(), STANDALONE_WAIT),
     };
@@ -89,7 +89,7 @@ async fn read(context: &Context, client: &Client, tail: Tail, wait: Duration) ->
     let cursor = fetch_one(client, from, wait, FETCH_BYTES).await?;
     if cursor.is_out_of_range() {
         let offsets = client.log_start(&topic, 0).await?..client.log_end(&topic, 0).await?;
-        context.hub().tail_moved(tail, offsets, clock());
+        context.hub().tail_moved(tail, offsets);
         runtime::sleep(PAUSE).await;
     } else {
         if tail == Tail::Log {
@@ -97,7 +97,7 @@ async fn read(context: &Context, client: &Client, tail: Tail, wait: Duration) ->
         } else if tail == Tail::Retained {
             context.note_retained_change();
         }
-        context.hub().tail_read(tail, cursor.response(), sent_at, clock());
+        context.hub().tail_read(tail, cursor.response(), sent_at);
     }
     Ok(())
 }

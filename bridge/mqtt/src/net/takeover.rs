@@ -1,7 +1,7 @@
 //! Reads the sessions of other gateways for [`crate::hub::takeover`], and learns which
 //! gateways are online.
 
-use super::context::{Context, clock};
+use super::context::Context;
 use super::{restore, tails};
 use crate::delivery::Safeguard;
 use crate::hub::Tail;
@@ -47,8 +47,9 @@ async fn open(context: &Context, node: NodeId) -> Result<Option<PartitionHandle>
         let topic = hub.ingest().topic(&session::topic(node), 1, Kind::Compacted);
         hub.ingest().spec(topic)
     };
-    if context.peek().cut().is_some() {
-        context.hub().open_locally(&spec, runtime::now());
+    if context.local_starts().is_some() {
+        context.hub().ingest().open_locally(spec.topic, runtime::now());
+        context.hub().resume_all();
     } else {
         let found = topics::open(context.client(), &spec).await?;
         context.hub().ingest().opened(spec.topic, &found, runtime::now());
@@ -130,7 +131,7 @@ pub(super) async fn watch_site(context: Rc<Context>) {
             // A request to a silent gateway that used to lead would wait for its timeout.
             context.client().forget(Broker::Any);
         }
-        context.hub().set_online_gateways(&online, clock());
+        context.hub().set_online_gateways(&online);
         if let Err(error) = follow_new(&context, &online).await {
             log::debug!("mqtt: {error}");
         }
@@ -153,7 +154,7 @@ pub(super) async fn check(context: &Rc<Context>) {
         // If the attempt finished late, the process may have been frozen and its end offsets may be
         // stale.
         if runtime::now() < deadline {
-            return context.hub().sessions_checked(true, clock());
+            return context.hub().sessions_checked(true);
         }
         context.client().forget(Broker::Any);
     }
@@ -162,7 +163,7 @@ pub(super) async fn check(context: &Rc<Context>) {
          lose its session, and a subscriber whose session the site has adopted may get a QoS 2 \
          message twice. Check the site with `weir cluster status`"
     );
-    context.hub().sessions_checked(false, clock());
+    context.hub().sessions_checked(false);
 }
 
 async fn read_to_ends(context: &Rc<Context>) -> Result<(), Error> {
@@ -184,7 +185,7 @@ pub(super) async fn read(context: &Context, client_id: &Rc<str>, to_read: ToRead
     let has_failed = !matches!(record, Some(Some(_)));
     match record {
         Some(Some(found)) if is_final => load(context, (client_id, &source), found).await,
-        Some(Some((_, record))) => context.hub().write_claim(client_id, &record, clock()),
+        Some(Some((_, record))) => context.hub().write_claim(client_id, &record),
         Some(None) => {
             log::error!(
                 "mqtt: the session of \"{client_id}\" cannot be read, so the client gets a new one"
@@ -214,8 +215,8 @@ async fn load(context: &Context, (client_id, source): (&Rc<str>, &Entry), (node,
             runtime::sleep(PAUSE).await;
         }
     }
-    if let Some(cut) = context.peek().cut() {
-        restored.limit_to(cut.starts.log);
+    if let Some(starts) = context.local_starts() {
+        restored.limit_to(starts.log);
     }
     if is_subscriber {
         // Its offsets may lie beyond what this gateway has read.
@@ -229,7 +230,7 @@ async fn load(context: &Context, (client_id, source): (&Rc<str>, &Entry), (node,
         runtime::sleep(PAUSE).await;
     }
     if let Some((record, found)) = restored.into_one() {
-        context.hub().install_session((client_id, source), &record, &found, clock());
+        context.hub().install_session((client_id, source), &record, &found);
     }
 }
 
@@ -243,7 +244,7 @@ async fn record_at(context: &Context, client_id: &str, entry: &Entry) -> Option<
             found = record.value.is_some().then(|| Some((entry.node, SessionRecord::of(&record)?)));
         }
     });
-    let Some(start) = context.peek().cut().map(|cut| cut.starts.log) else { return found };
+    let Some(start) = context.local_starts().map(|starts| starts.log) else { return found };
     if found.is_none() && Safeguard::Replicas.holds() {
         found = Some(search_replicas(context, client_id, entry.session_id).await.ok()?);
     }

@@ -6,7 +6,6 @@ use crate::slab::Key;
 use crate::websocket::handshake;
 use std::io::ErrorKind;
 use std::sync::atomic::Ordering::Relaxed;
-use weir_net::runtime;
 
 impl Net {
     /// Appends the available bytes to the upgrade request, and responds once it is complete.
@@ -14,7 +13,7 @@ impl Net {
     pub(super) fn read_request(&self, key: Key, request: &mut Vec<u8>) -> bool {
         let mut chunk = [0; 1024];
         let read = self.read_socket(key, &mut chunk);
-        let mut hub = self.hub.borrow_mut();
+        let mut hub = self.context.hub_now();
         let Some(connection) = hub.connections().get_mut(key) else { return false };
         match read {
             Ok(0) => return false,
@@ -30,7 +29,7 @@ impl Net {
         connection.socket_mut().finish_upgrade(&response.bytes, response.is_accepted);
         if !response.is_accepted {
             hub.counters().refused.fetch_add(1, Relaxed);
-            hub.end(key, runtime::now());
+            hub.end(key);
         }
         true
     }
@@ -38,12 +37,12 @@ impl Net {
     /// Ends the connection if its WebSocket was closed or violated the protocol, and returns
     /// whether it did. All earlier packets have been handled by then.
     pub(super) fn end_closed_websocket(&self, key: Key) -> bool {
-        let (mut hub, now) = (self.hub.borrow_mut(), runtime::now());
+        let mut hub = self.context.hub_now();
         let closed = hub.connections().get(key).and_then(|it| it.socket().websocket_closed());
         let Some(closed) = closed else { return false };
         match closed.fault {
-            Some(fault) => hub.reject(key, MqttError::protocol(fault), now),
-            None => hub.end(key, now),
+            Some(fault) => hub.reject(key, MqttError::protocol(fault)),
+            None => hub.end(key),
         }
         true
     }

@@ -32,12 +32,13 @@ impl Distinct {
         if self.single.contains(&filter) || self.merged.iter().any(is_merged) {
             return false;
         }
-        match coverage::narrowest_merge(&self.single, &filter) {
-            Some(merged) if self.single.len() >= FILTERS_MAX => {
+        let is_full = self.single.len() >= FILTERS_MAX;
+        match is_full.then(|| coverage::narrowest_merge(&self.single, &filter)).flatten() {
+            Some(merged) => {
                 self.single.retain(|it| !coverage::covers(&merged, it));
                 coverage::add(&mut self.merged, &merged);
             }
-            _ => self.single.push(filter),
+            None => self.single.push(filter),
         }
         true
     }

@@ -44,7 +44,9 @@ const ABSENT_MAX: Duration = Duration::from_secs(3_600);
 #[derive(Debug, Default)]
 pub(crate) struct Notices {
     node: NodeId,
-    is_site: bool,
+    /// Whether other gateways read this one's notice, and theirs count here. Otherwise the topic
+    /// only keeps groups and positions for the next start.
+    is_exchanged: bool,
     /// This gateway's next notice, and whether it must be written.
     own: Notice,
     is_dirty: bool,
@@ -56,7 +58,8 @@ pub(crate) struct Notices {
     /// Filters that cover the subscriptions since the last call of [`Notices::shrink`].
     recent: Vec<String>,
     /// The filters for the notice, and those since the last call of [`Notices::shrink`].
-    distinct: [Distinct; 2],
+    distinct: Distinct,
+    recent_distinct: Distinct,
     listeners: Listeners,
     /// The notices that were read, this gateway's included.
     gateways: SmallMap<NodeId, Gateway>,
@@ -89,13 +92,13 @@ struct Unacknowledged {
 }
 
 impl Notices {
-    pub fn new(node: NodeId, is_site: bool) -> Notices {
+    pub fn new(node: NodeId, is_exchanged: bool) -> Notices {
         let present = SmallSet::from_iter([node]);
-        Notices { node, is_site, announced: (u64::MAX, -1), present, ..Notices::default() }
+        Notices { node, is_exchanged, announced: (u64::MAX, -1), present, ..Notices::default() }
     }
 
-    pub fn is_site(&self) -> bool {
-        self.is_site
+    pub fn forget(&mut self) {
+        *self = Notices::new(self.node, self.is_exchanged);
     }
 
     /// The offset from which the topic is read next.
@@ -175,8 +178,9 @@ impl Notices {
     pub fn start(&mut self, downlinks: Vec<String>, imports: bool, log_end: i64) {
         let last = self.gateways.get(&self.node).map(|gateway| gateway.notice.clone());
         let last = last.unwrap_or(Notice { keep_from: log_end, ..Notice::default() });
-        self.is_dirty = self.is_site || last.downlinks != downlinks || last.trimmed_to > log_end;
-        let filters = if self.is_site { last.filters } else { Vec::new() };
+        self.is_dirty =
+            self.is_exchanged || last.downlinks != downlinks || last.trimmed_to > log_end;
+        let filters = if self.is_exchanged { last.filters } else { Vec::new() };
         self.own = Notice {
             is_announcement: !filters.is_empty(),
             filters,
@@ -216,12 +220,12 @@ impl Notices {
 
     /// Makes all gateways log the messages that match a filter.
     pub fn cover(&mut self, filter: &str) {
-        if self.is_site {
+        if self.is_exchanged {
             coverage::add(&mut self.recent, filter);
-            self.distinct[1].add(filter);
-            let is_new = self.distinct[0].add(filter);
+            self.recent_distinct.add(filter);
+            let is_new = self.distinct.add(filter);
             if is_new {
-                self.own.distinct = self.distinct[0].filters();
+                self.own.distinct = self.distinct.filters();
                 (self.is_dirty, self.is_awaited) = (true, true);
             }
             if coverage::add(&mut self.own.filters, filter) {
@@ -242,25 +246,25 @@ impl Notices {
     /// Withdraws the filters that no subscription has needed since the previous call.
     pub fn shrink<'a>(&mut self, subscribed: impl Iterator<Item = &'a str>) {
         let mut recent = std::mem::take(&mut self.recent);
-        self.distinct[0] = std::mem::take(&mut self.distinct[1]);
-        for filter in subscribed.filter(|_| self.is_site) {
+        self.distinct = std::mem::take(&mut self.recent_distinct);
+        for filter in subscribed {
             coverage::add(&mut self.recent, filter);
-            self.distinct[0].add(filter);
+            self.distinct.add(filter);
         }
-        let distinct = self.distinct[0].filters();
-        self.is_dirty |= self.is_site && distinct != self.own.distinct;
+        let distinct = self.distinct.filters();
+        self.is_dirty |= distinct != self.own.distinct;
         self.own.distinct = distinct;
         self.recent.iter().for_each(|filter| _ = coverage::add(&mut recent, filter));
         recent.sort_unstable();
         self.own.filters.sort_unstable();
-        if self.is_site && recent != self.own.filters {
+        if recent != self.own.filters {
             self.own.filters = recent;
             self.announce();
         }
     }
 
     fn announce(&mut self) {
-        (self.own.is_announcement, self.is_dirty) = (self.is_site, true);
+        (self.own.is_announcement, self.is_dirty) = (self.is_exchanged, true);
         self.is_awaited = true;
         self.announced.0 = self.own.serial + 1;
     }
@@ -297,7 +301,7 @@ impl Notices {
     /// Whether all gateways log the filters that this one has announced. If not, returns the time
     /// by which they will, if it is known.
     pub fn check_announced(&self, now: Instant) -> Result<(), Option<Instant>> {
-        if !self.is_site || !Safeguard::Announced.holds() {
+        if !self.is_exchanged || !Safeguard::Announced.holds() {
             return Ok(());
         }
         self.own_as_read().ok_or(None)?;
@@ -319,13 +323,14 @@ impl Notices {
     }
 
     pub fn set_keep_from(&mut self, offset: i64) {
-        self.is_dirty |= self.is_site && offset != self.own.keep_from;
+        self.is_dirty |= self.is_exchanged && offset != self.own.keep_from;
         self.own.keep_from = offset;
     }
 
     /// The lowest offset of the delivery log that any gateway needs.
     pub fn keep_from(&self) -> i64 {
-        let others = self.gateways.iter().filter(|(node, _)| self.is_site && **node != self.node);
+        let others =
+            self.gateways.iter().filter(|(node, _)| self.is_exchanged && **node != self.node);
         others.map(|(_, gateway)| gateway.notice.keep_from).fold(self.own.keep_from, i64::min)
     }
 
@@ -357,7 +362,7 @@ impl Notices {
 
     fn is_first(&self, qualifies: impl Fn(&Notice) -> bool) -> bool {
         let mut present = self.gateways.iter().filter(|(node, _)| self.present.contains(node));
-        match self.is_site {
+        match self.is_exchanged {
             true => {
                 present.find(|(_, it)| qualifies(&it.notice)).is_some_and(|it| *it.0 == self.node)
             }
@@ -370,12 +375,12 @@ impl Notices {
         let counts = |(node, it): &(&NodeId, &Gateway)| {
             self.present.contains(node) || it.notice.filters.iter().any(|it| is_match(it, topic))
         };
-        self.gateways.iter().filter(|_| self.is_site).filter(counts).count().max(1) as u32
+        self.gateways.iter().filter(|_| self.is_exchanged).filter(counts).count().max(1) as u32
     }
 
     /// Whether this gateway is the one that trims the delivery log.
     pub fn trims(&self, now: Instant) -> bool {
-        self.is_first(|_| true) && (!self.is_site || self.is_current(now))
+        self.is_first(|_| true) && (!self.is_exchanged || self.is_current(now))
     }
 
     /// Whether this gateway is the first with a downlink for which `matches` returns true.

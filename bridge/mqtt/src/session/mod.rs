@@ -49,6 +49,7 @@ mod remote;
 mod store;
 mod wills;
 
+pub(crate) use checks::Checks;
 pub(crate) use copies::{Entry, Role, Seen};
 pub(crate) use record::{IDLE_HEADER, PageRecord, SessionRecord, WillRecord, has_subscription};
 pub(crate) use remote::{RemoteSessions, SILENCED_WITHIN, ToRead};

@@ -1,14 +1,22 @@
 //! The sessions on this gateway, and the state of their topic: which sessions must be written, and
 //! when the topic can be trimmed.
 
-use super::Session;
+use super::{Position, Session};
+use crate::ingest::{Ingest, PartitionHandle, TopicNumber};
 use crate::slab::{Key, Slab};
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::hash::BuildHasher;
 use std::rc::Rc;
+use std::time::{Duration, Instant};
 
 /// The topic is trimmed after this many records, or four times as many as there are sessions.
 const WRITTEN_MIN: usize = 10_000;
+
+/// Limit on how long a session's record may lag behind its client's acknowledgements.
+const RECORD_AGE_MAX: Duration = Duration::from_secs(60);
+
+/// Time after the last sign of a cut for which some gateway may still have to merge it.
+const CUT_ECHO: Duration = Duration::from_secs(600);
 
 #[derive(Debug, Default)]
 pub(crate) struct SessionStore {
@@ -22,11 +30,15 @@ pub(crate) struct SessionStore {
     dirty: Vec<Key>,
     /// Dirty sessions whose records wait for the journal of commands.
     deferred: Vec<Key>,
+    /// Sessions whose packets wait until it is certain that no other gateway has adopted them.
+    held_back: BTreeSet<Key>,
     trim: Option<Trim>,
     /// Clients that have ended a persistent session, until this many records are durable.
     ended: HashMap<Rc<str>, u64>,
     /// Some stored sessions predate a restore, and may hold packet identifiers that are free again.
     is_from_backup: bool,
+    /// When a gateway was last known to be offline or cut off.
+    cut_noticed_at: Option<Instant>,
     random: std::hash::RandomState,
     ids_count: u64,
 }
@@ -59,6 +71,10 @@ impl SessionStore {
 
     pub fn of_client(&self, client_id: &str) -> Option<&Session> {
         self.get(self.find(client_id)?)
+    }
+
+    pub fn subscriber_of(&self, session: Option<Key>) -> Option<Key> {
+        self.get(session?)?.subscriber
     }
 
     pub fn current(&self) -> impl ExactSizeIterator<Item = Key> {
@@ -139,6 +155,17 @@ impl SessionStore {
         }
     }
 
+    /// Schedules the record of a persistent session to be written within [`RECORD_AGE_MAX`].
+    /// Returns that deadline if it is new.
+    pub fn record_soon(&mut self, key: Key, now: Instant) -> Option<Instant> {
+        let session = self.all.get_mut(key).filter(|it| it.is_persistent())?;
+        session.record_before.is_none().then(|| *session.record_before.insert(now + RECORD_AGE_MAX))
+    }
+
+    pub fn held_back(&mut self) -> &mut BTreeSet<Key> {
+        &mut self.held_back
+    }
+
     pub fn has_dirty(&self) -> bool {
         !self.dirty.is_empty()
     }
@@ -189,6 +216,15 @@ impl SessionStore {
         self.is_from_backup = is_from_backup;
     }
 
+    pub fn notice_cut(&mut self, now: Instant) {
+        self.cut_noticed_at = Some(now);
+    }
+
+    /// Whether another gateway may be serving devices without the site, or has done so lately.
+    pub fn follows_cut(&self, now: Instant) -> bool {
+        self.cut_noticed_at.is_some_and(|at| now < at + CUT_ECHO)
+    }
+
     /// Starts trimming the topic, which ends at `end`, if most of its records are obsolete. Returns
     /// the sessions that must be rewritten. Compaction alone would not bound the topic: it leaves a
     /// tombstone for each ended session, for a day, and forever without a trusted clock.
@@ -218,5 +254,61 @@ impl SessionStore {
     /// The offset below which the topic can be deleted now. It is returned once.
     pub fn take_trimmed(&mut self) -> Option<i64> {
         self.trim.take_if(|trim| trim.waiting == 0).map(|trim| trim.below)
+    }
+}
+
+/// The positions from which a restart searches for QoS 2 publishes and wills.
+impl SessionStore {
+    /// Whether a restart would search a partition and the delivery log for a session's publishes.
+    /// If not, this schedules the session record that makes it do so.
+    pub fn has_positions(&mut self, key: Key, partition: PartitionHandle, ingest: &Ingest) -> bool {
+        let partitions = [partition, ingest.log()];
+        if self.add_positions(key, &partitions) {
+            return false;
+        }
+        self.get(key).is_none_or(|session| {
+            let mut positions =
+                session.positions.iter().filter(|it| partitions.contains(&it.partition));
+            positions.all(|position| session.is_durable(position.version))
+        })
+    }
+
+    /// Gives a session the positions that it lacks. Returns whether it lacked any.
+    fn add_positions(&mut self, key: Key, partitions: &[PartitionHandle]) -> bool {
+        let Some(session) = self.get_mut(key) else { return false };
+        let (version, known) = (session.next_version(), session.positions.len());
+        for &partition in partitions {
+            if session.positions.iter().all(|position| position.partition != partition) {
+                session.positions.push(Position { partition, version, used_since: None });
+            }
+        }
+        let is_new = session.positions.len() > known;
+        self.mark_dirty(is_new.then_some(key));
+        is_new
+    }
+
+    /// Gives the sessions that had positions in the `former` partitions of a recreated topic
+    /// positions in all of its new ones, since their waiting publishes may have moved to any.
+    pub fn renew_positions(
+        &mut self,
+        former: &[PartitionHandle],
+        topic: TopicNumber,
+        ingest: &Ingest,
+    ) {
+        let is_stale =
+            |it: &Session| it.positions.iter().any(|one| former.contains(&one.partition));
+        let stale = self.iter().filter(|(_, session)| is_stale(session));
+        let mut partitions: Vec<_> = ingest.partitions_of(topic).collect();
+        partitions.push(ingest.log());
+        for key in stale.map(|(key, _)| key).collect::<Vec<_>>() {
+            self.add_positions(key, &partitions);
+            self.mark_dirty(Some(key));
+        }
+    }
+
+    /// The stored sessions that have an unreleased QoS 2 publish.
+    pub fn with_open_publishes(&self) -> Vec<Key> {
+        let open = self.iter().filter(|(_, it)| !it.open.is_empty() && !it.positions.is_empty());
+        open.map(|(key, _)| key).collect()
     }
 }

@@ -30,7 +30,7 @@ const CROSSING: Duration = Duration::from_millis(300);
 
 /// Topics are known by their names at the remote broker.
 #[derive(Debug, Default)]
-pub(crate) struct Ledger {
+pub(crate) struct RetainedLedger {
     entries: BTreeMap<Rc<str>, Entry>,
     /// The time at which a topic is compared next.
     due: BTreeMap<Rc<str>, Instant>,
@@ -55,7 +55,7 @@ struct Entry {
     remote: Value,
     /// Whether the local value came from the remote broker.
     is_theirs: bool,
-    /// [`Ledger::events`] after the topic's last live message.
+    /// [`RetainedLedger::events`] after the topic's last live message.
     event: u64,
 }
 
@@ -96,9 +96,9 @@ impl Entry {
     }
 }
 
-impl Ledger {
-    pub fn new(bytes_max: usize) -> Ledger {
-        Ledger { free_bytes: bytes_max, ..Ledger::default() }
+impl RetainedLedger {
+    pub fn new(bytes_max: usize) -> RetainedLedger {
+        RetainedLedger { free_bytes: bytes_max, ..RetainedLedger::default() }
     }
 
     /// Whether a topic has been left out for lack of memory.
@@ -147,8 +147,8 @@ impl Ledger {
         self.remove_if_empty(topic);
     }
 
-    /// Notes a local value that was read when [`Ledger::events`] was `since`. Returns whether it
-    /// has changed without being sent.
+    /// Notes a local value that was read when [`RetainedLedger::events`] was `since`. Returns
+    /// whether it has changed without being sent.
     pub fn on_read(&mut self, topic: &str, local: Local, since: u64) -> bool {
         let entry = self.entries.get_mut(topic).filter(|entry| entry.event <= since);
         entry.is_some_and(|entry| {
@@ -259,7 +259,7 @@ impl Ledger {
         self.entries.get(topic).is_some_and(|entry| entry.remote.is_some())
     }
 
-    /// Whether a live message has crossed since [`Ledger::events`] was `since`.
+    /// Whether a live message has crossed since [`RetainedLedger::events`] was `since`.
     pub fn is_overtaken(&self, topic: &str, since: u64) -> bool {
         self.entries.get(topic).is_none_or(|entry| entry.event > since)
     }

@@ -5,14 +5,18 @@
 //! settings, topics   the configuration       subscriptions, record  the filters at the broker
 //! link, bridge_bit   one connection          suspects               messages that end it
 //! traffic, replays   which messages are new  ledger, digest         the retained values
+//! endpoint           packets and records      outbox, incoming       the two directions
 //! plain              brokers that know no bridges
 //! tasks              connects, and compares the retained messages of both brokers
 //! ```
 
 mod bridge_bit;
 mod digest;
+pub(crate) mod endpoint;
+mod incoming;
 mod ledger;
 mod link;
+mod outbox;
 mod plain;
 mod record;
 mod replays;
@@ -24,7 +28,7 @@ mod topics;
 mod traffic;
 
 pub(crate) use digest::{Value, value_of};
-pub(crate) use ledger::{Absence, Ledger, Local, Repair};
+pub(crate) use ledger::{Absence, Local, Repair, RetainedLedger};
 pub(crate) use link::BrokerLink;
 pub(crate) use record::{Record, TOPIC, agreed_key, decode_agreed, encode_agreed};
 pub(crate) use settings::Source;
@@ -64,6 +68,9 @@ const QOS_NOT_SUPPORTED: u8 = 0x9b;
 pub(crate) struct Sources {
     all: Vec<State>,
     counters: Arc<Counters>,
+    receive_maximum: u16,
+    /// The memory for the ledgers of all sources.
+    ledger_bytes: usize,
 }
 
 #[derive(Debug)]
@@ -131,11 +138,19 @@ pub(crate) fn is_of_source(client_id: &str) -> bool {
 }
 
 impl Sources {
-    pub fn new(counters: Arc<Counters>) -> Sources {
-        Sources { all: Vec::new(), counters }
+    pub fn new(
+        all: &[Source],
+        settings: &crate::rules::settings::Mqtt,
+        counters: Arc<Counters>,
+    ) -> Sources {
+        let receive_maximum = settings.receive_maximum;
+        let ledger_bytes = settings.memory.retained_bytes() / 2;
+        let mut sources = Sources { all: Vec::new(), counters, receive_maximum, ledger_bytes };
+        all.iter().for_each(|source| sources.add(source.clone()));
+        sources
     }
 
-    pub fn add(&mut self, source: Source) {
+    fn add(&mut self, source: Source) {
         let has_bit = source.version != Version::V5 && source.settings.bridge_bit;
         let source = Rc::new(source);
         let shared = Rc::new(Shared {
@@ -158,8 +173,17 @@ impl Sources {
         });
     }
 
+    /// An empty ledger with one source's share of the memory.
+    fn new_ledger(&self) -> RetainedLedger {
+        RetainedLedger::new(self.ledger_bytes / self.count())
+    }
+
+    fn version(&self, number: usize) -> Version {
+        self.all[number].version
+    }
+
     /// Installs the stored state of a source that this gateway starts to run.
-    pub fn restore(&mut self, number: usize, record: Record, ledger: Ledger) {
+    fn restore(&mut self, number: usize, record: Record, ledger: RetainedLedger) {
         let state = &mut self.all[number];
         state.subscriptions = Subscriptions::new(state.shared.clone(), record);
         *state.shared.traffic.borrow_mut().ledger() = ledger;
@@ -173,7 +197,7 @@ impl Sources {
         &self.all[number].shared.source
     }
 
-    pub fn subscriptions(&mut self, number: usize) -> &mut Subscriptions {
+    fn subscriptions(&mut self, number: usize) -> &mut Subscriptions {
         &mut self.all[number].subscriptions
     }
 
@@ -182,7 +206,7 @@ impl Sources {
     }
 
     /// Counts through the lower half of the packet identifiers, which planned requests do not use.
-    pub fn next_identifier(&mut self, number: usize) -> u16 {
+    fn next_identifier(&mut self, number: usize) -> u16 {
         let identifier = &mut self.all[number].identifier;
         *identifier = *identifier % 0x8000 + 1;
         *identifier
@@ -202,16 +226,14 @@ impl Sources {
         name.is_some_and(|name| !publishing.any(|it| it.settings.name == name))
     }
 
-    /// Writes the CONNECT of a new connection. Returns its protocol version, and a channel that
-    /// closes with its socket.
-    pub fn connect(
+    /// Writes the CONNECT of a new connection. Returns a channel that closes with its socket.
+    fn connect(
         &mut self,
         number: usize,
         connection: Key,
         hello: Hello,
-        receive_maximum: u16,
         out: &mut Vec<u8>,
-    ) -> (Version, Receiver<()>) {
+    ) -> Receiver<()> {
         let state = &mut self.all[number];
         let source = &state.shared.source;
         let (settings, client_id) = (&source.settings, state.subscriptions.client_id());
@@ -239,7 +261,7 @@ impl Sources {
             will: source.remote_state_topic().map(|topic| StateMessage { topic, qos, retain }),
             keep_alive: settings.keep_alive,
             is_bridge: state.bridge_bit.is_sent(),
-            receive_maximum,
+            receive_maximum: self.receive_maximum,
             username: &settings.username,
             password: hello.password,
         };
@@ -252,7 +274,7 @@ impl Sources {
             accepted: None,
             error: None,
         });
-        (state.version, closed)
+        closed
     }
 
     /// Handles a packet that is neither a PUBLISH nor its acknowledgement.
@@ -361,7 +383,7 @@ impl Sources {
     }
 
     /// Ends an attempt to connect, whether or not it got as far as a socket.
-    pub fn on_ended(&mut self, number: usize, io_error: Option<String>, now: Instant) -> Ended {
+    fn on_ended(&mut self, number: usize, io_error: Option<String>, now: Instant) -> Ended {
         let state = &mut self.all[number];
         let attempt = state.attempt.take();
         let mut retries_at_once = false;

@@ -1,7 +1,7 @@
 //! Watches the messages that cross a source's link, and decides which incoming ones are news.
 
 use super::digest::{Value, digest_of, value_of};
-use super::ledger::Ledger;
+use super::ledger::RetainedLedger;
 use super::plain::Plain;
 use super::replays::{Replay, Replays};
 use super::settings::Source;
@@ -17,13 +17,14 @@ use std::time::Instant;
 #[derive(Debug)]
 pub(crate) struct Traffic {
     source: Rc<Source>,
-    ledger: Ledger,
+    ledger: RetainedLedger,
     replays: Replays,
     /// Present while the broker has neither MQTT 5 nor the bridge bit.
     plain: Option<Plain>,
     /// Whether the broker has the subscriptions, or will by the time of the next message.
     is_subscribed: bool,
-    /// [`Ledger::events`] when the broker had no session, until it shows a value from before.
+    /// [`RetainedLedger::events`] when the broker had no session, until it shows a value from
+    /// before.
     lost_at: Option<u64>,
     /// Counts the messages that can have waited at the broker: QoS 1 ones and replays.
     queued_count: u64,
@@ -47,7 +48,7 @@ impl Traffic {
     pub(super) fn new(source: Rc<Source>) -> Traffic {
         Traffic {
             source,
-            ledger: Ledger::default(),
+            ledger: RetainedLedger::default(),
             replays: Replays::default(),
             plain: None,
             is_subscribed: false,
@@ -57,7 +58,7 @@ impl Traffic {
         }
     }
 
-    pub fn ledger(&mut self) -> &mut Ledger {
+    pub fn ledger(&mut self) -> &mut RetainedLedger {
         &mut self.ledger
     }
 

@@ -4,7 +4,7 @@
 use super::downlinks::FIND_SECONDS;
 use super::permissions::{SITE, gets, log_in, world};
 use super::subscribing::{SUBACK, expected_message, messages, puback, subscribe};
-use super::users::{Site, login};
+use super::users::{Permissions, login};
 use super::wire::{packet, packets, publish, pubrel, text};
 use super::world::{Device, World};
 use super::{CONNACK, PUBCOMP, PUBREC, connected};
@@ -37,7 +37,7 @@ fn a_replayed_message_is_authorized_by_its_own_topic() {
     assert_eq!(all(&mut world, bob, &came[5..]), one("plant/open", "stored"));
     // Revoking the permission also ends a replay in progress.
     world.close(bob);
-    world.set_permissions(&Site { acls: &["deny bob all plant/#"], ..SITE });
+    world.set_permissions(&Permissions { acls: &["deny bob all plant/#"], ..SITE });
     let bob = log_in(&mut world, false, "b", "bob");
     assert_eq!(gets(&mut world, bob), []);
 }
@@ -50,7 +50,7 @@ fn a_downlink_message_is_authorized_by_its_mqtt_topic() {
     let settings = settings::Mqtt { default_partitions: 1, downlink, ..Default::default() };
     let mut world = World::with(settings);
     let acls = &["allow ann all site/#", "allow bob read site/pump/set"];
-    world.set_permissions(&Site { acls, ..SITE });
+    world.set_permissions(&Permissions { acls, ..SITE });
     world.write("commands", "pump", "before", &[]);
     world.passes(FIND_SECONDS);
     let bob = log_in(&mut world, false, "b", "bob");

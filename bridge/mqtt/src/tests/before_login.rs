@@ -4,13 +4,11 @@
 
 use super::scram;
 use super::seeds::seeds;
-use super::users::{Site, login};
+use super::users::{Permissions, login};
 use super::wire::{packet, publish, text};
 use super::world::World;
-use crate::clock::Clock;
 use std::net::{IpAddr, Ipv4Addr};
 use weir_net::listen::Admitted;
-use weir_net::runtime;
 use weir_net::tls::MaybeTls;
 use weir_protocol::auth::scram::{Login, Mechanism};
 use weir_protocol::limits::BEFORE_LOGIN_BYTES_MAX;
@@ -38,8 +36,7 @@ fn samples() -> Vec<Vec<u8>> {
 /// be.
 fn cost(world: &World, bytes: &[u8]) -> usize {
     let hub = &mut *world.gateway(0).hub();
-    let clock = Clock { now: runtime::now(), wall_ms: runtime::wall_ms() };
-    let key = hub.accepted(clock.now).unwrap();
+    let key = hub.accepted().unwrap();
     let place = Some(world.authority.pending().enter(ADDRESS).unwrap());
     hub.arrived(key, ADDRESS, Admitted { tls: MaybeTls::default(), place });
     let (mut kept, mut rest, mut begun, mut most) = (Vec::new(), bytes, 0, 0);
@@ -47,10 +44,10 @@ fn cost(world: &World, bytes: &[u8]) -> usize {
         let room = hub.read_bytes_max(key, kept.len()).min(rest.len());
         kept.extend_from_slice(&rest[..room]);
         rest = &rest[room..];
-        let used = hub.bytes(key, &kept, clock);
+        let used = hub.bytes(key, &kept);
         kept.drain(..used);
-        let asked = hub.next_login();
-        asked.iter().for_each(|ask| hub.checked(ask, false, clock.now));
+        let asked = hub.logins().next_check();
+        asked.iter().for_each(|ask| hub.logins().checked(ask, false));
         let connection = hub.connections().get_mut(key).unwrap();
         if connection.has_ended() || !connection.peer().awaits_login() {
             assert!(connection.has_ended(), "let in by {bytes:x?}");
@@ -65,7 +62,7 @@ fn cost(world: &World, bytes: &[u8]) -> usize {
             break;
         }
     }
-    hub.closed(key, clock.now);
+    hub.closed(key);
     most
 }
 
@@ -74,7 +71,7 @@ fn cost(world: &World, bytes: &[u8]) -> usize {
 fn a_client_holds_16_kib_before_login() {
     let samples = samples();
     let mut world = World::new();
-    world.set_permissions(&Site { users: &["ann"], ..Site::default() });
+    world.set_permissions(&Permissions { users: &["ann"], ..Permissions::default() });
     let runs = if std::env::var_os("WEIR_TESTS_LONG").is_some() { 100_000 } else { 20 };
     for seed in seeds(runs) {
         println!("SIM_SEED={seed}");

@@ -101,7 +101,7 @@ fn a_late_tombstone_does_not_delete_a_newer_retained_message() {
         assert!(retain(&mut world, "a", 250) && retain(&mut world, "a", 250));
         let timestamp = world.records(RETAINED)[0].timestamp;
         let tombstone = Record { timestamp, key: b"a", value: None, headers: &[] };
-        world.gateway(last).hub().replace_retained(0, &tombstone);
+        world.gateway(last).hub().pipeline().replace_retained(0, &tombstone);
         world.passes(5);
         let records = world.records(RETAINED);
         assert_eq!((records.len(), &records[3].value), (4, &records[1].value));

@@ -3,7 +3,7 @@
 use super::downlinks::FIND_SECONDS;
 use super::permissions::{gets, log_in};
 use super::subscribing::{messages, subscribe};
-use super::users::Site;
+use super::users::Permissions;
 use super::wire::{packet, packets, publish, text};
 use super::world::{Device, World};
 use super::{CONNACK, PUBACK};
@@ -17,7 +17,7 @@ fn world(acls: &[&str]) -> World {
     let downlink = vec![settings::Downlink { topic, to, retain: true, ..Default::default() }];
     let settings = settings::Mqtt { default_partitions: 1, rule, downlink, ..Default::default() };
     let mut world = World::with(settings);
-    world.set_permissions(&Site { anonymous: false, users: &["ann", "bob"], acls });
+    world.set_permissions(&Permissions { anonymous: false, users: &["ann", "bob"], acls });
     world
 }
 

@@ -1,11 +1,10 @@
 //! Tests which clients are accepted, and as which user.
 
 use super::permissions::world;
-use super::users::{Site, login};
+use super::users::{Permissions, login};
 use super::wire::{connect, packet, packets, publish, text};
 use super::world::{Device, World, header};
 use super::{CONNACK, DISCONNECT};
-use crate::clock::Clock;
 use weir_net::runtime;
 
 const OUTSIDE: &str = "10.0.0.9";
@@ -33,7 +32,7 @@ fn a_user_name_with_its_password_is_accepted() {
     let (users, ann) = (&["ann"][..], Some("ann".to_string()));
     for (v5, wrong, nobody) in [(false, 4, 5), (true, 0x86, 0x87)] {
         for anonymous in [false, true] {
-            let mut world = world(&Site { anonymous, users, ..Site::default() });
+            let mut world = world(&Permissions { anonymous, users, ..Permissions::default() });
             let mut check = |user: Option<&str>, password: Option<&[u8]>, reason, stored_as| {
                 let expected = (reason, stored_as);
                 let bytes = login(v5, "c", true, user, password);
@@ -55,14 +54,14 @@ fn a_user_name_with_its_password_is_accepted() {
 
 #[test]
 fn an_mqtt_3_1_client_may_omit_a_flagged_user_name() {
-    let site = Site { anonymous: true, ..Site::default() };
+    let site = Permissions { anonymous: true, ..Permissions::default() };
     let connect = packet(0x10, &[&text("MQIsdp"), &[3, 0xc2, 0, 10], &text("c")]);
     assert_eq!(response(&mut world(&site), false, &connect), (0, None));
 }
 
 #[test]
 fn wrong_passwords_delay_further_responses_to_that_address() {
-    let mut world = world(&Site { users: &["ann"], ..Site::default() });
+    let mut world = world(&Permissions { users: &["ann"], ..Permissions::default() });
     let mut tenths = Vec::new();
     let passwords = std::iter::repeat_n(b"x", 7).map(|wrong| (&wrong[..], 4));
     for (password, reason) in passwords.chain([(&b"ann"[..], 0)]) {
@@ -81,7 +80,7 @@ fn wrong_passwords_delay_further_responses_to_that_address() {
 
 #[test]
 fn connections_are_few_small_and_short_before_login() {
-    let mut world = world(&Site { users: &["ann"], ..Site::default() });
+    let mut world = world(&Permissions { users: &["ann"], ..Permissions::default() });
     let all: Vec<Device> = (0..20).map(|_| arrives(&mut world, OUTSIDE).unwrap()).collect();
     assert!(arrives(&mut world, OUTSIDE).is_none(), "the 21st");
     assert!(arrives(&mut world, "10.0.0.10").is_some(), "others can connect");
@@ -106,34 +105,33 @@ fn connections_are_few_small_and_short_before_login() {
 
 #[test]
 fn the_password_of_a_client_that_has_given_up_is_not_checked() {
-    let world = world(&Site { users: &["ann"], ..Site::default() });
+    let world = world(&Permissions { users: &["ann"], ..Permissions::default() });
     let connect = login(false, "c", true, Some("ann"), Some(b"ann"));
     let hub = &mut *world.gateway(0).hub();
-    let clock = Clock { now: runtime::now(), wall_ms: runtime::wall_ms() };
-    let keys: Vec<_> = (0..9).map(|_| hub.accepted(clock.now).unwrap()).collect();
-    keys.iter().for_each(|key| _ = hub.bytes(*key, &connect, clock));
-    keys[..8].iter().for_each(|key| hub.closed(*key, clock.now));
-    assert_eq!(hub.next_login().unwrap().connection, keys[8]);
-    assert!(hub.next_login().is_none());
+    let keys: Vec<_> = (0..9).map(|_| hub.accepted().unwrap()).collect();
+    keys.iter().for_each(|key| _ = hub.bytes(*key, &connect));
+    keys[..8].iter().for_each(|key| hub.closed(*key));
+    assert_eq!(hub.logins().next_check().unwrap().connection, keys[8]);
+    assert!(hub.logins().next_check().is_none());
 }
 
 #[test]
 fn a_deleted_user_is_disconnected() {
     let (site, connect_ann) = (
-        Site { anonymous: true, users: &["ann", "bob"], ..Site::default() },
+        Permissions { anonymous: true, users: &["ann", "bob"], ..Permissions::default() },
         login(true, "a", true, Some("ann"), Some(b"ann")),
     );
     let mut world = world(&site);
     let (ann, other) = (world.connection(), world.connection());
     world.send(ann, &connect_ann);
     world.send(other, &connect(true, "other", true));
-    let mut now = |site: &Site| {
+    let mut now = |site: &Permissions| {
         world.set_permissions(site);
         world.passes(1);
         [ann, other].map(|device| packets(&world.run(device)))
     };
-    assert_eq!(now(&Site { users: &["ann"], ..site.clone() }), [vec![], vec![]]);
+    assert_eq!(now(&Permissions { users: &["ann"], ..site.clone() }), [vec![], vec![]]);
     let gone = vec![(DISCONNECT, vec![0x87])];
-    assert_eq!(now(&Site { users: &["bob"], ..site.clone() }), [gone.clone(), vec![]]);
-    assert_eq!(now(&Site { anonymous: false, ..site }), [vec![], gone]);
+    assert_eq!(now(&Permissions { users: &["bob"], ..site.clone() }), [gone.clone(), vec![]]);
+    assert_eq!(now(&Permissions { anonymous: false, ..site }), [vec![], gone]);
 }

@@ -1,18 +1,18 @@
 //! Tests topic permissions and session ownership.
 
 use super::subscribing::{SUBACK, expected_message, messages, puback, subscribe};
-use super::users::{Site, login};
+use super::users::{Permissions, login};
 use super::wire::{packet, packets, publish, pubrel, text};
 use super::world::{Device, World};
 use super::{CONNACK, PUBACK, PUBCOMP, PUBREC};
 
-pub(super) const SITE: Site = Site {
+pub(super) const SITE: Permissions = Permissions {
     anonymous: true,
     users: &["ann", "bob"],
     acls: &["allow ann all plant/#", "allow bob read plant/open", "allow bob write plant/open"],
 };
 
-pub(super) fn world(site: &Site) -> World {
+pub(super) fn world(site: &Permissions) -> World {
     let mut world = World::new();
     world.set_permissions(site);
     world
@@ -64,7 +64,7 @@ fn a_denied_publish_is_acknowledged_and_dropped() {
 #[test]
 fn a_will_is_authorized_when_it_is_published() {
     let mut world = world(&SITE);
-    let mut will = |topic: &str, user: &str, site: &Site| {
+    let mut will = |topic: &str, user: &str, site: &Permissions| {
         world.set_permissions(&SITE);
         let head = [4, 0b1100_0110, 0, 10];
         let (id, topic, payload) = (text("w"), text(topic), text(topic));
@@ -81,8 +81,8 @@ fn a_will_is_authorized_when_it_is_published() {
     assert_eq!(will("plant/a", "bob", &SITE), [""; 0]);
     assert_eq!(will("plant/open", "bob", &SITE), ["plant/open"]);
     assert_eq!(will("plant/a", "ann", &SITE).len(), 2);
-    assert_eq!(will("plant/b", "ann", &Site { users: &["bob"], ..SITE }).len(), 2);
-    assert_eq!(will("plant/b", "ann", &Site { acls: &["deny ann all #"], ..SITE }).len(), 2);
+    assert_eq!(will("plant/b", "ann", &Permissions { users: &["bob"], ..SITE }).len(), 2);
+    assert_eq!(will("plant/b", "ann", &Permissions { acls: &["deny ann all #"], ..SITE }).len(), 2);
 }
 
 /// CVE-2026-49186: a subscription to `#` bypassed the ACLs.
@@ -103,7 +103,7 @@ fn a_subscription_must_match_a_readable_topic() {
             let suback = out.iter().find(|(first, _)| *first == SUBACK).unwrap();
             assert_eq!(suback.1.last(), Some(&response), "{filter}");
         }
-        let file = Site { acls: &["deny bob all plant/#"], ..SITE };
+        let file = Permissions { acls: &["deny bob all plant/#"], ..SITE };
         world.set_permissions(&file);
         for filter in ["plant/a", "plant/#", "$share/g/plant/a", "$replay/1h/plant/a"] {
             let out = packets(&world.send(bob, &subscribe(v5, 9, filter, 1)));
@@ -151,7 +151,7 @@ fn each_message_is_authorized_by_its_topic_and_the_current_permissions() {
     // A message that was queued while the client was offline and still had permission.
     world.close(bob);
     world.send(ann, &publish(false, 2, "plant/open", 4, "queued"));
-    world.set_permissions(&Site { acls: &["allow ann all plant/#"], ..SITE });
+    world.set_permissions(&Permissions { acls: &["allow ann all plant/#"], ..SITE });
     let bob = log_in(&mut world, false, "b", "bob");
     assert_eq!(gets(&mut world, bob), []);
     // Once the permission is restored, it receives messages again.
@@ -204,7 +204,7 @@ fn a_session_is_its_users() {
         assert_eq!(response, [1, 0]);
         world.close(ann);
         // The session of a deleted user goes to the first client that connects.
-        world.set_permissions(&Site { users: &["bob"], ..SITE });
+        world.set_permissions(&Permissions { users: &["bob"], ..SITE });
         let (bob, response) = tries(&mut world, v5, "c", "bob");
         assert_eq!(response, [1, 0]);
         world.close(bob);
@@ -233,7 +233,7 @@ fn a_resent_message_is_authorized_again() {
         ]
     );
     world.close(bob);
-    world.set_permissions(&Site { acls: &["deny bob all plant/#"], ..SITE });
+    world.set_permissions(&Permissions { acls: &["deny bob all plant/#"], ..SITE });
     let bob = world.connection();
     let out = world.send(bob, &login(false, "b", false, Some("bob"), Some(b"bob")));
     // It has the first one already, and waits for the PUBREL.

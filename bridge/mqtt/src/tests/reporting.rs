@@ -4,7 +4,7 @@ use super::backlog::{offline, publish_all};
 use super::permissions::{self, log_in};
 use super::sources::{self, accept_source};
 use super::subscribing::subscribe;
-use super::users::Site;
+use super::users::Permissions;
 use super::wire::{connect, packet, packets, publish};
 use super::world::{World, defaults};
 use super::{PUBACK, connected};
@@ -36,7 +36,7 @@ fn a_refused_client_is_listed_until_it_connects_or_stops_trying() {
 #[test]
 fn an_explicit_denial_is_told_apart_from_a_missing_permission() {
     let acls = ["allow ann all plant/#", "deny bob write plant/discovery"];
-    let mut world = permissions::world(&Site { acls: &acls, ..permissions::SITE });
+    let mut world = permissions::world(&Permissions { acls: &acls, ..permissions::SITE });
     let bob = log_in(&mut world, false, "b", "bob");
     for (topic, expected) in [("plant/discovery", (1, 0)), ("plant/level", (2, 1))] {
         world.send(bob, &publish(false, 0, topic, 0, "21"));

@@ -11,7 +11,7 @@ use weir_protocol::auth::{
 
 /// The users and permissions of a site.
 #[derive(Clone, Debug, Default)]
-pub(in crate::tests) struct Site<'a> {
+pub(in crate::tests) struct Permissions<'a> {
     pub anonymous: bool,
     /// Each user's password is its name.
     pub users: &'a [&'a str],
@@ -22,13 +22,13 @@ pub(in crate::tests) struct Site<'a> {
 
 impl World {
     /// Replaces the users and their permissions.
-    pub fn set_permissions(&mut self, site: &Site) {
+    pub fn set_permissions(&mut self, site: &Permissions) {
         self.authority.set_rights(site.rights());
         self.settle();
     }
 }
 
-impl Site<'_> {
+impl Permissions<'_> {
     pub fn rights(&self) -> Arc<Authorizer> {
         let mut access = Access::default();
         for user in self.users {

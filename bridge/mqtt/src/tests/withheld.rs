@@ -2,7 +2,7 @@
 
 use super::permissions::{SITE, gets, log_in, world};
 use super::subscribing::subscribe;
-use super::users::Site;
+use super::users::Permissions;
 use super::wire::{packets, publish};
 use super::world::{Device, World};
 
@@ -60,7 +60,7 @@ fn a_member_that_has_lost_its_permission_drains_nothing() {
     let mut world = world(&SITE);
     let bob = joins(&mut world, "bob");
     world.run(bob);
-    world.set_permissions(&Site { acls: &["allow ann all plant/#"], ..SITE });
+    world.set_permissions(&Permissions { acls: &["allow ann all plant/#"], ..SITE });
     publish_all(&mut world, &["plant/open"]);
     assert_eq!(gets(&mut world, bob), []);
     world.set_permissions(&SITE);

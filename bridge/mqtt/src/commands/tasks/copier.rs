@@ -4,13 +4,14 @@
 //! off does not know that another has taken over, and its writes may arrive late. So each copier is
 //! a producer with a higher epoch than its predecessor, which the leaders then fence.
 
+use crate::commands::forward::{Copies, Forward, has_room};
 use crate::delivery::filters::is_match;
 use crate::delivery::groups::shared_filter;
 use crate::delivery::{Audience, Converter, LOG, Message, RETAINED, copied, scan};
 use crate::encoding::Payload;
-use crate::hub::{Copies, Forward};
 use crate::ingest::{TopicSpec, topics};
-use crate::net::context::{Context, clock};
+use crate::mode::LOGGING_EPOCH;
+use crate::net::context::Context;
 use crate::notices::Cursor;
 use bytes::Bytes;
 use std::ops::ControlFlow;
@@ -20,10 +21,6 @@ use weir_client::{Acks, Error, Fetched, TransactionalId};
 use weir_net::runtime;
 use weir_protocol::batch::{Builder, Header, ProducerStamp, Record};
 use weir_protocol::error::ErrorCode;
-
-/// A gateway of a site stores publishes with this producer epoch or a higher one. Gateways with an
-/// earlier release begin at 0, and write no entries for theirs.
-pub(crate) const LOGGING_EPOCH: i16 = 0x4000;
 
 /// Delay before retrying a record for which there was no capacity or memory.
 const PAUSE: Duration = Duration::from_millis(5);
@@ -73,8 +70,8 @@ impl Purpose<'_> {
 /// possible only while all gateways are online, and a downlink's topic may first appear while one
 /// is down.
 pub(super) async fn enable_fencing(context: &Context) {
-    let is_site = context.peek().notices().is_site();
-    if !is_site || context.peek().delivery().downlinks().is_empty() {
+    let hands_over = context.peek().mode().hands_over_tasks();
+    if !hands_over || context.peek().delivery().downlinks().is_empty() {
         return;
     }
     if let Err(error) = context.client().transaction_coordinator("weir.mqtt").await {
@@ -86,7 +83,7 @@ impl Copier {
     /// Creates a copier. On a site, this fences earlier copiers with the same `name`.
     pub async fn start(context: &Context, name: Option<&str>) -> Result<Copier, Error> {
         let converter = Converter::new(context.peek().delivery().downlinks().clone());
-        if !context.peek().notices().is_site() {
+        if !context.peek().mode().hands_over_tasks() {
             return Ok(Copier { converter, producer: None });
         }
         let client = context.client();
@@ -118,17 +115,17 @@ impl Copier {
         (cursor, end): (&mut Cursor, i64),
     ) -> Result<(), Error> {
         loop {
-            let mut copies = Copies::default();
+            let mut copies = self.producer.as_ref().map(|_| Copies::default());
             let (next, is_full) =
-                self.convert(context, purpose, fetched, (*cursor, end), &mut copies);
-            match &mut self.producer {
-                Some(producer) => {
+                self.convert(context, purpose, fetched, (*cursor, end), copies.as_mut());
+            match self.producer.as_mut().zip(copies) {
+                Some((producer, copies)) => {
                     producer.append(context, RETAINED, copies.retained).await?;
                     producer.append(context, RETAINED, copies.retained_certificates).await?;
                     producer.append(context, LOG, copies.logged_certificates).await?;
                     producer.append(context, LOG, copies.log).await?;
                 }
-                None if is_full => context.until(&|hub| hub.can_forward(&copies, 0)).await,
+                None if is_full => context.until(&|hub| has_room(&hub.pipeline(), None, 0)).await,
                 None => {}
             }
             if is_full && next == cursor.next {
@@ -148,9 +145,11 @@ impl Copier {
         purpose: Purpose,
         fetched: &Fetched,
         (cursor, end): (Cursor, i64),
-        copies: &mut Copies,
+        mut copies: Option<&mut Copies>,
     ) -> (i64, bool) {
-        let (mut hub, clock, mut is_full) = (context.hub(), clock(), false);
+        let mut hub = context.hub();
+        let pipeline = &mut hub.pipeline();
+        let mut is_full = false;
         let topic = fetched.topic.as_str();
         let scanned = scan(fetched, cursor.next, |batch, record, offset| {
             if offset >= end {
@@ -160,7 +159,7 @@ impl Copier {
                 return ControlFlow::Continue(());
             }
             let payload = Payload::of(record.value, record.headers.iter()).bytes(record.value);
-            if !hub.can_forward(copies, payload.map_or(0, <[u8]>::len)) {
+            if !has_room(pipeline, copies.as_deref(), payload.map_or(0, <[u8]>::len)) {
                 is_full = true;
                 return ControlFlow::Break(());
             }
@@ -171,7 +170,7 @@ impl Copier {
                         let message = Message { audience: Audience::Group(name), ..message };
                         let forward =
                             Forward { message, retained_from: None, logged_from: Some("") };
-                        hub.forward(forward, copies, clock);
+                        forward.write(pipeline, copies.as_deref_mut());
                     }
                 }
                 (Ok(Some(message)), _) => {
@@ -179,10 +178,11 @@ impl Copier {
                     let retained_from = is_retained.then_some(from.as_str());
                     let from = purpose.mark(&from);
                     let logged_from = (offset >= cursor.live_from).then_some(from.as_str());
-                    hub.forward(Forward { message, retained_from, logged_from }, copies, clock);
+                    Forward { message, retained_from, logged_from }
+                        .write(pipeline, copies.as_deref_mut());
                 }
                 (Err(_), Purpose::Downlink) => {
-                    hub.counters().nameless.fetch_add(1, Relaxed);
+                    pipeline.stats.counters().nameless.fetch_add(1, Relaxed);
                     weir_protocol::limit_reached!(
                         "mqtt: the record at offset {offset} of {topic}-{} is not sent to \
                          subscribers: mqtt.downlink cannot build a valid MQTT topic from its key \
@@ -194,7 +194,7 @@ impl Copier {
             }
             ControlFlow::Continue(())
         });
-        hub.counters().downlink_missed.fetch_add(scanned.unreadable_count, Relaxed);
+        pipeline.stats.counters().downlink_missed.fetch_add(scanned.unreadable_count, Relaxed);
         (scanned.next, is_full || scanned.lacks_memory)
     }
 }

@@ -97,7 +97,7 @@ pub(crate) async fn run(context: Rc<Context>) {
         let error = loop {
             let has_downlinks = !context.peek().delivery().downlinks().is_empty();
             if !has_downlinks && !context.peek().notices().offers_import() {
-                return context.hub().set_feeds_pin(None);
+                return context.hub().rounds().set_feeds_pin(None);
             }
             if let Err(error) = feeds.step(&context).await {
                 break error;
@@ -160,7 +160,7 @@ impl Feeds {
             }
         }
         let pin = self.by_key.values().filter_map(|feed| feed.unstored_from).min();
-        context.peek().set_feeds_pin(pin);
+        context.peek().rounds().set_feeds_pin(pin);
         if has_failed {
             runtime::sleep(PAUSE).await;
             self.list_at = runtime::now();
@@ -269,7 +269,7 @@ impl Feeds {
             }
         }
         context.until(&|hub| hub.are_notices_stored()).await;
-        context.peek().set_feeds_pin(None);
+        context.peek().rounds().set_feeds_pin(None);
         self.store_at = runtime::now() + STORE_EVERY;
     }
 
@@ -296,7 +296,7 @@ impl Feeds {
 fn purposes(hub: &mut Hub, topic: &str) -> impl Iterator<Item = Purpose<'static>> + use<> {
     let has_downlink = hub.delivery().downlinks().of(topic).is_some()
         && hub.notices().reads_downlink(|pattern| matches_pattern(pattern, topic));
-    let imports = hub.notices().imports() && hub.has_rule_for(topic);
+    let imports = hub.notices().imports() && hub.topics().may_hold(topic, "#");
     has_downlink.then_some(Purpose::Downlink).into_iter().chain(imports.then_some(Purpose::Import))
 }
 

@@ -1,7 +1,8 @@
 //! Writes and reads the [journal of commands](weir_client::commands), and looks after held
 //! commands. Without commands it does nothing.
 
-use crate::net::context::{Context, clock};
+use crate::net::context::Context;
+use crate::pipeline::Pipeline;
 use std::rc::Rc;
 use std::time::Duration;
 use weir_client::commands::{Event, JOURNAL};
@@ -31,14 +32,14 @@ pub(crate) async fn run(context: Rc<Context>) {
             task.find_decisions(has_held)
                 .await
                 .unwrap_or_else(|error| log::debug!("mqtt: {error}"));
-            context.hub().resume_commands(clock());
+            context.hub().resume_commands();
         }
         let has_failed =
             task.write().await.inspect_err(|error| log::debug!("mqtt: {error}")).is_err();
         if has_failed {
             task.has_topic = false;
             context.peek().delivery().commands().journal().written(None);
-            context.hub().resume_commands(clock());
+            context.hub().resume_commands();
         }
         match has_failed || has_held {
             true => task.pause(has_failed).await,
@@ -49,11 +50,11 @@ pub(crate) async fn run(context: Rc<Context>) {
 
 /// Stands in for [`run`] during a cut, when a held command can only be given up.
 pub(crate) async fn run_alone(context: Rc<Context>) {
-    context.hub().resume_commands(clock());
+    context.hub().resume_commands();
     loop {
         context.journal_wanted(None).await;
         while context.peek().delivery().commands().clearances().take_held() {
-            context.hub().resume_commands(clock());
+            context.hub().resume_commands();
             runtime::sleep(RETRY_EVERY).await;
         }
     }
@@ -73,7 +74,11 @@ pub(super) async fn load(context: &Context, from: i64, failed: Option<i32>) -> R
 impl Task<'_> {
     async fn write(&mut self) -> Result<(), Error> {
         loop {
-            let events = self.context.peek().unwritten_events();
+            let events = {
+                let mut hub = self.context.peek();
+                let Pipeline { delivery, notices, .. } = hub.pipeline();
+                delivery.unwritten_events(&|topic| notices.count_interested(topic))
+            };
             if events.is_empty() {
                 return Ok(());
             }
@@ -83,7 +88,7 @@ impl Task<'_> {
             }
             self.client.write_journal(&events).await?;
             self.context.peek().delivery().commands().journal().written(Some(events.len()));
-            self.context.hub().resume_commands(clock());
+            self.context.hub().resume_commands();
         }
     }
 

@@ -147,7 +147,7 @@ impl Unfinished {
         let time =
             if why == Returning::ToNewCard { RETURN_TO_NEW_CARD_WITHIN } else { RETURN_WITHIN };
         self.returning = Some((runtime::now() + time, read_to));
-        context.hub().expect_returning_clients((from, why), since);
+        context.deliver(|it, outputs| it.expect_returning_clients((from, why), since, outputs));
         Ok(())
     }
 
@@ -157,8 +157,8 @@ impl Unfinished {
         self.returning.take_if(|(until, _)| runtime::now() > *until).into_iter().for_each(|_| {
             context.hub().delivery().commands().clients_have_returned();
         });
-        let is_site = context.peek().notices().is_site();
-        if let Some((_, read_to)) = self.returning.as_mut().filter(|_| is_site) {
+        let clients_roam = context.peek().mode().clients_roam();
+        if let Some((_, read_to)) = self.returning.as_mut().filter(|_| clients_roam) {
             *read_to = journal::load(context, *read_to, None).await.unwrap_or(*read_to);
         }
     }
@@ -179,7 +179,7 @@ impl Unfinished {
 /// Whether a standalone gateway stopped before it had copied all commands into the delivery log.
 /// It does so before their clients are back. On a site another gateway has taken that over.
 async fn has_uncopied(context: &Context, topics: &[Topic]) -> bool {
-    for topic in topics.iter().filter(|_| !context.peek().notices().is_site()) {
+    for topic in topics.iter().filter(|_| !context.peek().mode().hands_over_tasks()) {
         let key = feeds::key(Purpose::Downlink, &topic.name);
         let position = context.peek().notices().positions().get(&key).cloned();
         let cursors = position.into_iter().flat_map(|position| position.partitions);

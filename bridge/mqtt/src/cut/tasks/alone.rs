@@ -11,16 +11,18 @@
 //! Each change between alone and in the site cancels the tasks of the previous state.
 
 use super::local_store::{LocalStore, READ_BYTES};
-use super::merge;
+use super::{current_cut, merge, update_cut, with_alone};
 use crate::commands::tasks::journal;
 use crate::cut::merge::{Delivered, LAST_ENTRIES};
 use crate::cut::{Cut, Offsets};
 use crate::delivery::{LOG, RETAINED, Safeguard};
+use crate::hub::Tail;
 use crate::hub::restore::Restored;
-use crate::hub::{FROZEN_FROM, Tail};
 use crate::ingest::topics::is_storage_error;
+use crate::mode::FROZEN_FROM;
 use crate::net::context::{Context, clock};
 use crate::net::{restore, takeover};
+use crate::packet::{MqttError, reason};
 use crate::session;
 use futures_lite::future;
 use std::rc::Rc;
@@ -44,6 +46,11 @@ const STALL_MAX: Duration = Duration::from_secs(15);
 /// The pause after a failed merge or write.
 const PAUSE: Duration = Duration::from_millis(500);
 
+const CUT_OFF: MqttError = MqttError::new(
+    reason::USE_ANOTHER_SERVER,
+    "this gateway is cut off from its site, and mqtt.acknowledge_alone is off",
+);
+
 /// Returns once the node has been cut off for a moment, unless that is because it is read-only.
 /// `check` is called at each look, and can end the wait too.
 pub(crate) async fn cut_off(node: &dyn LocalNode, mut check: impl FnMut() -> bool) {
@@ -65,10 +72,10 @@ pub(crate) async fn cut_off(node: &dyn LocalNode, mut check: impl FnMut() -> boo
 /// Follows the gateway's connection with its site forever.
 pub(crate) async fn supervise(context: Rc<Context>) {
     loop {
-        if context.peek().cut().is_some() {
+        if context.peek().mode().alone().is_some() {
             future::or(rejoin(&context), report(&context)).await;
         }
-        if !context.peek().notices().is_site() {
+        if context.peek().mode().site().is_none() {
             return;
         }
         watch_site(&context).await;
@@ -83,17 +90,18 @@ pub(crate) async fn supervise(context: Rc<Context>) {
 async fn watch_site(context: &Context) {
     let node = &*context.store().0;
     let is_stalled = || {
-        let (now, view, mut hub) = (runtime::now(), node.site(), context.peek());
+        let now = runtime::now();
+        let mut hub = context.peek();
+        let Some(site) = hub.mode().site() else { return false };
         // Records that waited while the process was suspended have not had their chance.
-        let awake_since = hub.awake_since(now);
-        if view.standing == Standing::InSite {
-            hub.set_site_time(view.time);
-        }
-        if hub.note_contact(view.standing != Standing::CutOff, now) {
+        let awake_since = site.awake_since(now);
+        if site.observe(node.site(), now) {
             context.wake();
         }
         let since = now.checked_sub(STALL_MAX).filter(|since| *since >= awake_since);
-        since.is_some_and(|since| hub.is_log_stalled(since))
+        let ingest = hub.ingest();
+        let is_stalled = |it| ingest.waiting_since(it).is_some_and(|oldest| Some(oldest) <= since);
+        !ingest.has_outage() && (is_stalled(ingest.log()) || is_stalled(ingest.retained()))
     };
     cut_off(node, is_stalled).await;
 }
@@ -101,18 +109,20 @@ async fn watch_site(context: &Context) {
 /// Begins a cut in a running gateway.
 async fn leave(context: &Rc<Context>) -> Result<(), Error> {
     let end = context.peek().delivery().log_end();
-    let delivered = last_delivered(context.store(), end).await?;
+    let mut delivered = last_delivered(context.store(), end).await?;
     let (records, sessions) = local_ends(context.store()).await?;
     let mut hub = context.hub();
     if hub.ingest().is_suspended() {
         let why = "the gateway has not stored anything since it started";
         return Err(Error::new(weir_client::ErrorKind::Unsupported, why));
     }
-    let (log, retained) = (hub.delivery().log_end(), hub.delivery().retained().end());
-    let starts = Offsets { log, retained, records, sessions };
-    let cut = Cut::new(hub.random(), hub.site_clock(clock()).wall_ms, starts);
+    hub.mode().site().into_iter().for_each(|site| delivered.add(site.recent()));
+    let log = hub.delivery().log_end();
+    let starts = Offsets { log, retained: hub.delivery().retained().end(), records, sessions };
+    let time_ms = hub.mode().clock(clock()).wall_ms;
+    let cut = Cut::new(hub.random(), time_ms, starts);
     context.next_era();
-    hub.leave_site(cut, starts, delivered, clock());
+    hub.leave_site(cut, starts, delivered, time_ms);
     log::warn!("mqtt: this gateway is cut off from its site, and serves its devices alone");
     context.spawn_in_era(serve(context.clone(), true));
     Ok(())
@@ -164,14 +174,13 @@ pub(crate) async fn start(context: &Rc<Context>, stored: Option<Cut>) -> Result<
     let (starts, topics) = (cut.starts, store.topics().await?);
     let delivered = last_delivered(store, starts.log).await?;
     // A board without a clock battery starts in the past.
-    context.hub().set_site_time(Some((runtime::now(), clock().wall_ms.max(last_ms + 1))));
-    context.hub().leave_site(cut, ends, delivered, clock());
+    context.hub().leave_site(cut, ends, delivered, clock().own_ms.max(last_ms + 1));
     context.hub().start(topics.iter().map(String::as_str), ends.log);
     read_tail(context, Tail::Notices, i64::MAX).await?;
     // A missing replica looks like an empty one.
     let (_, replica_end) = store.last_batch(RETAINED, 0).await;
     if replica_end < starts.retained.max(1) && Safeguard::UnknownRetained.holds() {
-        context.hub().lacks_retained(replica_end);
+        with_alone(context, |alone| alone.lacks_retained(replica_end));
     }
     read_tail(context, Tail::Retained, if is_new { starts.retained } else { ends.retained })
         .await?;
@@ -182,11 +191,11 @@ pub(crate) async fn start(context: &Rc<Context>, stored: Option<Cut>) -> Result<
     }
     // Replicas that have caught up since the cut began must not end sessions before the merge does.
     if has_sessions {
-        context.hub().restored(std::mem::take(&mut restored), runtime::now());
+        context.hub().restored(std::mem::take(&mut restored));
     }
     takeover::learn_replicas(context, &topics).await?;
     if !has_sessions {
-        context.hub().restored(restored, runtime::now());
+        context.hub().restored(restored);
     }
     log::warn!(
         "mqtt: this gateway serves its devices alone until {}",
@@ -228,9 +237,9 @@ async fn read_tail(context: &Context, tail: Tail, end: i64) -> Result<(), Error>
         let (fetched, mut hub) = (cursor.response(), context.hub());
         let start = fetched.log_start_offset;
         if !fetched.records.is_empty() {
-            hub.tail_read(tail, fetched, runtime::now(), clock());
+            hub.tail_read(tail, fetched, runtime::now());
         } else if offset < start && start < i64::MAX {
-            hub.tail_moved(tail, start..start, clock());
+            hub.tail_moved(tail, start..start);
         } else {
             return Ok(());
         }
@@ -242,7 +251,7 @@ async fn serve(context: Rc<Context>, is_new: bool) {
     let store = context.store();
     context.spawn_in_era(journal::run_alone(context.clone()));
     loop {
-        let Some(cut) = context.peek().cut().cloned() else { return };
+        let Ok(cut) = current_cut(&context) else { return };
         let stored = if is_new { store.begin(&cut).await } else { store.store(Some(&cut)).await };
         let Err(error) = stored else { break };
         log::debug!("mqtt: {error}");
@@ -261,7 +270,7 @@ async fn serve(context: Rc<Context>, is_new: bool) {
 async fn store_sessions(context: &Context) {
     let mark = context.hub().sessions_mark();
     context.until(&|hub| hub.are_sessions_durable(mark)).await;
-    while let Err(error) = context.update_cut(|cut| cut.has_sessions = true).await {
+    while let Err(error) = update_cut(context, |cut| cut.has_sessions = true).await {
         log::debug!("mqtt: {error}");
         runtime::sleep(PAUSE).await;
     }
@@ -272,12 +281,12 @@ async fn follow_retained(context: &Context) {
         let (offset, sent_at) = (context.peek().tail_offset(Tail::Retained), runtime::now());
         match context.store().read(local::RETAINED, offset, Duration::from_secs(1)).await {
             Ok(fetched) if !fetched.records.is_empty() => {
-                context.hub().tail_read(Tail::Retained, &fetched, sent_at, clock());
+                context.hub().tail_read(Tail::Retained, &fetched, sent_at);
             }
             // A full log has deleted them.
             Ok(fetched) if fetched.high_watermark > offset => {
                 let end = fetched.high_watermark;
-                context.hub().tail_moved(Tail::Retained, end..end, clock());
+                context.hub().tail_moved(Tail::Retained, end..end);
             }
             _ => runtime::sleep(PAUSE).await,
         }
@@ -296,7 +305,7 @@ async fn rejoin(context: &Rc<Context>) {
     let mut warn_at: Option<Instant> = None;
     loop {
         wait_while(false).await;
-        context.until(&|hub| hub.cut().is_none_or(|cut| cut.has_sessions)).await;
+        context.until(&|hub| hub.mode().alone().is_none_or(|it| it.cut().has_sessions)).await;
         context.hub().update_merge(|merge| merge.is_running = true);
         // Connections from before the cut would keep their requests until they time out.
         context.client().reset();
@@ -322,8 +331,12 @@ async fn rejoin(context: &Rc<Context>) {
 async fn report(context: &Context) {
     loop {
         runtime::sleep(CHECK_EVERY).await;
-        let mut hub = context.hub();
-        hub.send_away(runtime::now());
-        hub.report_cut(runtime::now());
+        while let Some(key) = with_alone(context, |it| it.next_overdue(runtime::now())).flatten() {
+            let mut hub = context.hub();
+            if hub.connections().get(key).is_some_and(|it| !it.has_ended()) {
+                hub.reject(key, CUT_OFF);
+            }
+        }
+        context.hub().report_cut();
     }
 }

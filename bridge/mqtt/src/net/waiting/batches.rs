@@ -150,7 +150,7 @@ impl<'a> Batches<'a> {
     }
 
     fn spec(&self, topic: &str) -> TopicSpec {
-        self.context.peek().user_topic(topic)
+        self.context.peek().topics().spec_of(topic)
     }
 
     fn push(

@@ -58,9 +58,9 @@ struct Drain {
 }
 
 pub(super) async fn run(context: Rc<Context>) {
-    let registry = context.peek().registry();
-    let mut may_find_more = registry.is_some() && context.peek().notices().is_site();
-    if registry.is_none() && context.peek().waiting().is_empty() {
+    let registry = context.peek().topics().encoder().registry();
+    let mut may_find_more = registry.is_some() && context.peek().mode().hands_over_tasks();
+    if registry.is_none() && context.peek().topics().waiting().is_empty() {
         return;
     }
     let mut drain = Drain {
@@ -74,7 +74,7 @@ pub(super) async fn run(context: Rc<Context>) {
     };
     let mut checked_at = runtime::now();
     loop {
-        let (is_open, moved_at) = (!context.peek().waiting().is_empty(), drain.moved_at);
+        let (is_open, moved_at) = (!context.peek().topics().waiting().is_empty(), drain.moved_at);
         may_find_more |= is_open;
         let is_busy = drain.has_moved_within(BUSY_FOR);
         if is_open || is_busy || may_find_more && runtime::elapsed(checked_at) >= IDLE_INTERVAL {
@@ -115,7 +115,7 @@ impl Drain {
             }
             return Ok(());
         }
-        self.context.peek().waiting().open(name);
+        self.context.peek().topics().waiting().open(name);
         let (first, _) = self.fetch(name, next.max(start), 1).await?;
         let subject = first.iter().find_map(destination).map(|it| it.subject.name);
         let mut reason = match subject.as_ref().map(|subject| self.encoder.latest(subject)) {
@@ -124,7 +124,7 @@ impl Drain {
             _ => None,
         };
         if reason.is_none() && end - next <= LAST_MESSAGES && self.has_moved_within(BUSY_FOR) {
-            self.context.peek().waiting().hold(name, runtime::now());
+            self.context.peek().topics().waiting().hold(name, runtime::now());
         }
         // Messages that a full log has deleted are accounted for without waiting for the schema.
         if is_first && (reason.is_none() || start > next) {
@@ -150,10 +150,15 @@ impl Drain {
                 (status.waiting, status.waiting_reason) = (0, None);
             }
         }
-        if !hub.has_queued_only_before(topic, next) {
-            hub.waiting().hold(topic, runtime::now());
-        } else if hub.waiting().close(topic) {
-            hub.schemas_changed();
+        let ingest = hub.ingest();
+        let queue = waiting::register(topic, ingest);
+        if ingest
+            .partitions_of(queue)
+            .any(|it| ingest.has_pending(it) || ingest.accepted_end(it) > next)
+        {
+            hub.topics().waiting().hold(topic, runtime::now());
+        } else if hub.topics().waiting().close(topic) {
+            hub.retry_waiting();
         }
     }
 

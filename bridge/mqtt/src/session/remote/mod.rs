@@ -102,8 +102,10 @@ pub(crate) struct Leftovers {
 
 /// The gateways and their records.
 impl RemoteSessions {
-    pub fn new(node: NodeId, is_site: bool) -> RemoteSessions {
-        let (epoch_max, history) = (u32::from(is_site), Some(HashMap::new()));
+    /// Sessions that `may_move` begin with epoch 1, since earlier releases have used 0.
+    pub fn new(node: NodeId, may_move: bool) -> RemoteSessions {
+        let epoch_max = u32::from(may_move);
+        let history = Some(HashMap::new());
         RemoteSessions { node, epoch_max, history, ..RemoteSessions::default() }
     }
 

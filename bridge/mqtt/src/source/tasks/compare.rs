@@ -2,7 +2,7 @@
 //!
 //! Queued messages cross first, because they are older than any retained value. Then the source
 //! subscribes again, which brings the retained values of its incoming topics. For every other topic
-//! of the [ledger](crate::source::Ledger) it subscribes to that one topic for a moment.
+//! of the [ledger](crate::source::RetainedLedger) it subscribes to that one topic for a moment.
 //!
 //! Why not resend everything, as Mosquitto does: the other side would store old values as new
 //! readings, and a cleared value would never cross. Why ask for single topics: a wildcard's answer
@@ -12,7 +12,7 @@
 use super::local::LocalState;
 use crate::hub::Hub;
 use crate::ingest::AckToken;
-use crate::net::context::{Context, clock};
+use crate::net::context::Context;
 use crate::packet::client;
 use crate::source::{Absence, Flow, Repair, Source, Traffic};
 use crate::status::SourceStatus;
@@ -73,7 +73,7 @@ impl<'a> Comparison<'a> {
     pub async fn prepare(&mut self) {
         self.report(|status| (status.comparing, status.retained_error) = (true, None));
         let end = Some(self.context.peek().delivery().retained().end());
-        let is_readable = !self.context.peek().has_outage();
+        let is_readable = !self.context.peek().ingest().has_outage();
         if is_readable && self.read_to != end && !self.source.incoming.is_empty() {
             self.read_to = within(UPKEEP, self.local.read_all()).await.and(end);
         }
@@ -85,7 +85,7 @@ impl<'a> Comparison<'a> {
         if !self.source.incoming.is_empty() {
             self.fetch_incoming().await;
         }
-        self.until(&|hub| hub.has_forwarded_all(self.number)).await;
+        self.until(&|hub| hub.source(self.number).has_forwarded_all()).await;
         self.local.read_all().await;
         let mut upkeep_at = runtime::now() + UPKEEP;
         loop {
@@ -100,7 +100,7 @@ impl<'a> Comparison<'a> {
             self.confirm().await;
             let topics = self.local.ledger(|ledger| ledger.take_due(runtime::now(), BATCH));
             if is_upkeep || self.local.ledger(|ledger| ledger.must_store()) {
-                self.context.hub().at(clock()).store_ledger(self.number);
+                self.context.hub().source(self.number).store_ledger();
             }
             if !topics.is_empty() {
                 self.compare(&topics).await;
@@ -131,7 +131,7 @@ impl<'a> Comparison<'a> {
             self.local.read_all().await;
             self.local.ledger(|it| it.compare_all(&[Flow::In, Flow::Both], runtime::now()));
             self.context.peek().sources().subscriptions(number).plan_renewal();
-            self.context.hub().send_planned_requests(number);
+            self.context.hub().source(number).send_planned_requests();
             self.until(&is_answered).await;
             self.drain().await;
         }
@@ -143,7 +143,8 @@ impl<'a> Comparison<'a> {
         while runtime::elapsed(full_at) < TRICKLE_FOR && runtime::elapsed(begun) < BACKLOG_FOR_MAX {
             let before = self.traffic(|traffic| traffic.queued_count());
             // The broker sends more only when it has its acknowledgements.
-            within(TRICKLE_FOR, self.until(&|hub| hub.has_acknowledged_all(self.number))).await;
+            within(TRICKLE_FOR, self.until(&|hub| hub.source(self.number).has_acknowledged_all()))
+                .await;
             runtime::sleep(QUIET).await;
             self.round_trip().await;
             match self.traffic(|traffic| traffic.queued_count()) - before {
@@ -157,7 +158,7 @@ impl<'a> Comparison<'a> {
 
     async fn compare(&mut self, topics: &[Rc<str>]) {
         let since = self.local.sync().await;
-        self.until(&|hub| hub.has_forwarded_all(self.number)).await;
+        self.until(&|hub| hub.source(self.number).has_forwarded_all()).await;
         self.confirm().await;
         self.local.read(topics, since).await;
         let retains =
@@ -204,22 +205,22 @@ impl<'a> Comparison<'a> {
         (self.asks_interrupted, self.asked_at) = (self.asks_interrupted + 1, runtime::now());
         let (number, mut lingering) = (self.number, Vec::new());
         for topic in topics {
-            self.context.hub().ask_broker(number, topic);
+            self.context.hub().source(number).ask(topic);
             // Live messages may come twice while it lasts, so it ends at once if nothing depends on
             // the absence of a value.
             match self.local.ledger(|ledger| ledger.has_value(topic)) {
                 true => lingering.push(topic),
-                false => self.context.hub().stop_asking_broker(number, topic),
+                false => self.context.hub().source(number).stop_asking(topic),
             }
         }
         if !lingering.is_empty() {
-            self.context.hub().at(clock()).store_source(number, AckToken::Patient);
+            self.context.hub().source(number).store_record(AckToken::Patient);
         }
         self.round_trip().await;
         let is_answered = |hub: &mut Hub| hub.sources().traffic(number).replays().is_answered();
         within(RESPONSE_TIMEOUT, self.until(&is_answered)).await;
         self.linger(&lingering).await;
-        lingering.iter().for_each(|topic| self.context.hub().stop_asking_broker(number, topic));
+        lingering.iter().for_each(|topic| self.context.hub().source(number).stop_asking(topic));
         self.round_trip().await;
         self.asks_interrupted = 0;
         let absence = |topic: &Rc<str>| match self.traffic(|it| it.replays().was_granted(topic)) {
@@ -260,7 +261,7 @@ impl<'a> Comparison<'a> {
     async fn round_trip(&self) {
         let Some((_, link)) = self.context.peek().sources().link(self.number) else { return };
         let ping = link.on_pingreq(runtime::now());
-        self.context.hub().write_to_broker(self.number, |_, _, out| client::pingreq(out));
+        self.context.hub().source(self.number).write(|_, _, out| client::pingreq(out));
         self.until(&|_| link.is_answered(ping)).await;
     }
 

@@ -1,9 +1,9 @@
 //! Reads and changes this gateway's retained messages on behalf of a source.
 
 use crate::delivery::{Message, RETAINED, each_retained};
-use crate::net::context::{Context, clock};
+use crate::net::context::Context;
 use crate::packet::Publish;
-use crate::source::{Flow, Ledger, Local, Source, Value, value_of};
+use crate::source::{Flow, Local, RetainedLedger, Source, Value, value_of};
 use futures_lite::future;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -27,13 +27,14 @@ impl<'a> LocalState<'a> {
         LocalState { context, number, source: context.peek().sources().get(number).clone() }
     }
 
-    pub fn ledger<T>(&self, action: impl FnOnce(&mut Ledger) -> T) -> T {
+    pub fn ledger<T>(&self, action: impl FnOnce(&mut RetainedLedger) -> T) -> T {
         action(self.context.peek().sources().traffic(self.number).ledger())
     }
 
-    /// Waits until the index has every retained message. Returns [`Ledger::events`] from before.
+    /// Waits until the index has every retained message. Returns [`RetainedLedger::events`] from
+    /// before.
     pub async fn sync(&self) -> u64 {
-        self.context.until(&|hub| !hub.has_outage() && hub.cut().is_none()).await;
+        self.context.until(&|hub| !hub.ingest().has_outage() && hub.mode().coordinates()).await;
         let since = self.ledger(|ledger| ledger.events());
         self.context.sync().await;
         since
@@ -102,15 +103,14 @@ impl<'a> LocalState<'a> {
         let qos_max = self.source.outgoing.qos_of(&local).unwrap_or(0);
         let mut is_done = false;
         while !is_done {
-            self.context.until(&|hub| hub.has_forwarded_all(self.number)).await;
+            self.context.until(&|hub| hub.source(self.number).has_forwarded_all()).await;
             let mut forward = |message: &Message, offset| {
-                is_done = self.context.peek().has_forwarded_all(self.number);
+                is_done = self.context.peek().source(self.number).has_forwarded_all();
                 let is_overtaken = self.ledger(|ledger| ledger.is_overtaken(topic, since));
                 if is_done && !is_overtaken && value_of(message.payload) == value {
                     // An empty message has no record from which it could be resent.
                     let qos = value.map_or(0, |_| message.qos.min(qos_max).max(qos_min));
-                    let mut hub = self.context.hub();
-                    hub.at(clock()).forward_retained(self.number, (message, offset), qos);
+                    self.context.hub().source(self.number).forward_retained((message, offset), qos);
                 }
             };
             if self.each_message(Vec::from_iter(self.offset_of(topic)), &mut forward).await == 0 {
@@ -130,8 +130,8 @@ impl<'a> LocalState<'a> {
                 return;
             }
             let is_cleared = match is_news {
-                true => self.context.hub().at(clock()).publish_as_source(self.number, &empty),
-                false => self.context.hub().at(clock()).retain_only(self.number, &empty),
+                true => self.source.publish(&mut self.context.hub().pipeline(), &empty),
+                false => self.source.retain_only(&mut self.context.hub().pipeline(), &empty),
             };
             if is_cleared {
                 return self.ledger(|ledger| ledger.on_taken(topic, flow, None, runtime::now()));

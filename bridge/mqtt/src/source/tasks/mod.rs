@@ -13,9 +13,9 @@ mod transport;
 
 use crate::hub::Hub;
 use crate::net::Net;
-use crate::net::context::{Context, clock};
+use crate::net::context::Context;
 use crate::packet::Publish;
-use crate::source::{Flow, Hello, Record, Source, TOPIC, agreed_key, decode_agreed};
+use crate::source::{Flow, Hello, Record, Source, TOPIC, agreed_key, decode_agreed, session_name};
 use async_channel::{Receiver, Sender};
 use compare::Comparison;
 use futures_lite::future;
@@ -61,9 +61,9 @@ pub(crate) async fn run(net: Rc<Net>, number: usize, is_upgraded: bool, starting
     // Present while the source's state in memory is the site's newest.
     let mut running: Option<Comparison> = None;
     loop {
-        if context.peek().cut().is_some() {
+        if !context.peek().mode().coordinates() {
             (starting, running) = (None, None);
-            context.until(&|hub| hub.cut().is_none()).await;
+            context.until(&|hub| hub.mode().coordinates()).await;
         }
         let Ok(first) = site_if_first(context).await else {
             runtime::sleep(PAUSE).await;
@@ -72,25 +72,29 @@ pub(crate) async fn run(net: Rc<Net>, number: usize, is_upgraded: bool, starting
         context.peek().counters().source(number, |status| status.standby = first.is_none());
         let Some(site) = first else {
             running = None;
-            let exists = |hub: &mut Hub| hub.has_source_session(number);
+            let exists = |hub: &mut Hub| hub.knows_session(&session_name(name));
             if starting.is_none() || within(PAUSE, context.until(&exists)).await.is_some() {
                 starting = None;
                 STANDBY.wait().await;
             }
             continue;
         };
-        if publishes && within(START_TIMEOUT, prepare_session(context, number)).await.is_none() {
+        if publishes
+            && within(START_TIMEOUT, prepare_session(context, (number, &source))).await.is_none()
+        {
             continue;
         }
         if let Some(_starting) = starting.take() {
-            let is_done = |hub: &mut Hub| hub.is_source_session_durable(number) || hub.has_outage();
+            let is_done = |hub: &mut Hub| {
+                hub.source(number).is_session_durable() || hub.ingest().has_outage()
+            };
             within(SYNC_TIMEOUT, context.until(&is_done)).await;
         }
         let begun = runtime::now();
         let attempt = async {
             if running.is_none() {
                 restore(context, (number, &source), Record::new(name, &site, is_upgraded)).await?;
-                publish_state(context, (number, &source), b"0").await;
+                publish_state(context, &source, b"0").await;
             }
             let comparison = running.get_or_insert_with(|| Comparison::new(context, number));
             serve(&net, (number, &source), comparison, &site).await
@@ -110,18 +114,19 @@ pub(crate) async fn run(net: Rc<Net>, number: usize, is_upgraded: bool, starting
 }
 
 /// Moves the outgoing session here or creates it, with the configured filters.
-async fn prepare_session(context: &Context, number: usize) {
-    claim_session(context, number).await;
-    if context.hub().announce_source_filters(number) {
+async fn prepare_session(context: &Context, (number, source): (usize, &Source)) {
+    claim_session(context, source).await;
+    source.outgoing.filters().keys().for_each(|filter| context.hub().notices().cover(filter));
+    if context.peek().source(number).lacks_filters() {
         // Other gateways serve once they see the session, so they must log its messages by then.
         within(SYNC_TIMEOUT, context.sync()).await;
-        claim_session(context, number).await;
+        claim_session(context, source).await;
     }
-    context.hub().subscribe_source(number, runtime::now());
+    context.hub().subscribe_source(number);
 }
 
-async fn claim_session(context: &Context, number: usize) {
-    while !context.hub().claim_source_session(number) {
+async fn claim_session(context: &Context, source: &Source) {
+    while !context.hub().is_session_here(&session_name(&source.settings.name)) {
         runtime::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -132,7 +137,7 @@ async fn restore(
     (number, source): (usize, &Source),
     mut record: Record,
 ) -> io::Result<()> {
-    let (name, mut ledger) = (&source.settings.name, context.peek().new_ledger());
+    let (name, mut ledger) = (&source.settings.name, context.peek().sources().new_ledger());
     let prefix = agreed_key(name, "");
     let apply = |stored: OwnedRecord| {
         let (key, value) = (stored.key.unwrap_or_default(), stored.value.unwrap_or_default());
@@ -151,10 +156,10 @@ async fn restore(
 }
 
 /// Tells local subscribers whether a source is connected.
-async fn publish_state(context: &Context, (number, source): (usize, &Source), payload: &[u8]) {
+async fn publish_state(context: &Context, source: &Source, payload: &[u8]) {
     let topic = source.settings.state_topic.as_str();
     let publish = Publish { topic, payload, qos: 1, retain: true, ..Publish::default() };
-    while !topic.is_empty() && !context.hub().at(clock()).publish_as_source(number, &publish) {
+    while !topic.is_empty() && !source.publish(&mut context.hub().pipeline(), &publish) {
         runtime::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -176,7 +181,7 @@ async fn serve(
     comparison.prepare().await;
     let (socket, relay) = transport::open(source).await?;
     let hello = Hello { site, password: &password };
-    let (key, closed) = context.hub().source_connected(number, hello, runtime::now());
+    let (key, closed) = context.hub().source(number).connect(hello);
     net.register(key, socket)?;
     let (mut was_accepted, mut is_handed_over) = (false, false);
     let hand_over = async {
@@ -184,19 +189,19 @@ async fn serve(
             STANDBY.wait().await;
         }
         is_handed_over = true;
-        context.hub().source_leaves(key, runtime::now());
+        context.hub().source_leaves(key);
         future::pending().await
     };
     let keep_in_step = async {
         context.until(&|hub| hub.sources().link(number).is_some()).await;
         was_accepted = true;
-        publish_state(context, (number, source), b"1").await;
+        publish_state(context, source, b"1").await;
         comparison.run().await;
     };
     future::or(async { _ = closed.recv().await }, future::or(hand_over, keep_in_step)).await;
-    context.hub().at(clock()).store_ledger(number);
+    context.hub().source(number).store_ledger();
     if was_accepted && !is_handed_over {
-        publish_state(context, (number, source), b"0").await;
+        publish_state(context, source, b"0").await;
     }
     // With TLS 1.3, a client certificate is rejected only after the handshake.
     match relay {

@@ -5,7 +5,7 @@ use super::checks::{Checker, Violation, require};
 use super::client::matches;
 use crate::delivery::Safeguard;
 use crate::tests::subscribing::subscribe;
-use crate::tests::users::{Site, login};
+use crate::tests::users::{Permissions, login};
 use crate::tests::wire::{Packet, decode, packet, publish, pubrel};
 use crate::tests::world::{Device, World};
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,7 +43,7 @@ struct Run {
 
 fn run_seed(seed: u64, safeguard: Option<Safeguard>) -> Result<(), Violation> {
     Safeguard::remove(safeguard);
-    let site = Site { users: USERS, ..Site::default() };
+    let site = Permissions { users: USERS, ..Permissions::default() };
     let member = |number: usize| Member {
         user: USERS[number % USERS.len()],
         name: format!("c{number}"),
@@ -117,7 +117,11 @@ impl Run {
             }
         }
         let acls: Vec<&str> = acls.iter().map(String::as_str).collect();
-        self.world.set_permissions(&Site { users: USERS, acls: &acls, ..Site::default() });
+        self.world.set_permissions(&Permissions {
+            users: USERS,
+            acls: &acls,
+            ..Permissions::default()
+        });
         self.table = table;
     }
 

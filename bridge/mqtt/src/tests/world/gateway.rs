@@ -20,7 +20,6 @@ use std::time::Instant;
 use weir_client::LocalNode;
 use weir_net::auth::Authority;
 use weir_net::listen::Admitted;
-use weir_net::runtime;
 use weir_net::tls::MaybeTls;
 
 pub(in crate::tests) struct Gateway {
@@ -100,12 +99,13 @@ impl Gateway {
 
     /// Hands over a connection, as a listener does. Returns whether it is accepted.
     pub(super) fn accept(&self, socket: TcpStream, address: IpAddr) -> bool {
-        let mut hub = self.started().0.peek();
-        let place = match hub.requires_login().then(|| self.authority.pending().enter(address)) {
-            Some(None) => return false,
-            place => place.flatten(),
-        };
-        let Some(key) = hub.accepted(runtime::now()) else { return false };
+        let mut hub = self.started().0.hub_now();
+        let place =
+            match hub.auth().requires_login().then(|| self.authority.pending().enter(address)) {
+                Some(None) => return false,
+                place => place.flatten(),
+            };
+        let Some(key) = hub.accepted() else { return false };
         hub.arrived(key, address, Admitted { tls: MaybeTls::default(), place });
         drop(hub);
         self.started().1.register(key, socket).is_ok()

@@ -5,6 +5,7 @@ use super::search::Search;
 use super::site::{self, read_local, visit};
 use super::writer::Writer;
 use crate::cut::merge::{Conflicts, Duplicates, is_resent, topic_of};
+use crate::cut::tasks::{current_cut, update_cut, with_alone};
 use crate::cut::{Correction, Cut, Mark, Offsets, hash};
 use crate::delivery::{
     LOG, Message, Newest, RETAINED, Retained, Safeguard, SiteLog, entry, header_of, mark_of,
@@ -18,7 +19,7 @@ use futures_lite::future;
 use std::collections::HashMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
-use weir_client::{Error, ErrorKind, headers, record_timestamp};
+use weir_client::{Error, headers, record_timestamp};
 use weir_protocol::batch::{self, Record};
 use weir_protocol::local;
 use weir_protocol::small::SmallSet;
@@ -50,8 +51,7 @@ impl Messages {
         producer: (i64, i16),
         correction: Correction,
     ) -> Result<Messages, Error> {
-        let cut = context.peek().cut().cloned();
-        let cut = cut.ok_or_else(|| Error::new(ErrorKind::Unsupported, "there is no cut"))?;
+        let cut = current_cut(context)?;
         let (log_from, retained_from) = future::try_zip(
             site::common_end(context, LOG, cut.starts.log, cut.epochs[0]),
             site::common_end(context, RETAINED, cut.starts.retained, cut.epochs[1]),
@@ -160,7 +160,7 @@ impl Messages {
             }
             self.writer.flush(context).await?;
             let next = self.next.records;
-            context.update_cut(|cut| cut.records_merged_to = next).await?;
+            update_cut(context, |cut| cut.records_merged_to = next).await?;
             self.records.forget_below(next);
             context.peek().counters().merged.fetch_add(count, Relaxed);
             if let lost @ 1.. = next - from - found {
@@ -247,7 +247,7 @@ impl Messages {
                 read_local(context, local::LOG, &mut next, end, &mut each).await?;
             }
             self.writer.flush(context).await?;
-            context.update_cut(|cut| cut.log_merged_to = cut.log_merged_to.max(next)).await?;
+            update_cut(context, |cut| cut.log_merged_to = cut.log_merged_to.max(next)).await?;
             self.entries.forget_below(next.max(self.cut.log_merged_to));
             self.next.log = next;
         }
@@ -292,7 +292,7 @@ impl Messages {
     async fn read_log(&mut self, context: &Context) -> Result<(), Error> {
         let (twins, diverged_at) = (self.records.twins(), self.site.unread.start);
         let mut each = |batch: &batch::Header, record: &Record, offset| {
-            context.peek().note_site_entry(record, offset);
+            context.peek().mode().note_entry(record, offset);
             let message = record.value.and_then(entry::decode);
             let mut is_overtaken = |it| self.newest.is_overtaken((batch, record, offset), &it);
             if let Some(local) = self.entries.resolve_doubt((LOG, 0), batch, record) {
@@ -303,7 +303,7 @@ impl Messages {
                     context.peek().counters().superseded.fetch_add(1, Relaxed);
                 }
             } else if let Some(message) = message {
-                let earlier = context.peek().offset_before_cut(&message);
+                let earlier = with_alone(context, |it| it.offset_before_cut(&message)).flatten();
                 let earlier = earlier.filter(|earlier| *earlier >= diverged_at);
                 if let Some(earlier) = earlier.or_else(|| self.entries.resolve_entry(record, false))
                 {

@@ -24,12 +24,13 @@ mod writer;
 
 pub(crate) use resends::search as search_resends;
 
-use crate::commands::tasks::copier::LOGGING_EPOCH;
+use super::{current_cut, with_alone};
 use crate::commands::tasks::unfinished;
 use crate::cut::Offsets;
 use crate::delivery::{LOG, RETAINED};
 use crate::hub::{Hub, Rejoin, Tail};
 use crate::ingest::{TopicMetadata, TopicNumber, topics};
+use crate::mode::LOGGING_EPOCH;
 use crate::net::context::{Context, all_topics, clock};
 use crate::net::{start, tails, takeover};
 use futures_lite::future;
@@ -69,10 +70,11 @@ pub(super) async fn run(context: &Rc<Context>) -> Result<(), Error> {
 async fn end_turn(context: Rc<Context>, has_merged: bool) {
     if has_merged {
         let mark = context.hub().sessions_mark();
-        let is_durable = |hub: &mut Hub| hub.are_sessions_durable(mark) || hub.cut().is_some();
+        let is_durable =
+            |hub: &mut Hub| hub.are_sessions_durable(mark) || hub.mode().alone().is_some();
         runtime::within(turn::VALID_FOR / 2, context.until(&is_durable)).await;
     }
-    if context.peek().cut().is_none() || !has_merged {
+    if context.peek().mode().alone().is_none() || !has_merged {
         turn::release(&context).await;
     }
 }
@@ -88,10 +90,11 @@ async fn merge(
     };
     let (producer, merger) = future::try_zip(new_producer(), new_producer()).await?;
     let time = context.store().0.site().time;
-    let correction = context.peek().correction(time, clock());
+    let correction = with_alone(context, |it| it.correction(time, clock())).unwrap_or_default();
     let mut messages = Messages::new(context, merger, correction).await?;
     let mut sessions = Sessions::new(context, correction);
-    context.hub().forget_notices();
+    // The notices are read again from their start.
+    context.hub().notices().forget();
     tails::read_to_end(context, Tail::Notices).await?;
     let existing = all_topics(client).await;
     takeover::note_present(context).await;
@@ -122,7 +125,8 @@ async fn merge(
         context.hub().update_merge(|merge| merge.holds_messages = false);
         hold *= 2;
     };
-    let (count, cut) = (messages.records_count(), context.peek().cut().map_or(0, |cut| cut.id));
+    let count = messages.records_count();
+    let cut = current_cut(context)?.id;
     let (log, conflicts) = messages.finish();
     for (number, found) in &mut topics {
         let end = match context.peek().ingest().name_of(*number) {
@@ -133,8 +137,9 @@ async fn merge(
         found.partitions.iter_mut().for_each(|partition| partition.end = end);
     }
     context.next_era();
-    let rejoin = Rejoin { producer, topics, log, sessions: sessions.finish(), time };
-    context.hub().join_site(rejoin, &|below| conflicts.heard(cut, below), clock());
+    let (sessions, own) = sessions.finish();
+    let rejoin = Rejoin { producer, topics, log, sessions, own, time };
+    context.hub().join_site(rejoin, &|below| conflicts.heard(cut, below));
     let seconds = runtime::elapsed(began).as_secs_f32();
     log::info!("mqtt: this gateway is back in its site: merged {count} records in {seconds:.1} s");
     start::follow_site(context, unfinished::Unfinished::default());

@@ -36,7 +36,12 @@ pub(crate) async fn search(context: &Context) {
         runtime::sleep(PAUSE).await;
     }
     turn::release(context).await;
-    context.hub().merges_searched(None);
+    end_search(context, None);
+}
+
+fn end_search(context: &Context, found: Option<Found>) {
+    context.hub().notices().announced().end_search(found);
+    context.hub().unblock();
 }
 
 async fn search_in_turn(context: &Context) -> Result<(), Error> {
@@ -45,7 +50,7 @@ async fn search_in_turn(context: &Context) -> Result<(), Error> {
     for unreleased in all {
         find(context, unreleased, &mut found).await;
     }
-    context.hub().merges_searched(Some(found));
+    end_search(context, Some(found));
     runtime::sleep(HANDLED_WITHIN).await;
     context.hub().notices().announced().pause_search();
     runtime::sleep(HANDLED_WITHIN).await;

@@ -113,7 +113,8 @@ impl Search {
     ) -> Result<(), Error> {
         let mut topics = records.topics().clone();
         topics.insert(writer.default_topic().into());
-        let specs: Vec<_> = topics.iter().map(|topic| context.peek().user_topic(topic)).collect();
+        let specs: Vec<_> =
+            topics.iter().map(|topic| context.peek().topics().spec_of(topic)).collect();
         writer.open(context, &specs).await?;
         let partitions = topics.iter().flat_map(|topic| {
             (0..writer.partitions_count(topic)).map(|index| (topic.clone(), index))

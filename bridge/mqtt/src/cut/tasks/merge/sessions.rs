@@ -2,7 +2,8 @@
 
 use super::site::concurrently;
 use crate::cut::Correction;
-use crate::hub::SiteSessions;
+use crate::cut::contest::SiteSessions;
+use crate::hub::restore::Restored;
 use crate::ingest::{Kind, topics};
 use crate::net::context::Context;
 use crate::session::{self, RemoteSessions, Role, Seen, SessionRecord};
@@ -14,6 +15,8 @@ use weir_protocol::types::NodeId;
 
 pub(super) struct Sessions {
     site: SiteSessions,
+    /// The records in this gateway's own topic.
+    own: Restored,
     /// The offset from which this gateway's own topic is read next.
     own_next: i64,
     /// Whether entries may have been merged. A later copy could hold them as its own.
@@ -22,19 +25,18 @@ pub(super) struct Sessions {
 
 impl Sessions {
     pub fn new(context: &Context, correction: Correction) -> Sessions {
-        let mut hub = context.peek();
-        let remote = RemoteSessions::new(hub.ingest().node(), hub.notices().is_site());
-        let (own, copies) = Default::default();
-        let site = SiteSessions { remote, own, copies, correction };
-        Sessions { site, own_next: 0, has_merged: false }
+        let node = context.peek().ingest().node();
+        let remote = RemoteSessions::new(node, context.peek().mode().clients_roam());
+        let site = SiteSessions { node, remote, copies: Default::default(), correction };
+        Sessions { site, own: Restored::default(), own_next: 0, has_merged: false }
     }
 
     pub fn site(&self) -> &SiteSessions {
         &self.site
     }
 
-    pub fn finish(self) -> SiteSessions {
-        self.site
+    pub fn finish(self) -> (SiteSessions, Restored) {
+        (self.site, self.own)
     }
 
     /// Reads the sessions in these topics to their ends.
@@ -66,7 +68,7 @@ impl Sessions {
 
 async fn read_own(sessions: &RefCell<&mut Sessions>, context: &Context) -> Result<(), Error> {
     let (own, from) = (context.peek().ingest().node(), sessions.borrow().own_next);
-    let each = |record| sessions.borrow_mut().site.own.session(&record, own, runtime::now());
+    let each = |record| sessions.borrow_mut().own.session(&record, own, runtime::now());
     let next = context.client().read_to_end(&session::topic(own), 0, Some(from), each).await?;
     sessions.borrow_mut().own_next = next;
     Ok(())

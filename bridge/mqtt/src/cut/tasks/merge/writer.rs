@@ -2,6 +2,7 @@
 //! local store meanwhile.
 
 use super::site::concurrently;
+use crate::cut::tasks::with_alone;
 use crate::delivery::{LOG, RETAINED};
 use crate::ingest::{AckToken, Ingest, LOCAL, Outcome, Record, TopicMetadata, TopicNumber};
 use crate::ingest::{TopicSpec, topics};
@@ -36,8 +37,9 @@ pub(super) struct Writer {
 impl Writer {
     pub async fn new(context: &Context, (id, epoch): (i64, i16)) -> Result<Writer, Error> {
         let ingest = Ingest::new(context.peek().ingest().node(), id, epoch);
-        let (default, mut specs) = (context.peek().default_topic(), Vec::new());
-        specs.extend(context.peek().internal_topics());
+        let default = context.peek().topics().default_topic();
+        let default = context.peek().ingest().spec(default);
+        let mut specs = context.peek().internal_topics();
         specs.retain(|spec| matches!(spec.name.as_str(), LOG | RETAINED));
         let (topics, connections) = Default::default();
         let mut writer = Writer { ingest, topics, default: default.name.clone(), connections };
@@ -88,7 +90,7 @@ impl Writer {
             Ok(_) => Error::new(ErrorKind::Network, format!("{} has no leader", spec.name)),
             Err(error) => error,
         };
-        let since = context.peek().merge_blocked_since();
+        let since = with_alone(context, |it| Some(it.merge().blocked.as_ref()?.1)).flatten();
         let is_final =
             !error.is_retriable() || since.is_some_and(|at| runtime::elapsed(at) > BLOCKED_MAX);
         if is_final && self.ingest.unusable(number, &error, runtime::now()) {
@@ -152,7 +154,7 @@ impl Writer {
     async fn exchange(&mut self, context: &Context, deadline: Instant) -> bool {
         let timeout = deadline.saturating_duration_since(runtime::now());
         let mut exchanges = Vec::new();
-        self.ingest.hurry(&"".into());
+        self.ingest.hurry("");
         for (broker, node) in Vec::from_iter(self.ingest.brokers()).into_iter().enumerate() {
             let Some(request) = self.ingest.request(broker, runtime::now()) else { continue };
             let sent = send(context, (broker, node), self.connections.remove(&broker), request);

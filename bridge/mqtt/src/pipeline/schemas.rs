@@ -4,47 +4,22 @@
 //! The choice is made before anything is written, so order, QoS 2 and ACLs treat a dead-letter
 //! topic like any other.
 
-use super::Hub;
-use super::store::with_headers;
+use super::{Pipeline, with_headers};
 use crate::connection::Blocked;
 use crate::encoding::{self, Form, Verdict};
 use crate::packet::Incoming;
 use crate::topics::Target;
-use crate::waiting::{self, Queues};
 use weir_client::headers;
-use weir_schema::Registry;
 
 /// The longest value of [`headers::EXCHANGE`].
 const LONGEST_EXCHANGE: &str = "ffffffffffffffff.18446744073709551615.65535";
 
-impl Hub {
-    /// Retries the publishes and wills that wait for a schema.
-    pub fn schemas_changed(&mut self) {
-        self.wills.retry_now();
-        self.unblock();
-    }
-
-    pub fn waiting(&mut self) -> &mut Queues {
-        self.topics.waiting()
-    }
-
-    /// Whether this gateway has stored all messages that it has sent to a waiting topic, and all of
-    /// them are before this offset.
-    pub fn has_queued_only_before(&mut self, topic: &str, offset: i64) -> bool {
-        let (topic, ingest) = (waiting::register(topic, &mut self.ingest), &self.ingest);
-        let mut partitions = ingest.partitions_of(topic);
-        partitions.all(|it| !ingest.has_pending(it) && ingest.accepted_end(it) <= offset)
-    }
-
-    pub fn registry(&self) -> Option<Registry> {
-        self.topics.encoder().registry()
-    }
-
+impl Pipeline<'_> {
     /// Chooses the partition and the form of the message that was mapped last.
     pub(super) fn route_by_schema(&mut self, message: &Incoming) -> Result<Target, Blocked> {
-        let now = self.clock.now;
+        let now = self.outputs.clock.now;
         if message.publish.clears_retained() {
-            let target = self.topics.route(message, &mut self.ingest, now)?;
+            let target = self.topics.route(message, self.ingest, now)?;
             if target.tombstone {
                 return if self.topics.is_queueing() {
                     self.route_later(message)
@@ -55,7 +30,7 @@ impl Hub {
         }
         match self.topics.encode(message, now) {
             Verdict::Wait(until) => {
-                self.tick_by(Some(until));
+                self.outputs.connections.tick_by(Some(until));
                 return Err(Blocked::Schema);
             }
             Verdict::Rejected => {}
@@ -67,22 +42,22 @@ impl Hub {
                 }
             }
         }
-        self.topics.route_dead_letter(message, &mut self.ingest, now)
+        self.topics.route_dead_letter(message, self.ingest, now)
     }
 
     fn route_later(&mut self, message: &Incoming) -> Result<Target, Blocked> {
-        let now = self.clock.now;
+        let now = self.outputs.clock.now;
         if let Some(until) = self.topics.held_until().filter(|until| now < *until) {
-            self.tick_by(Some(until));
+            self.outputs.connections.tick_by(Some(until));
             return Err(Blocked::Schema);
         }
-        self.topics.route_waiting(message, &mut self.ingest, now)
+        self.topics.route_waiting(message, self.ingest, now)
     }
 
     /// Returns `None` if the encoded record is too large for its topic.
     fn route_encoded(&mut self, message: &Incoming) -> Result<Option<Target>, Blocked> {
-        let now = self.clock.now;
-        let target = self.topics.route(message, &mut self.ingest, now)?;
+        let now = self.outputs.clock.now;
+        let target = self.topics.route(message, self.ingest, now)?;
         // Consumers of the default topic expect payloads as they were published.
         let Some(subject) = self.topics.subject().filter(|_| target.diverted.is_none()) else {
             return Ok(Some(target));

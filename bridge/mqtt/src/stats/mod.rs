@@ -1,11 +1,16 @@
 //! Statistics of the MQTT thread: the shared counters for the status, the totals for `$SYS`, and
 //! the history of each client.
 
+pub(crate) mod sys;
+
+use crate::connection::Connections;
 use crate::history::History;
+use crate::slab::Key;
 use crate::status::Counters;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
+use sys::Sys;
 
 /// Maximum number of log lines per minute about oversized payloads. A camera may send a picture
 /// each second.
@@ -16,7 +21,7 @@ pub(crate) struct Stats {
     counters: Arc<Counters>,
     traffic: Traffic,
     history: History,
-    sys: super::sys::Sys,
+    sys: Sys,
     /// Start of the current minute, and the number of oversized payloads in it.
     left_out_logged: (Option<Instant>, u32),
     has_outage: bool,
@@ -37,10 +42,19 @@ pub(crate) struct Traffic {
     pub sessions_expired: u64,
 }
 
+impl Traffic {
+    /// Returns a connection's output buffer, and counts one packet as sent.
+    pub fn output<'a>(&mut self, connections: &'a mut Connections, key: Key) -> &'a mut Vec<u8> {
+        self.packets_sent += 1;
+        connections.mark_dirty(key).expect("the connection exists").socket_mut().output()
+    }
+}
+
 impl Stats {
     pub fn new(counters: Arc<Counters>, now: Instant) -> Stats {
-        let sys = super::sys::Sys::new(now);
-        let (traffic, history) = (Traffic::default(), History::default());
+        let traffic = Traffic::default();
+        let history = History::default();
+        let sys = Sys::new(now);
         Stats { counters, traffic, history, sys, left_out_logged: (None, 0), has_outage: false }
     }
 
@@ -60,8 +74,13 @@ impl Stats {
         &mut self.history
     }
 
-    pub fn sys(&mut self) -> &mut super::sys::Sys {
+    pub fn sys(&mut self) -> &mut Sys {
         &mut self.sys
+    }
+
+    pub fn count_publishes(&mut self, qos: u8, count: u64, payload_bytes: u64) {
+        self.counters.publishes[usize::from(qos)].add(count);
+        self.traffic.payload_bytes_received += payload_bytes;
     }
 
     /// Counts a denied publish or will. `lacks_permission` is set if no ACL denies it explicitly.

@@ -10,9 +10,9 @@
 //! Mosquitto's `heap/...` and `store/messages/bytes` are omitted, because queued messages are in
 //! the log, not in memory.
 
-use super::Hub;
-use crate::packet::is_sys;
-use crate::slab::Key;
+use super::Stats;
+use crate::delivery::Delivery;
+use crate::session::SessionStore;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 use weir_protocol::small::SmallMap;
@@ -62,7 +62,7 @@ pub fn is_read_only(topic: &str) -> bool {
 }
 
 /// Whether a topic is one on which a bridge reports its state.
-fn is_of_bridge(topic: &str) -> bool {
+pub(crate) fn is_of_bridge(topic: &str) -> bool {
     let name = topic.strip_prefix("$SYS/broker/connection/");
     name.and_then(|rest| rest.strip_suffix("/state")).is_some_and(|name| !name.is_empty())
 }
@@ -71,6 +71,29 @@ impl Sys {
     pub fn new(now: Instant) -> Sys {
         let loads = Loads { at: now, sums: Default::default(), averages: Default::default() };
         Sys { started: now, due: None, loads, bridges: SmallMap::new() }
+    }
+
+    pub fn due(&self) -> Option<Instant> {
+        self.due
+    }
+
+    /// Schedules the next publication, unless one is due already. Returns its time.
+    pub fn schedule(&mut self, now: Instant) -> Option<Instant> {
+        Some(*self.due.get_or_insert(now + EVERY))
+    }
+
+    /// Whether a publication is due. The next one must then be scheduled again.
+    pub fn take_due(&mut self, now: Instant) -> bool {
+        self.due.take_if(|due| *due <= now).is_some()
+    }
+
+    /// Keeps the state that a bridge has reported. Returns it if subscribers get it too.
+    pub fn note_bridge<'a>(&mut self, topic: &str, payload: &'a [u8]) -> Option<&'a str> {
+        self.bridges.remove(topic);
+        let state = std::str::from_utf8(payload).ok().filter(|_| self.bridges.len() < BRIDGES_MAX);
+        let state = state.filter(|it| (1..=STATE_BYTES_MAX).contains(&it.len()))?;
+        self.bridges.insert(topic.into(), state.into());
+        Some(state)
     }
 }
 
@@ -90,77 +113,31 @@ impl Loads {
     }
 }
 
-impl Hub {
-    /// Starts the periodic publication if a connected client's filter lies under `$SYS`.
-    pub(crate) fn note_subscription(&mut self, filter: &str) {
-        if is_sys(filter) && self.stats.sys().due.is_none() {
-            self.stats.sys().due = Some(self.clock.now + EVERY);
-            self.tick_by(Some(self.clock.now + EVERY));
-        }
-    }
-
-    /// Sends a client the statistics that match a new subscription.
-    pub(crate) fn send_statistics(&mut self, subscriber: Key, filter: &str) {
-        let statistics = self.statistics(self.clock.now);
-        let (delivery, mut outputs) = self.outputs();
-        for (topic, value) in &statistics {
-            delivery.send_sys((subscriber, filter), topic, value, &mut outputs);
-        }
-    }
-
-    /// Publishes the statistics to all subscribers if they are due. Returns when they are due next.
-    pub(crate) fn publish_statistics(&mut self, now: Instant) -> Option<Instant> {
-        if self.stats.sys().due? <= now {
-            let listened = self.delivery.is_sys_wanted();
-            self.stats.sys().due = listened.then(|| now + EVERY);
-            let statistics = if listened { self.statistics(now) } else { Vec::new() };
-            let (delivery, mut outputs) = self.outputs();
-            for (topic, value) in &statistics {
-                delivery.publish_sys(topic, value, &mut outputs);
-            }
-        }
-        self.stats.sys().due
-    }
-
-    /// Handles a client's publish under `$SYS/`. Returns whether it is allowed, in which case it is
-    /// forwarded to subscribers.
-    pub(crate) fn publish_sys(&mut self, topic: &str, payload: &[u8]) -> bool {
-        if !is_of_bridge(topic) {
-            return false;
-        }
-        let sys = self.stats.sys();
-        let state = std::str::from_utf8(payload).ok().filter(|it| it.len() <= STATE_BYTES_MAX);
-        if state.is_none_or(str::is_empty) {
-            sys.bridges.remove(topic);
-        } else if let Some(state) = state
-            && (sys.bridges.len() < BRIDGES_MAX || sys.bridges.contains_key(topic))
-        {
-            sys.bridges.insert(topic.into(), state.into());
-            let (delivery, mut outputs) = self.outputs();
-            delivery.publish_sys(topic, state, &mut outputs);
-        }
-        true
-    }
-
+impl Stats {
     /// Returns the topic and value of each statistic.
-    fn statistics(&mut self, now: Instant) -> Vec<(String, String)> {
-        let sums = self.sums();
-        self.stats.sys().loads.advance_to(now, sums);
+    pub fn statistics(
+        &mut self,
+        sessions: &SessionStore,
+        delivery: &Delivery,
+        now: Instant,
+    ) -> Vec<(String, String)> {
+        let sums = self.sums(delivery);
+        self.sys.loads.advance_to(now, sums);
         let [received, sent, published, delivered, dropped, bytes_received, bytes_sent, ..] = sums;
-        let total = self.sessions.current().len();
-        let current = self.sessions.current().filter_map(|key| self.sessions.get(key));
+        let sent_counts = delivery.counts();
+        let total = sessions.current().len();
+        let current = sessions.current().filter_map(|key| sessions.get(key));
         let connected = current.filter(|session| session.connection.is_some()).count();
-        let (retained, sent_counts) =
-            (self.delivery.retained().len() as u64, self.delivery.counts());
-        let stored = self.delivery.waiting_count() + retained;
+        let retained = delivery.retained().len() as u64;
+        let stored = delivery.waiting_count() + retained;
         let counts = [
             ("clients/connected", connected as u64),
             ("clients/active", connected as u64),
             ("clients/disconnected", (total - connected) as u64),
             ("clients/inactive", (total - connected) as u64),
             ("clients/total", total as u64),
-            ("clients/maximum", self.stats.traffic().clients_max),
-            ("clients/expired", self.stats.traffic().sessions_expired),
+            ("clients/maximum", self.traffic.clients_max),
+            ("clients/expired", self.traffic.sessions_expired),
             ("messages/received", received),
             ("messages/sent", sent),
             ("messages/stored", stored),
@@ -168,16 +145,16 @@ impl Hub {
             ("publish/messages/sent", delivered),
             ("publish/messages/dropped", dropped),
             ("publish/messages/overtaken", sent_counts.missed),
-            ("publish/bytes/received", self.stats.traffic().payload_bytes_received),
+            ("publish/bytes/received", self.traffic.payload_bytes_received),
             ("publish/bytes/sent", sent_counts.delivered_bytes),
             ("bytes/received", bytes_received),
             ("bytes/sent", bytes_sent),
-            ("subscriptions/count", self.delivery.subscriptions_count(false) as u64),
-            ("shared_subscriptions/count", self.delivery.subscriptions_count(true) as u64),
+            ("subscriptions/count", delivery.subscriptions_count(false) as u64),
+            ("shared_subscriptions/count", delivery.subscriptions_count(true) as u64),
             ("retained messages/count", retained),
             ("store/messages/count", stored),
         ];
-        let uptime = now.saturating_duration_since(self.stats.sys().started).as_secs();
+        let uptime = now.saturating_duration_since(self.sys.started).as_secs();
         let version = concat!("weir version ", env!("CARGO_PKG_VERSION"));
         let mut statistics = vec![
             ("$SYS/broker/version".into(), version.into()),
@@ -185,12 +162,12 @@ impl Hub {
         ];
         let statistic = |(name, count)| (format!("$SYS/broker/{name}"), u64::to_string(&count));
         statistics.extend(counts.map(statistic));
-        statistics.extend(self.stats.sys().bridges.clone());
-        let missed = self.delivery.missed().map(|(client_id, records)| {
+        statistics.extend(self.sys.bridges.clone());
+        let missed = delivery.missed().map(|(client_id, records)| {
             (format!("$SYS/broker/session/{client_id}/overtaken"), records.to_string())
         });
         statistics.extend(missed.filter(|(topic, _)| !topic.contains(['+', '#', '\0'])));
-        for (name, averages) in LOADS.iter().zip(&self.stats.sys().loads.averages) {
+        for (name, averages) in LOADS.iter().zip(&self.sys.loads.averages) {
             for (average, minutes) in averages.iter().zip(MINUTES) {
                 let topic = format!("$SYS/broker/load/{name}/{minutes}min");
                 statistics.push((topic, format!("{average:.2}")));
@@ -200,18 +177,17 @@ impl Hub {
     }
 
     /// In the order of [`LOADS`].
-    fn sums(&mut self) -> [u64; LOADS.len()] {
-        let published = self.stats.counters().publishes.each_ref().map(|count| count.get());
+    fn sums(&self, delivery: &Delivery) -> [u64; LOADS.len()] {
         [
-            self.stats.traffic().packets_received,
-            self.stats.traffic().packets_sent + self.delivery.counts().delivered,
-            published.iter().sum(),
-            self.delivery.counts().delivered,
-            self.delivery.counts().dropped,
-            self.stats.traffic().bytes_received,
-            self.stats.traffic().bytes_sent,
-            self.stats.counters().connected.load(Relaxed),
-            self.stats.traffic().clients,
+            self.traffic.packets_received,
+            self.traffic.packets_sent + delivery.counts().delivered,
+            self.counters.publishes.iter().map(|count| count.get()).sum(),
+            delivery.counts().delivered,
+            delivery.counts().dropped,
+            self.traffic.bytes_received,
+            self.traffic.bytes_sent,
+            self.counters.connected.load(Relaxed),
+            self.traffic.clients,
         ]
     }
 }
@@ -219,6 +195,7 @@ impl Hub {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::packet::is_sys;
 
     #[test]
     fn a_load_average_does_not_depend_on_how_often_it_is_updated() {
