@@ -61,6 +61,10 @@ pub(crate) enum Safeguard {
     Adoptions,
     /// After a merge, subscriptions get the retained messages that their gateway did not have.
     UnknownRetained,
+    /// A message is not sent after its expiry.
+    Expiry,
+    /// A message of a cut that no member takes reaches its shared subscription with the merge.
+    Untaken,
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use super::message::Message;
 use super::queue::{Item, Slot, Terms};
 use super::subscriber::Subscriber;
 use super::window::{Sent, State};
-use super::{Delivery, Outputs, Retained, SubscriberRecord};
+use super::{Delivery, Outputs, Retained, Safeguard, SubscriberRecord};
 use crate::clock::Clock;
 use crate::cut::{Cut, Mark};
 use crate::slab::Key;
@@ -68,6 +68,9 @@ impl Delivery {
                         && link.is_some_and(|link| message.is_allowed(outputs, link))
                 })
             };
+            if !Safeguard::Untaken.holds() {
+                Mark::add_receiver(&mut receivers, name);
+            }
             // If no member takes it, the group gets it from the site.
             let Some(at) = group.members.iter().position(&mut takes) else { continue };
             let (member, options) = group.members[at];

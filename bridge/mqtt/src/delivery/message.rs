@@ -1,8 +1,8 @@
 //! A message being delivered, whether just published or read from the log, and its encoding as
 //! packets.
 
-use super::Outputs;
 use super::properties::{StoredProperties, is_topic_name, put_binary, put_pair};
+use super::{Outputs, Safeguard};
 use crate::encoding::Payload;
 use crate::ingest::LEFT_OUT;
 use crate::packet::{
@@ -209,7 +209,7 @@ impl<'a> Message<'a> {
     /// Whether it has expired, and so must not be sent to further clients (MQTT-3.3.2-5, -4.3.3-7).
     /// The wall clock does not decide that for a mirrored command: see [`super::clearance`].
     pub fn has_expired(&self, wall_ms: i64) -> bool {
-        self.aged(wall_ms).expiry == Some(0) && self.tag().is_none()
+        self.aged(wall_ms).expiry == Some(0) && self.tag().is_none() && Safeguard::Expiry.holds()
     }
 
     /// The message with the time that it has waited taken off its expiry (MQTT-3.3.2-6).

@@ -46,11 +46,15 @@ fn acl(text: &str) -> Acl {
     let words: Vec<&str> = text.split(' ').collect();
     let [permission, user, operation, filter] = words[..] else { panic!("{text}") };
     let (user, host) = user.split_once('@').unwrap_or((user, "*"));
-    let kafka = filter.strip_prefix("kafka:");
+    let (resource, name) = match filter.strip_prefix("kafka:") {
+        Some(weir_protocol::auth::CLUSTER) => (ResourceType::Cluster, weir_protocol::auth::CLUSTER),
+        Some(topic) => (ResourceType::Topic, topic),
+        None => (ResourceType::MqttTopic, filter),
+    };
     Acl {
-        resource: if kafka.is_some() { ResourceType::Topic } else { ResourceType::MqttTopic },
+        resource,
         pattern: PatternType::Literal,
-        name: kafka.unwrap_or(filter).into(),
+        name: name.into(),
         principal: format!("User:{user}"),
         host: host.into(),
         operation: Operation::named(operation).unwrap(),

@@ -96,7 +96,7 @@ impl Scene {
         Ok(())
     }
 
-    fn check_heard(&self, at: usize, subscriber: &Client, stays: bool) -> Result<(), String> {
+    pub fn check_heard(&self, at: usize, subscriber: &Client, stays: bool) -> Result<(), String> {
         let (sensor, name) = (&self.sensors[at], &subscriber.name);
         let (mut newest, mut counts) = (BTreeMap::new(), BTreeMap::new());
         let own = subscriber.got.iter().filter(|it| it.0.starts_with(&Scene::topic(at, "")));

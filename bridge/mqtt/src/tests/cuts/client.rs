@@ -1,7 +1,8 @@
-//! A device with a persistent session, which resends and acknowledges as a real client does.
+//! A device that resends and acknowledges as a real client does.
 
 use crate::tests::CONNACK;
 use crate::tests::subscribing::{SUBACK, message, puback, subscribe};
+use crate::tests::users::login;
 use crate::tests::wire::{connect, packet, packets, publish, pubrel};
 use crate::tests::world::{Device, World};
 use std::collections::BTreeSet;
@@ -14,6 +15,10 @@ const WINDOW: usize = 5;
 pub(super) struct Client {
     pub name: String,
     pub filter: Option<(String, u8)>,
+    pub user: Option<&'static str>,
+    pub is_clean: bool,
+    /// The gateway at which a client of the [plant](super::plant) stays, unless it moves.
+    pub home: Option<usize>,
     /// Its gateway and its connection.
     pub at: Option<(usize, Device)>,
     is_accepted: bool,
@@ -23,6 +28,8 @@ pub(super) struct Client {
     pub published: Vec<Publish>,
     /// Topic, payload and QoS.
     pub got: Vec<(String, String, u8)>,
+    /// The gateway and the time of each of those messages.
+    pub got_at: Vec<(usize, i64)>,
     /// The identifiers of received QoS 2 messages that wait for a PUBREL.
     receiving: BTreeSet<u16>,
 }
@@ -47,7 +54,12 @@ impl Client {
     /// Connects to a gateway. The previous connection stays open, as if it had fallen silent.
     pub fn connect(&mut self, world: &mut World, gateway: usize) {
         let device = world.connection_at(gateway);
-        world.send_only(device, &connect(false, &self.name, false));
+        let password = self.user.map(str::as_bytes);
+        let packet = match self.user {
+            Some(_) => login(false, &self.name, self.is_clean, self.user, password),
+            None => connect(false, &self.name, self.is_clean),
+        };
+        world.send_only(device, &packet);
         (self.at, self.is_accepted) = (Some((gateway, device)), false);
     }
 
@@ -92,7 +104,7 @@ impl Client {
 
     /// Handles the packets that have arrived.
     pub fn poll(&mut self, world: &mut World) {
-        let Some((_, device)) = self.at else { return };
+        let Some((gateway, device)) = self.at else { return };
         let has_ended = world.has_ended(device);
         for arrived in packets(&world.take(device)) {
             let identifier = u16::from_be_bytes([arrived.1[0], arrived.1[1]]);
@@ -120,6 +132,7 @@ impl Client {
                     );
                     if qos < 2 || self.receiving.insert(identifier) {
                         self.got.push((topic, payload, qos));
+                        self.got_at.push((gateway, runtime::wall_ms()));
                     }
                     match qos {
                         0 => {}

@@ -4,6 +4,7 @@
 //! scene  the site and its faults      client  a device      checker  the promise
 //! cases  single situations            interrupted  faults at each step of a merge or publish
 //! brief  faults that end before the gateway serves alone
+//! plant  commands, a shared subscription and ACLs      together  their promises across cuts
 //! ```
 
 mod brief;
@@ -11,7 +12,9 @@ mod cases;
 mod checker;
 mod client;
 mod interrupted;
+mod plant;
 mod scene;
+mod together;
 
 use super::seeds::for_each_seed;
 use super::site::GATEWAYS;

@@ -1,6 +1,7 @@
 //! A site with sensors and subscribers, whose network fails.
 
 use super::client::Client;
+use super::plant::{self, Plant};
 use crate::rules::settings;
 use crate::tests::site::GATEWAYS;
 use crate::tests::world::{World, defaults};
@@ -13,6 +14,7 @@ pub(super) struct Scene {
     /// The first three sensors and subscribers stay at their gateways. The others move.
     pub sensors: Vec<Client>,
     pub subscribers: Vec<Client>,
+    pub plant: Option<Plant>,
     /// The gateway and the time of each power cut.
     pub power_cuts: Vec<(usize, i64)>,
     /// The times at which the network has changed.
@@ -22,7 +24,22 @@ pub(super) struct Scene {
 
 impl Scene {
     pub fn new(seed: u64, acknowledge_alone: bool) -> Scene {
-        let settings = settings::Mqtt { acknowledge_alone, default_partitions: 2, ..defaults() };
+        Scene::with(seed, settings::Mqtt { acknowledge_alone, ..defaults() })
+    }
+
+    pub fn with_plant(seed: u64, acknowledge_alone: bool) -> Scene {
+        let downlink = vec![plant::downlink()];
+        let mut scene =
+            Scene::with(seed, settings::Mqtt { acknowledge_alone, downlink, ..defaults() });
+        scene.plant = Some(Plant::new(&mut scene.world));
+        scene.until("the plant is ready", |it| {
+            it.plant.iter_mut().flat_map(Plant::clients).all(|it| it.is_subscribed)
+        });
+        scene
+    }
+
+    fn with(seed: u64, settings: settings::Mqtt) -> Scene {
+        let settings = settings::Mqtt { default_partitions: 2, ..settings };
         let sensors = (0..GATEWAYS + 2).map(|at| Client::new(&format!("sensor-{at}"), None));
         let filter = |at| if at < GATEWAYS { "+/#" } else { "fixed/#" };
         let subscriber = |at| Client::new(&format!("subscriber-{at}"), Some((filter(at), 2)));
@@ -31,6 +48,7 @@ impl Scene {
             world: World::site(GATEWAYS, settings),
             sensors: sensors.collect(),
             subscribers: (0..GATEWAYS + 1).map(subscriber).collect(),
+            plant: None,
             power_cuts: Vec::new(),
             changes: Vec::new(),
             is_publishing: false,
@@ -73,6 +91,9 @@ impl Scene {
     }
 
     fn poll_clients(&mut self) {
+        if let Some(plant) = &mut self.plant {
+            plant.poll(&mut self.world, &mut self.rng, self.is_publishing);
+        }
         for clients in [&mut self.sensors, &mut self.subscribers] {
             for (at, client) in clients.iter_mut().enumerate() {
                 client.poll(&mut self.world);
@@ -151,8 +172,9 @@ impl Scene {
         self.until("all cuts are merged", |scene| {
             let is_back =
                 |at| scene.world.serves(at) && scene.world.gateway(at).status().cut.is_none();
-            let mut clients = scene.sensors.iter().chain(&scene.subscribers);
-            (0..GATEWAYS).all(is_back) && clients.all(Client::is_idle)
+            let plant = scene.plant.iter_mut().flat_map(Plant::clients);
+            let mut clients = scene.sensors.iter_mut().chain(&mut scene.subscribers).chain(plant);
+            (0..GATEWAYS).all(is_back) && clients.all(|it| it.is_idle())
         });
         self.passes_ms(8_000);
     }
