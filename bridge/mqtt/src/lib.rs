@@ -70,7 +70,6 @@ pub use websocket::{OriginCheck, OriginHeaders};
 pub use wiring::Wiring;
 
 use async_channel::Sender;
-use ingest::QUEUED_BYTES_MAX;
 use net::accept::bind_to;
 use net::clients::Query;
 use net::reactor::{Reactor, Transport};
@@ -79,7 +78,6 @@ use source::Source;
 use status::Counters;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::thread::JoinHandle;
 use std::time::Duration;
 use std::{fmt, io};
@@ -87,7 +85,7 @@ use thread::{Setup, run};
 use weir_client::{DownlinkGate, LocalNode};
 use weir_net::auth::Authority;
 use weir_net::listen::bind_each;
-use weir_net::runtime::{self, within};
+use weir_net::runtime::within;
 use weir_net::tls::Acceptor;
 use weir_schema::Registry;
 
@@ -146,15 +144,13 @@ impl Mqtt {
     ) -> Result<Mqtt, StartError> {
         settings.check().map_err(StartError)?;
         let rules = Rules::new(settings).map_err(StartError)?;
-        let counters = Arc::new(Counters::default());
-        track_subjects(settings, registry.as_ref(), &counters)?;
-        authority.set_mapping(settings.mapping());
         let sources: Result<Vec<_>, _> = settings.source.iter().map(Source::new).collect();
         let sources = sources.map_err(StartError)?;
+        let counters = Arc::new(Counters::new(sources.iter().map(Source::status).collect()));
+        track_subjects(settings, registry.as_ref(), &counters)?;
+        authority.set_mapping(settings.mapping());
         let bound = bind_all(settings, acceptor.is_some())?;
         commands::tasks::backlog::reset_holds(&*local, !settings.downlink.is_empty());
-        counters.queued_bytes_max.store(QUEUED_BYTES_MAX as u64, Relaxed);
-        *runtime::lock(&counters.sources) = sources.iter().map(Source::status).collect();
         let listeners = bound.chunk_by(|a, b| a.transport == b.transport).map(|same| {
             let sockets = same.iter().map(|one| one.socket.try_clone());
             Ok((same[0].transport, sockets.collect::<io::Result<_>>()?))
@@ -230,7 +226,7 @@ impl Mqtt {
 
     /// The current cut, if the gateway serves its devices without its site.
     pub fn cut(&self) -> Option<CutStatus> {
-        runtime::lock(&self.counters.cut).clone()
+        self.counters.lock().cut.clone()
     }
 
     /// Refreshes the statistics that are computed only on demand, for the next [`Mqtt::status`].

@@ -1,8 +1,8 @@
 //! The status of the MQTT broker: counters that its thread updates and other threads read.
 
+use crate::ingest::QUEUED_BYTES_MAX;
 use serde::{Deserialize, Serialize};
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 use weir_net::runtime::lock;
 
@@ -228,141 +228,41 @@ pub struct SourceStatus {
     pub error: Option<String>,
 }
 
-/// The reason why a message goes to the default topic instead of its rule's topic.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Diverted {
-    /// Rules have already created `topics_max` topics.
-    TopicsMax,
-    /// The topic cannot be created, or rejects the record.
-    Unusable,
-}
+/// The status, as the MQTT thread keeps it for the others. Totals that change with every message
+/// are copied here once for each round of events.
+#[derive(Debug)]
+pub(crate) struct Counters(Mutex<Status>);
 
-/// A counter that changes with every message. Only the MQTT thread adds to it, so it can do without
-/// an atomic addition, which would wait for the message's bytes to reach the cache.
-#[derive(Debug, Default)]
-pub(crate) struct LocalCounter(AtomicU64);
-
-impl LocalCounter {
-    pub fn add(&self, count: u64) {
-        self.0.store(self.get() + count, Relaxed);
+impl Histogram {
+    /// Counts `records` records that became durable `after` the first of them arrived.
+    pub(crate) fn add(&mut self, after: Duration, records: u64) {
+        let micros = after.as_micros().min(u128::from(u64::MAX)) as u64;
+        let bucket = (u64::BITS - (micros >> 6).leading_zeros()) as usize;
+        self.counts[bucket.min(BUCKETS - 1)] += records;
+        self.sum_micros = self.sum_micros.wrapping_add(micros.saturating_mul(records));
     }
-
-    pub fn get(&self) -> u64 {
-        self.0.load(Relaxed)
-    }
-}
-
-/// The counters of the MQTT thread.
-#[derive(Debug, Default)]
-pub(crate) struct Counters {
-    pub connections: AtomicU64,
-    pub connected: AtomicU64,
-    pub refused: AtomicU64,
-    pub refused_clients: Mutex<Vec<RefusedClient>>,
-    pub sessions: AtomicU64,
-    pub publishes: [LocalCounter; 3],
-    pub acks: LocalCounter,
-    pub publishes_refused: AtomicU64,
-    pub publishes_denied: AtomicU64,
-    pub publishes_unpermitted: AtomicU64,
-    pub duplicates: AtomicU64,
-    /// By [`Diverted`].
-    pub diverted: [AtomicU64; 2],
-    pub left_out: AtomicU64,
-    pub subscribers: AtomicU64,
-    pub retained: AtomicU64,
-    pub delivered: AtomicU64,
-    pub dropped: AtomicU64,
-    pub too_large: AtomicU64,
-    pub withheld: AtomicU64,
-    pub overtaken: AtomicU64,
-    pub groups_withheld: AtomicU64,
-    pub nameless: AtomicU64,
-    pub unstored: AtomicU64,
-    pub rejected: AtomicU64,
-    pub not_retained: AtomicU64,
-    pub downlink_missed: AtomicU64,
-    pub waiting_lost: AtomicU64,
-    pub sessions_unreadable: AtomicU64,
-    pub downlink_stuck: AtomicBool,
-    pub waiting: Mutex<Option<Waiting>>,
-    pub cut: Mutex<Option<CutStatus>>,
-    pub merged: AtomicU64,
-    pub superseded: AtomicU64,
-    pub queued_bytes: AtomicU64,
-    pub queued_bytes_max: AtomicU64,
-    durable: [AtomicU64; BUCKETS],
-    durable_sum_micros: AtomicU64,
-    pub sources: Mutex<Vec<SourceStatus>>,
-    pub subjects: Mutex<Vec<SubjectStatus>>,
-    pub behind: Mutex<Vec<SubscriberLag>>,
-    pub missed: Mutex<Vec<Missed>>,
 }
 
 impl Counters {
-    /// Counts `records` records that became durable `after` the first of them arrived.
-    pub fn durable(&self, after: Duration, records: u64) {
-        let micros = after.as_micros().min(u128::from(u64::MAX)) as u64;
-        let bucket = (u64::BITS - (micros >> 6).leading_zeros()) as usize;
-        self.durable[bucket.min(BUCKETS - 1)].fetch_add(records, Relaxed);
-        self.durable_sum_micros.fetch_add(micros.saturating_mul(records), Relaxed);
+    pub fn new(sources: Vec<SourceStatus>) -> Counters {
+        let le_micros = (0..BUCKETS - 1).map(|bucket| 64 << bucket).collect();
+        let durable = Histogram { le_micros, counts: vec![0; BUCKETS], sum_micros: 0 };
+        let queued_bytes_max = QUEUED_BYTES_MAX as u64;
+        Counters(Mutex::new(Status { sources, durable, queued_bytes_max, ..Status::default() }))
+    }
+
+    pub fn lock(&self) -> MutexGuard<'_, Status> {
+        lock(&self.0)
     }
 
     pub fn status(&self) -> Status {
-        let subjects = lock(&self.subjects).clone();
-        Status {
-            connections: self.connections.load(Relaxed),
-            connected: self.connected.load(Relaxed),
-            refused: self.refused.load(Relaxed),
-            refused_clients: lock(&self.refused_clients).clone(),
-            sessions: self.sessions.load(Relaxed),
-            publishes: self.publishes.each_ref().map(LocalCounter::get),
-            acks: self.acks.get(),
-            publishes_refused: self.publishes_refused.load(Relaxed),
-            publishes_denied: self.publishes_denied.load(Relaxed),
-            publishes_unpermitted: self.publishes_unpermitted.load(Relaxed),
-            duplicates: self.duplicates.load(Relaxed),
-            diverted_topics_max: self.diverted[Diverted::TopicsMax as usize].load(Relaxed),
-            diverted_unusable: self.diverted[Diverted::Unusable as usize].load(Relaxed),
-            left_out: self.left_out.load(Relaxed),
-            dead_letters: subjects.iter().map(|subject| subject.dead_letters).sum(),
-            waiting_lost: self.waiting_lost.load(Relaxed),
-            subjects,
-            subscribers: self.subscribers.load(Relaxed),
-            retained: self.retained.load(Relaxed),
-            delivered: self.delivered.load(Relaxed),
-            dropped: self.dropped.load(Relaxed),
-            too_large: self.too_large.load(Relaxed),
-            withheld: self.withheld.load(Relaxed),
-            overtaken: self.overtaken.load(Relaxed),
-            behind: lock(&self.behind).clone(),
-            missed: lock(&self.missed).clone(),
-            groups_withheld: self.groups_withheld.load(Relaxed),
-            downlink_nameless: self.nameless.load(Relaxed),
-            downlink_missed: self.downlink_missed.load(Relaxed),
-            sessions_unreadable: self.sessions_unreadable.load(Relaxed),
-            downlink_stuck: self.downlink_stuck.load(Relaxed),
-            unstored: self.unstored.load(Relaxed),
-            rejected: self.rejected.load(Relaxed),
-            not_retained: self.not_retained.load(Relaxed),
-            waiting: *lock(&self.waiting),
-            cut: lock(&self.cut).clone(),
-            merged: self.merged.load(Relaxed),
-            superseded: self.superseded.load(Relaxed),
-            queued_bytes: self.queued_bytes.load(Relaxed),
-            queued_bytes_max: self.queued_bytes_max.load(Relaxed),
-            durable: Histogram {
-                le_micros: (0..BUCKETS - 1).map(|bucket| 64 << bucket).collect(),
-                counts: self.durable.iter().map(|count| count.load(Relaxed)).collect(),
-                sum_micros: self.durable_sum_micros.load(Relaxed),
-            },
-            sources: lock(&self.sources).clone(),
-        }
+        let status = self.lock().clone();
+        Status { dead_letters: status.subjects.iter().map(|it| it.dead_letters).sum(), ..status }
     }
 
     /// Changes the status of a subject, which is added if it is new.
     pub fn subject(&self, name: &str, change: impl FnOnce(&mut SubjectStatus)) {
-        let mut all = lock(&self.subjects);
+        let all = &mut self.lock().subjects;
         let at = all.iter().position(|it| it.subject == name).unwrap_or_else(|| {
             all.push(SubjectStatus { subject: name.into(), ..SubjectStatus::default() });
             all.len() - 1
@@ -372,7 +272,7 @@ impl Counters {
 
     /// Updates the status of a source. Unknown numbers are ignored.
     pub fn source(&self, number: usize, change: impl FnOnce(&mut SourceStatus)) {
-        if let Some(source) = lock(&self.sources).get_mut(number) {
+        if let Some(source) = self.lock().sources.get_mut(number) {
             change(source);
         }
     }

@@ -3,7 +3,6 @@
 use super::connection::Blocked;
 use super::encoding::{Encoder, Form, Verdict};
 use super::packet::Incoming;
-use super::status::Diverted;
 use crate::ingest::{Ingest, Kind, PartitionHandle, TopicNumber, TopicSpec};
 use crate::rules::settings;
 use crate::rules::{Key as RecordKey, Mapped, Message, Rules, Subject};
@@ -43,6 +42,15 @@ pub(crate) struct Target {
     /// is a record without a value.
     pub tombstone: bool,
     pub form: Form,
+}
+
+/// The reason why a message goes to the default topic instead of its rule's topic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Diverted {
+    /// Rules have already created `topics_max` topics.
+    TopicsMax,
+    /// The topic cannot be created, or rejects the record.
+    Unusable,
 }
 
 impl Target {

@@ -17,7 +17,6 @@ use crate::session::Role;
 use crate::slab::Key;
 use std::collections::HashSet;
 use std::time::Instant;
-use weir_net::runtime::lock;
 use weir_protocol::small::SmallSet;
 
 const WILL_PUBLISHED: MqttError = MqttError::new(
@@ -89,7 +88,7 @@ impl Hub {
     pub fn report_cut(&mut self) {
         let status =
             self.mode.alone().map(|it| it.status(self.ingest.local_ends(), self.clock.now));
-        *lock(&self.counters().cut) = status;
+        self.counters().lock().cut = status;
     }
 
     /// See [`Alone::unreleased`].

@@ -10,7 +10,6 @@ use crate::packet::{Connack, Connect, MqttError, Version, Will, connack, disconn
 use crate::session::{Session, SessionWill, WillState};
 use crate::slab::Key;
 use std::rc::Rc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// Client identifiers are stored in every record. The protocol requires at least 23 bytes.
@@ -275,7 +274,7 @@ impl Hub {
         let Some(response) = connection.open() else { return };
         log::debug!("mqtt: client \"{}\" is connected", connection.client_id());
         self.stats.traffic().clients += 1;
-        let connections = self.stats.counters().connections.load(Relaxed);
+        let connections = self.stats.counters().lock().connections;
         self.stats.traffic().clients_max = self.stats.traffic().clients_max.max(connections);
         connack(self.version(key), Ok(response), self.output(key));
         self.announce_later(key);

@@ -6,7 +6,6 @@ use crate::history::Cause;
 use crate::packet::{MqttError, disconnect, reason};
 use crate::session::{Release, SessionWill, WillState};
 use crate::slab::Key;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 impl Hub {
@@ -74,7 +73,7 @@ impl Hub {
         let was_accepted = !connection.is_connecting();
         connection.end();
         if connection.source().is_none() {
-            self.stats.counters().connections.fetch_sub(1, Relaxed);
+            self.stats.counters().lock().connections -= 1;
         }
         let session_key = connection.session();
         self.connections.wake(key);

@@ -10,7 +10,6 @@ use crate::connection::oversize::Oversize;
 use crate::connection::{Blocked, OUTPUT_BYTES_MAX};
 use crate::packet::{Burst, Framed, MqttError, Publish, Version, claimed_client_id, frame, reason};
 use crate::slab::Key;
-use std::sync::atomic::Ordering::Relaxed;
 
 /// The result of handling a packet or chunk, and its length. `None` if more bytes are needed.
 type Progress = Result<Option<(Step, usize)>, MqttError>;
@@ -50,7 +49,7 @@ impl Hub {
                     .for_each(|id| connection.note_claimed_client_id(id));
             }
             (Some(3), _) if rejection.reason == reason::PACKET_TOO_LARGE => {
-                self.stats.counters().rejected.fetch_add(1, Relaxed);
+                self.stats.counters().lock().rejected += 1;
             }
             _ => {}
         }

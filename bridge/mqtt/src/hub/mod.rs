@@ -74,14 +74,13 @@ use crate::rules::{Rules, settings};
 use crate::session::{Release, RemoteSessions, Session, SessionRecord, SessionStore, Wills};
 use crate::slab::Key;
 use crate::source::Sources;
-use crate::stats::Stats;
-use crate::status::{Counters, Diverted};
+use crate::stats::{Stats, Traffic};
+use crate::status::Counters;
 use crate::topics::TopicMap;
 use inspect::Directory;
 use login::Auth;
 use rounds::Rounds;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use weir_client::TrueTime;
 use weir_net::auth::Authority;
@@ -241,23 +240,21 @@ impl Hub {
         self.collect_unwritten();
         let due = self.with_rounds(|rounds, pipeline| rounds.maintenance_deadline(pipeline));
         self.connections.tick_by(due);
-        let (counters, counts) = (self.stats.counters(), self.delivery.counts());
-        for (counter, value) in [
-            (&counters.sessions, self.sessions.persistent_count() as u64),
-            (&counters.queued_bytes, self.ingest.queued_bytes() as u64),
-            (&counters.subscribers, self.delivery.subscribers_count() as u64),
-            (&counters.retained, self.delivery.retained().len() as u64),
-            (&counters.delivered, counts.delivered),
-            (&counters.dropped, counts.dropped),
-            (&counters.too_large, counts.too_large),
-            (&counters.withheld, counts.withheld),
-            (&counters.overtaken, counts.missed),
-        ] {
-            counter.store(value, Relaxed);
-        }
-        if let count @ 1.. = self.ingest.take_transferred_count() {
-            counters.diverted[Diverted::Unusable as usize].fetch_add(count, Relaxed);
-        }
+        let counts = self.delivery.counts();
+        let Traffic { publishes, acks, .. } = *self.stats.traffic();
+        let mut status = self.stats.counters().lock();
+        status.publishes = publishes;
+        status.acks = acks;
+        status.sessions = self.sessions.persistent_count() as u64;
+        status.queued_bytes = self.ingest.queued_bytes() as u64;
+        status.subscribers = self.delivery.subscribers_count() as u64;
+        status.retained = self.delivery.retained().len() as u64;
+        status.delivered = counts.delivered;
+        status.dropped = counts.dropped;
+        status.too_large = counts.too_large;
+        status.withheld = counts.withheld;
+        status.overtaken = counts.missed;
+        status.diverted_unusable += self.ingest.take_transferred_count();
     }
 
     /// The protocol version in which to respond on a connection.
@@ -328,7 +325,7 @@ impl Hub {
             }
             false => log::info!("mqtt: client {client:?} from {host} is refused: {why}"),
         }
-        self.stats.counters().refused.fetch_add(1, Relaxed);
+        self.stats.counters().lock().refused += 1;
         match version {
             Some(version) if new && rejection.reason != 0 => {
                 packet::connack(version, Err(rejection.reason), self.output(key));

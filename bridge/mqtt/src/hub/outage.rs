@@ -18,7 +18,6 @@ use crate::ingest::AckToken;
 use crate::packet::{Incoming, MqttError, Version, reason};
 use crate::session::Session;
 use crate::slab::Key;
-use std::sync::atomic::Ordering::Relaxed;
 use weir_protocol::error::ErrorCode;
 use weir_protocol::limit_reached;
 
@@ -67,7 +66,7 @@ impl Hub {
             || connection.source().is_some()
             || publish.dup && (!is_v5 || publish.qos == 2);
         if !is_ignored && !is_v5 {
-            self.stats.counters().publishes_refused.fetch_add(1, Relaxed);
+            self.stats.counters().lock().publishes_refused += 1;
             return Err(NO_STORAGE);
         }
         limit_reached!(
@@ -79,7 +78,7 @@ impl Hub {
         if is_ignored {
             connection.require_reconnect();
         } else {
-            self.stats.counters().unstored.fetch_add(1, Relaxed);
+            self.stats.counters().lock().unstored += 1;
             self.record_denial(key, "Publish rejected: storage accepts no writes", message.topic);
             self.acknowledge_unstored(key, publish, Some(NO_STORAGE.reason));
         }
@@ -132,7 +131,7 @@ impl Hub {
                 let connection = self.connections.get_mut(key).filter(|it| !it.has_ended());
                 let connection = connection.filter(|it| it.acks().is_pending(number));
                 let Some(connection) = connection else { return };
-                self.stats.counters().publishes_refused.fetch_add(1, Relaxed);
+                self.stats.counters().lock().publishes_refused += 1;
                 if connection.version() != Some(Version::V5) || connection.source().is_some() {
                     return self.reject(key, NO_STORAGE);
                 }

@@ -7,7 +7,6 @@ use crate::ingest::{AckToken, LeftOut, Outcome, UnexpectedResponse};
 use crate::packet::{MqttError, pubrel, reason, response};
 use crate::session::Release;
 use crate::slab::Key;
-use std::sync::atomic::Ordering::Relaxed;
 use weir_protocol::error::ErrorCode;
 use weir_protocol::wire::Frame;
 
@@ -20,11 +19,11 @@ impl Hub {
         self.with_rounds(Rounds::note_log_progress);
         for (since, records) in result.durable {
             let after = self.clock.now.saturating_duration_since(since);
-            self.stats.counters().durable(after, records as u64);
+            self.stats.counters().lock().durable.add(after, records as u64);
         }
         for LeftOut { mqtt_topic, bytes, topic } in result.left_out {
             if topic == LOG {
-                self.stats.counters().left_out.fetch_add(1, Relaxed);
+                self.stats.counters().lock().left_out += 1;
                 weir_protocol::limit_reached!(
                     "mqtt: a message of {bytes} bytes is too large for the delivery log, so only \
                      subscribers that are ready for it will receive it. Raise flash.slot_bytes"
@@ -62,8 +61,8 @@ impl Hub {
         let rejected = match outcome {
             Outcome::Durable => None,
             Outcome::Rejected(error) => {
-                self.stats.counters().publishes_refused.fetch_add(1, Relaxed);
-                self.stats.counters().rejected.fetch_add(1, Relaxed);
+                self.stats.counters().lock().publishes_refused += 1;
+                self.stats.counters().lock().rejected += 1;
                 Some(reason_of(error))
             }
         };
@@ -125,7 +124,7 @@ impl Hub {
         if let Some(source) = self.connections.get(key).and_then(|it| it.source()) {
             self.stats.counters().source(source, |status| status.acks += count);
         }
-        self.stats.counters().acks.add(count);
+        self.stats.traffic().acks += count;
         self.stats.traffic().packets_sent += count;
     }
 
@@ -212,7 +211,7 @@ impl Hub {
     pub(crate) fn complete(&mut self, key: Key, packet_identifier: u16, reason: u8) {
         response::write(response::PUBCOMP, packet_identifier, reason, self.output(key));
         self.note_answer(key);
-        self.stats.counters().acks.add(1);
+        self.stats.traffic().acks += 1;
     }
 
     /// Disconnects a client whose session record was rejected, since its session cannot be

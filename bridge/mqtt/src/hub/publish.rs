@@ -11,7 +11,6 @@ use crate::session::{Exchange, Missing, exchange};
 use crate::slab::Key;
 use crate::topics::Target;
 use std::rc::Rc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use weir_protocol::auth::MqttAction;
 
@@ -224,7 +223,7 @@ impl Hub {
         publish: &Publish,
         rejection: Option<u8>,
     ) {
-        self.stats.counters().publishes_refused.fetch_add(u64::from(rejection.is_some()), Relaxed);
+        self.stats.counters().lock().publishes_refused += u64::from(rejection.is_some());
         let kind = match publish.qos {
             0 => return,
             1 => response::PUBACK,
@@ -295,7 +294,7 @@ impl Hub {
         if exchange.missing.is_some() && exchange.pending == 0 {
             return false;
         }
-        self.stats.counters().duplicates.fetch_add(1, Relaxed);
+        self.stats.counters().lock().duplicates += 1;
         let number = connection.acks_mut().push(response::PUBREC, identifier);
         if exchange.pending == 0 {
             self.acknowledge(key, number);

@@ -12,7 +12,6 @@ use crate::slab::Key;
 use crate::source::endpoint;
 use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 use weir_client::OwnedRecord;
 use weir_client::headers;
@@ -237,7 +236,7 @@ impl Hub {
         let now = self.clock.now;
         restored.join_pages();
         let Restored { sessions, held, records_count, unreadable, is_from_backup, .. } = restored;
-        self.counters().sessions_unreadable.fetch_add(unreadable.len() as u64, Relaxed);
+        self.counters().lock().sessions_unreadable += unreadable.len() as u64;
         self.sessions.set_from_backup(is_from_backup);
         self.sessions.count_written(records_count);
         let node = self.ingest.node();

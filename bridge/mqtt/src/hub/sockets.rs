@@ -6,9 +6,7 @@ use crate::clock::earlier;
 use crate::connection::{Blocked, Connections, OUTPUT_BYTES_MAX};
 use crate::slab::Key;
 use crate::status::Waiting;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
-use weir_net::runtime::lock;
 
 /// Number of connections beyond the limit that are accepted only to be rejected with a CONNACK.
 const SURPLUS_MAX: usize = 64;
@@ -26,8 +24,8 @@ impl Hub {
         if count >= self.settings.connections_max + SURPLUS_MAX {
             return None;
         }
-        self.stats.counters().connected.fetch_add(1, Relaxed);
-        self.stats.counters().connections.fetch_add(1, Relaxed);
+        self.stats.counters().lock().connected += 1;
+        self.stats.counters().lock().connections += 1;
         Some(self.connections.accept(self.clock.now, count >= self.settings.connections_max))
     }
 
@@ -84,15 +82,15 @@ impl Hub {
         let opening_since = self.ingest.opening_since().filter(|_| waits_for_topic);
         let (records, oldest) = self.ingest.backlog();
         let counters = self.stats.counters();
-        *lock(&counters.waiting) = Some(Waiting {
+        counters.lock().waiting = Some(Waiting {
             records: records as u64,
             seconds: earlier(opening_since, oldest).map_or(0, seconds),
             outage_seconds: self.ingest.outage_since().map(seconds),
         });
-        *lock(&counters.behind) = self.delivery.lagging();
-        *lock(&counters.missed) = self.delivery.top_losses();
-        *lock(&counters.refused_clients) = self.directory().refused_clients();
-        counters.groups_withheld.store(self.delivery.groups().withheld_count() as u64, Relaxed);
+        counters.lock().behind = self.delivery.lagging();
+        counters.lock().missed = self.delivery.top_losses();
+        counters.lock().refused_clients = self.directory().refused_clients();
+        counters.lock().groups_withheld = self.delivery.groups().withheld_count() as u64;
         for number in 0..self.sources.count() {
             let is_stuck =
                 self.sources.link(number).is_some_and(|(_, link)| link.is_stuck(self.clock.now));

@@ -10,7 +10,6 @@ use crate::ingest::{Kind, PartitionHandle, topics};
 use crate::session::{self, Entry, Seen, SessionRecord, ToRead};
 use futures_lite::future;
 use std::rc::Rc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 use weir_client::{Broker, Error, FetchFrom, OwnedRecord, Topic, join_all};
 use weir_net::runtime;
@@ -190,7 +189,7 @@ pub(super) async fn read(context: &Context, client_id: &Rc<str>, to_read: ToRead
             log::error!(
                 "mqtt: the session of \"{client_id}\" cannot be read, so the client gets a new one"
             );
-            context.peek().counters().sessions_unreadable.fetch_add(1, Relaxed);
+            context.peek().counters().lock().sessions_unreadable += 1;
             context.hub().remote().discard(client_id, &source);
             context.hub().reconcile_sessions();
         }

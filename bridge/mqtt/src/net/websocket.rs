@@ -5,7 +5,6 @@ use crate::packet::MqttError;
 use crate::slab::Key;
 use crate::websocket::handshake;
 use std::io::ErrorKind;
-use std::sync::atomic::Ordering::Relaxed;
 
 impl Net {
     /// Appends the available bytes to the upgrade request, and responds once it is complete.
@@ -28,7 +27,7 @@ impl Net {
         request.clear();
         connection.socket_mut().finish_upgrade(&response.bytes, response.is_accepted);
         if !response.is_accepted {
-            hub.counters().refused.fetch_add(1, Relaxed);
+            hub.counters().lock().refused += 1;
             hub.end(key);
         }
         true

@@ -17,7 +17,6 @@ use crate::ingest::{AckToken, PartitionHandle, Record};
 use crate::packet::sparkplug::certificate_of;
 use crate::packet::{Incoming, Publish};
 use crate::session::Missing;
-use std::sync::atomic::Ordering::Relaxed;
 use weir_client::headers;
 use weir_protocol::limit_reached;
 
@@ -91,7 +90,7 @@ impl Pipeline<'_> {
             return true;
         }
         if retained.reserved_count() >= max {
-            self.stats.counters().not_retained.fetch_add(1, Relaxed);
+            self.stats.counters().lock().not_retained += 1;
             limit_reached!(
                 "mqtt: the message for \"{topic:.100}\" is not retained: the limit of {max} \
                  retained topics (mqtt.retained_max) has been reached. Clear unused topics with \
@@ -100,7 +99,7 @@ impl Pipeline<'_> {
             return false;
         }
         if !retained.reserve(topic, bytes_max) {
-            self.stats.counters().not_retained.fetch_add(1, Relaxed);
+            self.stats.counters().lock().not_retained += 1;
             limit_reached!(
                 "mqtt: the message for \"{topic:.100}\" is not retained: the names of {} retained \
                  topics have reached their limit of {} MiB of memory. Clear unused ones with an \

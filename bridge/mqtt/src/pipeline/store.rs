@@ -14,8 +14,7 @@ use crate::mode::EntryLog;
 use crate::packet::sparkplug::{certificate_of, is_certificate};
 use crate::packet::{Incoming, is_gateways};
 use crate::session::Missing;
-use crate::topics::Target;
-use std::sync::atomic::Ordering::Relaxed;
+use crate::topics::{Diverted, Target};
 use weir_client::headers;
 
 impl Pipeline<'_> {
@@ -79,8 +78,10 @@ impl Pipeline<'_> {
         if let Some(bytes) = publish.left_out {
             self.stats.left_out(message.topic, bytes, "mqtt.packet_bytes_max", now);
         }
-        if let Some(why) = target.diverted {
-            self.stats.counters().diverted[why as usize].fetch_add(1, Relaxed);
+        match target.diverted {
+            Some(Diverted::TopicsMax) => self.stats.counters().lock().diverted_topics_max += 1,
+            Some(Diverted::Unusable) => self.stats.counters().lock().diverted_unusable += 1,
+            None => {}
         }
         let (certificate, mut records) = self.certify(message, storing);
         let is_retained = publish.retain && missing.is_none() && !is_certificate(message.topic);

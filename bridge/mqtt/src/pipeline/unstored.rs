@@ -8,7 +8,6 @@ use crate::packet::sparkplug::{certificate_of, is_certificate};
 use crate::packet::{Incoming, is_gateways};
 use crate::session::Missing;
 use crate::topics::Target;
-use std::sync::atomic::Ordering::Relaxed;
 use weir_client::headers;
 use weir_protocol::limit_reached;
 
@@ -53,7 +52,7 @@ impl Pipeline<'_> {
             self.retain_unstored(incoming, &message);
         }
         if certificate_of(message.topic).is_some() {
-            self.stats.counters().not_retained.fetch_add(1, Relaxed);
+            self.stats.counters().lock().not_retained += 1;
         }
         if publish.left_out.is_none() && !is_gateways(message.topic) {
             self.deliver_unstored(message);
@@ -67,7 +66,7 @@ impl Pipeline<'_> {
         }
         // Offline sessions miss a will with QoS 1 or 2, even if its record is stored later.
         if target.is_none() || publish.qos > 0 {
-            self.stats.counters().unstored.fetch_add(1, Relaxed);
+            self.stats.counters().lock().unstored += 1;
             limit_reached!(
                 "mqtt: a message for \"{:.100}\" reaches only connected subscribers: the disk is \
                  full or the card is read-only. Free disk space or replace the card",
@@ -99,7 +98,7 @@ impl Pipeline<'_> {
         } else {
             false
         };
-        self.stats.counters().not_retained.fetch_add(u64::from(!is_retained), Relaxed);
+        self.stats.counters().lock().not_retained += u64::from(!is_retained);
     }
 
     /// Serves the queued retained messages from memory, or stores those that were kept there.

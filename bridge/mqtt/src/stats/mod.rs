@@ -8,7 +8,6 @@ use crate::history::History;
 use crate::slab::Key;
 use crate::status::Counters;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 use sys::Sys;
 
@@ -27,9 +26,12 @@ pub(crate) struct Stats {
     has_outage: bool,
 }
 
-/// Totals since the start that no counter has.
+/// Totals since the start.
 #[derive(Debug, Default)]
 pub(crate) struct Traffic {
+    /// By QoS.
+    pub publishes: [u64; 3],
+    pub acks: u64,
     pub bytes_received: u64,
     pub bytes_sent: u64,
     pub packets_received: u64,
@@ -79,14 +81,14 @@ impl Stats {
     }
 
     pub fn count_publishes(&mut self, qos: u8, count: u64, payload_bytes: u64) {
-        self.counters.publishes[usize::from(qos)].add(count);
+        self.traffic.publishes[usize::from(qos)] += count;
         self.traffic.payload_bytes_received += payload_bytes;
     }
 
     /// Counts a denied publish or will. `lacks_permission` is set if no ACL denies it explicitly.
     pub fn count_denial(&self, lacks_permission: bool) {
-        self.counters.publishes_denied.fetch_add(1, Relaxed);
-        self.counters.publishes_unpermitted.fetch_add(u64::from(lacks_permission), Relaxed);
+        self.counters.lock().publishes_denied += 1;
+        self.counters.lock().publishes_unpermitted += u64::from(lacks_permission);
     }
 
     /// Logs the start and the end of a storage outage.
@@ -103,7 +105,7 @@ impl Stats {
 
     /// Counts and logs a message whose payload is not stored because it exceeds `limit`.
     pub fn left_out(&mut self, mqtt_topic: &str, bytes: usize, limit: &str, now: Instant) {
-        self.counters.left_out.fetch_add(1, Relaxed);
+        self.counters.lock().left_out += 1;
         let (since, lines) = &mut self.left_out_logged;
         if since.is_none_or(|since| now.saturating_duration_since(since).as_secs() >= 60) {
             (*since, *lines) = (Some(now), 0);

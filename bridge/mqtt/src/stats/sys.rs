@@ -13,7 +13,6 @@
 use super::Stats;
 use crate::delivery::Delivery;
 use crate::session::SessionStore;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 use weir_protocol::small::SmallMap;
 
@@ -181,12 +180,12 @@ impl Stats {
         [
             self.traffic.packets_received,
             self.traffic.packets_sent + delivery.counts().delivered,
-            self.counters.publishes.iter().map(|count| count.get()).sum(),
+            self.traffic.publishes.iter().sum(),
             delivery.counts().delivered,
             delivery.counts().dropped,
             self.traffic.bytes_received,
             self.traffic.bytes_sent,
-            self.counters.connected.load(Relaxed),
+            self.counters.lock().connected,
             self.traffic.clients,
         ]
     }

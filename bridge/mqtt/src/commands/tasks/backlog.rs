@@ -9,7 +9,6 @@ use crate::net::context::Context;
 use crate::rules::matches_pattern;
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use weir_client::{
     Client, Error, Follower, FollowerKind, LocalNode, Place, STUCK_AFTER, Settings, Topic,
@@ -42,7 +41,7 @@ pub(crate) async fn watch(context: Rc<Context>) {
             Err(error) => log::debug!("mqtt: measuring the downlinks: {error}"),
         }
         let is_stuck = runtime::elapsed(follower.stalled_from(Duration::ZERO)) >= STUCK_AFTER;
-        context.peek().counters().downlink_stuck.store(is_stuck, Relaxed);
+        context.peek().counters().lock().downlink_stuck = is_stuck;
         runtime::sleep(INTERVAL).await;
     }
 }

@@ -15,7 +15,6 @@ use crate::net::context::Context;
 use crate::notices::Cursor;
 use bytes::Bytes;
 use std::ops::ControlFlow;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use weir_client::{Acks, Error, Fetched, TransactionalId};
 use weir_net::runtime;
@@ -182,7 +181,7 @@ impl Copier {
                         .write(pipeline, copies.as_deref_mut());
                 }
                 (Err(_), Purpose::Downlink) => {
-                    pipeline.stats.counters().nameless.fetch_add(1, Relaxed);
+                    pipeline.stats.counters().lock().downlink_nameless += 1;
                     weir_protocol::limit_reached!(
                         "mqtt: the record at offset {offset} of {topic}-{} is not sent to \
                          subscribers: mqtt.downlink cannot build a valid MQTT topic from its key \
@@ -194,7 +193,7 @@ impl Copier {
             }
             ControlFlow::Continue(())
         });
-        pipeline.stats.counters().downlink_missed.fetch_add(scanned.unreadable_count, Relaxed);
+        pipeline.stats.counters().lock().downlink_missed += scanned.unreadable_count;
         (scanned.next, is_full || scanned.lacks_memory)
     }
 }
@@ -231,7 +230,7 @@ impl Producer {
         match result {
             Ok(_) => *next = (i64::from(*next) + i64::from(count)) as i32 & i32::MAX,
             Err(error) if is_too_large(&error) => {
-                context.peek().counters().left_out.fetch_add(1, Relaxed);
+                context.peek().counters().lock().left_out += 1;
                 log::warn!("mqtt: a record of {} bytes is too large for {topic}", batch.len());
             }
             Err(error) => return Err(error),

@@ -15,7 +15,6 @@ use crate::rules::matches_pattern;
 use futures_lite::future::{self, BoxedLocal, FutureExt};
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 use weir_client::headers;
@@ -350,7 +349,7 @@ impl Feed {
             cursor.live_from = cursor.live_from.min(end);
             let missed = cursor.next - before.max(cursor.live_from);
             if missed > 0 && self.purpose == Purpose::Downlink {
-                context.peek().counters().downlink_missed.fetch_add(missed as u64, Relaxed);
+                context.peek().counters().lock().downlink_missed += missed as u64;
                 log::warn!(
                     "mqtt: {missed} records of {}-{} were deleted before they were sent to \
                      subscribers. Raise flash.bytes if the log is full",

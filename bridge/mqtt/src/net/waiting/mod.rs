@@ -13,7 +13,6 @@ use crate::waiting::{self, Destination, PROGRESS, Progress};
 use batches::Batches;
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 use weir_client::{Client, Error, FetchFrom, NewTopic, OwnedRecord, Reach, Standby, StateTopic};
 use weir_client::{Topic, Transaction, TransactionalId};
@@ -145,7 +144,7 @@ impl Drain {
     /// Lets rules write to their topics again, unless a message is on its way to the queue.
     fn finish(&self, topic: &str, next: i64) {
         let mut hub = self.context.hub();
-        for status in runtime::lock(&hub.counters().subjects).iter_mut() {
+        for status in hub.counters().lock().subjects.iter_mut() {
             if waiting::topic(&status.subject) == topic {
                 (status.waiting, status.waiting_reason) = (0, None);
             }
@@ -194,7 +193,7 @@ impl Drain {
                 return Err(error);
             }
             let lost = next.abs_diff(from).saturating_sub(moved);
-            context.peek().counters().waiting_lost.fetch_add(lost, Relaxed);
+            context.peek().counters().lock().waiting_lost += lost;
             self.read_progress(Reach::Complete).await?;
         }
         self.transaction = Some(transaction);

@@ -39,9 +39,8 @@ impl Gateway {
         authority: Arc<Authority>,
     ) -> Gateway {
         let (queries, query_receiver) = async_channel::bounded(16);
-        let counters = Arc::new(Counters::default());
         let sources: Vec<_> = settings.source.iter().map(|it| Source::new(it).unwrap()).collect();
-        *counters.sources.lock().unwrap() = sources.iter().map(Source::status).collect();
+        let counters = Arc::new(Counters::new(sources.iter().map(Source::status).collect()));
         let setup = Setup {
             settings: settings.clone(),
             rules: Rules::new(settings).unwrap(),

@@ -17,7 +17,6 @@ use crate::session::{WILL, parse_exchange};
 use crate::slab::Key;
 use futures_lite::future;
 use std::collections::HashMap;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use weir_client::{Error, headers, record_timestamp};
 use weir_protocol::batch::{self, Record};
@@ -162,9 +161,9 @@ impl Messages {
             let next = self.next.records;
             update_cut(context, |cut| cut.records_merged_to = next).await?;
             self.records.forget_below(next);
-            context.peek().counters().merged.fetch_add(count, Relaxed);
+            context.peek().counters().lock().merged += count;
             if let lost @ 1.. = next - from - found {
-                context.peek().counters().unstored.fetch_add(lost as u64, Relaxed);
+                context.peek().counters().lock().unstored += lost as u64;
                 log::error!(
                     "mqtt: {lost} records from the cut are lost, because the log was full or is \
                      damaged. Raise flash.bytes if the gateway must outlast longer cuts"
@@ -273,7 +272,7 @@ impl Messages {
             return;
         }
         if is_superseded {
-            context.peek().counters().superseded.fetch_add(1, Relaxed);
+            context.peek().counters().lock().superseded += 1;
             return;
         }
         let mut mark = Mark::text(self.cut.id, offset);
@@ -300,7 +299,7 @@ impl Messages {
             } else if let Some(mark) = mark_of(record).filter(|mark| mark.cut == self.cut.id) {
                 self.entries.site((LOG, 0), batch, record);
                 if mark.offset >= self.cut.log_merged_to && message.is_some_and(is_overtaken) {
-                    context.peek().counters().superseded.fetch_add(1, Relaxed);
+                    context.peek().counters().lock().superseded += 1;
                 }
             } else if let Some(message) = message {
                 let earlier = with_alone(context, |it| it.offset_before_cut(&message)).flatten();

@@ -7,10 +7,8 @@ use crate::delivery::{LOG, RETAINED};
 use crate::ingest::{AckToken, Ingest, LOCAL, Outcome, Record, TopicMetadata, TopicNumber};
 use crate::ingest::{TopicSpec, topics};
 use crate::net::context::Context;
-use crate::status::Diverted;
 use bytes::Bytes;
 use std::collections::HashMap;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 use weir_client::{Error, ErrorKind, MemoryConnection, join_all};
 use weir_net::runtime::{self, within};
@@ -110,7 +108,7 @@ impl Writer {
         let wanted = self.topics.get(topic).filter(|it| it.1.is_some()).map(|it| it.0);
         let number = wanted.and_then(|wanted| self.ingest.effective_topic(wanted, now));
         if number.is_none() || number != wanted {
-            context.peek().counters().diverted[Diverted::Unusable as usize].fetch_add(1, Relaxed);
+            context.peek().counters().lock().diverted_unusable += 1;
         }
         let number = number.unwrap_or_else(|| self.topics[&self.default].0);
         let partition = self.ingest.partition_for(number, record.key);
@@ -146,7 +144,7 @@ impl Writer {
             }
         }
         let count = self.ingest.take_transferred_count();
-        context.peek().counters().diverted[Diverted::Unusable as usize].fetch_add(count, Relaxed);
+        context.peek().counters().lock().diverted_unusable += count;
         Ok(())
     }
 
@@ -185,8 +183,8 @@ impl Writer {
         };
         let rejected = done.iter().filter(|(_, outcome)| *outcome != Outcome::Durable).count();
         let hub = context.peek();
-        hub.counters().rejected.fetch_add(rejected as u64, Relaxed);
-        hub.counters().left_out.fetch_add(result.left_out.len() as u64, Relaxed);
+        hub.counters().lock().rejected += rejected as u64;
+        hub.counters().lock().left_out += result.left_out.len() as u64;
         !done.is_empty()
     }
 }
