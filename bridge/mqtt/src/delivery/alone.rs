@@ -10,10 +10,10 @@
 
 use super::entry::{self, Arrival, Entry, Origin, Source};
 use super::exclusions::Heard;
-use super::filters::{Options, is_match};
+use super::filters::is_match;
 use super::jobs::{Job, Task};
 use super::message::Message;
-use super::queue::{Item, Slot, Terms};
+use super::queue::{Item, Slot};
 use super::subscriber::Subscriber;
 use super::window::{Sent, State};
 use super::{Delivery, Outputs, Retained, Safeguard, SubscriberRecord};
@@ -60,8 +60,8 @@ impl Delivery {
         for (name, group) in
             by_name.iter_mut().filter(|(_, it)| is_match(&it.filter, message.topic))
         {
-            let mut takes = |(member, _): &(Key, Options)| {
-                self.subscribers.get(*member).is_some_and(|it| {
+            let takes = |member| {
+                self.subscribers.get(member).is_some_and(|it| {
                     let link = it.online.as_ref().map(|online| online.link.connection);
                     it.queue.backlog().is_none()
                         && self.outlet.capacity.admits(it, message.size())
@@ -72,11 +72,7 @@ impl Delivery {
                 Mark::add_receiver(&mut receivers, name);
             }
             // If no member takes it, the group gets it from the site.
-            let Some(at) = group.members.iter().position(&mut takes) else { continue };
-            let (member, options) = group.members[at];
-            group.members.rotate_left(at + 1);
-            if let Some(terms) = Terms::new([Options { no_local: false, ..options }], &message, "")
-            {
+            if let Some((member, terms)) = group.take_turn(&message, takes) {
                 let item = Item { entry: Entry::new(&message, NOWHERE, now), terms };
                 self.change(member, |subscriber, _| subscriber.queue.push_back(item));
                 self.flush(member, outputs);

@@ -9,7 +9,7 @@ use crate::connection::access::Viewer;
 use crate::devices::{self, Details, Subscription};
 use crate::slab::Key;
 use base64ct::{Base64, Encoding};
-use std::ops::{ControlFlow, Range};
+use std::ops::Range;
 use weir_client::Fetched;
 
 /// Maximum number of messages listed as waiting, and as in flight.
@@ -113,10 +113,7 @@ impl Delivery {
         let Some(subscriber) = self.subscribers.get(read.subscriber) else { return };
         let (Range { start, end }, count) = (read.offsets.clone(), &mut read.count);
         read.offsets.start = each_record(fetched, start, |_, record, offset| {
-            if offset >= end {
-                return ControlFlow::Break(());
-            }
-            let message = entry::decode(record.value.unwrap_or_default());
+            let message = record.value.filter(|_| offset < end).and_then(entry::decode);
             if let Some(message) = message.filter(|it| !matches!(it.audience, Audience::Group(_))) {
                 let options = subscriber.subscriptions.matching(message.topic).map(|it| it.options);
                 let options = options.filter(|options| options.from <= offset);
@@ -127,8 +124,8 @@ impl Delivery {
                     list(&message, &terms, viewer, &mut out.waiting_messages);
                 }
             }
-            ControlFlow::Continue(())
-        });
+        })
+        .min(end);
         if read.offsets.is_empty() && out.device.waiting_is_estimate {
             (out.device.waiting, out.device.waiting_is_estimate) = (read.count, false);
         }
@@ -155,7 +152,6 @@ pub(crate) fn each_retained(
         if let Some(message) = retained_message(&mut converter, batch, record) {
             each(&message, offset);
         }
-        ControlFlow::Continue(())
     })
 }
 

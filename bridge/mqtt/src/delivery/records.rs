@@ -117,13 +117,17 @@ pub(crate) struct Scanned {
     pub unreadable_count: u64,
 }
 
-/// Like [`scan`], but returns only the next offset.
+/// Like [`scan`], but visits all records and returns only the next offset.
 pub(crate) fn each_record(
     fetched: &Fetched,
     from: i64,
-    each: impl FnMut(&Header, &Record, i64) -> ControlFlow<()>,
+    mut each: impl FnMut(&Header, &Record, i64),
 ) -> i64 {
-    scan(fetched, from, each).next
+    let visit = |batch: &Header, record: &Record, offset| {
+        each(batch, record, offset);
+        ControlFlow::Continue(())
+    };
+    scan(fetched, from, visit).next
 }
 
 /// Calls `each` with the committed records of a response from the offset `from` on.
@@ -205,7 +209,6 @@ impl Delivery {
                 arrival.mark = mark;
                 self.distribute(&mut arrival, outputs);
             }
-            ControlFlow::Continue(())
         });
         self.log.advance(end, 0);
         if self.groups.first_unread().is_some_and(|offset| (from..end).contains(&offset)) {

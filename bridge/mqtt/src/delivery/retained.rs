@@ -122,7 +122,6 @@ impl Retained {
                     self.expiries.extend(expiry.map(|ms| (offset, ms)));
                 }
             }
-            ControlFlow::Continue(())
         });
     }
 

@@ -1,9 +1,9 @@
 //! Hands out the messages of shared subscriptions to members in turn.
 
 use super::entry::{Arrival, Entry};
-use super::filters::is_match;
+use super::filters::{Options, is_match};
 use super::groups::Group;
-use super::message::{Audience, PacketFields};
+use super::message::{Audience, Message, PacketFields};
 use super::outlet::{Readiness, log_too_large};
 use super::queue::{ITEM_BYTES, Terms};
 use super::{Delivery, Outputs};
@@ -33,6 +33,20 @@ pub(super) enum Need {
     /// When a member joins.
     Later,
     Now,
+}
+
+impl Group {
+    /// Gives the turn to the first member that `takes` a message which is not read from the log.
+    pub(super) fn take_turn(
+        &mut self,
+        message: &Message,
+        mut takes: impl FnMut(Key) -> bool,
+    ) -> Option<(Key, Terms)> {
+        let at = self.members.iter().position(|(member, _)| takes(*member))?;
+        let (member, options) = self.members[at];
+        self.members.rotate_left(at + 1);
+        Some((member, Terms::new([Options { no_local: false, ..options }], message, "")?))
+    }
 }
 
 impl Delivery {
@@ -137,7 +151,7 @@ impl Delivery {
             group.members.rotate_left(1);
             let Some(subscriber) = self.subscribers.get_mut(member) else { continue };
             let Some(link) = subscriber.online.as_ref().map(|it| &it.link) else { continue };
-            let options = super::filters::Options { no_local: false, ..options };
+            let options = Options { no_local: false, ..options };
             let Some(terms) = Terms::new([options], &message, "") else { continue };
             if !message.is_allowed(outputs, link.connection) {
                 turn = if turn == Turn::Waits { turn } else { Turn::Withheld };

@@ -94,15 +94,11 @@ impl Delivery {
     fn share_unstored(&mut self, arrival: &mut Arrival, outputs: &mut Outputs) {
         let (message, mut by_name) = (arrival.message, std::mem::take(&mut self.groups.by_name));
         for group in by_name.values_mut().filter(|group| is_match(&group.filter, message.topic)) {
-            let may_read = |(member, _): &(Key, Options)| {
-                let online = self.subscribers.get(*member).and_then(|it| it.online.as_ref());
+            let may_read = |member| {
+                let online = self.subscribers.get(member).and_then(|it| it.online.as_ref());
                 online.is_some_and(|online| message.is_allowed(outputs, online.link.connection))
             };
-            let Some(at) = group.members.iter().position(may_read) else { continue };
-            let (member, options) = group.members[at];
-            group.members.rotate_left(at + 1);
-            if let Some(terms) = Terms::new([Options { no_local: false, ..options }], &message, "")
-            {
+            if let Some((member, terms)) = group.take_turn(&message, may_read) {
                 self.give_unstored(member, terms, arrival, outputs);
             }
         }

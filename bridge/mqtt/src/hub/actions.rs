@@ -2,7 +2,7 @@
 
 use super::Hub;
 use super::login::PasswordCheck;
-use crate::delivery::{Read, ReplayPlan};
+use crate::delivery::{Delivery, Read, ReplayPlan};
 use crate::ingest::topics::is_storage_error;
 use crate::ingest::{TopicMetadata, TopicNumber, TopicSpec};
 use crate::session::ToRead;
@@ -100,8 +100,7 @@ impl Hub {
     /// Lets the commands try again that wait for the journal, the true time or the mirror.
     pub fn resume_commands(&mut self) {
         self.sessions.end_deferrals();
-        let (delivery, mut outputs) = self.outputs();
-        delivery.resume(&mut outputs);
+        self.deliver(Delivery::resume);
     }
 
     /// A mark for [`Hub::is_flushed`]: everything that has been logged and retained so far.

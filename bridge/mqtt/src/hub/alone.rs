@@ -10,7 +10,7 @@ use crate::cut::alone::{Alone, MergeState};
 use crate::cut::contest::{Contest, SessionCopies, SiteSessions};
 use crate::cut::merge::Delivered;
 use crate::cut::{Cut, Offsets};
-use crate::delivery::{Heard, LOG, RetainedRequest, SiteLog, entry, plain_filter};
+use crate::delivery::{Delivery, Heard, LOG, RetainedRequest, SiteLog, entry, plain_filter};
 use crate::ingest::{Outcome, TopicMetadata, TopicNumber};
 use crate::packet::{MqttError, is_sys, reason};
 use crate::session::Role;
@@ -73,8 +73,7 @@ impl Hub {
 
     /// Lets everything that waits try again.
     pub fn resume_all(&mut self) {
-        let (delivery, mut outputs) = self.outputs();
-        delivery.resume(&mut outputs);
+        self.deliver(Delivery::resume);
         self.retry_waiting();
         self.report_cut();
     }

@@ -234,8 +234,7 @@ impl Hub {
         let claims_due = self.advance_claims();
         self.connections.tick_by(claims_due);
         self.release_held_back();
-        let (delivery, mut outputs) = self.outputs();
-        delivery.run_pending(&mut outputs);
+        self.deliver(Delivery::run_pending);
         self.run_safekeeping();
         self.collect_unwritten();
         let due = self.with_rounds(|rounds, pipeline| rounds.maintenance_deadline(pipeline));
@@ -262,9 +261,13 @@ impl Hub {
         self.connections.get(key).and_then(|it| it.version()).unwrap_or_default()
     }
 
-    pub fn outputs(&mut self) -> (&mut Delivery, Outputs<'_>) {
-        let (connections, access) = (&mut self.connections, self.auth.access());
-        (&mut self.delivery, Outputs { connections, access, clock: self.clock })
+    /// Lets the delivery send to its subscribers.
+    pub fn deliver<T>(&mut self, run: impl FnOnce(&mut Delivery, &mut Outputs) -> T) -> T {
+        let Hub { connections, auth, .. } = self;
+        run(
+            &mut self.delivery,
+            &mut Outputs { connections, access: auth.access(), clock: self.clock },
+        )
     }
 
     /// Handles any packet other than PUBLISH.

@@ -97,9 +97,8 @@ impl Hub {
         self.stats.note_outage(self.ingest.has_outage());
         let is_unwritable = !self.ingest.stores_sessions();
         let is_isolated = self.is_isolated();
-        let (delivery, mut outputs) = self.outputs();
-        delivery.set_unwritable(is_unwritable, &mut outputs);
-        delivery.set_unreadable(is_isolated);
+        self.deliver(|it, outputs| it.set_unwritable(is_unwritable, outputs));
+        self.delivery.set_unreadable(is_isolated);
         self.pipeline().follow_retained();
         for token in self.ingest.unwritable_tokens() {
             self.stop_waiting(token);
@@ -174,8 +173,8 @@ impl Hub {
         }
         self.connected(key);
         let subscriber = self.sessions.subscriber_of(Some(session_key));
-        let (delivery, mut outputs) = self.outputs();
-        if !subscriber.is_none_or(|it| delivery.release_staged(it, &mut outputs)) {
+        if !subscriber.is_none_or(|key| self.deliver(|it, outputs| it.release_staged(key, outputs)))
+        {
             let why = "its QoS 2 messages need a session record, which cannot be stored";
             self.reject(key, MqttError::new(NO_STORAGE.reason, why));
         }

@@ -202,8 +202,7 @@ impl Hub {
             }
         }
         if let Some(subscriber) = subscriber {
-            let (delivery, mut outputs) = self.outputs();
-            delivery.record_durable(subscriber, version, &mut outputs);
+            self.deliver(|it, outputs| it.record_durable(subscriber, version, outputs));
         }
     }
 

@@ -69,8 +69,7 @@ impl Hub {
         if has_ended {
             self.connections.wake(key);
         } else if has_capacity && let Some(subscriber) = self.sessions.subscriber_of(session) {
-            let (delivery, mut outputs) = self.outputs();
-            delivery.flush(subscriber, &mut outputs);
+            self.deliver(|it, outputs| it.flush(subscriber, outputs));
         }
     }
 

@@ -77,9 +77,10 @@ impl Hub {
         self.respond(subscriber, &packet);
         for filter in sys {
             let statistics = self.stats.statistics(&self.sessions, &self.delivery, self.clock.now);
-            let (delivery, mut outputs) = self.outputs();
             for (topic, value) in &statistics {
-                delivery.send_sys((subscriber, filter), topic, value, &mut outputs);
+                self.deliver(|it, outputs| {
+                    it.send_sys((subscriber, filter), topic, value, outputs)
+                });
             }
         }
         Step::Handled
@@ -90,8 +91,9 @@ impl Hub {
         if self.stats.sys().take_due(self.clock.now) && self.delivery.is_sys_wanted() {
             self.stats.sys().schedule(self.clock.now);
             let statistics = self.stats.statistics(&self.sessions, &self.delivery, self.clock.now);
-            let (delivery, mut outputs) = self.outputs();
-            statistics.iter().for_each(|it| delivery.publish_sys(&it.0, &it.1, &mut outputs));
+            for (topic, value) in &statistics {
+                self.deliver(|it, outputs| it.publish_sys(topic, value, outputs));
+            }
         }
         self.stats.sys().due()
     }
@@ -142,9 +144,8 @@ impl Hub {
 
     pub(super) fn respond(&mut self, subscriber: Key, packet: &[u8]) {
         self.stats.traffic().packets_sent += 1;
-        let (delivery, mut outputs) = self.outputs();
-        delivery.respond(subscriber, packet, &mut outputs);
-        delivery.flush(subscriber, &mut outputs);
+        self.deliver(|it, outputs| it.respond(subscriber, packet, outputs));
+        self.deliver(|it, outputs| it.flush(subscriber, outputs));
     }
 
     /// The granted QoS of each filter, or the reason why it is rejected.
@@ -208,8 +209,7 @@ impl Hub {
         if !self.ingest.stores_sessions() && self.delivery.has_releases(subscriber) {
             self.connections.get_mut(key).into_iter().for_each(|it| it.require_reconnect());
         }
-        let (delivery, mut outputs) = self.outputs();
-        delivery.connected(subscriber, link, &mut outputs);
+        self.deliver(|it, outputs| it.connected(subscriber, link, outputs));
     }
 
     /// Handles a client's PUBACK, PUBREC or PUBCOMP.
@@ -219,9 +219,8 @@ impl Hub {
             return;
         };
         let subscriber = self.sessions.subscriber_of(Some(session_key));
-        let (delivery, mut outputs) = self.outputs();
-        let known =
-            subscriber.is_some_and(|it| delivery.acknowledged(it, acknowledgement, &mut outputs));
+        let known = subscriber
+            .is_some_and(|key| self.deliver(|it, out| it.acknowledged(key, acknowledgement, out)));
         let session = self.sessions.get_mut(session_key).filter(|session| session.is_persistent());
         if what == Acknowledged::Received && !rejected {
             match session.filter(|_| known && Safeguard::Release.holds()) {

@@ -5,7 +5,6 @@ use crate::delivery::{LOG, RETAINED, each_record};
 use crate::pipeline::Pipeline;
 use crate::session::Seen;
 use crate::{notices, session};
-use std::ops::ControlFlow;
 use std::time::Instant;
 use weir_client::{Batch, Batches, Fetched};
 use weir_protocol::types::NodeId;
@@ -75,7 +74,6 @@ impl Hub {
                     let contents = (record.key, record.value);
                     let seen = Seen::new((node, offset), contents, header, self.clock.now);
                     seen.into_iter().for_each(|seen| self.session_seen(seen));
-                    ControlFlow::Continue(())
                 });
                 self.remote.set_read_to(node, next);
                 if next >= fetched.high_watermark {
@@ -93,8 +91,7 @@ impl Hub {
         }
         match tail {
             Tail::Log if from < offsets.start => {
-                let (delivery, mut outputs) = self.outputs();
-                delivery.log_skipped(offsets.start, &mut outputs);
+                self.deliver(|it, outputs| it.log_skipped(offsets.start, outputs));
             }
             Tail::Log => {
                 log::warn!(

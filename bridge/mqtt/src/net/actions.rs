@@ -54,7 +54,7 @@ pub(crate) async fn perform(context: Rc<Context>, action: Action) {
         }
         Action::PlanReplay(subscriber, plan) => {
             let ranges = if is_local { Vec::new() } else { plan_replay(&context, &plan).await };
-            context.deliver(|it, outputs| it.planned((subscriber, &plan), ranges, outputs));
+            context.hub().deliver(|it, outputs| it.planned((subscriber, &plan), ranges, outputs));
         }
         Action::FindEnds => {
             let ends =
@@ -67,15 +67,15 @@ pub(crate) async fn perform(context: Rc<Context>, action: Action) {
         }
         Action::FindLogStart => {
             if let Some(start) = logged(client.log_start(LOG, 0).await) {
-                context.deliver(|it, out| it.log_starts_at(start.min(it.log_durable()), out));
+                context.hub().deliver(|it, out| it.log_starts_at(start.min(it.log_durable()), out));
             }
         }
         Action::TrimLog => {
             logged(trim_log(&context).await);
             context.hub().rounds().trim_done();
         }
-        Action::StorePositions => context.want_positions(),
-        Action::ServeJournal => context.want_journal(),
+        Action::StorePositions => context.wakeups.positions.notify(),
+        Action::ServeJournal => context.wakeups.journal.notify(),
         Action::TrimSessions(below) => {
             let topic = session::topic(context.peek().ingest().node());
             logged(topics::delete_below(client, &topic, below).await);
@@ -106,7 +106,7 @@ async fn open(context: &Context, spec: &TopicSpec) {
 async fn fetch(context: &Context, read: &Read) -> Result<bool, Error> {
     let client = context.client();
     let skip_to = |start| {
-        context.deliver(|delivery, outputs| delivery.skip(&read.from, start, outputs));
+        context.hub().deliver(|it, outputs| it.skip(&read.from, start, outputs));
         Ok(true)
     };
     let ((topic, partition), offset) = (read.from.source.name(), read.from.offset);
@@ -134,7 +134,7 @@ async fn fetch(context: &Context, read: &Read) -> Result<bool, Error> {
             return skip_to(i64::MAX);
         }
     }
-    Ok(context.deliver(|delivery, outputs| delivery.fetched(&read.from, &fetched, outputs)))
+    Ok(context.hub().deliver(|it, outputs| it.fetched(&read.from, &fetched, outputs)))
 }
 
 /// Returns the offset range since a replay's start time in each partition that may hold its

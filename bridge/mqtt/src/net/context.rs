@@ -4,7 +4,7 @@ use super::signal::Signal;
 use crate::clock::Clock;
 use crate::cut::Offsets;
 use crate::cut::tasks::local_store::{LocalStore, headers};
-use crate::delivery::{Delivery, LOG, Outputs};
+use crate::delivery::LOG;
 use crate::hub::Hub;
 use smol::{LocalExecutor, Task};
 use std::cell::{Cell, RefCell, RefMut};
@@ -23,7 +23,7 @@ const CHECK_EVERY_MAX: Duration = Duration::from_millis(100);
 const PAUSE: Duration = Duration::from_millis(100);
 
 pub(crate) struct Context {
-    hub: Rc<RefCell<Hub>>,
+    hub: RefCell<Hub>,
     client: Client,
     store: LocalStore,
     /// The last entries that were read from the site's delivery log. A cut can begin before this
@@ -36,9 +36,18 @@ pub(crate) struct Context {
     /// Its tasks hold this context, so they end when the executor is dropped.
     executor: Weak<LocalExecutor<'static>>,
     changed: Signal,
-    positions_wanted: Signal,
-    journal_wanted: Signal,
-    retained_changed: Signal,
+    pub wakeups: Wakeups,
+}
+
+/// The signals by which tasks that wait for work are woken.
+#[derive(Default)]
+pub(crate) struct Wakeups {
+    /// The feeds, to store their positions now.
+    pub positions: Signal,
+    /// The task that serves the journal of commands.
+    pub journal: Signal,
+    /// The task that deletes expired retained messages.
+    pub expiry: Signal,
 }
 
 impl Context {
@@ -48,20 +57,16 @@ impl Context {
         store: LocalStore,
         executor: Weak<LocalExecutor<'static>>,
     ) -> Rc<Context> {
-        let hub = Rc::new(RefCell::new(hub));
-        let (era, era_tasks, changed, positions_wanted, journal_wanted) = Default::default();
         Rc::new(Context {
-            hub,
+            hub: RefCell::new(hub),
             client,
             store,
             last_entries: RefCell::default(),
-            era,
-            era_tasks,
+            era: Cell::new(0),
+            era_tasks: RefCell::default(),
             executor,
-            changed,
-            positions_wanted,
-            journal_wanted,
-            retained_changed: Signal::default(),
+            changed: Signal::default(),
+            wakeups: Wakeups::default(),
         })
     }
 
@@ -74,13 +79,6 @@ impl Context {
     /// Borrows the hub and tells it the time, for a caller that flushes it or changes nothing.
     pub fn hub_now(&self) -> RefMut<'_, Hub> {
         RefMut::map(self.hub.borrow_mut(), |hub| hub.at(clock()))
-    }
-
-    /// Lets the delivery send to its subscribers.
-    pub fn deliver<T>(&self, run: impl FnOnce(&mut Delivery, &mut Outputs) -> T) -> T {
-        let mut hub = self.hub();
-        let (delivery, mut outputs) = hub.outputs();
-        run(delivery, &mut outputs)
     }
 
     /// Schedules a flush, after a change through [`Context::peek`].
@@ -98,44 +96,9 @@ impl Context {
         self.peek().mode().clock(clock()).wall_ms
     }
 
-    /// Returns the hub for the owner of the sockets, which flushes it.
-    pub fn shared_hub(&self) -> Rc<RefCell<Hub>> {
-        self.hub.clone()
-    }
-
     /// Returns when a task has changed the hub.
     pub async fn changed(&self) {
         self.changed.wait().await;
-    }
-
-    /// Asks the feeds to store their positions now.
-    pub fn want_positions(&self) {
-        self.positions_wanted.notify();
-    }
-
-    /// Returns when [`Context::want_positions`] has been called.
-    pub async fn positions_wanted(&self) {
-        self.positions_wanted.wait().await;
-    }
-
-    /// Wakes the task that serves the journal of commands.
-    pub fn want_journal(&self) {
-        self.journal_wanted.notify();
-    }
-
-    /// Returns when [`Context::want_journal`] has been called, or at the deadline.
-    pub async fn journal_wanted(&self, deadline: Option<Instant>) {
-        self.journal_wanted.wait_until(deadline).await;
-    }
-
-    /// Wakes the task that deletes expired retained messages.
-    pub fn note_retained_change(&self) {
-        self.retained_changed.notify();
-    }
-
-    /// Returns when [`Context::note_retained_change`] has been called.
-    pub async fn retained_changed(&self) {
-        self.retained_changed.wait().await;
     }
 
     /// Returns the shared client, for requests that do not block at the broker.

@@ -1,11 +1,13 @@
 //! Inspects and manages the broker's clients from another thread.
 
 use super::clients::Query;
-use super::manage::{Request, Response};
+use super::context::Context;
+use super::manage::Task;
 use crate::devices::{
     Details, Error, Group, NewMessage, RetainedPage, RetainedSearch, Search, Stored, TIMEOUT,
 };
 use async_channel::Sender;
+use std::rc::Rc;
 use std::time::Duration;
 use weir_net::auth::User;
 use weir_net::runtime::within;
@@ -24,52 +26,57 @@ impl Devices {
 
     /// Returns a group for each state, or only for that of the search.
     pub async fn list(&self, search: Search) -> Result<Vec<Group>, Error> {
-        let Response::Groups(groups) = self.request(Request::List(search)).await? else {
-            unreachable!()
-        };
-        Ok(groups)
+        self.request(async move |task| Ok(task.list(&search))).await
     }
 
     pub async fn show(&self, client_id: &str) -> Result<Details, Error> {
-        let response = self.request(Request::Show(client_id.into())).await?;
-        let Response::Details(details) = response else { unreachable!() };
-        Ok(*details)
+        let client_id = client_id.to_string();
+        self.request(async move |task| task.show(&client_id).await).await
     }
 
     /// Ends a client's connection. Its will is published, and a persistent session stays.
     pub async fn disconnect(&self, client_id: &str) -> Result<(), Error> {
-        self.request(Request::Disconnect(client_id.into())).await.map(drop)
+        let client_id = client_id.to_string();
+        self.request(async move |task| task.disconnect(&client_id).await).await
     }
 
     /// Ends a client's connection and its session. Returns when that is durable.
     pub async fn delete_session(&self, client_id: &str) -> Result<(), Error> {
-        self.request(Request::DeleteSession(client_id.into())).await.map(drop)
+        let client_id = client_id.to_string();
+        self.request(async move |task| task.delete_session(&client_id).await).await
     }
 
     /// Publishes a message as a device would. Returns when it is durable, whatever its QoS.
     pub async fn publish(&self, message: NewMessage) -> Result<Stored, Error> {
-        let response = self.request(Request::Publish(message)).await?;
-        let Response::Stored(stored) = response else { unreachable!() };
-        Ok(stored)
+        self.request(async move |task| task.publish(&message).await).await
     }
 
     pub async fn retained(&self, search: RetainedSearch) -> Result<RetainedPage, Error> {
-        let response = self.request(Request::Retained(search)).await?;
-        let Response::Retained(page) = response else { unreachable!() };
-        Ok(page)
+        self.request(async move |task| task.retained(&search).await).await
     }
 
     /// Clears a retained message by publishing an empty one. Returns when that is durable.
     pub async fn clear_retained(&self, topic: &str) -> Result<(), Error> {
-        self.request(Request::ClearRetained(topic.into())).await.map(drop)
+        let topic = topic.to_string();
+        self.request(async move |task| task.clear_retained(topic).await).await
     }
 
-    /// Sends a request to the MQTT thread. Each kind of request has one kind of response.
-    async fn request(&self, request: Request) -> Result<Response, Error> {
+    /// Runs a request on the MQTT thread, in a task of its own.
+    async fn request<T: Send + 'static>(
+        &self,
+        run: impl AsyncFnOnce(&Task) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
         let (sender, response) = async_channel::bounded(1);
+        let user = self.user.clone();
+        let start = move |context: Rc<Context>| {
+            // The caller may have reported a timeout while the broker was starting.
+            if !sender.is_closed() {
+                let task = Task::new(context.clone(), user);
+                context.spawn(async move { _ = sender.try_send(run(&task).await) });
+            }
+        };
         let exchange = async {
-            let query = Query::Manage(Box::new((self.user.clone(), request)), sender);
-            self.queries.send(query).await.ok()?;
+            self.queries.send(Query::Manage(Box::new(start))).await.ok()?;
             response.recv().await.ok()
         };
         // The broker's own timeout has the better message.

@@ -6,7 +6,7 @@
 //! newer message. Compaction would not, so that message is written again.
 
 use super::context::Context;
-use crate::delivery::{RETAINED, each_record};
+use crate::delivery::{RETAINED, scan};
 use crate::ingest::Record;
 use std::ops::ControlFlow;
 use std::rc::Rc;
@@ -30,7 +30,7 @@ pub(super) async fn run(context: Rc<Context>) {
     let mut delete_at = runtime::now();
     loop {
         while !context.peek().delivery().retained().needs_maintenance() {
-            context.retained_changed().await;
+            context.wakeups.expiry.wait().await;
         }
         let is_responsible = context.peek().notices().trims(runtime::now());
         if is_responsible && !context.peek().ingest().has_outage() {
@@ -87,7 +87,7 @@ async fn rewrite_shadowed(context: &Context) -> Result<(), Error> {
         if context.peek().delivery().retained().offset_of(&topic) != Some(offset) {
             continue;
         }
-        each_record(cursor.response(), offset, |batch, record, found| {
+        scan(cursor.response(), offset, |batch, record, found| {
             let headers: Vec<_> = record.headers.iter().collect();
             let timestamp = record_timestamp(batch, record.timestamp_delta);
             let copy =

@@ -12,6 +12,7 @@ use crate::hub::Hub;
 use crate::packet::sparkplug::is_certificate;
 use crate::slab::Key;
 use futures_lite::future;
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 use weir_client::{FetchFrom, RecordCursor};
 use weir_net::auth::User;
@@ -37,62 +38,28 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
 const RETRY_AFTER: Duration = Duration::from_millis(20);
 
-pub(crate) enum Request {
-    List(Search),
-    Show(String),
-    Disconnect(String),
-    DeleteSession(String),
-    Publish(NewMessage),
-    Retained(RetainedSearch),
-    ClearRetained(String),
-}
-
-pub(crate) enum Response {
-    Done,
-    Groups(Vec<Group>),
-    Details(Box<Details>),
-    Stored(Stored),
-    Retained(RetainedPage),
-}
-
-struct Task<'a> {
-    context: &'a Context,
+pub(super) struct Task {
+    context: Rc<Context>,
     viewer: Viewer,
     deadline: Instant,
 }
 
-pub(super) async fn perform(
-    context: &Context,
-    user: User,
-    request: Request,
-) -> Result<Response, Error> {
-    let viewer = context.peek().auth().access().viewer(user);
-    let task = Task { context, viewer, deadline: runtime::now() + TIMEOUT };
-    Ok(match request {
-        Request::List(search) => {
-            Response::Groups(context.hub_now().directory().list_devices(&search, &task.viewer))
-        }
-        Request::Show(client_id) => Response::Details(Box::new(task.show(&client_id).await?)),
-        Request::Disconnect(client_id) => {
-            task.locate_sessions().await?;
-            context.hub().disconnect_device(&client_id, &task.viewer)?;
-            Response::Done
-        }
-        Request::DeleteSession(client_id) => {
-            task.delete_session(&client_id).await?;
-            Response::Done
-        }
-        Request::Publish(message) => Response::Stored(task.publish(&message).await?),
-        Request::Retained(search) => Response::Retained(task.retained(&search).await?),
-        Request::ClearRetained(topic) => {
-            task.clear_retained(topic).await?;
-            Response::Done
-        }
-    })
-}
+impl Task {
+    pub fn new(context: Rc<Context>, user: User) -> Task {
+        let viewer = context.peek().auth().access().viewer(user);
+        Task { context, viewer, deadline: runtime::now() + TIMEOUT }
+    }
 
-impl Task<'_> {
-    async fn show(&self, client_id: &str) -> Result<Details, Error> {
+    pub fn list(&self, search: &Search) -> Vec<Group> {
+        self.context.hub_now().directory().list_devices(search, &self.viewer)
+    }
+
+    pub async fn disconnect(&self, client_id: &str) -> Result<(), Error> {
+        self.locate_sessions().await?;
+        self.context.hub().disconnect_device(client_id, &self.viewer)
+    }
+
+    pub async fn show(&self, client_id: &str) -> Result<Details, Error> {
         let shown = self.context.hub_now().directory().show_device(client_id, &self.viewer);
         let (mut details, read) = shown?;
         let Some(mut read) = read else { return Ok(details) };
@@ -112,7 +79,7 @@ impl Task<'_> {
         Ok(details)
     }
 
-    async fn delete_session(&self, client_id: &str) -> Result<(), Error> {
+    pub async fn delete_session(&self, client_id: &str) -> Result<(), Error> {
         self.locate_sessions().await?;
         let session = self.context.hub().delete_session(client_id, &self.viewer)?;
         if !self.until(self.deadline, &|hub| !hub.has_session(session)).await {
@@ -123,7 +90,7 @@ impl Task<'_> {
         if is_durable { Ok(()) } else { Err(not_stored()) }
     }
 
-    async fn publish(&self, message: &NewMessage) -> Result<Stored, Error> {
+    pub async fn publish(&self, message: &NewMessage) -> Result<Stored, Error> {
         while runtime::now() < self.deadline {
             let published = self.context.hub().pipeline().publish_for(message, &self.viewer)?;
             match published {
@@ -136,7 +103,7 @@ impl Task<'_> {
         Err(Error::Failed(why.into()))
     }
 
-    async fn clear_retained(&self, topic: String) -> Result<(), Error> {
+    pub async fn clear_retained(&self, topic: String) -> Result<(), Error> {
         if topic.is_empty() || topic.contains(['+', '#']) {
             return Err(Error::Invalid("name one topic, without wildcards".into()));
         }
@@ -155,7 +122,7 @@ impl Task<'_> {
         self.publish(&empty).await.map(drop)
     }
 
-    async fn retained(&self, search: &RetainedSearch) -> Result<RetainedPage, Error> {
+    pub async fn retained(&self, search: &RetainedSearch) -> Result<RetainedPage, Error> {
         let filter = search.filter.as_str();
         if !filter.is_empty() && !filter_is_valid(filter) {
             let why = "the topic filter is invalid: + and # stand for whole levels, and # is last";

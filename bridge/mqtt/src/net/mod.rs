@@ -33,7 +33,7 @@ pub(super) mod devices;
 mod expiry;
 #[cfg(test)]
 mod inspect;
-pub(super) mod manage;
+mod manage;
 mod membership;
 mod produce;
 pub(super) mod reactor;
@@ -53,7 +53,7 @@ use self::context::Context;
 use self::reactor::{Reactor, Ready, TRANSPORTS};
 use self::receive_buffers::ReceiveBuffers;
 use self::signal::Signal;
-use super::hub::{Action, Hub};
+use super::hub::Action;
 use super::websocket::OriginCheck;
 use crate::cut::tasks::alone;
 use crate::ingest::LOCAL;
@@ -79,7 +79,6 @@ const PERMISSIONS_EVERY: Duration = Duration::from_millis(500);
 const READ_BYTES: usize = 64 << 10;
 
 pub(crate) struct Net {
-    hub: Rc<RefCell<Hub>>,
     context: Rc<Context>,
     reactor: Reactor,
     acceptor: Option<Arc<Acceptor>>,
@@ -106,7 +105,6 @@ impl Net {
         origin_check: OriginCheck,
     ) -> Rc<Net> {
         Rc::new(Net {
-            hub: context.shared_hub(),
             context,
             reactor,
             acceptor,
@@ -188,7 +186,7 @@ impl Net {
             Ready::Time => self.brokers.borrow().iter().for_each(|broker| broker.notify()),
             Ready::Listener(transport) => self.accept[transport as usize].notify(),
             Ready::Connection { key, readable, writable, hung_up } => {
-                let mut hub = self.hub.borrow_mut();
+                let mut hub = self.context.peek();
                 if let Some(connection) = hub.connections().get_mut(key) {
                     connection.socket_mut().mark_ready(readable, writable, hung_up);
                     hub.connections().wake(key);
@@ -241,7 +239,7 @@ impl Net {
             runtime::sleep(PERMISSIONS_EVERY).await;
             let has_changed = self.context.hub_now().enforce_permissions();
             let is_read_only = self.context.client().is_read_only();
-            if self.hub.borrow_mut().ingest().set_read_only(is_read_only, runtime::now())
+            if self.context.peek().ingest().set_read_only(is_read_only, runtime::now())
                 || has_changed
             {
                 self.flush();

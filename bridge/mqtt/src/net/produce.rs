@@ -34,7 +34,7 @@ impl Net {
         if self.era.replace(self.context.era()) != self.context.era() {
             self.brokers.take();
         }
-        let mut hub = self.hub.borrow_mut();
+        let mut hub = self.context.peek();
         let ingest = hub.ingest();
         let begun = self.brokers.borrow().len();
         for (broker, node) in ingest.brokers().enumerate().skip(begun) {
@@ -51,7 +51,7 @@ impl Net {
     async fn broker(self: Rc<Net>, broker: usize, node: NodeId) {
         let signal = self.brokers.borrow()[broker].clone();
         loop {
-            while !self.hub.borrow_mut().ingest().has_request(broker) {
+            while !self.context.peek().ingest().has_request(broker) {
                 signal.wait().await;
             }
             let serve = async {
@@ -73,9 +73,9 @@ impl Net {
     }
 
     fn disconnected(&self, broker: usize) {
-        self.hub.borrow_mut().ingest().disconnected(broker, runtime::now());
+        self.context.peek().ingest().disconnected(broker, runtime::now());
         // Publishers that were waiting for this broker's next response will not get it.
-        self.hub.borrow_mut().unblock();
+        self.context.peek().unblock();
         self.flush();
     }
 
@@ -138,7 +138,7 @@ impl Net {
     async fn should_disconnect(&self, broker: usize) {
         loop {
             runtime::sleep(CHECK_EVERY).await;
-            let given_up = self.hub.borrow_mut().ingest().should_disconnect(broker, runtime::now());
+            let given_up = self.context.peek().ingest().should_disconnect(broker, runtime::now());
             self.flush();
             if given_up {
                 return;

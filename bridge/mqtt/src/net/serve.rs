@@ -30,14 +30,14 @@ impl Net {
     /// Serves connections forever.
     pub async fn serve(self: Rc<Net>) {
         loop {
-            future::poll_fn(|cx| self.hub.borrow_mut().connections().poll_ready(cx)).await;
-            let output_bytes = || self.hub.borrow_mut().delivery().output_bytes();
+            future::poll_fn(|cx| self.context.peek().connections().poll_ready(cx)).await;
+            let output_bytes = || self.context.peek().delivery().output_bytes();
             // Large payloads go straight to their sockets, so they may not show up as output.
-            let payload_bytes = || self.hub.borrow_mut().delivery().counts().delivered_bytes;
+            let payload_bytes = || self.context.peek().delivery().counts().delivered_bytes;
             let payload_bytes_max = payload_bytes() + ROUND_OUTPUT_BYTES as u64;
             let (mut turns, output_bytes_max) = (0, output_bytes() + ROUND_OUTPUT_BYTES);
             while turns < TURNS
-                && let Some(key) = { self.hub.borrow_mut().connections().next_ready() }
+                && let Some(key) = { self.context.peek().connections().next_ready() }
             {
                 self.serve_one(key);
                 let continues =
@@ -53,7 +53,7 @@ impl Net {
 
     /// Handles one event of a connection.
     fn serve_one(self: &Rc<Net>, key: Key) {
-        let event = self.hub.borrow_mut().connections().get(key).and_then(Connection::event);
+        let event = self.context.peek().connections().get(key).and_then(Connection::event);
         let is_write = matches!(event, Some(Event::Writable));
         let is_open = match event {
             None => return,
@@ -73,7 +73,7 @@ impl Net {
         if !is_open {
             return self.leave(key);
         }
-        let mut hub = self.hub.borrow_mut();
+        let mut hub = self.context.peek();
         let Some(connection) = hub.connections().get_mut(key) else { return };
         connection.event_handled(is_write);
         let silence = connection.deadline();
@@ -88,12 +88,12 @@ impl Net {
 
     /// Passes a connection's buffered input to `act`, and stores what remains of it.
     fn with_input(&self, key: Key, act: impl FnOnce(&Net, &mut Vec<u8>) -> bool) -> bool {
-        let mut hub = self.hub.borrow_mut();
+        let mut hub = self.context.peek();
         let Some(connection) = hub.connections().get_mut(key) else { return false };
         let mut input = connection.take_input();
         drop(hub);
         let is_open = act(self, &mut input);
-        if let Some(connection) = self.hub.borrow_mut().connections().get_mut(key) {
+        if let Some(connection) = self.context.peek().connections().get_mut(key) {
             connection.buffer_input(input);
         }
         is_open
@@ -109,7 +109,7 @@ impl Net {
         // A large packet accumulates in its own buffer.
         let large = input.len() > buffer.len() / 2;
         let len = input.len();
-        let bytes_max = self.hub.borrow().read_bytes_max(key, len);
+        let bytes_max = self.context.peek().read_bytes_max(key, len);
         let (space, result) = if large {
             self.read_large(key, input, bytes_max)
         } else {
@@ -127,12 +127,12 @@ impl Net {
             }
             Err(_) => return false,
         };
-        self.hub.borrow_mut().count_received(read);
+        self.context.peek().count_received(read);
         if read >= CHECKED_READ_BYTES {
             self.check_receive_buffer(key);
         }
         let mut end = len + read;
-        if let Some(connection) = self.hub.borrow_mut().connections().get_mut(key) {
+        if let Some(connection) = self.context.peek().connections().get_mut(key) {
             let bytes = if large { &mut input[len..end] } else { &mut buffer[len..end] };
             end = len + connection.socket_mut().decode(bytes, space);
         }
@@ -155,7 +155,7 @@ impl Net {
     }
 
     fn check_receive_buffer(&self, key: Key) {
-        let mut hub = self.hub.borrow_mut();
+        let mut hub = self.context.peek();
         let connections = &*hub.connections();
         if let Some(socket) = connections.get(key).and_then(|it| it.socket().stream()) {
             let is_open = |key| connections.get(key).is_some();
@@ -171,7 +171,7 @@ impl Net {
         input: &mut Vec<u8>,
         bytes_max: usize,
     ) -> (usize, io::Result<usize>) {
-        let mut hub = self.hub.borrow_mut();
+        let mut hub = self.context.peek();
         let connection = hub.connections().get(key);
         let reserved = connection.map_or(0, Connection::reserved_bytes);
         let direct = connection.and_then(|it| it.socket().read_reserved(input, reserved));
@@ -187,7 +187,7 @@ impl Net {
 
     /// Reads from a connection's socket, and logs TLS errors.
     pub(super) fn read_socket(&self, key: Key, bytes: &mut [u8]) -> io::Result<usize> {
-        let mut hub = self.hub.borrow_mut();
+        let mut hub = self.context.peek();
         let Some(connection) = hub.connections().get_mut(key) else { return Ok(0) };
         let result = connection.read(bytes);
         if let Err(error) = &result
@@ -211,7 +211,7 @@ impl Net {
     }
 
     async fn linger(self: Rc<Net>, key: Key) {
-        let stops = self.hub.borrow_mut().connections().is_stopping();
+        let stops = self.context.peek().connections().is_stopping();
         let timeout = if stops { SHUTDOWN_LINGER } else { Duration::from_secs(1) };
         future::or(future::poll_fn(|cx| self.poll_end(cx, key)), runtime::sleep(timeout)).await;
         self.context.hub_now().closed(key);
@@ -220,7 +220,7 @@ impl Net {
 
     /// Waits until a client has hung up.
     fn poll_end(&self, cx: &Context<'_>, key: Key) -> Poll<()> {
-        let mut hub = self.hub.borrow_mut();
+        let mut hub = self.context.peek();
         hub.connections().get_mut(key).map_or(Poll::Ready(()), |it| it.poll_hang_up(cx))
     }
 }

@@ -95,7 +95,7 @@ async fn read(context: &Context, client: &Client, tail: Tail, wait: Duration) ->
         if tail == Tail::Log {
             context.keep_entries(cursor.response());
         } else if tail == Tail::Retained {
-            context.note_retained_change();
+            context.wakeups.expiry.notify();
         }
         context.hub().tail_read(tail, cursor.response(), sent_at);
     }

@@ -26,7 +26,6 @@ use super::delivery::{Safeguard, each_record};
 use listeners::{Distinct, Listeners};
 use records::{GATEWAY, GROUP, Notice, UNRELEASED, decode, encode};
 use std::collections::{BTreeSet, HashMap};
-use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 use weir_client::Fetched;
 use weir_protocol::small::{SmallMap, SmallSet};
@@ -119,7 +118,7 @@ impl Notices {
         self.end = each_record(fetched, self.end, |batch, record, offset| {
             let key = record.key.and_then(|key| std::str::from_utf8(key).ok()).unwrap_or_default();
             if batch.is_external() {
-                return ControlFlow::Continue(());
+                return;
             }
             let node_after = |prefix| key.strip_prefix(prefix)?.parse().ok().map(NodeId);
             if let Some(node) = node_after(GATEWAY) {
@@ -136,7 +135,6 @@ impl Notices {
             } else {
                 self.positions.remove(key);
             }
-            ControlFlow::Continue(())
         });
         if self.end >= fetched.high_watermark {
             self.lease_until = Some(sent_at + LEASE);

@@ -136,7 +136,7 @@ impl Feeds {
             None
         };
         let time_to_store = async {
-            context.positions_wanted().await;
+            context.wakeups.positions.wait().await;
             self.store_at = runtime::now();
             None
         };

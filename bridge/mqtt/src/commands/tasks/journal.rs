@@ -43,7 +43,7 @@ pub(crate) async fn run(context: Rc<Context>) {
         }
         match has_failed || has_held {
             true => task.pause(has_failed).await,
-            false => context.journal_wanted(None).await,
+            false => context.wakeups.journal.wait().await,
         }
     }
 }
@@ -52,7 +52,7 @@ pub(crate) async fn run(context: Rc<Context>) {
 pub(crate) async fn run_alone(context: Rc<Context>) {
     context.hub().resume_commands();
     loop {
-        context.journal_wanted(None).await;
+        context.wakeups.journal.wait().await;
         while context.peek().delivery().commands().clearances().take_held() {
             context.hub().resume_commands();
             runtime::sleep(RETRY_EVERY).await;
@@ -96,7 +96,7 @@ impl Task<'_> {
     async fn pause(&mut self, has_failed: bool) {
         let until = runtime::now() + RETRY_EVERY;
         while !has_failed && runtime::now() < until && self.write().await.is_ok() {
-            self.context.journal_wanted(Some(until)).await;
+            self.context.wakeups.journal.wait_until(Some(until)).await;
         }
         runtime::sleep_until(until).await;
     }

@@ -147,7 +147,9 @@ impl Unfinished {
         let time =
             if why == Returning::ToNewCard { RETURN_TO_NEW_CARD_WITHIN } else { RETURN_WITHIN };
         self.returning = Some((runtime::now() + time, read_to));
-        context.deliver(|it, outputs| it.expect_returning_clients((from, why), since, outputs));
+        context
+            .hub()
+            .deliver(|it, outputs| it.expect_returning_clients((from, why), since, outputs));
         Ok(())
     }
 

@@ -4,7 +4,6 @@
 use crate::cut::{Cut, Offsets};
 use crate::delivery::{LOG, RETAINED, each_record};
 use bytes::Bytes;
-use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 use weir_client::{Batch, Batches, without_size};
@@ -31,7 +30,6 @@ impl LocalStore {
         let mut cut = None;
         each_record(&self.read(STATE, end - 1, Duration::ZERO).await?, end - 1, |_, record, _| {
             cut = record.value.and_then(Cut::decode);
-            ControlFlow::Continue(())
         });
         Ok(cut)
     }

@@ -2,13 +2,14 @@
 //! entries in the delivery log.
 
 use super::search::Search;
-use super::site::{self, read_local, visit};
+use super::site::{self, read_local};
 use super::writer::Writer;
 use crate::cut::merge::{Conflicts, Duplicates, is_resent, topic_of};
 use crate::cut::tasks::{current_cut, update_cut, with_alone};
 use crate::cut::{Correction, Cut, Mark, Offsets, hash};
 use crate::delivery::{
-    LOG, Message, Newest, RETAINED, Retained, Safeguard, SiteLog, entry, header_of, mark_of,
+    LOG, Message, Newest, RETAINED, Retained, Safeguard, SiteLog, each_record, entry, header_of,
+    mark_of,
 };
 use crate::encoding::Header;
 use crate::ingest::Record as NewRecord;
@@ -61,7 +62,7 @@ impl Messages {
         let (mut next, mut has_more) = (cut.starts.log, true);
         while std::mem::take(&mut has_more) {
             let fetched = context.store().read(local::LOG, next, Duration::ZERO).await?;
-            next = visit(&fetched, next, &mut |_, record, offset| {
+            next = each_record(&fetched, next, |_, record, offset| {
                 has_more = header_of(record, headers::LOCAL_TO).is_some();
                 if has_more {
                     entries.note_doubt(record, offset);
@@ -193,11 +194,8 @@ impl Messages {
                 {
                     let mark = Mark::text(self.cut.id, offset);
                     let headers = &marked(record, &mark);
-                    self.writer.push(
-                        context,
-                        RETAINED,
-                        &NewRecord { timestamp, key, value: record.value, headers },
-                    );
+                    let record = NewRecord { timestamp, key, value: record.value, headers };
+                    self.writer.push(context, RETAINED, &record);
                 }
             };
             for _ in 0..READS_PER_STEP {
@@ -213,16 +211,14 @@ impl Messages {
         let mut next = retained.end();
         let mut each = |fetched: &_, from: i64| {
             retained.read(fetched);
-            let mut note = |batch: &batch::Header, record: &Record, _| {
+            each_record(fetched, from.max(*retained_from), |batch, record, _| {
                 let key = hash(&[record.key.unwrap_or_default()]);
+                let time_ms = record_timestamp(batch, record.timestamp_delta);
                 match mark_of(record).is_some_and(|mark| mark.cut == cut) {
                     true => self.retained_ms.remove(&key),
-                    false => self
-                        .retained_ms
-                        .insert(key, record_timestamp(batch, record.timestamp_delta)),
+                    false => self.retained_ms.insert(key, time_ms),
                 };
-            };
-            visit(fetched, from.max(*retained_from), &mut note);
+            });
             retained.end().max(from)
         };
         site::responses(context, (RETAINED, 0), &mut next, &mut each).await
@@ -276,9 +272,8 @@ impl Messages {
             return;
         }
         let mut mark = Mark::text(self.cut.id, offset);
-        mark.push_str(&String::from_utf8_lossy(
-            header_of(record, headers::LOCAL_GROUPS).unwrap_or_default(),
-        ));
+        let groups = header_of(record, headers::LOCAL_GROUPS).unwrap_or_default();
+        mark.push_str(&String::from_utf8_lossy(groups));
         context.peek().delivery().add_receivers((message.topic, offset), moved, &mut mark);
         let read_to = self.site.unread.end.to_string();
         let headers = &mut marked(record, &mark);

@@ -3,7 +3,6 @@
 use crate::cut::tasks::local_store::READ_BYTES;
 use crate::delivery::each_record;
 use crate::net::context::{Context, fetch_one};
-use std::ops::ControlFlow;
 use std::time::Duration;
 use weir_client::{Error, ErrorKind, FetchFrom, Fetched, join_all};
 use weir_net::runtime;
@@ -40,19 +39,8 @@ pub(super) async fn records(
     next: &mut i64,
     each: &mut dyn FnMut(&Header, &Record, i64),
 ) -> Result<(), Error> {
-    responses(context, partition, next, &mut |fetched, from| visit(fetched, from, each)).await
-}
-
-/// Calls `each` with the records of a response from an offset on. Returns the offset after them.
-pub(super) fn visit(
-    fetched: &Fetched,
-    from: i64,
-    each: &mut dyn FnMut(&Header, &Record, i64),
-) -> i64 {
-    each_record(fetched, from, |batch, record, offset| {
-        each(batch, record, offset);
-        ControlFlow::Continue(())
-    })
+    responses(context, partition, next, &mut |fetched, from| each_record(fetched, from, &mut *each))
+        .await
 }
 
 /// Like [`records`], for a caller that reads whole responses and returns the next offset.
@@ -116,12 +104,11 @@ pub(super) async fn read_local(
 ) -> Result<(), Error> {
     if *next < end {
         let fetched = context.store().read(index, *next, Duration::ZERO).await?;
-        let mut below_end = |batch: &_, record: &Record, offset| {
+        let after = each_record(&fetched, *next, |batch, record, offset| {
             if offset < end {
                 each(batch, record, offset);
             }
-        };
-        let after = visit(&fetched, *next, &mut below_end);
+        });
         *next = if fetched.records.is_empty() { end } else { after.min(end) };
     }
     Ok(())
