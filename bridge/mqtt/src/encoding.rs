@@ -16,8 +16,7 @@
 use super::packet::Publish;
 use super::rules::Subject;
 use std::time::{Duration, Instant};
-use weir_client::headers;
-use weir_client::murmur2;
+use weir_client::{headers, murmur2};
 use weir_protocol::batch::HEADER_BYTES;
 use weir_schema::{Latest, Registry, Version};
 

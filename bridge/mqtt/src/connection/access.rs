@@ -18,8 +18,7 @@ use crate::slab::Key;
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 use std::sync::Arc;
-use weir_net::auth::Authority;
-use weir_net::auth::User;
+use weir_net::auth::{Authority, User};
 use weir_protocol::auth::{
     ANY_HOST, Authorizer, Client, Decision, MqttAction, Operation, Principal,
 };

@@ -145,16 +145,12 @@ impl Connection {
     }
 
     /// Delays the response to a login, because of failed ones.
-    pub fn delay_login(&mut self, until: Instant) {
-        self.extras.login_delayed_until = Some(until);
+    pub fn delay_login(&mut self, until: Option<Instant>) {
+        self.extras.login_delayed_until = until;
     }
 
     pub fn login_delayed_until(&self) -> Option<Instant> {
         self.extras.login_delayed_until
-    }
-
-    pub fn end_login_delay(&mut self) {
-        self.extras.login_delayed_until = None;
     }
 
     /// Notes the user name of a failed login. With SCRAM, it is not in the CONNECT.

@@ -61,7 +61,7 @@ pub(crate) struct Correction {
 
 impl Cut {
     pub fn new(id: u64, since_ms: i64, starts: Offsets) -> Cut {
-        let (log_merged_to, records_merged_to) = (starts.log, starts.records);
+        let Offsets { log: log_merged_to, records: records_merged_to, .. } = starts;
         let cut = Cut { id, since_ms, starts, log_merged_to, records_merged_to, ..Cut::default() };
         Cut { sessions_known_to: i64::MAX, ..cut }
     }

@@ -7,7 +7,7 @@
 //! | otherwise | joins the backlog | always |
 //!
 //! So a standalone gateway writes nothing extra for clean sessions that keep up. A command always
-//! joins the queue, because it needs [clearance](super::clearance).
+//! joins the queue, because it needs [clearance](crate::commands::clearance).
 //!
 //! A large message waits briefly for room in a queue. Otherwise a subscriber that is a little
 //! slower than its publisher would get a backlog, and each message would be stored twice.

@@ -342,10 +342,8 @@ impl Groups {
 
     /// Whether a group has completed messages since its last commit.
     pub fn has_uncommitted_progress(&self, name: &str) -> bool {
-        self.by_name
-            .get(name)
-            .and_then(|it| it.progress.as_ref())
-            .is_some_and(Progress::has_uncommitted_progress)
+        let progress = self.by_name.get(name).and_then(|it| it.progress.as_ref());
+        progress.is_some_and(Progress::has_uncommitted_progress)
     }
 
     /// Returns the offset to commit for a group, given the stored one, and marks it as committed.

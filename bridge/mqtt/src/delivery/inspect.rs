@@ -1,10 +1,9 @@
 //! Shows an operator the subscriptions and messages of a subscriber, and the retained messages.
 
-use super::entry;
 use super::message::{Audience, Message};
 use super::queue::Terms;
 use super::records::{each_record, retained_message};
-use super::{Converter, Delivery, plain_filter};
+use super::{Converter, Delivery, entry, plain_filter};
 use crate::connection::access::Viewer;
 use crate::devices::{self, Details, Subscription};
 use crate::slab::Key;

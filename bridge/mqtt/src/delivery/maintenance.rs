@@ -182,7 +182,7 @@ impl Delivery {
 
     /// Notes that offsets below this were deleted because no subscriber needed them.
     pub fn set_trimmed(&mut self, offset: i64) {
-        self.log.set_trimmed(offset);
+        self.log.set_trimmed(offset.min(self.log.durable()));
     }
 
     /// Moves backlogs past the records that the log has deleted, and reports the loss.

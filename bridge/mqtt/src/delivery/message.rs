@@ -182,7 +182,7 @@ impl<'a> Message<'a> {
         self.audience == Audience::Devices
     }
 
-    /// Whether the [journal](super::journal) follows its delivery with this QoS.
+    /// Whether the [journal](crate::commands::journal) follows its delivery with this QoS.
     pub fn is_tracked(&self, qos: u8) -> bool {
         self.is_command() && (qos > 0 || self.tag().is_some())
     }
@@ -207,7 +207,7 @@ impl<'a> Message<'a> {
     }
 
     /// Whether it has expired, and so must not be sent to further clients (MQTT-3.3.2-5, -4.3.3-7).
-    /// The wall clock does not decide that for a mirrored command: see [`super::clearance`].
+    /// For a mirrored command, [clearance](crate::commands::clearance) decides that instead.
     pub fn has_expired(&self, wall_ms: i64) -> bool {
         self.aged(wall_ms).expiry == Some(0) && self.tag().is_none() && Safeguard::Expiry.holds()
     }

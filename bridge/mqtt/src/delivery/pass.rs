@@ -19,7 +19,8 @@ const COMPARED_MAX: usize = 32;
 
 pub(super) struct Pass {
     source: Source,
-    offsets: Range<i64>,
+    /// Records from its end on are left to a later pass.
+    pub offsets: Range<i64>,
     /// Sorted by key.
     readers: Vec<Reader>,
     active_count: usize,
@@ -50,15 +51,6 @@ enum Role {
 impl Pass {
     pub fn is_active(&self) -> bool {
         self.active_count > 0 || self.has_groups
-    }
-
-    pub fn offsets(&self) -> &Range<i64> {
-        &self.offsets
-    }
-
-    /// Leaves the records from an offset on to a later pass.
-    pub fn end_at(&mut self, offset: i64) {
-        self.offsets.end = self.offsets.end.min(offset);
     }
 }
 
@@ -277,15 +269,11 @@ impl Delivery {
         if !refills {
             return true;
         }
+        let bytes_max = self.maintenance.limits().bytes;
         // A sixteenth more than necessary is dropped, or each new message would cause a read.
-        let max = self.maintenance.limits().bytes
-            - if reader.dropped > 0 { self.maintenance.limits().bytes / 16 } else { 0 };
+        let max = bytes_max - if reader.dropped > 0 { bytes_max / 16 } else { 0 };
         // The messages in memory are older, so they go first.
-        super::maintenance::drop_excess(
-            subscriber,
-            self.maintenance.limits().bytes,
-            &mut self.outlet,
-        );
+        super::maintenance::drop_excess(subscriber, bytes_max, &mut self.outlet);
         let is_excess = subscriber.queue.totals().bytes > max;
         let held = subscriber.queue.memory_bytes();
         if !is_excess && !self.outlet.capacity.admits_read(subscriber, held, size) {

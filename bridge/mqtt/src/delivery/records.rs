@@ -13,8 +13,7 @@ use crate::rules::{Downlinks, Written};
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 use weir_client::compress::SECTION_BYTES_MAX;
-use weir_client::headers;
-use weir_client::{Batch, Batches, Error, Fetched, open_section, record_timestamp};
+use weir_client::{Batch, Batches, Error, Fetched, headers, open_section, record_timestamp};
 use weir_protocol::batch::{self, Header, Record};
 
 /// Makes messages of the records in users' topics.
@@ -235,7 +234,7 @@ impl Delivery {
         let mut pass = self.start_pass(source.clone(), from.offset..end, clock);
         let mut converter = std::mem::take(&mut self.converter);
         let scanned = scan(fetched, from.offset, |batch, record, offset| {
-            if !pass.is_active() || !pass.offsets().contains(&offset) {
+            if !pass.is_active() || !pass.offsets.contains(&offset) {
                 return ControlFlow::Break(());
             }
             let message = match source {
@@ -256,7 +255,7 @@ impl Delivery {
         self.converter = converter;
         if scanned.lacks_memory {
             end = end.min(scanned.next);
-            pass.end_at(end);
+            pass.offsets.end = end;
         }
         self.end_pass(pass, outputs);
         end > from.offset

@@ -11,8 +11,7 @@ use super::{Delivery, Outputs};
 use crate::clock::Clock;
 use crate::commands::clearance::Clearance;
 use crate::commands::journal::Recipient;
-use crate::connection::Blocked;
-use crate::connection::Connection;
+use crate::connection::{Blocked, Connection};
 use crate::packet::{Acknowledged, Acknowledgement};
 use crate::slab::Key;
 

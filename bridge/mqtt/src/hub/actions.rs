@@ -57,7 +57,6 @@ impl Hub {
             .or_else(|| self.delivery.next_read().map(Action::Read))
             .or_else(|| self.delivery.next_plan().map(|(key, plan)| Action::PlanReplay(key, plan)))
             .or_else(|| self.rounds.poll(&self.mode, &self.notices, self.clock.now))
-            .or_else(|| self.rounds.safekeeping().poll())
             .or_else(|| {
                 self.delivery.commands().journal().take_wanted().then_some(Action::ServeJournal)
             })
@@ -75,9 +74,8 @@ impl Hub {
         let is_done = match result {
             Ok(found) => {
                 let before: Vec<_> = self.ingest.partitions_of(topic).collect();
-                let is_recreated = before
-                    .first()
-                    .is_some_and(|partition| self.ingest.topic_id(*partition) != found.id);
+                let is_recreated =
+                    before.first().is_some_and(|it| self.ingest.topic_id(*it) != found.id);
                 self.ingest.opened(topic, &found, now);
                 if is_recreated {
                     self.sessions.renew_positions(&before, topic, &self.ingest);

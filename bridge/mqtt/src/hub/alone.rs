@@ -141,7 +141,7 @@ impl Hub {
         self.ingest.join_site(producer, &topics, self.clock.now);
         self.delivery.join_site(log, heard);
         self.delivery.backdate_subscriptions(since, correction.by_ms);
-        self.delivery.set_trimmed(self.notices.trimmed_to().min(self.delivery.log_durable()));
+        self.delivery.set_trimmed(self.notices.trimmed_to());
         self.rounds.restart(&self.ingest, &mut self.delivery);
         self.sessions.cancel_trim();
         alone.held().for_each(|(key, number)| self.acknowledge(key, number));

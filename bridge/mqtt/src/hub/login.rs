@@ -172,7 +172,7 @@ impl Logins<'_> {
                  (client {client:?})"
             );
         }
-        connection.delay_login(self.now + pause);
+        connection.delay_login(Some(self.now + pause));
         self.connections.tick_by(Some(self.now + pause));
         false
     }
@@ -200,7 +200,7 @@ impl Logins<'_> {
                 next = earlier(next, until);
                 continue;
             }
-            connection.end_login_delay();
+            connection.delay_login(None);
             connection.peer_mut().login = match connection.peer().login {
                 Login::Succeeded => Login::Complete,
                 Login::Failed => Login::Rejected,

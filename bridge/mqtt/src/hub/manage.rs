@@ -30,7 +30,7 @@ impl Hub {
     }
 
     /// Ends a client's connection and session. The session's key is valid until its will is
-    /// durable; then its record is deleted, and [`Hub::sessions_mark`] covers that.
+    /// durable; then its record is deleted.
     pub fn delete_session(&mut self, client_id: &str, viewer: &Viewer) -> Result<Key, Error> {
         let key = self.directory().local_session_of(client_id)?.ok_or(Error::NoSession)?;
         let session = self.sessions.get(key).ok_or(Error::NoSession)?;
@@ -52,19 +52,6 @@ impl Hub {
 
     pub fn has_session(&self, key: Key) -> bool {
         self.sessions.get(key).is_some()
-    }
-
-    /// Hurries the session records written so far, and returns their number.
-    pub fn sessions_mark(&mut self) -> u64 {
-        let partition = self.ingest.sessions();
-        if self.ingest.has_pending(partition) {
-            self.ingest.hurry("");
-        }
-        self.ingest.pushed(partition)
-    }
-
-    pub fn are_sessions_durable(&self, mark: u64) -> bool {
-        self.ingest.done(self.ingest.sessions()) >= mark
     }
 
     fn end_for_administrator(&mut self, key: Key) {

@@ -189,18 +189,10 @@ impl Hub {
     }
 
     pub fn directory(&self) -> Directory<'_> {
-        let Hub { settings, mode, connections, sessions, remote, delivery, clock, .. } = self;
-        let history = self.stats.history();
-        Directory {
-            settings,
-            mode,
-            connections,
-            sessions,
-            remote,
-            delivery,
-            history,
-            clock: *clock,
-        }
+        let Hub { settings, mode, connections, sessions, remote, delivery, stats, .. } = self;
+        let history = stats.history();
+        let clock = self.clock;
+        Directory { settings, mode, connections, sessions, remote, delivery, history, clock }
     }
 
     /// Returns the Produce queues, for the tasks that send their requests.
@@ -263,11 +255,8 @@ impl Hub {
 
     /// Lets the delivery send to its subscribers.
     pub fn deliver<T>(&mut self, run: impl FnOnce(&mut Delivery, &mut Outputs) -> T) -> T {
-        let Hub { connections, auth, .. } = self;
-        run(
-            &mut self.delivery,
-            &mut Outputs { connections, access: auth.access(), clock: self.clock },
-        )
+        let Pipeline { delivery, mut outputs, .. } = self.pipeline();
+        run(delivery, &mut outputs)
     }
 
     /// Handles any packet other than PUBLISH.
@@ -279,13 +268,12 @@ impl Hub {
         body: &[u8],
         packet: &[u8],
     ) -> Result<Step, MqttError> {
-        let packet =
-            decode(version, first, body, packet).map_err(|(response_version, rejection)| {
-                if let Some(connection) = self.connections.get_mut(key) {
-                    connection.assume_version(response_version);
-                }
-                rejection
-            })?;
+        let packet = decode(version, first, body, packet).map_err(|(version, rejection)| {
+            if let Some(connection) = self.connections.get_mut(key) {
+                connection.assume_version(version);
+            }
+            rejection
+        })?;
         match packet {
             Packet::Connect(connect) => return self.connect(key, *connect),
             Packet::Auth(auth) => return self.handle_auth(key, &auth),
@@ -374,10 +362,8 @@ impl Hub {
 
     /// Schedules a session's record to be written with all its pages.
     fn rewrite_session(&mut self, key: Key) {
-        self.sessions
-            .subscriber_of(Some(key))
-            .into_iter()
-            .for_each(|it| self.delivery.rewrite_pages(it));
+        let subscriber = self.sessions.subscriber_of(Some(key));
+        subscriber.into_iter().for_each(|it| self.delivery.rewrite_pages(it));
         self.sessions.mark_dirty(Some(key));
     }
 
@@ -389,23 +375,20 @@ impl Hub {
 
     /// Whether all of this gateway's notices are durable.
     pub fn are_notices_stored(&self) -> bool {
-        let partition = self.ingest.notices();
-        self.mode.coordinates()
-            && !self.notices.has_unwritten()
-            && !self.ingest.has_pending(partition)
+        let is_pending = self.ingest.has_pending(self.ingest.notices());
+        self.mode.coordinates() && !self.notices.has_unwritten() && !is_pending
     }
 
     /// Produces the records of the sessions and notices that have changed. Call it before a request
     /// is sent, so that many changes share one record. During an outage they all do.
     pub fn flush_records(&mut self) {
         self.collect_unwritten();
-        let is_writable = self.ingest.stores_sessions();
-        for key in if is_writable { self.sessions.take_dirty() } else { Vec::new() } {
+        for key in
+            if self.ingest.stores_sessions() { self.sessions.take_dirty() } else { Vec::new() }
+        {
             let Some(session) = self.sessions.get_mut(key) else { continue };
-            if session
-                .subscriber
-                .is_some_and(|it| self.delivery.commands().journal().has_unwritten_answer(it))
-            {
+            let journal = self.delivery.commands().journal();
+            if session.subscriber.is_some_and(|it| journal.has_unwritten_answer(it)) {
                 self.sessions.defer(key);
                 continue;
             }

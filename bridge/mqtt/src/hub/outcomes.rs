@@ -176,9 +176,8 @@ impl Hub {
     /// Sends the packets that had to wait until [`Hub::knows_of_adoptions`].
     pub(super) fn release_held_back(&mut self) {
         if !self.sessions.held_back().is_empty() && self.knows_of_adoptions() {
-            std::mem::take(self.sessions.held_back())
-                .into_iter()
-                .for_each(|key| self.release_recorded(key));
+            let held_back = std::mem::take(self.sessions.held_back());
+            held_back.into_iter().for_each(|key| self.release_recorded(key));
         }
     }
 

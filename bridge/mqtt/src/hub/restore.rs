@@ -13,8 +13,7 @@ use crate::source::endpoint;
 use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 use std::time::Instant;
-use weir_client::OwnedRecord;
-use weir_client::headers;
+use weir_client::{OwnedRecord, headers};
 use weir_protocol::small::{SmallMap, SmallSet};
 use weir_protocol::types::NodeId;
 
@@ -212,7 +211,7 @@ impl Hub {
         topics.for_each(|name| self.topics.exists(name));
         self.rounds.log_opened(log_end);
         self.delivery.reset_log(log_end, log_end);
-        self.delivery.set_trimmed(self.notices.trimmed_to().min(log_end));
+        self.delivery.set_trimmed(self.notices.trimmed_to());
     }
 
     /// Converts the subscribers of earlier releases. `ends` were found after `log_end`.

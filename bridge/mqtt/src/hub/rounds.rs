@@ -15,9 +15,8 @@
 //! | the records are deleted | |
 
 use super::Action;
-use super::safekeeping::Safekeeping;
 use super::unsubscribe::DelayedUnsuback;
-use crate::delivery::Delivery;
+use crate::delivery::{Delivery, Safeguard};
 use crate::ingest::Ingest;
 use crate::mode::Mode;
 use crate::notices::Notices;
@@ -61,7 +60,9 @@ pub(crate) struct Rounds {
     needs_log_start: bool,
     /// Whether the next tick should find out how far the log can be trimmed.
     is_trim_wanted: bool,
-    safekeeping: Safekeeping,
+    /// The bytes that had been logged at the last round of [safekeeping](super::safekeeping).
+    saved_bytes: u64,
+    wants_positions: bool,
     unsubacks: Vec<DelayedUnsuback>,
 }
 
@@ -95,17 +96,14 @@ impl Rounds {
             is_trimming: false,
             needs_log_start: false,
             is_trim_wanted: false,
-            safekeeping: Safekeeping::default(),
+            saved_bytes: 0,
+            wants_positions: false,
             unsubacks: Vec::new(),
         }
     }
 
     pub(super) fn unsubacks(&mut self) -> &mut Vec<DelayedUnsuback> {
         &mut self.unsubacks
-    }
-
-    pub(super) fn safekeeping(&mut self) -> &mut Safekeeping {
-        &mut self.safekeeping
     }
 
     /// Initializes a delivery log that ends at `end`.
@@ -217,6 +215,9 @@ impl Rounds {
             self.sync = Sync::Querying;
             return Some(Action::FindEnds);
         }
+        if std::mem::take(&mut self.wants_positions) {
+            return Some(Action::StorePositions);
+        }
         // The local log is kept until it is merged.
         if !mode.coordinates() {
             return None;
@@ -243,9 +244,14 @@ impl Rounds {
         self.feeds_pin = offset;
     }
 
-    /// Whether the log holds copies that the stored positions of the feeds do not cover.
-    pub fn has_feeds_pin(&self) -> bool {
-        self.feeds_pin.is_some()
+    /// Begins a round of safekeeping if the log has grown by a `step`. Returns that growth.
+    pub fn begin_safekeeping(&mut self, logged_bytes: u64, step: u64) -> Option<u64> {
+        let grown = logged_bytes - self.saved_bytes;
+        (grown >= step && Safeguard::Safekeeping.holds()).then(|| {
+            self.saved_bytes = logged_bytes;
+            self.wants_positions = self.feeds_pin.is_some();
+            grown
+        })
     }
 
     /// Schedules a trim without waiting for the log to grow, because a session has released it.

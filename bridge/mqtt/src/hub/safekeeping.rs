@@ -10,8 +10,7 @@
 //! has already seen. After a large entry it saves everything. Either way, the log grows by less
 //! than three steps before state that is durable in it is saved.
 
-use super::{Action, Hub};
-use crate::delivery::Safeguard;
+use super::Hub;
 use weir_protocol::limits::kept_tail_bytes;
 
 /// A round visits every session, so the steps grow with their number.
@@ -21,33 +20,15 @@ const STEP_BYTES_MIN: u64 = 128 << 10;
 /// Three steps must fit into half of the kept part, because parking may wait for the other half.
 const STEPS_KEPT_MIN: u64 = 8;
 
-#[derive(Debug, Default)]
-pub(super) struct Safekeeping {
-    /// The bytes that had been appended to the log in the previous round.
-    round_bytes: u64,
-    wants_positions: bool,
-}
-
-impl Safekeeping {
-    pub fn poll(&mut self) -> Option<Action> {
-        std::mem::take(&mut self.wants_positions).then_some(Action::StorePositions)
-    }
-}
-
 impl Hub {
     /// Runs a round if the log has grown by a step.
     pub(super) fn run_safekeeping(&mut self) {
-        let appended = self.delivery.appended_bytes();
-        let grown = appended - self.rounds.safekeeping().round_bytes;
         let step = self.sessions.persistent_count() as u64 * STEP_BYTES_PER_SESSION;
         let step_max = kept_tail_bytes(self.settings.flash_bytes) / STEPS_KEPT_MIN;
         let step = step.max(STEP_BYTES_MIN).min(step_max);
-        if grown < step || !Safeguard::Safekeeping.holds() {
-            return;
-        }
+        let grown = self.rounds.begin_safekeeping(self.delivery.appended_bytes(), step);
+        let Some(grown) = grown else { return };
         let saves_all = grown >= 2 * step;
-        *self.rounds.safekeeping() =
-            Safekeeping { round_bytes: appended, wants_positions: self.rounds.has_feeds_pin() };
         self.delivery.park(saves_all);
         // A session is written once for each of its unreleased QoS 2 publishes.
         for key in self.sessions.with_open_publishes() {

@@ -65,8 +65,7 @@ impl Hub {
                     let names = self.notices.groups().iter().cloned().collect();
                     self.delivery.groups_mut().set_stored(names);
                 }
-                self.delivery
-                    .set_trimmed(self.notices.trimmed_to().min(self.delivery.log_durable()));
+                self.delivery.set_trimmed(self.notices.trimmed_to());
             }
             Tail::Sessions(node) => {
                 let next = each_record(fetched, self.remote.read_to(node), |_, record, offset| {

@@ -69,10 +69,8 @@ impl Hub {
         for key in self.sessions.start_trim(self.ingest.end(self.ingest.sessions())) {
             self.rewrite_session(key);
         }
-        [next, self.run_maintenance(), self.wills.deadline(), self.publish_statistics()]
-            .into_iter()
-            .flatten()
-            .min()
+        next = earlier(next, self.run_maintenance());
+        earlier(earlier(next, self.wills.deadline()), self.publish_statistics())
     }
 
     /// Returns when it is due next.

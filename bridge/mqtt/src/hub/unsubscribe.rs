@@ -55,14 +55,6 @@ impl Hub {
             && !self.ingest.has_outage()
     }
 
-    /// Writes the sessions that have changed. Returns a condition that holds once they are durable.
-    pub fn store_sessions(&mut self) -> impl Fn(&mut Hub) -> bool + use<> {
-        self.flush_records();
-        let partition = self.ingest.sessions();
-        let pushed = self.ingest.pushed(partition);
-        move |hub| hub.ingest.done(partition) >= pushed
-    }
-
     /// Stops serving a group on this gateway, and resumes the clients that have waited for that.
     pub fn end_group(&mut self, name: &str) {
         self.delivery.groups_mut().end(name);

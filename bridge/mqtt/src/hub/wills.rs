@@ -40,9 +40,7 @@ impl Hub {
     /// Schedules a session's will for publication if it is due.
     pub(crate) fn send_will(&mut self, session_key: Key) {
         let will = self.sessions.get(session_key).and_then(|session| session.will.as_ref());
-        if will.is_some_and(
-            |will| matches!(will.state, WillState::Due(when) if when <= self.clock.now),
-        ) {
+        if will.is_some_and(|it| matches!(it.state, WillState::Due(at) if at <= self.clock.now)) {
             self.send_will_now(session_key);
         }
     }
@@ -129,11 +127,8 @@ impl Hub {
         let is_durable = is_stored
             && session.is_some_and(|it| it.is_durable(it.admits))
             && self.ingest.stores_sessions();
-        if is_durable
-            && target.is_some_and(|it| {
-                !self.sessions.has_positions(will.session, it.partition, &self.ingest)
-            })
-        {
+        let searched = target.filter(|_| is_durable).map(|it| it.partition);
+        if searched.is_some_and(|it| !self.sessions.has_positions(will.session, it, &self.ingest)) {
             return false;
         }
         if is_stored && !self.is_isolated() && !self.knows_claims_at(ready_at) {

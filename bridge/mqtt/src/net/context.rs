@@ -10,9 +10,8 @@ use smol::{LocalExecutor, Task};
 use std::cell::{Cell, RefCell, RefMut};
 use std::rc::{Rc, Weak};
 use std::time::{Duration, Instant};
-use weir_client::Fetched;
 use weir_client::{Client, Error, FetchFrom, FetchLimits, LATEST, OwnedRecord, RecordCursor};
-use weir_client::{Settings, Topic};
+use weir_client::{Fetched, Topic};
 use weir_net::runtime;
 
 /// Initial and maximum interval at which [`Context::until`] checks its condition.
@@ -111,13 +110,6 @@ impl Context {
         Client::new(self.client.settings().clone())
     }
 
-    /// Like [`Context::new_client`], for requests that no device waits for and that need not cause
-    /// an immediate flush.
-    pub fn new_background_client(&self) -> Client {
-        let client_id = "weir-mqtt-index".into();
-        Client::new(Settings { client_id, ..self.client.settings().clone() })
-    }
-
     pub fn spawn(&self, task: impl Future<Output = ()> + 'static) {
         if let Some(executor) = self.executor.upgrade() {
             runtime::spawn_local(&executor, task).detach();
@@ -196,6 +188,16 @@ impl Context {
             runtime::sleep(pause).await;
             pause = (pause + pause / 4).min(CHECK_EVERY_MAX);
         }
+    }
+
+    /// Waits until the session records that were written so far are durable.
+    pub async fn sessions_stored(&self) {
+        let partition = self.peek().ingest().sessions();
+        let pushed = self.peek().ingest().pushed(partition);
+        if self.peek().ingest().has_pending(partition) {
+            self.hub().ingest().hurry("");
+        }
+        self.until(&|hub| hub.ingest().done(partition) >= pushed).await;
     }
 
     /// Waits until all gateways log the filters that this one has announced, and it has read the

@@ -16,8 +16,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 use weir_client::{FetchFrom, RecordCursor};
 use weir_net::auth::User;
-use weir_net::filter_is_valid;
-use weir_net::runtime;
+use weir_net::{filter_is_valid, runtime};
 
 /// Maximum number of bytes read from the delivery log to show one client's pending messages.
 const BACKLOG_BYTES_MAX: usize = 1 << 20;
@@ -85,9 +84,8 @@ impl Task {
         if !self.until(self.deadline, &|hub| !hub.has_session(session)).await {
             return Err(not_stored());
         }
-        let mark = self.context.hub().sessions_mark();
-        let is_durable = self.until(self.deadline, &|hub| hub.are_sessions_durable(mark)).await;
-        if is_durable { Ok(()) } else { Err(not_stored()) }
+        let time_left = self.deadline.saturating_duration_since(runtime::now());
+        runtime::within(time_left, self.context.sessions_stored()).await.ok_or_else(not_stored)
     }
 
     pub async fn publish(&self, message: &NewMessage) -> Result<Stored, Error> {

@@ -12,8 +12,7 @@ use std::io::{self, ErrorKind};
 use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
-use weir_net::runtime;
-use weir_net::tls;
+use weir_net::{runtime, tls};
 
 /// Number of connections served before their output is written and other tasks get to run.
 const TURNS: usize = 16;

@@ -139,8 +139,8 @@ impl Group<'_> {
     async fn delete_if_unused(&self) -> Result<(), Error> {
         let (context, name, client) = (self.context, self.name, self.context.new_client());
         // If sessions unsubscribe at two gateways together, at least one gateway must see both.
-        let are_stored = context.hub().store_sessions();
-        context.until(&are_stored).await;
+        context.hub().flush_records();
+        context.sessions_stored().await;
         let others: Vec<_> = context.peek().remote().nodes().collect();
         for node in others {
             if has_stored_subscriber(&client, &session::topic(node), name).await? {

@@ -5,7 +5,7 @@ use crate::hub::Tail;
 use futures_lite::future;
 use std::rc::Rc;
 use std::time::Duration;
-use weir_client::{Broker, Client, Error, FetchFrom};
+use weir_client::{Broker, Client, Error, FetchFrom, Settings};
 use weir_net::{Backoff, runtime};
 
 /// Maximum wait of a fetch. On a site, each response renews the lease on the notices.
@@ -23,9 +23,12 @@ const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// Follows a tail forever.
 pub(crate) async fn follow(context: Rc<Context>, tail: Tail) {
+    // With this client id, a request does not cause an immediate flush.
+    let idle =
+        Settings { client_id: "weir-mqtt-index".into(), ..context.client().settings().clone() };
     let (client, wait) = match context.peek().mode().exchanges_notices() {
         true => (context.new_client(), SITE_WAIT),
-        false => (context.new_background_client(), STANDALONE_WAIT),
+        false => (Client::new(idle), STANDALONE_WAIT),
     };
     let mut backoff = Backoff::new(PAUSE, PAUSE_MAX);
     loop {

@@ -76,7 +76,8 @@ impl Pipeline<'_> {
 
     /// An upper bound for the size of a batch that holds only this message.
     pub(super) fn batch_bytes(&self, message: &Incoming, form: Form) -> usize {
-        let (key, mut bytes) = (self.topics.record_key(message), 0);
+        let key = self.topics.record_key(message);
+        let mut bytes = 0;
         with_headers(message, Some((headers::EXCHANGE, LONGEST_EXCHANGE)), |plain| {
             let plain = (message.publish.payload, plain);
             self.topics.encoder().with_record(form, plain, |value, headers| {

@@ -5,8 +5,7 @@ use crate::connection::access::Owner;
 use std::collections::HashMap;
 use std::rc::Rc;
 use std::time::Instant;
-use weir_client::OwnedRecord;
-use weir_client::headers;
+use weir_client::{OwnedRecord, headers};
 use weir_protocol::types::NodeId;
 
 /// The role that a gateway's record gives it.

@@ -40,7 +40,7 @@ impl Endpoint<'_> {
         let mut connection =
             Connection::for_source(self.number, name.into(), self.outputs.clock.now);
         connection.allow_silence(CONNACK_TIMEOUT);
-        connection.assume_version(Some(self.sources.version(self.number)));
+        connection.assume_version(Some(self.sources.all[self.number].version));
         let key = self.outputs.connections.insert(connection);
         let out = self.traffic.output(self.outputs.connections, key);
         (key, self.sources.connect(self.number, key, hello, out))

@@ -134,7 +134,9 @@ impl RetainedLedger {
         let Some(left) = self.free_bytes.checked_sub(TOPIC_BYTES + topic.len()) else {
             return self.is_full = true;
         };
-        let (agreed, local, remote) = (None, None, None);
+        let agreed = None;
+        let local = None;
+        let remote = None;
         let entry = Entry { flow, agreed, local, remote, is_theirs: false, event: 0 };
         self.entries.insert(topic.into(), entry);
         self.free_bytes = left;
@@ -267,8 +269,10 @@ impl RetainedLedger {
     /// Ends a comparison. `was_emptied` says that an empty message without a retain flag has come.
     pub fn repair(&mut self, topic: &str, absence: Absence, was_emptied: bool) -> Option<Repair> {
         let entry = *self.entries.get(topic)?;
-        let (is_known, is_theirs) = (absence != Absence::Unknown, entry.is_theirs || was_emptied);
-        let (send, clear) = (Repair::Send(entry.local), Repair::Clear(entry.local));
+        let is_known = absence != Absence::Unknown;
+        let is_theirs = entry.is_theirs || was_emptied;
+        let send = Repair::Send(entry.local);
+        let clear = Repair::Clear(entry.local);
         let repair = match entry.flow {
             _ if entry.remote == entry.local && (is_known || entry.local.is_some()) => {
                 self.agree(topic, entry.local);

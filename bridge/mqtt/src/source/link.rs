@@ -118,8 +118,8 @@ pub(crate) struct Due {
 
 impl BrokerLink {
     pub(super) fn new(shared: Rc<Shared>, announced: Limits, now: Instant) -> BrokerLink {
-        let (settings, sends_singly) =
-            (&shared.source.settings, shared.suspects.borrow().sends_singly());
+        let settings = &shared.source.settings;
+        let sends_singly = shared.suspects.borrow().sends_singly();
         let limits = Limits {
             packet_bytes_max: announced.packet_bytes_max.min(settings.packet_bytes_max),
             retains: announced.retains && settings.retain,
@@ -221,7 +221,8 @@ impl BrokerLink {
     /// Blames the unanswered messages for the end of the connection. Returns whether it is worth
     /// connecting again at once.
     pub(super) fn on_ended(&self, now: Instant) -> bool {
-        let (state, mut suspects) = (self.state.borrow(), self.shared.suspects.borrow_mut());
+        let state = self.state.borrow();
+        let mut suspects = self.shared.suspects.borrow_mut();
         let messages = state.requests.iter().filter(|request| request.packet_identifier != 0);
         let Some(first) = messages.clone().next() else { return false };
         suspects.on_unanswered(messages.map(|request| &*request.topic));
@@ -307,7 +308,8 @@ impl Bridge for BrokerLink {
     }
 
     fn admit(&self, message: &Message, packet_identifier: Option<u16>, bytes: usize) -> Admission {
-        let (mut state, suspects) = (self.state.borrow_mut(), self.shared.suspects.borrow());
+        let mut state = self.state.borrow_mut();
+        let suspects = self.shared.suspects.borrow();
         let (&Message { topic, payload, retain, .. }, now) = (message, weir_net::runtime::now());
         let traits =
             suspects.watches(topic).then(|| Traits { digest: digest_of("", payload), bytes });

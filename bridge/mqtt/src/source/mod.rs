@@ -69,7 +69,7 @@ pub(crate) struct Sources {
     all: Vec<State>,
     counters: Arc<Counters>,
     receive_maximum: u16,
-    /// The memory for the ledgers of all sources.
+    /// The memory for the ledger of each source.
     ledger_bytes: usize,
 }
 
@@ -144,42 +144,31 @@ impl Sources {
         counters: Arc<Counters>,
     ) -> Sources {
         let receive_maximum = settings.receive_maximum;
-        let ledger_bytes = settings.memory.retained_bytes() / 2;
-        let mut sources = Sources { all: Vec::new(), counters, receive_maximum, ledger_bytes };
-        all.iter().for_each(|source| sources.add(source.clone()));
-        sources
-    }
-
-    fn add(&mut self, source: Source) {
-        let has_bit = source.version != Version::V5 && source.settings.bridge_bit;
-        let source = Rc::new(source);
-        let shared = Rc::new(Shared {
-            source: source.clone(),
-            number: self.all.len(),
-            counters: self.counters.clone(),
-            traffic: RefCell::new(Traffic::new(source.clone())),
-            suspects: RefCell::default(),
-        });
-        self.all.push(State {
-            version: source.version,
-            bridge_bit: if has_bit { BridgeBit::On } else { BridgeBit::Off },
-            subscriptions: Subscriptions::new(shared.clone(), Record::default()),
-            shared,
-            will_qos: 1,
-            will_retains: source.settings.retain,
-            identifier: 0,
-            short_connections: 0,
-            attempt: None,
-        });
-    }
-
-    /// An empty ledger with one source's share of the memory.
-    fn new_ledger(&self) -> RetainedLedger {
-        RetainedLedger::new(self.ledger_bytes / self.count())
-    }
-
-    fn version(&self, number: usize) -> Version {
-        self.all[number].version
+        let ledger_bytes = settings.memory.retained_bytes() / 2 / all.len().max(1);
+        let state = |(number, source): (usize, &Source)| {
+            let has_bit = source.version != Version::V5 && source.settings.bridge_bit;
+            let source = Rc::new(source.clone());
+            let shared = Rc::new(Shared {
+                source: source.clone(),
+                number,
+                counters: counters.clone(),
+                traffic: RefCell::new(Traffic::new(source.clone())),
+                suspects: RefCell::default(),
+            });
+            State {
+                version: source.version,
+                bridge_bit: if has_bit { BridgeBit::On } else { BridgeBit::Off },
+                subscriptions: Subscriptions::new(shared.clone(), Record::default()),
+                shared,
+                will_qos: 1,
+                will_retains: source.settings.retain,
+                identifier: 0,
+                short_connections: 0,
+                attempt: None,
+            }
+        };
+        let all = all.iter().enumerate().map(state).collect();
+        Sources { all, counters, receive_maximum, ledger_bytes }
     }
 
     /// Installs the stored state of a source that this gateway starts to run.
@@ -236,7 +225,8 @@ impl Sources {
     ) -> Receiver<()> {
         let state = &mut self.all[number];
         let source = &state.shared.source;
-        let (settings, client_id) = (&source.settings, state.subscriptions.client_id());
+        let settings = &source.settings;
+        let client_id = state.subscriptions.client_id();
         let own = Record::new(&settings.name, hello.site, false);
         if !settings.client_id.is_empty() && client_id != settings.client_id {
             state.subscriptions.change_client_id(&settings.client_id);
@@ -253,7 +243,7 @@ impl Sources {
             );
             state.subscriptions.change_client_id(&own.client_id);
         }
-        let (qos, retain) = (state.will_qos, state.will_retains);
+        let State { will_qos: qos, will_retains: retain, .. } = *state;
         let login = Login {
             version: state.version,
             client_id: state.subscriptions.client_id(),

@@ -83,7 +83,7 @@ impl Endpoint<'_> {
         self.outputs.connections.get_mut(key)?.attach_session(session_key);
         let link = Link {
             connection: key,
-            version: self.sources.version(self.number),
+            version: self.sources.all[self.number].version,
             receive_maximum: broker.limits().receive_maximum,
             packet_bytes_max: broker.limits().packet_bytes_max,
             bridge: Some(broker),

@@ -33,7 +33,9 @@ pub(crate) struct Subscriptions {
 
 impl Subscriptions {
     pub(super) fn new(shared: Rc<Shared>, record: Record) -> Subscriptions {
-        let (stored, requests, to_renew) = (record.clone(), SmallMap::new(), Vec::new());
+        let stored = record.clone();
+        let requests = SmallMap::new();
+        let to_renew = Vec::new();
         Subscriptions { shared, record, stored, requests, to_renew, is_granted_less: false }
     }
 
@@ -72,7 +74,8 @@ impl Subscriptions {
     /// Plans the requests that give the broker exactly the configured filters, and marks their
     /// filters as unconfirmed.
     pub(super) fn plan(&mut self) {
-        let (wanted, stored) = (self.shared.source.incoming.filters(), &mut self.record.filters);
+        let wanted = self.shared.source.incoming.filters();
+        let stored = &mut self.record.filters;
         let all = wanted.iter().map(|(filter, qos)| (filter.clone(), Some(*qos)));
         let (mut kept, mut changes): (Vec<_>, Vec<_>) =
             all.partition(|(filter, qos)| stored.get(filter) == qos.as_ref());

@@ -135,7 +135,8 @@ impl Suspects {
         let suspect = self.topics.entry(topic.into()).or_default();
         if !suspect.digests.contains(&traits.digest) {
             if suspect.has_passed || suspect.digests.is_empty() || suspect.strikes == STRIKES_MAX {
-                let (has_passed, bytes_min) = (suspect.has_passed, traits.bytes);
+                let has_passed = suspect.has_passed;
+                let bytes_min = traits.bytes;
                 *suspect = Suspect { has_passed, bytes_min, ..Suspect::default() };
             }
             suspect.digests.truncate(DIGESTS_MAX - 1);

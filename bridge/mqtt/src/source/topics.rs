@@ -89,7 +89,8 @@ impl Direction {
     fn add(&mut self, entry: &Entry, (strip, add): (&str, &str)) -> Result<(), String> {
         let filter = format!("{strip}{}", entry.pattern);
         self.subscribe(&filter, entry.qos)?;
-        let (filter, strip) = (unshared(&filter).into(), unshared(strip).into());
+        let filter = unshared(&filter).into();
+        let strip = unshared(strip).into();
         self.mappings.push(Mapping { filter, strip, add: unshared(add).into() });
         Ok(())
     }
@@ -171,7 +172,8 @@ impl<'a> Entry<'a> {
 
 /// Splits at white space. A word in double quotes may be empty or contain spaces.
 fn words(line: &str) -> Option<Vec<&str>> {
-    let (mut words, mut rest) = (Vec::new(), line.trim_start());
+    let mut words = Vec::new();
+    let mut rest = line.trim_start();
     while !rest.is_empty() {
         let (word, after) = match rest.strip_prefix('"') {
             Some(quoted) => quoted.split_once('"')?,

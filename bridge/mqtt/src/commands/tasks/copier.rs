@@ -95,8 +95,8 @@ impl Copier {
             }
             granted => granted?,
         };
-        let (id, epoch) = (granted.producer_id, granted.producer_epoch);
-        let mut producer = Producer { id, epoch, sequences: [0; 2] };
+        let epoch = granted.producer_epoch;
+        let mut producer = Producer { id: granted.producer_id, epoch, sequences: [0; 2] };
         if epoch > 0 {
             let mut fence = Builder::default();
             fence.push(context.site_ms(), Some(b""), Some(b""), &[]);
@@ -209,15 +209,16 @@ impl Producer {
         if records.is_empty() {
             return Ok(());
         }
-        let (next, count) =
-            (&mut self.sequences[usize::from(topic == LOG)], records.records_count());
+        let next = &mut self.sequences[usize::from(topic == LOG)];
+        let count = records.records_count();
         let stamp = ProducerStamp {
             producer_id: self.id,
             producer_epoch: self.epoch,
             base_sequence: *next,
             transactional: false,
         };
-        let (client, batch) = (context.client(), Bytes::from(records.build(Some(stamp))));
+        let client = context.client();
+        let batch = Bytes::from(records.build(Some(stamp)));
         let is_too_large = |error: &Error| error.code() == Some(ErrorCode::MESSAGE_TOO_LARGE);
         let mut result = client.produce(topic, 0, batch.clone(), Acks::All).await;
         if result.as_ref().is_err_and(is_too_large) {

@@ -111,10 +111,9 @@ impl Task<'_> {
         self.context.peek().delivery().commands().clearances().set_restore(restore);
         if restore > 0 && is_needed {
             let each = |record| {
-                let mut hub = self.context.peek();
-                Event::decode(&record)
-                    .into_iter()
-                    .for_each(|it| hub.delivery().commands().clearances().read(it));
+                if let Some(event) = Event::decode(&record) {
+                    self.context.peek().delivery().commands().clearances().read(event);
+                }
             };
             let from = Some(self.searched_to);
             self.searched_to = self.client.read_to_end(JOURNAL, 0, from, each).await?;

@@ -93,7 +93,8 @@ pub(crate) async fn learn(context: &Context, topics: &[Topic]) -> Unfinished {
     if context.peek().delivery().downlinks().is_empty() {
         return unfinished;
     }
-    let (node, deadline) = (context.peek().ingest().node(), runtime::now() + OFFLINE_WAIT_MAX);
+    let node = context.peek().ingest().node();
+    let deadline = runtime::now() + OFFLINE_WAIT_MAX;
     // Commands that waited at the centre during the restart arrive before their clients are back.
     let has_downward_route = topics.iter().any(|topic| topic.name == DOWNWARD_POSITIONS);
     let has_uncopied = has_downward_route || has_uncopied(context, topics).await;
@@ -147,9 +148,7 @@ impl Unfinished {
         let time =
             if why == Returning::ToNewCard { RETURN_TO_NEW_CARD_WITHIN } else { RETURN_WITHIN };
         self.returning = Some((runtime::now() + time, read_to));
-        context
-            .hub()
-            .deliver(|it, outputs| it.expect_returning_clients((from, why), since, outputs));
+        context.hub().deliver(|it, out| it.expect_returning_clients((from, why), since, out));
         Ok(())
     }
 
@@ -200,7 +199,9 @@ pub(crate) async fn run(context: Rc<Context>, mut unfinished: Unfinished) {
     if context.peek().delivery().downlinks().is_empty() {
         return;
     }
-    let (mut last, mut last_at, mut last_bytes) = (None, runtime::now(), 0);
+    let mut last = None;
+    let mut last_at = runtime::now();
+    let mut last_bytes = 0;
     let mut offline = SmallMap::new();
     loop {
         runtime::sleep(CHECK_EVERY).await;
@@ -244,8 +245,8 @@ async fn find_lost(
         match offline.get(&node) {
             None => {
                 let Ok(from) = committed(context, &group).await else { continue };
-                let (why, since) =
-                    (Returning::AfterFailure, runtime::now().checked_sub(NOTICED_WITHIN));
+                let why = Returning::AfterFailure;
+                let since = runtime::now().checked_sub(NOTICED_WITHIN);
                 if let Some(from) = from
                     && unfinished.expect(context, node, from, why, since).await.is_err()
                 {

@@ -125,7 +125,8 @@ impl Duplicates {
         self.note_doubt(record, offset);
         let names = [headers::CLIENT_ID, headers::TOPIC].map(|it| header(it).unwrap_or_default());
         let is_first = has_room(self.published.len()) && self.published.insert(hash(&names));
-        let (identity, is_resent) = (header(headers::EXCHANGE), is_resent(record));
+        let identity = header(headers::EXCHANGE);
+        let is_resent = is_resent(record);
         let is_original = match identity.and_then(parse_exchange) {
             Some((.., WILL)) if is_first => false,
             Some((.., WILL)) => return,
@@ -161,7 +162,8 @@ impl Duplicates {
 
     /// Notes a local entry that the site may have too, and returns its fingerprint.
     pub fn local_entry(&mut self, record: &Record, offset: i64) -> Option<u64> {
-        let (fingerprint, is_resent) = (entry_fingerprint(record)?, is_resent(record));
+        let fingerprint = entry_fingerprint(record)?;
+        let is_resent = is_resent(record);
         self.has_resent |= is_resent;
         self.entries.insert(fingerprint, (offset, is_resent));
         Some(fingerprint)

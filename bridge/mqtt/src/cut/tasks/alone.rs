@@ -54,7 +54,8 @@ const CUT_OFF: MqttError = MqttError::new(
 /// Returns once the node has been cut off for a moment, unless that is because it is read-only.
 /// `check` is called at each look, and can end the wait too.
 pub(crate) async fn cut_off(node: &dyn LocalNode, mut check: impl FnMut() -> bool) {
-    let (mut due, mut looked_at) = (None, runtime::now());
+    let mut due = None;
+    let mut looked_at = runtime::now();
     while !check() {
         let now = runtime::now();
         if node.site().standing != Standing::CutOff || node.is_read_only() {
@@ -131,8 +132,8 @@ async fn leave(context: &Rc<Context>) -> Result<(), Error> {
 /// Reads the last entries before an offset from this gateway's replica of the delivery log.
 async fn last_delivered(store: &LocalStore, end: i64) -> Result<Delivered, Error> {
     let from = FetchFrom { topic: LOG.into(), partition: 0, offset: (end - LAST_ENTRIES).max(0) };
-    let (starts, mut delivered) =
-        (Offsets { log: i64::MAX, ..Offsets::default() }, Delivered::default());
+    let starts = Offsets { log: i64::MAX, ..Offsets::default() };
+    let mut delivered = Delivered::default();
     store.read_to_end(starts, from, &mut |record| delivered.note(&record)).await?;
     Ok(delivered)
 }
@@ -144,8 +145,12 @@ async fn local_ends(store: &LocalStore) -> Result<(i64, i64), Error> {
 /// Starts a gateway from its replicas, and from the `stored` cut if that is not merged yet. Returns
 /// `false` if it needs its site.
 pub(crate) async fn start(context: &Rc<Context>, stored: Option<Cut>) -> Result<bool, Error> {
-    let (store, node, is_new) = (context.store(), context.peek().ingest().node(), stored.is_none());
-    let (mut restored, mut last_ms, mut sessions_known_to) = (Restored::default(), None, 0);
+    let store = context.store();
+    let node = context.peek().ingest().node();
+    let is_new = stored.is_none();
+    let mut restored = Restored::default();
+    let mut last_ms = None;
+    let mut sessions_known_to = 0;
     let has_sessions = stored.as_ref().is_some_and(|cut| cut.has_sessions);
     if !has_sessions {
         let from = FetchFrom { topic: session::topic(node), partition: 0, offset: 0 };
@@ -163,7 +168,8 @@ pub(crate) async fn start(context: &Rc<Context>, stored: Option<Cut>) -> Result<
         None => Cut { sessions_known_to, ..from_replicas(context, &restored, last_ms).await? },
     };
     restored.limit_to(cut.starts.log);
-    let (mut ends, mut last_ms) = (cut.starts, cut.since_ms);
+    let mut ends = cut.starts;
+    let mut last_ms = cut.since_ms;
     if !is_new {
         let (last, log) = store.last_batch(local::TOPIC, local::LOG).await;
         (ends.records, ends.sessions) = local_ends(store).await?;
@@ -171,7 +177,8 @@ pub(crate) async fn start(context: &Rc<Context>, stored: Option<Cut>) -> Result<
         ends.retained = ends.retained.max(store.end(local::RETAINED).await?);
         last_ms = last_ms.max(last.map_or(0, |batch| batch.max_timestamp));
     }
-    let (starts, topics) = (cut.starts, store.topics().await?);
+    let starts = cut.starts;
+    let topics = store.topics().await?;
     let delivered = last_delivered(store, starts.log).await?;
     // A board without a clock battery starts in the past.
     context.hub().leave_site(cut, ends, delivered, clock().own_ms.max(last_ms + 1));
@@ -234,12 +241,12 @@ async fn read_tail(context: &Context, tail: Tail, end: i64) -> Result<(), Error>
         }
         let from = FetchFrom { topic: tail.topic(), partition: 0, offset };
         let cursor = context.fetch(from, READ_BYTES).await?;
-        let (fetched, mut hub) = (cursor.response(), context.hub());
+        let fetched = cursor.response();
         let start = fetched.log_start_offset;
         if !fetched.records.is_empty() {
-            hub.tail_read(tail, fetched, runtime::now());
+            context.hub().tail_read(tail, fetched, runtime::now());
         } else if offset < start && start < i64::MAX {
-            hub.tail_moved(tail, start..start);
+            context.hub().tail_moved(tail, start..start);
         } else {
             return Ok(());
         }
@@ -268,8 +275,7 @@ async fn serve(context: Rc<Context>, is_new: bool) {
 }
 
 async fn store_sessions(context: &Context) {
-    let mark = context.hub().sessions_mark();
-    context.until(&|hub| hub.are_sessions_durable(mark)).await;
+    context.sessions_stored().await;
     while let Err(error) = update_cut(context, |cut| cut.has_sessions = true).await {
         log::debug!("mqtt: {error}");
         runtime::sleep(PAUSE).await;
@@ -278,7 +284,8 @@ async fn store_sessions(context: &Context) {
 
 async fn follow_retained(context: &Context) {
     loop {
-        let (offset, sent_at) = (context.peek().tail_offset(Tail::Retained), runtime::now());
+        let offset = context.peek().tail_offset(Tail::Retained);
+        let sent_at = runtime::now();
         match context.store().read(local::RETAINED, offset, Duration::from_secs(1)).await {
             Ok(fetched) if !fetched.records.is_empty() => {
                 context.hub().tail_read(Tail::Retained, &fetched, sent_at);

@@ -62,13 +62,10 @@ impl LocalStore {
         Ok(())
     }
 
-    async fn delete_below(
-        &self,
-        Offsets { log, retained, records, sessions }: Offsets,
-    ) -> Result<(), Error> {
+    async fn delete_below(&self, ends: Offsets) -> Result<(), Error> {
         let indexes = [local::LOG, local::RETAINED, local::RECORDS, local::SESSIONS];
-        self.trim(&Vec::from_iter(indexes.into_iter().zip([log, retained, records, sessions])))
-            .await
+        let offsets = [ends.log, ends.retained, ends.records, ends.sessions];
+        self.trim(&Vec::from_iter(indexes.into_iter().zip(offsets))).await
     }
 
     /// Deletes the records of local partitions below these offsets.

@@ -151,10 +151,8 @@ impl Drain {
         }
         let ingest = hub.ingest();
         let queue = waiting::register(topic, ingest);
-        if ingest
-            .partitions_of(queue)
-            .any(|it| ingest.has_pending(it) || ingest.accepted_end(it) > next)
-        {
+        let has_more = |it| ingest.has_pending(it) || ingest.accepted_end(it) > next;
+        if ingest.partitions_of(queue).any(has_more) {
             hub.topics().waiting().hold(topic, runtime::now());
         } else if hub.topics().waiting().close(topic) {
             hub.retry_waiting();

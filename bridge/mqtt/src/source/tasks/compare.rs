@@ -81,7 +81,8 @@ impl<'a> Comparison<'a> {
 
     /// Runs until the connection's task drops it.
     pub async fn run(&mut self) {
-        let (mut dropped, work) = (self.dropped_count(), self.traffic(|traffic| traffic.work()));
+        let mut dropped = self.dropped_count();
+        let work = self.traffic(|traffic| traffic.work());
         if !self.source.incoming.is_empty() {
             self.fetch_incoming().await;
         }
@@ -122,7 +123,8 @@ impl<'a> Comparison<'a> {
 
     /// Gets the queued messages, and then the retained values of the incoming filters.
     async fn fetch_incoming(&self) {
-        let (number, connected_at) = (self.number, runtime::now());
+        let number = self.number;
+        let connected_at = runtime::now();
         let is_answered = |hub: &mut Hub| hub.sources().subscriptions(number).is_answered();
         self.until(&is_answered).await;
         self.drain().await;
@@ -139,7 +141,8 @@ impl<'a> Comparison<'a> {
 
     /// Waits until the broker has sent what it had queued, including all replays.
     async fn drain(&self) {
-        let (begun, mut full_at) = (runtime::now(), runtime::now());
+        let begun = runtime::now();
+        let mut full_at = runtime::now();
         while runtime::elapsed(full_at) < TRICKLE_FOR && runtime::elapsed(begun) < BACKLOG_FOR_MAX {
             let before = self.traffic(|traffic| traffic.queued_count());
             // The broker sends more only when it has its acknowledgements.
@@ -203,7 +206,8 @@ impl<'a> Comparison<'a> {
             return vec![Absence::Unknown; topics.len()];
         }
         (self.asks_interrupted, self.asked_at) = (self.asks_interrupted + 1, runtime::now());
-        let (number, mut lingering) = (self.number, Vec::new());
+        let number = self.number;
+        let mut lingering = Vec::new();
         for topic in topics {
             self.context.hub().source(number).ask(topic);
             // Live messages may come twice while it lasts, so it ends at once if nothing depends on

@@ -42,7 +42,8 @@ impl<'a> LocalState<'a> {
 
     /// Brings the whole ledger up to date, and schedules the topics that have changed.
     pub async fn read_all(&self) {
-        let (since, mut after) = (self.sync().await, None);
+        let since = self.sync().await;
+        let mut after = None;
         while let Some(last) = self.add_topics(after.as_deref()) {
             after = Some(last);
             future::yield_now().await;
@@ -156,7 +157,8 @@ impl<'a> LocalState<'a> {
         each: &mut dyn FnMut(&Message, i64),
     ) -> usize {
         offsets.sort_unstable();
-        let (mut rest, mut count) = (&offsets[..], 0);
+        let mut rest = &offsets[..];
+        let mut count = 0;
         while let Some(&offset) = rest.first() {
             let from = FetchFrom { topic: RETAINED.into(), partition: 0, offset };
             let bytes = if rest.len() == 1 { 1 } else { FETCH_BYTES };

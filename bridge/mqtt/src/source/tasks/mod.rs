@@ -11,11 +11,12 @@ mod compare;
 mod local;
 mod transport;
 
+use super::{Flow, Hello, Record, RetainedLedger, Source, TOPIC};
+use super::{agreed_key, decode_agreed, session_name};
 use crate::hub::Hub;
 use crate::net::Net;
 use crate::net::context::Context;
 use crate::packet::Publish;
-use crate::source::{Flow, Hello, Record, Source, TOPIC, agreed_key, decode_agreed, session_name};
 use async_channel::{Receiver, Sender};
 use compare::Comparison;
 use futures_lite::future;
@@ -54,7 +55,8 @@ pub(crate) async fn wait_for_sessions(started: Receiver<()>) {
 pub(crate) async fn run(net: Rc<Net>, number: usize, is_upgraded: bool, starting: Sender<()>) {
     let context = net.context();
     let source = context.peek().sources().get(number).clone();
-    let (name, publishes) = (&source.settings.name, !source.outgoing.is_empty());
+    let name = &source.settings.name;
+    let publishes = !source.outgoing.is_empty();
     let mut starting = publishes.then_some(starting);
     let pause_max = Duration::from_secs(source.settings.reconnect_seconds_max.into());
     let mut backoff = Backoff::new(PAUSE, pause_max);
@@ -137,11 +139,12 @@ async fn restore(
     (number, source): (usize, &Source),
     mut record: Record,
 ) -> io::Result<()> {
-    let (name, mut ledger) = (&source.settings.name, context.peek().sources().new_ledger());
+    let name = &source.settings.name;
+    let mut ledger = RetainedLedger::new(context.peek().sources().ledger_bytes);
     let prefix = agreed_key(name, "");
     let apply = |stored: OwnedRecord| {
-        let (key, value) = (stored.key.unwrap_or_default(), stored.value.unwrap_or_default());
-        let key = String::from_utf8_lossy(&key);
+        let key = String::from_utf8_lossy(stored.key.as_deref().unwrap_or_default());
+        let value = stored.value.clone().unwrap_or_default();
         if let Some(topic) = key.strip_prefix(&prefix)
             && let Some((_, flow)) = source.route(topic, Flow::Out)
         {
@@ -177,13 +180,15 @@ async fn serve(
     comparison: &mut Comparison<'_>,
     site: &str,
 ) -> io::Result<()> {
-    let (context, password) = (&**net.context(), source.read_password()?);
+    let context = &**net.context();
+    let password = source.read_password()?;
     comparison.prepare().await;
     let (socket, relay) = transport::open(source).await?;
     let hello = Hello { site, password: &password };
     let (key, closed) = context.hub().source(number).connect(hello);
     net.register(key, socket)?;
-    let (mut was_accepted, mut is_handed_over) = (false, false);
+    let mut was_accepted = false;
+    let mut is_handed_over = false;
     let hand_over = async {
         while !matches!(site_if_first(context).await, Ok(None)) {
             STANDBY.wait().await;

@@ -76,8 +76,8 @@ async fn relay(stream: Box<dyn Stream>, hub: Async<UnixStream>, is_framed: bool)
     let result = if is_framed {
         websocket::relay(reader, writer, &hub).await
     } else {
-        let (down, up) =
-            (futures_lite::io::copy(reader, &hub), futures_lite::io::copy(&hub, writer));
+        let down = futures_lite::io::copy(reader, &hub);
+        let up = futures_lite::io::copy(&hub, writer);
         future::or(down, up).await.map(drop)
     };
     // The hub can still read what has arrived.

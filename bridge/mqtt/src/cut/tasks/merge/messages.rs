@@ -59,7 +59,8 @@ impl Messages {
         .await?;
         // The entries in doubt come first.
         let mut entries = Duplicates::new(&cut, cut.log_merged_to);
-        let (mut next, mut has_more) = (cut.starts.log, true);
+        let mut next = cut.starts.log;
+        let mut has_more = true;
         while std::mem::take(&mut has_more) {
             let fetched = context.store().read(local::LOG, next, Duration::ZERO).await?;
             next = each_record(&fetched, next, |_, record, offset| {
@@ -91,7 +92,8 @@ impl Messages {
     /// Merges all that is durable in the local store. `moved` are the subscribers that continue at
     /// another gateway. Returns the number of local records that it has read.
     pub async fn pass(&mut self, context: &Context, moved: &SmallSet<Key>) -> Result<i64, Error> {
-        let (ends, before) = (context.peek().indexed_ends(), self.next);
+        let ends = context.peek().indexed_ends();
+        let before = self.next;
         self.find_duplicates(context, ends).await?;
         self.merge_records(context, ends.records).await?;
         self.merge_retained(context, ends.retained).await?;
@@ -135,7 +137,9 @@ impl Messages {
     async fn merge_records(&mut self, context: &Context, end: i64) -> Result<(), Error> {
         self.next.records = self.next.records.max(self.cut.records_merged_to);
         while self.next.records < end {
-            let (from, mut found, mut count) = (self.next.records, 0, 0);
+            let from = self.next.records;
+            let mut found = 0;
+            let mut count = 0;
             let mut each = |batch: &batch::Header, record: &Record, offset| {
                 found += 1;
                 let Some(topic) = topic_of(record).filter(|_| !self.records.contains(offset))
@@ -258,7 +262,8 @@ impl Messages {
         let Some(message) = record.value.and_then(entry::decode) else { return };
         let message = Message { time: self.correction.apply(message.time), ..message };
         let exchange = header_of(record, headers::EXCHANGE).and_then(parse_exchange);
-        let (twin, is_will) = (self.records.twin_of(record), matches!(exchange, Some((.., WILL))));
+        let twin = self.records.twin_of(record);
+        let is_will = matches!(exchange, Some((.., WILL)));
         let identity = twin.map(|twin| twin.identity);
         let is_superseded = self.conflicts.local(&message, offset, identity, is_will);
         // The gateway that has had the resend is responsible for the entry.
@@ -284,7 +289,8 @@ impl Messages {
     }
 
     async fn read_log(&mut self, context: &Context) -> Result<(), Error> {
-        let (twins, diverged_at) = (self.records.twins(), self.site.unread.start);
+        let twins = self.records.twins();
+        let diverged_at = self.site.unread.start;
         let mut each = |batch: &batch::Header, record: &Record, offset| {
             context.peek().mode().note_entry(record, offset);
             let message = record.value.and_then(entry::decode);

@@ -28,7 +28,7 @@ use super::{current_cut, with_alone};
 use crate::commands::tasks::unfinished;
 use crate::cut::Offsets;
 use crate::delivery::{LOG, RETAINED};
-use crate::hub::{Hub, Rejoin, Tail};
+use crate::hub::{Rejoin, Tail};
 use crate::ingest::{TopicMetadata, TopicNumber, topics};
 use crate::mode::LOGGING_EPOCH;
 use crate::net::context::{Context, all_topics, clock};
@@ -69,10 +69,9 @@ pub(super) async fn run(context: &Rc<Context>) -> Result<(), Error> {
 /// Lets the next gateway merge. After a merge, it must first see which sessions this one has kept.
 async fn end_turn(context: Rc<Context>, has_merged: bool) {
     if has_merged {
-        let mark = context.hub().sessions_mark();
-        let is_durable =
-            |hub: &mut Hub| hub.are_sessions_durable(mark) || hub.mode().alone().is_some();
-        runtime::within(turn::VALID_FOR / 2, context.until(&is_durable)).await;
+        let is_cut_again = context.until(&|hub| hub.mode().alone().is_some());
+        runtime::within(turn::VALID_FOR / 2, future::or(context.sessions_stored(), is_cut_again))
+            .await;
     }
     if context.peek().mode().alone().is_none() || !has_merged {
         turn::release(&context).await;
@@ -83,7 +82,8 @@ async fn merge(
     context: &Rc<Context>,
     mut topics: Vec<(TopicNumber, TopicMetadata)>,
 ) -> Result<(), Error> {
-    let (client, began) = (context.client(), runtime::now());
+    let client = context.client();
+    let began = runtime::now();
     let new_producer = async || {
         let granted = client.init_producer_id(None).await?;
         Ok::<_, Error>((granted.producer_id, LOGGING_EPOCH))
@@ -106,7 +106,8 @@ async fn merge(
     };
     let mut hold = HOLD;
     let ends = loop {
-        let (mut before, mut pass_began) = (i64::MAX, runtime::now());
+        let mut before = i64::MAX;
+        let mut pass_began = runtime::now();
         while let count = pass(&mut messages).await?
             && (LAST_PASS_RECORDS..before).contains(&count)
         {
@@ -156,8 +157,7 @@ async fn release_after<T>(context: &Context, hold: Duration) -> T {
 
 /// Deletes the cut once the site has this gateway's sessions.
 async fn finish(context: Rc<Context>, ends: Offsets) {
-    let mark = context.hub().sessions_mark();
-    context.until(&|hub| hub.are_sessions_durable(mark)).await;
+    context.sessions_stored().await;
     while let Err(error) = context.store().finish(ends).await {
         log::debug!("mqtt: {error}");
         runtime::sleep(Duration::from_secs(1)).await;

@@ -46,7 +46,8 @@ fn end_search(context: &Context, found: Option<Found>) {
 
 async fn search_in_turn(context: &Context) -> Result<(), Error> {
     tails::read_to_end(context, Tail::Notices).await?;
-    let (all, mut found) = (context.peek().notices().announced().all(), Found::new());
+    let all = context.peek().notices().announced().all();
+    let mut found = Found::new();
     for unreleased in all {
         find(context, unreleased, &mut found).await;
     }

@@ -145,7 +145,8 @@ impl Search {
     /// Announces the unreleased publishes, if there are new ones. Those of later passes are too
     /// recent to have been resent, so only the first announcement is waited for.
     pub async fn announce(&mut self, context: &Context) -> Result<(), Error> {
-        let (publishes, before) = (&mut self.unreleased.publishes, self.announced_count);
+        let publishes = &mut self.unreleased.publishes;
+        let before = self.announced_count;
         if publishes.len() == before {
             return Ok(());
         }
@@ -169,9 +170,11 @@ impl Search {
         context: &Context,
         records: &mut Duplicates,
     ) -> Result<(), Error> {
-        let (has_resent, records) = (records.take_resent(), &RefCell::new(records));
+        let has_resent = records.take_resent();
+        let records = &RefCell::new(records);
         let searches = self.searched.iter_mut().map(|((topic, index), searched)| async move {
-            let (partition, known_to) = ((topic.as_str(), *index), searched.end);
+            let partition = (topic.as_str(), *index);
+            let known_to = searched.end;
             let mut each = |batch: &_, record: &Record, offset| match offset < known_to {
                 true => records.borrow_mut().site_again(batch, record),
                 false => records.borrow_mut().site(partition, batch, record),
@@ -193,13 +196,14 @@ impl Search {
         entries: &mut Duplicates,
         conflicts: &mut Conflicts,
     ) -> Result<(), Error> {
-        let (start, cut) = (context.client().log_start(LOG, 0).await?, self.unreleased.cut);
-        let (mut next, mut first_ms) = (self.first_offset(context, (LOG, 0)).await?, None);
+        let start = context.client().log_start(LOG, 0).await?;
+        let mut next = self.first_offset(context, (LOG, 0)).await?;
+        let mut first_ms = None;
         let is_trimmed = start > 0 && next <= start;
         let mut each = |batch: &Header, record: &Record, offset| {
             first_ms.get_or_insert(record_timestamp(batch, record.timestamp_delta));
             if offset < read.end
-                && mark_of(record).is_none_or(|mark| mark.cut != cut)
+                && mark_of(record).is_none_or(|mark| mark.cut != self.unreleased.cut)
                 && let Some(local) = entries.resolve_entry(record, true)
                 && read.contains(&offset)
             {

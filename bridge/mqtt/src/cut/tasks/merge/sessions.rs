@@ -41,7 +41,8 @@ impl Sessions {
 
     /// Reads the sessions in these topics to their ends.
     pub async fn read(&mut self, context: &Context, topics: &[Topic]) -> Result<(), Error> {
-        let (own, sessions) = (context.peek().ingest().node(), RefCell::new(&mut *self));
+        let own = self.site.node;
+        let sessions = RefCell::new(&mut *self);
         let nodes = topics.iter().filter_map(|topic| session::node_of(&topic.name));
         let others = nodes.filter(|node| *node != own).map(|it| read_other(&sessions, context, it));
         let (others, own) = future::zip(concurrently(others), read_own(&sessions, context)).await;
@@ -67,7 +68,7 @@ impl Sessions {
 }
 
 async fn read_own(sessions: &RefCell<&mut Sessions>, context: &Context) -> Result<(), Error> {
-    let (own, from) = (context.peek().ingest().node(), sessions.borrow().own_next);
+    let Sessions { site: SiteSessions { node: own, .. }, own_next: from, .. } = **sessions.borrow();
     let each = |record| sessions.borrow_mut().own.session(&record, own, runtime::now());
     let next = context.client().read_to_end(&session::topic(own), 0, Some(from), each).await?;
     sessions.borrow_mut().own_next = next;
@@ -79,7 +80,8 @@ async fn read_other(
     context: &Context,
     node: NodeId,
 ) -> Result<(), Error> {
-    let (client, name) = (context.client(), session::topic(node));
+    let client = context.client();
+    let name = session::topic(node);
     if sessions.borrow().site.remote.nodes().all(|known| known != node) {
         let topic = context.peek().ingest().topic(&name, 1, Kind::Compacted);
         let spec = context.peek().ingest().spec(topic);

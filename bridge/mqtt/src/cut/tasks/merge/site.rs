@@ -54,7 +54,8 @@ pub(super) async fn responses(
     each: &mut dyn FnMut(&Fetched, i64) -> i64,
 ) -> Result<(), Error> {
     let client = context.client();
-    let (mut end, mut moved_at) = (client.log_end(topic, partition).await?, runtime::now());
+    let mut end = client.log_end(topic, partition).await?;
+    let mut moved_at = runtime::now();
     while *next < end {
         let from = FetchFrom { topic: topic.into(), partition, offset: *next };
         let cursor = fetch_one(client, from, Duration::ZERO, READ_BYTES).await?;

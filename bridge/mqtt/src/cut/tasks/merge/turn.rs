@@ -28,7 +28,9 @@ pub(super) async fn wait(context: &Context) -> Result<(), Error> {
     let own = context.peek().ingest().node().0;
     // By gateway: the offset of its request, and when that was last renewed.
     let mut requests: SmallMap<i32, (i64, Instant)> = SmallMap::new();
-    let (mut next, mut renewed_at, mut seen_at) = (0, runtime::now(), SmallMap::new());
+    let mut next = 0;
+    let mut renewed_at = runtime::now();
+    let mut seen_at = SmallMap::new();
     loop {
         let mut each = |_: &_, record: &Record, offset| {
             let key = record.key.and_then(|key| std::str::from_utf8(key).ok());
