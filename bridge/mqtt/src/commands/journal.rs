@@ -51,6 +51,8 @@ pub(crate) struct Journal {
     /// Whether the journal is out of reach, because the gateway is cut off.
     is_paused: bool,
     is_wanted: bool,
+    /// The offset up to which the stored events have been applied.
+    pub(super) read_to: i64,
 }
 
 #[derive(Clone, Copy, Debug, Default)]

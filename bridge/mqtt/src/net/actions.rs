@@ -2,6 +2,7 @@
 
 use super::context::{Context, all_topics};
 use super::{shared, takeover};
+use crate::commands::tasks::journal;
 use crate::cut::tasks::merge;
 use crate::delivery::entry::Source;
 use crate::delivery::{LOG, RETAINED, Read, ReplayPlan, replay};
@@ -18,6 +19,9 @@ use weir_protocol::local;
 
 /// Delay before a request that had no result is repeated.
 const PAUSE: Duration = Duration::from_millis(50);
+
+/// The longest time for which a journal without a leader holds up a read.
+const JOURNAL_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Time that a replay waits for partitions without a leader. Newer messages wait with it.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -134,6 +138,8 @@ async fn fetch(context: &Context, read: &Read) -> Result<bool, Error> {
             return skip_to(i64::MAX);
         }
     }
+    // The reader may have had these commands at another gateway a moment ago.
+    runtime::within(JOURNAL_WAIT_MAX, journal::catch_up(context)).await;
     Ok(context.hub().deliver(|it, outputs| it.fetched(&read.from, &fetched, outputs)))
 }
 

@@ -60,15 +60,26 @@ pub(crate) async fn run_alone(context: Rc<Context>) {
     }
 }
 
-/// Applies the events from an offset on, and returns the next one. `failed` is the gateway whose
-/// clients are expected to return.
-pub(super) async fn load(context: &Context, from: i64, failed: Option<i32>) -> Result<i64, Error> {
+/// Applies the events from an offset on. `failed` is the gateway whose clients are expected to
+/// return.
+pub(super) async fn load(context: &Context, from: i64, failed: Option<i32>) -> Result<(), Error> {
     let each = |record| {
         if let Some(Event::Delivery(event)) = Event::decode(&record) {
             context.peek().delivery().commands().journal().read(&event, failed);
         }
     };
-    context.client().read_to_end(JOURNAL, 0, Some(from), each).await
+    let end = context.client().read_to_end(JOURNAL, 0, Some(from), each).await?;
+    context.peek().delivery().commands().journal().read_to = end;
+    Ok(())
+}
+
+/// While commands are redelivered, reads which of them clients have had at other gateways.
+pub(crate) async fn catch_up(context: &Context) {
+    let from = context.peek().delivery().commands().journal().read_to;
+    let redelivers = context.peek().delivery().commands().redelivered_from().is_some();
+    if redelivers && context.peek().mode().clients_roam() {
+        load(context, from, None).await.unwrap_or_else(|error| log::debug!("mqtt: {error}"));
+    }
 }
 
 impl Task<'_> {

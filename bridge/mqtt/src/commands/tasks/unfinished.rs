@@ -54,8 +54,8 @@ const NOTICED_WITHIN: Duration = Duration::from_secs(15);
 pub(crate) struct Unfinished {
     /// For offsets of the delivery log, the offset in the journal before their first event.
     starts: BTreeMap<i64, i64>,
-    /// While clients may return: until when, and how far the journal has been read.
-    returning: Option<(Instant, i64)>,
+    /// The time until which clients may return.
+    returning: Option<Instant>,
 }
 
 fn group(node: NodeId) -> String {
@@ -143,25 +143,13 @@ impl Unfinished {
         why: Returning,
         since: Option<Instant>,
     ) -> Result<(), Error> {
-        let read_to = journal::load(context, journal, Some(node.0)).await?;
+        journal::load(context, journal, Some(node.0)).await?;
         self.starts.entry(from).and_modify(|it| *it = journal.min(*it)).or_insert(journal);
         let time =
             if why == Returning::ToNewCard { RETURN_TO_NEW_CARD_WITHIN } else { RETURN_WITHIN };
-        self.returning = Some((runtime::now() + time, read_to));
+        self.returning = Some(runtime::now() + time);
         context.hub().deliver(|it, out| it.expect_returning_clients((from, why), since, out));
         Ok(())
-    }
-
-    /// Ends the time in which clients may return. Until then, a site's clients may come from any
-    /// gateway, so their answers there are read.
-    async fn follow_return(&mut self, context: &Context) {
-        self.returning.take_if(|(until, _)| runtime::now() > *until).into_iter().for_each(|_| {
-            context.hub().delivery().commands().clients_have_returned();
-        });
-        let clients_roam = context.peek().mode().clients_roam();
-        if let Some((_, read_to)) = self.returning.as_mut().filter(|_| clients_roam) {
-            *read_to = journal::load(context, *read_to, None).await.unwrap_or(*read_to);
-        }
     }
 
     async fn commit(&mut self, context: &Context, offset: i64) -> Result<(), Error> {
@@ -206,7 +194,10 @@ pub(crate) async fn run(context: Rc<Context>, mut unfinished: Unfinished) {
     loop {
         runtime::sleep(CHECK_EVERY).await;
         find_lost(&context, &mut unfinished, &mut offline).await;
-        unfinished.follow_return(&context).await;
+        if unfinished.returning.take_if(|until| runtime::now() > *until).is_some() {
+            context.hub().delivery().commands().clients_have_returned();
+        }
+        journal::catch_up(&context).await;
         let (finished, bytes) = {
             let mut hub = context.peek();
             // Clients that are disconnected by the shutdown reconnect for the remaining commands.
