@@ -72,6 +72,8 @@ pub const CLIENT_HERE: &str = "mqtt.client_here";
 /// When a session's client was last heard, by the site's clock. It is stored only if a gateway that
 /// is cut off may serve that client too.
 pub const SESSION_SEEN: &str = "mqtt.session_seen";
+/// Marks a subscriber that was online during such a cut. The header has no value.
+pub const SESSION_ONLINE: &str = "mqtt.session_online";
 /// The messages that a session must not get because of such a cut.
 pub const SESSION_EXCLUDES: &str = "mqtt.session_excludes";
 

@@ -224,11 +224,6 @@ impl Mqtt {
         self.counters.status()
     }
 
-    /// The current cut, if the gateway serves its devices without its site.
-    pub fn cut(&self) -> Option<CutStatus> {
-        self.counters.lock().cut.clone()
-    }
-
     /// Refreshes the statistics that are computed only on demand, for the next [`Mqtt::status`].
     pub fn look(&self) -> impl Future<Output = ()> + use<> {
         let response = self.query(Query::Status);

@@ -2,11 +2,15 @@
 
 use super::oversize::Oversize;
 use super::{ClaimedIdentity, Connection};
+use crate::cut::hash;
 use crate::lazy_box::Empty;
 use std::rc::Rc;
 use std::task::Waker;
 use std::time::Instant;
 use weir_protocol::small::SmallMap;
+
+/// The number of topics in [`Extras::resent_states`]. Clients have fewer publishes in flight.
+const RESENT_STATES_MAX: usize = 100;
 
 #[derive(Debug, Default)]
 pub(super) struct Extras {
@@ -38,6 +42,8 @@ pub(super) struct Extras {
     pub claimed_identity: Option<Box<ClaimedIdentity>>,
     /// A response was withheld during an outage, so the client must reconnect when that ends.
     pub must_reconnect: bool,
+    /// The hashes of the topics whose retained message a resent QoS 1 publish has replaced.
+    pub resent_states: Vec<u64>,
 }
 
 impl Connection {
@@ -92,6 +98,17 @@ impl Connection {
         self.extras.must_reconnect = true;
     }
 
+    /// Notes that a resent QoS 1 publish has replaced the retained message of a topic.
+    pub fn note_resent_state(&mut self, topic: &str) {
+        let states = &mut self.extras.resent_states;
+        states.drain(..states.len().saturating_sub(RESENT_STATES_MAX - 1));
+        states.push(hash(&[topic.as_bytes()]));
+    }
+
+    pub fn has_resent_state(&self, topic: &str) -> bool {
+        self.extras.resent_states.contains(&hash(&[topic.as_bytes()]))
+    }
+
     pub fn await_sync(&mut self, number: u64) {
         self.extras.sync = number;
     }
@@ -123,7 +140,11 @@ impl Extras {
                 lingering: None,
                 claimed_identity: None,
                 must_reconnect: false,
-            } if incoming_aliases.is_empty() && outgoing_aliases.is_empty() && input.is_empty()
+                resent_states,
+            } if incoming_aliases.is_empty()
+                && outgoing_aliases.is_empty()
+                && input.is_empty()
+                && resent_states.is_empty()
         )
     }
 }
@@ -144,6 +165,7 @@ impl Empty for Extras {
         lingering: None,
         claimed_identity: None,
         must_reconnect: false,
+        resent_states: Vec::new(),
     };
 }
 

@@ -106,8 +106,8 @@ impl Delivery {
     }
 
     /// Returns to the site's log. `heard` describes a subscriber that has received the local
-    /// entries below an offset.
-    pub fn join_site(&mut self, site: SiteLog, heard: &dyn Fn(i64) -> Heard) {
+    /// entries before a range, and perhaps those in it.
+    pub fn join_site(&mut self, site: SiteLog, heard: &dyn Fn(Range<i64>) -> Heard) {
         let SiteLog { unread, retained, retained_from } = site;
         // Entries from a replica that the site has replaced count as local ones.
         let local = self.log.cut_start().unwrap_or(0).min(unread.start)..self.log.end();
@@ -129,7 +129,8 @@ impl Delivery {
                     sent.state == State::ToResend && sent.copy.is_none() && sent.terms.qos < 2
                 };
                 let below = first_unheard(subscriber, local.clone(), is_unsent);
-                subscriber.add_heard(Heard { until: unread.end, ..heard(below) }, local.start);
+                let unsure = below..std::mem::take(&mut subscriber.unsure_below);
+                subscriber.add_heard(Heard { until: unread.end, ..heard(unsure) }, local.start);
                 subscriber.window.retain(|sent| {
                     let stays = !is_local(&sent.origin) || !is_unsent(sent);
                     if is_local(&sent.origin) {

@@ -97,6 +97,7 @@ impl LegacyRecord {
             history: (!history.ranges.is_empty()).then_some(history),
             unreported: 0,
             is_idle: false,
+            may_be_ahead: false,
             exclusions: Vec::new(),
         }
     }

@@ -36,6 +36,9 @@ pub(crate) struct SubscriberRecord {
     /// See [`Subscriber::is_idle`]. It is stored as a header of the session's record.
     #[serde(skip)]
     pub is_idle: bool,
+    /// Whether it may have got entries of a cut from `next` on. This is a header too.
+    #[serde(skip)]
+    pub may_be_ahead: bool,
     /// The result of [`Delivery::stored_exclusions`], which is a header too.
     #[serde(skip)]
     pub exclusions: Vec<u8>,
@@ -114,6 +117,8 @@ impl Delivery {
             sent: sent_records(subscriber, durable),
             unreported: self.outlet.gaps.unreported(&subscriber.client_id),
             is_idle: subscriber.is_idle(),
+            may_be_ahead: self.log.cut_id().is_some()
+                && (subscriber.online.is_some() || subscriber.unsure_below > 0),
             ..SubscriberRecord::default()
         };
         for item in subscriber.queue.items() {
@@ -203,6 +208,7 @@ impl Delivery {
             parked.into_iter().for_each(|item| subscriber.queue.push_back(item));
             subscriber.queue.restore_backlog(first..end, record.is_idle);
             subscriber.is_stored_as_idle = record.is_idle;
+            subscriber.unsure_below = if record.may_be_ahead && cut.is_some() { end } else { 0 };
             restore_jobs(subscriber, record);
             subscriber.subscriptions.set_dirty(false);
             // The record is newer than the log, as in a backup: its offset will be used again.

@@ -36,6 +36,8 @@ pub(super) struct Subscriber {
     pub parked_below: i64,
     /// The offset after the last message that it was sent from the log.
     pub sent_below: i64,
+    /// It may have got a cut's entries below this offset, before the gateway restarted.
+    pub unsure_below: i64,
     /// The size of the message at which the last read stopped for lack of memory.
     pub stalled_bytes: u32,
     /// Whether its record says that it [is idle](Subscriber::is_idle).
@@ -108,6 +110,7 @@ impl Subscriber {
             window: Window::default(),
             parked_below: 0,
             sent_below: 0,
+            unsure_below: 0,
             stalled_bytes: 0,
             is_stored_as_idle: false,
             exclusions: None,

@@ -16,6 +16,7 @@ use crate::packet::{MqttError, is_sys, reason};
 use crate::session::Role;
 use crate::slab::Key;
 use std::collections::HashSet;
+use std::ops::Range;
 use std::time::Instant;
 use weir_protocol::small::SmallSet;
 
@@ -127,8 +128,9 @@ impl Hub {
     }
 
     /// Ends the cut. All local messages must be merged, and the cut's tasks cancelled. `heard`
-    /// describes a subscriber that has received the local entries below an offset.
-    pub fn join_site(&mut self, rejoin: Rejoin, heard: &dyn Fn(i64) -> Heard) {
+    /// describes a subscriber that has received the local entries before a range, and perhaps
+    /// those in it.
+    pub fn join_site(&mut self, rejoin: Rejoin, heard: &dyn Fn(Range<i64>) -> Heard) {
         let Rejoin { producer, topics, log, sessions, mut own, time } = rejoin;
         let contests = self.contests(&sessions);
         let Some(alone) = self.mode.rejoin(time) else { return };

@@ -32,6 +32,9 @@ impl Hub {
         if let Some(wait) = self.window(key, publish)? {
             return Ok(wait);
         }
+        if publish.qos == 2 && publish.dup && publish.retain {
+            self.retain_again(key, topic, publish);
+        }
         if publish.qos == 2 && self.is_duplicate(key, publish) {
             return Ok(Step::Handled);
         }
@@ -145,6 +148,9 @@ impl Hub {
 
     pub(super) fn at_least_once(&mut self, key: Key, message: &Incoming, storing: Storing) {
         let Some(connection) = self.connections.get_mut(key) else { return };
+        if message.publish.dup && message.publish.retain {
+            connection.note_resent_state(message.topic);
+        }
         let number =
             connection.acks_mut().push(response::PUBACK, message.publish.packet_identifier);
         self.set_pace(key, storing.target.partition);
@@ -270,6 +276,22 @@ impl Hub {
     pub(super) fn window_left(&self, key: Key) -> usize {
         let window = usize::from(self.settings.receive_maximum);
         self.connections.get(key).map_or(0, |it| window.saturating_sub(it.acks().len()))
+    }
+
+    /// Restores the retained message of a resent QoS 2 publish. A client resends in its original
+    /// order (MQTT-4.6.0-1), so a QoS 1 publish that was stored again has put an older state there.
+    fn retain_again(&mut self, key: Key, topic: &str, publish: &Publish) {
+        let connection = self.connections.get(key).filter(|it| it.has_resent_state(topic));
+        let Some(connection) = connection else { return };
+        let client_id = connection.client_id().clone();
+        let user = connection.peer().user().cloned();
+        let message = Incoming { client_id: &client_id, user: user.as_deref(), topic, publish };
+        if self.may_publish(key, topic, publish)
+            && let Ok(target) = self.pipeline().route(&message)
+            && self.may_divert(key, target)
+        {
+            self.pipeline().retain_again(&message, target);
+        }
     }
 
     /// Whether a QoS 2 publish is a duplicate. If so, its PUBREC is sent again.

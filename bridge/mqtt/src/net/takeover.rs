@@ -267,8 +267,8 @@ async fn search_replicas(
     let (mut best, mut found) = (None, None);
     for node in nodes {
         let each = |record: OwnedRecord| {
-            let seen = Seen::of(&record, node, runtime::now());
-            if let Some(entry) = seen.filter(|it| it.client_id == client_id).and_then(|it| it.entry)
+            if record.key.as_deref() == Some(client_id.as_bytes())
+                && let Some(entry) = Seen::of(&record, node, runtime::now()).and_then(|it| it.entry)
                 && entry.session_id == session_id
                 && Some(entry.recency()) >= best
                 && let Some(record) = SessionRecord::of(&record)

@@ -17,6 +17,7 @@ use crate::ingest::{AckToken, PartitionHandle, Record};
 use crate::packet::sparkplug::certificate_of;
 use crate::packet::{Incoming, Publish};
 use crate::session::Missing;
+use crate::topics::Target;
 use weir_client::headers;
 use weir_protocol::limit_reached;
 
@@ -52,6 +53,17 @@ impl Pipeline<'_> {
             token,
             backdated_ms.unwrap_or(self.outputs.clock.wall_ms),
         )
+    }
+
+    /// Writes only the retained copy of a publish, if there is room for it.
+    pub fn retain_again(&mut self, message: &Incoming, target: Target) {
+        if !self.lacks_storage(message, Ok(target))
+            && self.ingest.has_capacity(self.ingest.retained())
+            && self.may_retain(message.topic, message.publish)
+        {
+            let storing = Storing::new(target, message.client_id, AckToken::Untracked);
+            self.retain_publish(message.topic, message, storing, target.may_be_dead_letter());
+        }
     }
 
     /// Writes the certificate of a publish that is a birth. Call it before writing the birth, so

@@ -139,7 +139,9 @@ impl SessionRecord {
         let mut record = SessionRecord::decode(stored.value.as_deref()?)?;
         let header = |name: &str| stored.headers.iter().find(|it| it.0 == name)?.1.as_deref();
         if let Some(subscriber) = &mut record.subscriber {
-            subscriber.is_idle = stored.headers.iter().any(|(name, _)| name == IDLE_HEADER);
+            let has = |name: &str| stored.headers.iter().any(|it| it.0 == name);
+            subscriber.is_idle = has(IDLE_HEADER);
+            subscriber.may_be_ahead = has(headers::SESSION_ONLINE);
             subscriber.exclusions = header(headers::SESSION_EXCLUDES).unwrap_or_default().to_vec();
         }
         Some(SessionRecord { seen_ms: seen_ms(header(headers::SESSION_SEEN)), ..record })

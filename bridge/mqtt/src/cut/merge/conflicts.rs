@@ -92,10 +92,17 @@ impl Conflicts {
         self.repeated.push((i64::MIN, site));
     }
 
-    /// Describes a subscriber that has received the entries of a cut below an offset.
-    pub fn heard(&self, cut: u64, below: i64) -> Heard {
+    /// Describes a subscriber that has received the entries of a cut before `unsure`. It gets those
+    /// in that range again, but it may have had them, so it gets no older ones either.
+    pub fn heard(&self, cut: u64, unsure: Range<i64>) -> Heard {
+        let below = unsure.start;
+        // The site's entry may be the only way in which a publish that both sides have reaches it.
+        let overtakes = |offset: &i64| {
+            *offset < below
+                || unsure.contains(offset) && self.repeated.iter().all(|it| it.0 != *offset)
+        };
         let newest = self.local.iter().filter_map(|(sequence, local)| {
-            Some((*sequence, local.steps.iter().rfind(|(offset, _)| *offset < below)?.1))
+            Some((*sequence, local.steps.iter().rfind(|(offset, _)| overtakes(offset))?.1))
         });
         let mut newest: Vec<_> = newest.collect();
         newest.sort_unstable();

@@ -157,6 +157,16 @@ fn commands_shared_subscriptions_and_acls_keep_their_promises_across_cuts() {
 }
 
 #[test]
+fn a_resent_qos_1_state_does_not_replace_the_qos_2_state_that_followed_it() {
+    run(3, random_faults).unwrap();
+}
+
+#[test]
+fn a_power_cut_during_a_cut_does_not_let_older_messages_follow_those_that_were_heard() {
+    run(10, random_faults).unwrap();
+}
+
+#[test]
 fn commands_once_notices_a_repeated_and_a_late_command() {
     must_find(Safeguard::Journal, one_power_cut, "CommandsOnce");
     must_find(Safeguard::Expiry, one_cut, "CommandsOnce");

@@ -140,7 +140,7 @@ async fn merge(
     context.next_era();
     let (sessions, own) = sessions.finish();
     let rejoin = Rejoin { producer, topics, log, sessions, own, time };
-    context.hub().join_site(rejoin, &|below| conflicts.heard(cut, below));
+    context.hub().join_site(rejoin, &|unsure| conflicts.heard(cut, unsure));
     let seconds = runtime::elapsed(began).as_secs_f32();
     log::info!("mqtt: this gateway is back in its site: merged {count} records in {seconds:.1} s");
     start::follow_site(context, unfinished::Unfinished::default());
