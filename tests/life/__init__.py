@@ -7,6 +7,7 @@ README, compare the gateways with the model. The seed fixes the choices but not 
     __main__.py   the command line; runs each seed in a process of its own
     life.py       one life: its state and main loop
     registry.py   the decorators that add a feature, an action, a hook, a checker or a trouble
+    seeds.py      the features that a seed draws, and the choice of seeds for a short run
     model.py      records, partitions and topics as they should be
     delivery.py   MQTT sessions as they should be, and the judge of what subscribers receive
     survey.py     reads what the gateways really hold

@@ -13,7 +13,7 @@ import time
 import traceback
 from pathlib import Path
 
-from . import features, registry, sabotage, waiting
+from . import features, registry, sabotage, seeds, waiting
 from .life import Life
 
 TRACE_LINES_SHOWN = 25
@@ -43,6 +43,7 @@ def parse_options():
     add = parser.add_argument
     add("--weir", required=True, type=os.path.abspath, metavar="BIN", help="the binary to test")
     add("--seeds", "--seed", type=seed_range, default="1", metavar="A..B", help="B is included")
+    add("--cover", action="store_true", help="only as many of the seeds as enable all features")
     add("--site", action="store_true", help="three gateways instead of one")
     add("--network", action="store_true", help="a site whose actions are all network faults")
     add("--steps", type=int, help="actions per life (default: 50, or 2 with --network)")
@@ -63,6 +64,8 @@ def parse_options():
         options.steps = 2 if options.network else 50
     if bool(options.centre) != bool(options.link) or options.centre and options.jobs > 1:
         parser.error("--centre and --link go together, and allow only one job")
+    if options.cover:
+        options.seeds = seeds.covering(options)
     if options.directory:
         options.directory.mkdir(parents=True, exist_ok=True)
     return options

@@ -10,7 +10,8 @@ from . import sabotage, survey, waiting
 from .clients.wire import Cluster
 from .gateways import Addresses, Site
 from .model import History, Ledger
-from .registry import ACTIONS, CHECKERS, FEATURES, HOOKS, NETWORK_FEATURES, TROUBLES, Event, Moment
+from .registry import ACTIONS, CHECKERS, HOOKS, TROUBLES, Event, Moment
+from .seeds import draw_features
 from .waiting import Broken, eventually
 
 # The checkers run after every fault, and after this many actions.
@@ -31,7 +32,10 @@ class Life:
         self.seed = seed
         self.directory = directory
         self.random = random.Random(seed)
-        self.features = self._draw_features()
+        if options.sabotage:
+            self.features = sabotage.BY_NAME[options.sabotage][1]
+        else:
+            self.features = draw_features(options, seed)
         self.addresses = Addresses()
         size = 3 if options.site else 1
         self.site = Site("gateway", size, options.weir, directory, self.addresses)
@@ -147,24 +151,6 @@ class Life:
 
     def some_gateway(self):
         return self.random.choice(self.site.running)
-
-    def _draw_features(self):
-        if self.options.sabotage:
-            return sabotage.BY_NAME[self.options.sabotage][1]
-        # Each feature has its own generator, so that a new feature does not change the others.
-        drawn = {
-            name
-            for name, chance in FEATURES.items()
-            if random.Random(f"{self.seed}/{name}").random() < chance
-            and (name in NETWORK_FEATURES) == self.options.network
-        }
-        drawn |= {"network", "trouble"} if self.options.network else set()
-        # Exactly half, so that a few seeds have both kinds. Parity already decides other things.
-        drawn |= {"aged"} if self.seed % 4 < 2 else set()
-        drawn |= {"site"} if self.options.site else set()
-        drawn = (drawn | set(self.options.also)) - set(self.options.without)
-        # A spare that replaces a voter needs two addresses, and a gateway has only one relay.
-        return drawn - {"resizing"} if {"site", "cuts"} <= drawn else drawn
 
     def _enabled(self, entries):
         without = self.options.without

@@ -1,5 +1,6 @@
 //! Runs seeds of the random test of the whole gateway, which is the Python package `tests/life`.
 
+use std::collections::BTreeSet;
 use std::process::Command;
 use weir_tests::{Kafka, folder, free_port, installed, long, release_binary, root, say};
 
@@ -31,15 +32,21 @@ fn check_passes(arguments: &str) {
 }
 
 /// Runs each sabotage, and expects its text and its promise in the report. The promise is the start
-/// of `prefix` and the name. `lanes` of them run at a time.
+/// of `prefix` and the name. `lanes` of them run at a time. A short run has only the first sabotage
+/// of each promise.
 fn check_violations(prefix: &str, violations: &[(&str, &str)], lanes: usize) {
+    let promise_of = |name: &str| format!("{prefix}{name}").split('/').next().unwrap().to_string();
+    let mut violations = violations.to_vec();
+    if !long() {
+        let mut promises = BTreeSet::new();
+        violations.retain(|(name, _)| promises.insert(promise_of(name)));
+    }
     std::thread::scope(|scope| {
         for lane in violations.chunks(violations.len().div_ceil(lanes)) {
             scope.spawn(move || {
                 for (name, text) in lane {
-                    let name = format!("{prefix}{name}");
-                    let failed = format!("FAILED: {}: ", name.split('/').next().unwrap());
-                    check(&format!("--steps 0 --sabotage {name}"), 1, &[&failed, text]);
+                    let failed = format!("FAILED: {}: ", promise_of(name));
+                    check(&format!("--steps 0 --sabotage {prefix}{name}"), 1, &[&failed, text]);
                 }
             });
         }
@@ -48,8 +55,8 @@ fn check_violations(prefix: &str, violations: &[(&str, &str)], lanes: usize) {
 
 #[test]
 fn one_gateway_keeps_its_promises() {
-    let last = if long() { 200 } else { 16 };
-    check_passes(&format!("--seeds 1..{last} --jobs 4"));
+    let seeds = if long() { "1..200" } else { "1..40 --cover" };
+    check_passes(&format!("--seeds {seeds} --jobs 3"));
 }
 
 #[test]
@@ -59,7 +66,7 @@ fn the_flush_budget_does_not_keep_a_full_log_from_making_room_for_retained_messa
 
 #[test]
 fn a_site_of_three_keeps_its_promises() {
-    let last = if long() { 100 } else { 3 };
+    let last = if long() { 100 } else { 2 };
     check_passes(&format!("--site --seeds 1..{last} --jobs 3"));
 }
 
@@ -195,9 +202,9 @@ fn every_check_of_queries_finds_a_deliberate_violation() {
 #[test]
 fn every_check_of_mqtt_delivery_finds_a_deliberate_violation() {
     let violations = [
+        ("lost", "misses 1 messages"),
         ("session", "is told that Session Present is False"),
         ("connection", "was disconnected without a reason"),
-        ("lost", "misses 1 messages"),
         ("qos-0", "misses 1 messages"),
         ("early", "which is not for it"),
         ("connection-order", "out of order"),

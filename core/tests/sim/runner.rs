@@ -126,7 +126,7 @@ const KNOWN: &[(&str, u64)] = &[
     ("NoMaximalSet of replicas", 24),
     ("NoMetaReserve", 15),
     ("DisorderTransactions", 24),
-    ("DropsEarly", 20),
+    ("DropsEarly", 17),
     ("CopiesUnpacked of an old site", 5),
 ];
 
