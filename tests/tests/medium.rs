@@ -192,10 +192,12 @@ fn a_log_of_what_nobody_lets_go_refuses_producers_until_there_is_room_and_nothin
 
     let kcat = format!("kcat -b {} -P -t kept", gateway.bootstrap());
     let once = format!("{kcat} -X message.send.max.retries=0");
-    let refused = run_with_input(&mut command(&once), b"refused\n");
+    // Larger than the last record that `fill` has tried, for which the open slot had no room.
+    let large = "refused ".repeat(500);
+    let refused = run_with_input(&mut command(&once), large.as_bytes());
     let words = "Disk error when trying to access log file";
     assert!(refused.code != Some(0) && refused.stderr.contains(words), "{refused:?}");
-    device.publish("ledger", b"refused", 1, 7, false).unwrap();
+    device.publish("ledger", large.as_bytes(), 1, 7, false).unwrap();
     // A device forgets a publish that is answered, whatever the reason: this one is not.
     device.send(&[0xc0, 0]).unwrap();
     assert_eq!(device.receive().unwrap(), (0xd0, Vec::new()));
