@@ -22,8 +22,7 @@ const WORKERS: usize = 2;
 /// The rounds of load in a recording, and their limit while it waits for the cleaner.
 const ROUNDS: u64 = 3;
 const ROUNDS_MAX: u64 = 8;
-/// The promise: a start takes no longer. It takes a fiftieth of this here; on a machine that does
-/// other things, too, one in ten may take longer.
+/// The CPU time that a start may take.
 const START_MAX: Duration = Duration::from_secs(2);
 
 /// Everything that a disk did while weir ran on it, and what its clients know.
@@ -202,8 +201,8 @@ fn certify(
     println!(
         "power-cut certificate: {} images, seed {}: {at_boundaries} cuts at flush boundaries (of \
          {}), {} elsewhere, {} cut again at the start; {} writes dropped, {} torn, {} reordered; \
-         {} acknowledged records checked, lost in {} images; ext4 repaired {}; {} starts, p50 {} \
-         ms, max {} ms, over 2 s {slow}; {:.0} s",
+         {} acknowledged records checked, lost in {} images; ext4 repaired {}; {} starts, CPU \
+         p50 {} ms, max {} ms, over 2 s {slow}; {:.0} s",
         sum.images,
         options.seed,
         recording.flushes.len() * 2,
@@ -224,8 +223,7 @@ fn certify(
     for what in &missed {
         println!("no certificate: in the whole campaign no {what}");
     }
-    let is_quick = slow * 10 <= sum.starts.len();
-    missed.is_empty() && sum.breaches.is_empty() && is_quick && sum.images == cuts.len() as u64
+    missed.is_empty() && sum.breaches.is_empty() && slow == 0 && sum.images == cuts.len() as u64
 }
 
 /// The mutation that the check must catch: a disk that has ignored its last flushes has lost what

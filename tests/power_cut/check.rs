@@ -6,7 +6,7 @@ use crate::{load, query};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use weir_client::{Acks, Client, OwnedRecord};
 use weir_protocol::error::ErrorCode;
 use weir_tests::numbered::{batch, try_records};
@@ -34,6 +34,7 @@ pub fn gateway(name: &str, place: &DataLocation<'_>) -> Gateway {
 pub struct Verdict {
     /// Acknowledged records that were looked for.
     pub checked: u64,
+    /// The CPU time of each start.
     pub starts: Vec<Duration>,
     /// ext4 was mounted only after a repair.
     pub repaired: bool,
@@ -140,9 +141,8 @@ fn started(
         }
     };
     let mut gateway = gateway("power-cut-image", &place);
-    let begin = Instant::now();
     gateway.try_start().map_err(failed)?;
-    verdict.starts.push(begin.elapsed());
+    verdict.starts.push(weir_tests::tools::cpu_time(gateway.pid()));
     let looked =
         look(&gateway, &load::client(&gateway)).map_err(|breach| breach.with_log(&gateway.log()));
     gateway.kill();

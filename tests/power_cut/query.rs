@@ -5,7 +5,7 @@ use crate::check::{Breach, Found, read};
 use crate::load::{SENSORS, client};
 use std::time::Duration;
 use weir_client::Client;
-use weir_tests::{Gateway, wait_for, wait_within};
+use weir_tests::{Gateway, wait_for, wait_patiently};
 
 const TOPIC: &str = "pairs";
 const PATIENCE: Duration = Duration::from_secs(90);
@@ -30,7 +30,7 @@ pub fn check(gateway: &Gateway, found: &Found) -> Result<(), Breach> {
     let expected: Found = devices.map(|(name, numbers)| (name.clone(), pairs(numbers))).collect();
     let count = |all: &Found| all.values().map(Vec::len).sum::<usize>();
     let (client, mut written) = (client(gateway), Found::new());
-    wait_within(PATIENCE, || {
+    wait_patiently(PATIENCE, || {
         written = results(&client);
         (count(&written) >= count(&expected)).then_some(())
     });

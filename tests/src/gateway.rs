@@ -1,6 +1,6 @@
 //! A real `weir serve` process with its own directory.
 
-use crate::{folder, free_port, release_binary, wait_for, wait_within};
+use crate::{folder, free_port, release_binary, wait_for, wait_patiently};
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{Read, Write};
@@ -170,7 +170,7 @@ impl Gateway {
             new.contains(" is ready\n") || new.contains(" serves\n")
         };
         let child = self.child.as_mut().expect("the gateway runs");
-        let ended = wait_within(limit, || {
+        let ended = wait_patiently(limit, || {
             if let Some(status) = child.try_wait().unwrap() {
                 return Some(Some(status));
             }

@@ -26,6 +26,7 @@ pub mod proxy;
 pub mod site;
 pub mod suite;
 pub mod tools;
+mod waiting;
 pub mod web;
 
 pub use broker::Broker;
@@ -36,12 +37,12 @@ pub use network::Network;
 pub use ports::free_port;
 pub use proxy::Proxy;
 pub use site::Site;
+pub use waiting::{load, wait_for, wait_patiently, wait_within};
 
 use std::fs::File;
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::{Duration, Instant};
 
 const NEEDS_HINT: &str = "`tests/run` installs and builds the needs in tests/tests/needs.txt";
 
@@ -123,22 +124,5 @@ pub fn folder(name: &str) -> PathBuf {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
             Err(error) => panic!("{}: {error}", path.display()),
         }
-    }
-}
-
-/// Waits until `done` gives a value; panics with `what` after `limit`.
-pub fn wait_for<T>(what: &str, limit: Duration, done: impl FnMut() -> Option<T>) -> T {
-    wait_within(limit, done).unwrap_or_else(|| panic!("waited {limit:?} in vain: {what}"))
-}
-
-/// The same, which gives nothing after `limit`. It looks at least once, and each 20 ms.
-pub fn wait_within<T>(limit: Duration, mut done: impl FnMut() -> Option<T>) -> Option<T> {
-    let start = Instant::now();
-    loop {
-        let value = done();
-        if value.is_some() || start.elapsed() >= limit {
-            return value;
-        }
-        std::thread::sleep(Duration::from_millis(20));
     }
 }

@@ -114,6 +114,15 @@ pub fn rss_kib(pid: u32) -> u64 {
     line.split_whitespace().nth(1).and_then(|n| n.parse().ok()).expect("a number of KiB")
 }
 
+/// The CPU time that a process has used, in user and kernel mode.
+pub fn cpu_time(pid: u32) -> Duration {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).expect("the process runs");
+    // Fields 14 and 15 of proc_pid_stat(5), in hundredths of a second. The name is field 2.
+    let fields = stat.rsplit(") ").next().expect("it has a name").split(' ');
+    let ticks = fields.skip(11).take(2).map(|it| it.parse::<u64>().expect("a number of ticks"));
+    Duration::from_millis(10 * ticks.sum::<u64>())
+}
+
 /// A program that runs alongside a test, and is terminated when dropped.
 #[derive(Debug)]
 pub struct Background(Child);

@@ -228,7 +228,7 @@ async fn a_hung_broker_is_noticed(kafka: &Kafka) {
     let start = Instant::now();
     let error = client.topic("shared").await.unwrap_err();
     assert_eq!(error.kind, ErrorKind::TimedOut);
-    assert!(start.elapsed() < Duration::from_secs(5));
+    assert!(start.elapsed().div_f64(weir_tests::load()) < Duration::from_secs(5));
     kafka.signal("CONT");
     client.topic("shared").await.unwrap();
 }

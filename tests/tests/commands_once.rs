@@ -14,7 +14,7 @@ use weir_protocol::rng::Rng;
 use weir_tests::mqtt::{Mqtt, PUBCOMP, PUBREC, packet};
 use weir_tests::numbered::{client, create, try_records};
 use weir_tests::proxy::Proxy;
-use weir_tests::{Gateway, Kafka, long, tools, wait_within};
+use weir_tests::{Gateway, Kafka, long, tools, wait_patiently};
 
 const PER_ROUND: usize = 100;
 
@@ -218,7 +218,7 @@ impl Plant<'_> {
             self.sent.values().find(|command| !receipts.contains_key(&command.offset))
         };
         let complete = || Some(self.receipts()).filter(|receipts| missing(receipts).is_none());
-        wait_within(Duration::from_secs(90), complete).unwrap_or_else(|| {
+        wait_patiently(Duration::from_secs(90), complete).unwrap_or_else(|| {
             panic!("{:?} has no receipt\n{}", missing(&self.receipts()), self.gateway.log())
         })
     }

@@ -11,7 +11,7 @@ use weir_protocol::wire::topics::{
 use weir_tests::mqtt::{Mqtt, PUBACK, packet};
 use weir_tests::numbered::{client, create, create_with, numbers, produce, try_records};
 use weir_tests::proxy::Proxy;
-use weir_tests::{Gateway, Kafka, Site, long, wait_within};
+use weir_tests::{Gateway, Kafka, Site, long, wait_patiently};
 
 const LIMIT: Duration = Duration::from_secs(180);
 
@@ -129,7 +129,7 @@ fn commands_reach_devices_unless_they_have_expired(centre: &Cluster) {
     centre.send_at("cmd", deadline - 3_600_000, "expires while waiting", &[]);
     centre.send("cmd", "second", &[]);
     wait_for_status(&gateway, "down", |it| it["partitions"][0]["source_position"] == 5);
-    wait_within(LIMIT, || (now_ms() > deadline).then_some(())).unwrap();
+    wait_patiently(LIMIT, || (now_ms() > deadline).then_some(())).unwrap();
     let mut pump = subscriber(&gateway, "pump", false);
     assert_eq!(receive(&mut pump), "second");
     // A command is repeated if the kill precedes the write of its PUBACK. UNSUBACK follows that.
@@ -180,7 +180,7 @@ fn names_do_not_grow_with_prefixes(centre: &Cluster) {
     local.send("c.grow", "reading", &[]);
     assert_eq!(values(&centre.wait_for("gw1.c.grow", 1)), ["reading"]);
     let is_logged = || gateway.log().contains("gw1.c.grow is this site's own copy").then_some(());
-    assert!(wait_within(LIMIT, is_logged).is_some(), "{}", gateway.log());
+    assert!(wait_patiently(LIMIT, is_logged).is_some(), "{}", gateway.log());
     let topics = smol::block_on(local.client.cluster(None)).unwrap().topics;
     let names: Vec<_> = topics.iter().map(|it| &it.name).filter(|it| it.contains("grow")).collect();
     assert_eq!(names, ["c.grow"]);
@@ -259,7 +259,7 @@ impl Cluster {
     }
 
     fn at_least(&self, (topic, partition): (&str, i32), count: usize) -> Option<Vec<OwnedRecord>> {
-        wait_within(LIMIT, || {
+        wait_patiently(LIMIT, || {
             smol::block_on(self.client.topic(topic)).ok()?;
             let found = smol::block_on(try_records(&self.client, topic, partition)).ok();
             found.filter(|found| found.len() >= count)
@@ -294,7 +294,7 @@ fn status(gateway: &Gateway, route: &str) -> Value {
 }
 
 fn wait_for_status(gateway: &Gateway, route: &str, holds: impl Fn(&Value) -> bool) {
-    let found = wait_within(LIMIT, || holds(&status(gateway, route)).then_some(()));
+    let found = wait_patiently(LIMIT, || holds(&status(gateway, route)).then_some(()));
     assert!(found.is_some(), "{}\n{}", status(gateway, route), gateway.log());
 }
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 use weir_tests::gateway::http_get;
 use weir_tests::kafka::script;
 use weir_tests::tools::{Background, command, run, signal};
-use weir_tests::{Gateway, free_port, installed, long, root, skipped, wait_for, wait_within};
+use weir_tests::{Gateway, free_port, installed, long, root, skipped, wait_for, wait_patiently};
 
 /// Programs in Java are slow to start on a busy machine.
 const LIMIT: Duration = Duration::from_secs(240);
@@ -209,7 +209,7 @@ impl Drop for Postgres {
     fn drop(&mut self) {
         // The immediate shutdown, which also ends the server's child processes.
         signal(self.server.id(), "QUIT");
-        wait_within(LIMIT, || self.server.try_wait().ok().flatten());
+        wait_patiently(LIMIT, || self.server.try_wait().ok().flatten());
         fs::remove_dir_all(&self.data).ok();
     }
 }

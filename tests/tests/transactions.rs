@@ -11,7 +11,7 @@ use weir_protocol::rng::Rng;
 use weir_tests::kafka::{ask, console_producer, script, tool};
 use weir_tests::ledger::Client;
 use weir_tests::tools::{Background, command, python, run, run_for, run_with_input};
-use weir_tests::{Broker, Gateway, Site, long, skipped, wait_for, wait_within};
+use weir_tests::{Broker, Gateway, Site, long, skipped, wait_for, wait_patiently, wait_within};
 
 fn seed(name: &str) -> u64 {
     let given = std::env::var("WEIR_SEED").ok().and_then(|seed| seed.parse().ok());
@@ -127,7 +127,7 @@ fn javas_copiers_copy_each_record_once_though_leaders_are_killed() {
     });
     let count = kill_leaders_during(copy, &mut site, &["source", "copy"], seed);
     let expected = vec![count; PARTITIONS];
-    wait_within(Duration::from_secs(60), || (copied(&reader.lines()) == expected).then_some(()));
+    wait_patiently(Duration::from_secs(60), || (copied(&reader.lines()) == expected).then_some(()));
     assert_eq!(copied(&reader.lines()), expected, "read meanwhile");
     let again = run(python("site.py").args(["read", &servers]).args(read)).success();
     let again: Vec<String> = again.lines().map(String::from).collect();

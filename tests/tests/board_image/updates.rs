@@ -7,7 +7,9 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 use weir_protocol::rng::Rng;
 use weir_tests::board::{Guest, Ledgers, NEIGHBOUR};
-use weir_tests::{Gateway, folder, free_port, release_binary, root, say, tools, wait_within};
+use weir_tests::{
+    Gateway, folder, free_port, release_binary, root, say, tools, wait_patiently, wait_within,
+};
 
 /// The limit for one step, which can include a download and several boots.
 const STEP_MAX: Duration = Duration::from_secs(1_500);
@@ -145,7 +147,7 @@ impl Station {
     /// Waits until `weir fleet show` prints this, and returns its output.
     fn await_report(&self, report: &str) -> String {
         let mut shown = String::new();
-        let found = wait_within(BOOT_MAX, || {
+        let found = wait_patiently(BOOT_MAX, || {
             std::thread::sleep(Duration::from_secs(1));
             shown = self.fleet("show gw-test").stdout;
             // Long lines are wrapped.

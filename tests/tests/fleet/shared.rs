@@ -10,7 +10,7 @@ use weir_protocol::wire::group::DeleteGroupsRequest;
 use weir_protocol::wire::txn::{DescribeTransactionsRequest, DescribedTransaction};
 use weir_tests::numbered::{batch, client, create, create_with, first_timestamp, records};
 use weir_tests::tools::signal;
-use weir_tests::{Gateway, Proxy, long, say, skipped, wait_for, wait_within};
+use weir_tests::{Gateway, Proxy, long, say, skipped, wait_for, wait_patiently, wait_within};
 
 /// A gateway that mirrors one topic. The values of its records are `partition:number`.
 struct Site {
@@ -50,7 +50,7 @@ impl Site {
     }
 
     fn wait(&self, what: &str, holds: impl Fn(&RouteStatus) -> bool) -> RouteStatus {
-        let found = wait_within(LIMIT, || {
+        let found = wait_patiently(LIMIT, || {
             let status: Status =
                 serde_json::from_str(&self.gateway.http("/api/v1/mirror")?.1).ok()?;
             status.routes.into_iter().next().filter(&holds)
@@ -92,7 +92,7 @@ impl Site {
     fn check(&self, centre: &Client) -> i32 {
         let count = self.ends.iter().sum::<u32>() as usize;
         let found =
-            wait_within(LIMIT, || Some(self.arrived(centre)).filter(|it| it.len() >= count));
+            wait_patiently(LIMIT, || Some(self.arrived(centre)).filter(|it| it.len() >= count));
         let found = found.unwrap_or_else(|| panic!("records are missing: {}", self.gateway.log()));
         let mut next = vec![0; self.ends.len()];
         for (partition, record) in &found {

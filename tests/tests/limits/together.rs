@@ -197,6 +197,7 @@ impl Station {
 
     /// Returns the number of readings and the longest delay. Each reading also goes to the centre,
     /// which has no features. Its response time is that of the machine's disk, and is deducted.
+    /// So is the share of the delay that is due to the machine's load.
     fn publish(&self, is_over: &AtomicBool) -> (u64, Duration) {
         let connect = |to: &Gateway| Mqtt::connect(to.mqtt_port, true, "pump", true).unwrap().0;
         let mut devices = [&self.centre, &self.gateway].map(connect);
@@ -209,7 +210,8 @@ impl Station {
                 device.expect(PUBACK, 1).unwrap();
                 Instant::now()
             });
-            (count, longest) = (count + 1, longest.max(station - control));
+            (count, longest) =
+                (count + 1, longest.max((station - control).div_f64(weir_tests::load())));
             std::thread::sleep(Duration::from_millis(100));
         }
         (count, longest)

@@ -200,7 +200,7 @@ impl<'a> Way<'a> {
             (position.topic.clone(), position.partition, end.unwrap() - position.offset)
         };
         let mut lags = Vec::new();
-        let result = weir_tests::wait_within(Duration::from_secs(60), || {
+        let result = weir_tests::wait_patiently(Duration::from_secs(60), || {
             lags = self.positions(route).iter().map(lag).collect();
             (!lags.is_empty() && lags.iter().all(|(_, _, lag)| *lag == 0)).then_some(())
         });

@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
 use weir_tests::site::WHOLE;
 use weir_tests::tools::{Output, run_with_input, signal};
-use weir_tests::{Gateway, release_binary, wait_for, wait_within};
+use weir_tests::{Gateway, release_binary, wait_for, wait_patiently};
 
 /// A program that runs beside the test, with its output so far.
 pub struct Running {
@@ -37,7 +37,7 @@ impl Running {
     pub fn expect(&mut self, text: &str) -> String {
         let unseen = || self.output.lock().unwrap()[self.seen..].to_vec();
         let find = || unseen().windows(text.len()).position(|it| it == text.as_bytes());
-        let found = wait_within(WHOLE, find);
+        let found = wait_patiently(WHOLE, find);
         let unseen = unseen();
         let Some(at) = found else { panic!("no {text:?} in {}", String::from_utf8_lossy(&unseen)) };
         self.seen += at + text.len();

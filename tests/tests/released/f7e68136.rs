@@ -8,7 +8,7 @@ use std::time::Duration;
 use weir_client::Acks;
 use weir_protocol::batch::Builder;
 use weir_tests::numbered::client;
-use weir_tests::{Gateway, free_port, wait_within};
+use weir_tests::{Gateway, free_port, wait_patiently};
 
 const NAME: &str = "f7e68136";
 /// The start of a minute.
@@ -134,6 +134,6 @@ fn results(gateway: &Gateway, query: &str) -> Vec<i64> {
 #[track_caller]
 fn await_results(gateway: &Gateway, query: &str, expected: &[i64]) {
     let has_enough = || (results(gateway, query).len() >= expected.len()).then_some(());
-    wait_within(Duration::from_secs(120), has_enough);
+    wait_patiently(Duration::from_secs(120), has_enough);
     assert_eq!(results(gateway, query), expected, "{query}");
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use weir_tests::site::WHOLE;
 use weir_tests::tools::{Background, run};
-use weir_tests::{Site, installed, release_binary, skipped, wait_within};
+use weir_tests::{Site, installed, release_binary, skipped, wait_patiently};
 
 const GATEWAYS: [usize; 3] = [1, 2, 3];
 
@@ -112,7 +112,7 @@ fn check_sessions(release: &str) {
         let received = || -> BTreeSet<String> {
             fs::read_to_string(&output).unwrap().lines().map(String::from).collect()
         };
-        let is_complete = wait_within(WHOLE, || (published == received()).then_some(()));
+        let is_complete = wait_patiently(WHOLE, || (published == received()).then_some(()));
         assert!(is_complete.is_some(), "the session from gateway {gateway} got {:?}", received());
     }
 }

@@ -12,7 +12,7 @@ use std::process::Command;
 use std::time::Duration;
 use weir_protocol::wire::api_versions::ApiVersionsRequest;
 use weir_tests::tools::{run, run_with_input};
-use weir_tests::{Gateway, release_binary, wait_within};
+use weir_tests::{Gateway, release_binary, wait_patiently};
 
 const ROUTES: [&str; 6] =
     ["/", "/metrics", "/healthz", "/readyz", "/api/v1/status", "/api/v1/mirror"];
@@ -29,7 +29,7 @@ fn whatever_the_first_release_offered_is_there() {
     let before: Value = serde_json::from_str(&text).unwrap();
     let mut gone = Vec::new();
     // The gateway looks at its groups and partitions each few seconds.
-    wait_within(Duration::from_secs(20), || {
+    wait_patiently(Duration::from_secs(20), || {
         gone.clear();
         missing(&before, &surface(&gateway), "", &mut gone);
         gone.is_empty().then_some(())

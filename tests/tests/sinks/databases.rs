@@ -61,7 +61,7 @@ fn launch(command: &mut Command, directory: &Path) -> Background {
 /// Sends one form field, and repeats that until the response contains `expected`.
 fn query(url: &str, method: &str, field: &str, expected: &str) -> String {
     let mut last = String::new();
-    let found = weir_tests::wait_within(LIMIT, || {
+    let found = weir_tests::wait_patiently(LIMIT, || {
         let mut curl = Command::new("curl");
         curl.args(["-skG", "--noproxy", "*", "-X", method, url, "--data-urlencode", field]);
         last = run(&mut curl).stdout;

@@ -104,7 +104,7 @@ fn wait_for_status(gateway: &Gateway, name: &str, holds: impl Fn(&Value) -> bool
         let sinks = gateway.status()["sinks"].as_array().cloned().unwrap_or_default();
         sinks.into_iter().find(|sink| sink["name"] == name)
     };
-    let found = weir_tests::wait_within(LIMIT, || status().filter(&holds));
+    let found = weir_tests::wait_patiently(LIMIT, || status().filter(&holds));
     found.unwrap_or_else(|| panic!("the status is {:?}\n{}", status(), gateway.log()))
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use weir_client::{Acks, OwnedRecord};
 use weir_protocol::batch::{Builder, Codec, ProducerStamp, seal};
 use weir_protocol::rng::Rng;
-use weir_tests::{Gateway, numbered, wait_for, wait_within};
+use weir_tests::{Gateway, numbered, wait_for, wait_patiently};
 
 const READINGS_PER_BATCH: usize = 10;
 
@@ -60,7 +60,7 @@ impl Series {
 /// Waits until a site's last readings are at the centre, and then checks all of them.
 pub fn await_arrival(site: &Site) {
     let mut found = Vec::new();
-    let is_complete = wait_within(LIMIT, || {
+    let is_complete = wait_patiently(LIMIT, || {
         let records = at_centre(site).concat();
         found = numbers(&records);
         let mut lasts = site.series.iter().filter_map(|series| series.0.clone().next_back());

@@ -6,7 +6,7 @@ use crate::fleet::harness::{LIMIT, centre};
 use serde_json::Value;
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
-use weir_tests::{long, say, wait_within};
+use weir_tests::{long, say, wait_patiently};
 
 /// These problems depend on the machine that runs the test.
 const OF_THE_MACHINE: [&str; 2] = ["clock", "wear"];
@@ -71,7 +71,7 @@ pub fn await_all(sites: &[Site], is_right: fn(&Site, &Value) -> bool) -> Screen 
     let started_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64;
     let is_stale =
         |row: &Value| row["state"] != "silent" && row["reported_ms"].as_u64() < Some(started_ms);
-    let screen = wait_within(LIMIT, || {
+    let screen = wait_patiently(LIMIT, || {
         let screen = Screen::read();
         screen.assert_no_false_claims(sites);
         waiting.retain(|site| {
