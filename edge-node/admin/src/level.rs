@@ -25,7 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The status of a site with its level.
 #[derive(Serialize)]
-pub struct Site {
+pub struct SiteDescription {
     #[serde(flatten)]
     status: Status,
     level: Level,
@@ -56,7 +56,7 @@ struct Release {
     is_up: bool,
 }
 
-impl Site {
+impl SiteDescription {
     pub fn status(&self) -> &Status {
         &self.status
     }
@@ -66,7 +66,7 @@ impl Site {
     }
 }
 
-pub async fn describe(client: &Client) -> Result<Site> {
+pub async fn describe(client: &Client) -> Result<SiteDescription> {
     let status = cluster::status(client).await?;
     let release = |it: &cluster::Gateway| Release {
         node: it.node,
@@ -82,7 +82,7 @@ pub async fn describe(client: &Client) -> Result<Site> {
         }
     }
     level.conclude();
-    Ok(Site { status, level })
+    Ok(SiteDescription { status, level })
 }
 
 /// Raises the cluster to [`Level::next`]. The controller checks the conditions again.

@@ -11,7 +11,7 @@ use super::{Failure, Outcome};
 use std::io::{IsTerminal, stderr};
 use std::time::Duration;
 use weir_admin::cluster::{self, Gateway};
-use weir_admin::level::{self, Site};
+use weir_admin::level::{self, SiteDescription};
 use weir_admin::partitions::{self, Election, PartitionResult, Reassignment};
 use weir_admin::quorum::{self, Member};
 use weir_admin::removal::{self, Left};
@@ -88,7 +88,7 @@ fn raise_level(is_confirmed: bool, target: &KafkaTarget) -> Outcome {
     print_site(&site, target.json)
 }
 
-fn print_site(site: &Site, json: bool) -> Outcome {
+fn print_site(site: &SiteDescription, json: bool) -> Outcome {
     if json {
         return print_json(site);
     }

@@ -298,7 +298,8 @@ impl Driver {
                 }
                 Output::Peers { addresses, cluster, directory, incarnation, level } => {
                     let addresses = dialable(addresses);
-                    let site = peer::Site { addresses, cluster, directory, incarnation, level };
+                    let site =
+                        peer::Membership { addresses, cluster, directory, incarnation, level };
                     self.set_site(site);
                 }
                 Output::Ready => _ = self.progress.try_send(Progress::Ready),
@@ -328,7 +329,7 @@ impl Driver {
     }
 
     /// Applies the node's new view of itself and the site.
-    fn set_site(&self, site: peer::Site) {
+    fn set_site(&self, site: peer::Membership) {
         if let Some(peers) = &self.handle.peers {
             peers.set_site(site);
             peers.set_clock(self.wall_clock.trusted_ms());

@@ -26,7 +26,7 @@ mod watch;
 
 pub use manage::{Initialized, expect, expected, forget, init, parse_names};
 pub use overview::{Filter, Listing, Overview};
-pub use site::{Kind, Site};
+pub use site::{FleetSite, Kind};
 pub use watch::Watch;
 
 use super::Result;

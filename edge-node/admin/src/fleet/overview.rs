@@ -1,6 +1,6 @@
 //! All sites in order of urgency, and selections from them.
 
-use super::site::{Kind, Site};
+use super::site::{FleetSite, Kind};
 use crate::text::counted;
 use crate::text::units::format_count;
 use crate::{Error, Result};
@@ -23,7 +23,7 @@ pub struct Overview {
     is_centre_time: bool,
     findings: Findings,
     /// Worst first.
-    sites: Vec<Site>,
+    sites: Vec<FleetSite>,
 }
 
 /// Selects the sites that meet every condition.
@@ -47,7 +47,7 @@ pub struct Listing<'a> {
     pub problems: Vec<String>,
     pub notes: &'a [String],
     pub summary: Summary,
-    pub sites: Vec<&'a Site>,
+    pub sites: Vec<&'a FleetSite>,
 }
 
 #[derive(Default, Serialize)]
@@ -63,7 +63,7 @@ impl Overview {
     pub(super) fn new(
         now_ms: i64,
         is_centre_time: bool,
-        mut sites: Vec<Site>,
+        mut sites: Vec<FleetSite>,
         mut findings: Findings,
     ) -> Overview {
         check_versions(&mut sites);
@@ -84,7 +84,8 @@ impl Overview {
     }
 
     pub fn list(&self, filter: &Filter) -> Listing<'_> {
-        let mut sites: Vec<&Site> = self.sites.iter().filter(|it| filter.selects(it)).collect();
+        let mut sites: Vec<&FleetSite> =
+            self.sites.iter().filter(|it| filter.selects(it)).collect();
         let mut summary = Summary { sites: sites.len(), ..Summary::default() };
         for site in &sites {
             match site.problems.first() {
@@ -114,7 +115,7 @@ impl Overview {
     }
 
     /// Finds a site, or suggests the nearest name.
-    pub fn site(&self, name: &str) -> Result<&Site> {
+    pub fn site(&self, name: &str) -> Result<&FleetSite> {
         let found = self.sites.iter().find(|site| site.name == name);
         found.ok_or_else(|| unknown(name, &mut self.sites.iter().map(|site| &*site.name)))
     }
@@ -133,7 +134,7 @@ pub(super) fn unknown(name: &str, names: &mut dyn Iterator<Item = &str>) -> Erro
 }
 
 impl Filter {
-    fn selects(&self, site: &Site) -> bool {
+    fn selects(&self, site: &FleetSite) -> bool {
         let has_label = |label: &String| {
             let (name, value) =
                 label.split_once('=').map_or((&**label, None), |(n, v)| (n, Some(v)));
@@ -183,7 +184,7 @@ fn serialize_states<S: Serializer>(
 
 /// Flags the sites that run an older release than most. Comparing with the newest release would
 /// let one site, by a trial or a lie, flag all the others.
-fn check_versions(sites: &mut [Site]) {
+fn check_versions(sites: &mut [FleetSite]) {
     let mut counts: HashMap<[u32; 3], usize> = HashMap::new();
     for version in sites.iter().filter_map(release) {
         *counts.entry(version).or_default() += 1;
@@ -198,15 +199,15 @@ fn check_versions(sites: &mut [Site]) {
     }
 }
 
-fn release(site: &Site) -> Option<[u32; 3]> {
+fn release(site: &FleetSite) -> Option<[u32; 3]> {
     let version = &site.report.as_ref().filter(|_| !site.has(Kind::Newer))?.version;
     let mut numbers = version.split(|c: char| !c.is_ascii_digit()).map(|it| it.parse().ok());
     Some([numbers.next()??, numbers.next()??, numbers.next()??])
 }
 
 /// Orders by the kinds of problems, then by the size of the worst one, then by name.
-fn by_urgency(a: &Site, b: &Site) -> Ordering {
-    let key = |site: &Site| {
+fn by_urgency(a: &FleetSite, b: &FleetSite) -> Ordering {
+    let key = |site: &FleetSite| {
         let bit = |kind: Kind| 1_u32 << (31 - kind as u32);
         let kinds = site.problems.iter().fold(0, |all, problem| all | bit(problem.kind));
         let report = site.report.as_deref();

@@ -99,7 +99,7 @@ pub struct Received<'a> {
 
 /// One row of the fleet. Its texts have no control characters, but need escaping in HTML.
 #[derive(Default, Serialize)]
-pub struct Site {
+pub struct FleetSite {
     pub name: String,
     /// `ok`, or the kind of the worst problem.
     pub state: &'static str,
@@ -140,10 +140,16 @@ fn serialize_report<S: Serializer>(report: &Option<Rc<Report>>, to: S) -> Result
     report.as_deref().serialize(to)
 }
 
-impl Site {
+impl FleetSite {
     /// `received` is ordered oldest first.
-    pub(super) fn assess(name: &str, expected: bool, received: &[Received], now_ms: i64) -> Site {
-        let mut site = Site { name: name.into(), state: "ok", expected, ..Site::default() };
+    pub(super) fn assess(
+        name: &str,
+        expected: bool,
+        received: &[Received],
+        now_ms: i64,
+    ) -> FleetSite {
+        let mut site =
+            FleetSite { name: name.into(), state: "ok", expected, ..FleetSite::default() };
         let Some(newest) = received.last() else {
             site.add(Kind::Missing, "It is expected, but has never reported.".into());
             return site;
@@ -169,10 +175,10 @@ impl Site {
     }
 
     /// The row of a key that names no site.
-    pub(super) fn stray(key: &[u8], at_ms: i64, now_ms: i64) -> Site {
+    pub(super) fn stray(key: &[u8], at_ms: i64, now_ms: i64) -> FleetSite {
         let text: String = printable(&lossy(key)).chars().take(30).collect();
         // The quotes keep it from passing for a site.
-        let mut site = Site { name: format!("\"{text}\""), ..Site::default() };
+        let mut site = FleetSite { name: format!("\"{text}\""), ..FleetSite::default() };
         site.set_received(at_ms, now_ms);
         let message = "This key names no site. Remove it with `weir fleet forget --invalid`.";
         site.add(Kind::Invalid, message.into());

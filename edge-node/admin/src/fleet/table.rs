@@ -5,7 +5,7 @@
 
 use super::overview::Findings;
 use super::reader::{Content, Record};
-use super::site::{Received, Site};
+use super::site::{FleetSite, Received};
 use crate::text::counted;
 use bytes::Bytes;
 use serde::Deserialize;
@@ -136,16 +136,16 @@ impl Table {
     }
 
     /// Assesses every site, in no particular order.
-    pub fn sites(&mut self, now_ms: i64) -> Vec<Site> {
+    pub fn sites(&mut self, now_ms: i64) -> Vec<FleetSite> {
         let mut sites = Vec::with_capacity(self.names.len() + self.strays.len());
         self.bytes = 0;
         for (site, name) in &mut self.names {
             name.verify(site);
             self.bytes += name.bytes();
             let received: Vec<Received> = name.entries.iter().filter_map(Entry::received).collect();
-            sites.push(Site::assess(site, name.is_expected, &received, now_ms));
+            sites.push(FleetSite::assess(site, name.is_expected, &received, now_ms));
         }
-        sites.extend(self.strays.iter().map(|(key, at_ms)| Site::stray(key, *at_ms, now_ms)));
+        sites.extend(self.strays.iter().map(|(key, at_ms)| FleetSite::stray(key, *at_ms, now_ms)));
         sites
     }
 

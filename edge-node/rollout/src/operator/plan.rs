@@ -9,7 +9,7 @@ use crate::topic;
 use similar::TextDiff;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use weir_admin::fleet::{self, Filter, Kind, Site};
+use weir_admin::fleet::{self, Filter, FleetSite, Kind};
 use weir_admin::text::units::format_bytes;
 use weir_admin::text::{abridged, counted};
 use weir_admin::{Error, Result};
@@ -51,7 +51,7 @@ impl Plan {
         check_sites(&sites)?;
         // Sites that can respond soon make the best first waves.
         sites.order_by_key(|site| (is_offline(site), site.name.clone()));
-        let target = |(site, wave): (&&Site, usize)| {
+        let target = |(site, wave): (&&FleetSite, usize)| {
             let (name, is_offline) = (site.name.clone(), is_offline(site));
             let card = site.fingerprint.clone().filter(|_| !is_offline);
             let target = Target { name, wave, is_offline, card };
@@ -212,7 +212,7 @@ async fn check_topic(client: &Client) -> Result<()> {
     Err(Error::Failed(why))
 }
 
-fn check_sites(sites: &[&Site]) -> Result<()> {
+fn check_sites(sites: &[&FleetSite]) -> Result<()> {
     let closed = sites.iter().filter(|site| site.report.is_some() && site.orders().is_none());
     match &closed.map(|site| site.name.clone()).collect::<Vec<_>>()[..] {
         [] if sites.is_empty() => {
@@ -226,6 +226,6 @@ fn check_sites(sites: &[&Site]) -> Result<()> {
     }
 }
 
-fn is_offline(site: &Site) -> bool {
+fn is_offline(site: &FleetSite) -> bool {
     [Kind::Silent, Kind::Missing, Kind::Stopped, Kind::Budget].into_iter().any(|it| site.has(it))
 }

@@ -4,7 +4,7 @@ use crate::outcome::Outcome;
 use crate::topic;
 use std::collections::BTreeMap;
 use weir_admin::Result;
-use weir_admin::fleet::{self, Filter, Site};
+use weir_admin::fleet::{self, Filter, FleetSite};
 use weir_client::reserved::FLEET_RESULTS;
 use weir_client::{Client, FetchFrom, OwnedRecord};
 
@@ -32,7 +32,7 @@ pub async fn results(
 pub async fn read(
     client: &Client,
     from: &mut FetchFrom,
-    sites: &[&Site],
+    sites: &[&FleetSite],
     visit: &mut dyn FnMut(Outcome),
 ) -> Result<bool> {
     let mut has_others = false;

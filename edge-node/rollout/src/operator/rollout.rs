@@ -10,7 +10,7 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use weir_admin::Result;
-use weir_admin::fleet::{Filter, Kind, Overview, Site, Watch};
+use weir_admin::fleet::{Filter, FleetSite, Kind, Overview, Watch};
 use weir_admin::text::abridged;
 use weir_client::reserved::{FLEET_ORDERS, FLEET_RESULTS};
 use weir_client::{Acks, Client, FetchFrom, LATEST};
@@ -204,7 +204,7 @@ impl SiteResult {
 }
 
 /// Returns what a site's report says about an order.
-fn assess(order: &Order, sent: &SiteResult, site: &Site) -> Option<Attempt> {
+fn assess(order: &Order, sent: &SiteResult, site: &FleetSite) -> Option<Attempt> {
     let (Order { serial, change, .. }, orders) = (order, site.orders()?);
     let failed = |why: &str| Some(Attempt::new(*serial, Stage::Failed, why));
     if site.has(Kind::Conflict) {

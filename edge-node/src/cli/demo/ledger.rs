@@ -18,7 +18,7 @@ pub struct Id {
 }
 
 #[derive(Default)]
-pub struct Ledger {
+pub struct ReadingLedger {
     sensors: Vec<Sensor>,
     pub connected: usize,
     pub published: u64,
@@ -56,9 +56,9 @@ pub struct Reads {
 #[derive(Default)]
 struct Numbers(Vec<Range<u64>>);
 
-impl Ledger {
-    pub fn new(sensors: usize) -> Ledger {
-        let mut ledger = Ledger::default();
+impl ReadingLedger {
+    pub fn new(sensors: usize) -> ReadingLedger {
+        let mut ledger = ReadingLedger::default();
         ledger.sensors.resize_with(sensors, Sensor::default);
         ledger.group.sensors.resize_with(sensors, Numbers::default);
         ledger.centre.sensors.resize_with(sensors, Numbers::default);
@@ -166,7 +166,7 @@ mod tests {
 
     #[test]
     fn a_duplicate_does_not_make_up_for_a_loss() {
-        let mut ledger = Ledger::new(2);
+        let mut ledger = ReadingLedger::new(2);
         let now = Instant::now();
         let id = |number| Id { sensor: 1, number };
         for number in 0..100 {

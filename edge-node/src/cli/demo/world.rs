@@ -1,6 +1,6 @@
 //! The state that the demo's tasks share, and waiting for it to change.
 
-use super::ledger::Ledger;
+use super::ledger::ReadingLedger;
 use crate::cli::http::READ_TIMEOUT;
 use crate::cli::{Failure, HttpTarget, KafkaTarget, Login, Outcome, status};
 use crate::status::Status;
@@ -28,7 +28,7 @@ pub struct World {
     pub period: Duration,
     /// The time from which all sensors report together. Until then, they take turns.
     pub in_step_from: Option<Instant>,
-    pub ledger: Ledger,
+    pub ledger: ReadingLedger,
     /// The gateway, once it is ready.
     pub gateway: Option<Addresses>,
     pub members: [Member; 2],
@@ -94,7 +94,7 @@ impl World {
             sensors,
             period,
             in_step_from: None,
-            ledger: Ledger::new(sensors),
+            ledger: ReadingLedger::new(sensors),
             gateway: None,
             members: Default::default(),
             flash: None,

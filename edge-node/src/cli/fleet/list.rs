@@ -5,7 +5,7 @@ use crate::cli::args::fleet::Centre;
 use crate::cli::output::{Table, folded, plain, print, print_json, screen};
 use crate::cli::{Failure, Outcome};
 use std::io::{self, BufWriter, ErrorKind, Write};
-use weir_admin::fleet::{self, Filter, Listing, Site};
+use weir_admin::fleet::{self, Filter, FleetSite, Listing};
 use weir_admin::text::counted;
 use weir_admin::text::moment::format_time;
 
@@ -67,8 +67,8 @@ fn write_text(out: &mut dyn Write, listing: &Listing) -> io::Result<()> {
 
 /// Fits the table to the terminal: a name that is too long gets a line of its own, and columns are
 /// omitted from the right.
-fn write_table(out: &mut dyn Write, sites: &[&Site]) -> io::Result<()> {
-    let cells = |site: &Site| {
+fn write_table(out: &mut dyn Write, sites: &[&FleetSite]) -> io::Result<()> {
+    let cells = |site: &FleetSite| {
         let orders = fleet::orders::cells(site.report.as_deref());
         [site.state.to_string()].into_iter().chain(site.statistics()).chain(orders)
     };
@@ -84,7 +84,7 @@ fn write_table(out: &mut dyn Write, sites: &[&Site]) -> io::Result<()> {
     let extra = if screen().is_none() { rest(wanted) - rest(BASIC_HEADS) } else { 0 };
     let available = columns() + extra;
     let name_max = available.saturating_sub(rest(wanted)).max(NAME_COLUMNS);
-    let fits = |site: &&&Site| site.name.len() <= name_max;
+    let fits = |site: &&&FleetSite| site.name.len() <= name_max;
     let name_width = sites.iter().filter(fits).map(|it| it.name.len()).fold(widths[0], usize::max);
     let count = (2..=wanted).rfind(|count| name_width + rest(*count) <= available);
     let heads = &HEADS[..count.unwrap_or(2)];
@@ -121,7 +121,7 @@ pub fn show(centre: &Centre, name: &str) -> Outcome {
     }
 }
 
-fn detail(site: &Site) -> String {
+fn detail(site: &FleetSite) -> String {
     let mut text = format!("{}: {}\n", site.name, site.state);
     for problem in &site.problems {
         text += &paragraph(&format!("{}: {}", problem.kind.name().to_uppercase(), problem.message));

@@ -42,7 +42,7 @@ pub fn command(args: &StatusArgs) -> Outcome {
 type Response = Result<Value, String>;
 
 #[derive(Deserialize)]
-struct Site {
+struct SiteGateways {
     #[serde(default)]
     cluster_id: String,
     gateways: Vec<Gateway>,
@@ -62,7 +62,7 @@ struct Gateway {
 /// The site does not know the HTTP addresses of its gateways, so each is tried at its advertised
 /// host with the target's port. Another gateway may be listening there.
 fn query_site(target: &HttpTarget) -> Result<(Vec<String>, Vec<Response>), Failure> {
-    let (site, url): (Site, _) = (target.get("/api/v1/site")?, target.url()?);
+    let (site, url): (SiteGateways, _) = (target.get("/api/v1/site")?, target.url()?);
     let address = |gateway: &Gateway| {
         let (host, _) = gateway.address.rsplit_once(':').filter(|(host, _)| !host.is_empty())?;
         Some(format!("{host}:{}", url.port()))
@@ -77,7 +77,7 @@ fn query_site(target: &HttpTarget) -> Result<(Vec<String>, Vec<Response>), Failu
     Ok(rows.map(|((gateway, at), response)| site.row(gateway, at, response, own.as_ref())).unzip())
 }
 
-impl Site {
+impl SiteGateways {
     /// `response` came from `address`, and `own` is the status of the gateway that was asked first.
     fn row(
         &self,
@@ -166,7 +166,7 @@ mod tests {
 
     #[test]
     fn a_status_counts_only_for_the_gateway_that_sent_it() {
-        let site = Site { cluster_id: "ours".into(), gateways: Vec::new() };
+        let site = SiteGateways { cluster_id: "ours".into(), gateways: Vec::new() };
         let status = |node, id| json!({ "node": node, "cluster_id": id });
         let row = |fenced, response, own: Value| {
             let gateway = Gateway { node: 3, address: "gw:9094".into(), fenced };

@@ -157,7 +157,7 @@ async fn run(config: &Config, observer: &Observer, port: Arc<dyn LocalNode>, end
     let charge = |reporter: &mut Reporter| {
         observer.bridge().mirror_meter(&route.name).inspect(|meter| reporter.charge(meter));
     };
-    let mut site = Site::new(client(), config, port.is_standalone());
+    let mut site = SiteView::new(client(), config, port.is_standalone());
     // `None` while another gateway reports.
     let counts = RefCell::new(None::<Counts>);
     let (mut watcher, mut peers) = (Watcher::new(client(), config, route), Peers::new(client()));
@@ -212,7 +212,7 @@ async fn run(config: &Config, observer: &Observer, port: Arc<dyn LocalNode>, end
 }
 
 /// This gateway's view of its site.
-struct Site {
+struct SiteView {
     client: Client,
     is_standalone: bool,
     /// The number of gateways that are up, and their total.
@@ -231,11 +231,11 @@ enum Duty {
     Report,
 }
 
-impl Site {
-    fn new(client: Client, config: &Config, is_standalone: bool) -> Site {
+impl SiteView {
+    fn new(client: Client, config: &Config, is_standalone: bool) -> SiteView {
         let count = config.cluster.voters.len().max(1) as u32;
         let (gateways, responsible_since, isolated_since) = ((count, count), None, None);
-        Site {
+        SiteView {
             client,
             is_standalone,
             gateways,

@@ -6,7 +6,7 @@ use crate::http::request::Query;
 use crate::http::response::Response;
 use maud::{DOCTYPE, Markup, html};
 use std::rc::Rc;
-use weir_admin::fleet::{Filter, Listing, Overview, Site, orders};
+use weir_admin::fleet::{Filter, FleetSite, Listing, Overview, orders};
 use weir_admin::text::units::format_count;
 use weir_client::escaped;
 
@@ -146,7 +146,7 @@ fn list(listing: &Listing, query: &Query) -> Markup {
     }
 }
 
-fn row(site: &Site, has_orders: bool) -> Markup {
+fn row(site: &FleetSite, has_orders: bool) -> Markup {
     let [figures @ .., version] = site.statistics();
     html! {
         tr {
@@ -162,7 +162,7 @@ fn row(site: &Site, has_orders: bool) -> Markup {
     }
 }
 
-fn badge(site: &Site) -> Markup {
+fn badge(site: &FleetSite) -> Markup {
     let class = match site.problems.first() {
         None => "state",
         Some(worst) if worst.kind.is_urgent() => "state bad",
@@ -171,7 +171,7 @@ fn badge(site: &Site) -> Markup {
     html! { span class=(class) { (site.state) } }
 }
 
-fn detail(site: &Site) -> Markup {
+fn detail(site: &FleetSite) -> Markup {
     let cards = html! {
         @for card in &site.cards {
             tr { td { (card.fingerprint) } td { (card.state) } td { (time(card.reported_ms)) } }

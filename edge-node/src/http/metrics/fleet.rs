@@ -4,11 +4,11 @@
 
 use super::Page;
 use std::fmt::Display;
-use weir_admin::fleet::{Filter, Kind, Overview, Site};
+use weir_admin::fleet::{Filter, FleetSite, Kind, Overview};
 use weir_mirror::fleet::record::Report;
 
 /// A metric's name and help text, and its value for a site.
-type Gauge = (&'static str, &'static str, fn(&Site) -> Option<f64>);
+type Gauge = (&'static str, &'static str, fn(&FleetSite) -> Option<f64>);
 
 const GAUGES: [Gauge; 13] = [
     ("weir_fleet_site_ok", "1 if the site has no problem.", |site| flag(site.problems.is_empty())),
@@ -89,7 +89,7 @@ pub fn render(overview: Option<&Overview>) -> String {
     page.0
 }
 
-fn info(page: &mut Page, sites: &[&Site]) {
+fn info(page: &mut Page, sites: &[&FleetSite]) {
     let help = "Always 1; has the site's version, and each of its labels as label_NAME.";
     let mut info = page.gauge("weir_fleet_site_info", help);
     for site in sites {
@@ -108,7 +108,7 @@ fn info(page: &mut Page, sites: &[&Site]) {
     }
 }
 
-fn report(site: &Site) -> Option<&Report> {
+fn report(site: &FleetSite) -> Option<&Report> {
     site.report.as_deref()
 }
 

@@ -20,7 +20,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(30);
 const MINOR_DELAY: Duration = Duration::from_secs(3_600);
 
 #[derive(Default)]
-pub struct Ledger {
+pub struct LossLedger {
     entries: Vec<Entry>,
     /// The number of changes so far, that of the last major one, and the number in the file.
     changes: u64,
@@ -64,17 +64,17 @@ enum Change {
     Major,
 }
 
-impl Ledger {
-    pub fn decode(json: &[u8]) -> io::Result<Ledger> {
+impl LossLedger {
+    pub fn decode(json: &[u8]) -> io::Result<LossLedger> {
         let File { version, losses: mut entries } = serde_json::from_slice(json)?;
         if version != VERSION {
             return Err(io::Error::other(format!("this release does not know format {version}")));
         }
         entries.truncate(ENTRIES_MAX);
-        Ok(Ledger { entries, ..Ledger::default() })
+        Ok(LossLedger { entries, ..LossLedger::default() })
     }
 
-    /// Returns the file's content, and a number to pass to [`Ledger::on_written`].
+    /// Returns the file's content, and a number to pass to [`LossLedger::on_written`].
     pub fn encode(&self) -> (Vec<u8>, u64) {
         let losses = self.entries.iter().filter(|entry| entry.is_stored()).collect();
         let json = serde_json::to_vec(&File { version: VERSION, losses });
@@ -138,7 +138,7 @@ impl Ledger {
         self.saved == self.changes
     }
 
-    /// Whether the file is to be written now. If so, call [`Ledger::on_written`] afterwards.
+    /// Whether the file is to be written now. If so, call [`LossLedger::on_written`] afterwards.
     pub fn take_write(&mut self, now: Instant) -> bool {
         if self.is_saved() {
             return false;
@@ -150,7 +150,7 @@ impl Ledger {
         is_due
     }
 
-    /// `changes` comes from [`Ledger::encode`], and is `None` if the write failed.
+    /// `changes` comes from [`LossLedger::encode`], and is `None` if the write failed.
     pub fn on_written(&mut self, changes: Option<u64>, now: Instant) {
         self.is_writing = false;
         self.paused_until = changes.is_none().then(|| now + RETRY_PAUSE);

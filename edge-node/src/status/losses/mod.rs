@@ -12,7 +12,7 @@ mod tests;
 
 use super::Kind;
 use crate::storage::{PRIVATE_FILE, replace};
-use ledger::Ledger;
+use ledger::LossLedger;
 use log::warn;
 use serde::{Deserialize, Serialize};
 use std::io::{self, ErrorKind, Read};
@@ -58,7 +58,7 @@ pub struct Loss {
 /// The ledger of this gateway and its file, shared by its threads.
 pub struct LossLog {
     path: PathBuf,
-    ledger: Mutex<Ledger>,
+    ledger: Mutex<LossLedger>,
     /// Held while the file is written. The value tells whether the last write failed.
     writing: Mutex<bool>,
 }
@@ -83,7 +83,7 @@ impl LossLog {
                  status, or need to be acknowledged again",
                 path.display()
             );
-            Ledger::default()
+            LossLedger::default()
         });
         Arc::new(LossLog { path, ledger: Mutex::new(ledger), writing: Mutex::default() })
     }
@@ -136,12 +136,12 @@ impl LossLog {
     }
 }
 
-fn read(path: &Path) -> io::Result<Ledger> {
+fn read(path: &Path) -> io::Result<LossLedger> {
     let file = match std::fs::File::open(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Ledger::default()),
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(LossLedger::default()),
         file => file?,
     };
     let mut json = Vec::new();
     file.take(FILE_BYTES_MAX).read_to_end(&mut json)?;
-    Ledger::decode(&json)
+    LossLedger::decode(&json)
 }

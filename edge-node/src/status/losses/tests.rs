@@ -1,7 +1,7 @@
 //! Tests of the ledger across acknowledgements, resets, restarts and failed writes.
 
 use super::Tally::{Episode, OnRecord, SinceStart, Stored};
-use super::ledger::{ENTRIES_MAX, Ledger};
+use super::ledger::{ENTRIES_MAX, LossLedger};
 use super::*;
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ fn subject(name: &str) -> Subject {
 
 /// A gateway with one tally, which is observed every ten seconds.
 struct World {
-    ledger: Ledger,
+    ledger: LossLedger,
     now: Instant,
     file: Option<Vec<u8>>,
     is_read_only: bool,
@@ -22,7 +22,7 @@ struct World {
 
 impl World {
     fn new() -> World {
-        let (ledger, now) = (Ledger::default(), Instant::now());
+        let (ledger, now) = (LossLedger::default(), Instant::now());
         World { ledger, now, file: None, is_read_only: false, writes: 0 }
     }
 
@@ -55,7 +55,7 @@ impl World {
     }
 
     fn cut_power(&mut self) {
-        let decode = |json: &Vec<u8>| Ledger::decode(json).expect("the file is valid");
+        let decode = |json: &Vec<u8>| LossLedger::decode(json).expect("the file is valid");
         self.ledger = self.file.as_ref().map(decode).unwrap_or_default();
     }
 }
@@ -153,14 +153,14 @@ fn the_ledger_is_bounded_and_forgets_parts_that_are_gone() {
 
 #[test]
 fn version_1_is_read_and_written() {
-    let mut ledger = Ledger::decode(GOLDEN.as_bytes()).expect("it is valid");
+    let mut ledger = LossLedger::decode(GOLDEN.as_bytes()).expect("it is valid");
     let tallies = vec![(subject("a"), SinceStart(0)), (subject("b"), Stored(5))];
     ledger.observe(tallies, true, Instant::now());
     let shown: Vec<u64> = ledger.losses().iter().map(|loss| loss.unacknowledged).collect();
     assert_eq!(shown, [7, 2]);
     assert_eq!(ledger.encode().0, GOLDEN.trim_end().as_bytes());
-    assert!(Ledger::decode(GOLDEN.replace(":1,", ":2,").as_bytes()).is_err());
+    assert!(LossLedger::decode(GOLDEN.replace(":1,", ":2,").as_bytes()).is_err());
     for length in 0..GOLDEN.trim_end().len() {
-        assert!(Ledger::decode(&GOLDEN.as_bytes()[..length]).is_err());
+        assert!(LossLedger::decode(&GOLDEN.as_bytes()[..length]).is_err());
     }
 }
