@@ -130,7 +130,7 @@ async fn run(
     let bridge = Bridge::start(config, &store, guard.websocket(), port.clone(), rights, tls)?;
     bridge.with_mqtt(|mqtt| listening.add_mqtt(mqtt));
     let node = Node::new(handle.clone(), &executor);
-    let observer = Observer::new(node.clone(), bridge.clone(), &config.node.data);
+    let observer = Observer::new(node.clone(), bridge.clone(), config);
     let fleet = Fleet::new(config, observer.clone(), port.clone());
     let running = Running::new(config, layers, &observer, &fleet, &guard, crashes);
     spawn_local(&executor, reload::watch(running.clone())).detach();

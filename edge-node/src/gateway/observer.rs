@@ -33,27 +33,30 @@ pub struct Observer {
     losses: Arc<LossLog>,
     readiness: Mutex<Readiness>,
     started_alone: AtomicBool,
+    memory_shortfall: Mutex<Option<String>>,
     /// Held while a status is collected. The ledger would take an older counter for a reset.
     turn: smol::lock::Mutex<()>,
 }
 
 impl Observer {
-    pub fn new(node: Node, bridge: Arc<Bridge>, data: &Path) -> Arc<Observer> {
-        let (started, expiries, fleet) = (Instant::now(), Expiries::default(), Default::default());
-        let (alarms, losses) = (AlarmLog::open(data), LossLog::open(data));
-        let (readiness, started_alone, turn) = Default::default();
+    pub fn new(node: Node, bridge: Arc<Bridge>, config: &Config) -> Arc<Observer> {
         Arc::new(Observer {
             node,
             bridge,
-            started,
-            expiries,
-            fleet,
-            alarms,
-            losses,
-            readiness,
-            started_alone,
-            turn,
+            started: Instant::now(),
+            expiries: Expiries::default(),
+            fleet: fleet::Handle::default(),
+            alarms: AlarmLog::open(&config.node.data),
+            losses: LossLog::open(&config.node.data),
+            readiness: Mutex::default(),
+            started_alone: AtomicBool::new(false),
+            memory_shortfall: Mutex::new(config.footprint().shortfall()),
+            turn: smol::lock::Mutex::new(()),
         })
+    }
+
+    pub fn on_reloaded(&self, config: &Config) {
+        *lock(&self.memory_shortfall) = config.footprint().shortfall();
     }
 
     pub fn alarms(&self) -> &Arc<AlarmLog> {
@@ -159,7 +162,7 @@ impl Observer {
             system_ca_age_seconds: system_ca_age_seconds(config, Path::new(SYSTEM_CA)),
             safe_mode: self.bridge.safe_mode_status(),
             memory_budget: self.bridge.budget_status(),
-            memory_shortfall: config.footprint().shortfall(),
+            memory_shortfall: lock(&self.memory_shortfall).clone(),
             ..of_node
         }
     }

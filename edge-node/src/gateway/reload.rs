@@ -137,6 +137,7 @@ impl Running {
         let (now, later) = (changed(&used, &config), changed(&config, &wanted));
         let config = Arc::new(config);
         *lock(&self.config) = config.clone();
+        self.observer.on_reloaded(&config);
         if !now.is_empty() {
             self.fleet.set(config)?;
         }
