@@ -153,7 +153,7 @@ async fn reset(
     Request { user: name, password, .. }: Request,
     password_file: &Option<PathBuf>,
 ) -> Result<(), String> {
-    let all = super::list(client).await.map_err(|error| error.to_string())?;
+    let all = super::list(client).await?;
     let Some(user) = all.iter().find(|it| it.user == name) else {
         let names: Vec<&str> =
             all.iter().filter(|it| it.administrator).map(|it| &*it.user).collect();
@@ -170,7 +170,7 @@ async fn reset(
         ));
     }
     let Some(password) = password else { return Ok(()) };
-    super::set_password(client, &name, password).await.map_err(|error| error.to_string())?;
+    super::set_password(client, &name, password).await?;
     warn!("the password of {name} was reset through the data directory, without a login");
     Ok(())
 }

@@ -46,8 +46,7 @@ pub async fn page(context: &mut Context<'_>) -> Parts {
 
 /// Describes a group that another gateway coordinates.
 async fn remote_group(context: &Context<'_>, name: &str) -> Result<GroupStatus, String> {
-    let group =
-        groups::describe(&context.state.client, name).await.map_err(|error| error.to_string())?;
+    let group = groups::describe(&context.state.client, name).await?;
     let offsets = group.offsets.into_iter().map(|it| OffsetStatus {
         topic: it.topic,
         partition: it.partition,
@@ -180,8 +179,7 @@ async fn preview(
         to: ResetTo::parse(to).ok_or_else(invalid)?,
         dry_run: true,
     };
-    let offsets = groups::reset(&context.state.client, &reset).await;
-    let offsets = offsets.map_err(|error| error.to_string())?;
+    let offsets = groups::reset(&context.state.client, &reset).await?;
     if offsets.is_empty() {
         return Ok(html! { p { "The group has no committed offsets, so enter a topic." } });
     }

@@ -27,27 +27,22 @@ pub async fn page(context: &mut Context<'_>) -> Parts {
         })]);
     };
     let (query, form) = (context.query, &context.memory.form);
-    let failed = |error: weir_admin::Error| error.to_string();
     // Takes no turn, since the request that has it may be waiting for the memory of this result.
     let has_room =
         || (context.state.unread_bytes.get() < UNREAD_BYTES_MAX).then_some(()).ok_or(BUSY);
     let may_change = context.access.is_administrator();
     let Some(subject) = query.get("name") else {
-        let listed = run(&registry, context.access, async |schemas| schemas.list().await).await;
-        let (subjects, _memory) = listed.map_err(failed)?;
+        let (subjects, _memory) =
+            run(&registry, context.access, async |schemas| schemas.list().await).await?;
         has_room()?;
-        let subjects = list(&subjects);
-        return Ok(vec![Part::Still(
-            html! { (subjects) @if may_change { (new_version(None, form)) } },
-        )]);
+        let page = html! { (list(&subjects)) @if may_change { (new_version(None, form)) } };
+        return Ok(vec![Part::Still(page)]);
     };
-    let (name, number, against) = (
-        subject.to_string(),
-        query.number("version").map_err(failed)?,
-        query.number("against").map_err(failed)?,
-    );
+    let name = subject.to_string();
+    let number = query.number("version")?;
+    let against = query.number("against")?;
     let show = async move |schemas: &Schemas<'_>| schemas.show(&name, number, against).await;
-    let (details, _memory) = run(&registry, context.access, show).await.map_err(failed)?;
+    let (details, _memory) = run(&registry, context.access, show).await?;
     has_room()?;
     Ok(vec![Part::Still(html! {
         (version(&details))

@@ -45,13 +45,11 @@ pub async fn page(context: &mut Context<'_>) -> Parts {
         Some(open) => open,
         none => {
             let search =
-                Search::open(state, access, (topic, query.get("name").unwrap_or("")), query);
-            let search = search.map_err(|error| error.to_string())?;
+                Search::open(state, access, (topic, query.get("name").unwrap_or("")), query)?;
             none.insert(Open { search, large_chart: None })
         }
     };
-    let found = search.read(state, access).await.map_err(|error| error.to_string())?;
-    let found = found.ok_or(Turn::BUSY)?;
+    let found = search.read(state, access).await?.ok_or(Turn::BUSY)?;
     let (request, findings, progress) = (search.request(), found.findings(), found.progress());
     let view = View { request, query, findings, progress, end: search.end() };
     context.memory.is_behind = view.progress.has_work;

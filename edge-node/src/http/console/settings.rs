@@ -8,8 +8,7 @@ use weir_admin::configs;
 
 pub async fn page(context: &mut Context<'_>) -> Parts {
     let node = Snapshot::current(context.state).await.status.node.node;
-    let defaults = configs::site_defaults(&context.state.client, node).await;
-    let defaults = defaults.map_err(|error| error.to_string())?;
+    let defaults = configs::site_defaults(&context.state.client, node).await?;
     Ok(vec![Part::Still(html! {
         section {
             h2 { "Configuration of this gateway" }

@@ -7,7 +7,7 @@ use weir_admin::cluster::{self, Gateway, Status};
 use weir_admin::partitions::Reassignment;
 
 pub async fn page(context: &mut Context<'_>) -> Parts {
-    let site = cluster::status(&context.state.client).await.map_err(|error| error.to_string())?;
+    let site = cluster::status(&context.state.client).await?;
     let rows = html! { @for gateway in &site.gateways { (row(&site, gateway)) } };
     let warnings = site.warnings();
     let heads =

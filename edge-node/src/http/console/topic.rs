@@ -16,9 +16,8 @@ pub async fn page(context: &mut Context<'_>) -> Parts {
     let name = context.readable_topic("name")?;
     let (client, mut filters, mut change) = (&context.state.client, html! {}, html! {});
     if !context.memory.is_stream {
-        let configs = configs::describe(client, Resource::Topic(name)).await;
-        let configs = configs.map_err(|error| error.to_string())?;
-        let topic = topics::metadata(client, name).await.map_err(|error| error.to_string())?;
+        let configs = configs::describe(client, Resource::Topic(name)).await?;
+        let topic = topics::metadata(client, name).await?;
         filters = records::filters(context.query, name);
         change = html! { (partitions(&topic)) (changes(name, &configs)) };
     }

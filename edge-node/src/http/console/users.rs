@@ -28,8 +28,8 @@ pub async fn page(context: &mut Context<'_>) -> Parts {
         return Ok(Vec::new());
     }
     let client = &context.state.client;
-    let users = users::list(client).await.map_err(|error| error.to_string())?;
-    let Acls { site, file } = acls::list(client).await.map_err(|error| error.to_string())?;
+    let users = users::list(client).await?;
+    let Acls { site, file } = acls::list(client).await?;
     Ok(vec![Part::Still(html! {
         section { h2 { "Users" } (user_section(context, &users)) }
         section { h2 { "ACLs" } (acl_section(&site, &file)) }

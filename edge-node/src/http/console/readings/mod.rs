@@ -50,8 +50,8 @@ pub async fn page(context: &mut Context<'_>) -> Parts {
         };
         (matches!(view.coverage(), Coverage::Partial(_)), content)
     };
-    let found = browse::readings(context.state, context.access, (selection, time), show).await;
-    let (is_behind, content) = found.map_err(|error| error.to_string())?;
+    let (is_behind, content) =
+        browse::readings(context.state, context.access, (selection, time), show).await?;
     context.memory.is_behind = is_behind;
     Ok(vec![
         Part::Still(html! {

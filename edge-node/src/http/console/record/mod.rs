@@ -47,12 +47,11 @@ pub async fn page(context: &mut Context<'_>) -> Parts {
     if context.memory.is_stream {
         return Ok(Vec::new());
     }
-    let failed = |error: weir_admin::Error| error.to_string();
-    let partition = query.number("partition").map_err(failed)?.unwrap_or(0);
-    let offset: i64 = query.number("offset").map_err(failed)?.ok_or("No offset was specified.")?;
+    let partition = query.number("partition")?.unwrap_or(0);
+    let offset: i64 = query.number("offset")?.ok_or("No offset was specified.")?;
     let _turn = Turn::wait(state).await.ok_or(Turn::BUSY.trim_end())?;
-    let log = Start::Since(EARLIEST).spans(&state.client, topic, Some(partition)).await;
-    let log = log.map_err(failed)?.pop().ok_or("The topic has no such partition.")?;
+    let mut log = Start::Since(EARLIEST).spans(&state.client, topic, Some(partition)).await?;
+    let log = log.pop().ok_or("The topic has no such partition.")?;
     if offset >= log.end || offset < 0 {
         return Err(format!("There is no record at offset {offset} of this partition."));
     } else if offset < log.offset {
@@ -72,7 +71,7 @@ pub async fn page(context: &mut Context<'_>) -> Parts {
     let mut reader = Reader::new(Filter::default(), record_access::decoder(state, access, query));
     let mut span = Span::new(topic, partition, offset..offset + 1);
     let mut render = |record: &Record<'_>| content = sections(record);
-    reader.first(&state.client, &mut span, &mut render).await.map_err(failed)?;
+    reader.first(&state.client, &mut span, &mut render).await?;
     Ok(vec![Part::Still(html! {
         section {
             h2 {

@@ -73,10 +73,10 @@ pub async fn list(context: &mut Context<'_>, name: &str) -> Result<Markup, Strin
     context.memory.is_behind = false;
     let mut listing = match context.memory.tail.take() {
         Some(listing) => listing,
-        None => start(context, name).map_err(|error| error.to_string())?,
+        None => start(context, name)?,
     };
     let turn = Turn::wait(context.state).await.ok_or(Turn::BUSY.trim_end())?;
-    listing.update(&context.state.client).await.map_err(|error| error.to_string())?;
+    listing.update(&context.state.client).await?;
     drop(turn);
     let markup = shown(&listing, context.query, name);
     context.memory.is_behind = !listing.is_complete();
