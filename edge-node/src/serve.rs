@@ -179,7 +179,7 @@ async fn run(
 
 /// Creates the process's one memory budget, and a port that hands it out.
 fn bridge_port(driver: &Driver, crashes: &Crashes) -> Arc<dyn LocalNode> {
-    let gauge = Gauge::new();
+    let gauge = Gauge::default();
     let probe = Box::new(move || gauge.used_bytes());
     let budget = Budget::new(Memory::new(memory::available()), Some(probe));
     Arc::new(driver.port.for_bridge(budget, crashes.safe_mode().clone()))

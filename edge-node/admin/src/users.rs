@@ -40,10 +40,6 @@ pub struct NewUser<'a> {
     pub administrator: bool,
 }
 
-pub struct Added {
-    pub is_first_administrator: bool,
-}
-
 /// The logged-in user, if it is among those being removed. It can no longer log in afterwards, so
 /// its ACLs are deleted through an anonymous client.
 pub struct Caller {
@@ -87,7 +83,8 @@ pub async fn list(client: &Client) -> Result<Vec<User>> {
     Ok(users)
 }
 
-pub async fn add(client: &Client, user: &NewUser<'_>) -> Result<Added> {
+/// Returns whether the user is the first administrator.
+pub async fn add(client: &Client, user: &NewUser<'_>) -> Result<bool> {
     check_password(user.password)?;
     check_new(client, user.name).await?;
     let is_first = !acls::list(client).await?.site.iter().any(Acl::makes_administrator);
@@ -96,7 +93,7 @@ pub async fn add(client: &Client, user: &NewUser<'_>) -> Result<Added> {
         // This comes last: once an administrator exists, only administrators may add users.
         acls::create(client, &[acls::administrator(&principal(user.name))]).await?;
     }
-    Ok(Added { is_first_administrator: is_first })
+    Ok(is_first)
 }
 
 pub async fn change_password(client: &Client, name: &str, password: &str) -> Result<()> {

@@ -7,6 +7,7 @@
 //! | `RLIMIT_DATA` | all private writable mappings, touched or not, including thread stacks |
 
 use super::memory::{available, free_heap_bytes, group_limit, trim_heap};
+use super::read;
 use rustix::process::{Resource, getrlimit};
 use std::cell::Cell;
 use std::fs;
@@ -47,16 +48,12 @@ struct Size {
 
 impl Default for Gauge {
     fn default() -> Gauge {
-        Gauge::new()
+        let group = group_limit(Path::new("/sys/fs/cgroup"), &read("/proc/self/cgroup"));
+        Gauge { available_bytes: available(), group, ceiling: Cell::new(None) }
     }
 }
 
 impl Gauge {
-    pub fn new() -> Gauge {
-        let group = group_limit(Path::new("/sys/fs/cgroup"), &read("/proc/self/cgroup"));
-        Gauge { available_bytes: available(), group, ceiling: Cell::new(None) }
-    }
-
     /// The memory in use, on the scale of the budget: it reaches [`Memory::granting_bytes_max`]
     /// when any limit leaves no more than the broker's headroom.
     pub fn used_bytes(&self) -> Option<usize> {
@@ -122,10 +119,6 @@ fn unreclaimable(stat: &str, own: Size) -> u64 {
     UNRECLAIMABLE.iter().filter_map(|name| number(stat, name)).sum::<u64>().max(own.resident_bytes)
 }
 
-fn read(path: impl AsRef<Path>) -> String {
-    fs::read_to_string(path).unwrap_or_default()
-}
-
 /// The number on the line that starts with `name`.
 fn number(text: &str, name: &str) -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
@@ -162,6 +155,6 @@ mod tests {
         assert_eq!(unreclaimable(stat, size(0, 0)), 1_230);
         assert_eq!(unreclaimable("cache 9\nrss 5\ntotal_rss 80\n", size(0, 0)), 80);
         assert_eq!(unreclaimable("", size(1, 0)), 1 << 20);
-        assert!(Gauge::new().used_bytes().is_some_and(|bytes| bytes > 0));
+        assert!(Gauge::default().used_bytes().is_some_and(|bytes| bytes > 0));
     }
 }

@@ -9,6 +9,7 @@ pub mod memory;
 use std::fs;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::path::Path;
 use std::thread::{self, JoinHandle};
 
 /// Returns the host name.
@@ -35,7 +36,7 @@ pub fn spawn_thread(
     thread::Builder::new().name(name.into()).stack_size(stack_bytes).spawn(work)
 }
 
-fn read(path: &str) -> String {
+fn read(path: impl AsRef<Path>) -> String {
     fs::read_to_string(path).unwrap_or_default()
 }
 

@@ -26,9 +26,9 @@ fn add(name: &str, administrator: bool, target: &KafkaTarget) -> Outcome {
     // Check the name first, so that the password is not typed in vain.
     target.run(users::check_new(&client, name))?;
     let password = &new_password(name)?;
-    let added = target.run(users::add(&client, &NewUser { name, password, administrator }))?;
+    let is_first = target.run(users::add(&client, &NewUser { name, password, administrator }))?;
     print_either(target.json, &json!({ "added": name }), &format!("added {name}\n"))?;
-    if added.is_first_administrator && !target.json {
+    if is_first && !target.json {
         print_notice_folded(&format!(
             "{name} is the administrator, because the site had none. From now on, only \
              administrators can change users, ACLs and settings. Log in with --user {name}\n"

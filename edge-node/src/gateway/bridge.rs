@@ -200,21 +200,6 @@ impl Bridge {
         lock(&self.mirrors).handle.clone()
     }
 
-    pub fn mirror_status(&self) -> weir_mirror::Status {
-        lock(&self.mirrors).handle.snapshot()
-    }
-
-    pub fn mirror_meter(&self, name: &str) -> Option<weir_client::Meter> {
-        lock(&self.mirrors).handle.meter(name)
-    }
-
-    /// Pauses or resumes a mirror. Returns false if no mirror has that name.
-    pub fn pause_mirror(&self, name: &str, pause: bool) -> bool {
-        let mirrors = lock(&self.mirrors);
-        let done = if pause { mirrors.handle.pause(name) } else { mirrors.handle.resume(name) };
-        done.is_ok()
-    }
-
     /// Replaces the mirrors. Each resumes at its position, as after a restart. Waits for open
     /// transactions.
     pub fn set_mirrors(&self, routes: Vec<Route>) -> Result<(), String> {

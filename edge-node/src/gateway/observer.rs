@@ -145,7 +145,7 @@ impl Observer {
     async fn collect(&self, config: &Config) -> Status {
         let started_alone = self.started_alone.load(Ordering::Relaxed);
         let of_node = self.node.query(node_status).await;
-        let mirror = self.bridge.mirror_status();
+        let mirror = self.bridge.mirrors().snapshot();
         let mirrored = mirror.routes.iter().flat_map(|route| route.schema_ids.iter());
         let schemas = self.bridge.registry().map(|registry| registry.status(mirrored));
         Status {

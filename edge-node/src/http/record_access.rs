@@ -4,7 +4,7 @@ use super::api::schemas;
 use super::login::Access;
 use super::request::Query;
 use super::response::{Reply, Response, error};
-use super::{State, UNREAD_BYTES_MAX};
+use super::{BUSY, State, UNREAD_BYTES_MAX};
 use smol::Timer;
 use smol::lock::MutexGuard;
 use std::time::{Duration, Instant};
@@ -27,9 +27,6 @@ pub struct Turn<'a> {
 }
 
 impl Turn<'_> {
-    /// The error message for a request that gets no turn.
-    pub const BUSY: &'static str = super::BUSY;
-
     /// Waits for earlier requests, and for their clients to read the responses. Returns `None` if
     /// they do not.
     pub async fn wait(state: &State) -> Option<Turn<'_>> {
@@ -65,7 +62,7 @@ pub fn deliver(state: &State, response: Response) -> Reply {
          rejected until they read them or time out",
         unread >> 10
     );
-    Err(error(503, Turn::BUSY).with("Retry-After: 1"))
+    Err(error(503, BUSY).with("Retry-After: 1"))
 }
 
 /// Builds a scan from the parameters `at`, `since`, `last`, `until`, `partition`, `sensor`,

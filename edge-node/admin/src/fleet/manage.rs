@@ -74,7 +74,8 @@ pub async fn init(client: &Client, dry_run: bool) -> Result<Initialized> {
     }
     let mut refused = Vec::new();
     for Repair { config, to, .. } in result.repaired.iter().filter(|_| !dry_run) {
-        match configs::alter(client, Resource::Topic(TOPIC), &[change((config, to))]).await {
+        let change = Change { name: config.to_string(), value: Some(to.to_string()) };
+        match configs::alter(client, Resource::Topic(TOPIC), &[change]).await {
             Err(Error::Kafka(error))
                 if error.refuses_config() && OPTIONAL_CONFIGS.contains(config) =>
             {
@@ -95,10 +96,6 @@ async fn create(client: &Client) -> Result<bool> {
     // Describe, which creating does not.
     let _ = client.retry(Broker::Any, async || client.leader(TOPIC, 0).await).await;
     Ok(is_new)
-}
-
-fn change((name, value): (&str, &str)) -> Change {
-    Change { name: name.into(), value: Some(value.into()) }
 }
 
 /// Reads a list of names, or the column of names in a table that has a header. Cells are separated

@@ -111,7 +111,7 @@ impl Crashes {
     /// Notes when the run has lasted long, and whether the memory is used up. The latter is the
     /// only trace of a kill by systemd-oomd, or of a reboot by a watchdog that does not report it.
     pub async fn watch(self: Arc<Self>) {
-        let (gauge, mut is_full, mut since) = (Gauge::new(), false, Some(Instant::now()));
+        let (gauge, mut is_full, mut since) = (Gauge::default(), false, Some(Instant::now()));
         loop {
             Timer::after(MEMORY_CHECK_INTERVAL).await;
             if self.safe_mode.is_on() {

@@ -155,7 +155,7 @@ async fn run(config: &Config, observer: &Observer, port: Arc<dyn LocalNode>, end
     let handle = observer.fleet().clone();
     let mut reporter = Reporter::new(settings.clone(), route.clone(), local.clone(), handle);
     let charge = |reporter: &mut Reporter| {
-        observer.bridge().mirror_meter(&route.name).inspect(|meter| reporter.charge(meter));
+        observer.bridge().mirrors().meter(&route.name).inspect(|meter| reporter.charge(meter));
     };
     let mut site = SiteView::new(client(), config, port.is_standalone());
     // `None` while another gateway reports.

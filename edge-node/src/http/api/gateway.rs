@@ -64,7 +64,7 @@ pub async fn devices(call: Call) -> Reply {
 }
 
 pub async fn mirrors(call: Call) -> Reply {
-    Ok(json(&call.state().parts.bridge.mirror_status()))
+    Ok(json(&call.state().parts.bridge.mirrors().snapshot()))
 }
 
 pub async fn queries(call: Call) -> Reply {
@@ -85,12 +85,14 @@ pub async fn resume_mirror(call: Call) -> Reply {
 
 async fn set_paused(call: &Call, is_paused: bool) -> Reply {
     let (bridge, name) = (&call.state().parts.bridge, &call.name);
-    if !bridge.pause_mirror(name, is_paused) {
+    let mirrors = bridge.mirrors();
+    let requested = if is_paused { mirrors.pause(name) } else { mirrors.resume(name) };
+    if requested.is_err() {
         let message = format!("there is no mirror {name}: `weir mirror status` lists them");
         return Err(error(404, &message));
     }
     let has_followed = || {
-        let status = bridge.mirror_status();
+        let status = bridge.mirrors().snapshot();
         let route = status.routes.iter().find(|route| route.name == *name);
         route.is_none_or(|route| match route.state {
             weir_mirror::State::Standby => true,

@@ -45,7 +45,7 @@ async fn start(call: &Call, task: Task) -> Reply {
     let state = call.state();
     let route = mirror::find(&state.parts.running.config().mirrors, &call.name)?;
     // With the mirror's own meter, the job counts towards its rate limit and its monthly traffic.
-    let meter = state.parts.bridge.mirror_meter(&route.name);
+    let meter = state.parts.bridge.mirrors().meter(&route.name);
     let meter = meter.unwrap_or_else(|| Meter::new(route.bytes_per_second));
     let gateway = Bootstrap::Local(state.parts.port.clone());
     let id = state.mirror_jobs.start(Access { route, gateway, meter }, task)?;

@@ -1,6 +1,7 @@
 //! Reads and writes records, as `weir consume` and `weir produce` do.
 
 use super::export;
+use crate::http::BUSY;
 use crate::http::dispatch::Call;
 use crate::http::record_access::{self, Turn, deliver};
 use crate::http::response::{Reply, Response, done, error};
@@ -93,5 +94,5 @@ pub async fn produce(call: Call) -> Reply {
 }
 
 pub(super) fn busy() -> Response {
-    error(503, Turn::BUSY)
+    error(503, BUSY)
 }

@@ -39,6 +39,7 @@ use super::status::Snapshot;
 use crate::status::health;
 use maud::{DOCTYPE, Markup, html};
 use std::time::Duration;
+use weir_admin::records::Listing;
 use weir_admin::text::units::format_age;
 use weir_core::node::Phase;
 
@@ -68,7 +69,7 @@ impl<'a> Context<'a> {
 pub struct Memory {
     /// Whether only the live parts are needed.
     is_stream: bool,
-    tail: Option<topic::Tail>,
+    tail: Option<Listing>,
     sensor: Option<sensor::Open>,
     is_behind: bool,
     /// The fields of the form that was just submitted.

@@ -4,8 +4,8 @@ use super::chart::{Line, Unit, chart};
 use super::parts::{ago, field, table, time};
 use super::record::{brief, excerpt, link};
 use super::{Context, Part, Parts};
+use crate::http::BUSY;
 use crate::http::api::history::{RANGES, Search};
-use crate::http::record_access::Turn;
 use crate::http::request::Query;
 use maud::{Markup, html};
 use std::time::{Duration, Instant};
@@ -49,7 +49,7 @@ pub async fn page(context: &mut Context<'_>) -> Parts {
             none.insert(Open { search, large_chart: None })
         }
     };
-    let found = search.read(state, access).await?.ok_or(Turn::BUSY)?;
+    let found = search.read(state, access).await?.ok_or(BUSY)?;
     let (request, findings, progress) = (search.request(), found.findings(), found.progress());
     let view = View { request, query, findings, progress, end: search.end() };
     context.memory.is_behind = view.progress.has_work;

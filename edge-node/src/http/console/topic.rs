@@ -3,8 +3,6 @@
 
 mod records;
 
-pub use records::Tail;
-
 use super::parts::{field, required, table};
 use super::{Context, Part, Parts};
 use maud::{Markup, html};

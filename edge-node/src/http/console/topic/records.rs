@@ -1,5 +1,6 @@
 //! The records on a topic's page: the filter form, the links to exports, and the list.
 
+use crate::http::BUSY;
 use crate::http::console::parts::{choice, field, table, time};
 use crate::http::console::{Context, record};
 use crate::http::record_access::{self, Turn};
@@ -21,9 +22,6 @@ const STARTS: [(&str, &str); 6] = [
     ("1d", "1 day ago"),
     ("earliest", "the beginning"),
 ];
-
-/// The records that an open page has found so far.
-pub type Tail = Listing;
 
 pub fn filters(query: &Query, name: &str) -> Markup {
     let get = |parameter| query.get(parameter).unwrap_or("");
@@ -75,7 +73,7 @@ pub async fn list(context: &mut Context<'_>, name: &str) -> Result<Markup, Strin
         Some(listing) => listing,
         None => start(context, name)?,
     };
-    let turn = Turn::wait(context.state).await.ok_or(Turn::BUSY.trim_end())?;
+    let turn = Turn::wait(context.state).await.ok_or(BUSY)?;
     listing.update(&context.state.client).await?;
     drop(turn);
     let markup = shown(&listing, context.query, name);
