@@ -14,6 +14,7 @@ pub use weir_mqtt::devices::{
     State, Stored, Subscription, TIMEOUT,
 };
 use weir_mqtt::{Devices, devices};
+use weir_net::text::first_chars;
 
 /// The most clients of one state, or retained messages, on a page.
 pub const LIMIT_MAX: usize = 1_000;
@@ -151,7 +152,7 @@ pub fn parse_state(text: &str) -> Result<State, String> {
 /// The start of a topic, short enough for a URL. The page after it starts with the topic again if
 /// that was cut.
 pub fn cursor(topic: &str) -> &str {
-    topic.char_indices().nth(CURSOR_CHARS_MAX).map_or(topic, |(end, _)| &topic[..end])
+    first_chars(topic, CURSOR_CHARS_MAX)
 }
 
 pub fn display_name(client_id: &str) -> String {

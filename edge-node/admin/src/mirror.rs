@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use weir_mirror::Route;
 use weir_mirror::audit::{self, Access, Move, Progress, Verify, Watch};
-use weir_net::runtime::lock;
+use weir_net::runtime::{lock, within};
 use weir_protocol::small::SmallMap;
 
 /// Each running job reserves 6 to 16 MB of the memory budget.
@@ -105,11 +105,7 @@ impl Jobs {
             Error::Failed(format!("there is no job {id}: it has ended, or the gateway restarted"))
         })?;
         *lock(&job.polled_at) = Instant::now();
-        let timeout = async {
-            Timer::after(limit).await;
-            None
-        };
-        let Some(result) = async { Some(job.result.recv().await) }.or(timeout).await else {
+        let Some(result) = within(limit, job.result.recv()).await else {
             return Ok(Polled::Running(Running { job: id.into(), progress: job.watch.progress() }));
         };
         lock(&self.0).remove(id);

@@ -9,6 +9,7 @@ use futures_lite::FutureExt;
 use std::pin::{Pin, pin};
 use std::time::Duration;
 use weir_client::{Bootstrap, Broker, Client, Error, ErrorKind, Settings};
+use weir_net::runtime::within;
 use weir_protocol::error::ErrorCode;
 use weir_protocol::wire::ApiKey;
 use weir_protocol::wire::cluster::DescribeClusterRequest;
@@ -115,12 +116,9 @@ impl KafkaTarget {
             return false;
         }
         let Ok(client) = self.client() else { return false };
-        let probe =
-            async { client.request(Broker::Any, &DescribeClusterRequest::default()).await.is_ok() };
-        smol::block_on(probe.or(async {
-            smol::Timer::after(PROBE_TIMEOUT).await;
-            false
-        }))
+        let request = DescribeClusterRequest::default();
+        let probe = within(PROBE_TIMEOUT, client.request(Broker::Any, &request));
+        smol::block_on(probe).is_some_and(|response| response.is_ok())
     }
 
     fn advice(&self, error: &Error) -> Option<String> {

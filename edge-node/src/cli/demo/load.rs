@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use weir_admin::groups;
 use weir_admin::topics::{self, NewTopic};
 use weir_client::{Client, LATEST};
-use weir_net::runtime::spawn_local;
+use weir_net::runtime::{spawn_local, within};
 
 pub const TOPIC: &str = "sensors";
 /// The time allowed for the first partition assignment, and for reading the last records.
@@ -67,7 +67,7 @@ pub async fn run(
     let outcome = verified.or(failed(world)).await;
     drop(sensors);
     world.borrow_mut().phase = Phase::Leaving;
-    leave(members, &client, &name).or(async { _ = Timer::after(LEAVE_TIMEOUT).await }).await;
+    within(LEAVE_TIMEOUT, leave(members, &client, &name)).await;
     world.borrow_mut().phase = Phase::Done;
     view.await;
     let outcome = outcome.and_then(|()| world.borrow().check_acknowledged());

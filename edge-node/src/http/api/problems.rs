@@ -4,8 +4,8 @@ use crate::http::dispatch::Call;
 use crate::http::response::{Reply, error, json};
 use crate::http::status::Status;
 use crate::status::health::{self, Acknowledged, Reported};
-use smol::Timer;
 use std::time::Duration;
+use weir_net::runtime::within;
 
 /// The time that a request waits for the card. The acknowledgement holds even if that is too short.
 const SAVE_WAIT: Duration = Duration::from_secs(5);
@@ -29,11 +29,7 @@ pub async fn acknowledge(call: Call) -> Reply {
     if !is_all && acknowledged.is_empty() {
         return Err(error(409, health::NOT_ACKNOWLEDGEABLE));
     }
-    let too_late = async {
-        Timer::after(SAVE_WAIT).await;
-        false
-    };
-    let saved = smol::future::or(observer.save_losses(), too_late).await;
+    let saved = within(SAVE_WAIT, observer.save_losses()).await.unwrap_or(false);
     let mut response = json(&Acknowledged { acknowledged, saved });
     response.notice = (!saved).then(|| health::NOT_SAVED.into());
     Ok(response)

@@ -9,7 +9,7 @@ mod site;
 #[cfg(test)]
 mod tests;
 
-use crate::status::Status;
+use crate::status::{Status, log_bytes, log_free_bytes};
 use std::fmt::{Display, Write};
 use weir_core::node::{OffsetStatus, Phase};
 use weir_log::{Pressure, Stats};
@@ -247,10 +247,9 @@ fn groups(page: &mut Page, status: &Status) {
 }
 
 fn flash(page: &mut Page, log: &Stats) {
-    let slot_bytes = log.slot_bytes;
-    page.gauge("weir_flash_bytes", "Size of the flash log.").is(slot_bytes * u64::from(log.slots));
+    page.gauge("weir_flash_bytes", "Size of the flash log.").is(log_bytes(log));
     page.gauge("weir_flash_free_bytes", "Bytes in free slots of the flash log.")
-        .is(slot_bytes * u64::from(log.slots_free));
+        .is(log_free_bytes(log));
     page.counter("weir_flash_payload_bytes_total", "Bytes of record batches since startup.")
         .is(log.payload_bytes);
     page.counter(
