@@ -5,9 +5,8 @@
 
 pub use super::readings::printable;
 use crate::text::counted;
-use crate::text::units::{format_age, format_count};
+use crate::text::units::{format_count, format_seconds};
 use serde::{Deserialize, Serialize};
-use std::time::Duration;
 use weir_client::Client;
 pub use weir_mqtt::devices::{
     Details, Device, Event, Group, Message, NewMessage, RetainedPage, RetainedSearch, Search,
@@ -163,19 +162,21 @@ pub fn display_name(client_id: &str) -> String {
     }
 }
 
-pub fn age(seconds: u64) -> String {
-    format_age(Duration::from_secs(seconds))
-}
-
 /// The state of a client, with its duration.
 pub fn status(device: &Device) -> String {
-    let last = device.last_event.as_ref().map(|event| age(event.age_seconds)).unwrap_or_default();
+    let last = device
+        .last_event
+        .as_ref()
+        .map(|event| format_seconds(event.age_seconds))
+        .unwrap_or_default();
     match device.state {
-        State::Connected => format!("connected for {}", age(device.connected_seconds.unwrap_or(0))),
+        State::Connected => {
+            format!("connected for {}", format_seconds(device.connected_seconds.unwrap_or(0)))
+        }
         State::Offline => {
             // Without an event, the session is from before the gateway's start.
             let at_least = if device.last_event.is_none() { "at least " } else { "" };
-            format!("offline for {at_least}{}", age(device.offline_seconds.unwrap_or(0)))
+            format!("offline for {at_least}{}", format_seconds(device.offline_seconds.unwrap_or(0)))
         }
         State::Elsewhere => format!("on gateway {}", device.gateway.unwrap_or(0)),
         State::Refused => format!("refused {last} ago"),
@@ -208,14 +209,20 @@ pub fn facts(details: &Details) -> Vec<(&'static str, String)> {
     let session = |expiry: u32| match (expiry, device.offline_seconds) {
         (0, _) => "ends with the connection".into(),
         (u32::MAX, _) => "persistent, never expires".into(),
-        (_, None) => format!("persistent, kept for {} offline", age(expiry.into())),
+        (_, None) => format!("persistent, kept for {} offline", format_seconds(expiry.into())),
         (_, Some(offline)) => {
-            format!("persistent, expires in {}", age(u64::from(expiry).saturating_sub(offline)))
+            format!(
+                "persistent, expires in {}",
+                format_seconds(u64::from(expiry).saturating_sub(offline))
+            )
         }
     };
     let all = [
         ("Status", Some(status(device))),
-        ("Last packet", device.silent_seconds.map(|seconds| format!("{} ago", age(seconds)))),
+        (
+            "Last packet",
+            device.silent_seconds.map(|seconds| format!("{} ago", format_seconds(seconds))),
+        ),
         ("User", device.user.as_deref().map(|user| printable(user, NAME_CHARS_MAX))),
         ("Address", device.address.clone()),
         ("Protocol", protocol.map(|(version, transport)| format!("MQTT {version}, {transport}"))),

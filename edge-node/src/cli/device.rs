@@ -10,10 +10,10 @@ use std::io::Read;
 use std::path::Path;
 use weir_admin::devices::{
     self, Details, Device, LIMIT_MAX, Listing, Message, NAME_CHARS_MAX, RetainedPage, Stored,
-    TIMEOUT, age, display_name, printable,
+    TIMEOUT, display_name, printable,
 };
 use weir_admin::text::moment::format_time;
-use weir_admin::text::units::format_bytes;
+use weir_admin::text::units::{format_bytes, format_seconds};
 use weir_net::http::{FORM, Method, Request, escaped};
 
 /// In Base64, this much fits into the body of a request together with its topic.
@@ -109,7 +109,7 @@ fn show(DeviceArgs { client_id, target }: &DeviceArgs) -> Outcome {
         let mut table = Table::new(&["AGO", "ADDRESS", "EVENT"]);
         for event in &details.events {
             let address = event.address.as_deref().unwrap_or("-");
-            table.row(&[&age(event.age_seconds), &address, &devices::describe(event)]);
+            table.row(&[&format_seconds(event.age_seconds), &address, &devices::describe(event)]);
         }
         text += &format!("\n{}", table.render(false));
     }

@@ -19,8 +19,7 @@ mod tests;
 pub use process::Process;
 
 use serde::{Deserialize, Serialize};
-use std::time::Duration;
-use weir_admin::text::units::format_age;
+use weir_admin::text::units::format_seconds;
 use weir_core::node::{GroupStatus, Phase, TopicStatus};
 use weir_log::{Stats, YEAR_SECONDS};
 use weir_mirror::{Direction, RouteStatus, State};
@@ -348,7 +347,7 @@ pub fn history_span(seconds: u64) -> String {
     match seconds as f64 / YEAR_SECONDS as f64 {
         100.0.. => "over 100 years".into(),
         years @ 2.0.. => format!("{years:.1} years"),
-        _ => format_age(Duration::from_secs(seconds)),
+        _ => format_seconds(seconds),
     }
 }
 

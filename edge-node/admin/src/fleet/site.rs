@@ -1,11 +1,10 @@
 //! The rules that turn the reports under one name into a list of problems.
 
 use crate::text::moment::format_time;
-use crate::text::units::{format_age, format_bytes, format_count};
+use crate::text::units::{format_bytes, format_count, format_seconds};
 use crate::text::{counted, lossy};
 use serde::{Serialize, Serializer};
 use std::rc::Rc;
-use std::time::Duration;
 use weir_mirror::fleet::orders::Orders;
 use weir_mirror::fleet::record::{Invalid, Report, Severity, check_name};
 use weir_net::text::{Replacement, replace_controls};
@@ -441,7 +440,7 @@ fn backlog(report: &Report) -> String {
 
 fn seconds(seconds: u64) -> String {
     match seconds / 86_400 {
-        ..1_000 => format_age(Duration::from_secs(seconds)),
+        ..1_000 => format_seconds(seconds),
         count => days(count),
     }
 }

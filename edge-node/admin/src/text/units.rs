@@ -89,7 +89,10 @@ pub fn format_bytes(bytes: u64) -> String {
 
 /// Formats an age: 12 s, 5 min, 3 h, 2 d.
 pub fn format_age(age: Duration) -> String {
-    let seconds = age.as_secs();
+    format_seconds(age.as_secs())
+}
+
+pub fn format_seconds(seconds: u64) -> String {
     match seconds {
         0..120 => format!("{seconds} s"),
         120..7_200 => format!("{} min", seconds / 60),

@@ -9,8 +9,7 @@ use crate::status::{Status, health, log_free_bytes, mirror_backlog};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::thread;
-use std::time::Duration;
-use weir_admin::text::units::{format_age, format_bytes, format_count};
+use weir_admin::text::units::{format_bytes, format_count, format_seconds};
 use weir_mirror::Direction;
 
 /// Fails if any gateway does not respond. A gateway's problems do not affect the exit code.
@@ -153,7 +152,7 @@ fn cells(status: &Status) -> [String; 5] {
     let unsent = backlogs.map(mirror_backlog).reduce(|a, b| Some(a?.saturating_add(b?)));
     [
         status.node.node.to_string(),
-        format_age(Duration::from_secs(status.uptime_seconds)),
+        format_seconds(status.uptime_seconds),
         format_bytes(log_free_bytes(&status.node.log)),
         format_count(status.mqtt_connections()),
         known(unsent.flatten()),

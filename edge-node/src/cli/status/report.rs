@@ -9,7 +9,9 @@ use crate::status::{
 use std::fmt::Display;
 use std::time::Duration;
 use weir_admin::text::counted;
-use weir_admin::text::units::{format_age, format_bytes, format_count, format_time_lag};
+use weir_admin::text::units::{
+    format_age, format_bytes, format_count, format_seconds, format_time_lag,
+};
 use weir_log::{Stats, YEAR_SECONDS};
 use weir_mirror::MonthStatus;
 use weir_mirror::fleet::{self, State};
@@ -160,14 +162,15 @@ impl Report<'_> {
 
 /// The line that shows a named site and its fleet reports.
 fn site(fleet: &fleet::Status) -> String {
-    let age = |seconds| format_age(Duration::from_secs(seconds));
     let labels = fleet.labels.iter().map(|(name, value)| format!(", {name}={value}"));
     let state = match (fleet.state, &fleet.mirror) {
         (State::Off, _) | (_, None) => "no mirror to report through".into(),
         (State::Standby, _) => "another gateway reports".into(),
         (_, Some(mirror)) => {
-            let last = fleet.last_report_seconds.map(|it| format!("last {} ago", age(it)));
-            let (last, interval) = (last.unwrap_or("none yet".into()), age(fleet.interval_seconds));
+            let last =
+                fleet.last_report_seconds.map(|it| format!("last {} ago", format_seconds(it)));
+            let (last, interval) =
+                (last.unwrap_or("none yet".into()), format_seconds(fleet.interval_seconds));
             format!("reports through {mirror} every {interval}, {last}")
         }
     };
@@ -191,7 +194,7 @@ fn flash(out: &mut Lines, status: &Status) {
         out.push(format!("history: the log holds {held}{}", forecast.unwrap_or_default()));
     }
     if let Some(seconds) = status.log_full_in_seconds {
-        let left = format_age(Duration::from_secs(seconds));
+        let left = format_seconds(seconds);
         out.push(format!("log: full in {left} at the last hour's rate"));
     }
     if let Some(days) = log.forecast_days {
@@ -369,7 +372,7 @@ fn mirrors(out: &mut Lines, status: &Status, problems: &[Reported]) {
             out.push(format!("{name}: {records} of the waiting records go to backfill topics"));
         }
         if let Some(seconds) = route.loss_in_seconds {
-            let left = format_age(Duration::from_secs(seconds));
+            let left = format_seconds(seconds);
             out.push(format!("{name}: unsent records can be kept for about {left}"));
         }
         month(out, name, &route.month);

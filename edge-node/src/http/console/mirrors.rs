@@ -9,7 +9,7 @@ use crate::status::rates::{Counter, Rates};
 use crate::status::{Status, direction_name, health};
 use maud::{Markup, html};
 use std::time::Duration;
-use weir_admin::text::units::{format_age, format_bytes, format_count};
+use weir_admin::text::units::{format_age, format_bytes, format_count, format_seconds};
 use weir_client::escaped;
 use weir_mirror::{MonthStatus, RouteStatus, State, rights};
 use weir_sink::SinkStatus;
@@ -163,7 +163,7 @@ fn mirror(status: &Status, route: &RouteStatus) -> Markup {
     let age = route.oldest_waiting_ms.map(|ms| format_age(Duration::from_millis(ms)));
     let age = age.or((route.lag == 0).then(|| "–".into())).unwrap_or_else(unknown);
     let bytes = route.backlog_bytes().map_or_else(unknown, format_bytes);
-    let loss = route.loss_in_seconds.map_or("–".into(), |it| format_age(Duration::from_secs(it)));
+    let loss = route.loss_in_seconds.map_or("–".into(), format_seconds);
     html! {
         tr {
             td { (link(&route.name)) }

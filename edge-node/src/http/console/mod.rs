@@ -40,7 +40,7 @@ use crate::status::health;
 use maud::{DOCTYPE, Markup, html};
 use std::time::Duration;
 use weir_admin::records::Listing;
-use weir_admin::text::units::format_age;
+use weir_admin::text::units::format_seconds;
 use weir_core::node::Phase;
 
 /// Forbids external resources and inline scripts, so a device's payload can never run as code.
@@ -302,7 +302,7 @@ fn condition(snapshot: &Snapshot, access: &Access) -> Markup {
         }
         " " span.soft {
             "node " (status.node.node) ", up "
-            (format_age(Duration::from_secs(status.uptime_seconds)))
+            (format_seconds(status.uptime_seconds))
         }
     }
 }

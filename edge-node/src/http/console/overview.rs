@@ -13,7 +13,7 @@ use crate::status::{Status, excerpt, last_flush, log_bytes, log_free_bytes};
 use maud::{Markup, html};
 use std::time::Duration;
 use trends::Trends;
-use weir_admin::text::units::{format_age, format_bytes, format_count};
+use weir_admin::text::units::{format_age, format_bytes, format_count, format_seconds};
 
 const DAY_SECONDS: u64 = 86_400;
 const PROBLEMS_MAX: usize = 8;
@@ -128,11 +128,11 @@ fn log(snapshot: &Snapshot) -> Markup {
     let all = log_bytes(log);
     let used = all - log_free_bytes(log);
     let flushes = snapshot.rate(|status| status.node.log.flushes as f64);
-    let full = snapshot.status.log_full_in_seconds.map(Duration::from_secs);
+    let full = snapshot.status.log_full_in_seconds;
     let lasts = log.forecast_days.map_or("–".into(), |days| match days {
         days if days > 36_525 => "over 100 years".into(),
         days if days >= 730 => format!("{} years", days / 365),
-        days => format_age(Duration::from_secs(days * DAY_SECONDS)),
+        days => format_seconds(days * DAY_SECONDS),
     });
     let [held, forecast] = crate::status::history_spans(log).map(|it| it.unwrap_or("–".into()));
     card(
@@ -144,7 +144,7 @@ fn log(snapshot: &Snapshot) -> Markup {
                 ("capacity", format_bytes(all)),
                 ("history", held),
                 ("history at this rate", forecast),
-                ("full in", full.map_or("–".into(), format_age)),
+                ("full in", full.map_or("–".into(), format_seconds)),
                 ("flushes per second", rate(flushes)),
                 ("last flush", last_flush(log).unwrap_or("–".into())),
                 ("expected card life", lasts),

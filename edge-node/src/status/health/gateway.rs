@@ -4,8 +4,7 @@
 use super::{Findings, UPGRADE, count};
 use crate::status::{Kind, Status};
 use crate::tls::Expiry;
-use std::time::Duration;
-use weir_admin::text::units::{format_age, format_bytes};
+use weir_admin::text::units::{format_bytes, format_seconds};
 use weir_core::node::Phase;
 
 /// A certificate that expires sooner than this is reported. Let's Encrypt renews earlier.
@@ -115,7 +114,7 @@ impl Findings {
 
     fn certificate(&mut self, Expiry { name, expires_in_seconds, .. }: &Expiry) {
         let advice = "Replace the file; no restart is needed.";
-        let time = format_age(Duration::from_secs(expires_in_seconds.unsigned_abs()));
+        let time = format_seconds(expires_in_seconds.unsigned_abs());
         if *expires_in_seconds < 0 {
             let summary = format!("The certificate in {name} expired {time} ago.");
             self.critical("CERTIFICATE", summary, advice);

@@ -2,8 +2,7 @@
 
 use super::{Findings, Tally, UPGRADE, count, reason};
 use crate::status::{Kind, Status};
-use std::time::Duration;
-use weir_admin::text::units::format_age;
+use weir_admin::text::units::format_seconds;
 use weir_sink::{SinkState, SinkStatus};
 
 /// A failure that the first retries overcome is ordinary.
@@ -22,12 +21,11 @@ impl Findings {
 
     fn sink_state(&mut self, sink: &SinkStatus) {
         let (name, reason) = (&sink.name, reason(&sink.error));
-        let age = |seconds| format_age(Duration::from_secs(seconds));
         match sink.state {
             SinkState::Retrying
                 if sink.failing_seconds.is_none_or(|it| it >= FAILING_SECONDS_MIN) =>
             {
-                let age = sink.failing_seconds.map(|it| format!(" for {}", age(it)));
+                let age = sink.failing_seconds.map(|it| format!(" for {}", format_seconds(it)));
                 let summary =
                     format!("Sink {name} has been failing{}{reason}.", age.unwrap_or_default());
                 self.warning("SINK DOWN", summary, "It retries automatically.");

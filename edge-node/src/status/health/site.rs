@@ -3,7 +3,7 @@
 use super::{Findings, count};
 use crate::status::{ClockOffset, Kind, RelayedLink, Status};
 use std::time::Duration;
-use weir_admin::text::units::format_age;
+use weir_admin::text::units::{format_age, format_seconds};
 use weir_mqtt::CutStatus;
 
 /// Clocks that are further apart are reported. NTP keeps them within milliseconds.
@@ -31,7 +31,7 @@ impl Findings {
     fn cut(&mut self, cut: &CutStatus) {
         let records = count(cut.records, "record");
         if !cut.merging {
-            let time = format_age(Duration::from_secs(cut.seconds));
+            let time = format_seconds(cut.seconds);
             let (publishes, advice) = match cut.acknowledges {
                 true => {
                     ("acknowledged", "Keep this card until the site is back and has merged them.")

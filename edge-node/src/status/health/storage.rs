@@ -4,7 +4,7 @@ use super::history::largest_topic;
 use super::{Findings, Tally, UPGRADE, count};
 use crate::status::{Kind, Status};
 use std::time::Duration;
-use weir_admin::text::units::{format_age, format_count};
+use weir_admin::text::units::{format_age, format_count, format_seconds};
 use weir_core::node::Phase;
 use weir_log::{Pressure, Stats};
 
@@ -95,7 +95,7 @@ impl Findings {
             self.warning("UNKNOWN STATE", summary, UPGRADE);
         }
         if let Some(seconds) = status.log_full_in_seconds.filter(|it| *it < FULL_WITHIN_SECONDS) {
-            let left = format_age(Duration::from_secs(seconds));
+            let left = format_seconds(seconds);
             let summary = format!("At the last hour's rate, the log will be full in {left}.");
             self.warning("FILLING UP", summary, ENLARGE);
         }

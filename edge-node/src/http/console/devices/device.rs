@@ -6,8 +6,8 @@ use crate::http::console::parts::{facts, table, time};
 use crate::http::console::readings::brief;
 use crate::http::console::{Context, Part, Parts};
 use maud::{Markup, html};
-use weir_admin::devices::{self, Details, NAME_CHARS_MAX, State, age, display_name, printable};
-use weir_admin::text::units::format_count;
+use weir_admin::devices::{self, Details, NAME_CHARS_MAX, State, display_name, printable};
+use weir_admin::text::units::{format_count, format_seconds};
 
 pub(in crate::http::console) async fn page(context: &mut Context<'_>) -> Parts {
     let client_id = context.query.get("id").unwrap_or_default();
@@ -89,7 +89,7 @@ fn events(details: &Details) -> Markup {
                         li {
                             span.device-problem[event.is_problem] { (devices::describe(event)) }
                             span.soft {
-                                (age(event.age_seconds)) " ago, " (time(event.timestamp))
+                                (format_seconds(event.age_seconds)) " ago, " (time(event.timestamp))
                                 @if let Some(address) = &event.address { ", from " (address) }
                             }
                         }
@@ -139,7 +139,7 @@ fn queues(details: &Details) -> Markup {
                 h3 {
                     "Will"
                     @if let Some(delay @ 1..) = details.will_delay_seconds {
-                        ", delayed by " (age(delay.into()))
+                        ", delayed by " (format_seconds(delay.into()))
                     }
                 }
                 (messages(std::slice::from_ref(will), None))

@@ -12,9 +12,9 @@ use crate::http::api::devices::{broker, search};
 use crate::http::request::Query;
 use maud::{Markup, html};
 use weir_admin::devices::{
-    self, Device, Group, Message, NAME_CHARS_MAX, State, age, display_name, printable,
+    self, Device, Group, Message, NAME_CHARS_MAX, State, display_name, printable,
 };
-use weir_admin::text::units::{format_bytes, format_count};
+use weir_admin::text::units::{format_bytes, format_count, format_seconds};
 use weir_client::escaped;
 
 /// The rows of each state when all states are shown, and when only one is.
@@ -120,7 +120,7 @@ fn row(device: &Device) -> Markup {
                     (Some(event), _) => span.device-problem[event.is_problem] {
                         (devices::describe(event))
                     },
-                    (None, Some(silent)) => span.soft { "Last packet " (age(silent)) " ago" },
+                    (None, Some(silent)) => span.soft { "Last packet " (format_seconds(silent)) " ago" },
                     (None, None) => {},
                 }
             }

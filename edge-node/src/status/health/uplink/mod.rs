@@ -6,7 +6,7 @@ mod tests;
 use super::{Findings, Tally, UPGRADE, clause, count, reason};
 use crate::status::{Kind, Status};
 use std::time::Duration;
-use weir_admin::text::units::{format_age, format_bytes};
+use weir_admin::text::units::{format_age, format_bytes, format_seconds};
 use weir_client::STUCK_AFTER;
 use weir_mirror::fleet;
 use weir_mirror::{Direction, MonthStatus, RouteStatus, State};
@@ -192,7 +192,7 @@ impl Findings {
     fn mirror_loss_ahead(&mut self, route: &RouteStatus) {
         let name = &route.name;
         let Some(seconds) = route.loss_in_seconds else { return };
-        let left = format_age(Duration::from_secs(seconds));
+        let left = format_seconds(seconds);
         let summary = format!("Mirror {name} will lose unsent records in {left} unless it sends.");
         let advice = "Get the mirror sending, or increase flash.bytes. With retention_waits = \
                       false, raise retention.ms.";
