@@ -13,11 +13,8 @@ pub fn mqtt(page: &mut Page, status: &Status) {
     page.counter("weir_mqtt_refused_total", "MQTT connections refused, or closed for an error.")
         .is(mqtt.refused);
     page.gauge("weir_mqtt_sessions", "Persistent sessions.").is(mqtt.sessions);
-    let mut publishes =
-        page.counter("weir_mqtt_publishes_total", "PUBLISH packets accepted, by QoS.");
-    for (qos, count) in mqtt.publishes.iter().enumerate() {
-        publishes.with(&[("qos", &qos)], count);
-    }
+    page.counter("weir_mqtt_publishes_total", "PUBLISH packets accepted, by QoS.")
+        .by("qos", mqtt.publishes.iter().enumerate());
     page.counter("weir_mqtt_acks_total", "PUBACK, PUBREC and PUBCOMP packets sent.").is(mqtt.acks);
     page.counter("weir_mqtt_publishes_refused_total", "Publishes rejected with an error.")
         .is(mqtt.publishes_refused);
@@ -56,19 +53,13 @@ pub fn mqtt(page: &mut Page, status: &Status) {
 
 fn subjects(page: &mut Page, subjects: &[weir_mqtt::SubjectStatus]) {
     let mut count = |name, help, value: fn(&weir_mqtt::SubjectStatus) -> u64| {
-        let mut counter = page.counter(name, help);
-        for status in subjects {
-            counter.with(&[("subject", &status.subject)], value(status));
-        }
+        page.counter(name, help).by("subject", subjects.iter().map(|it| (&it.subject, value(it))));
     };
     count("weir_mqtt_encoded_total", "Messages encoded with a subject's schema.", |it| it.encoded);
     let help = "Messages stored in a dead-letter topic instead of being encoded.";
     count("weir_mqtt_dead_letters_total", help, |it| it.dead_letters);
-    let mut waiting =
-        page.gauge("weir_mqtt_schema_waiting_messages", "Stored messages that wait for a schema.");
-    for status in subjects {
-        waiting.with(&[("subject", &status.subject)], status.waiting);
-    }
+    page.gauge("weir_mqtt_schema_waiting_messages", "Stored messages that wait for a schema.")
+        .by("subject", subjects.iter().map(|it| (&it.subject, it.waiting)));
 }
 
 fn sources(page: &mut Page, sources: &[weir_mqtt::SourceStatus]) {
@@ -78,10 +69,7 @@ fn sources(page: &mut Page, sources: &[weir_mqtt::SourceStatus]) {
         connected.with(&[("source", &source.name)], u8::from(source.connected));
     }
     let mut count = |name, help, value: fn(&weir_mqtt::SourceStatus) -> u64| {
-        let mut counter = page.counter(name, help);
-        for source in sources {
-            counter.with(&[("source", &source.name)], value(source));
-        }
+        page.counter(name, help).by("source", sources.iter().map(|it| (&it.name, value(it))));
     };
     count("weir_mqtt_source_messages_total", "Messages received from a source.", |it| it.messages);
     let help = "Messages forwarded to a source's broker.";
@@ -108,24 +96,18 @@ fn subscribers(page: &mut Page, mqtt: &weir_mqtt::Status) {
     let help = "Messages dropped from session queues.";
     page.counter("weir_mqtt_overtaken_total", help).is(mqtt.overtaken);
     let help = "Messages dropped from the queues of the ten sessions that lost the most.";
-    let mut missed = page.counter("weir_mqtt_session_overtaken_total", help);
-    for session in &mqtt.missed {
-        missed.with(&[("client_id", &session.client_id)], session.records);
-    }
+    page.counter("weir_mqtt_session_overtaken_total", help)
+        .by("client_id", mqtt.missed.iter().map(|it| (&it.client_id, it.records)));
     let help = "Lag in records of the ten subscribers furthest behind.";
-    let mut lag = page.gauge("weir_mqtt_subscriber_lag", help);
-    for behind in &mqtt.behind {
-        lag.with(&[("client_id", &behind.client_id)], behind.lag);
-    }
+    page.gauge("weir_mqtt_subscriber_lag", help)
+        .by("client_id", mqtt.behind.iter().map(|it| (&it.client_id, it.lag)));
 }
 
 pub fn mirror(page: &mut Page, status: &Status) {
     let routes = &status.mirror.routes;
     let mut each = |name, help: &str, value: fn(&RouteStatus) -> i64| {
-        let mut metric = page.metric(name, help, kind(name));
-        for route in routes {
-            metric.with(&[("mirror", &route.name)], value(route));
-        }
+        let samples = routes.iter().map(|route| (&route.name, value(route)));
+        page.metric(name, help, kind(name)).by("mirror", samples);
     };
     each("weir_mirror_streaming", "1 while a mirror is streaming.", |route| {
         i64::from(route.state == State::Streaming)
@@ -157,12 +139,8 @@ pub fn mirror(page: &mut Page, status: &Status) {
 fn mirror_outlook(page: &mut Page, status: &Status) {
     let (routes, uplink) = (&status.mirror.routes, &status.mirror.uplink);
     let mut each = |name, help: &str, value: fn(&RouteStatus) -> Option<u64>| {
-        let mut metric = page.gauge(name, help);
-        for route in routes {
-            if let Some(value) = value(route) {
-                metric.with(&[("mirror", &route.name)], value);
-            }
-        }
+        let samples = routes.iter().filter_map(|route| Some((&route.name, value(route)?)));
+        page.gauge(name, help).by("mirror", samples);
     };
     each("weir_mirror_lag", "Records not mirrored yet.", RouteStatus::backlog);
     let help = "Bytes not mirrored yet, estimated.";

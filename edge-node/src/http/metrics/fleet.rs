@@ -66,10 +66,8 @@ pub fn render(overview: Option<&Overview>) -> String {
         .is(listing.problems.len());
     page.gauge("weir_fleet_sites", "Sites that have reported or are expected.")
         .is(listing.summary.sites);
-    let mut states = page.gauge("weir_fleet_sites_by_state", "Sites by their worst problem.");
-    for (state, count) in listing.summary.states().chain([("ok", listing.summary.ok)]) {
-        states.with(&[("state", &state)], count);
-    }
+    page.gauge("weir_fleet_sites_by_state", "Sites by their worst problem.")
+        .by("state", listing.summary.states().chain([("ok", listing.summary.ok)]));
     // A key that names no site is arbitrary text, which must not become a series.
     listing.sites.retain(|site| !site.is_stray());
     let sites = &listing.sites;
@@ -81,10 +79,8 @@ pub fn render(overview: Option<&Overview>) -> String {
         }
     }
     for (name, help, value) in GAUGES {
-        let mut gauge = page.gauge(name, help);
-        for (site, value) in sites.iter().filter_map(|site| Some((site, value(site)?))) {
-            gauge.with(&[("site", &site.name)], value);
-        }
+        let samples = sites.iter().filter_map(|site| Some((&site.name, value(site)?)));
+        page.gauge(name, help).by("site", samples);
     }
     page.0
 }

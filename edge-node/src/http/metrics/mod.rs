@@ -81,6 +81,11 @@ impl Metric<'_> {
         self.suffixed("", labels, &value);
     }
 
+    /// Writes a sample for each pair of the label's text and a value.
+    fn by(&mut self, label: &str, samples: impl Iterator<Item = (impl Display, impl Display)>) {
+        samples.for_each(|(text, value)| self.with(&[(label, &text)], value));
+    }
+
     fn suffixed(&mut self, suffix: &str, labels: &[(&str, &dyn Display)], value: &dyn Display) {
         self.page.push_str(self.name);
         self.page.push_str(suffix);
@@ -159,11 +164,9 @@ fn kafka(page: &mut Page, status: &Status) {
         .is(status.kafka_connections);
     page.gauge("weir_request_bytes", "Bytes of requests being received or handled.")
         .is(status.request_bytes);
-    let mut requests =
-        page.counter("weir_requests_total", "Kafka requests, including those of MQTT and mirrors.");
-    for api in &status.node.requests {
-        requests.with(&[("api", &api.api)], api.requests);
-    }
+    let help = "Kafka requests, including those of MQTT and mirrors.";
+    page.counter("weir_requests_total", help)
+        .by("api", status.node.requests.iter().map(|it| (&it.api, it.requests)));
     let mut errors = page.counter("weir_request_errors_total", "Error codes in Kafka responses.");
     for api in &status.node.requests {
         for (code, count) in &api.errors {
@@ -208,12 +211,9 @@ fn topics(page: &mut Page, status: &Status) {
     for (topic, age_ms) in &status.newest_record_ms {
         newest.with(&[("topic", topic)], *age_ms as f64 / 1e3);
     }
-    let mut history = page.gauge("weir_topic_history_seconds", "Age of a topic's oldest record.");
-    for topic in &status.node.topics {
-        if let Some(seconds) = topic.history_seconds {
-            history.with(&[("topic", &topic.name)], seconds);
-        }
-    }
+    let topics = status.node.topics.iter();
+    page.gauge("weir_topic_history_seconds", "Age of a topic's oldest record.")
+        .by("topic", topics.filter_map(|it| Some((&it.name, it.history_seconds?))));
 }
 
 fn groups(page: &mut Page, status: &Status) {
@@ -410,11 +410,9 @@ fn pressure(page: &mut Page, log: &Stats) {
         .is(share(log.slots_expire_below));
     page.gauge("weir_flash_refuse_ratio", "Free fraction below which producers are refused.")
         .is(share(log.slots_refuse_below));
-    let mut pressure =
-        page.gauge("weir_flash_pressure", "1 for the log's current level of space pressure.");
-    for state in Pressure::ALL {
-        pressure.with(&[("state", &state.name())], u8::from(state == log.pressure));
-    }
+    let states = Pressure::ALL.map(|state| (state.name(), u8::from(state == log.pressure)));
+    page.gauge("weir_flash_pressure", "1 for the log's current level of space pressure.")
+        .by("state", states.into_iter());
     page.gauge("weir_flash_disk_full", "1 while the disk that holds the log is full.")
         .is(u8::from(log.disk_full));
     page.counter("weir_flash_refused_total", "Batches refused for lack of space.")

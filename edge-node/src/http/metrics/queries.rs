@@ -16,10 +16,8 @@ pub fn queries(page: &mut Page, status: &Status) {
             states.with(&[("query", &query.name), ("state", &state)], is_current);
         }
     }
-    let mut lags = page.gauge("weir_query_lag", "Input records not read yet.");
-    for query in queries.clone() {
-        query.lag.into_iter().for_each(|lag| lags.with(&[("query", &query.name)], lag));
-    }
+    page.gauge("weir_query_lag", "Input records not read yet.")
+        .by("query", queries.clone().filter_map(|it| Some((&it.name, it.lag?))));
     let mut each = |name: &'static str, help: &str, value: fn(&QueryStatus) -> u64| {
         let mut metric = page.metric(name, help, kind(name));
         queries.clone().for_each(|query| metric.with(&[("query", &query.name)], value(query)));
@@ -37,10 +35,8 @@ pub fn queries(page: &mut Page, status: &Status) {
 
 pub fn sinks(page: &mut Page, status: &Status) {
     let sinks = status.sinks.iter().filter(|sink| sink.state != SinkState::Standby);
-    let mut lags = page.gauge("weir_sink_lag", "Records not delivered yet.");
-    for sink in sinks.clone() {
-        sink.backlog.into_iter().for_each(|lag| lags.with(&[("sink", &sink.name)], lag));
-    }
+    page.gauge("weir_sink_lag", "Records not delivered yet.")
+        .by("sink", sinks.clone().filter_map(|it| Some((&it.name, it.backlog?))));
     let mut each = |name: &'static str, help: &str, value: fn(&SinkStatus) -> u64| {
         let mut metric = page.metric(name, help, kind(name));
         sinks.clone().for_each(|sink| metric.with(&[("sink", &sink.name)], value(sink)));

@@ -34,10 +34,8 @@ pub fn reports(page: &mut Page, status: &Status) {
 
 pub fn certificates(page: &mut Page, status: &Status) {
     let help = "Time until a configured certificate expires; negative once it has.";
-    let mut metric = page.gauge("weir_certificate_expires_in_seconds", help);
-    for expiry in &status.certificates {
-        metric.with(&[("certificate", &expiry.name)], expiry.expires_in_seconds);
-    }
+    page.gauge("weir_certificate_expires_in_seconds", help)
+        .by("certificate", status.certificates.iter().map(|it| (&it.name, it.expires_in_seconds)));
 }
 
 pub fn schemas(page: &mut Page, status: &Status) {
