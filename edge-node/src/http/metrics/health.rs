@@ -39,11 +39,8 @@ pub fn mqtt_losses(page: &mut Page, status: &Status) {
 }
 
 pub fn memory(page: &mut Page, status: &Status) {
-    page.gauge(
-        "weir_safe_mode",
-        "1 while queries, sinks and the registry are paused after crashes.",
-    )
-    .is(u8::from(status.safe_mode.is_some()));
+    let help = "1 while queries, sinks and the registry are paused after crashes.";
+    page.gauge("weir_safe_mode", help).is(u8::from(status.safe_mode.is_some()));
     let Some(budget) = &status.memory_budget else { return };
     let help = "Memory that queries, sinks, exports and the registry share.";
     page.gauge("weir_memory_budget_bytes", help).is(budget.limit_bytes);

@@ -179,11 +179,8 @@ fn kafka(page: &mut Page, status: &Status) {
         .is(status.node.fetches_waiting);
     page.counter("weir_replica_repairs_total", "Damaged ranges restored from other gateways.")
         .is(status.node.repairs);
-    page.counter(
-        "weir_replica_refills_total",
-        "Damaged partitions copied in full from other gateways.",
-    )
-    .is(status.node.refills);
+    let help = "Damaged partitions copied in full from other gateways.";
+    page.counter("weir_replica_refills_total", help).is(status.node.refills);
     page.gauge("weir_fetch_sessions", "Incremental fetch sessions.").is(status.node.fetch_sessions);
 }
 
@@ -252,11 +249,8 @@ fn flash(page: &mut Page, log: &Stats) {
         .is(log_free_bytes(log));
     page.counter("weir_flash_payload_bytes_total", "Bytes of record batches since startup.")
         .is(log.payload_bytes);
-    page.counter(
-        "weir_flash_written_bytes_total",
-        "Bytes written since startup, excluding zeroing.",
-    )
-    .is(log.written_bytes);
+    let help = "Bytes written since startup, excluding zeroing.";
+    page.counter("weir_flash_written_bytes_total", help).is(log.written_bytes);
     page.counter("weir_flash_zeroed_bytes_total", "Bytes written to zero out slots.")
         .is(log.zeroed_bytes);
     page.gauge("weir_flash_pending_bytes", "Bytes in memory waiting to be committed.")
@@ -275,55 +269,35 @@ fn flash(page: &mut Page, log: &Stats) {
     cleaning(page, log);
     index(page, log);
     compaction(page, log);
-    page.counter(
-        "weir_clock_jumps_total",
-        "Wall clock jumps of more than 10 minutes, forwards or backwards.",
-    )
-    .is(log.clock_jumps);
-    page.counter(
-        "weir_flash_torn_groups_total",
-        "Unacknowledged commit groups discarded after a power cut.",
-    )
-    .is(log.torn_groups_dropped);
+    let help = "Wall clock jumps of more than 10 minutes, forwards or backwards.";
+    page.counter("weir_clock_jumps_total", help).is(log.clock_jumps);
+    let help = "Unacknowledged commit groups discarded after a power cut.";
+    page.counter("weir_flash_torn_groups_total", help).is(log.torn_groups_dropped);
 }
 
 /// Lifetime wear of the card, and the flush cap that limits it.
 fn wear(page: &mut Page, log: &Stats) {
     let life = &log.life;
-    page.counter(
-        "weir_flash_life_programmed_bytes_total",
-        "Bytes of flash pages programmed over the card's life.",
-    )
-    .is(life.programmed_bytes);
-    page.counter(
-        "weir_flash_life_payload_bytes_total",
-        "Bytes of record batches over the card's life.",
-    )
-    .is(life.payload_bytes);
+    let help = "Bytes of flash pages programmed over the card's life.";
+    page.counter("weir_flash_life_programmed_bytes_total", help).is(life.programmed_bytes);
+    let help = "Bytes of record batches over the card's life.";
+    page.counter("weir_flash_life_payload_bytes_total", help).is(life.payload_bytes);
     page.counter("weir_flash_life_written_bytes_total", "Bytes written over the card's life.")
         .is(life.written_bytes);
     page.counter("weir_flash_life_flushes_total", "Flushes over the card's life.").is(life.flushes);
     page.counter("weir_flash_life_seconds_total", "Total time that the log has been open.")
         .is(life.seconds);
-    page.gauge(
-        "weir_flash_write_amplification",
-        "Bytes written per byte of record batches, over the card's life.",
-    )
-    .if_known((life.payload_bytes > 0).then_some(log.write_amplification));
+    let help = "Bytes written per byte of record batches, over the card's life.";
+    page.gauge("weir_flash_write_amplification", help)
+        .if_known((life.payload_bytes > 0).then_some(log.write_amplification));
     if let Some(cap) = log.cap_per_second {
-        page.gauge(
-            "weir_flash_flush_cap",
-            "Flushes per second that the limit or the budget allows.",
-        )
-        .is(cap);
+        let help = "Flushes per second that the limit or the budget allows.";
+        page.gauge("weir_flash_flush_cap", help).is(cap);
     }
     page.counter("weir_flash_cap_waits_total", "Commits that waited for the flush cap.")
         .is(log.cap_waits);
-    page.counter(
-        "weir_flash_cap_wait_seconds_total",
-        "Time that commits waited for the flush cap.",
-    )
-    .is(seconds(log.cap_wait_ns_total));
+    let help = "Time that commits waited for the flush cap.";
+    page.counter("weir_flash_cap_wait_seconds_total", help).is(seconds(log.cap_wait_ns_total));
     if let Some(days) = log.forecast_days {
         page.gauge("weir_flash_forecast_years", "Expected total life of the card.")
             .is(days as f64 / 365.25);
@@ -339,11 +313,8 @@ fn scrub(page: &mut Page, log: &Stats) {
     page.gauge("weir_flash_scrub_slot", "The slot that the scrub reads next.").is(scrub.slot);
     page.counter("weir_flash_scrub_damages_total", "Damaged areas that the scrub has found.")
         .is(scrub.damages);
-    page.counter(
-        "weir_flash_scrub_lost_offsets_total",
-        "Offsets lost to damage that the scrub found.",
-    )
-    .is(scrub.lost_offsets);
+    let help = "Offsets lost to damage that the scrub found.";
+    page.counter("weir_flash_scrub_lost_offsets_total", help).is(scrub.lost_offsets);
     page.counter("weir_flash_scrub_unreadable_total", "Slots that the device could not read.")
         .is(scrub.unreadable);
 }
@@ -354,11 +325,8 @@ fn cleaning(page: &mut Page, log: &Stats) {
         .is(log.slots_cleaned);
     page.counter("weir_flash_cleaned_bytes_total", "Bytes that cleaning copied.")
         .is(log.cleaned_bytes);
-    page.counter(
-        "weir_flash_repaired_bytes_total",
-        "Bytes written to restore damaged ranges from other gateways.",
-    )
-    .is(log.repaired_bytes);
+    let help = "Bytes written to restore damaged ranges from other gateways.";
+    page.counter("weir_flash_repaired_bytes_total", help).is(log.repaired_bytes);
 }
 
 /// Memory used by the index.
@@ -368,16 +336,10 @@ fn index(page: &mut Page, log: &Stats) {
         .is(index.runs);
     page.gauge("weir_flash_index_runs_bytes", "Memory for the index from partitions to slots.")
         .is(index.runs_bytes);
-    page.gauge(
-        "weir_flash_index_runs_max",
-        "Limit on index entries, at which producers are refused.",
-    )
-    .is(index.runs_max);
-    page.counter(
-        "weir_flash_index_runs_gathered_total",
-        "Index entries merged by rewriting records.",
-    )
-    .is(index.runs_gathered);
+    let help = "Limit on index entries, at which producers are refused.";
+    page.gauge("weir_flash_index_runs_max", help).is(index.runs_max);
+    let help = "Index entries merged by rewriting records.";
+    page.counter("weir_flash_index_runs_gathered_total", help).is(index.runs_gathered);
     page.gauge("weir_flash_index_extents", "Cached entries of slot footers.").is(index.extents);
     page.gauge("weir_flash_index_extents_bytes", "Memory for cached slot footers.")
         .is(index.extents_bytes);
@@ -417,9 +379,6 @@ fn pressure(page: &mut Page, log: &Stats) {
         .is(u8::from(log.disk_full));
     page.counter("weir_flash_refused_total", "Batches refused for lack of space.")
         .is(log.full_refusals);
-    page.counter(
-        "weir_flash_expired_early_records_total",
-        "Records expired early for lack of space.",
-    )
-    .is(log.expired_early_records);
+    let help = "Records expired early for lack of space.";
+    page.counter("weir_flash_expired_early_records_total", help).is(log.expired_early_records);
 }
