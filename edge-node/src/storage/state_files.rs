@@ -29,6 +29,11 @@ pub fn store_name(store: &[u8; 16]) -> String {
     hex(&store[..])
 }
 
+/// Calls [`replace`], and explains a failure.
+pub fn write_file(path: &Path, content: impl AsRef<[u8]>, mode: u32) -> Result<(), String> {
+    replace(path, content, mode).map_err(|error| advice(&error, "write", path))
+}
+
 /// Returns the id of the store that the data directory belongs to, if it is recorded.
 pub fn identity(directory: &Path) -> Result<Option<String>, String> {
     let path = directory.join(IDENTITY);
@@ -54,16 +59,14 @@ pub fn write_identity(directory: &Path, node: i32, store: &[u8; 16]) -> Result<(
          node = {node}\nstore = \"{}\"\n",
         store_name(store)
     );
-    let path = directory.join(IDENTITY);
-    replace(&path, &text, 0o644).map_err(|error| advice(&error, "write", &path))
+    write_file(&directory.join(IDENTITY), text, 0o644)
 }
 
 /// Marks the directory's log as older than the data that its clients have seen.
 pub fn mark_restored(directory: &Path) -> Result<(), String> {
     let text =
         "This log was put back from a backup. Weir deletes this file when it serves again.\n";
-    let path = directory.join(RESTORED);
-    replace(&path, text, 0o644).map_err(|error| advice(&error, "write", &path))
+    write_file(&directory.join(RESTORED), text, 0o644)
 }
 
 pub fn is_restored(directory: &Path) -> bool {
@@ -88,8 +91,7 @@ pub fn mark_retired(directory: &Path, store: &str, by: i32) -> Result<(), String
         "# This log's site was recovered without it. Started again, it could form a second site.\n\
          store = \"{store}\"\nby = {by}\n"
     );
-    let path = directory.join(RETIRED);
-    replace(&path, &text, 0o644).map_err(|error| advice(&error, "write", &path))
+    write_file(&directory.join(RETIRED), text, 0o644)
 }
 
 /// The gateway that has recovered the site of a store without it, if any has.

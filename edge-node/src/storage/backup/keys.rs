@@ -11,7 +11,8 @@
 //! Why a file of its own: earlier releases can still restore the log, and a later backup without
 //! the passphrase leaves the keys in place.
 
-use crate::storage::{PRIVATE_FILE, advice, create_directory, replace};
+use crate::storage::state_files::write_file;
+use crate::storage::{PRIVATE_FILE, advice, create_directory};
 use base64ct::{Base64, Encoding};
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
@@ -67,8 +68,7 @@ pub fn mark_had_ca(data: &Path) -> Result<(), String> {
         return Ok(());
     }
     let text = "This gateway has had a generated CA. Weir warns if it must generate another.\n";
-    let path = data.join(HAD_CA);
-    replace(&path, text, 0o644).map_err(|error| advice(&error, "write", &path))
+    write_file(&data.join(HAD_CA), text, 0o644)
 }
 
 impl Keys {
@@ -97,9 +97,8 @@ impl Keys {
             let Some(text) = self.0.get(name) else { continue };
             let bytes = Base64::decode_vec(text);
             let bytes = bytes.map_err(|_| format!("{name} in the backup is damaged"))?;
-            let (path, is_public) = (directory.join(name), name == CA_FILE);
-            replace(&path, bytes, if is_public { 0o644 } else { PRIVATE_FILE })
-                .map_err(|error| advice(&error, "write", &path))?;
+            let mode = if name == CA_FILE { 0o644 } else { PRIVATE_FILE };
+            write_file(&directory.join(name), bytes, mode)?;
         }
         Ok(())
     }
@@ -129,8 +128,7 @@ impl SealedKeys {
 
     pub fn write(&self, backup: &Path) -> Result<(), String> {
         let text = serde_json::to_string(self).map_err(|error| error.to_string())? + "\n";
-        let path = backup.join(SEALED_FILE);
-        replace(&path, text, PRIVATE_FILE).map_err(|error| advice(&error, "write", &path))
+        write_file(&backup.join(SEALED_FILE), text, PRIVATE_FILE)
     }
 
     pub fn open(&self, passphrase: &str) -> Result<Keys, String> {
