@@ -299,7 +299,7 @@ impl Driver {
                 Output::Peers { addresses, cluster, directory, incarnation, level } => {
                     let addresses = dialable(addresses);
                     let site =
-                        peer::Membership { addresses, cluster, directory, incarnation, level };
+                        peer::SitePeers { addresses, cluster, directory, incarnation, level };
                     self.set_site(site);
                 }
                 Output::Ready => _ = self.progress.try_send(Progress::Ready),
@@ -329,7 +329,7 @@ impl Driver {
     }
 
     /// Applies the node's new view of itself and the site.
-    fn set_site(&self, site: peer::Membership) {
+    fn set_site(&self, site: peer::SitePeers) {
         if let Some(peers) = &self.handle.peers {
             peers.set_site(site);
             peers.set_clock(self.wall_clock.trusted_ms());

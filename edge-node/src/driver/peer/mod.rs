@@ -101,7 +101,7 @@ impl Default for Times {
 
 /// The node's view of the site and of itself.
 #[derive(Clone, Debug)]
-pub struct Membership {
+pub struct SitePeers {
     pub addresses: SmallMap<NodeId, String>,
     pub cluster: Option<[u8; 16]>,
     pub directory: [u8; 16],
@@ -188,7 +188,7 @@ impl Peers {
     }
 
     /// Updates the set of peers, and the hello that new connections get.
-    pub fn set_site(self: &Rc<Self>, site: Membership) {
+    pub fn set_site(self: &Rc<Self>, site: SitePeers) {
         let voters = &self.settings.voters;
         let mut hello = Hello::new(self.settings.node, site.directory, site.incarnation, [0; 32]);
         hello.version_min = hello.version_min.max(site.level);

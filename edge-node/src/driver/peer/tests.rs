@@ -95,7 +95,7 @@ impl Gateway {
     }
 
     fn join_at(&self, others: &[(i32, String)], incarnation: u8) {
-        self.peers.set_site(Membership {
+        self.peers.set_site(SitePeers {
             addresses: others.iter().map(|(node, at)| (NodeId(*node), at.clone())).collect(),
             cluster: Some(CLUSTER),
             directory: [self.node.0 as u8; 16],

@@ -157,7 +157,7 @@ async fn run(config: &Config, observer: &Observer, port: Arc<dyn LocalNode>, end
     let charge = |reporter: &mut Reporter| {
         observer.bridge().mirrors().meter(&route.name).inspect(|meter| reporter.charge(meter));
     };
-    let mut site = SiteView::new(client(), config, port.is_standalone());
+    let mut site = ReportedSite::new(client(), config, port.is_standalone());
     // `None` while another gateway reports.
     let counts = RefCell::new(None::<Counts>);
     let (mut watcher, mut peers) = (Watcher::new(client(), config, route), Peers::new(client()));
@@ -212,7 +212,7 @@ async fn run(config: &Config, observer: &Observer, port: Arc<dyn LocalNode>, end
 }
 
 /// This gateway's view of its site.
-struct SiteView {
+struct ReportedSite {
     client: Client,
     is_standalone: bool,
     /// The number of gateways that are up, and their total.
@@ -231,17 +231,16 @@ enum Duty {
     Report,
 }
 
-impl SiteView {
-    fn new(client: Client, config: &Config, is_standalone: bool) -> SiteView {
+impl ReportedSite {
+    fn new(client: Client, config: &Config, is_standalone: bool) -> ReportedSite {
         let count = config.cluster.voters.len().max(1) as u32;
-        let (gateways, responsible_since, isolated_since) = ((count, count), None, None);
-        SiteView {
+        ReportedSite {
             client,
             is_standalone,
-            gateways,
+            gateways: (count, count),
             others: Vec::new(),
-            responsible_since,
-            isolated_since,
+            responsible_since: None,
+            isolated_since: None,
         }
     }
 
