@@ -10,7 +10,7 @@ use super::dispatch::{Call, authenticate};
 use super::response::{Reply, Response, error};
 use super::tally::Share;
 use futures_lite::stream;
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -87,12 +87,8 @@ impl<R: AsyncFnMut() -> Option<Update>> Page<R> {
 
 /// Returns the event for the parts that differ from those last sent.
 fn changes(parts: &[(String, String)], sent: &mut Vec<u64>) -> Option<String> {
-    let hash = |text: &String| {
-        let mut hasher = DefaultHasher::new();
-        text.hash(&mut hasher);
-        hasher.finish()
-    };
-    let hashes: Vec<u64> = parts.iter().map(|(_, html)| hash(html)).collect();
+    let hasher = BuildHasherDefault::<DefaultHasher>::new();
+    let hashes: Vec<u64> = parts.iter().map(|(_, html)| hasher.hash_one(html)).collect();
     let differs = |at: &usize| sent.get(*at) != Some(&hashes[*at]);
     let changed: Vec<_> = (0..parts.len()).filter(differs).map(|at| &parts[at]).collect();
     *sent = hashes;

@@ -5,7 +5,7 @@
 
 use super::{Status, TopicTotals};
 use std::collections::HashMap;
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::{Duration, Instant};
 
 /// Slightly less than the interval of the sampler, which then starts a new window every time.
@@ -92,9 +92,7 @@ impl Rates {
 }
 
 fn key(counter: Counter<'_>) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    counter.hash(&mut hasher);
-    hasher.finish()
+    BuildHasherDefault::<DefaultHasher>::new().hash_one(counter)
 }
 
 #[cfg(test)]

@@ -62,17 +62,15 @@ impl Readings {
         filters: Vec<String>,
         limits: Limits,
     ) -> Readings {
-        let (client, table, topics) =
-            (client.budgeted(), Table::new(limits, client.budget()), Vec::new());
         Readings {
-            client,
+            client: client.budgeted(),
             decoder,
             filters,
             limits,
             since: None,
             device: None,
-            table,
-            topics,
+            table: Table::new(limits, client.budget()),
+            topics: Vec::new(),
             turn: 0,
             caught_up: Instant::now(),
         }

@@ -75,7 +75,7 @@ pub async fn command(host: Arc<dyn Host>, command: Command) -> Reply {
 }
 
 fn route(host: &dyn Host, name: &str) -> Result<Route> {
-    weir_admin::mirror::find(&host.config().mirrors, name).map_err(|error| error.to_string())
+    Ok(weir_admin::mirror::find(&host.config().mirrors, name)?)
 }
 
 async fn set_paused(host: &dyn Host, name: &str, pause: bool) -> Result<String> {

@@ -1,7 +1,7 @@
 //! The console's static files. They reveal nothing about the gateway, so they need no login.
 
 use crate::http::response::Response;
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 const SCRIPT_TYPE: &str = "text/javascript; charset=utf-8";
 
@@ -38,9 +38,8 @@ pub static CHARTS: File = File {
 impl File {
     /// The file's URL. It includes a hash, so browsers cache the file until it changes.
     pub fn address(&self) -> String {
-        let mut hasher = DefaultHasher::new();
-        self.text.hash(&mut hasher);
-        format!("{}?{:x}", self.name, hasher.finish())
+        let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(self.text);
+        format!("{}?{hash:x}", self.name)
     }
 }
 
