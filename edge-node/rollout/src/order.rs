@@ -12,6 +12,7 @@
 use crate::Result;
 use crate::signature::Keys;
 use serde::{Deserialize, Serialize};
+use weir_admin::fleet::has_label;
 use weir_client::{OwnedRecord, partition_of_key};
 use weir_config::layer;
 use weir_mirror::fleet::Settings;
@@ -95,13 +96,8 @@ impl Order {
         let header = record.headers.iter().find(|(name, _)| name == HEADER_SIGNATURE);
         keys.verify(value, header.and_then(|it| it.1.as_deref()).ok_or("it is not signed")?)?;
         let order = Order::decode(value)?;
-        let has_label = |label: &String| match label.split_once('=') {
-            Some((name, value)) => {
-                site.labels.get(name.trim()).map(|it| it.trim()) == Some(value.trim())
-            }
-            None => site.labels.contains_key(label.trim()),
-        };
-        match order.sites.contains(&site.name) && order.labels.iter().all(has_label) {
+        let is_labelled = order.labels.iter().all(|label| has_label(&site.labels, label));
+        match order.sites.contains(&site.name) && is_labelled {
             true => Ok(Some(order)),
             false => Err(format!("order {} is meant for other sites", order.serial)),
         }

@@ -25,7 +25,7 @@ mod table;
 mod watch;
 
 pub use manage::{Initialized, expect, expected, forget, init, parse_names};
-pub use overview::{Filter, Listing, Overview};
+pub use overview::{Filter, Listing, Overview, has_label};
 pub use site::{FleetSite, Kind};
 pub use watch::Watch;
 

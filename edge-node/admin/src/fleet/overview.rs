@@ -6,7 +6,7 @@ use crate::text::units::format_count;
 use crate::{Error, Result};
 use serde::{Serialize, Serializer};
 use std::cmp::{Ordering, Reverse};
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use weir_mirror::fleet::record::TOPIC;
 use weir_protocol::small::OrderBy;
 
@@ -135,14 +135,18 @@ pub(super) fn unknown(name: &str, names: &mut dyn Iterator<Item = &str>) -> Erro
 
 impl Filter {
     fn selects(&self, site: &FleetSite) -> bool {
-        let has_label = |label: &String| {
-            let (name, value) =
-                label.split_once('=').map_or((&**label, None), |(n, v)| (n, Some(v)));
-            let found = site.report.as_ref().and_then(|report| report.labels.get(name.trim()));
-            found.is_some_and(|found| value.is_none_or(|value| value.trim() == found.trim()))
-        };
+        let is_labelled =
+            |label: &String| site.report.as_ref().is_some_and(|it| has_label(&it.labels, label));
         let is_named = self.names.iter().any(|pattern| matches(pattern, &site.name));
-        (is_named || self.names.is_empty()) && self.labels.iter().all(has_label)
+        (is_named || self.names.is_empty()) && self.labels.iter().all(is_labelled)
+    }
+}
+
+/// Whether `labels` meet a condition, which is `NAME` or `NAME=VALUE`.
+pub fn has_label(labels: &BTreeMap<String, String>, condition: &str) -> bool {
+    match condition.split_once('=') {
+        Some((name, value)) => labels.get(name.trim()).is_some_and(|it| it.trim() == value.trim()),
+        None => labels.contains_key(condition.trim()),
     }
 }
 
