@@ -69,6 +69,7 @@ impl<'a> Context<'a> {
 pub struct Memory {
     /// Whether only the live parts are needed.
     is_stream: bool,
+    /// The records that an open page has found so far.
     tail: Option<Listing>,
     sensor: Option<sensor::Open>,
     is_behind: bool,
