@@ -164,11 +164,8 @@ pub fn display_name(client_id: &str) -> String {
 
 /// The state of a client, with its duration.
 pub fn status(device: &Device) -> String {
-    let last = device
-        .last_event
-        .as_ref()
-        .map(|event| format_seconds(event.age_seconds))
-        .unwrap_or_default();
+    let last = device.last_event.as_ref().map(|event| format_seconds(event.age_seconds));
+    let last = last.unwrap_or_default();
     match device.state {
         State::Connected => {
             format!("connected for {}", format_seconds(device.connected_seconds.unwrap_or(0)))
@@ -211,18 +208,13 @@ pub fn facts(details: &Details) -> Vec<(&'static str, String)> {
         (u32::MAX, _) => "persistent, never expires".into(),
         (_, None) => format!("persistent, kept for {} offline", format_seconds(expiry.into())),
         (_, Some(offline)) => {
-            format!(
-                "persistent, expires in {}",
-                format_seconds(u64::from(expiry).saturating_sub(offline))
-            )
+            let left = u64::from(expiry).saturating_sub(offline);
+            format!("persistent, expires in {}", format_seconds(left))
         }
     };
     let all = [
         ("Status", Some(status(device))),
-        (
-            "Last packet",
-            device.silent_seconds.map(|seconds| format!("{} ago", format_seconds(seconds))),
-        ),
+        ("Last packet", device.silent_seconds.map(|it| format!("{} ago", format_seconds(it)))),
         ("User", device.user.as_deref().map(|user| printable(user, NAME_CHARS_MAX))),
         ("Address", device.address.clone()),
         ("Protocol", protocol.map(|(version, transport)| format!("MQTT {version}, {transport}"))),

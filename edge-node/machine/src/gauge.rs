@@ -10,7 +10,6 @@ use super::memory::{available, free_heap_bytes, group_limit, trim_heap};
 use super::read;
 use rustix::process::{Resource, getrlimit};
 use std::cell::Cell;
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use weir_protocol::limits::Memory;

@@ -87,11 +87,11 @@ pub fn format_bytes(bytes: u64) -> String {
     format!("{value:.1} TiB")
 }
 
-/// Formats an age: 12 s, 5 min, 3 h, 2 d.
 pub fn format_age(age: Duration) -> String {
     format_seconds(age.as_secs())
 }
 
+/// Formats an age: 12 s, 5 min, 3 h, 2 d.
 pub fn format_seconds(seconds: u64) -> String {
     match seconds {
         0..120 => format!("{seconds} s"),

@@ -167,10 +167,9 @@ fn site(fleet: &fleet::Status) -> String {
         (State::Off, _) | (_, None) => "no mirror to report through".into(),
         (State::Standby, _) => "another gateway reports".into(),
         (_, Some(mirror)) => {
-            let last =
-                fleet.last_report_seconds.map(|it| format!("last {} ago", format_seconds(it)));
-            let (last, interval) =
-                (last.unwrap_or("none yet".into()), format_seconds(fleet.interval_seconds));
+            let age = fleet.last_report_seconds.map(format_seconds);
+            let last = age.map_or("none yet".into(), |age| format!("last {age} ago"));
+            let interval = format_seconds(fleet.interval_seconds);
             format!("reports through {mirror} every {interval}, {last}")
         }
     };

@@ -120,7 +120,9 @@ fn row(device: &Device) -> Markup {
                     (Some(event), _) => span.device-problem[event.is_problem] {
                         (devices::describe(event))
                     },
-                    (None, Some(silent)) => span.soft { "Last packet " (format_seconds(silent)) " ago" },
+                    (None, Some(silent)) => span.soft {
+                        "Last packet " (format_seconds(silent)) " ago"
+                    },
                     (None, None) => {},
                 }
             }
