@@ -20,9 +20,7 @@ impl Fetches {
         now: Time,
         number: PartitionNumber,
     ) {
-        let Some(keys) = self.by_partition.get(&number) else { return };
-        let fetches = keys.keys().filter_map(|key| self.waiting.get(key));
-        for fetch in fetches {
+        for fetch in self.waiting_for(number) {
             flush_for_reader(cx, now, fetch.caller.conn, fetch.bytes_missing);
         }
     }
@@ -33,8 +31,7 @@ impl Fetches {
         connections: &Connections,
         number: PartitionNumber,
     ) -> bool {
-        let keys = self.by_partition.get(&number).into_iter().flat_map(|it| it.keys());
-        keys.filter_map(|key| self.waiting.get(key)).any(|fetch| {
+        self.waiting_for(number).any(|fetch| {
             let conn = fetch.caller.conn;
             let is_own = connections.is_background(conn) || connections.is_for_devices(conn);
             !is_own && fetch.bytes_missing <= 1
@@ -47,9 +44,12 @@ impl Fetches {
         connections: &Connections,
         number: PartitionNumber,
     ) -> bool {
+        self.waiting_for(number).any(|fetch| connections.is_for_devices(fetch.caller.conn))
+    }
+
+    fn waiting_for(&self, number: PartitionNumber) -> impl Iterator<Item = &Fetch> {
         let keys = self.by_partition.get(&number).into_iter().flat_map(|it| it.keys());
-        let mut fetches = keys.filter_map(|key| self.waiting.get(key));
-        fetches.any(|fetch| connections.is_for_devices(fetch.caller.conn))
+        keys.filter_map(|key| self.waiting.get(key))
     }
 
     /// Parks a fetch until more records are readable. They may have been appended already.
