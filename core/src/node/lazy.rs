@@ -19,6 +19,7 @@
 
 use super::Node;
 use super::connections::{Caller, Connections};
+use super::list_offsets::{DEBUGGING_REPLICA_ID, EARLIEST};
 use super::replication::Replicas;
 use crate::metadata::Image;
 use alloc::collections::{BTreeMap, VecDeque};
@@ -54,27 +55,6 @@ impl Ends {
             log_end.is_none_or(|log_end| replicas.high_watermark(number) >= end.min(log_end))
         })
     }
-}
-
-/// The partitions whose log end an MQTT broker asks for. It will read up to there, while a device
-/// waits for its subscription or its session.
-fn awaited_ends(
-    connections: &Connections,
-    image: &Image,
-    caller: Caller,
-    request: &AnyRequest,
-) -> Vec<PartitionNumber> {
-    let AnyRequest::ListOffsets(request) = request else { return Vec::new() };
-    let is_awaited = request.replica_id == super::list_offsets::DEBUGGING_REPLICA_ID
-        && connections.is_for_devices(caller.conn);
-    let topics = request.topics.iter().filter(|_| is_awaited);
-    let numbers = topics.flat_map(|topic| {
-        topic
-            .partitions
-            .iter()
-            .filter_map(|it| image.topic(&topic.name)?.partition(it.partition_index))
-    });
-    numbers.collect()
 }
 
 fn is_durable(log: &Log, number: PartitionNumber, end: Offset) -> bool {
@@ -158,14 +138,26 @@ impl Node {
         request: AnyRequest,
     ) -> Option<AnyRequest> {
         let number = |topic: &str, index| self.image.topic(topic)?.partition(index);
+        let mut awaited = Vec::new();
         let ends = match &request {
-            AnyRequest::ListOffsets(request) if !self.connections.measures_lag(caller.conn) => {
-                self.lazy.ends_of(&mut request.topics.iter().flat_map(|topic| {
-                    let requested = topic.partitions.iter();
-                    let requested =
-                        requested.filter(|it| it.timestamp != super::list_offsets::EARLIEST);
-                    requested.filter_map(|it| number(&topic.name, it.partition_index))
-                }))
+            AnyRequest::ListOffsets(request) => {
+                let requested = request.topics.iter().flat_map(|topic| {
+                    topic.partitions.iter().filter_map(|it| {
+                        Some((number(&topic.name, it.partition_index)?, it.timestamp))
+                    })
+                });
+                // An MQTT broker will read up to the log ends that it asks for, while a device
+                // waits for its subscription or its session.
+                if request.replica_id == DEBUGGING_REPLICA_ID
+                    && self.connections.is_for_devices(caller.conn)
+                {
+                    awaited.extend(requested.clone().map(|(number, _)| number));
+                }
+                let requested = requested.filter(|(_, timestamp)| *timestamp != EARLIEST);
+                match self.connections.measures_lag(caller.conn) {
+                    true => None,
+                    false => self.lazy.ends_of(&mut requested.map(|(number, _)| number)),
+                }
             }
             AnyRequest::DeleteRecords(request) => {
                 self.lazy.ends_of(&mut request.topics.iter().flat_map(|topic| {
@@ -175,7 +167,6 @@ impl Node {
             _ => None,
         };
         ends.iter().for_each(|_| self.log.flush_by(now));
-        let awaited = awaited_ends(&self.connections, &self.image, caller, &request);
         self.hurrying(now).for_reader(&awaited);
         awaited.into_iter().for_each(|number| self.serve_parked(now, number));
         let Some(ends) = ends else { return Some(request) };
