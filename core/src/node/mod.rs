@@ -482,7 +482,9 @@ impl Node {
             self.on_quorum_durable(now);
         }
         self.on_lazy_durable(now);
-        self.maintain_packing(now);
+        if self.phase == Phase::Serving {
+            self.maintain_packing(now);
+        }
     }
 }
 

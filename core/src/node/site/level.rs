@@ -161,11 +161,8 @@ impl Node {
 
     /// Lets the log pack once the level rules out the releases that cannot read packs. A log that
     /// this run has formatted does not wait for that while it fills up, since it has no earlier
-    /// release to go back to.
+    /// release to go back to. Call it only while the node is serving.
     pub(in crate::node) fn maintain_packing(&mut self, now: Time) {
-        if !matches!(self.phase, Phase::Serving) {
-            return;
-        }
         if self.image.level() >= PACKS_LEVEL {
             self.log.start_packing();
         } else if self.settings.start != Start::Recover && self.log.needs_packing() {
