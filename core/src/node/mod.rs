@@ -239,7 +239,7 @@ pub struct Node {
     connections: connections::Connections,
     counts: status::Counts,
     start: start::Start,
-    site: site::Site,
+    site: site::SiteMembership,
     changes: changes::Changes,
     producer_ids: producer_ids::ProducerIds,
     replicas: replication::Replicas,
@@ -284,7 +284,7 @@ impl Node {
             }
         }
         let mut rng = Rng::new(settings.seed);
-        let site = site::Site::new(settings.node, rng.uuid());
+        let site = site::SiteMembership::new(settings.node, rng.uuid());
         let image = Image::new(settings.topic_defaults.clone());
         let rights = Authorizer::new(image.access().clone(), settings.local_access.clone());
         let rights = Arc::new(rights);

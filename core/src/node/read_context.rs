@@ -6,7 +6,7 @@ use super::lazy::Lazy;
 use super::replication::Replicas;
 use super::response_memory::ResponseMemory;
 use super::settings::Settings;
-use super::site::Site;
+use super::site::SiteMembership;
 use crate::metadata::Image;
 use weir_log::Log;
 use weir_protocol::error::ErrorCode;
@@ -16,7 +16,7 @@ pub(super) struct ReadContext<'a> {
     pub settings: &'a Settings,
     pub clock: &'a Clock,
     pub image: &'a Image,
-    pub site: &'a Site,
+    pub site: &'a SiteMembership,
     pub lazy: &'a Lazy,
     /// Mutable to start reads, and to bring flushes forward.
     pub log: &'a mut Log,

@@ -2,7 +2,7 @@
 
 use super::super::changes::{Change, ControllerResponse, Requester};
 use super::super::{Node, Output, Phase, Settings};
-use super::Site;
+use super::SiteMembership;
 use crate::metadata::controller::Goal;
 use crate::metadata::{Image, Record, Redundancy, marks};
 use crate::peer::handshake::Hello;
@@ -24,7 +24,7 @@ impl Settings {
     }
 }
 
-impl Site {
+impl SiteMembership {
     pub fn redundancy(&self, image: &Image) -> Redundancy {
         let voters = self.quorum().into_iter().flat_map(|quorum| &quorum.members().voters);
         image.redundancy(&voters.map(|it| (it.node, it.directory.0)).collect::<Vec<_>>())

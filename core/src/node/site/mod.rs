@@ -71,7 +71,7 @@ const SNAPSHOT_RATIO: u64 = 4;
 const SNAPSHOT_FLOOR_BYTES: u64 = 1 << 20;
 
 #[derive(Debug, Default)]
-pub(super) struct Site {
+pub(super) struct SiteMembership {
     node: NodeId,
     /// The quorum's records, collected during replay.
     pub found: Replayed,
@@ -116,15 +116,15 @@ pub(super) struct Site {
     incarnation: [u8; 16],
 }
 
-impl Site {
-    pub fn new(node: NodeId, incarnation: [u8; 16]) -> Site {
+impl SiteMembership {
+    pub fn new(node: NodeId, incarnation: [u8; 16]) -> SiteMembership {
         let requests = controller_requests::ControllerRequests::new(incarnation);
-        Site {
+        SiteMembership {
             node,
             incarnation,
             requests,
             snapshot_above: SNAPSHOT_FLOOR_BYTES,
-            ..Site::default()
+            ..SiteMembership::default()
         }
     }
 

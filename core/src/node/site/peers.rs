@@ -2,7 +2,7 @@
 
 use super::super::changes::{ControllerRequest, Requester};
 use super::super::{Node, Output};
-use super::Site;
+use super::SiteMembership;
 use crate::node::replication::Response;
 use crate::peer::Message;
 use crate::peer::handshake::Hello;
@@ -11,7 +11,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use weir_protocol::types::{NodeId, Time};
 
-impl Site {
+impl SiteMembership {
     pub fn is_connected(&self, node: NodeId) -> bool {
         self.peers.contains_key(&node)
     }
