@@ -115,6 +115,11 @@ impl Time {
         Time(self.0.saturating_add(ms.saturating_mul(1_000_000)))
     }
 
+    /// Adds a timeout from a request or a config. A negative one counts as 0.
+    pub fn plus_timeout(self, ms: impl Into<i64>) -> Time {
+        self.plus_ms(u64::try_from(ms.into()).unwrap_or(0))
+    }
+
     pub fn since(self, earlier: Time) -> Nanos {
         Nanos(self.0.saturating_sub(earlier.0))
     }

@@ -27,7 +27,7 @@ pub(super) struct Context<'a> {
 impl Context<'_> {
     /// Sets a timer, and returns its time.
     pub fn wake_in(&mut self, ms: i64) -> Time {
-        let at = self.now.plus_ms(u64::try_from(ms).unwrap_or(0));
+        let at = self.now.plus_timeout(ms);
         self.outbox.wake_at(at);
         at
     }

@@ -110,7 +110,7 @@ impl Node {
             }
             response.topics.push(DeleteRecordsTopicResult { name: topic.name, partitions });
         }
-        let deadline = now.plus_ms(u64::try_from(request.timeout_ms).unwrap_or(0));
+        let deadline = now.plus_timeout(request.timeout_ms);
         if pending.is_empty() || self.settings.unguarded.answers_deletions_early {
             return self.respond_to_deletions(Vec::from([(caller, response)]));
         }

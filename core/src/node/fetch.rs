@@ -281,7 +281,7 @@ impl Fetches {
             rack: request.rack_id,
             bytes_max: usize::try_from(request.max_bytes).unwrap_or(0).min(bytes_max),
             bytes_missing: usize::try_from(request.min_bytes).unwrap_or(0),
-            deadline: now.plus_ms(u64::try_from(request.max_wait_ms).unwrap_or(0)),
+            deadline: now.plus_timeout(request.max_wait_ms),
             flush: None,
         };
         fetch.bytes_missing = fetch.bytes_missing.min(fetch.bytes_max);

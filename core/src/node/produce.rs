@@ -133,7 +133,7 @@ impl Node {
         clock.trusted &= !is_for_devices;
         let flush_by = self.lazy_deadline(now, caller, acks);
         let (image, log, replicas) = (&self.image, &mut self.log, &self.replicas);
-        let timeout_ms = u64::try_from(request.timeout_ms).unwrap_or(0);
+        let timeout_ms = request.timeout_ms;
         let mut leader = Appender {
             now,
             version,
@@ -175,7 +175,7 @@ impl Node {
             true if acks == 0 => self.clients().complete(caller, Completion::NoReply),
             true => self.reply(caller, response),
             false => {
-                let deadline = (others && acks == -1).then(|| now.plus_ms(timeout_ms));
+                let deadline = (others && acks == -1).then(|| now.plus_timeout(timeout_ms));
                 let response = (acks != 0).then_some(response);
                 self.produces.wait((caller, response), waits_for, deadline, &waits);
             }

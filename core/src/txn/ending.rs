@@ -74,7 +74,7 @@ impl Transactions {
         let timeout_ms = i64::from(txn.timeout_ms);
         let is_plausible = txn.started_ms >= 0 && (0..timeout_ms + FAILOVER_MS).contains(&age_ms);
         if txn.state == State::Ongoing && is_plausible && !txn.predates_restore() {
-            txn.set_due(Some(now.plus_ms(u64::try_from(timeout_ms - age_ms).unwrap_or(0))));
+            txn.set_due(Some(now.plus_timeout(timeout_ms - age_ms)));
         }
     }
 
@@ -83,9 +83,8 @@ impl Transactions {
         let Some(txn) = self.by_id.get_mut(id) else { return };
         match txn.state {
             State::Ongoing => {
-                let timeout_ms = u64::try_from(txn.timeout_ms).unwrap_or(0);
-                let timeout_ms = if txn.predates_restore() { 0 } else { timeout_ms };
-                let at = *txn.progress_mut().due.get_or_insert(now.plus_ms(timeout_ms));
+                let timeout_ms = if txn.predates_restore() { 0 } else { txn.timeout_ms };
+                let at = *txn.progress_mut().due.get_or_insert(now.plus_timeout(timeout_ms));
                 self.outbox.wake_at(at);
             }
             State::PrepareCommit | State::PrepareAbort => self.send_markers(now, id),

@@ -139,8 +139,8 @@ impl ConsumerGroup {
         member.renew_classic_session(now);
         match has_to_join {
             true => {
-                let timeout_ms = u64::try_from(member.subscription.rebalance_timeout_ms);
-                member.revokes.get_or_insert(now.plus_ms(timeout_ms.unwrap_or(0)));
+                let timeout_ms = member.subscription.rebalance_timeout_ms;
+                member.revokes.get_or_insert(now.plus_timeout(timeout_ms));
                 ErrorCode::REBALANCE_IN_PROGRESS
             }
             false => ErrorCode::NONE,

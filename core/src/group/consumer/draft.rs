@@ -177,8 +177,8 @@ impl<'a> Draft<'a> {
     /// Whether the assignment interval since the last assignment has yet to pass.
     pub fn is_early(&self, env: &Env<'_, impl Topics>) -> bool {
         let group = self.group();
-        let interval_ms = u64::try_from(env.configs.assignment_interval_ms).unwrap_or(0);
-        let is_young = group.assigned_at.is_some_and(|at| env.now < at.plus_ms(interval_ms));
+        let interval_ms = env.configs.assignment_interval_ms;
+        let is_young = group.assigned_at.is_some_and(|at| env.now < at.plus_timeout(interval_ms));
         is_young && group.assignment_epoch > 0
     }
 
@@ -218,10 +218,8 @@ impl<'a> Draft<'a> {
         }
         // A classic member has its own timeout, for joining.
         let is_classic = member.subscription.classic.is_some();
-        let revokes = (next.state == MemberState::Unrevoked && !is_classic).then(|| {
-            let timeout_ms = u64::try_from(member.subscription.rebalance_timeout_ms).unwrap_or(0);
-            env.now.plus_ms(timeout_ms)
-        });
+        let revokes = (next.state == MemberState::Unrevoked && !is_classic)
+            .then(|| env.now.plus_timeout(member.subscription.rebalance_timeout_ms));
         self.emit(Delta::Current(id.into(), Some(next)));
         if let Some(member) = self.after.as_mut().and_then(|group| group.members.get_mut(id)) {
             member.revokes = revokes;

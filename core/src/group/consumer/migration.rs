@@ -76,8 +76,8 @@ impl Groups {
         consumers.checked_version = Some(topics.version());
         if let Some(member) = consumers.members.get_mut(&id) {
             // The member must send SyncGroup within its rebalance timeout.
-            let timeout_ms = u64::try_from(request.rebalance_timeout_ms).unwrap_or(0);
-            (member.expires, member.revokes) = (None, Some(now.plus_ms(timeout_ms)));
+            member.expires = None;
+            member.revokes = Some(now.plus_timeout(request.rebalance_timeout_ms));
         }
         consumers.start_classic_sessions(now);
         if let Some(at) = consumers.deadline() {

@@ -90,7 +90,7 @@ impl Groups {
         if let Some((id, session_ms)) = session
             && let Some(member) = group.members.get_mut(id)
         {
-            member.expires = Some(now.plus_ms(u64::try_from(session_ms).unwrap_or(0)));
+            member.expires = Some(now.plus_timeout(session_ms));
         }
         group.start_classic_sessions(now);
         if let Some(at) = group.deadline() {
@@ -314,14 +314,12 @@ impl Groups {
 
     /// Starts the sessions of all members after loading.
     pub(in crate::group) fn start_sessions(&mut self, now: Time) {
-        let session_ms = u64::try_from(crate::group::GroupConfigs::default().session_timeout_ms);
-        let expires = now.plus_ms(session_ms.unwrap_or(0));
+        let expires = now.plus_timeout(crate::group::GroupConfigs::default().session_timeout_ms);
         for group in self.groups.values_mut().filter_map(|group| group.consumer.as_mut()) {
             for member in group.members.values_mut() {
                 member.expires = Some(expires);
-                let timeout_ms = u64::try_from(member.subscription.rebalance_timeout_ms);
                 let revokes = (member.current.state == super::MemberState::Unrevoked)
-                    .then(|| now.plus_ms(timeout_ms.unwrap_or(0)));
+                    .then(|| now.plus_timeout(member.subscription.rebalance_timeout_ms));
                 member.revokes = revokes;
                 self.outbox.wake_at(revokes.map_or(expires, |at| at.min(expires)));
             }

@@ -33,7 +33,7 @@ impl Groups {
             return ShareGroupHeartbeatResponse { error_code, error_message, ..Default::default() };
         }
         let configs = topics.share_configs(&request.group_id);
-        let expires = now.plus_ms(u64::try_from(configs.session_timeout_ms).unwrap_or(0));
+        let expires = now.plus_timeout(configs.session_timeout_ms);
         let group = self.shares.by_id.entry(request.group_id.clone()).or_default();
         let mut response = match request.member_epoch {
             LEAVE_EPOCH => group.leave(request, topics),

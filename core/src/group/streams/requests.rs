@@ -63,13 +63,12 @@ impl Groups {
     ) -> LiveState {
         let known = self.consumer_group(&request.group_id).filter(|it| !it.members.is_empty());
         let streams = known.and_then(|group| group.streams.as_ref());
-        let delay_ms = u64::try_from(configs.initial_rebalance_delay_ms).unwrap_or(0);
         let shutdown = request.shutdown_application.then(|| request.member_id.clone());
         LiveState {
             standby_replicas: configs.standby_replicas,
             delayed_until: match streams {
                 Some(streams) => streams.delayed_until,
-                None => Some(now.plus_ms(delay_ms)),
+                None => Some(now.plus_timeout(configs.initial_rebalance_delay_ms)),
             },
             shutdown_by: streams.and_then(|it| it.shutdown_by.clone()).or(shutdown),
             failure: streams.and_then(|it| it.failure.clone()),

@@ -92,7 +92,7 @@ impl Shares {
                 records: size(request.max_records),
                 whole_batches: request.share_acquire_mode != RECORD_LIMIT,
             },
-            deadline: now.plus_ms(u64::try_from(request.max_wait_ms).unwrap_or(0)),
+            deadline: now.plus_timeout(request.max_wait_ms),
         };
         let epoch = request.share_session_epoch;
         let fetches =
