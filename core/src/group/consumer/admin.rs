@@ -1,6 +1,6 @@
 //! ConsumerGroupDescribe.
 
-use super::{ConsumerGroup, Member, Partition};
+use super::{ConsumerGroup, GroupError, Member, Partition};
 use crate::group::{Groups, Topics};
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -14,45 +14,31 @@ pub(in crate::group) const UNAUTHORIZED_TOPICS: &str =
     "The group has described topic(s) that the client is not authorized to describe.";
 
 impl Groups {
-    pub fn describe_consumer_group(&self, id: &str, topics: &impl Topics) -> DescribedGroup {
-        let known = self.groups.get(id);
-        let consumer = known.and_then(|group| group.consumer.as_ref());
-        match consumer.filter(|it| it.streams.is_none()) {
-            Some(group) => group.described(topics),
-            None => DescribedGroup {
-                error_code: ErrorCode::GROUP_ID_NOT_FOUND,
-                error_message: Some(match known {
-                    Some(_) => format!("Group {id} is not a consumer group."),
-                    None => format!("Group {id} not found."),
-                }),
-                ..DescribedGroup::default()
-            },
+    pub fn describe_consumer_group(
+        &self,
+        id: &str,
+        topics: &impl Topics,
+    ) -> Result<DescribedGroup, GroupError> {
+        let Some(group) = self.consumer_group(id).filter(|it| it.streams.is_none()) else {
+            return Err(not_found(id, "consumer", self.groups.contains_key(id)));
+        };
+        // The client must be authorized for all topics of the group.
+        if !group.subscribed_topics().into_iter().all(|topic| topics.is_allowed(topic)) {
+            return Err((ErrorCode::TOPIC_AUTHORIZATION_FAILED, UNAUTHORIZED_TOPICS.into()));
         }
+        let members = group.members.iter().map(|(id, it)| group.described_member(id, it, topics));
+        Ok(DescribedGroup {
+            group_state: group.state().into(),
+            group_epoch: group.epoch,
+            assignment_epoch: group.assignment_epoch,
+            assignor_name: group.assignor().into(),
+            members: members.collect(),
+            ..DescribedGroup::default()
+        })
     }
 }
 
 impl ConsumerGroup {
-    fn described(&self, topics: &impl Topics) -> DescribedGroup {
-        // The client must be authorized for all topics of the group.
-        let subscribed = self.subscribed_topics();
-        if !subscribed.into_iter().all(|topic| topics.is_allowed(topic)) {
-            return DescribedGroup {
-                error_code: ErrorCode::TOPIC_AUTHORIZATION_FAILED,
-                error_message: Some(UNAUTHORIZED_TOPICS.into()),
-                ..DescribedGroup::default()
-            };
-        }
-        let members = self.members.iter().map(|(id, it)| self.described_member(id, it, topics));
-        DescribedGroup {
-            group_state: self.state().into(),
-            group_epoch: self.epoch,
-            assignment_epoch: self.assignment_epoch,
-            assignor_name: self.assignor().into(),
-            members: members.collect(),
-            ..DescribedGroup::default()
-        }
-    }
-
     fn described_member(
         &self,
         id: &str,
@@ -78,6 +64,15 @@ impl ConsumerGroup {
             member_type: i8::from(subscription.classic.is_none()),
         }
     }
+}
+
+/// The error for a group that does not exist, or is not of this kind.
+pub(in crate::group) fn not_found(id: &str, kind: &str, exists: bool) -> GroupError {
+    let why = match exists {
+        true => format!("Group {id} is not a {kind} group."),
+        false => format!("Group {id} not found."),
+    };
+    (ErrorCode::GROUP_ID_NOT_FOUND, why)
 }
 
 /// Partitions by topic, without those of deleted topics.

@@ -44,7 +44,7 @@ use bytes::Bytes;
 use weir_protocol::small::SmallMap;
 use weir_protocol::types::{Time, TopicId};
 
-pub(super) use admin::{UNAUTHORIZED_TOPICS, named};
+pub(super) use admin::{UNAUTHORIZED_TOPICS, named, not_found};
 pub(super) use draft::{Draft, Env, GroupError, hash_topics};
 pub(super) use heartbeat::{topic_partitions, unknown_member};
 pub(super) use offsets::Commit;

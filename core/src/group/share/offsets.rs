@@ -3,9 +3,9 @@
 use super::Partition;
 use super::state::share_key;
 use crate::coordinator::{Record, RequestToken};
+use crate::group::consumer::not_found;
 use crate::group::{Groups, KnownTopic, Topics, records};
 use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use weir_protocol::error::ErrorCode;
@@ -189,11 +189,7 @@ impl Groups {
     }
 
     pub(super) fn no_share_group(&self, id: &str) -> (ErrorCode, String) {
-        let why = match self.groups.contains_key(id) {
-            true => format!("Group {id} is not a share group."),
-            false => format!("Group {id} not found."),
-        };
-        (ErrorCode::GROUP_ID_NOT_FOUND, why)
+        not_found(id, "share", self.groups.contains_key(id))
     }
 
     /// The tombstones that delete a share group, or `None` if it does not exist.

@@ -1,10 +1,9 @@
 //! StreamsGroupDescribe, and the endpoints for interactive queries.
 
 use super::{Role, sources, task_ids};
-use crate::group::consumer::{ConsumerGroup, Current, Member, Partitions};
+use crate::group::consumer::{ConsumerGroup, Current, GroupError, Member, Partitions, not_found};
 use crate::group::{Groups, Topics};
 use alloc::collections::BTreeSet;
-use alloc::format;
 use alloc::vec::Vec;
 use weir_protocol::checksum;
 use weir_protocol::error::ErrorCode;
@@ -13,35 +12,22 @@ use weir_protocol::wire::streams_group::*;
 use weir_protocol::wire::{Message, Writer};
 
 impl Groups {
-    pub fn describe_streams_group(&self, id: &str, topics: &impl Topics) -> DescribedGroup {
-        let exists = self.groups.contains_key(id) || self.shares.get(id).is_some();
-        match self.consumer_group(id).filter(|group| group.streams.is_some()) {
-            Some(group) => group.described_streams(topics),
-            None => DescribedGroup {
-                error_code: ErrorCode::GROUP_ID_NOT_FOUND,
-                error_message: Some(match exists {
-                    true => format!("Group {id} is not a streams group."),
-                    false => format!("Group {id} not found."),
-                }),
-                ..DescribedGroup::default()
-            },
-        }
-    }
-}
-
-impl ConsumerGroup {
-    fn described_streams(&self, topics: &impl Topics) -> DescribedGroup {
-        let Some(streams) = &self.streams else { return DescribedGroup::default() };
+    pub fn describe_streams_group(
+        &self,
+        id: &str,
+        topics: &impl Topics,
+    ) -> Result<DescribedGroup, GroupError> {
+        let Some(group @ ConsumerGroup { streams: Some(streams), .. }) = self.consumer_group(id)
+        else {
+            let exists = self.groups.contains_key(id) || self.shares.get(id).is_some();
+            return Err(not_found(id, "streams", exists));
+        };
         let subtopologies = &streams.topology.subtopologies;
         let mut names = subtopologies.iter().flat_map(super::topics_of);
         if !names.all(|name| topics.is_allowed(name)) {
             let why =
                 "The described group uses topics that the client is not authorized to describe.";
-            return DescribedGroup {
-                error_code: ErrorCode::TOPIC_AUTHORIZATION_FAILED,
-                error_message: Some(why.into()),
-                ..DescribedGroup::default()
-            };
+            return Err((ErrorCode::TOPIC_AUTHORIZATION_FAILED, why.into()));
         }
         // With the partition counts that were decided at their creation.
         let internal = |declared: &[TopicInfo]| -> Vec<TopicInfo> {
@@ -65,19 +51,21 @@ impl ConsumerGroup {
             subtopologies: Some(subtopologies.collect()),
         };
         let none = Partitions::new();
-        let members = self.members.iter().map(|(id, member)| {
-            described_member(id, member, self.targets.get(id).unwrap_or(&none))
+        let members = group.members.iter().map(|(id, member)| {
+            described_member(id, member, group.targets.get(id).unwrap_or(&none))
         });
-        DescribedGroup {
-            group_state: self.state().into(),
-            group_epoch: self.epoch,
-            assignment_epoch: self.assignment_epoch,
+        Ok(DescribedGroup {
+            group_state: group.state().into(),
+            group_epoch: group.epoch,
+            assignment_epoch: group.assignment_epoch,
             topology: Some(topology),
             members: members.collect(),
             ..DescribedGroup::default()
-        }
+        })
     }
+}
 
+impl ConsumerGroup {
     /// The partitions of each endpoint, and the endpoint information epoch: a hash of them, so that
     /// it survives a change of the coordinator.
     pub fn endpoints(&self, topics: &impl Topics) -> (i32, Vec<EndpointToPartitions>) {

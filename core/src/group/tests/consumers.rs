@@ -99,7 +99,12 @@ impl World {
     }
 
     fn described(&self) -> DescribedGroup {
-        self.groups.describe_consumer_group(GROUP, &self.topics)
+        let described = self.groups.describe_consumer_group(GROUP, &self.topics);
+        described.unwrap_or_else(|(error_code, why)| DescribedGroup {
+            error_code,
+            error_message: Some(why),
+            ..DescribedGroup::default()
+        })
     }
 
     fn commit_as(&mut self, version: i16, consumer: &Consumer, offset: i64) -> ErrorCode {

@@ -179,7 +179,12 @@ impl World {
     }
 
     fn described_streams(&self) -> DescribedGroup {
-        self.groups.describe_streams_group(GROUP, &self.topics)
+        let described = self.groups.describe_streams_group(GROUP, &self.topics);
+        described.unwrap_or_else(|(error_code, why)| DescribedGroup {
+            error_code,
+            error_message: Some(why),
+            ..DescribedGroup::default()
+        })
     }
 }
 

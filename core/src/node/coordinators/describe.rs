@@ -15,15 +15,16 @@ use weir_protocol::wire::streams_group::{self, StreamsGroupDescribeResponse};
 
 /// A group in a describe response. Each protocol has its own type.
 pub(super) trait DescribedGroup: Default {
-    /// Returns the error code, group id and authorized operations.
-    fn head(&mut self) -> (&mut ErrorCode, &mut String, &mut i32);
+    /// Returns the error code, error message, group id and authorized operations.
+    fn head(&mut self) -> (&mut ErrorCode, &mut Option<String>, &mut String, &mut i32);
 }
 
 macro_rules! described_groups {
     ($($protocol:ident)*) => {
         $(impl DescribedGroup for $protocol::DescribedGroup {
-            fn head(&mut self) -> (&mut ErrorCode, &mut String, &mut i32) {
-                (&mut self.error_code, &mut self.group_id, &mut self.authorized_operations)
+            fn head(&mut self) -> (&mut ErrorCode, &mut Option<String>, &mut String, &mut i32) {
+                let Self { error_code, error_message, group_id, authorized_operations, .. } = self;
+                (error_code, error_message, group_id, authorized_operations)
             }
         })*
     };
@@ -64,7 +65,7 @@ impl Node {
         &mut self,
         caller: Caller,
         (ids, includes_operations): (Vec<String>, bool),
-        describe: impl Fn(&Groups, &str, &MetadataView<'_>) -> D,
+        describe: impl Fn(&Groups, &str, &MetadataView<'_>) -> Result<D, (ErrorCode, String)>,
     ) -> Vec<D> {
         let permissions = self.connections.permissions(caller, &self.rights);
         let client = Some((permissions, Operation::Describe));
@@ -72,12 +73,13 @@ impl Node {
         let coordinators = &mut self.coordinators;
         let describe_one = |id: String| {
             let serving = coordinators.described(&permissions, &self.image, &id);
-            let (mut described, refused) = match serving {
-                Ok(serving) => (describe(serving, &id, &known), None),
-                Err(code) => (D::default(), Some(code)),
+            let (mut described, error) = match serving.map(|it| describe(it, &id, &known)) {
+                Ok(Ok(described)) => (described, (ErrorCode::NONE, None)),
+                Ok(Err((code, why))) => (D::default(), (code, Some(why))),
+                Err(code) => (D::default(), (code, None)),
             };
-            let (error_code, group_id, operations) = described.head();
-            *error_code = refused.unwrap_or(*error_code);
+            let (error_code, error_message, group_id, operations) = described.head();
+            (*error_code, *error_message) = error;
             if includes_operations && !error_code.is_error() {
                 *operations = permissions.operations(ALL_OPERATIONS, ResourceType::Group, &id);
             }
