@@ -55,12 +55,11 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
-use futures_lite::FutureExt;
 
 use shared::Shared;
 use weir_client::{FollowerKind, LocalNode, hold_from};
 use weir_net::auth::{Authority, User};
-use weir_net::runtime::{LocalBoxed, lock, sleep};
+use weir_net::runtime::{LocalBoxed, lock, within};
 use weir_protocol::small::OrderBy;
 use weir_schema::{Registry, STACK_BYTES};
 
@@ -123,8 +122,8 @@ impl Queries {
                 if !may_change {
                     client = None;
                 }
-                let created = async { _ = self.created.1.recv().await };
-                created.or(sleep(if may_change { WATCH_INTERVAL } else { Duration::MAX })).await;
+                let pause = if may_change { WATCH_INTERVAL } else { Duration::MAX };
+                within(pause, self.created.1.recv()).await;
             }
         })
     }

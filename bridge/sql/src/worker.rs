@@ -5,10 +5,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
-use futures_lite::FutureExt;
 use smol::LocalExecutor;
 
-use weir_net::runtime::{LocalBoxed, lock, sleep, spawn_local};
+use weir_net::runtime::{LocalBoxed, lock, spawn_local, within};
 use weir_schema::STACK_BYTES;
 
 /// The interval at which the thread checks whether it is still needed.
@@ -44,11 +43,7 @@ fn run(jobs: &Receiver<Job>, inbox: &Inbox) {
     let executor = LocalExecutor::new();
     smol::block_on(executor.run(async {
         loop {
-            let timeout = async {
-                sleep(LINGER).await;
-                None
-            };
-            if let Some(job) = async { jobs.recv().await.ok() }.or(timeout).await {
+            if let Some(Ok(job)) = within(LINGER, jobs.recv()).await {
                 spawn_local(&executor, job()).detach();
                 continue;
             }

@@ -24,7 +24,7 @@ use crate::source::Format;
 use crate::sql::ast;
 use crate::status::Counters;
 use weir_client::Client;
-use weir_net::runtime::{LocalBoxed, elapsed, now, sleep};
+use weir_net::runtime::{LocalBoxed, elapsed, now, sleep, within};
 
 /// The longest wait for records or memory, and the pause that lets several of them arrive together.
 const WAIT_MAX: Duration = Duration::from_millis(500);
@@ -110,11 +110,7 @@ impl Context {
                 while rows.next().await.ok()?.is_some() {}
                 Some(rows.notes())
             };
-            let timeout = async {
-                sleep(TRIAL_MAX).await;
-                None
-            };
-            notes = Box::pin(trial.or(timeout)).await.unwrap_or(notes);
+            notes = within(TRIAL_MAX, Box::pin(trial)).await.flatten().unwrap_or(notes);
         }
         notes.iter().flat_map(|note| [" Note: ", note, "."]).collect()
     }

@@ -10,8 +10,6 @@ mod time;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use futures_lite::FutureExt;
-
 use super::clock::{Clock, LONG_AGO, Moment};
 use super::cursor::{Cursor, OPEN_MAX};
 use super::inputs::Inputs;
@@ -27,7 +25,7 @@ use crate::status::Counters;
 use crate::value::Value;
 use weir_client::{Client, FetchFrom, Place};
 use weir_net::budget::{Budget, Pool, Shortage};
-use weir_net::runtime::sleep;
+use weir_net::runtime::within;
 use weir_schema::Registry;
 
 /// The time slice of a query. It is longer if fetching and decompressing the records took long.
@@ -277,12 +275,11 @@ impl Task {
         }
         if let Some((Pool::Work, shortage)) = self.lacking.take() {
             let budget = client.budget();
-            let granted = async { budget.reserve(Pool::Work, shortage.bytes).await.ok() };
-            let timeout = async {
-                sleep(patience).await;
-                None
-            };
-            granted.or(timeout).await.into_iter().for_each(|it| self.processor.meter.adopt(it));
+            if let Some(Ok(granted)) =
+                within(patience, budget.reserve(Pool::Work, shortage.bytes)).await
+            {
+                self.processor.meter.adopt(granted);
+            }
         }
         outcome
     }
