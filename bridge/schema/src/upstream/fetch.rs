@@ -2,7 +2,6 @@
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use futures_lite::future;
 use serde::Deserialize;
 use serde_json::json;
 use smol::lock::MutexGuard;
@@ -47,12 +46,9 @@ impl<'a> Relay<'a> {
         let mut hasher = DefaultHasher::new();
         key.hash(&mut hasher);
         let lane = &self.upstream.lanes[(hasher.finish() % LANES as u64) as usize];
-        let busy = async {
-            runtime::sleep(2 * self.upstream.timeout).await;
-            let message = "Too many requests are waiting for the central registry";
-            Err(Response::error(FORWARDING_FAILED, message))
-        };
-        future::or(async { Ok(lane.lock().await) }, busy).await
+        let busy = "Too many requests are waiting for the central registry";
+        let turn = runtime::within(2 * self.upstream.timeout, lane.lock()).await;
+        turn.ok_or_else(|| Response::error(FORWARDING_FAILED, busy))
     }
 
     /// Copies the schema with an id, under one of its subjects that the client may read.

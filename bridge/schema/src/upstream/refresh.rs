@@ -195,8 +195,7 @@ impl Relay<'_> {
         if let Some(running) = self.upstream.checks.request(check)
             && !self.upstream.link.is_silent()
         {
-            let done = async { running.recv().await.unwrap_or_default() };
-            future::or(done, runtime::sleep(WAIT_MAX)).await;
+            runtime::within(WAIT_MAX, running.recv()).await;
         }
     }
 
