@@ -12,7 +12,7 @@ mod candidate;
 mod compatibility;
 mod contract;
 mod delete;
-mod error;
+pub(super) mod error;
 mod limits;
 mod read;
 mod register;

@@ -8,6 +8,7 @@ use super::link::{self, Reply};
 use super::refresh::{Check, Outcome};
 use super::{Relay, copy};
 use crate::meter::Meter;
+use crate::rest::error::{invalid_schema, not_permitted};
 use crate::rest::route::{Query, Route, Which};
 use crate::rest::{self, Request, Response, Rights};
 use crate::state::{Definition, Guid, State};
@@ -362,8 +363,7 @@ fn is_final(reply: &Reply) -> bool {
 }
 
 fn submission(call: Call<'_>) -> Result<Submission, Response> {
-    serde_json::from_slice(&call.request.body)
-        .map_err(|error| Response::error(42201, format!("Invalid schema: {error}")))
+    serde_json::from_slice(&call.request.body).map_err(invalid_schema)
 }
 
 /// Builds a query string from those of the flags that are set. Nothing else is forwarded.
@@ -374,8 +374,7 @@ fn flags(query: &Query, names: &[&'static str]) -> String {
 }
 
 fn belongs_to_centre(action: &str) -> Response {
-    let message = format!("This gateway uses a central registry. {action} at the centre");
-    Response::error(42205, message)
+    not_permitted(format!("This gateway uses a central registry. {action} at the centre"))
 }
 
 fn to_body(value: &Value) -> Bytes {

@@ -12,6 +12,7 @@ use super::{LANES, Relay, names};
 use crate::Unrestricted;
 use crate::format::SCHEMA_BYTES_MAX;
 use crate::meter::Meter;
+use crate::rest::error::id_not_found;
 use crate::rest::{Response, Rights};
 use crate::state::{Definition, Entry, Guid, NUMBER_MAX, REFERENCES_MAX, Reference, State};
 use weir_net::http::Method;
@@ -59,7 +60,7 @@ impl<'a> Relay<'a> {
         rights: &dyn Rights,
     ) -> Result<(), Response> {
         let (link, prefix) = (&self.upstream.link, &self.upstream.prefix);
-        let mut missing = Response::error(40403, format!("Schema {id} not found"));
+        let mut missing = id_not_found(id);
         for query in ["", "?deleted=true"] {
             let path = format!("schemas/ids/{id}/versions{query}");
             let mut uses: Vec<Use> = match link.get_cached(&path).await {
@@ -107,15 +108,14 @@ impl<'a> Relay<'a> {
 
     /// Copies the schema with a GUID.
     pub(super) async fn fetch_guid(self, guid: Guid, rights: &dyn Rights) -> Result<(), Response> {
-        let missing = || Response::error(40403, format!("Schema {guid} not found"));
         let link = &self.upstream.link;
         let ids: Vec<ContextId> = match link.get_cached(&format!("schemas/guids/{guid}/ids")).await
         {
-            Err(error) if link::is_unsupported(&error) => return Err(missing()),
+            Err(error) if link::is_unsupported(&error) => return Err(id_not_found(guid)),
             reply => parse(&reply?)?,
         };
         let found = ids.iter().find(|it| matches!(it.context.as_deref(), None | Some("" | ".")));
-        let id = found.ok_or_else(missing)?.id;
+        let id = found.ok_or_else(|| id_not_found(guid))?.id;
         self.fetch_id(id, None, rights).await?;
         self.update(&|state, _| Ok(copy::name(state, id, guid))).await
     }
