@@ -128,9 +128,3 @@ fn is_set(config: &IncrementalAlterableConfig) -> Result<bool, MetadataError> {
         }
     }
 }
-
-/// Whether a broker is being drained; `None` if there is no such broker.
-pub(in crate::node) fn draining(image: &Image, name: &str) -> Option<bool> {
-    let node = NodeId(name.parse().ok()?);
-    image.broker(node).map(|broker| broker.draining)
-}

@@ -11,5 +11,5 @@ mod quorum;
 pub(super) mod quotas;
 pub(super) mod users;
 
-pub(super) use gateways::{DRAINING, alter_gateway, draining};
+pub(super) use gateways::{DRAINING, alter_gateway};
 pub(super) use quotas::too_early;

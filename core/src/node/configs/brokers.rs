@@ -2,7 +2,7 @@
 //!
 //! A gateway reports the same configs as a Kafka broker, where they apply to it.
 
-use super::super::admin::{DRAINING, draining};
+use super::super::admin::DRAINING;
 use super::super::connections::Caller;
 use super::super::timers::EXPIRE_EVERY;
 use super::super::{Node, Settings};
@@ -45,26 +45,25 @@ impl Node {
         if resource.resource_name.is_empty() {
             return wanted(cluster_configs(&self.image));
         }
-        let node = self.settings.node.0;
+        let node = resource.resource_name.parse().map(NodeId).ok();
         // Every gateway knows whether a gateway is draining, but only the gateway itself knows its
         // other configs.
-        let draining = draining(&self.image, &resource.resource_name);
-        let own = resource.resource_name.parse() == Ok(node);
-        if !own && draining.is_none() {
-            return invalid(format!("Unexpected broker id, expected {node}."));
+        let broker = node.and_then(|node| self.image.broker(node));
+        let own = node == Some(self.settings.node);
+        if !own && broker.is_none() {
+            return invalid(format!("Unexpected broker id, expected {}.", self.settings.node.0));
         }
         let mut known = match own {
             true => own_configs(&self.settings, &self.image),
             false => Vec::new(),
         };
-        known.push(draining_config(draining.unwrap_or(false)));
-        let node = resource.resource_name.parse().map(NodeId).ok();
-        let set = node.and_then(|node| self.image.broker(node)).map(|broker| &broker.configs);
+        known.push(draining_config(broker.is_some_and(|it| it.draining)));
+        let set = broker.map(|it| &it.configs);
         let is_hidden = |name: &str| {
             [TLS_HOST, TLS_PORT, RESTORE_POINT].contains(&name) || marks::ALL.contains(&name)
         };
         let set = set.into_iter().flatten().filter(|(name, _)| !is_hidden(name));
-        if let Some(broker) = node.and_then(|node| self.image.broker(node))
+        if let Some(broker) = broker
             && resource.configuration_keys.iter().flatten().any(|key| key == MAY_FAIL)
         {
             known.extend(figures(&self.image, broker, self.site.redundancy(&self.image).may_fail));
