@@ -117,12 +117,10 @@ impl Reset {
 /// Parses a non-negative ISO 8601 duration into milliseconds. Accepts `PnDTnHnMn.nS`, like Java's
 /// `Duration`.
 fn duration_ms(text: &str) -> Option<i64> {
-    let (days, time) = text.strip_prefix('P')?.split_once('T').map_or_else(
-        || (text.strip_prefix('P').unwrap_or_default(), None),
-        |(days, time)| (days, Some(time)),
-    );
+    let text = text.strip_prefix('P')?;
+    let (days, time) = text.split_once('T').unwrap_or((text, ""));
     let mut total = 0.0f64;
-    let parts = [(days, &[('D', 86_400.0)][..]), (time.unwrap_or("0S"), &TIMES[..])];
+    let parts = [(days, &[('D', 86_400.0)][..]), (time, &TIMES[..])];
     for (mut rest, units) in parts {
         for (unit, seconds) in units {
             if let Some((number, after)) = rest.split_once(*unit) {
@@ -136,7 +134,7 @@ fn duration_ms(text: &str) -> Option<i64> {
             return None;
         }
     }
-    let has_parts = !days.is_empty() || time.is_some_and(|time| !time.is_empty());
+    let has_parts = !days.is_empty() || !time.is_empty();
     has_parts.then_some((total * 1_000.0) as i64)
 }
 
