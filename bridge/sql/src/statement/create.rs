@@ -217,7 +217,6 @@ pub fn output_of(
     });
     Source {
         name: name.into(),
-        topic: topic.into(),
         kind: match kind {
             Kind::Table if plan.window().is_some() => Kind::WindowedTable,
             kind => kind,
@@ -229,10 +228,7 @@ pub fn output_of(
         },
         columns: columns.collect(),
         is_open: plan.outputs.iter().any(|output| is_spread(output.role)),
-        timestamp: None,
-        timestamp_format: None,
-        time_zone: None,
-        is_untyped: false,
+        ..Source::of_topic(topic)
     }
 }
 

@@ -98,17 +98,15 @@ struct Running {
 
 impl Entry {
     pub fn new(definition: Arc<Definition>, committed: Progress, halt: Option<Halt>) -> Entry {
-        let (running, backlog, flow, is_out_of_space) = Default::default();
-        let is_backlog_stale = true;
         Entry {
             definition,
             committed,
-            running,
+            running: None,
             halt,
-            backlog,
-            is_backlog_stale,
-            flow,
-            is_out_of_space,
+            backlog: Backlog::default(),
+            is_backlog_stale: true,
+            flow: Flow::default(),
+            is_out_of_space: false,
             pace: Pace::default(),
         }
     }
