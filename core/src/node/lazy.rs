@@ -19,7 +19,6 @@
 
 use super::Node;
 use super::connections::{Caller, Connections};
-use super::list_offsets::{DEBUGGING_REPLICA_ID, EARLIEST};
 use super::replication::Replicas;
 use crate::metadata::Image;
 use alloc::collections::{BTreeMap, VecDeque};
@@ -28,6 +27,7 @@ use weir_log::Log;
 use weir_protocol::types::{ConnId, Nanos, Offset, PartitionNumber, Time, is_reserved};
 use weir_protocol::wire::AnyRequest;
 use weir_protocol::wire::fetch::{FetchRequest, FetchTopic};
+use weir_protocol::wire::list_offsets::{DEBUGGING_REPLICA_ID, EARLIEST};
 
 /// The default for `flash.flush_interval`.
 pub const FLUSH_INTERVAL: Nanos = Nanos(2_000_000_000);
@@ -117,6 +117,44 @@ impl Lazy {
         let ends = Vec::from_iter(numbers.filter_map(|it| Some((it, *self.ends.get(&it)?))));
         (!ends.is_empty()).then_some(Ends(ends))
     }
+
+    /// Returns the ends that a request must wait for, and the partitions that it hurries.
+    fn needs(
+        &self,
+        connections: &Connections,
+        image: &Image,
+        conn: ConnId,
+        request: &AnyRequest,
+    ) -> (Option<Ends>, Vec<PartitionNumber>) {
+        let number = |topic: &str, index| image.topic(topic)?.partition(index);
+        let mut awaited = Vec::new();
+        let ends = match request {
+            AnyRequest::ListOffsets(request) => {
+                let requested = request.topics.iter().flat_map(|topic| {
+                    topic.partitions.iter().filter_map(|it| {
+                        Some((number(&topic.name, it.partition_index)?, it.timestamp))
+                    })
+                });
+                // An MQTT broker will read up to the log ends that it asks for, while a device
+                // waits for its subscription or its session.
+                if request.replica_id == DEBUGGING_REPLICA_ID && connections.is_for_devices(conn) {
+                    awaited.extend(requested.clone().map(|(number, _)| number));
+                }
+                let requested = requested.filter(|(_, timestamp)| *timestamp != EARLIEST);
+                match connections.measures_lag(conn) {
+                    true => None,
+                    false => self.ends_of(&mut requested.map(|(number, _)| number)),
+                }
+            }
+            AnyRequest::DeleteRecords(request) => {
+                self.ends_of(&mut request.topics.iter().flat_map(|topic| {
+                    topic.partitions.iter().filter_map(|it| number(&topic.name, it.partition_index))
+                }))
+            }
+            _ => None,
+        };
+        (ends, awaited)
+    }
 }
 
 impl Node {
@@ -137,35 +175,8 @@ impl Node {
         caller: Caller,
         request: AnyRequest,
     ) -> Option<AnyRequest> {
-        let number = |topic: &str, index| self.image.topic(topic)?.partition(index);
-        let mut awaited = Vec::new();
-        let ends = match &request {
-            AnyRequest::ListOffsets(request) => {
-                let requested = request.topics.iter().flat_map(|topic| {
-                    topic.partitions.iter().filter_map(|it| {
-                        Some((number(&topic.name, it.partition_index)?, it.timestamp))
-                    })
-                });
-                // An MQTT broker will read up to the log ends that it asks for, while a device
-                // waits for its subscription or its session.
-                if request.replica_id == DEBUGGING_REPLICA_ID
-                    && self.connections.is_for_devices(caller.conn)
-                {
-                    awaited.extend(requested.clone().map(|(number, _)| number));
-                }
-                let requested = requested.filter(|(_, timestamp)| *timestamp != EARLIEST);
-                match self.connections.measures_lag(caller.conn) {
-                    true => None,
-                    false => self.lazy.ends_of(&mut requested.map(|(number, _)| number)),
-                }
-            }
-            AnyRequest::DeleteRecords(request) => {
-                self.lazy.ends_of(&mut request.topics.iter().flat_map(|topic| {
-                    topic.partitions.iter().filter_map(|it| number(&topic.name, it.partition_index))
-                }))
-            }
-            _ => None,
-        };
+        let (ends, awaited) =
+            self.lazy.needs(&self.connections, &self.image, caller.conn, &request);
         ends.iter().for_each(|_| self.log.flush_by(now));
         self.hurrying(now).for_reader(&awaited);
         awaited.into_iter().for_each(|number| self.serve_parked(now, number));

@@ -9,26 +9,11 @@ use weir_protocol::auth::Operation;
 use weir_protocol::error::ErrorCode;
 use weir_protocol::types::{LeaderEpoch, Offset, PartitionNumber};
 use weir_protocol::wire::ApiKey;
-use weir_protocol::wire::list_offsets::{
-    ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse,
-    ListOffsetsTopicResponse,
-};
+use weir_protocol::wire::list_offsets::*;
 use weir_protocol::wire::offsets::{
     EpochEndOffset, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse,
     OffsetForLeaderTopicResult,
 };
-
-/// Special timestamps that request a position in the log (`ListOffsetsRequest` in Kafka).
-const LATEST: i64 = -1;
-pub(super) const EARLIEST: i64 = -2;
-const MAX_TIMESTAMP: i64 = -3;
-const EARLIEST_LOCAL: i64 = -4;
-const LATEST_TIERED: i64 = -5;
-const EARLIEST_PENDING_UPLOAD: i64 = -6;
-
-/// The replica id that requests the leader's log end offset, replicated or not
-/// (`ListOffsetsRequest.DEBUGGING_REPLICA_ID` in Kafka).
-pub(super) const DEBUGGING_REPLICA_ID: i32 = -2;
 
 /// The `isolation_level` that excludes records of open transactions.
 const READ_COMMITTED: i8 = 1;

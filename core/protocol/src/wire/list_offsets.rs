@@ -5,6 +5,18 @@ use crate::error::ErrorCode;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+/// Special timestamps that request a position in the log (`ListOffsetsRequest` in Kafka).
+pub const LATEST: i64 = -1;
+pub const EARLIEST: i64 = -2;
+pub const MAX_TIMESTAMP: i64 = -3;
+pub const EARLIEST_LOCAL: i64 = -4;
+pub const LATEST_TIERED: i64 = -5;
+pub const EARLIEST_PENDING_UPLOAD: i64 = -6;
+
+/// The replica id that requests the leader's log end offset, replicated or not
+/// (`ListOffsetsRequest.DEBUGGING_REPLICA_ID` in Kafka).
+pub const DEBUGGING_REPLICA_ID: i32 = -2;
+
 message! {
     pub struct ListOffsetsRequest {
         replica_id: i32,
