@@ -18,7 +18,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 const POOLS: [Pool; 5] = [Pool::Fetch, Pool::Section, Pool::Work, Pool::State, Pool::Clocks];
 
-pub(super) struct Ledger {
+pub(super) struct MemoryLedger {
     memory: Memory,
     /// Bytes in use by pool, for ordinary and for large reservations.
     used: [[usize; 2]; POOLS.len()],
@@ -78,9 +78,9 @@ impl Waiter {
     }
 }
 
-impl Ledger {
-    pub fn new(memory: Memory, probe: Option<Probe>) -> Ledger {
-        Ledger {
+impl MemoryLedger {
+    pub fn new(memory: Memory, probe: Option<Probe>) -> MemoryLedger {
+        MemoryLedger {
             memory,
             used: Default::default(),
             waiters: VecDeque::new(),

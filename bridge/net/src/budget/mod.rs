@@ -25,7 +25,7 @@ use futures_lite::FutureExt;
 use weir_protocol::limits::Memory;
 
 use crate::runtime::{self, Boxed, lock};
-use ledger::{Holding, Ledger};
+use ledger::{Holding, MemoryLedger};
 
 /// The longest wait for a reservation.
 pub const WAIT_MAX: Duration = Duration::from_secs(10);
@@ -60,7 +60,7 @@ impl Pool {
 /// A handle to the budget. Clones share it, and the default is unlimited.
 #[derive(Clone, Default)]
 pub struct Budget {
-    ledger: Option<Arc<Mutex<Ledger>>>,
+    ledger: Option<Arc<Mutex<MemoryLedger>>>,
 }
 
 /// Reserved bytes, which return to the budget when this is dropped.
@@ -97,7 +97,7 @@ pub struct Usage {
 
 /// A place in a queue, which is given up when this is dropped.
 struct Ticket<'a> {
-    ledger: &'a Mutex<Ledger>,
+    ledger: &'a Mutex<MemoryLedger>,
     id: u64,
 }
 
@@ -109,7 +109,7 @@ struct Attached {
 impl Budget {
     /// With a probe, the budget also grants nothing that would bring the process near its limit.
     pub fn new(memory: Memory, probe: Option<Probe>) -> Budget {
-        Budget { ledger: Some(Arc::new(Mutex::new(Ledger::new(memory, probe)))) }
+        Budget { ledger: Some(Arc::new(Mutex::new(MemoryLedger::new(memory, probe)))) }
     }
 
     pub const fn unlimited() -> Budget {
