@@ -12,7 +12,7 @@ use weir_protocol::wire::topics::{
 };
 
 use super::error::{Error, Result, explained};
-use super::{Broker, Client};
+use super::{Broker, Client, Topic};
 
 /// A topic to be created.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -131,6 +131,15 @@ impl Client {
             }
             created => created,
         }
+    }
+
+    /// Returns a topic's metadata, after [`Client::ensure_topic_or_without`] if it is missing.
+    pub async fn find_or_create_topic(&self, topic: &NewTopic, optional: &[&str]) -> Result<Topic> {
+        if let Some(found) = self.find_topic(&topic.name).await? {
+            return Ok(found);
+        }
+        self.ensure_topic_or_without(topic, optional).await?;
+        self.await_topic(Broker::Leader(&topic.name, 0), &topic.name).await
     }
 
     /// Returns the value that a config would have in a new topic, if the cluster tells (KIP-525).

@@ -16,7 +16,7 @@ use weir_net::runtime::wall_ms;
 use weir_protocol::batch::Builder;
 use weir_protocol::error::ErrorCode;
 
-use super::{Acks, Broker, Client, NewTopic, OwnedRecord, Result};
+use super::{Acks, Client, NewTopic, OwnedRecord, Result};
 
 pub const JOURNAL: &str = "__mqtt_commands";
 
@@ -127,11 +127,8 @@ impl Event {
 impl Client {
     /// Creates the journal unless it exists, and returns its end offset.
     pub async fn open_journal(&self) -> Result<i64> {
-        if self.find_topic(JOURNAL).await?.is_none() {
-            let configs = [("cleanup.policy", "delete"), ("retention.ms", RETENTION_MS)];
-            self.ensure_topic(&NewTopic::new(JOURNAL, 1, &configs)).await?;
-            self.await_topic(Broker::Leader(JOURNAL, 0), JOURNAL).await?;
-        }
+        let configs = [("cleanup.policy", "delete"), ("retention.ms", RETENTION_MS)];
+        self.find_or_create_topic(&NewTopic::new(JOURNAL, 1, &configs), &[]).await?;
         self.log_end(JOURNAL, 0).await
     }
 

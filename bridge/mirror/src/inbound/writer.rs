@@ -4,8 +4,7 @@ use std::collections::{BTreeSet, HashSet};
 use std::time::{Duration, Instant};
 
 use weir_client::{
-    Broker, Client, NewTopic, ProduceTimes, Result, ToPartition, Topic, Transaction,
-    TransactionalId,
+    Client, NewTopic, ProduceTimes, Result, ToPartition, Topic, Transaction, TransactionalId,
 };
 use weir_net::runtime::{self, wall_ms};
 use weir_protocol::batch::{Builder, Record};
@@ -228,16 +227,9 @@ impl LocalWriter {
 
 /// Creates a topic, or adds the partitions that it lacks.
 async fn create_or_grow(local: &Client, topic: &NewTopic) -> Result<()> {
-    let name = topic.name.as_str();
-    let found = match local.find_topic(name).await? {
-        Some(found) => found,
-        None => {
-            local.ensure_topic(topic).await?;
-            local.await_topic(Broker::Leader(name, 0), name).await?
-        }
-    };
+    let found = local.find_or_create_topic(topic, &[]).await?;
     if found.partitions.len() < topic.partitions as usize {
-        local.create_partitions(name, topic.partitions).await?;
+        local.create_partitions(&topic.name, topic.partitions).await?;
     }
     Ok(())
 }

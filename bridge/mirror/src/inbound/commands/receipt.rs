@@ -1,7 +1,7 @@
 //! Receipts, which tell the centre the outcome of each command. Their JSON is published.
 
 use serde::{Deserialize, Serialize};
-use weir_client::{Acks, Broker, Client, NewTopic, Result, TrueTime, partition_of_key};
+use weir_client::{Acks, Client, NewTopic, Result, TrueTime, partition_of_key};
 use weir_net::runtime;
 use weir_protocol::batch::Builder;
 
@@ -106,18 +106,10 @@ impl ReceiptWriter {
         if let Some(partition) = self.partition {
             return Ok(partition);
         }
-        let name = self.topic.name.as_str();
-        let topic = match centre.find_topic(name).await? {
-            Some(topic) => topic,
-            None => {
-                centre.ensure_topic_or_without(&self.topic, &[TIMESTAMP_TYPE.0]).await?;
-                centre.await_topic(Broker::Leader(name, 0), name).await?
-            }
-        };
+        let topic = centre.find_or_create_topic(&self.topic, &[TIMESTAMP_TYPE.0]).await?;
         let key = self.site.as_deref().unwrap_or_default().as_bytes();
-        Ok(*self
-            .partition
-            .insert(partition_of_key(key, topic.partitions.len().max(1) as u32) as i32))
+        let partition = partition_of_key(key, topic.partitions.len().max(1) as u32) as i32;
+        Ok(*self.partition.insert(partition))
     }
 
     /// Writes the receipts for commands of a topic at the centre. A retry can store them twice.
