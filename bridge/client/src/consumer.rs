@@ -177,13 +177,8 @@ impl Consumer {
     pub async fn commit(&mut self) -> Result<()> {
         let Some(group) = &self.group else { return Ok(()) };
         let offsets = self.processed.as_ref().unwrap_or(&self.positions).iter();
-        let offsets = offsets.map(|at| CommittedOffset {
-            topic: at.topic.clone(),
-            partition: at.partition,
-            offset: at.offset,
-            leader_epoch: -1,
-            metadata: String::new(),
-        });
+        let offsets = offsets
+            .map(|at| CommittedOffset::new(&at.topic, at.partition, at.offset, String::new()));
         self.client.commit_as(&group.member, &offsets.collect::<Vec<_>>()).await
     }
 

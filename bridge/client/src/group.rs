@@ -30,6 +30,13 @@ pub struct CommittedOffset {
     pub metadata: String,
 }
 
+impl CommittedOffset {
+    /// An offset without a leader epoch.
+    pub fn new(topic: &str, partition: i32, offset: i64, metadata: String) -> CommittedOffset {
+        CommittedOffset { topic: topic.into(), partition, offset, leader_epoch: -1, metadata }
+    }
+}
+
 /// A member's identity in its group. Tools commit offsets with [`Membership::outside`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Membership {

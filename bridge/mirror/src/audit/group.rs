@@ -174,10 +174,8 @@ async fn commit(sides: &Sides, destination: &Side, moved: &mut Moved) -> Result<
             Destination::Centre => (pair.target_topic.clone(), pair.target_offset),
             Destination::Gateway => (pair.topic.clone(), pair.offset),
         };
-        let (partition, metadata) = (pair.partition, pair.metadata.clone());
-        let key = (topic.clone(), partition);
-        offsets
-            .insert(key, CommittedOffset { topic, partition, offset, leader_epoch: -1, metadata });
+        let committed = CommittedOffset::new(&topic, pair.partition, offset, pair.metadata.clone());
+        offsets.insert((topic, pair.partition), committed);
     }
     let offsets: Vec<_> = offsets.into_values().collect();
     let committed = destination.client.commit(&moved.group, &offsets).await;

@@ -104,7 +104,7 @@ pub(crate) fn encode(
         metadata.extend((end < text.len()).then_some(CONTINUED));
         let own = positions.iter().find(|(index, _)| *index == partition);
         let offset = own.map_or(0, |(_, position)| position.progress.oldest_unsent());
-        CommittedOffset { topic: topic.into(), partition, offset, leader_epoch: -1, metadata }
+        CommittedOffset::new(topic, partition, offset, metadata)
     };
     (0..text.len()).step_by(chars).zip(0..).map(part).collect()
 }

@@ -41,13 +41,7 @@ impl Note {
         let bytes =
             postcard::to_allocvec(&Note { open, ..self.clone() }).expect("a note has a size");
         let metadata = format!("{MAGIC}{}", Base64UrlUnpadded::encode_string(&bytes));
-        CommittedOffset {
-            topic: topic.into(),
-            partition,
-            offset: self.taken,
-            leader_epoch: -1,
-            metadata,
-        }
+        CommittedOffset::new(topic, partition, self.taken, metadata)
     }
 
     pub fn decode(committed: &CommittedOffset) -> Option<Note> {

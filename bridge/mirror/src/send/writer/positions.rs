@@ -41,8 +41,7 @@ impl Writer {
         for ((topic, partition), position) in changes {
             let Some(site_partition) = position.shared else {
                 let (offset, metadata) = position.encode(self.format, self.transaction.is_some());
-                let (topic, partition, leader_epoch) = (topic.clone(), *partition, -1);
-                offsets.push(CommittedOffset { topic, partition, offset, leader_epoch, metadata });
+                offsets.push(CommittedOffset::new(topic, *partition, offset, metadata));
                 continue;
             };
             if previous.replace(topic) == Some(topic) {
