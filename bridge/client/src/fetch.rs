@@ -1,6 +1,7 @@
 //! Fetches record batches from partition leaders, and lists offsets.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -102,7 +103,6 @@ pub struct Fetched {
 pub struct OffsetAt {
     pub topic: String,
     pub partition: i32,
-    pub error_code: ErrorCode,
     pub timestamp: i64,
     pub offset: i64,
 }
@@ -230,6 +230,12 @@ impl Client {
         Ok(self.offset_at(topic, partition, EARLIEST).await?.max(0))
     }
 
+    /// The range from a partition's log start offset to its last stable offset.
+    pub async fn log_range(&self, topic: &str, partition: i32) -> Result<Range<i64>> {
+        let start = self.offset_at(topic, partition, EARLIEST).await?;
+        Ok(start..self.offset_at(topic, partition, LATEST).await?)
+    }
+
     /// The leader's log end offset, including records that are not replicated yet.
     pub async fn log_end(&self, topic: &str, partition: i32) -> Result<i64> {
         Ok(self.list_offset(DEBUGGING, topic, partition, LATEST).await?.offset)
@@ -266,13 +272,8 @@ impl Client {
             let context = || format!("listing offsets of {topic}-{partition}");
             let answer = answers.next().ok_or_else(|| Error::malformed(context()))?;
             Error::check(answer.error_code, context)?;
-            Ok(OffsetAt {
-                topic: topic.to_string(),
-                partition,
-                error_code: answer.error_code,
-                timestamp: answer.timestamp,
-                offset: answer.offset,
-            })
+            let topic = topic.to_string();
+            Ok(OffsetAt { topic, partition, timestamp: answer.timestamp, offset: answer.offset })
         })
     }
 }

@@ -11,8 +11,7 @@ use weir_protocol::error::ErrorCode;
 
 use super::fetch::NO_IDS;
 use super::{
-    Client, EARLIEST, Error, FetchFrom, FetchLimits, Handling, LATEST, OwnedRecord, RecordCursor,
-    RequestKind, Result,
+    Client, Error, FetchFrom, FetchLimits, Handling, OwnedRecord, RecordCursor, RequestKind, Result,
 };
 
 /// The time to wait for records, and after a retriable error.
@@ -48,7 +47,10 @@ impl Client {
                         flow => return flow,
                     }
                 }
-                ErrorCode::OFFSET_OUT_OF_RANGE => at.offset = self.nearest_offset(at).await?,
+                ErrorCode::OFFSET_OUT_OF_RANGE => {
+                    let log = self.log_range(&at.topic, at.partition).await?;
+                    at.offset = at.offset.min(log.end).max(log.start);
+                }
                 code if Handling::of(RequestKind::Fetch, code).repeats() => has_to_pause = true,
                 code => Error::check(code, || format!("fetching {}-{}", at.topic, at.partition))?,
             }
@@ -59,11 +61,5 @@ impl Client {
         // Rotate the fetch order, so that a busy partition cannot starve the others.
         positions.rotate_left(positions.len().min(1));
         Ok(ControlFlow::Continue(()))
-    }
-
-    /// The offset in the partition's log that is closest to a position outside it.
-    async fn nearest_offset(&self, at: &FetchFrom) -> Result<i64> {
-        let start = self.offset_at(&at.topic, at.partition, EARLIEST).await?;
-        Ok(at.offset.min(self.offset_at(&at.topic, at.partition, LATEST).await?).max(start))
     }
 }

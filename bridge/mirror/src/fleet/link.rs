@@ -98,7 +98,7 @@ impl Link {
             && self.meter.has_connections()
         {
             self.used = runtime::now();
-            if let Err(error) = self.client.list_offsets(&[(TOPIC.into(), 0, LATEST)]).await {
+            if let Err(error) = self.client.offset_at(TOPIC, 0, LATEST).await {
                 log::debug!("fleet: {error}");
             }
         }

@@ -16,7 +16,6 @@ use super::session::{End, InboundSession};
 use super::state::InboundEnd;
 use super::timekeeping::{NO_TIME, batches, can_expire};
 use super::writer::LocalWriter;
-use crate::status::backlog::log_range;
 
 /// A position that has only passed the commands of other sites is stored at this interval.
 const STORE_SKIPPED_EVERY: Duration = Duration::from_secs(3_600);
@@ -220,8 +219,7 @@ impl InboundSession<'_> {
     /// Finds the position at which to resume when the centre no longer has the current one.
     async fn reposition(&self, topic: &Topic, partition: i32) -> Result<Copied, Error> {
         let from = self.writer.committed().offset(topic, partition);
-        let centre = self.centre_client();
-        let Range { start, end } = log_range(&centre, (&topic.name, partition)).await?;
+        let Range { start, end } = self.centre_client().log_range(&topic.name, partition).await?;
         let mut copied = Copied { position: from, ..Copied::default() };
         if from < start {
             copied.position = start;

@@ -20,7 +20,6 @@ use crate::origin::{HEADER_CLUSTER, HEADER_OFFSET, HEADER_PARTITION, HEADER_TOPI
 use crate::progress::Lane;
 use crate::resume::decide::Finding;
 use crate::resume::headerless::{Fingerprint, open, original_timestamp, position_after};
-use crate::status::backlog::log_range;
 
 /// A partition is searched backwards from its end, in at most `STEPS` steps of `STEP_OFFSETS`. A
 /// larger batch is one step.
@@ -154,7 +153,7 @@ impl<'a> Search<'a> {
     }
 
     async fn range(&self) -> Result<Range<i64>> {
-        log_range(self.route.remote(), (&self.topic, self.partition)).await
+        self.route.remote().log_range(&self.topic, self.partition).await
     }
 
     async fn fetch_one(&self, offset: i64) -> Result<RecordCursor> {

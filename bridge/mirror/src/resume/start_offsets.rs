@@ -7,7 +7,7 @@
 //! | was given up by a route that had not sent it | no later than where that route started |
 //! | any other | as `start` says, unless the [handover](crate::resume::handover) finds a position |
 
-use weir_client::{EARLIEST, Error, ErrorKind, LATEST, Result, StartAt, Topic, TopicFilter};
+use weir_client::{Edge, Error, ErrorKind, Result, StartAt, Topic, TopicFilter};
 use weir_protocol::error::ErrorCode;
 
 use crate::context::RouteContext;
@@ -52,12 +52,12 @@ async fn note_older(route: &RouteContext, topics: &[Topic]) -> Result<()> {
     let is_new = |it: &&Topic| store.topic(&it.name).is_none() && !before.matches(&it.name);
     let topics: Vec<Topic> = topics.iter().filter(is_new).cloned().collect();
     let all = if topics.is_empty() { None } else { store.read_all().await? }.unwrap_or_default();
-    let at = if route.settings().start == StartAt::Latest { LATEST } else { EARLIEST };
-    let mut found = offsets(route.local(), &topics, at).await;
+    let edge = if route.settings().start == StartAt::Latest { Edge::Stable } else { Edge::Start };
+    let mut found = offsets(route.local(), &topics, edge).await;
     // Always mirror the table from its start, or an existing backlog could not be thinned.
     let table = route.settings().thin.as_ref().map(|thin| &thin.table);
     if let Some(table) = topics.iter().find(|topic| Some(&topic.name) == table) {
-        found.extend(offsets(route.local(), std::slice::from_ref(table), EARLIEST).await);
+        found.extend(offsets(route.local(), std::slice::from_ref(table), Edge::Start).await);
     }
     let count: usize = topics.iter().map(|topic| topic.partitions.len()).sum();
     if found.len() < count && route.is_starting() {

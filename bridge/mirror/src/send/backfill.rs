@@ -9,7 +9,7 @@
 
 use std::time::{Duration, Instant};
 
-use weir_client::{EARLIEST, LATEST, Topic};
+use weir_client::{Edge, LATEST, Topic};
 use weir_net::runtime;
 use weir_protocol::types::TopicId;
 
@@ -142,9 +142,9 @@ impl Backfilling {
         let source = pipeline.route.local();
         let cluster = source.cluster(None).await.map_err(SessionEnd::Source)?;
         let topics = mirrored_topics(pipeline.route.filter(), cluster);
-        let ends = offsets(source, &topics, LATEST).await;
-        let (starts, sizes) =
-            (offsets(source, &topics, EARLIEST).await, sizes(source, &topics).await);
+        let ends = offsets(source, &topics, Edge::Stable).await;
+        let starts = offsets(source, &topics, Edge::Start).await;
+        let sizes = sizes(source, &topics).await;
         let mut waiting = Vec::new();
         for (key, written) in &pipeline.writer.written {
             let name = (key.0.to_string(), key.1);

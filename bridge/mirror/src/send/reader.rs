@@ -22,7 +22,6 @@ use crate::send::batch_set::{BatchSet, PartitionBatches};
 use crate::send::link::Link;
 use crate::send::rebatch::{Rebatcher, Room, Rules, Stop, TargetBatch, Workarounds};
 use crate::status::RouteHandle;
-use crate::status::backlog::log_range;
 
 /// Maximum time that one fetch waits for new records.
 pub(crate) const IDLE_WAIT: Duration = Duration::from_secs(2);
@@ -340,7 +339,7 @@ impl Reader {
     /// Handles a position outside the source's log: writes a gap marker and resumes inside the log.
     async fn out_of_range(&mut self, open: &mut Rebatchers, index: usize) -> Result<()> {
         let (topic, number) = self.partitions[index].key.clone();
-        let Range { start, end } = log_range(&self.source, (&topic, number)).await?;
+        let Range { start, end } = self.source.log_range(&topic, number).await?;
         let named = self.partitions[index].topic_id != TopicId::NONE;
         let limit = self.partitions[index].end;
         let rebatcher = self.open(open, index);

@@ -5,13 +5,12 @@ mod stall;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap};
-use std::ops::Range;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use weir_client::{
-    Bootstrap, Broker, Client, Cluster, EARLIEST, Edge, FetchFrom, FetchLimits, Follower, LATEST,
-    Place, RecordCursor, Result, Settings, Topic, TopicFilter, Waiting, record_timestamp,
+    Bootstrap, Broker, Client, Cluster, Edge, FetchFrom, FetchLimits, Follower, Place,
+    RecordCursor, Result, Settings, Topic, TopicFilter, Waiting, record_timestamp,
 };
 use weir_net::runtime::{self, wall_ms};
 use weir_protocol::client_ids::MIRROR_CLIENT_ID;
@@ -282,18 +281,11 @@ pub(crate) fn sort_by_name(topics: &mut [Topic]) {
     topics.order_by(|a, b| a.name.cmp(&b.name));
 }
 
-/// Returns the range from a partition's log start offset to its last stable offset.
-pub(crate) async fn log_range(client: &Client, partition: (&str, i32)) -> Result<Range<i64>> {
-    let offset_at = |time| client.offset_at(partition.0, partition.1, time);
-    Ok(offset_at(EARLIEST).await?..offset_at(LATEST).await?)
-}
-
-/// Lists the log start offsets or last stable offsets of all partitions of `topics`, with one
-/// request per leader. Unavailable partitions are omitted.
-pub(crate) async fn offsets(client: &Client, topics: &[Topic], at: i64) -> HashMap<Key, i64> {
+/// Lists one edge of all partitions of `topics`, with one request per leader. Unavailable
+/// partitions are omitted.
+pub(crate) async fn offsets(client: &Client, topics: &[Topic], edge: Edge) -> BTreeMap<Key, i64> {
     let partitions: Vec<_> = topics.iter().flat_map(Topic::named_partitions).collect();
-    let edge = if at == EARLIEST { Edge::Start } else { Edge::Stable };
-    client.edges(&partitions, edge, Duration::MAX).await.into_iter().collect()
+    client.edges(&partitions, edge, Duration::MAX).await
 }
 
 /// Returns the size in bytes of each partition on its leader.

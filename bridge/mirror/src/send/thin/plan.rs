@@ -11,7 +11,7 @@ use crate::context::RouteContext;
 use crate::progress::Key;
 use crate::send::pipeline::Pipeline;
 use crate::settings::Thin;
-use crate::status::backlog::{log_range, sizes};
+use crate::status::backlog::sizes;
 use crate::store::Floor;
 
 /// Maximum time for which the lookup of a table delays the route, whatever state queries are in.
@@ -160,12 +160,11 @@ async fn waiting(
     let sizes = sizes(source, std::slice::from_ref(input)).await;
     let mut waiting = Vec::new();
     for read in pipeline.reader.partitions.iter().filter(|read| *read.key.0 == *input.name) {
-        let partition = (input.name.as_str(), read.key.1);
-        let log = log_range(source, partition).await?;
+        let log = source.log_range(&input.name, read.key.1).await?;
         let mut recent = 0;
         if let Some(age) = thin.older_than {
             let time = (wall_ms() - age.as_millis() as i64).max(0);
-            let found = source.offset_at(partition.0, partition.1, time).await?;
+            let found = source.offset_at(&input.name, read.key.1, time).await?;
             recent = if found < 0 { log.end } else { found };
         }
         let bytes = sizes.get(&(input.name.clone(), read.key.1)).copied().unwrap_or(0);
