@@ -174,6 +174,16 @@ impl Client {
         self.config(RESOURCE_TOPIC, topic, config).await
     }
 
+    /// Whether a topic is compacted, or its broker reports no cleanup policy.
+    pub async fn is_compacted(&self, topic: &str) -> Result<bool> {
+        let policy = self.topic_config(topic, "cleanup.policy").await?;
+        Ok(policy.is_none_or(|policy| policy.contains("compact")))
+    }
+
+    pub async fn was_compacted(&self, topic: &str) -> Result<bool> {
+        Ok(self.topic_config(topic, "weir.was.compacted").await?.as_deref() == Some("true"))
+    }
+
     pub(super) fn config<'a>(
         &'a self,
         resource_type: i8,

@@ -200,10 +200,9 @@ impl<'a> Reader<'a> {
         if base_offset <= from || partition.is_compacted.get() {
             return Ok(());
         }
-        let policy = self.client.topic_config(topic, "cleanup.policy").await?;
-        let earlier = self.client.topic_config(topic, "weir.was.compacted").await?;
-        if policy.is_none_or(|it| it.contains("compact")) || earlier.is_some_and(|it| it == "true")
-        {
+        let is_compacted = self.client.is_compacted(topic).await?;
+        let was_compacted = self.client.was_compacted(topic).await?;
+        if is_compacted || was_compacted {
             partition.is_compacted.set(true);
         } else if let count @ 1.. = partition.count_loss(from..base_offset) {
             log::warn!(

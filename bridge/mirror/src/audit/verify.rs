@@ -19,7 +19,6 @@ use super::request::{Result, Verify};
 use super::search::{self, Before};
 use super::sides::{Lane, Mirrored, Sides};
 use crate::gap::Gap;
-use crate::send::reader::{is_compacted, was_compacted};
 
 const GAPS_LISTED_MAX: usize = 100;
 
@@ -333,9 +332,8 @@ impl<'a> Comparison<'a> {
             } else if let Some(missing) = &mut missing {
                 missing.add(record)?;
             } else {
-                let is_compacted = is_compacted(&sides.gateway.client, self.partition.topic())
-                    .await
-                    .map_err(|error| sides.gateway.explain(&error))?;
+                let found = sides.gateway.client.is_compacted(self.partition.topic()).await;
+                let is_compacted = found.map_err(|error| sides.gateway.explain(&error))?;
                 let memory = sides.gateway.budget.empty(Pool::State);
                 missing.insert(Missing::new(is_compacted, memory)).add(record)?;
             }
@@ -367,7 +365,7 @@ impl<'a> Comparison<'a> {
                 "compaction may have removed them before they were sent",
             );
             lost = kept;
-        } else if was_compacted(client, topic).await.map_err(explain)? {
+        } else if client.was_compacted(topic).await.map_err(explain)? {
             // Nothing records how far compaction got, so excusing these could hide any later loss.
             self.note(
                 "the topic used to be compacted, which may explain missing records from that \

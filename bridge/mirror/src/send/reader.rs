@@ -451,18 +451,8 @@ impl Reader {
 /// policy is assumed to compact, which avoids false alarms. With any other policy, a hole is a loss
 /// unless the source confirms earlier compaction.
 pub(crate) async fn may_have_holes(source: &Client, topic: &str) -> bool {
-    is_compacted(source, topic).await.unwrap_or(true)
-        || was_compacted(source, topic).await.unwrap_or(false)
-}
-
-pub(crate) async fn is_compacted(source: &Client, topic: &str) -> weir_client::Result<bool> {
-    let policy = source.topic_config(topic, "cleanup.policy").await?;
-    Ok(policy.is_none_or(|policy| policy.contains("compact")))
-}
-
-pub(crate) async fn was_compacted(source: &Client, topic: &str) -> weir_client::Result<bool> {
-    let value = source.topic_config(topic, "weir.was.compacted").await?;
-    Ok(value.is_some_and(|value| value == "true"))
+    source.is_compacted(topic).await.unwrap_or(true)
+        || source.was_compacted(topic).await.unwrap_or(false)
 }
 
 impl ReadPartition {
