@@ -67,6 +67,14 @@ impl RecordBatch {
         self.open_within(SECTION_BYTES_MAX)
     }
 
+    /// Like [`Self::open`], but returns `None` for a batch that is damaged or too large.
+    pub fn open_if_readable(&self) -> Result<Option<OpenBatch>> {
+        match self.open() {
+            Err(error) if error.is_memory() => Err(error),
+            open => Ok(open.ok()),
+        }
+    }
+
     pub fn open_within(&self, bytes_max: usize) -> Result<OpenBatch> {
         match self.decompression(bytes_max)? {
             Some(mut job) => self.decompress(&mut job, self.budget.empty(Pool::Section)),

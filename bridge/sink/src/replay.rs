@@ -147,11 +147,7 @@ async fn read(
     let mut cursor =
         RecordCursor::fetch_with_retries(client, from, FetchLimits::immediate(1)).await?;
     let Some(batch) = cursor.next().transpose()? else { return Ok(None) };
-    let open = match batch.open() {
-        Ok(open) => open,
-        Err(error) if error.is_memory() => return Err(error),
-        Err(_) => return Ok(None),
-    };
+    let Some(open) = batch.open_if_readable()? else { return Ok(None) };
     let record = open.records().map_while(Result::ok).find(|record| record.offset == offset);
     let content = record.map(|record| match record.data.headers.len() > headers_max(client) {
         true => Content::TooLarge,

@@ -8,7 +8,6 @@ use crate::context::RouteContext;
 use crate::origin::Origin;
 use crate::progress::Lane;
 use crate::resume::decide::{Decided, Finding, Findings, Probe};
-use crate::resume::headerless::open;
 use crate::resume::recover::{Search, Sender};
 use crate::session_end::{SessionEnd, concerns_topic, is_refusal};
 
@@ -113,7 +112,7 @@ impl<'a> Prober<'a> {
         let Some(batch) = cursor.await?.next() else {
             return Ok(offset < source.log_end(&self.topic.name, index).await?);
         };
-        let open = open(&batch?)?;
+        let open = batch?.open_if_readable()?;
         let mut records = open.iter().flat_map(|it| it.records().flatten());
         Ok(records.all(|it| it.offset != offset || it.timestamp == timestamp))
     }

@@ -63,14 +63,6 @@ pub(crate) fn original_timestamp(batch: &Header, timestamp: i64) -> Option<i64> 
     (timestamp >= 0 && !batch.is_log_append_time()).then_some(timestamp)
 }
 
-/// Returns `None` for a batch that is damaged or too large.
-pub(crate) fn open(batch: &RecordBatch) -> Result<Option<OpenBatch>> {
-    match batch.open() {
-        Err(error) if error.is_memory() => Err(error),
-        open => Ok(open.ok()),
-    }
-}
-
 /// Moves a position past the source's next records, as long as the target's batches include them.
 /// Returns `None` if they do not include the first.
 pub(crate) async fn position_after(
@@ -86,7 +78,7 @@ pub(crate) async fn position_after(
         let batches = RecordCursor::fetch(source, from, limits).await?.into_iter().flatten();
         let Some(batch) = batches.flatten().find(RecordBatch::is_data) else { break };
         let header = batch.header();
-        let open = open(&batch)?;
+        let open = batch.open_if_readable()?;
         let may_have_passed =
             header.base_offset.0 >= position && header.codec() != Some(Codec::None);
         let whole = may_have_passed.then(|| Fingerprint::of_batch(header, open.as_ref()));

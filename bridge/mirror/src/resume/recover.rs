@@ -19,7 +19,7 @@ use crate::gap::{GAP, Gap, is_marker_key};
 use crate::origin::{HEADER_CLUSTER, HEADER_OFFSET, HEADER_PARTITION, HEADER_TOPIC, Origin};
 use crate::progress::Lane;
 use crate::resume::decide::Finding;
-use crate::resume::headerless::{Fingerprint, open, original_timestamp, position_after};
+use crate::resume::headerless::{Fingerprint, original_timestamp, position_after};
 
 /// A partition is searched backwards from its end, in at most `STEPS` steps of `STEP_OFFSETS`. A
 /// larger batch is one step.
@@ -219,7 +219,7 @@ impl<'a> Search<'a> {
             let Some(mut cursor) = cursor else { break };
             for batch in cursor.by_ref() {
                 let batch = batch?;
-                let open = open(&batch)?;
+                let open = batch.open_if_readable()?;
                 let records =
                     open.iter().flat_map(|it| it.unread().flatten().map(|r| it.owned(&r)));
                 if records.filter_map(|it| self.see(&it, batch.header())).map(&mut visit).count()

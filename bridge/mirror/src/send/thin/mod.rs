@@ -252,10 +252,7 @@ async fn times(
     let batches = cursor.into_iter().flatten().map_while(Result::ok);
     let mut times = None;
     for batch in batches.take_while(|batch| batch.header().base_offset.0 < offsets.end) {
-        let open = match batch.open() {
-            Err(error) if !error.is_memory() => continue,
-            open => open?,
-        };
+        let Some(open) = batch.open_if_readable()? else { continue };
         for record in open.records().flatten().filter(|it| offsets.contains(&it.offset)) {
             times = Some((times.map_or(record.timestamp, |(first, _)| first), record.timestamp));
         }
