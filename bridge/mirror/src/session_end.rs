@@ -24,3 +24,11 @@ pub(super) fn concerns_topic(error: &Error) -> bool {
 pub(super) fn is_refusal(error: &Error) -> bool {
     concerns_topic(error) && !error.is_retriable()
 }
+
+/// Replaces a harmless error with the default value, which stands for "unknown" or "none".
+pub(super) fn default_if<T: Default>(
+    is_harmless: fn(&Error) -> bool,
+    result: Result<T, Error>,
+) -> Result<T, Error> {
+    result.or_else(|error| if is_harmless(&error) { Ok(T::default()) } else { Err(error) })
+}

@@ -15,7 +15,7 @@ use weir_net::runtime::{self, wall_ms};
 use super::expiry::{Age, Clocks, TOLERANCE_MS, lifetime};
 use super::key::Key;
 use crate::context::RouteContext;
-use crate::session_end::concerns_topic;
+use crate::session_end::{concerns_topic, default_if};
 
 /// Time after which a centre that has not told the time is asked again.
 const ASK_AGAIN_AFTER: Duration = Duration::from_secs(3_600);
@@ -58,9 +58,7 @@ impl Timekeeper {
             // A proxy may close the connection on a request that it does not know.
             result => {
                 self.refused_at = Some(asked_at);
-                result
-                    .map(drop)
-                    .or_else(|it| if concerns_topic(&it) { Ok(()) } else { Err(it) })?;
+                default_if(concerns_topic, result)?;
             }
         }
         Ok(())

@@ -9,7 +9,7 @@ use crate::origin::Origin;
 use crate::progress::Lane;
 use crate::resume::decide::{Decided, Finding, Findings, Probe};
 use crate::resume::recover::{Search, Sender};
-use crate::session_end::{SessionEnd, concerns_topic, is_refusal};
+use crate::session_end::{SessionEnd, concerns_topic, default_if, is_refusal};
 
 type Probed = Result<Option<Finding>, Error>;
 
@@ -83,19 +83,20 @@ impl<'a> Prober<'a> {
             }
             Probe::TargetEnd(partition) => self.target_end(Lane::Live, partition).await,
             Probe::TargetEndIfAny(lane, partition) => {
-                none_if(concerns_topic, self.target_end(lane, partition).await)
+                default_if(concerns_topic, self.target_end(lane, partition).await)
             }
             Probe::LastSent { lane: Lane::Live, from, after } => {
                 self.last_sent(Lane::Live, from, after).await
             }
             Probe::LastSent { lane, from, after } => {
-                none_if(concerns_topic, self.last_sent(lane, from, after).await)
+                default_if(concerns_topic, self.last_sent(lane, from, after).await)
             }
             Probe::Loss(target_next) => {
-                none_if(is_refusal, self.search(Lane::Live, Sender::Site).loss(target_next).await)
+                let search = self.search(Lane::Live, Sender::Site);
+                default_if(is_refusal, search.loss(target_next).await)
             }
             Probe::BackfillEnd => {
-                none_if(concerns_topic, self.search(Lane::Backfill, Sender::Site).end().await)
+                default_if(concerns_topic, self.search(Lane::Backfill, Sender::Site).end().await)
             }
             Probe::BeforeRecreation(from) => {
                 self.search(Lane::Live, Sender::Identity(None)).before_recreation(from).await
@@ -144,8 +145,4 @@ impl<'a> Prober<'a> {
         let origin = Origin { cluster, topic: topic.into(), partition, ..Origin::default() };
         Search::new(self.route, origin, (lane, saved.placement.partition(partition)), sender)
     }
-}
-
-fn none_if(is_harmless: fn(&Error) -> bool, found: Probed) -> Probed {
-    found.or_else(|error| if is_harmless(&error) { Ok(None) } else { Err(error) })
 }

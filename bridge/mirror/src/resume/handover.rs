@@ -22,7 +22,7 @@ use crate::position::group::decode_all;
 use crate::position::{Position, Positions};
 use crate::resume::decide::history::inherited;
 use crate::resume::evidence::Prober;
-use crate::session_end::{SessionEnd, is_refusal};
+use crate::session_end::{SessionEnd, default_if, is_refusal};
 use crate::status::backlog::mirrored_topics;
 use crate::store::{AllRecords, Carrier, PartitionProgress, TopicRecord, ids_differ};
 
@@ -73,10 +73,8 @@ impl Handover<'_> {
         let has_moved = |it: &TopicRecord| !["", &self.own.centre].contains(&&*it.carrier.centre);
         let mut id = TopicId::NONE;
         if !candidates.is_empty() || own.as_ref().is_some_and(has_moved) {
-            id = match route.remote().topic_id(&target).await {
-                Err(error) if is_refusal(&error) => TopicId::NONE,
-                found => found.map_err(SessionEnd::Target)?,
-            };
+            let found = route.remote().topic_id(&target).await;
+            id = default_if(is_refusal, found).map_err(SessionEnd::Target)?;
         }
         let has_id = |it: &TopicRecord| it.target_id == id && id != TopicId::NONE;
         let is_elsewhere = |it: &mut TopicRecord| {
@@ -239,9 +237,7 @@ impl Handover<'_> {
             }
             target.committed(&carrier.group, None, true).await
         };
-        match read.await {
-            Err(error) if is_refusal(&error) => Ok(Positions::new()),
-            committed => Ok(decode_all(&committed.map_err(SessionEnd::Target)?)),
-        }
+        let committed = default_if(is_refusal, read.await).map_err(SessionEnd::Target)?;
+        Ok(decode_all(&committed))
     }
 }

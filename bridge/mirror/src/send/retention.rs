@@ -17,7 +17,7 @@ use weir_net::runtime::wall_ms;
 use crate::context::RouteContext;
 use crate::resume::feature_level::FEATURE;
 use crate::send::batch_set::BatchSet;
-use crate::session_end::concerns_topic;
+use crate::session_end::{concerns_topic, default_if};
 
 pub(crate) const POLICY: &str = "cleanup.policy";
 pub(crate) const RETENTION: &str = "retention.ms";
@@ -40,7 +40,8 @@ pub(crate) async fn configure(
     let policy = route.local().topic_config(&source.name, POLICY).await.ok().flatten();
     let policy = policy.filter(|policy| policy.contains("compact"));
     if policy.as_deref() != Some("compact") && route.remote().feature(FEATURE).await?.is_none() {
-        let default = answered(route.remote().config_of_new(copy, RETENTION).await)?;
+        let default =
+            default_if(concerns_topic, route.remote().config_of_new(copy, RETENTION).await)?;
         let firsts: Vec<_> =
             source.partitions.iter().map(|it| (source.name.clone(), it.index, 0)).collect();
         let firsts = route.local().list_offsets(&firsts).await.unwrap_or_default();
@@ -58,7 +59,8 @@ pub(crate) async fn configure(
 pub(crate) async fn check_compaction(route: &RouteContext, source: &str) -> Result<(), Error> {
     let (policy, copy) =
         (route.local().topic_config(source, POLICY).await, route.target_name(source));
-    let config = async |name| answered(route.remote().topic_config(&copy, name).await);
+    let config =
+        async |name| default_if(concerns_topic, route.remote().topic_config(&copy, name).await);
     let expires = policy.ok().flatten().as_deref() == Some("compact")
         && config(POLICY).await?.is_some_and(|policy| policy.contains("delete"))
         && limit(config(RETENTION).await?).is_some();
@@ -108,16 +110,12 @@ impl Retentions {
 }
 
 async fn look_up(route: &RouteContext, topic: &str) -> Result<Option<i64>, Error> {
-    let config = async |name| answered(route.remote().topic_config(topic, name).await);
+    let config =
+        async |name| default_if(concerns_topic, route.remote().topic_config(topic, name).await);
     let is_exempt = route.remote().feature(FEATURE).await?.is_some()
         || config(POLICY).await?.is_some_and(|policy| !policy.contains("delete"))
         || config("message.timestamp.type").await?.as_deref() == Some("LogAppendTime");
     Ok(if is_exempt { None } else { limit(config(RETENTION).await?) })
-}
-
-/// Turns a refusal into a value that is not known.
-fn answered(result: Result<Option<String>, Error>) -> Result<Option<String>, Error> {
-    result.or_else(|error| if concerns_topic(&error) { Ok(None) } else { Err(error) })
 }
 
 /// A retention time, unless it is unknown or unlimited.

@@ -11,7 +11,7 @@ use crate::origin::Origin;
 use crate::position::Position;
 use crate::progress::Lane;
 use crate::resume::recover::{Search, Sender};
-use crate::session_end::{SessionEnd, is_refusal};
+use crate::session_end::{SessionEnd, default_if, is_refusal};
 use crate::store::{TopicRecord, ids_differ};
 
 /// The positions that the lost history has committed, each with its source partition.
@@ -29,12 +29,9 @@ pub(super) async fn follow_new_targets(
         let is_backfill_gone = targets.follow_backfill().await?;
         targets.follow_live(is_backfill_gone).await
     };
-    match followed.await {
-        Err(error) if !is_refusal(&error) => {
-            return Err(SessionEnd::Target(error));
-        }
-        _ if targets.record != saved => route.store().set_topic(&topic.name, targets.record),
-        _ => {}
+    default_if(is_refusal, followed.await).map_err(SessionEnd::Target)?;
+    if targets.record != saved {
+        route.store().set_topic(&topic.name, targets.record);
     }
     Ok(())
 }
