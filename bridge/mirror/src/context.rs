@@ -122,6 +122,10 @@ impl RouteContext {
         format!("{}{topic}", self.settings.prefix)
     }
 
+    pub fn others(&self) -> &[(Route, TopicFilter)] {
+        &self.others
+    }
+
     /// Another route of this name in the same direction, if it selects a topic.
     pub fn other(&self, name: &str, topic: &str) -> Option<&Route> {
         let mut others = self.others.iter();

@@ -179,7 +179,7 @@ pub fn run(
             let route = context(settings.clone());
             saving.push(route.clone());
             holder.add(route.clone());
-            let backlog = Backlog::new(&source, route.clone(), &routes);
+            let backlog = Backlog::new(&source, route.clone());
             let turn = Turn::new(&scheduler, settings.priority);
             let state = SessionState::new(settings, turn, shutdown.clone(), gateway.coverages);
             running.push(Outbound::new(route, backlog, state));

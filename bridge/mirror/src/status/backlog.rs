@@ -50,44 +50,22 @@ type Key = (String, i32);
 pub(crate) struct Backlog {
     source: Client,
     route: Rc<RouteContext>,
-    others: Vec<Other>,
     follower: RefCell<Follower<Key>>,
     /// The patterns that select no topic, and since when.
     unmatched: RefCell<(Vec<String>, Instant)>,
 }
 
-/// Another route with the same target and direction.
-struct Other {
-    name: String,
-    filter: TopicFilter,
-    /// Whether one route's filter matches a pattern of the other, so that they overlap regardless
-    /// of which topics exist.
-    overlaps: bool,
-}
-
 impl Backlog {
-    pub fn new(source: &Bootstrap, route: Rc<RouteContext>, routes: &[Route]) -> Backlog {
+    pub fn new(source: &Bootstrap, route: Rc<RouteContext>) -> Backlog {
         let source = Client::new(Settings {
             connect_timeout: RESPONSE_WITHIN,
             request_timeout: RESPONSE_WITHIN,
             retry_for: Duration::ZERO,
             ..Settings::new(source.clone(), MIRROR_CLIENT_ID)
         });
-        let (own, mut others) = (route.settings(), Vec::new());
-        let matches_any =
-            |filter: &TopicFilter, route: &Route| route.topics.iter().any(|t| filter.matches(t));
-        for other in routes.iter().filter(|it| it.name != own.name && it.direction == own.direction)
-        {
-            if other.bootstrap.iter().any(|at| own.bootstrap.contains(at))
-                && let Ok(filter) = other.filter()
-            {
-                let overlaps = matches_any(route.filter(), other) || matches_any(&filter, own);
-                others.push(Other { name: other.name.clone(), filter, overlaps });
-            }
-        }
         let unmatched = RefCell::new((Vec::new(), runtime::now()));
         let follower = RefCell::new(Follower::new(runtime::now()));
-        Backlog { source, route, others, follower, unmatched }
+        Backlog { source, route, follower, unmatched }
     }
 
     /// Keeps the status up to date. Never returns.
@@ -183,10 +161,18 @@ impl Backlog {
     }
 
     fn report_overlaps(&self, topics: &[Topic]) {
-        for other in &self.others {
-            let both = topics.iter().find(|topic| other.filter.matches(&topic.name));
+        let own = self.route.settings();
+        let matches_any =
+            |filter: &TopicFilter, route: &Route| route.topics.iter().any(|t| filter.matches(t));
+        for (other, filter) in self.route.others() {
+            if !other.bootstrap.iter().any(|at| own.bootstrap.contains(at)) {
+                continue;
+            }
+            // If one filter matches a pattern of the other, they overlap whichever topics exist.
+            let overlaps = matches_any(self.route.filter(), other) || matches_any(filter, own);
+            let both = topics.iter().find(|topic| filter.matches(&topic.name));
             self.route.handle().update(|status| {
-                if both.is_none() && !other.overlaps {
+                if both.is_none() && !overlaps {
                     return status.overlaps.retain(|name| *name != other.name);
                 } else if status.overlaps.contains(&other.name) {
                     return;
