@@ -158,26 +158,15 @@ pub fn run(
             let own = handle.register(initial_status(settings), account.meter());
             let store = RouteStore::new(client(), &settings.name);
             // Each part gets its own connection: a long-polling fetch blocks later requests.
-            let context = |it| {
-                Rc::new(RouteContext::new(
-                    (it, &routes),
-                    filter,
-                    client(),
-                    store,
-                    own,
-                    account,
-                    memory.clone(),
-                ))
-            };
+            let among = (settings.clone(), &routes[..]);
+            let route =
+                RouteContext::new(among, filter, client(), store, own, account, memory.clone());
+            let route = Rc::new(route);
+            saving.push(route.clone());
             if settings.direction == Direction::Down {
-                let upward = Upward::new(settings, &routes, handle.clone());
-                let route = context(settings.clone());
-                saving.push(route.clone());
-                downward.push((route, upward));
+                downward.push((route, Upward::new(settings, &routes, handle.clone())));
                 continue;
             }
-            let route = context(settings.clone());
-            saving.push(route.clone());
             holder.add(route.clone());
             let backlog = Backlog::new(&source, route.clone());
             let turn = Turn::new(&scheduler, settings.priority);
@@ -194,11 +183,7 @@ pub fn run(
         let stopped = shutdown.after(stop);
         Box::pin(routes).or(stopped).or(Box::pin(usage.watch())).or(Box::pin(holder.run())).await;
         let save = join_all(saving.iter().map(|route| save_last(route)));
-        let timeout = async {
-            runtime::sleep(STOP_WITHIN).await;
-            (Vec::new(), ())
-        };
-        futures_lite::future::zip(save, usage.close()).or(timeout).await;
+        runtime::within(STOP_WITHIN, futures_lite::future::zip(save, usage.close())).await;
         Ok(())
     })
 }

@@ -14,9 +14,9 @@ const IDLE_MAX: Duration = Duration::from_secs(60);
 /// after 240 seconds of silence.
 const IDLE_MAX_METERED: Duration = Duration::from_secs(230);
 
-/// Creates the client. A route keeps it across sessions, and with it the OAuth token and the TLS
-/// sessions.
-pub(crate) fn client(route: &Route, meter: Meter) -> Client {
+/// Creates a client of a route's target, which shares no connection, OAuth token or TLS session. A
+/// route keeps its client across sessions, and with it the token and the TLS sessions.
+pub fn client(route: &Route, meter: Meter) -> Client {
     let request_timeout = Duration::from_millis(route.request_timeout_ms);
     let bootstrap = Bootstrap::Tcp(route.bootstrap.clone());
     Client::new(Settings {

@@ -39,11 +39,6 @@ pub(super) struct Link {
     used: Instant,
 }
 
-/// Returns a new client of a route's target, which shares no connection, token or TLS session.
-pub fn connect(route: &Route, meter: Meter) -> Client {
-    target::client(route, meter)
-}
-
 impl Link {
     pub fn new(route: &Route, interval: Duration) -> Link {
         let meter = Meter::for_heartbeats(KEEP_ALIVE);

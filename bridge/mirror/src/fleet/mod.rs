@@ -19,7 +19,7 @@ mod saved;
 mod schedule;
 mod status;
 
-pub use link::connect;
+pub use crate::target::client as connect;
 pub use reporter::{Observation, Reporter, budget_left};
 pub use saved::Saved;
 pub use status::{Handle, Sensors, Settings, State, Status};
