@@ -134,6 +134,15 @@ pub enum Bootstrap {
     Tcp(Vec<String>),
 }
 
+impl Bootstrap {
+    pub fn local_node(&self) -> Option<&dyn LocalNode> {
+        match self {
+            Bootstrap::Local(node) => Some(&**node),
+            Bootstrap::Tcp(_) => None,
+        }
+    }
+}
+
 #[derive(Clone)]
 pub struct Settings {
     pub bootstrap: Bootstrap,
@@ -263,31 +272,22 @@ impl Client {
 
     /// The local node's memory budget. It is unlimited for a client of another process.
     pub fn budget(&self) -> Budget {
-        match &self.inner.settings.bootstrap {
-            Bootstrap::Local(node) => node.budget(),
-            Bootstrap::Tcp(_) => Budget::unlimited(),
-        }
+        self.settings().bootstrap.local_node().map_or_else(Budget::unlimited, LocalNode::budget)
     }
 
     /// The local node's safe mode. It is off for a client of another process.
     pub fn safe_mode(&self) -> SafeMode {
-        match &self.inner.settings.bootstrap {
-            Bootstrap::Local(node) => node.safe_mode(),
-            Bootstrap::Tcp(_) => SafeMode::default(),
-        }
+        self.settings().bootstrap.local_node().map_or_else(SafeMode::default, LocalNode::safe_mode)
     }
 
     /// The local node's true time. A client of another process gets one of its own.
     pub fn true_time(&self) -> TrueTime {
-        match &self.inner.settings.bootstrap {
-            Bootstrap::Local(node) => node.true_time(),
-            Bootstrap::Tcp(_) => TrueTime::default(),
-        }
+        self.settings().bootstrap.local_node().map_or_else(TrueTime::default, LocalNode::true_time)
     }
 
     /// Whether the local node's storage accepts no writes. False for a client of another process.
     pub fn is_read_only(&self) -> bool {
-        matches!(&self.inner.settings.bootstrap, Bootstrap::Local(node) if node.is_read_only())
+        self.settings().bootstrap.local_node().is_some_and(LocalNode::is_read_only)
     }
 
     /// The budget that this client's reads count against.

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use super::error::Result;
-use super::{Bootstrap, Client, Cluster};
+use super::{Client, Cluster};
 use weir_net::runtime;
 
 /// The settings with which a job checks whether this gateway should run it.
@@ -30,10 +30,8 @@ pub struct Role {
 impl Standby {
     pub async fn check(&self, client: &Client) -> Result<Role> {
         let cluster = client.cluster(self.topics).await?;
-        let is_first = match &client.settings().bootstrap {
-            Bootstrap::Local(local) => cluster.brokers.keys().next() == Some(&local.node().0),
-            Bootstrap::Tcp(_) => true,
-        };
+        let local = client.settings().bootstrap.local_node();
+        let is_first = local.is_none_or(|it| cluster.brokers.keys().next() == Some(&it.node().0));
         Ok(Role { is_first, cluster })
     }
 

@@ -7,7 +7,7 @@ use weir_protocol::holds::{Holds, RouteHolds};
 use weir_protocol::limits::SINK_PRIORITY;
 use weir_protocol::types::Offset;
 
-use crate::{Bootstrap, Client, Outlooks, Topic};
+use crate::{Client, Outlooks, Topic};
 
 /// The followers of one kind report together, and each report replaces their last one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,7 +43,7 @@ impl Client {
         topics: &[Topic],
         routes: Vec<RouteHolds>,
     ) -> Option<Outlooks> {
-        let Bootstrap::Local(node) = &self.settings().bootstrap else { return None };
+        let node = self.settings().bootstrap.local_node()?;
         let topics = topics.iter().filter(|topic| !topic.error_code.is_error());
         let topics = topics.map(|topic| (topic.id, topic.partitions.len())).collect();
         node.hold(kind, Holds { routes, topics })

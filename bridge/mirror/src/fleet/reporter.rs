@@ -74,11 +74,7 @@ impl Reporter {
     /// `route` is the one that the settings name.
     pub fn new(settings: Settings, route: Route, local: Bootstrap, handle: Handle) -> Reporter {
         Reporter {
-            time: if let Bootstrap::Local(node) = &local {
-                node.true_time()
-            } else {
-                TrueTime::default()
-            },
+            time: local.local_node().map(|node| node.true_time()).unwrap_or_default(),
             identities: IdentityStore::new(local, &settings.name),
             identity_read: None,
             link: Link::new(&route, settings.interval),

@@ -4,7 +4,7 @@
 //! roll back. A route requests the level earlier only if that prevents no rollback: the route is
 //! new, or it uses a setting that an earlier release would reject.
 
-use weir_client::{Bootstrap, Broker};
+use weir_client::Broker;
 use weir_protocol::wire::features::{FeatureUpdateKey, UpdateFeaturesRequest};
 
 use crate::context::RouteContext;
@@ -24,8 +24,7 @@ pub(crate) async fn position_format(
     route: &RouteContext,
     is_new: bool,
 ) -> Result<Format, SessionEnd> {
-    let is_gateway = matches!(route.local().settings().bootstrap, Bootstrap::Local(_));
-    if !is_gateway || has_level(route).await? {
+    if route.local().settings().bootstrap.local_node().is_none() || has_level(route).await? {
         return Ok(Format::Two);
     }
     let (order, link) = (route.settings().order, route.settings().link);
