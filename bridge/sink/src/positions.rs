@@ -70,9 +70,6 @@ pub(super) struct Positions {
 /// The history of a sink's positions.
 pub(super) type History = Follower<(String, i32)>;
 
-/// Finds the entry of a partition in a list.
-type Index<'a> = HashMap<(&'a str, i32), usize>;
-
 impl Position {
     pub fn at(offset: i64) -> Position {
         Position { offset, epoch: -1 }
@@ -134,18 +131,15 @@ impl Positions {
     /// position of a running partition was reset.
     pub async fn follow(&self, client: &Client, settings: &Settings, topics: &[&Topic]) -> bool {
         let (old, committed) = (self.partitions(), self.committed.borrow().clone());
-        let running: Index<'_> =
-            old.iter().enumerate().map(|(at, it)| ((it.topic.as_str(), it.index), at)).collect();
-        let stored = index(&committed);
+        let running: HashMap<_, _> = old.iter().map(|it| ((&*it.topic, it.index), it)).collect();
+        let stored = by_partition(&committed);
         let (mut partitions, mut new, mut is_reset) = (Vec::new(), Vec::new(), false);
         for &topic in topics {
             for listed in &topic.partitions {
                 let number = listed.index;
                 let key = (topic.name.as_str(), number);
-                let running = running.get(&key).map(|at| &old[*at]);
-                let running = running.filter(|partition| partition.topic_id == topic.id);
-                let stored = stored.get(&key).map(|at| &committed[*at]);
-                match (running, stored.filter(|stored| is_of(stored, topic.id))) {
+                let running = running.get(&key).copied().filter(|it| it.topic_id == topic.id);
+                match (running, stored.get(&key).filter(|stored| is_of(stored, topic.id))) {
                     (Some(running), Some(stored))
                         if is_reset_by_operator(stored)
                             && running.started_at.get() != Some(stored.offset) =>
@@ -188,13 +182,13 @@ impl Positions {
         let refreshes =
             self.refreshed_at.get().is_none_or(|at| runtime::elapsed(at) >= REFRESH_INTERVAL);
         let committed = self.committed.borrow().clone();
-        let stored = index(&committed);
+        let stored = by_partition(&committed);
         let mut offsets = Vec::new();
         for partition in self.partitions() {
             let Position { offset, epoch: leader_epoch } = partition.done.get();
             let metadata = metadata(partition.topic_id);
             let stored = stored.get(&(partition.topic.as_str(), partition.index));
-            let is_current = stored.map(|at| &committed[*at]).is_some_and(|stored| {
+            let is_current = stored.is_some_and(|stored| {
                 stored.metadata == metadata && (stored.offset == offset || !is_due)
             });
             if refreshes || !is_current {
@@ -245,8 +239,8 @@ impl Positions {
 
     /// Returns a lookup of the first offset of a partition that the sink would need after a crash.
     pub fn stored_offsets(&self) -> impl Fn(&Topic, i32) -> i64 + use<> {
-        let by_partition = |it: &CommittedOffset| ((it.topic.clone(), it.partition), it.clone());
-        let stored: HashMap<_, _> = self.committed.borrow().iter().map(by_partition).collect();
+        let entry = |it: &CommittedOffset| ((it.topic.clone(), it.partition), it.clone());
+        let stored: HashMap<_, _> = self.committed.borrow().iter().map(entry).collect();
         move |topic, index| {
             let found = stored.get(&(topic.name.clone(), index));
             found.filter(|it| is_of(it, topic.id)).map_or(0, |it| it.offset)
@@ -293,8 +287,8 @@ impl Partition {
     }
 }
 
-fn index(offsets: &[CommittedOffset]) -> Index<'_> {
-    offsets.iter().enumerate().map(|(at, it)| ((it.topic.as_str(), it.partition), at)).collect()
+fn by_partition(offsets: &[CommittedOffset]) -> HashMap<(&str, i32), &CommittedOffset> {
+    offsets.iter().map(|it| ((it.topic.as_str(), it.partition), it)).collect()
 }
 
 fn metadata(topic: TopicId) -> String {
