@@ -34,6 +34,7 @@ const UNANSWERED_MAX: Duration = Duration::from_secs(300);
 const WAITING_MAX: Duration = Duration::from_secs(7 * 86_400);
 
 const UNANSWERED: &str = "it may have been sent, but no client has acknowledged it";
+const UNFOLLOWED: &str = "it is no longer followed, but may still wait";
 const CARD_LOST: &str = "the gateway's card was replaced or restored while it was open";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -147,14 +148,8 @@ impl OpenCommands {
         let (mut receipts, mut excess) = (Vec::new(), self.open.len().saturating_sub(OPEN_MAX));
         self.open.retain(|key, open| {
             let waited = now - *open.since.get_or_insert(now);
-            let deadline_ms = open.deadline_ms.map(|ms| ms + JOURNAL_WITHIN_MS);
-            let has_expired = deadline_ms.is_some() && deadline_ms <= true_ms;
-            if has_expired && (!open.may_be_sent || waited >= ANSWER_WITHIN) {
-                open.decide(Outcome::Expired, None);
-            } else if open.may_be_sent && waited >= UNANSWERED_MAX {
-                open.decide(Outcome::Unknown, Some(UNANSWERED));
-            } else if waited >= WAITING_MAX || excess > 0 {
-                open.decide(Outcome::Unknown, Some("it is no longer followed, but may still wait"));
+            if let Some((outcome, reason)) = open.overdue(waited, true_ms, excess > 0) {
+                open.decide(outcome, reason);
             }
             let Some((outcome, reason)) = open.decided.take() else { return true };
             receipts.push(Receipt { reason, ..Receipt::new(*key, open.timestamp, outcome) });
@@ -162,6 +157,14 @@ impl OpenCommands {
             false
         });
         receipts
+    }
+
+    /// Whether [`OpenCommands::close`] would change nothing.
+    pub fn is_waiting(&self, now: Instant, true_ms: Option<i64>) -> bool {
+        self.open.values().all(|open| {
+            let is_in_time = |since| open.overdue(now - since, true_ms, self.is_full()).is_none();
+            open.decided.is_none() && open.since.is_some_and(is_in_time)
+        })
     }
 
     /// An open command that waits for the true time.
@@ -226,6 +229,24 @@ impl OpenCommands {
 }
 
 impl Open {
+    /// The outcome and its reason, if the command cannot wait any longer.
+    fn overdue(
+        &self,
+        waited: Duration,
+        true_ms: Option<i64>,
+        is_excess: bool,
+    ) -> Option<(Outcome, Option<&'static str>)> {
+        let deadline_ms = self.deadline_ms.map(|ms| ms + JOURNAL_WITHIN_MS);
+        let has_expired = deadline_ms.is_some() && deadline_ms <= true_ms;
+        if has_expired && (!self.may_be_sent || waited >= ANSWER_WITHIN) {
+            Some((Outcome::Expired, None))
+        } else if self.may_be_sent && waited >= UNANSWERED_MAX {
+            Some((Outcome::Unknown, Some(UNANSWERED)))
+        } else {
+            (waited >= WAITING_MAX || is_excess).then_some((Outcome::Unknown, Some(UNFOLLOWED)))
+        }
+    }
+
     fn doubt(&mut self) {
         (self.may_be_sent, self.announced) = (true, Vec::new());
     }

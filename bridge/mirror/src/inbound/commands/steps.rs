@@ -274,7 +274,14 @@ impl InboundSession<'_> {
             local.read_to_end(JOURNAL, 0, Some(from), each).await.map_err(InboundEnd::Local)?;
         let names: Vec<String> = self.ledgers().map(|(name, _)| name.clone()).collect();
         for name in names {
-            let mut progress = self.writer.committed().topics[&name].clone();
+            let progress = &self.writer.committed().topics[&name];
+            let is_idle =
+                |it: &OpenCommands| it.journal == next && it.is_waiting(runtime::now(), true_ms);
+            if progress.ledger.as_ref().is_some_and(is_idle) {
+                continue;
+            }
+            // Change a copy, which is dropped if the centre refuses the receipts.
+            let mut progress = progress.clone();
             let Some(ledger) = &mut progress.ledger else { continue };
             if first.unwrap_or(next) > ledger.journal {
                 ledger.doubt_all();
