@@ -186,12 +186,9 @@ impl<'a> Session<'a> {
         self.is_late = true;
         self.discovery.hurry();
         let backfill = &mut self.backfilling.reader_mut().partitions;
-        self.pipeline
-            .reader
-            .partitions
-            .iter_mut()
-            .chain(backfill)
-            .for_each(|it| it.blocked_until = None);
+        for partition in self.pipeline.reader.partitions.iter_mut().chain(backfill) {
+            partition.blocked_until = None;
+        }
     }
 
     /// Runs a round of discovery. Returns false if the session must restart.

@@ -178,10 +178,9 @@ impl Copier<'_> {
         copied.commands += u64::from(is_due && self.ledger.is_some());
         let Verdict::Fresh(timing) = verdict else {
             copied.expired += u64::from(is_due);
-            self.ledger
-                .iter_mut()
-                .filter(|_| is_due)
-                .for_each(|it| it.refuse(&id, Outcome::Expired, None));
+            if is_due && let Some(ledger) = &mut self.ledger {
+                ledger.refuse(&id, Outcome::Expired, None);
+            }
             return Ok(());
         };
         let deadline_ms = timing.deadline_ms;

@@ -96,10 +96,8 @@ impl Handover<'_> {
             };
             let record = TopicRecord { carrier: self.carrier(name, record), ..record.clone() };
             if is_current(&record) {
-                store.set_topic(
-                    &topic.name,
-                    self.update(topic, record, own.filter(is_current)).await?,
-                );
+                let updated = self.update(topic, record, own.filter(is_current)).await?;
+                store.set_topic(&topic.name, updated);
                 log::info!(
                     "mirror {}: {target} continues where mirror {name} has left it",
                     route.name()
@@ -156,10 +154,8 @@ impl Handover<'_> {
         };
         let is_same = !ids_differ(earlier.source_id, topic.id);
         let partitions = earlier.partitions.iter().filter(|_| is_same).map(start).collect();
-        store.set_topic(
-            &topic.name,
-            TopicRecord { source_id: topic.id, partitions, ..TopicRecord::default() },
-        );
+        let new = TopicRecord { source_id: topic.id, partitions, ..TopicRecord::default() };
+        store.set_topic(&topic.name, new);
         let key = format!("{} {} {}", topic.name, earlier.placement.topic, earlier.carrier.centre);
         log::warn!(
             "mirror {name}: {} has a new destination, which gets all that it lacks",

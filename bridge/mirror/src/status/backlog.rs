@@ -284,10 +284,8 @@ pub(crate) async fn sizes(client: &Client, topics: &[Topic]) -> HashMap<Key, i64
         let Ok(response) = client.request(Broker::Node(leader), &request).await else { continue };
         for topic in response.results.into_iter().flat_map(|result| result.topics) {
             for partition in topic.partitions {
-                found.insert(
-                    (topic.name.clone(), partition.partition_index),
-                    partition.partition_size,
-                );
+                let key = (topic.name.clone(), partition.partition_index);
+                found.insert(key, partition.partition_size);
             }
         }
     }

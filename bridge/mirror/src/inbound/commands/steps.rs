@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use weir_client::commands::{Event, JOURNAL};
-use weir_client::{Client, Error, FetchFrom, FetchLimits, Topic, murmur2};
+use weir_client::{Client, Error, FetchFrom, FetchLimits, Partition, Topic, murmur2};
 use weir_net::runtime::{self, LocalBoxed};
 
 use super::note::{Note, fallback_group};
@@ -122,11 +122,8 @@ impl InboundSession<'_> {
             let note = self.inbound.commands.notes.get(&(topic.name.clone(), partition));
             note.filter(|note| note.topic_id == topic.id)
         };
-        let own = topic
-            .partitions
-            .iter()
-            .filter_map(|it| note(it.index))
-            .filter(|it| it.writer == writer);
+        let notes = topic.partitions.iter().filter_map(|it| note(it.index));
+        let own = notes.filter(|it| it.writer == writer);
         // The note is one step ahead after a crash.
         let is_behind = own.clone().any(|note| note.serial > ledger.serial + 1);
         let is_restored = restore > ledger.restore;
@@ -180,10 +177,8 @@ impl InboundSession<'_> {
         let (mut notes, mut is_news) = (Vec::new(), false);
         for partition in topic.partitions.iter().map(|it| it.index) {
             let (taken, open) = ledger.taken(partition, progress.offset(partition));
-            let (key, note) = (
-                (name.into(), partition),
-                Note { writer, topic_id: topic.id, serial, open, taken },
-            );
+            let key = (name.into(), partition);
+            let note = Note { writer, topic_id: topic.id, serial, open, taken };
             let known = self.inbound.commands.notes.get(&key);
             let has_changed = known.is_none_or(|known| Note { serial, ..known.clone() } != note);
             is_news |= has_changed;
@@ -206,16 +201,13 @@ impl InboundSession<'_> {
     pub async fn renew_notes(&mut self) -> Result<(), InboundEnd> {
         let all = runtime::now() >= self.inbound.commands.renew_at;
         let mut changes = InboundPositions::default();
-        for (name, before) in
-            self.ledgers().map(|(name, it)| (name.clone(), it.clone())).collect::<Vec<_>>()
-        {
-            let (known, notes) = (&self.inbound.commands.notes, self.topics.get(&name));
-            let (writer, mut progress) =
-                (before.ledger.as_ref().map(|it| self.note_writer(it.restore)), before.clone());
-            let is_own =
-                |index| known.get(&(name.clone(), index)).map(|note| note.writer) == writer;
-            if all || !notes.is_some_and(|topic| topic.partitions.iter().all(|it| is_own(it.index)))
-            {
+        let ledgers = self.ledgers().map(|(name, it)| (name.clone(), it.clone()));
+        for (name, before) in ledgers.collect::<Vec<_>>() {
+            let mut progress = before.clone();
+            let writer = before.ledger.as_ref().map(|it| self.note_writer(it.restore));
+            let note = |index| self.inbound.commands.notes.get(&(name.clone(), index));
+            let is_own = |it: &Partition| note(it.index).map(|note| note.writer) == writer;
+            if all || !self.topics.get(&name).is_some_and(|it| it.partitions.iter().all(is_own)) {
                 self.write_notes(&name, &mut progress, all).await?;
             }
             changes.topics.extend((progress != before).then_some((name, progress)));
