@@ -3,13 +3,11 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures_lite::FutureExt;
-
 use super::reader::Entry;
 use super::template::{Allowance, Input, Part};
 use super::{Context, Sink};
 use weir_client::{OwnedRecord, headers};
-use weir_net::runtime::sleep;
+use weir_net::runtime::within;
 use weir_schema::format::{Schema, split_id};
 use weir_schema::{LookupError, Registry};
 
@@ -115,11 +113,7 @@ impl<'a> Renderer<'a> {
     ) -> Result<Option<Arc<Schema>>, RenderError> {
         let before = self.raw_since.filter(|since| since.elapsed() < RAW_PERIOD);
         if is_raw && before.is_some_and(|since| since.elapsed() >= RAW_WAIT) {
-            let timeout = async {
-                sleep(RAW_GLANCE).await;
-                None
-            };
-            return Ok(async { registry.schema(id).await.ok() }.or(timeout).await);
+            return Ok(within(RAW_GLANCE, registry.schema(id)).await.and_then(Result::ok));
         }
         // It is set beforehand, because the caller cancels a slow lookup.
         self.raw_since = before.or(is_raw.then(Instant::now));

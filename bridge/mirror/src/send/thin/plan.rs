@@ -3,7 +3,6 @@
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use futures_lite::FutureExt;
 use weir_client::{Coverage, CoverageLookup, Error, Topic};
 use weir_net::runtime::{self, wall_ms};
 
@@ -61,11 +60,11 @@ pub(super) async fn plan(
 ) -> Result<Option<Plan>, Problem> {
     let Some(thin) = &pipeline.route.settings().thin else { return Ok(None) };
     let source = pipeline.route.local();
-    let timeout = async {
-        runtime::sleep(COVERAGE_WITHIN).await;
-        Ok(Err(format!("its progress could not be read within {COVERAGE_WITHIN:?}")))
+    let Some(found) = runtime::within(COVERAGE_WITHIN, coverages.get(source, &thin.table)).await
+    else {
+        return Err(Problem(format!("its progress could not be read within {COVERAGE_WITHIN:?}")));
     };
-    let coverage = coverages.get(source, &thin.table).or(timeout).await?.map_err(Problem)?;
+    let coverage = found?.map_err(Problem)?;
     check_topics(pipeline, thin, &coverage).map_err(Problem)?;
     let (table, input) = (source.topic(&thin.table).await?, source.topic(&coverage.input).await?);
     let floor = floor(pipeline.route, &table, &input).await?;
