@@ -90,9 +90,9 @@ impl Progress {
         match lane {
             Lane::Live => {
                 self.position = offset;
-                self.clip(i64::MIN..offset);
+                clip(&mut self.backlog, i64::MIN..offset);
             }
-            Lane::Backfill => self.clip(offset..i64::MAX),
+            Lane::Backfill => clip(&mut self.backlog, offset..i64::MAX),
         }
     }
 
@@ -138,13 +138,14 @@ impl Progress {
         let open = backlog.pop().expect("both end with an open range");
         Progress { position: open.start, backlog }
     }
+}
 
-    fn clip(&mut self, kept: Range<i64>) {
-        self.backlog.retain_mut(|range| {
-            *range = range.start.max(kept.start)..range.end.min(kept.end);
-            !Range::is_empty(range)
-        });
-    }
+/// Removes the offsets outside `kept`.
+pub(super) fn clip(ranges: &mut Vec<Range<i64>>, kept: Range<i64>) {
+    ranges.retain_mut(|range| {
+        *range = range.start.max(kept.start)..range.end.min(kept.end);
+        !Range::is_empty(range)
+    });
 }
 
 #[cfg(test)]

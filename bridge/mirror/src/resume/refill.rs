@@ -13,7 +13,7 @@ use weir_protocol::small::OrderBy;
 use weir_protocol::types::TopicId;
 
 use crate::context::RouteContext;
-use crate::progress::{Lane, Progress};
+use crate::progress::{Lane, Progress, clip};
 use crate::send::pipeline::Pipeline;
 use crate::session_end::{SessionEnd, concerns_topic};
 use crate::store::{BackfilledRanges, TopicRecord, ids_differ};
@@ -147,13 +147,6 @@ pub(crate) fn skip_backfilled(pipeline: &mut Pipeline<'_>) {
         let end = rollback.as_ref().map_or(i64::MAX, |rollback| rollback.end(&read.key));
         read.end = ranges.first().map_or(end, |range| range.start.min(end));
     }
-}
-
-fn clip(ranges: &mut Vec<Range<i64>>, kept: Range<i64>) {
-    ranges.retain_mut(|range| {
-        *range = range.start.max(kept.start)..range.end.min(kept.end);
-        !Range::is_empty(range)
-    });
 }
 
 #[cfg(test)]
