@@ -7,7 +7,7 @@ use weir_protocol::wire::offsets::{
 };
 
 use super::error::{Error, Result};
-use super::{Broker, Client};
+use super::{Broker, Client, Cluster};
 
 /// `DescribeConfigsResource.ResourceType` of a broker.
 const RESOURCE_BROKER: i8 = 4;
@@ -52,10 +52,15 @@ impl Client {
         Ok(restore_epochs(&value.unwrap_or_default()).collect())
     }
 
+    /// Like [`Client::restore_epochs`], from the first gateway that `site` lists.
+    pub async fn restores(&self, site: &Cluster) -> Result<Vec<i32>> {
+        let Some(gateway) = site.brokers.keys().next() else { return Ok(Vec::new()) };
+        self.restore_epochs(*gateway).await
+    }
+
     /// The first leader epoch after the site's last restore; 0 if it has had none.
     pub async fn last_restore(&self) -> Result<i32> {
-        let gateways = self.cluster(Some(&[])).await?.brokers;
-        let Some(gateway) = gateways.keys().next() else { return Ok(0) };
-        Ok(self.restore_epochs(*gateway).await?.pop().unwrap_or(0))
+        let site = self.cluster(Some(&[])).await?;
+        Ok(self.restores(&site).await?.pop().unwrap_or(0))
     }
 }

@@ -11,6 +11,7 @@ use weir_net::runtime;
 use crate::login;
 use crate::memory::Share;
 use crate::pattern::separate;
+use crate::session_end::default_if;
 use crate::settings::Route;
 use crate::status::{RouteHandle, State};
 use crate::store::RouteStore;
@@ -164,12 +165,8 @@ impl RouteContext {
 
     /// The first leader epoch after each restore of the site, the oldest first.
     pub async fn restores(&self) -> Result<Vec<i32>> {
-        let gateways = self.local.cluster(Some(&[])).await?.brokers;
-        let Some(gateway) = gateways.keys().next() else { return Ok(Vec::new()) };
-        match self.local.restore_epochs(*gateway).await {
-            Err(error) if error.handling(None).repeats() => Err(error),
-            result => Ok(result.unwrap_or_default()),
-        }
+        let site = self.local.cluster(Some(&[])).await?;
+        default_if(|error| !error.handling(None).repeats(), self.local.restores(&site).await)
     }
 
     /// Notes that the source has gone back to before records that the target has. Later ones that

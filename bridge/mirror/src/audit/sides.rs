@@ -88,8 +88,7 @@ impl Sides {
                 route.name
             ));
         }
-        let any = cluster.brokers.keys().next().copied().unwrap_or_default();
-        let restores = gateway.client.restore_epochs(any).await.unwrap_or_default();
+        let restores = gateway.client.restores(&cluster).await.unwrap_or_default();
         let site = cluster.cluster_id.unwrap_or_else(|| "unknown".into());
         Ok(Sides { route, gateway, centre, store, site, restores, _memory })
     }
