@@ -276,8 +276,14 @@ pub(crate) async fn offsets(client: &Client, topics: &[Topic], edge: Edge) -> BT
 
 /// Returns the size in bytes of each partition on its leader.
 pub(crate) async fn sizes(client: &Client, topics: &[Topic]) -> HashMap<Key, i64> {
+    let mut by_leader: SmallMap<i32, SmallMap<String, Vec<i32>>> = SmallMap::new();
+    let partitions = topics.iter().flat_map(Topic::named_partitions);
+    for (name, partition) in partitions.filter(|(_, partition)| partition.leader >= 0) {
+        let topics = by_leader.entry(partition.leader).or_default();
+        topics.entry(name.into()).or_default().push(partition.index);
+    }
     let mut found = HashMap::new();
-    for (leader, topics) in by_leader(topics) {
+    for (leader, topics) in by_leader {
         let topic = |(topic, partitions)| DescribableLogDirTopic { topic, partitions };
         let request =
             DescribeLogDirsRequest { topics: Some(topics.into_iter().map(topic).collect()) };
@@ -290,15 +296,4 @@ pub(crate) async fn sizes(client: &Client, topics: &[Topic]) -> HashMap<Key, i64
         }
     }
     found
-}
-
-fn by_leader(topics: &[Topic]) -> SmallMap<i32, SmallMap<String, Vec<i32>>> {
-    let mut leaders: SmallMap<i32, SmallMap<String, Vec<i32>>> = SmallMap::new();
-    for topic in topics {
-        for partition in topic.partitions.iter().filter(|partition| partition.leader >= 0) {
-            let topics = leaders.entry(partition.leader).or_default();
-            topics.entry(topic.name.clone()).or_default().push(partition.index);
-        }
-    }
-    leaders
 }
