@@ -62,6 +62,7 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::String;
 use alloc::vec::Vec;
 use held::Held;
+use requests::failed;
 use state::{Progress, Transaction};
 use weir_protocol::bytes::Malformed;
 use weir_protocol::error::ErrorCode;
@@ -276,9 +277,8 @@ impl Machine for Transactions {
                 self.on_rejected(now, &id, token);
             }
         }
-        if let Some((reply_to, mut response)) = batch.on_durable.reply {
-            requests::fail(&mut response, append_error_code(code));
-            self.outbox.respond(reply_to, response);
+        if let Some((reply_to, response)) = batch.on_durable.reply {
+            self.outbox.respond(reply_to, failed(response, append_error_code(code)));
         }
     }
 
@@ -303,10 +303,7 @@ impl Machine for Transactions {
         let held = self.held.into_values().flatten();
         responses.extend(held.map(|held| held.refused(code)));
         let waiting = waiting.into_iter().filter_map(|on_durable| on_durable.reply);
-        responses.extend(waiting.map(|(reply_to, mut response)| {
-            requests::fail(&mut response, code);
-            (reply_to, response)
-        }));
+        responses.extend(waiting.map(|(reply_to, response)| (reply_to, failed(response, code))));
         responses
     }
 }

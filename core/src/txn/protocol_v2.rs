@@ -6,7 +6,6 @@
 //! is in the transaction before it appends the first batch, even for version 1 producers; otherwise
 //! the transaction might never get a marker.
 
-use super::requests::fail;
 use super::state::{NO_PRODUCER, Protocol, State, Transaction};
 use super::{OnDurable, PartitionAddition, Transactions};
 use crate::coordinator::RequestToken;
@@ -54,29 +53,22 @@ impl Transactions {
 
     /// Verifies that partitions are in a producer's transaction. Records that are not durable yet
     /// can be ignored, because the partition's leader notices a marker that arrives meanwhile.
-    pub fn verify(&self, addition: PartitionAddition) -> AnyResponse {
-        let PartitionAddition {
-            transactional_id, producer_id, producer_epoch, mut response, ..
-        } = addition;
-        let txn = self.by_id.get(&transactional_id).filter(|txn| txn.producer_id == producer_id);
-        let refused = match txn {
-            None => Some(ErrorCode::INVALID_PRODUCER_ID_MAPPING),
-            // It may be the transaction of this epoch, whose markers are being written.
-            Some(txn) if txn.state.is_prepared() || txn.progress().is_ending => {
-                Some(ErrorCode::CONCURRENT_TRANSACTIONS)
-            }
-            Some(txn) if txn.producer_epoch != producer_epoch || txn.predates_restore() => {
-                Some(ErrorCode::PRODUCER_FENCED)
-            }
-            Some(_) => None,
+    pub fn verify(&self, mut addition: PartitionAddition) -> AnyResponse {
+        let txn = self.by_id.get(&addition.transactional_id);
+        let Some(txn) = txn.filter(|txn| txn.producer_id == addition.producer_id) else {
+            return addition.refused(ErrorCode::INVALID_PRODUCER_ID_MAPPING);
         };
-        if let Some(code) = refused {
-            fail(&mut response, code);
-        } else if let (Some(txn), AnyResponse::AddPartitionsToTxn(response)) = (txn, &mut response)
-        {
+        // It may be the transaction of this epoch, whose markers are being written.
+        if txn.state.is_prepared() || txn.progress().is_ending {
+            return addition.refused(ErrorCode::CONCURRENT_TRANSACTIONS);
+        }
+        if txn.producer_epoch != addition.producer_epoch || txn.predates_restore() {
+            return addition.refused(ErrorCode::PRODUCER_FENCED);
+        }
+        if let AnyResponse::AddPartitionsToTxn(response) = &mut addition.response {
             txn.reject_unknown(response);
         }
-        response
+        addition.response
     }
 }
 
@@ -151,7 +143,8 @@ impl Transaction {
     }
 }
 
-fn ended(error_code: ErrorCode, (producer_id, producer_epoch): (i64, i16)) -> AnyResponse {
+pub(super) fn ended(error_code: ErrorCode, producer: (i64, i16)) -> AnyResponse {
+    let (producer_id, producer_epoch) = producer;
     let response = EndTxnResponse { throttle_time_ms: 0, error_code, producer_id, producer_epoch };
     AnyResponse::EndTxn(response)
 }

@@ -1,6 +1,7 @@
 //! The requests of producers: InitProducerId, AddPartitionsToTxn, AddOffsetsToTxn and EndTxn.
 
 use super::held::HeldRequest;
+use super::protocol_v2::ended;
 use super::state::{NO_PRODUCER, Partitions, Protocol, State, Transaction};
 use super::{OnDurable, Transactions};
 use crate::coordinator::RequestToken;
@@ -48,19 +49,16 @@ impl Transactions {
         let id = request.transactional_id.clone().unwrap_or_default();
         let producer = (request.producer_id, request.producer_epoch);
         let is_half = (producer.0 == NO_PRODUCER.0) != (producer.1 == NO_PRODUCER.1);
-        let is_known = self.by_id.contains_key(&id);
-        let refused = if id.is_empty() || is_half {
-            Some(ErrorCode::INVALID_REQUEST)
-        } else if !(1..=self.settings.timeout_ms_max).contains(&request.transaction_timeout_ms) {
-            Some(ErrorCode::INVALID_TRANSACTION_TIMEOUT)
-        } else if !is_known && self.is_full() {
-            self.log_limit(now, &id);
-            Some(ErrorCode::COORDINATOR_NOT_AVAILABLE)
-        } else {
-            None
-        };
-        if let Some(code) = refused {
+        if id.is_empty() || is_half {
+            return self.outbox.respond(reply_to, init_error(ErrorCode::INVALID_REQUEST));
+        }
+        if !(1..=self.settings.timeout_ms_max).contains(&request.transaction_timeout_ms) {
+            let code = ErrorCode::INVALID_TRANSACTION_TIMEOUT;
             return self.outbox.respond(reply_to, init_error(code));
+        }
+        if !self.by_id.contains_key(&id) && self.is_full() {
+            self.log_limit(now, &id);
+            return self.outbox.respond(reply_to, init_error(ErrorCode::COORDINATOR_NOT_AVAILABLE));
         }
         let new = Transaction::default();
         let txn = self.by_id.get(&id).unwrap_or(&new);
@@ -103,8 +101,7 @@ impl Transactions {
             let id = id.clone();
             return self.hold(now, &id, reply_to, HeldRequest::AddPartitions(Box::new(addition)));
         }
-        let checked = self.check_producer(id, (*producer_id, *producer_epoch));
-        let txn = match checked {
+        let txn = match self.check_producer(id, (*producer_id, *producer_epoch)) {
             Ok(txn) => txn,
             Err(code) => return self.outbox.respond(reply_to, addition.refused(code)),
         };
@@ -137,33 +134,24 @@ impl Transactions {
     /// as Apache Flink does.
     pub fn end(&mut self, now: Time, request: &EndTxnRequest, reply_to: RequestToken) {
         let id = &request.transactional_id;
-        let producer = (request.producer_id, request.producer_epoch);
-        let decided = self.check_producer(id, producer).and_then(|txn| {
-            let (prepared, complete) = match request.committed {
-                true => (State::PrepareCommit, State::CompleteCommit),
-                false => (State::PrepareAbort, State::CompleteAbort),
-            };
-            match txn.state {
-                State::Ongoing => {
-                    let next = txn.next(prepared, self.clock.wall_ms(now));
-                    Ok(Some(Transaction { protocol: Protocol::First, ..next }))
-                }
-                // A retry after a lost response.
-                state if state == complete => Ok(None),
-                state if state == prepared => Err(ErrorCode::CONCURRENT_TRANSACTIONS),
-                _ => Err(ErrorCode::INVALID_TXN_STATE),
-            }
-        });
-        let reply = |error_code| {
-            AnyResponse::EndTxn(EndTxnResponse { error_code, ..EndTxnResponse::default() })
+        let (prepared, complete) = match request.committed {
+            true => (State::PrepareCommit, State::CompleteCommit),
+            false => (State::PrepareAbort, State::CompleteAbort),
         };
-        match decided {
-            Ok(Some(next)) => {
-                self.write(id, &next, OnDurable::respond(reply_to, reply(ErrorCode::NONE)));
+        let code = match self.check_producer(id, (request.producer_id, request.producer_epoch)) {
+            Ok(txn) if txn.state == State::Ongoing => {
+                let mut next = txn.next(prepared, self.clock.wall_ms(now));
+                next.protocol = Protocol::First;
+                let response = ended(ErrorCode::NONE, NO_PRODUCER);
+                return self.write(id, &next, OnDurable::respond(reply_to, response));
             }
-            Ok(None) => self.outbox.respond(reply_to, reply(ErrorCode::NONE)),
-            Err(code) => self.outbox.respond(reply_to, reply(code)),
-        }
+            // A retry after a lost response.
+            Ok(txn) if txn.state == complete => ErrorCode::NONE,
+            Ok(txn) if txn.state == prepared => ErrorCode::CONCURRENT_TRANSACTIONS,
+            Ok(_) => ErrorCode::INVALID_TXN_STATE,
+            Err(code) => code,
+        };
+        self.outbox.respond(reply_to, ended(code, NO_PRODUCER));
     }
 
     fn check_producer(&self, id: &str, producer: (i64, i16)) -> Result<&Transaction, ErrorCode> {
@@ -219,9 +207,9 @@ pub(super) fn init_error(error_code: ErrorCode) -> AnyResponse {
 }
 
 /// Turns a response into an error response.
-pub(super) fn fail(response: &mut AnyResponse, code: ErrorCode) {
-    match response {
-        AnyResponse::InitProducerId(_) => *response = init_error(code),
+pub(super) fn failed(mut response: AnyResponse, code: ErrorCode) -> AnyResponse {
+    match &mut response {
+        AnyResponse::InitProducerId(_) => return init_error(code),
         AnyResponse::AddPartitionsToTxn(response) => {
             let named = response.results_by_transaction.iter_mut();
             let topics = named.flat_map(|transaction| &mut transaction.topic_results);
@@ -230,24 +218,22 @@ pub(super) fn fail(response: &mut AnyResponse, code: ErrorCode) {
             partitions.for_each(|partition| partition.partition_error_code = code);
         }
         AnyResponse::AddOffsetsToTxn(response) => response.error_code = code,
-        AnyResponse::EndTxn(response) => {
-            *response = EndTxnResponse { error_code: code, ..EndTxnResponse::default() };
-        }
+        AnyResponse::EndTxn(_) => return ended(code, NO_PRODUCER),
         _ => unreachable!("the response is not about a transaction"),
     }
+    response
 }
 
 /// The error response to a transaction request. `None` for any other request.
 pub fn refusal(request: &AnyRequest, code: ErrorCode) -> Option<AnyResponse> {
-    let mut response = match request {
+    let response = match request {
         AnyRequest::InitProducerId(_) => init_error(code),
         AnyRequest::AddPartitionsToTxn(request) => added_response(request),
         AnyRequest::AddOffsetsToTxn(_) => AnyResponse::AddOffsetsToTxn(Default::default()),
         AnyRequest::EndTxn(_) => AnyResponse::EndTxn(Default::default()),
         _ => return None,
     };
-    fail(&mut response, code);
-    Some(response)
+    Some(failed(response, code))
 }
 
 /// The response that reports all requested partitions as added.
@@ -314,9 +300,8 @@ impl PartitionAddition {
         }
     }
 
-    pub fn refused(mut self, code: ErrorCode) -> AnyResponse {
-        fail(&mut self.response, code);
-        self.response
+    pub fn refused(self, code: ErrorCode) -> AnyResponse {
+        failed(self.response, code)
     }
 
     /// Converts AddOffsetsToTxn. `topic` and `index` name the partition with the group's offsets.
@@ -330,10 +315,7 @@ impl PartitionAddition {
             producer_id: request.producer_id,
             producer_epoch: request.producer_epoch,
             protocol: Protocol::First,
-            partitions: partitions_of(&[AddPartitionsToTxnTopic {
-                name: topic.into(),
-                partitions: [index].into(),
-            }]),
+            partitions: Partitions::from([(topic.into(), [index].into())]),
             response: AnyResponse::AddOffsetsToTxn(Default::default()),
             is_local: false,
         }
