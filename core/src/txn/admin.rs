@@ -18,9 +18,7 @@ const PATTERN_BYTES_MAX: usize = 64 << 10;
 /// The filters of ListTransactions.
 #[derive(Debug)]
 pub struct Filter {
-    states: Vec<String>,
-    producer_ids: Vec<i64>,
-    duration_ms: i64,
+    request: ListTransactionsRequest,
     pattern: Option<Regex>,
 }
 
@@ -34,25 +32,21 @@ impl Filter {
         let unknown = request.state_filters.iter().filter(|name| !is_known(name)).cloned();
         let unknown = unknown.collect();
         // The pattern must match the entire id, as in Kafka.
-        let pattern = request.transactional_id_pattern.filter(|pattern| !pattern.is_empty());
+        let pattern = request.transactional_id_pattern.as_ref().filter(|it| !it.is_empty());
         let pattern = pattern.map(|pattern| {
             let anchored = alloc::format!("^(?:{pattern})$");
             RegexBuilder::new(&anchored).size_limit(PATTERN_BYTES_MAX).build()
         });
-        let filter = Filter {
-            states: request.state_filters,
-            producer_ids: request.producer_id_filters,
-            duration_ms: request.duration_filter,
-            pattern: pattern.transpose().map_err(|_| ErrorCode::INVALID_REGULAR_EXPRESSION)?,
-        };
-        Ok((filter, unknown))
+        let pattern = pattern.transpose().map_err(|_| ErrorCode::INVALID_REGULAR_EXPRESSION)?;
+        Ok((Filter { request, pattern }, unknown))
     }
 
     fn passes(&self, wall_ms: i64, id: &str, txn: &Transaction) -> bool {
+        let ListTransactionsRequest { state_filters, producer_id_filters, .. } = &self.request;
         let is_long = |ms: i64| txn.started_ms >= 0 && wall_ms - txn.started_ms > ms;
-        (self.states.is_empty() || self.states.iter().any(|name| name == txn.state.name()))
-            && (self.producer_ids.is_empty() || self.producer_ids.contains(&txn.producer_id))
-            && (self.duration_ms < 0 || is_long(self.duration_ms))
+        (state_filters.is_empty() || state_filters.iter().any(|name| name == txn.state.name()))
+            && (producer_id_filters.is_empty() || producer_id_filters.contains(&txn.producer_id))
+            && (self.request.duration_filter < 0 || is_long(self.request.duration_filter))
             && self.pattern.as_ref().is_none_or(|pattern| pattern.is_match(id))
     }
 }
