@@ -10,6 +10,7 @@ use crate::node::coordinators::{
 };
 use crate::node::read_context::ReadContext;
 use crate::share::{SharePartition, Span, State, StateRun};
+use alloc::string::String;
 use alloc::vec::Vec;
 use weir_protocol::error::ErrorCode;
 use weir_protocol::types::{LeaderEpoch, Offset, Time, TopicId};
@@ -50,7 +51,7 @@ impl Shares {
             persistence: Persistence { until, ..Persistence::default() },
         };
         self.led.insert(share.clone(), led);
-        self.read_state(cx, now, share);
+        self.send_state_request(cx, now, share);
     }
 
     /// Assigns the id of the next request. Responses to earlier requests are then ignored.
@@ -61,16 +62,6 @@ impl Shares {
             led.persistence.in_flight = Some(number);
         }
         number
-    }
-
-    fn read_state(&mut self, cx: &mut ReadContext<'_>, now: Time, share: &ShareKey) {
-        let number = self.next_request_id(share);
-        let Some(led) = self.led.get(share) else { return };
-        let data = ReadPartition { partition: led.index, leader_epoch: led.leader_epoch.0 };
-        let topic = ReadStateData { topic_id: led.topic_id, partitions: Vec::from([data]) };
-        let (group_id, topics) = (share.group.clone(), Vec::from([topic]));
-        let request = ReadShareGroupStateRequest { group_id, topics };
-        self.send_to_coordinator(cx, now, (share, number), ShareRequestBody::Read(request));
     }
 
     /// Writes a changed state to the coordinator. `call` waits until it is durable.
@@ -90,44 +81,14 @@ impl Shares {
         }
         persistence.calls.extend(call);
         persistence.until = Some(now.plus_ms(GIVE_UP_MS));
-        self.write_state(cx, now, share);
-    }
-
-    fn write_state(&mut self, cx: &mut ReadContext<'_>, now: Time, share: &ShareKey) {
-        let number = self.next_request_id(share);
-        let Some(led) = self.led.get(share) else { return };
-        let Some(partition) = &led.partition else { return };
-        let state = partition.state();
-        let done: usize =
-            state.runs.iter().filter(|run| run.is_done).map(|run| run.span.len()).sum();
-        let batch = |run: &StateRun| StateBatch {
-            first_offset: run.span.first.0,
-            last_offset: run.span.last.0,
-            delivery_state: if run.is_done { DONE } else { FREE },
-            delivery_count: run.deliveries,
-        };
-        let data = WritePartition {
-            partition: led.index,
-            state_epoch: led.state_epoch,
-            leader_epoch: led.leader_epoch.0,
-            start_offset: state.start.0,
-            delivery_complete_count: i32::try_from(done).unwrap_or(i32::MAX),
-            state_batches: state.runs.iter().map(batch).collect(),
-        };
-        let topic = WriteStateData { topic_id: led.topic_id, partitions: Vec::from([data]) };
-        let (group_id, topics) = (share.group.clone(), Vec::from([topic]));
-        let request = WriteShareGroupStateRequest { group_id, topics };
-        self.send_to_coordinator(cx, now, (share, number), ShareRequestBody::Write(request));
+        self.send_state_request(cx, now, share);
     }
 
     /// Queues a request for the group's coordinator, or fails it if that cannot be reached.
-    fn send_to_coordinator(
-        &mut self,
-        cx: &mut ReadContext<'_>,
-        now: Time,
-        (share, id): (&ShareKey, u64),
-        body: ShareRequestBody,
-    ) {
+    fn send_state_request(&mut self, cx: &mut ReadContext<'_>, now: Time, share: &ShareKey) {
+        let id = self.next_request_id(share);
+        let Some(led) = self.led.get(share) else { return };
+        let body = led.state_request(share.group.clone());
         let number = partition_of_group(cx.image, &share.group).ok();
         let coordinator = number.and_then(|number| cx.replicas.known_leader(cx.image, number));
         match coordinator.filter(|node| cx.site.is_reachable(*node)) {
@@ -146,14 +107,10 @@ impl Shares {
             return self.wake_at(retry_at);
         }
         led.persistence.retry_at = None;
-        if led.partition.is_none() {
-            return self.read_state(cx, now, share);
-        }
         // The retry includes the changes made in the meantime.
         led.persistence.is_changed = false;
-        let later = core::mem::take(&mut led.persistence.later);
-        led.persistence.calls.extend(later);
-        self.write_state(cx, now, share);
+        led.persistence.calls.append(&mut led.persistence.later);
+        self.send_state_request(cx, now, share);
     }
 
     /// Handles the response to a state request, or its failure.
@@ -261,7 +218,7 @@ impl Shares {
         let is_changed = core::mem::take(&mut persistence.is_changed);
         persistence.until = Some(now.plus_ms(GIVE_UP_MS));
         if is_changed {
-            self.write_state(cx, now, share);
+            self.send_state_request(cx, now, share);
         }
         for id in written {
             self.on_acknowledged(cx, id, share, ErrorCode::NONE);
@@ -290,5 +247,37 @@ impl Shares {
         if is_idle && !self.sessions.has_group(&share.group) {
             self.unload(cx, share, ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
+    }
+}
+
+impl LedPartition {
+    /// The request that reads the state if it is not loaded yet, and otherwise writes it.
+    fn state_request(&self, group_id: String) -> ShareRequestBody {
+        let Some(partition) = &self.partition else {
+            let data = ReadPartition { partition: self.index, leader_epoch: self.leader_epoch.0 };
+            let topic = ReadStateData { topic_id: self.topic_id, partitions: Vec::from([data]) };
+            let request = ReadShareGroupStateRequest { group_id, topics: Vec::from([topic]) };
+            return ShareRequestBody::Read(request);
+        };
+        let state = partition.state();
+        let done: usize =
+            state.runs.iter().filter(|run| run.is_done).map(|run| run.span.len()).sum();
+        let batch = |run: &StateRun| StateBatch {
+            first_offset: run.span.first.0,
+            last_offset: run.span.last.0,
+            delivery_state: if run.is_done { DONE } else { FREE },
+            delivery_count: run.deliveries,
+        };
+        let data = WritePartition {
+            partition: self.index,
+            state_epoch: self.state_epoch,
+            leader_epoch: self.leader_epoch.0,
+            start_offset: state.start.0,
+            delivery_complete_count: i32::try_from(done).unwrap_or(i32::MAX),
+            state_batches: state.runs.iter().map(batch).collect(),
+        };
+        let topic = WriteStateData { topic_id: self.topic_id, partitions: Vec::from([data]) };
+        let request = WriteShareGroupStateRequest { group_id, topics: Vec::from([topic]) };
+        ShareRequestBody::Write(request)
     }
 }
