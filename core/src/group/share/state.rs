@@ -8,7 +8,7 @@
 //! While an earlier write of the same state is not yet durable, requests are rejected and the
 //! leader retries.
 
-use super::{Partition, ShareGroup, ShareGroups};
+use super::{Partition, ShareGroups};
 use crate::coordinator::{Record, RequestToken};
 use crate::group::{Groups, records};
 use alloc::string::String;
@@ -25,21 +25,13 @@ impl Groups {
         &mut self,
         request: &ReadShareGroupStateRequest,
     ) -> ReadShareGroupStateResponse {
-        let group = self.shares.get(&request.group_id);
         let read = |topic_id: TopicId, requested: &ReadPartition| {
             let key = share_key(&request.group_id, topic_id, requested.partition);
-            let state = group.and_then(|group| group.states.get(&(topic_id, requested.partition)));
-            let newest =
-                group.map_or(-1, |group| group.newest_leader((topic_id, requested.partition)));
-            let error_code = match self.is_in_flight(&key) {
-                true => ErrorCode::COORDINATOR_LOAD_IN_PROGRESS,
-                false if requested.leader_epoch < newest => ErrorCode::FENCED_LEADER_EPOCH,
-                false => ErrorCode::NONE,
-            };
-            let state = state.filter(|_| !error_code.is_error());
+            let checked = self.state_for_leader(&key, requested.leader_epoch);
+            let state = checked.ok().flatten();
             ReadPartitionResult {
                 partition: requested.partition,
-                error_code,
+                error_code: checked.err().unwrap_or_default(),
                 error_message: None,
                 state_epoch: state.map_or(0, |state| state.state_epoch),
                 start_offset: state.map_or(-1, |state| state.start_offset),
@@ -93,17 +85,8 @@ impl Groups {
         key: &ShareStateKey,
         requested: WritePartition,
     ) -> Result<Record, ErrorCode> {
-        let group = self.shares.get(&key.group);
-        let before = group.and_then(|group| group.states.get(&(key.topic_id, key.partition)));
-        if self.is_in_flight(key) {
-            return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
-        }
-        let state_epoch = before.map_or(0, |state| state.state_epoch);
-        let newest = group.map_or(-1, |group| group.newest_leader((key.topic_id, key.partition)));
-        if requested.leader_epoch < newest {
-            return Err(ErrorCode::FENCED_LEADER_EPOCH);
-        }
-        if requested.state_epoch != state_epoch {
+        let before = self.state_for_leader(key, requested.leader_epoch)?;
+        if requested.state_epoch != before.map_or(0, |state| state.state_epoch) {
             return Err(ErrorCode::FENCED_STATE_EPOCH);
         }
         if before.is_none() && !self.can_add_share_state() {
@@ -125,6 +108,25 @@ impl Groups {
             ..self.next_share_state(now, before)
         };
         Ok(records::share_state(key, Some(&state)))
+    }
+
+    /// Returns the stored state, if a leader of this epoch may read or write it now.
+    fn state_for_leader(
+        &self,
+        key: &ShareStateKey,
+        leader_epoch: i32,
+    ) -> Result<Option<&ShareStateValue>, ErrorCode> {
+        if self.is_in_flight(key) {
+            return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
+        }
+        let partition = (key.topic_id, key.partition);
+        let group = self.shares.get(&key.group);
+        let state = group.and_then(|group| group.states.get(&partition));
+        let reader = group.and_then(|group| group.readers.get(&partition)).copied().unwrap_or(-1);
+        if leader_epoch < reader.max(state.map_or(-1, |state| state.leader_epoch)) {
+            return Err(ErrorCode::FENCED_LEADER_EPOCH);
+        }
+        Ok(state)
     }
 
     /// The state with a new write time.
@@ -169,14 +171,6 @@ impl Groups {
     pub(super) fn is_in_flight(&self, key: &ShareStateKey) -> bool {
         let key = records::share_state(key, None).key;
         self.outbox.in_flight().any(|batch| batch.records.iter().any(|it| it.key == key))
-    }
-}
-
-impl ShareGroup {
-    /// The newest leader epoch that is known for the partition.
-    fn newest_leader(&self, partition: Partition) -> i32 {
-        let kept = self.states.get(&partition).map_or(-1, |state| state.leader_epoch);
-        self.readers.get(&partition).copied().unwrap_or(-1).max(kept)
     }
 }
 
