@@ -35,14 +35,23 @@ impl Groups {
         let configs = topics.share_configs(&request.group_id);
         let expires = now.plus_timeout(configs.session_timeout_ms);
         let group = self.shares.by_id.entry(request.group_id.clone()).or_default();
-        let mut response = match request.member_epoch {
-            LEAVE_EPOCH => group.leave(request, topics),
-            _ => group.heartbeat(caller, request, topics, expires),
+        let (member_epoch, assignment) = if request.member_epoch == LEAVE_EPOCH {
+            group.members.remove(&request.member_id);
+            group.update_assignment(topics, true);
+            (LEAVE_EPOCH, None)
+        } else {
+            let assignment = group.heartbeat(caller, request, topics, expires);
+            (group.epoch, assignment)
         };
-        response.heartbeat_interval_ms = configs.heartbeat_interval_ms;
         self.shares.remove_if_unused(&request.group_id);
         self.outbox.wake_at(expires);
-        response
+        ShareGroupHeartbeatResponse {
+            member_id: Some(request.member_id.clone()),
+            member_epoch,
+            heartbeat_interval_ms: configs.heartbeat_interval_ms,
+            assignment,
+            ..ShareGroupHeartbeatResponse::default()
+        }
     }
 
     /// Checks that the member exists, or may join.
@@ -129,55 +138,32 @@ fn reject(code: ErrorCode, why: &str) -> Result<(), GroupError> {
 }
 
 impl ShareGroup {
+    /// Adds or updates a member, and returns its assignment if its epoch is out of date.
     fn heartbeat(
         &mut self,
         caller: &Caller,
         request: &ShareGroupHeartbeatRequest,
         topics: &impl Topics,
         expires: Time,
-    ) -> ShareGroupHeartbeatResponse {
-        let is_new = !self.members.contains_key(&request.member_id);
+    ) -> Option<Assignment> {
+        let mut is_changed = !self.members.contains_key(&request.member_id);
         let member = self.members.entry(request.member_id.clone()).or_default();
         member.expires = expires;
         member.client_id.clone_from(&caller.client_id);
         member.client_host.clone_from(&caller.client_host);
         member.rack_id = request.rack_id.clone().or(member.rack_id.take());
-        let mut is_changed = is_new;
         if let Some(names) = &request.subscribed_topic_names {
             let names: BTreeSet<String> = names.iter().cloned().collect();
             is_changed |= names != member.topics;
             member.topics = names;
         }
         self.update_assignment(topics, is_changed);
-        let epoch = self.epoch;
-        let Some(member) = self.members.get_mut(&request.member_id) else {
-            return ShareGroupHeartbeatResponse::default();
-        };
-        let sends_assignment = request.member_epoch != epoch;
-        if member.epoch != epoch {
-            member.previous_epoch = core::mem::replace(&mut member.epoch, epoch);
+        let member = self.members.get_mut(&request.member_id)?;
+        if member.epoch != self.epoch {
+            member.previous_epoch = core::mem::replace(&mut member.epoch, self.epoch);
         }
-        ShareGroupHeartbeatResponse {
-            member_id: Some(request.member_id.clone()),
-            member_epoch: epoch,
-            assignment: sends_assignment
-                .then(|| Assignment { topic_partitions: topic_partitions(member.assigned.iter()) }),
-            ..ShareGroupHeartbeatResponse::default()
-        }
-    }
-
-    fn leave(
-        &mut self,
-        request: &ShareGroupHeartbeatRequest,
-        topics: &impl Topics,
-    ) -> ShareGroupHeartbeatResponse {
-        self.members.remove(&request.member_id);
-        self.update_assignment(topics, true);
-        ShareGroupHeartbeatResponse {
-            member_id: Some(request.member_id.clone()),
-            member_epoch: LEAVE_EPOCH,
-            ..ShareGroupHeartbeatResponse::default()
-        }
+        (request.member_epoch != self.epoch)
+            .then(|| Assignment { topic_partitions: topic_partitions(member.assigned.iter()) })
     }
 
     /// Computes the assignment if members or topics may have changed.
