@@ -261,12 +261,9 @@ impl SharePartition {
         acknowledgements: &[(Span, Acknowledgement)],
         limits: Limits,
     ) -> Result<bool, NotHeld> {
-        let start = self.start;
-        let still = |span: Span| Span { first: span.first.max(start), last: span.last };
-        let acknowledgements =
-            acknowledgements.iter().map(|(span, acknowledgement)| (still(*span), *acknowledgement));
-        let acknowledgements: Vec<_> =
-            acknowledgements.filter(|(span, _)| !span.is_empty()).collect();
+        let still = |span: Span| Span { first: span.first.max(self.start), ..span };
+        let clipped = acknowledgements.iter().map(|&(span, kind)| (still(span), kind));
+        let acknowledgements: Vec<_> = clipped.filter(|(span, _)| !span.is_empty()).collect();
         if !acknowledgements.iter().all(|(span, _)| self.holds(holder, *span)) {
             return Err(NotHeld);
         }
@@ -316,11 +313,9 @@ impl SharePartition {
     /// Sets the log start offset.
     pub fn trim(&mut self, log_start: Offset) {
         if log_start > self.start {
-            self.skip(Span { first: self.start, last: log_start.plus(-1) });
-            self.finish(Span {
-                first: self.start,
-                last: log_start.plus(-1).min(self.end.plus(-1)),
-            });
+            let last = log_start.plus(-1);
+            self.skip(Span { first: self.start, last });
+            self.finish(Span { first: self.start, last: last.min(self.end.plus(-1)) });
         }
     }
 

@@ -2,7 +2,7 @@
 
 use super::acquire::BYTES_MAX;
 use super::response::reject;
-use super::sessions::{LAST, MemberKey, SessionUpdate};
+use super::sessions::{LAST, MemberKey, Partition, SessionUpdate};
 use super::{Call, Demand, Shares, Target};
 use crate::metadata::group_configs::SHARE_RENEW;
 use crate::node::connections::Caller;
@@ -16,12 +16,10 @@ use alloc::vec::Vec;
 use weir_protocol::auth::Operation;
 use weir_protocol::error::ErrorCode;
 use weir_protocol::limits::SHARE_RECORDS_MAX;
-use weir_protocol::types::{Offset, Time, TopicId};
+use weir_protocol::types::{Offset, Time};
 use weir_protocol::wire::share_fetch::{
     AcknowledgementBatch, ShareAcknowledgeRequest, ShareFetchRequest,
 };
-
-type Partition = (TopicId, i32);
 
 /// Acknowledgements by partition.
 type Acknowledgements = BTreeMap<Partition, Vec<AcknowledgementBatch>>;
@@ -144,18 +142,15 @@ impl Shares {
         let targets = partitions.map(|(partition, is_requested)| {
             resolve_target(cx, caller, partition, is_requested && demand.is_some())
         });
-        let group = key.0.clone();
-        let (pending_writes, reads, is_first) = (0, 0, epoch == 0);
-        let targets: Vec<Target> = targets.collect();
         let call = Call {
             caller,
             key: key.clone(),
             holder,
-            targets,
-            pending_writes,
+            targets: targets.collect(),
+            pending_writes: 0,
             demand,
-            reads,
-            is_first,
+            reads: 0,
+            is_first: epoch == 0,
         };
         let shares = call.targets.iter().map(|it| ((it.topic_id, it.index), it.partition));
         let shares: Vec<_> = shares.collect();
@@ -165,7 +160,7 @@ impl Shares {
         for (at, (partition, number)) in shares.into_iter().enumerate() {
             let Some(batches) = acks.remove(&partition) else { continue };
             let done = number.and_then(|number| {
-                let share = ShareKey { number, group: group.clone() };
+                let share = ShareKey { number, group: key.0.clone() };
                 self.acknowledge(cx, now, &share, (id, holder), &batches, may_renew)
             });
             if let Some(call) = self.calls.get_mut(&id) {

@@ -22,7 +22,7 @@ pub(super) const LAST: i32 = -1;
 /// A group id and a member id.
 pub(super) type MemberKey = (String, String);
 
-type Partition = (TopicId, i32);
+pub(super) type Partition = (TopicId, i32);
 
 #[derive(Debug)]
 struct Session {
