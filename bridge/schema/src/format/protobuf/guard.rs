@@ -72,10 +72,11 @@ impl ComplexityLimits {
             match token {
                 b"extensions" => ranges = Some(1),
                 b"," => ranges = ranges.map(|count| count + 1),
-                b"[" if ranges > Some(RANGES_WITH_OPTIONS_MAX) => {
-                    return Err(too_many(RANGES_WITH_OPTIONS_MAX, "ranges that share options"));
+                b"[" => {
+                    let count = ranges.take().unwrap_or(0);
+                    at_most(RANGES_WITH_OPTIONS_MAX, "ranges that share options", count)?;
                 }
-                b";" | b"[" | b":" | b"=" => ranges = None,
+                b";" | b":" | b"=" => ranges = None,
                 b"{" => depth += 1,
                 b"}" => depth = depth.saturating_sub(1),
                 _ => {}
@@ -91,9 +92,7 @@ impl ComplexityLimits {
             if depth > DEPTH_MAX {
                 return Err(too_deep());
             }
-            if name_bytes > NAME_BYTES_MAX {
-                return Err(too_many(NAME_BYTES_MAX, "bytes in a name"));
-            }
+            at_most(NAME_BYTES_MAX, "bytes in a name", name_bytes)?;
         }
         Ok(())
     }
@@ -176,9 +175,7 @@ impl ComplexityLimits {
                 *oneof_sizes.entry(index).or_default() += 1;
             }
         }
-        if oneof_sizes.values().any(|size| *size > LIST_MAX) {
-            return Err(too_many(LIST_MAX, "fields in a oneof"));
-        }
+        at_most(LIST_MAX, "fields in a oneof", oneof_sizes.into_values().max().unwrap_or(0))?;
         for oneof in &message.oneof_decl {
             self.declare(&name, oneof.name(), options!(oneof))?;
         }
@@ -205,10 +202,7 @@ impl ComplexityLimits {
         if !self.extensions.insert((extendee.into(), number)) {
             return Err(format!("two extensions of {extendee} have the number {number}"));
         }
-        if self.extensions.len() > LIST_MAX {
-            return Err(too_many(LIST_MAX, "extensions"));
-        }
-        Ok(())
+        at_most(LIST_MAX, "extensions", self.extensions.len())
     }
 
     fn check_field(&mut self, scope: &str, field: &FieldDescriptorProto) -> Result<(), String> {
@@ -239,9 +233,7 @@ impl ComplexityLimits {
         mut ranges: Vec<(i64, i64)>,
         member_count: usize,
     ) -> Result<(), String> {
-        if ranges.len() > LIST_MAX {
-            return Err(too_many(LIST_MAX, "reserved or extension ranges in one type"));
-        }
+        at_most(LIST_MAX, "reserved or extension ranges in one type", ranges.len())?;
         ranges.sort_unstable();
         if ranges.iter().any(|(start, end)| start > end) {
             return Err(format!("a range in {name} ends before it starts"));
@@ -263,9 +255,7 @@ impl ComplexityLimits {
             return Err(format!("{name:?} is not a valid name"));
         }
         let full_name = join(scope, name);
-        if full_name.len() > NAME_BYTES_MAX {
-            return Err(too_many(NAME_BYTES_MAX, "bytes in a name"));
-        }
+        at_most(NAME_BYTES_MAX, "bytes in a name", full_name.len())?;
         self.spend(full_name.len() * 16)?;
         self.check_options(&full_name, options)?;
         Ok(full_name)
@@ -316,10 +306,7 @@ impl ComplexityLimits {
 
     fn count_items(&mut self, count: usize) -> Result<(), String> {
         self.items += count;
-        if self.items > ITEMS_MAX {
-            return Err(too_many(ITEMS_MAX, "declarations and options"));
-        }
-        Ok(())
+        at_most(ITEMS_MAX, "declarations and options", self.items)
     }
 }
 
@@ -350,8 +337,8 @@ fn is_word(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_'
 }
 
-fn too_many(limit: usize, what: &str) -> String {
-    format!("the schema has more than {limit} {what}")
+fn at_most(limit: usize, what: &str, count: usize) -> Result<(), String> {
+    if count > limit { Err(format!("the schema has more than {limit} {what}")) } else { Ok(()) }
 }
 
 fn too_deep() -> String {
