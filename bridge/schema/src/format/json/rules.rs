@@ -21,11 +21,9 @@ pub fn apply(check: &mut Check<'_, '_>) {
         (Kind::Never, _) | (_, Kind::Any) => {}
         (Kind::AnyOf(written), Kind::OneOf(read)) if written.len() > 1 && read.len() > 1 => {
             if !check.any(read, |check, member| check.holds(pair.writer, member)) {
-                check.fail(HERE, "COMBINED_TYPE_CHANGED", &|| {
-                    "the reader's oneOf rejects a value that matches several alternatives, which \
-                     the writer's anyOf or list of types allows"
-                        .into()
-                });
+                let reason = "the reader's oneOf rejects a value that matches several \
+                              alternatives, which the writer's anyOf or list of types allows";
+                check.fail(HERE, "COMBINED_TYPE_CHANGED", &|| reason.into());
             }
         }
         (Kind::AnyOf(members) | Kind::OneOf(members), _) => {
@@ -205,9 +203,8 @@ fn arrays(check: &mut Check<'_, '_>, writer: &Array, reader: &Array) {
         let is_added =
             index >= writer.prefix.len() && matches!(check.writer(writer.rest), Kind::Any);
         if is_added && !check.holds(ANY, item(reader)) {
-            check.fail(step, "ITEM_ADDED_TO_OPEN_CONTENT_MODEL", &|| {
-                "only the reader restricts this item; the writer allows any value there".into()
-            });
+            let reason = "only the reader restricts this item; the writer allows any value there";
+            check.fail(step, "ITEM_ADDED_TO_OPEN_CONTENT_MODEL", &|| reason.into());
         } else {
             check.require(item(writer), item(reader), step);
         }
@@ -228,11 +225,9 @@ fn objects<'a>(check: &mut Check<'_, 'a>, writer: &'a Object, reader: &'a Object
         }
         let is_required = |object: &Object| object.required.binary_search(name).is_ok();
         if is_required(reader) && !is_required(writer) && !check.reader_has_default(*read) {
-            check.fail(step, "REQUIRED_ATTRIBUTE_ADDED", &|| {
-                "the reader requires this property and has no default for it, but the writer may \
-                 omit it"
-                    .into()
-            });
+            let reason = "the reader requires this property and has no default for it, but the \
+                          writer may omit it";
+            check.fail(step, "REQUIRED_ATTRIBUTE_ADDED", &|| reason.into());
         }
     }
     for (name, written) in &writer.properties {
