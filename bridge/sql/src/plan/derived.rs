@@ -170,30 +170,21 @@ fn fault(plan: &Plan) -> Option<&'static str> {
         (plan.grouping.as_ref(), plan.inputs[0].source.kind == Kind::Table);
     let has_lag = |it: &Expr| !it.reads_only(&|slot| result_lags.iter().all(|it| it.slot != slot));
     let is_sequence = grouping.is_some_and(|it| it.window.is_some() != it.emits_changes);
-    let faults = [
-        (
-            !explodes.is_empty() && is_from_table && plan.mode == Mode::Table,
-            "EXPLODE of a table into a table is not supported: use CREATE STREAM",
-        ),
-        (plan.joins_tables(), "LAG and EXPLODE are not supported in a join of two tables"),
-        (
-            !lags.is_empty() && plan.reads_latest,
-            "a table has one row for each key, so LAG finds none before it: add EMIT CHANGES",
-        ),
-        (
-            grouping.and_then(|it| it.having.as_ref()).is_some_and(has_lag),
-            "in HAVING, LAG is supported only inside an aggregate: use WHEN",
-        ),
-        (
-            !result_lags.is_empty() && !is_sequence,
-            "LAG of an aggregate is that of the previous window, so it needs WINDOW and EMIT FINAL",
-        ),
-        (
-            plan.derived.all_lags().any(|lag| !lag.value.reads_only(&|slot| slot != ALARM)),
-            "LAG of ALARM is not supported",
-        ),
-    ];
-    faults.into_iter().find_map(|(is_found, message)| is_found.then_some(message))
+    Some(if !explodes.is_empty() && is_from_table && plan.mode == Mode::Table {
+        "EXPLODE of a table into a table is not supported: use CREATE STREAM"
+    } else if plan.joins_tables() {
+        "LAG and EXPLODE are not supported in a join of two tables"
+    } else if !lags.is_empty() && plan.reads_latest {
+        "a table has one row for each key, so LAG finds none before it: add EMIT CHANGES"
+    } else if grouping.and_then(|it| it.having.as_ref()).is_some_and(has_lag) {
+        "in HAVING, LAG is supported only inside an aggregate: use WHEN"
+    } else if !result_lags.is_empty() && !is_sequence {
+        "LAG of an aggregate is that of the previous window, so it needs WINDOW and EMIT FINAL"
+    } else if plan.derived.all_lags().any(|lag| !lag.value.reads_only(&|slot| slot != ALARM)) {
+        "LAG of ALARM is not supported"
+    } else {
+        return None;
+    })
 }
 
 /// Derives each prefix from the text of its `LAG`, without aliases or the case of names.

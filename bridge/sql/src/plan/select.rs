@@ -144,65 +144,51 @@ fn condition(
 /// Rejects the clauses that do not fit the kind of statement.
 fn check_clauses(select: &Select, mode: Mode) -> Result<()> {
     let is_persistent = matches!(mode, Mode::Stream | Mode::Table);
-    let order = select.order.first().map(|(expression, _)| expression.position);
-    let too_many_groups = format!("GROUP BY takes at most {GROUPS_MAX} expressions");
-    let wrong = [
-        (
-            order.filter(|_| mode != Mode::Bounded),
-            "ORDER BY needs all rows, so it works only in a SELECT that does not follow",
-        ),
-        (select.groups.get(GROUPS_MAX).map(|group| group.position), &too_many_groups),
-        (
-            select.limit.filter(|_| is_persistent).map(|(position, _)| position),
-            "a persistent query never ends, so it takes no LIMIT",
-        ),
-        (
-            select.late_into.as_ref().filter(|_| !is_persistent).map(|name| name.position),
-            "LATE INTO works only in CREATE ... AS SELECT",
-        ),
-    ];
-    reject_first(&wrong)
-}
-
-fn reject_first(wrong: &[(Option<Position>, &str)]) -> Result<()> {
-    let found =
-        wrong.iter().find_map(|(position, message)| Some(Error::invalid((*position)?, *message)));
-    found.map_or(Ok(()), Err)
+    if let Some((first, _)) = select.order.first().filter(|_| mode != Mode::Bounded) {
+        let message = "ORDER BY needs all rows, so it works only in a SELECT that does not follow";
+        return Err(Error::invalid(first.position, message));
+    }
+    if let Some(extra) = select.groups.get(GROUPS_MAX) {
+        let message = format!("GROUP BY takes at most {GROUPS_MAX} expressions");
+        return Err(Error::invalid(extra.position, message));
+    }
+    if let Some((at, _)) = select.limit.filter(|_| is_persistent) {
+        return Err(Error::invalid(at, "a persistent query never ends, so it takes no LIMIT"));
+    }
+    if let Some(name) = select.late_into.as_ref().filter(|_| !is_persistent) {
+        return Err(Error::invalid(name.position, "LATE INTO works only in CREATE ... AS SELECT"));
+    }
+    Ok(())
 }
 
 /// Returns whether the query groups its rows.
 fn check_grouping(binder: &Binder, select: &Select, mode: Mode) -> Result<bool> {
     let grouping = &binder.grouping;
-    let is_grouped = !grouping.groups.is_empty() || !grouping.aggregates.is_empty();
-    if !is_grouped {
-        let having = select.having.as_ref().map(|having| having.position);
-        reject_first(&[
-            (
-                select.window.map(|(at, _)| at),
-                "a window needs GROUP BY or an aggregate such as AVG",
-            ),
-            (having, "HAVING needs GROUP BY or an aggregate: use WHERE to filter records"),
-        ])?;
+    if grouping.groups.is_empty() && grouping.aggregates.is_empty() {
+        if let Some((at, _)) = select.window {
+            return Err(Error::invalid(at, "a window needs GROUP BY or an aggregate such as AVG"));
+        }
+        if let Some(having) = &select.having {
+            let message = "HAVING needs GROUP BY or an aggregate: use WHERE to filter records";
+            return Err(Error::invalid(having.position, message));
+        }
         return Ok(false);
     }
     binder.check_grouped()?;
+    if let Some(key) = &select.partition_by {
+        let message = "GROUP BY sets the key, so the query takes no PARTITION BY";
+        return Err(Error::invalid(key.position, message));
+    }
     let never_ends = mode != Mode::Bounded;
-    let is_from_table = binder.scope.inputs()[0].source.kind == Kind::Table;
-    let is_endless = |(_, emit): &(_, Emit)| *emit == Emit::Final && select.window.is_none();
-    reject_first(&[
-        (
-            select.partition_by.as_ref().map(|it| it.position),
-            "GROUP BY sets the key, so the query takes no PARTITION BY",
-        ),
-        (
-            select.emit.filter(|emit| never_ends && is_endless(emit)).map(|(at, _)| at),
-            "without a window, no result is ever final: add a WINDOW, or use EMIT CHANGES",
-        ),
-        (
-            (never_ends && is_from_table).then(|| select.sources[0].name.position),
-            "the changes of a table cannot be aggregated: aggregate the stream behind it",
-        ),
-    ])?;
+    if let Some((at, Emit::Final)) = select.emit.filter(|_| never_ends && select.window.is_none()) {
+        let message =
+            "without a window, no result is ever final: add a WINDOW, or use EMIT CHANGES";
+        return Err(Error::invalid(at, message));
+    }
+    if never_ends && binder.scope.inputs()[0].source.kind == Kind::Table {
+        let message = "the changes of a table cannot be aggregated: aggregate the stream behind it";
+        return Err(Error::invalid(select.sources[0].name.position, message));
+    }
     Ok(true)
 }
 
