@@ -177,13 +177,8 @@ impl Expr {
     /// Whether every slot that it reads satisfies a condition.
     pub fn reads_only(&self, is_allowed: &dyn Fn(usize) -> bool) -> bool {
         match self {
-            Expr::Constant(_) => true,
             Expr::Slot(slot) => is_allowed(*slot),
-            Expr::Path(base, _) => base.reads_only(is_allowed),
-            Expr::Arithmetic(first, rest) => {
-                first.reads_only(is_allowed) && rest.iter().all(|(_, it)| it.reads_only(is_allowed))
-            }
-            Expr::Call(_, arguments) => arguments.iter().all(|it| it.reads_only(is_allowed)),
+            _ => self.operands().iter().all(|it| it.reads_only(is_allowed)),
         }
     }
 
