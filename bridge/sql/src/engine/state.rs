@@ -291,10 +291,8 @@ impl State {
         };
         if fits {
             let due = if key[0] == CLOCK { i64::MIN } else { due };
-            self.insert(
-                key.into(),
-                Entry { value: value.into(), due, is_dirty: false, is_saved: true },
-            );
+            let entry = Entry { value: value.into(), due, is_dirty: false, is_saved: true };
+            self.insert(key.into(), entry);
         }
     }
 

@@ -417,12 +417,8 @@ fn require_condition((_, kind): &Typed, at: Position) -> Result<()> {
 
 fn require_number((expr, kind): &Typed, at: Position) -> Result<()> {
     let is_words = matches!(expr, Expr::Constant(text @ Value::Text(_)) if text.number().is_null());
-    require(
-        !is_words && !matches!(kind, Type::Boolean | Type::Json | Type::Bytes),
-        "a number",
-        *kind,
-        at,
-    )
+    let fits = !is_words && !matches!(kind, Type::Boolean | Type::Json | Type::Bytes);
+    require(fits, "a number", *kind, at)
 }
 
 fn require(fits: bool, wanted: &str, found: Type, at: Position) -> Result<()> {

@@ -62,10 +62,8 @@ impl Binder {
     pub(super) fn explode(&mut self, array: &Expression, place: NameContext<'_>) -> Result<Typed> {
         let ((expr, kind), at) = (self.bind(array, NameContext::default())?, array.position);
         if !matches!(kind, Type::Any | Type::Json | Type::String) {
-            return Err(Error::invalid(
-                at,
-                format!("EXPLODE takes an array, not a {}", kind.name()),
-            ));
+            let message = format!("EXPLODE takes an array, not a {}", kind.name());
+            return Err(Error::invalid(at, message));
         }
         if !expr.reads_only(&|slot| self.scope.origin(slot).is_some()) {
             let message = "EXPLODE of another EXPLODE or of LAG is not supported: use two queries";

@@ -46,11 +46,8 @@ pub fn explain(plan: &Plan) -> Vec<[String; 3]> {
             let hold = plan.alarm.iter().filter(|it| it.hold > 0);
             let hold: String = hold.map(|it| format!(" for {}", duration(it.hold))).collect();
             let until = clear.iter().map(|clear| format!(", until {}", show(plan, clear)));
-            add(
-                "alarm",
-                show(plan, raise) + &hold + &until.collect::<String>(),
-                "the keys with an alarm",
-            );
+            let detail = show(plan, raise) + &hold + &until.collect::<String>();
+            add("alarm", detail, "the keys with an alarm");
         }
         Some(Trigger::Silence(ms)) => {
             add("alarm", format!("no row for {}", duration(*ms)), "the last row of each key");

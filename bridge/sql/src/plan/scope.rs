@@ -204,10 +204,8 @@ impl Scope {
         match found[..] {
             [first, second, ..] => {
                 let (a, b) = (&self.aliases[first], &self.aliases[second]);
-                Err(Error::invalid(
-                    at,
-                    format!("{name} is ambiguous: write {a}.{name} or {b}.{name}"),
-                ))
+                let message = format!("{name} is ambiguous: write {a}.{name} or {b}.{name}");
+                Err(Error::invalid(at, message))
             }
             [] if self.inputs.len() > 1 => {
                 let columns = self.inputs.iter().flat_map(|input| &input.source.columns);

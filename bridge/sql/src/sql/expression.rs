@@ -100,10 +100,8 @@ impl Parser<'_> {
                 rest.push((operator, self.arithmetic(level + 1)?));
             }
             if !rest.is_empty() {
-                left = Expression {
-                    position: left.position,
-                    term: Term::Arithmetic(left.into(), rest),
-                };
+                let position = left.position;
+                left = Expression { position, term: Term::Arithmetic(left.into(), rest) };
             }
         }
         Ok(left)

@@ -125,12 +125,8 @@ impl Parser<'_> {
         }
         let if_exists = self.eat_phrase("IF EXISTS")?;
         let name = self.topic("a name")?;
-        Ok(Statement::Drop {
-            kind,
-            name,
-            if_exists,
-            deletes_topic: self.eat_phrase("DELETE TOPIC")?,
-        })
+        let deletes_topic = self.eat_phrase("DELETE TOPIC")?;
+        Ok(Statement::Drop { kind, name, if_exists, deletes_topic })
     }
 
     fn create(&mut self) -> Result<Create> {
