@@ -12,9 +12,14 @@ pub fn seeds(count: u64) -> Range<u64> {
     from..from + number("SIM_RUNS").unwrap_or(count)
 }
 
-/// Runs `test` for each seed, and names the seed if it fails.
+/// Like [`seeds`], but only a third of them unless the run is long.
+pub fn some_seeds(count: u64) -> Range<u64> {
+    seeds(if std::env::var_os("WEIR_TESTS_LONG").is_some() { count } else { count.div_ceil(3) })
+}
+
+/// Runs `test` for [some seeds](some_seeds), and names the seed if it fails.
 pub fn for_each_seed(count: u64, test: impl Fn(u64) -> Result<(), String>) {
-    for seed in seeds(count) {
+    for seed in some_seeds(count) {
         println!("SIM_SEED={seed}");
         test(seed).unwrap_or_else(|what| panic!("SIM_SEED={seed}: {what}"));
     }

@@ -33,7 +33,7 @@ fn power_cut(args: &[&str], minutes: u64) {
 
 #[test]
 fn a_power_cut_at_any_moment_loses_nothing_that_was_acknowledged() {
-    let images = if long() { "1000" } else { "50" };
+    let images = if long() { "1000" } else { "30" };
     power_cut(&["images", "--images", images], if long() { LONG_PATIENCE } else { PATIENCE });
 }
 

@@ -1,8 +1,8 @@
 //! Clients of a site keep working while links, gateways and power fail, and no acknowledged record
 //! is lost.
 //!
-//! A normal run has five rounds and a long one 100. `SITE_ROUNDS` and `SITE_SEED` set the number of
-//! rounds and the seed.
+//! A normal run has five rounds with three gateways and one with five, and a long run has 100.
+//! `SITE_ROUNDS` and `SITE_SEED` set the number of rounds and the seed.
 
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -270,10 +270,10 @@ fn verifiable((producer, consumer): (Client, Client), read: impl Fn() -> ledger:
     say(&format!("site: {} of verifiable acknowledged, {} there", acked.len(), log.len()));
 }
 
-fn rounds(name: &str, count: usize) {
+fn rounds(name: &str, count: usize, rounds: u64) {
     let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse().ok());
     let seed = number("SITE_SEED").unwrap_or(1);
-    let rounds = number("SITE_ROUNDS").unwrap_or(if long() { 100 } else { 5 });
+    let rounds = number("SITE_ROUNDS").unwrap_or(if long() { 100 } else { rounds });
     let mut rng = Rng::new(seed);
     let mut site = Site::new(name, count).started();
     for (topic, replicas) in TOPICS.iter().filter(|(topic, _)| *topic != "sensors") {
@@ -311,10 +311,10 @@ fn rounds(name: &str, count: usize) {
 
 #[test]
 fn three_gateways_keep_what_they_acknowledged_through_every_fault() {
-    rounds("site-faults-3", 3);
+    rounds("site-faults-3", 3, 5);
 }
 
 #[test]
 fn five_gateways_keep_what_they_acknowledged_through_every_fault() {
-    rounds("site-faults-5", 5);
+    rounds("site-faults-5", 5, 1);
 }

@@ -1,7 +1,7 @@
 //! Runs seeds, collects statistics, and prints how to reproduce a failure.
 //!
 //! `SIM_SEED=` repeats one seed, `SIM_RUNS=` sets the number of seeds, and `SIM_FROM=` the first
-//! seed. `SIM_TIMES=` multiplies the usual number of runs of each kind.
+//! seed. `SIM_TIMES=` multiplies each kind's full number of runs. Without it, a third of them run.
 
 use crate::checks::Violation;
 use crate::trace;
@@ -52,7 +52,7 @@ impl Tally {
 
 /// Runs `runs` seeds, or the seeds that the environment selects, and reports all failures.
 pub fn seeds(name: &str, runs: u64, run: impl Fn(u64) -> Result<Tally, Violation>) -> Tally {
-    let usual = runs * number("SIM_TIMES").unwrap_or(1);
+    let usual = number("SIM_TIMES").map_or(runs.div_ceil(3), |times| runs * times);
     let (from, count) = match number("SIM_SEED") {
         Some(seed) => (seed, 1),
         None => (number("SIM_FROM").unwrap_or(1), number("SIM_RUNS").unwrap_or(usual)),

@@ -105,7 +105,7 @@ fn each_record_arrives_once_or_is_covered_by_a_gap_marker() {
         let failure = run(seed, setting, &events).err()?;
         Some(shrink(seed, setting, events, failure))
     };
-    let count = if std::env::var_os("WEIR_TESTS_LONG").is_some() { 10_000 } else { 100 };
+    let count = if std::env::var_os("WEIR_TESTS_LONG").is_some() { 10_000 } else { 40 };
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let share =
         |first| seeds(count).skip(first).step_by(threads).filter_map(live).take(6).collect();

@@ -108,7 +108,7 @@ fn a_publish_that_is_resent_elsewhere_and_released_during_a_cut_is_stored_once()
 
 #[test]
 fn a_gateway_that_returns_after_an_adoption_repeats_no_delivery() {
-    for_each_seed(2, |seed| adoption(seed, [busy_cut, long_freeze][seed as usize % 2]));
+    for_each_seed(4, |seed| adoption(seed, [busy_cut, long_freeze][seed as usize % 2]));
 }
 
 #[test]

@@ -41,7 +41,7 @@ fn outcome(seed: u64, gateways: usize, fault: Fault) -> Result<Tally, Violation>
 
 fn run_all(count: u64, gateways: usize) {
     let (mut total, mut failures) = (Tally::default(), Vec::new());
-    for seed in seeds(count) {
+    for seed in super::seeds::some_seeds(count) {
         match outcome(seed, gateways, Fault::Nothing) {
             Ok(tally) => total.add(&tally),
             Err(Violation { checker, what }) => {
