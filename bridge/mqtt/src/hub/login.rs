@@ -257,7 +257,7 @@ impl Hub {
         });
         let revoked: Vec<Key> = others.map(|(key, _)| key).collect();
         for key in revoked {
-            let why = "its user no longer exists, or authentication is self.clock.now required";
+            let why = "its user no longer exists, or authentication is now required";
             self.reject(key, MqttError::new(reason::NOT_AUTHORIZED, why));
         }
         true
