@@ -105,6 +105,15 @@ impl Mode {
             Mode::InSite(site) | Mode::Alone(_, Some(site)) => Some(site),
         }
     }
+
+    /// Whether it belongs to a site, even if it is cut off from it.
+    fn has_site(&self) -> bool {
+        matches!(self, Mode::InSite(_) | Mode::Alone(_, Some(_)))
+    }
+
+    fn is_in_site(&self) -> bool {
+        matches!(self, Mode::InSite(_))
+    }
 }
 
 /// Messages.
@@ -147,35 +156,23 @@ impl Mode {
     }
 
     pub fn needs_entry(&self, notices: &Notices, topic: &str, now: Instant) -> bool {
-        match self {
-            Mode::Standalone | Mode::Alone(..) => true,
-            Mode::InSite(_) => notices.is_needed(topic, now),
-        }
+        !self.is_in_site() || notices.is_needed(topic, now)
     }
 
     /// Whether entries are delivered when they are read from the log. Otherwise this gateway knows
     /// each offset in advance, and learns from the Produce responses which are durable.
     pub fn reads_entries_back(&self) -> bool {
-        match self {
-            Mode::Standalone | Mode::Alone(..) => false,
-            Mode::InSite(_) => true,
-        }
+        self.is_in_site()
     }
 
     /// Whether one node stores all partitions, so that the records of a request keep their order.
     pub fn shares_requests(&self) -> bool {
-        match self {
-            Mode::Standalone | Mode::Alone(..) => true,
-            Mode::InSite(_) => false,
-        }
+        !self.is_in_site()
     }
 
     /// Whether a large publish waits briefly for room in a subscriber's queue.
     pub fn waits_for_room(&self) -> bool {
-        match self {
-            Mode::Standalone | Mode::Alone(_, None) => true,
-            Mode::InSite(_) | Mode::Alone(_, Some(_)) => false,
-        }
+        !self.has_site()
     }
 
     /// On a site, subscribers wait until retained messages and certificates are stored.
@@ -233,18 +230,12 @@ impl Mode {
 impl Mode {
     /// Whether a client may have its session, or an older connection, at another gateway.
     pub fn clients_roam(&self) -> bool {
-        match self {
-            Mode::Standalone | Mode::Alone(_, None) => false,
-            Mode::InSite(_) | Mode::Alone(_, Some(_)) => true,
-        }
+        self.has_site()
     }
 
     /// Whether clients without a stored session are announced, which ends their older connections.
     pub fn announces_clients(&self) -> bool {
-        match self {
-            Mode::Standalone | Mode::Alone(..) => false,
-            Mode::InSite(_) => true,
-        }
+        self.is_in_site()
     }
 
     /// The time since which the process has run without being suspended, if other gateways may have
@@ -307,41 +298,26 @@ impl Mode {
 
     /// Whether its notices tell other gateways which messages to log, and theirs tell it.
     pub fn exchanges_notices(&self) -> bool {
-        match self {
-            Mode::Standalone | Mode::Alone(_, None) => false,
-            Mode::InSite(_) | Mode::Alone(_, Some(_)) => true,
-        }
+        self.has_site()
     }
 
     /// Whether a feed or a waiting topic that it serves may pass to another gateway, and back.
     pub fn hands_over_tasks(&self) -> bool {
-        match self {
-            Mode::Standalone | Mode::Alone(_, None) => false,
-            Mode::InSite(_) | Mode::Alone(_, Some(_)) => true,
-        }
+        self.has_site()
     }
 
     /// Whether a failed network or another gateway's power cut can keep it from its topics.
     pub fn may_be_cut_off(&self) -> bool {
-        match self {
-            Mode::Standalone | Mode::Alone(_, None) => false,
-            Mode::InSite(_) | Mode::Alone(_, Some(_)) => true,
-        }
+        self.has_site()
     }
 
     /// Whether it can reach no partition even to read, as a read-only gateway of a site.
     pub fn is_isolated(&self, ingest: &Ingest) -> bool {
-        match self {
-            Mode::Standalone | Mode::Alone(..) => false,
-            Mode::InSite(_) => ingest.is_read_only(),
-        }
+        self.is_in_site() && ingest.is_read_only()
     }
 
     /// The epoch with which it stores publishes, given the one that the node has `granted`.
     pub fn producer_epoch(&self, granted: i16) -> i16 {
-        match self {
-            Mode::Standalone | Mode::Alone(_, None) => granted,
-            Mode::InSite(_) | Mode::Alone(_, Some(_)) => LOGGING_EPOCH,
-        }
+        if self.has_site() { LOGGING_EPOCH } else { granted }
     }
 }
