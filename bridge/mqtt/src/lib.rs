@@ -59,6 +59,7 @@ mod websocket;
 mod wiring;
 
 pub use net::devices::Devices;
+pub use net::reactor::Transport;
 pub use packet::sparkplug::birth_of;
 pub use rules::{KafkaTopics, settings};
 pub use stats::sys::is_read_only;
@@ -72,7 +73,7 @@ pub use wiring::Wiring;
 use async_channel::Sender;
 use net::accept::bind_to;
 use net::clients::Query;
-use net::reactor::{Reactor, Transport};
+use net::reactor::Reactor;
 use rules::Rules;
 use source::Source;
 use status::Counters;
@@ -196,27 +197,8 @@ impl Mqtt {
         Ok(())
     }
 
-    /// Returns the address of the TCP listener, if there is one.
-    pub fn listens(&self) -> Option<SocketAddr> {
-        self.address(Transport::Tcp)
-    }
-
-    /// Returns the address of the WebSocket listener, if there is one.
-    pub fn websocket_listens(&self) -> Option<SocketAddr> {
-        self.address(Transport::WebSocket)
-    }
-
-    /// Returns the address of the TLS listener, if there is one.
-    pub fn tls_listens(&self) -> Option<SocketAddr> {
-        self.address(Transport::Tls)
-    }
-
-    /// Returns the address of the listener for WebSocket over TLS, if there is one.
-    pub fn websocket_tls_listens(&self) -> Option<SocketAddr> {
-        self.address(Transport::WebSocketTls)
-    }
-
-    fn address(&self, transport: Transport) -> Option<SocketAddr> {
+    /// Returns the address of the listener for a transport, if there is one.
+    pub fn address(&self, transport: Transport) -> Option<SocketAddr> {
         self.bound.iter().find(|one| one.transport == transport).map(|one| one.address)
     }
 

@@ -10,7 +10,7 @@ use std::io::{self, Write};
 use std::net::{Ipv4Addr, SocketAddr};
 use weir_admin::text::units::format_bytes;
 use weir_log::Start;
-use weir_mqtt::Mqtt;
+use weir_mqtt::{Mqtt, Transport};
 use weir_net::listen::Endpoint;
 
 /// The addresses that were actually bound.
@@ -45,10 +45,10 @@ impl Listening {
     }
 
     pub fn add_mqtt(&mut self, mqtt: &Mqtt) {
-        self.mqtt = mqtt.listens();
-        self.mqtt_tls = mqtt.tls_listens();
-        self.websocket = mqtt.websocket_listens();
-        self.websocket_tls = mqtt.websocket_tls_listens();
+        self.mqtt = mqtt.address(Transport::Tcp);
+        self.mqtt_tls = mqtt.address(Transport::Tls);
+        self.websocket = mqtt.address(Transport::WebSocket);
+        self.websocket_tls = mqtt.address(Transport::WebSocketTls);
     }
 
     pub fn print(&self, config: &Config, store: &Store, flushes: &str, notice: Option<String>) {

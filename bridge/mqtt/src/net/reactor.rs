@@ -42,7 +42,7 @@ pub(crate) enum Ready {
 
 /// The transport of MQTT packets. Each has its own listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Transport {
+pub enum Transport {
     Tcp,
     WebSocket,
     Tls,
@@ -55,11 +55,11 @@ impl Transport {
     const ALL: [Transport; TRANSPORTS] =
         [Transport::Tcp, Transport::WebSocket, Transport::Tls, Transport::WebSocketTls];
 
-    pub fn is_websocket(self) -> bool {
+    pub(crate) fn is_websocket(self) -> bool {
         matches!(self, Transport::WebSocket | Transport::WebSocketTls)
     }
 
-    pub fn is_encrypted(self) -> bool {
+    pub(crate) fn is_encrypted(self) -> bool {
         matches!(self, Transport::Tls | Transport::WebSocketTls)
     }
 }
