@@ -11,9 +11,9 @@
 use super::entry::{self, Arrival, Entry, Origin, Source};
 use super::exclusions::Heard;
 use super::filters::is_match;
-use super::jobs::{Job, Task};
+use super::jobs::Task;
 use super::message::Message;
-use super::queue::{Item, Slot};
+use super::queue::Item;
 use super::subscriber::Subscriber;
 use super::window::{Sent, State};
 use super::{Delivery, Outputs, Retained, Safeguard, SubscriberRecord};
@@ -144,7 +144,10 @@ impl Delivery {
                 subscriber.parked_below = subscriber.parked_below.min(unread.start);
                 subscriber.sent_below = subscriber.sent_below.min(unread.start);
                 subscriber.online.iter_mut().for_each(|it| it.since = it.since.min(unread.start));
-                resume_jobs(subscriber, jobs, (retained_from, sync));
+                subscriber.resume_jobs(jobs, |task| {
+                    task.unlisted = task.unlisted.start.min(retained_from)..i64::MAX;
+                    task.sync = sync;
+                });
             });
         }
         self.restart_requests();
@@ -229,18 +232,4 @@ fn first_unheard(one: &Subscriber, local: Range<i64>, is_missing: impl Fn(&Sent)
     let held = origins.filter_map(Origin::log_offset).find(|offset| *offset >= local.start);
     let backlog = one.queue.backlog().filter(|backlog| backlog.offsets.end > local.start);
     held.or(backlog.map(|backlog| backlog.offsets.start.max(local.start))).unwrap_or(local.end)
-}
-
-/// Queues a subscriber's jobs again. Retained messages continue no later than at `retained_from`.
-fn resume_jobs(subscriber: &mut Subscriber, jobs: Vec<Job>, (retained_from, sync): (i64, u64)) {
-    let (retained, others): (Vec<_>, Vec<_>) =
-        jobs.into_iter().map(Box::new).partition(|job| matches!(job.task, Task::Retained(_)));
-    others.into_iter().rev().for_each(|job| subscriber.queue.push_front(Slot::Job(job)));
-    for mut job in retained {
-        if let Task::Retained(task) = &mut job.task {
-            task.unlisted = task.unlisted.start.min(retained_from)..i64::MAX;
-            (task.live_from, task.sync) = (None, sync);
-        }
-        subscriber.push_job(job);
-    }
 }

@@ -3,7 +3,7 @@
 use super::Safeguard;
 use super::entry::{Origin, Source};
 use super::exclusions::Exclusions;
-use super::jobs::{Job, Task};
+use super::jobs::{Job, RetainedTask, Task};
 use super::message::Message;
 use super::queue::{Item, Queue, Slot, Terms};
 use super::subscriptions::Subscriptions;
@@ -209,8 +209,7 @@ impl Subscriber {
         self.queue.push_job(job);
     }
 
-    /// Attaches a connection. History comes first, because it is older than anything in the log.
-    /// Retained messages come last, so that no waiting message replaces a newer state.
+    /// Attaches a connection.
     pub fn connect(&mut self, link: Link, log_end: i64, mut sync: impl FnMut() -> u64) {
         let (staged, superseded) = (VecDeque::new(), HashMap::new());
         let online = Online {
@@ -222,11 +221,19 @@ impl Subscriber {
             awaited_until: None,
         };
         (self.online, self.stalled_bytes) = (Some(Box::new(online)), 0);
+        let jobs = self.queue.take_jobs();
+        self.resume_jobs(jobs, |task| task.sync = sync());
+    }
+
+    /// Queues jobs again. History comes first, because it is older than anything in the log.
+    /// Retained messages come last, so that no waiting message replaces a newer state.
+    pub fn resume_jobs(&mut self, jobs: Vec<Job>, mut restart: impl FnMut(&mut RetainedTask)) {
         let mut history = Vec::new();
-        for mut job in self.queue.take_jobs() {
+        for mut job in jobs {
             match &mut job.task {
                 Task::Retained(task) => {
-                    (task.sync, task.live_from) = (sync(), None);
+                    task.live_from = None;
+                    restart(task);
                     self.push_job(Box::new(job));
                 }
                 _ => history.push(Box::new(job)),
