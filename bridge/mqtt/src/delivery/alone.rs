@@ -91,7 +91,6 @@ impl Delivery {
         mark: &mut String,
     ) {
         let Some(start) = self.log.cut_start().filter(|_| !among.is_empty()) else { return };
-        self.found.clear();
         self.filters.matches(topic, &mut self.found);
         for all in self.found.chunk_by(|a, b| a.subscriber == b.subscriber) {
             let key = Some(all[0].subscriber).filter(|key| among.contains(key));

@@ -49,7 +49,6 @@ impl Delivery {
     /// The journal's next events. `gateways` counts those that may have a subscriber for a topic.
     pub fn unwritten_events(&mut self, gateways: &dyn Fn(&str) -> u32) -> Vec<Event> {
         self.commands.journal().unwritten_events(gateways, &mut |topic| {
-            self.found.clear();
             self.filters.matches(topic, &mut self.found);
             let all = self.found.iter().filter_map(|it| self.subscribers.get(it.subscriber));
             all.filter(|it| !it.is_persistent).map(|it| recipient_of(&it.client_id)).collect()

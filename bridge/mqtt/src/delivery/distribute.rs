@@ -88,9 +88,9 @@ impl Delivery {
     /// Returns whether a subscriber relies on the log for this message.
     pub(super) fn distribute(&mut self, arrival: &mut Arrival, outputs: &mut Outputs) -> bool {
         let mut found = std::mem::take(&mut self.found);
-        found.clear();
-        if !matches!(arrival.message.audience, Audience::Group(_)) {
-            self.filters.matches(arrival.message.topic, &mut found);
+        match arrival.message.audience {
+            Audience::Group(_) => found.clear(),
+            _ => self.filters.matches(arrival.message.topic, &mut found),
         }
         let mut needs_log = false;
         self.broadcast.reset(outputs);

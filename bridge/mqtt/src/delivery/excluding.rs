@@ -68,7 +68,6 @@ impl Delivery {
 
     /// Excludes the entry at `offset` for those that had subscribed by the offset `subscribed_by`.
     pub fn skip_entry(&mut self, topic: &str, offset: i64, subscribed_by: i64) {
-        self.found.clear();
         self.filters.matches(topic, &mut self.found);
         for one in self.found.iter().filter(|one| one.options.from <= subscribed_by) {
             if let Some(subscriber) = self.subscribers.get_mut(one.subscriber) {

@@ -139,10 +139,11 @@ impl Filters {
         remove(&mut self.root, Some(filter), id);
     }
 
-    /// Adds all subscriptions that match a topic to `found`, and sorts that by subscriber.
+    /// Replaces `found` with all subscriptions that match a topic, sorted by subscriber.
     pub fn matches(&self, topic: &str, found: &mut Vec<Subscription>) {
         // Wildcards at the beginning are not for topics that begin with `$` (MQTT-4.7.2-1).
         let wild = !topic.starts_with('$');
+        found.clear();
         walk(&self.root, Some(topic), wild, found);
         found.sort_unstable_by_key(|subscription| subscription.subscriber);
     }

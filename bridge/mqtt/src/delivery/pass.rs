@@ -106,7 +106,6 @@ impl Delivery {
         }
         let topic = arrival.message.topic;
         let mut found = std::mem::take(&mut self.found);
-        found.clear();
         if pass.subscriptions_count > COMPARED_MAX && pass.source != Source::Retained {
             self.filters.matches(topic, &mut found);
             for all in found.chunk_by(|a, b| a.subscriber == b.subscriber) {

@@ -75,7 +75,6 @@ impl Delivery {
         let (message, origin) = (Message { qos: 0, ..message }, Origin::in_log(self.log.end()));
         let mut arrival = Arrival::new(message, origin, outputs.clock.now);
         let mut found = std::mem::take(&mut self.found);
-        found.clear();
         self.filters.matches(message.topic, &mut found);
         for all in found.chunk_by(|a, b| a.subscriber == b.subscriber) {
             let Some(subscriber) = self.subscribers.get(all[0].subscriber) else { continue };

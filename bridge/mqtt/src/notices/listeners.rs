@@ -79,7 +79,6 @@ impl Listeners {
 
     /// Counts a message, and returns whether any filter listens to it.
     pub fn hear(&mut self, topic: &str, now: Instant) -> bool {
-        self.found.clear();
         self.tree.matches(topic, &mut self.found);
         let mut listens = false;
         for subscription in &self.found {
