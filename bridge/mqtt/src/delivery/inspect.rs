@@ -87,7 +87,8 @@ impl Delivery {
             });
         }
         out.in_flight = subscriber.window.len() as u64;
-        out.lost = self.missed().find(|(id, _)| **id == *subscriber.client_id).map_or(0, |it| it.1);
+        let gap = self.gaps().iter().find(|(id, _)| **id == *subscriber.client_id);
+        out.lost = gap.map_or(0, |(_, records)| records);
         for sent in subscriber.window.iter() {
             if let Some(copy) = &sent.copy {
                 list(&copy.message(), &sent.terms, viewer, &mut out.in_flight_messages);

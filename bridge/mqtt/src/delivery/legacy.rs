@@ -92,13 +92,9 @@ impl LegacyRecord {
             pages,
             next: log_end,
             sent: sent.collect(),
-            parked: Vec::new(),
             pending_retained: self.pending_retained.clone(),
             history: (!history.ranges.is_empty()).then_some(history),
-            unreported: 0,
-            is_idle: false,
-            may_be_ahead: false,
-            exclusions: Vec::new(),
+            ..SubscriberRecord::default()
         }
     }
 }

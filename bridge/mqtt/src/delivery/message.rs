@@ -324,10 +324,7 @@ fn copy_properties(properties: Properties, out: &mut Vec<u8>) {
         match (id, value) {
             (property::MESSAGE_EXPIRY_INTERVAL | property::TOPIC_ALIAS, _) => {}
             (_, Value::Number(number)) => out.extend_from_slice(&[id, number as u8]),
-            (_, Value::Text(text)) => {
-                out.push(id);
-                put_text(text, out);
-            }
+            (_, Value::Text(text)) => put_binary(id, text.as_bytes(), out),
             (_, Value::Binary(bytes)) => put_binary(id, bytes, out),
             (_, Value::Pair(name, value)) => put_pair(name, value, out),
         }

@@ -70,7 +70,7 @@ impl Outlet {
         let waiting = outputs.connections.unwritten(online.link.connection).saturating_add(staged);
         let max = self.capacity.output_bytes_max();
         let is_large = size >= max;
-        if waiting >= max || is_large && waiting > 0 || qos > 0 && !subscriber.has_window_capacity()
+        if waiting >= max || is_large && waiting > 0 || qos > 0 && subscriber.window_capacity() == 0
         {
             return Readiness::Client;
         }

@@ -1,6 +1,7 @@
 //! Statistics about subscribers, and the gateway's own `$SYS` messages.
 
 use super::filters::{Options, is_match};
+use super::gaps::Gaps;
 use super::groups::is_shared;
 use super::message::Message;
 use super::outlet::{Counts, Readiness};
@@ -8,7 +9,7 @@ use super::queue::Terms;
 use super::{Delivery, Outputs};
 use crate::packet::is_sys;
 use crate::slab::Key;
-use crate::status::{Missed, SubscriberLag};
+use crate::status::SubscriberLag;
 
 /// Number of subscribers that the status lists.
 const LAGGING_MAX: usize = 10;
@@ -52,14 +53,9 @@ impl Delivery {
         top
     }
 
-    /// The sessions that have lost most messages, the worst first.
-    pub fn top_losses(&self) -> Vec<Missed> {
-        self.outlet.gaps.top()
-    }
-
-    /// Client identifiers, and how many messages each has lost.
-    pub fn missed(&self) -> impl Iterator<Item = (&str, u64)> {
-        self.outlet.gaps.iter()
+    /// The messages that sessions have lost.
+    pub fn gaps(&self) -> &Gaps {
+        &self.outlet.gaps
     }
 
     /// Whether a connected client has subscribed below `$SYS`.

@@ -123,10 +123,6 @@ impl Subscriber {
         (self.online.is_some(), self.queue.memory_bytes() + self.window.memory_bytes())
     }
 
-    pub fn has_window_capacity(&self) -> bool {
-        self.window_capacity() > 0
-    }
-
     /// The number of further messages that may be in flight.
     pub fn window_capacity(&self) -> usize {
         let max = self.online.as_ref().map_or(0, |it| it.link.receive_maximum.min(WINDOW_MAX));

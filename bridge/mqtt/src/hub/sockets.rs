@@ -87,7 +87,7 @@ impl Hub {
             outage_seconds: self.ingest.outage_since().map(seconds),
         });
         counters.lock().behind = self.delivery.lagging();
-        counters.lock().missed = self.delivery.top_losses();
+        counters.lock().missed = self.delivery.gaps().top();
         counters.lock().refused_clients = self.directory().refused_clients();
         counters.lock().groups_withheld = self.delivery.groups().withheld_count() as u64;
         for number in 0..self.sources.count() {

@@ -162,7 +162,7 @@ impl Stats {
         let statistic = |(name, count)| (format!("$SYS/broker/{name}"), u64::to_string(&count));
         statistics.extend(counts.map(statistic));
         statistics.extend(self.sys.bridges.clone());
-        let missed = delivery.missed().map(|(client_id, records)| {
+        let missed = delivery.gaps().iter().map(|(client_id, records)| {
             (format!("$SYS/broker/session/{client_id}/overtaken"), records.to_string())
         });
         statistics.extend(missed.filter(|(topic, _)| !topic.contains(['+', '#', '\0'])));
