@@ -2,7 +2,7 @@
 
 use crate::packet::Properties;
 use crate::rules::settings::{Downlink, Mqtt, Rule};
-use crate::rules::{Downlinks, Mapped, Message, Rules};
+use crate::rules::{Downlinks, Message, Rules};
 use weir_protocol::auth::Mapping;
 
 /// A gateway's rules and downlinks, compiled from the [`Mapping`] that it reports.
@@ -30,12 +30,7 @@ impl KafkaTopics {
 
     /// The number of the rule that applies to a topic. The default topic's comes after all others.
     pub fn rule_of(&self, topic: &str) -> usize {
-        let (message, mut mapped) = (
-            Message { topic, client_id: "", properties: Properties::default() },
-            Mapped::default(),
-        );
-        self.rules.map(&message, &mut mapped);
-        mapped.rule
+        self.rules.rule_of(topic)
     }
 
     /// Whether a downlink can send records of a Kafka topic to an MQTT topic.

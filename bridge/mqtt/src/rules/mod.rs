@@ -144,6 +144,12 @@ impl Rules {
         self.topic(mapped.rule).map_or(mapped.topic, String::from)
     }
 
+    /// The number of the rule that applies to an MQTT topic.
+    pub fn rule_of(&self, topic: &str) -> usize {
+        let applies = |rule: &Rule| rule.pattern.matches(topic, &mut Vec::new());
+        self.rules.iter().position(applies).expect("the default rule matches every topic")
+    }
+
     /// Finds topic and key of a message.
     pub fn map(&self, message: &Message, mapped: &mut Mapped) {
         for (number, rule) in self.rules.iter().enumerate() {

@@ -3,9 +3,8 @@
 
 mod dead_letters;
 
-use crate::packet::Properties;
 use crate::rules::settings::{Downlink, Mqtt, Source};
-use crate::rules::{Mapped, Message, Rules, matches_pattern};
+use crate::rules::{Rules, matches_pattern};
 use crate::source;
 
 /// The compiled rules. They are numbered as in the configuration, followed by the default rule.
@@ -48,13 +47,7 @@ impl Wiring {
     /// Adds the rules that messages matching a filter may reach: up to the first that matches all.
     fn add_rules(&self, filter: &str, found: &mut Vec<usize>) {
         // Read as a topic, a wildcard is a level that only a wildcard matches.
-        let first_match = |topic: &str| {
-            let message = Message { topic, client_id: "", properties: Properties::default() };
-            let mut mapped = Mapped::default();
-            self.0.map(&message, &mut mapped);
-            mapped.rule
-        };
-        let last = first_match(filter).max(first_match(&filter.replace('#', "#/#")));
+        let last = self.0.rule_of(filter).max(self.0.rule_of(&filter.replace('#', "#/#")));
         found.extend((0..=last).filter(|rule| self.0.may_match(*rule, filter)));
     }
 }
