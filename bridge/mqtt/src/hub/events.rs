@@ -50,15 +50,6 @@ impl Hub {
         self.record_of((&client_id, user.as_deref()), Cause::Denied(what), address, Some(topic));
     }
 
-    /// Records an event of a session that is about to end.
-    pub(super) fn record_session_end(&mut self, session_key: Key, cause: Cause) {
-        if let Some(client_id) = self.sessions.get(session_key).map(|it| it.client_id.clone())
-            && !crate::source::is_of_source(&client_id)
-        {
-            self.record_of((&client_id, None), cause, None, None);
-        }
-    }
-
     pub(super) fn record_of(
         &mut self,
         client: (&Rc<str>, Option<&str>),

@@ -84,16 +84,14 @@ impl Hub {
     ) -> Result<Step, MqttError> {
         let Some(connection) = self.connections.get(key) else { return Ok(Step::Handled) };
         let source = connection.source();
+        let client_id = connection.client_id().clone();
+        let user = connection.peer().user().cloned();
         if !self.wills.is_empty() {
-            let client_id = connection.client_id().clone();
             self.publish_wills();
             if self.wills.is_due(&client_id) {
                 return Ok(Step::Wait(Blocked::Will));
             }
         }
-        let Some(connection) = self.connections.get(key) else { return Ok(Step::Handled) };
-        let client_id = connection.client_id().clone();
-        let user = connection.peer().user().cloned();
         let message = Incoming { client_id: &client_id, user: user.as_deref(), topic, publish };
         let token =
             if publish.qos == 0 { self.mode.qos_0_token(&message) } else { AckToken::Untracked };

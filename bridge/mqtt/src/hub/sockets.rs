@@ -54,21 +54,17 @@ impl Hub {
             connection.socket_mut().discard_output();
             return self.end(key);
         }
-        self.connections.note_written(self.clock.now);
-        self.output_taken(key, written > 0);
-    }
-
-    /// Continues after a connection's socket was offered its output.
-    pub fn output_taken(&mut self, key: Key, has_capacity: bool) {
-        let Some(connection) = self.connections.get_mut(key) else { return };
         self.delivery.count_output(connection);
         let (session, has_ended) = (connection.session(), connection.has_ended());
         if connection.socket().output_len() <= OUTPUT_BYTES_MAX / 2 {
             self.connections.resume_from(key, Blocked::Output);
         }
+        self.connections.note_written(self.clock.now);
         if has_ended {
             self.connections.wake(key);
-        } else if has_capacity && let Some(subscriber) = self.sessions.subscriber_of(session) {
+        } else if written > 0
+            && let Some(subscriber) = self.sessions.subscriber_of(session)
+        {
             self.deliver(|it, outputs| it.flush(subscriber, outputs));
         }
     }

@@ -379,7 +379,7 @@ impl Hub {
         headers.extend(excludes.map(|excludes| (headers::SESSION_EXCLUDES, Some(excludes))));
         headers.extend_from_slice(more);
         headers.extend(session.filter(|it| it.is_idle()).map(|_| (IDLE_HEADER, None)));
-        let ahead = session.and_then(|it| it.subscriber.as_ref()).filter(|it| it.may_be_ahead);
+        let ahead = subscriber.filter(|it| it.may_be_ahead);
         headers.extend(ahead.map(|_| (headers::SESSION_ONLINE, None)));
         let headers = &headers[usize::from(epoch == "0")..];
         let record = Record { timestamp, key, value: value.as_deref(), headers };

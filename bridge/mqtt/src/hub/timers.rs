@@ -100,7 +100,10 @@ impl Hub {
                 self.delivery.report_expired(subscriber);
             }
             self.stats.traffic().sessions_expired += 1;
-            self.record_session_end(key, Cause::SessionExpired);
+            let client_id = session.client_id.clone();
+            if !crate::source::is_of_source(&client_id) {
+                self.record_of((&client_id, None), Cause::SessionExpired, None, None);
+            }
             self.forget(key);
         }
     }
