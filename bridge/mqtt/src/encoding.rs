@@ -62,7 +62,7 @@ pub(crate) enum Verdict {
 }
 
 /// Holds the encoding of the last payload, or the reason why it has none.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Encoder {
     registry: Option<Registry>,
     /// Set by the first publish that waits, so that the later ones do not each wait anew.
@@ -85,8 +85,7 @@ pub(crate) enum Payload<'a> {
 
 impl Encoder {
     pub fn new(registry: Option<Registry>) -> Encoder {
-        let (value, reason, destination) = Default::default();
-        Encoder { registry, loading_until: None, value, reason, destination }
+        Encoder { registry, ..Encoder::default() }
     }
 
     pub fn latest(&self, subject: &str) -> Latest {

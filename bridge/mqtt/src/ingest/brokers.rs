@@ -30,7 +30,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(40);
 /// The queued bytes at which patient records are sent.
 const PATIENT_BYTES_MAX: usize = 128 << 10;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct BrokerQueue {
     pub node: NodeId,
     /// Partitions that have a batch to send.
@@ -67,9 +67,7 @@ pub(super) struct Sent {
 
 impl BrokerQueue {
     pub fn new(node: NodeId) -> BrokerQueue {
-        let (listed, requests) = (Vec::new(), VecDeque::new());
-        let (pace, hurry) = (Pace::default(), Hurry::default());
-        BrokerQueue { node, listed, requests, has_lost_leadership: false, pace, hurry }
+        BrokerQueue { node, ..BrokerQueue::default() }
     }
 
     pub fn forget_requests(&mut self) {

@@ -11,7 +11,7 @@
 
 use super::brokers::LOCAL;
 use super::partition::{Home, Partition};
-use super::rebuild::records;
+use super::rebuild::{header, records};
 use super::sealed::Sealed;
 use super::{AckToken, Ingest, PartitionHandle, Record, TopicMetadata, TopicNumber};
 use crate::cut::Offsets;
@@ -75,7 +75,7 @@ impl Queued {
     /// Calls `each` with the records. Those in doubt get their [stamp](stamp_of) as a [`LOCAL_TO`]
     /// header, followed by a slash if the site is known to have them.
     pub fn each(&self, partition: (&str, i32), mut each: impl FnMut(&Record, AckToken)) {
-        let batch = self.header();
+        let batch = header(&self.bytes);
         for (at, (timestamp, record)) in records(&self.bytes).enumerate() {
             let stamp = (batch.producer_id >= 0).then(|| stamp_of(partition, &batch, at as i32));
             let stamp = stamp.map(|stamp| if self.is_stored { stamp + "/" } else { stamp });
@@ -85,10 +85,6 @@ impl Queued {
             let token = self.tokens.get(at).copied().unwrap_or(AckToken::Untracked);
             each(&Record { timestamp, key, value, headers: &headers }, token);
         }
-    }
-
-    fn header(&self) -> Header {
-        Header::parse(&self.bytes).expect("a batch that was built here has a header")
     }
 }
 
@@ -113,7 +109,7 @@ impl Local {
     }
 
     fn was_read(&self, batch: &[u8]) -> bool {
-        let batch = Header::parse(batch).expect("a batch that was built here has a header");
+        let batch = header(batch);
         self.read.is_some_and(|read| {
             let ahead = read.base_sequence.wrapping_sub(batch.base_sequence) & i32::MAX;
             read.producer_id == batch.producer_id

@@ -129,9 +129,7 @@ impl Ingest {
                 tokens.extend(partition.batches().flat_map(|(_, tokens)| tokens));
             }
         }
-        tokens.retain(|token| {
-            !matches!(token, AckToken::Lazy | AckToken::Patient | AckToken::Untracked)
-        });
+        tokens.retain(|token| token.is_acknowledged());
         tokens
     }
 

@@ -6,9 +6,13 @@ use std::ops::Range;
 use weir_client::headers::{ORIGINAL, TOPIC, is_metadata};
 use weir_protocol::batch::{self, Builder, Codec, HEADER_BYTES, Header, ProducerStamp, Record};
 
+pub(super) fn header(bytes: &[u8]) -> Header {
+    Header::parse(bytes).expect("a batch that was built here has a header")
+}
+
 /// Returns the records of a batch that was built here, each with its timestamp.
 pub(super) fn records(bytes: &[u8]) -> impl Iterator<Item = (i64, Record<'_>)> {
-    let header = Header::parse(bytes).expect("a batch that was built here has a header");
+    let header = header(bytes);
     batch::records(&bytes[HEADER_BYTES..], header.records_count).map(move |record| {
         let record = record.expect("a batch that was built here has its records");
         (header.base_timestamp + record.timestamp_delta, record)
@@ -17,8 +21,7 @@ pub(super) fn records(bytes: &[u8]) -> impl Iterator<Item = (i64, Record<'_>)> {
 
 /// Copies a batch with another producer stamp.
 pub(super) fn restamped(bytes: &[u8], stamp: Option<ProducerStamp>) -> Sealed {
-    let header = Header::parse(bytes).expect("a batch that was built here has a header");
-    batch::seal(header, Codec::None, &bytes[HEADER_BYTES..], stamp).into()
+    batch::seal(header(bytes), Codec::None, &bytes[HEADER_BYTES..], stamp).into()
 }
 
 /// Copies a batch without its records' timestamps, so that the leader accepts it regardless of its
