@@ -116,6 +116,13 @@ pub(crate) struct Due {
     pub next: Option<Instant>,
 }
 
+impl Shared {
+    /// Changes the source's status.
+    pub fn report(&self, change: impl FnOnce(&mut SourceStatus)) {
+        self.counters.source(self.number, change);
+    }
+}
+
 impl BrokerLink {
     pub(super) fn new(shared: Rc<Shared>, announced: Limits, now: Instant) -> BrokerLink {
         let settings = &shared.source.settings;
@@ -254,7 +261,7 @@ impl BrokerLink {
                 );
             }
             state.retried_topics.push(topic);
-            self.count(|status| status.retried += 1);
+            self.shared.report(|status| status.retried += 1);
             return true;
         }
         state.waiting_since = (state.paused_until.is_some() || state.has_messages()).then_some(now);
@@ -270,21 +277,17 @@ impl BrokerLink {
         if state.paused_until.is_none() {
             (state.window, state.pauses_in_a_row) = (state.window.saturating_add(1), 0);
         }
-        self.count(|status| status.published += 1);
+        self.shared.report(|status| status.published += 1);
         false
     }
 
     fn dropped_with(&self, state: &mut State, topic: &str, why: &str) {
         state.has_advanced = true;
-        self.count(|status| status.dropped += 1);
+        self.shared.report(|status| status.dropped += 1);
         weir_protocol::limit_reached!(
             "mqtt: source \"{}\": a message for {topic:?} is not forwarded: {why}",
             self.shared.source.settings.name
         );
-    }
-
-    fn count(&self, change: impl FnOnce(&mut SourceStatus)) {
-        self.shared.counters.source(self.shared.number, change);
     }
 }
 
@@ -337,7 +340,7 @@ impl Bridge for BrokerLink {
             state.track(packet_identifier, topic, traits.zip(Some(now)));
         } else {
             state.has_advanced = true;
-            self.count(|status| status.published += 1);
+            self.shared.report(|status| status.published += 1);
         }
         Admission::Sent
     }

@@ -67,7 +67,6 @@ const QOS_NOT_SUPPORTED: u8 = 0x9b;
 #[derive(Debug)]
 pub(crate) struct Sources {
     all: Vec<State>,
-    counters: Arc<Counters>,
     receive_maximum: u16,
     /// The memory for the ledger of each source.
     ledger_bytes: usize,
@@ -168,7 +167,7 @@ impl Sources {
             }
         };
         let all = all.iter().enumerate().map(state).collect();
-        Sources { all, counters, receive_maximum, ledger_bytes }
+        Sources { all, receive_maximum, ledger_bytes }
     }
 
     /// Installs the stored state of a source that this gateway starts to run.
@@ -316,7 +315,7 @@ impl Sources {
         let is_probe = state.bridge_bit == BridgeBit::Retested;
         if !is_probe {
             log::info!("mqtt: source \"{name}\" is connected");
-            self.counters.source(number, |status| (status.connected, status.error) = (true, None));
+            state.shared.report(|status| (status.connected, status.error) = (true, None));
         }
         if !session_present
             && state.subscriptions.on_new_session()
@@ -327,7 +326,7 @@ impl Sources {
                  published there since the last connection are missing. Configure it to persist \
                  sessions for longer than an outage lasts"
             );
-            self.counters.source(number, |status| status.sessions_lost += 1);
+            state.shared.report(|status| status.sessions_lost += 1);
         }
         let is_plain = state.version != Version::V5 && !state.bridge_bit.is_sent();
         state.shared.traffic.borrow_mut().on_accepted(session_present, is_plain, now);
@@ -338,7 +337,7 @@ impl Sources {
         let accepts_less =
             limits.qos_max == 0 && source.outgoing.filters().values().any(|qos| *qos > 0);
         let is_downgraded = accepts_less || state.subscriptions.is_granted_less();
-        self.counters.source(number, |status| status.downgraded = is_downgraded);
+        state.shared.report(|status| status.downgraded = is_downgraded);
         if accepts_less {
             log::warn!(
                 "mqtt: source \"{name}\": the broker accepts only QoS 0, so messages in flight \
@@ -388,7 +387,7 @@ impl Sources {
         }
         let why = attempt.and_then(|attempt| attempt.error).or(io_error);
         let why = why.unwrap_or_else(|| "the connection has ended".into());
-        self.counters.source(number, |status| {
+        state.shared.report(|status| {
             (status.connected, status.error) = (false, Some(why.clone()));
             status.reconnects += 1;
         });

@@ -127,7 +127,7 @@ impl Subscriptions {
 
     /// Handles a SUBACK or UNSUBACK. Returns whether it answers the last request.
     pub(super) fn on_response(&mut self, packet_identifier: u16, reason: u8) -> bool {
-        let Shared { source, number, counters, traffic, .. } = &*self.shared;
+        let Shared { source, traffic, .. } = &*self.shared;
         let name = &source.settings.name;
         traffic.borrow_mut().replays().on_suback(packet_identifier, reason);
         match self.requests.remove(&packet_identifier) {
@@ -139,13 +139,13 @@ impl Subscriptions {
             Some((filter, Some(_))) if reason >= reason::UNSPECIFIED_ERROR => {
                 let why = format!("the broker refused the filter \"{filter}\"");
                 log::warn!("mqtt: source \"{name}\": {why}: {}", describe(reason));
-                counters.source(*number, |status| status.error = Some(why));
+                self.shared.report(|status| status.error = Some(why));
                 self.record.filters.remove(&filter);
             }
             Some((filter, Some(qos))) => {
                 if reason < qos {
                     self.is_granted_less = true;
-                    counters.source(*number, |status| status.downgraded = true);
+                    self.shared.report(|status| status.downgraded = true);
                     log::warn!(
                         "mqtt: source \"{name}\": the broker grants only QoS 0 for \"{filter}\", \
                          so its messages are lost while the connection is down"

@@ -86,7 +86,7 @@ impl<'a> Comparison<'a> {
         if !self.source.incoming.is_empty() {
             self.fetch_incoming().await;
         }
-        self.until(&|hub| hub.source(self.number).has_forwarded_all()).await;
+        self.context.until(&|hub| hub.source(self.number).has_forwarded_all()).await;
         self.local.read_all().await;
         let mut upkeep_at = runtime::now() + UPKEEP;
         loop {
@@ -126,7 +126,7 @@ impl<'a> Comparison<'a> {
         let number = self.number;
         let connected_at = runtime::now();
         let is_answered = |hub: &mut Hub| hub.sources().subscriptions(number).is_answered();
-        self.until(&is_answered).await;
+        self.context.until(&is_answered).await;
         self.drain().await;
         self.traffic(|it| it.plain().map(|plain| plain.forget_echoes_until(connected_at)));
         if self.context.peek().sources().subscriptions(number).needs_renewal() {
@@ -134,7 +134,7 @@ impl<'a> Comparison<'a> {
             self.local.ledger(|it| it.compare_all(&[Flow::In, Flow::Both], runtime::now()));
             self.context.peek().sources().subscriptions(number).plan_renewal();
             self.context.hub().source(number).send_planned_requests();
-            self.until(&is_answered).await;
+            self.context.until(&is_answered).await;
             self.drain().await;
         }
     }
@@ -146,8 +146,8 @@ impl<'a> Comparison<'a> {
         while runtime::elapsed(full_at) < TRICKLE_FOR && runtime::elapsed(begun) < BACKLOG_FOR_MAX {
             let before = self.traffic(|traffic| traffic.queued_count());
             // The broker sends more only when it has its acknowledgements.
-            within(TRICKLE_FOR, self.until(&|hub| hub.source(self.number).has_acknowledged_all()))
-                .await;
+            let is_acknowledged = |hub: &mut Hub| hub.source(self.number).has_acknowledged_all();
+            within(TRICKLE_FOR, self.context.until(&is_acknowledged)).await;
             runtime::sleep(QUIET).await;
             self.round_trip().await;
             match self.traffic(|traffic| traffic.queued_count()) - before {
@@ -161,7 +161,7 @@ impl<'a> Comparison<'a> {
 
     async fn compare(&mut self, topics: &[Rc<str>]) {
         let since = self.local.sync().await;
-        self.until(&|hub| hub.source(self.number).has_forwarded_all()).await;
+        self.context.until(&|hub| hub.source(self.number).has_forwarded_all()).await;
         self.confirm().await;
         self.local.read(topics, since).await;
         let retains =
@@ -222,7 +222,7 @@ impl<'a> Comparison<'a> {
         }
         self.round_trip().await;
         let is_answered = |hub: &mut Hub| hub.sources().traffic(number).replays().is_answered();
-        within(RESPONSE_TIMEOUT, self.until(&is_answered)).await;
+        within(RESPONSE_TIMEOUT, self.context.until(&is_answered)).await;
         self.linger(&lingering).await;
         lingering.iter().for_each(|topic| self.context.hub().source(number).stop_asking(topic));
         self.round_trip().await;
@@ -246,7 +246,7 @@ impl<'a> Comparison<'a> {
         loop {
             let before = missing(&mut self.context.peek());
             if before == 0
-                || within(LINGER, self.until(&|hub| missing(hub) < before)).await.is_none()
+                || within(LINGER, self.context.until(&|hub| missing(hub) < before)).await.is_none()
             {
                 return;
             }
@@ -266,7 +266,7 @@ impl<'a> Comparison<'a> {
         let Some((_, link)) = self.context.peek().sources().link(self.number) else { return };
         let ping = link.on_pingreq(runtime::now());
         self.context.hub().source(self.number).write(|_, _, out| client::pingreq(out));
-        self.until(&|_| link.is_answered(ping)).await;
+        self.context.until(&|_| link.is_answered(ping)).await;
     }
 
     fn dropped_count(&self) -> u64 {
@@ -290,9 +290,5 @@ impl<'a> Comparison<'a> {
 
     fn traffic<T>(&self, action: impl FnOnce(&mut Traffic) -> T) -> T {
         action(&mut self.context.peek().sources().traffic(self.number))
-    }
-
-    async fn until(&self, condition: &dyn Fn(&mut Hub) -> bool) {
-        self.context.until(condition).await;
     }
 }
