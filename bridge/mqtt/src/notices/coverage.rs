@@ -4,6 +4,8 @@
 //! So a gateway's notice stays small and rarely changes. Matching too much only costs space in the
 //! delivery log.
 
+pub(super) use weir_protocol::auth::covers;
+
 /// Filters are merged when there are more than this many.
 pub(super) const FILTERS_MAX: usize = 32;
 
@@ -33,20 +35,6 @@ pub(super) fn narrowest_merge(known: &[String], new: &str) -> Option<String> {
 
 fn is_wildcard(level: &str) -> bool {
     matches!(level, "+" | "#")
-}
-
-/// Whether `wide` matches every topic that `narrow` matches, `$` topics included.
-pub(super) fn covers(wide: &str, narrow: &str) -> bool {
-    let mut narrow = narrow.split('/');
-    for level in wide.split('/') {
-        match (level, narrow.next()) {
-            ("#", _) => return true,
-            (_, None | Some("#")) => return false,
-            (level, Some(other)) if level != "+" && level != other => return false,
-            _ => {}
-        }
-    }
-    narrow.next().is_none()
 }
 
 /// The narrowest filter that covers both.

@@ -47,7 +47,7 @@ pub use authorizer::{ANY_HOST, Authorizer, Client};
 pub use decision::Decision;
 pub use failures::{LoginThrottle, network};
 pub use local::{AclFile, LOCAL_SETTINGS, Local, Mapping};
-pub use mqtt::{MqttAction, MqttRule, matches};
+pub use mqtt::{MqttAction, MqttRule, covers, matches};
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;

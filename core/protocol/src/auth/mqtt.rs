@@ -320,8 +320,8 @@ pub fn matches(filter: &str, topic: &str) -> bool {
     !(filter.starts_with(['+', '#']) && topic.starts_with('$')) && covers(filter, topic)
 }
 
-/// Whether one filter matches everything that another one does.
-fn covers(wide: &str, narrow: &str) -> bool {
+/// Whether one filter matches everything that another one does, `$` topics included.
+pub fn covers(wide: &str, narrow: &str) -> bool {
     let (mut wide, mut narrow) = (wide.split('/'), narrow.split('/'));
     loop {
         match (wide.next(), narrow.next()) {
