@@ -25,6 +25,19 @@ pub fn for_each_seed(count: u64, test: impl Fn(u64) -> Result<(), String>) {
     }
 }
 
+/// Runs seeds on all cores, and fails with the first few of the failures that `test` describes.
+pub fn check_in_parallel(count: u64, test: impl Fn(u64) -> Option<String> + Sync) {
+    let threads = std::thread::available_parallelism().map_or(1, usize::from);
+    let share = |first| -> Vec<String> {
+        seeds(count).skip(first).step_by(threads).filter_map(&test).take(6).collect()
+    };
+    let failures: Vec<String> = std::thread::scope(|scope| {
+        let threads: Vec<_> = (0..threads).map(|first| scope.spawn(move || share(first))).collect();
+        threads.into_iter().flat_map(|it| it.join().expect("no seed panics")).collect()
+    });
+    assert!(failures.is_empty(), "{}", failures.join("\n\n"));
+}
+
 fn number(variable: &str) -> Option<u64> {
     std::env::var(variable).ok()?.parse().ok()
 }

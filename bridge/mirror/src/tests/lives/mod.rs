@@ -7,7 +7,7 @@ mod checker;
 mod life;
 mod link;
 
-use weir_cluster::seeds::seeds;
+use weir_cluster::seeds::check_in_parallel;
 use weir_protocol::rng::Rng;
 
 use self::checker::Arrived;
@@ -106,14 +106,7 @@ fn each_record_arrives_once_or_is_covered_by_a_gap_marker() {
         Some(shrink(seed, setting, events, failure))
     };
     let count = if std::env::var_os("WEIR_TESTS_LONG").is_some() { 10_000 } else { 40 };
-    let threads = std::thread::available_parallelism().map_or(1, usize::from);
-    let share =
-        |first| seeds(count).skip(first).step_by(threads).filter_map(live).take(6).collect();
-    let failures: Vec<String> = std::thread::scope(|scope| {
-        let threads: Vec<_> = (0..threads).map(|first| scope.spawn(move || share(first))).collect();
-        threads.into_iter().flat_map(|it| -> Vec<String> { it.join().unwrap() }).collect()
-    });
-    assert!(failures.is_empty(), "{}", failures.join("\n\n"));
+    check_in_parallel(count, live);
 }
 
 #[test]

@@ -65,16 +65,10 @@ fn three_gateways_survive_a_power_cut_after_every_action() {
 
 #[test]
 fn no_site_is_locked_out_by_random_orders_and_faults() {
-    let number = |name| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
-    let from = number("SIM_SEED").or(number("SIM_FROM")).unwrap_or(1);
-    let runs = number("SIM_SEED").and(Some(1)).or(number("SIM_RUNS"));
-    let failure = |seed| {
+    weir_cluster::seeds::check_in_parallel(if is_long() { 1_000 } else { 50 }, |seed| {
         let scenario = random(&mut Rng::new(seed));
         World::run(&scenario).err().map(|why| format!("SIM_SEED={seed}: {why}\nin {scenario:?}"))
-    };
-    let seeds = from..from + runs.unwrap_or(if is_long() { 1_000 } else { 50 });
-    let failures: Vec<String> = seeds.filter_map(failure).take(10).collect();
-    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    });
 }
 
 #[test]
