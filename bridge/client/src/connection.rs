@@ -31,7 +31,7 @@ use super::stream::{Stream, unreachable};
 use super::throttle::throttle_time;
 use super::tokens::Tokens;
 use super::versions::Versions;
-use crate::{LocalNode, MemoryConnection};
+use crate::{LocalNode, MemoryConnection, Settings};
 use weir_net::runtime::tcp::Dialer;
 use weir_net::runtime::{self, Boxed};
 
@@ -44,13 +44,10 @@ pub(super) enum Address {
     Tcp(String),
 }
 
-/// The part of the client's settings that a connection needs.
+/// The client's settings, and the parts of them that are resolved for one connection.
 pub(super) struct ConnectionSettings {
-    pub client_id: String,
-    pub connect_timeout: Duration,
-    pub request_timeout: Duration,
+    pub client: Arc<Settings>,
     pub tls: Option<Arc<ClientConfig>>,
-    pub sasl: Option<Sasl>,
     pub tokens: Tokens,
     pub dialer: Dialer,
 }
@@ -91,31 +88,6 @@ pub(super) trait AnyRequest: Sync {
     fn frame(&self, version: i16, correlation_id: i32, client_id: &str) -> Frame;
     /// Returns `None` if the response is malformed.
     fn response(&self, bytes: &Bytes, version: i16) -> Option<Box<dyn Any>>;
-    /// The memory for the response, if it counts against the budget.
-    fn intake(&self) -> Option<Arc<Intake>> {
-        None
-    }
-}
-
-/// A request whose response may count against the budget.
-pub(super) struct Charged<'a>(pub &'a dyn AnyRequest, pub Option<&'a Arc<Intake>>);
-
-impl AnyRequest for Charged<'_> {
-    fn key(&self) -> ApiKey {
-        self.0.key()
-    }
-
-    fn frame(&self, version: i16, correlation_id: i32, client_id: &str) -> Frame {
-        self.0.frame(version, correlation_id, client_id)
-    }
-
-    fn response(&self, bytes: &Bytes, version: i16) -> Option<Box<dyn Any>> {
-        self.0.response(bytes, version)
-    }
-
-    fn intake(&self) -> Option<Arc<Intake>> {
-        self.1.cloned()
-    }
 }
 
 impl<R: Request + Sync> AnyRequest for R {
@@ -137,13 +109,15 @@ pub(super) fn typed<R: Request>(response: Result<Box<dyn Any>>) -> Result<R::Res
     response.map(|response| *response.downcast().expect("a request decodes its own response"))
 }
 
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct RequestOptions {
+#[derive(Clone, Copy, Default)]
+pub(super) struct RequestOptions<'a> {
     /// Whether to use the newest version that both sides support, instead of the usual one.
     pub newest: bool,
     /// The time for which the broker may delay the response.
     pub held: Duration,
     pub omits_client_id: bool,
+    /// The memory for the response, if it counts against the budget.
+    pub intake: Option<&'a Arc<Intake>>,
 }
 
 impl Connection {
@@ -181,8 +155,8 @@ impl Connection {
             return Connection::start(address, Transport::Memory(memory?), settings).await;
         }
         let dialer = &settings.dialer;
-        let timeout = settings.connect_timeout;
-        if let Some(sasl) = &settings.sasl {
+        let timeout = settings.client.connect_timeout;
+        if let Some(sasl) = &settings.client.sasl {
             await_provider(sasl, &settings.tokens, dialer).await?;
         }
         let handshake = |socket| async move {
@@ -255,7 +229,7 @@ impl Connection {
     pub async fn exchange(
         &self,
         request: &dyn AnyRequest,
-        options: RequestOptions,
+        options: RequestOptions<'_>,
     ) -> Result<Box<dyn Any>> {
         let version = match options.newest {
             true => self.versions.newest(request.key()),
@@ -305,7 +279,7 @@ impl Connection {
     }
 
     fn sasl(&self) -> Option<&Sasl> {
-        self.settings.sasl.as_ref().filter(|_| self.is_tcp)
+        self.settings.client.sasl.as_ref().filter(|_| self.is_tcp)
     }
 
     fn require_version(&self, key: ApiKey, version: Option<i16>) -> Result<i16> {
@@ -316,18 +290,19 @@ impl Connection {
         &self,
         version: i16,
         request: &dyn AnyRequest,
-        options: RequestOptions,
+        options: RequestOptions<'_>,
         session: Option<RwLockReadGuard<'_, Option<Instant>>>,
     ) -> Result<Box<dyn Any>> {
         runtime::sleep_until(self.throttled_until()).await;
         self.touch();
-        let (key, time_max) = (request.key(), self.settings.request_timeout + options.held);
+        let (key, time_max) = (request.key(), self.settings.client.request_timeout + options.held);
         let correlation_id = self.correlation_id.fetch_add(1, Ordering::Relaxed);
-        let client_id = if options.omits_client_id { "" } else { &self.settings.client_id };
+        let client_id = if options.omits_client_id { "" } else { &self.settings.client.client_id };
         let frame = request.frame(version, correlation_id, client_id);
         let (reply, received) = async_channel::bounded(1);
         let exchange = async {
-            let outgoing = Outgoing { correlation_id, frame, reply, intake: request.intake() };
+            let outgoing =
+                Outgoing { correlation_id, frame, reply, intake: options.intake.cloned() };
             self.outgoing.send(outgoing).await.map_err(|_| self.lost(key))?;
             drop(session);
             received.recv().await.map_err(|_| self.lost(key))

@@ -30,8 +30,6 @@ pub struct ConsumerSettings {
     pub heartbeat_interval: Duration,
     /// The start of a partition without a committed offset: [`EARLIEST`] or [`LATEST`].
     pub reset_to: i64,
-    /// Makes the membership static (KIP-345).
-    pub instance_id: Option<String>,
     pub limits: FetchLimits,
 }
 
@@ -42,7 +40,6 @@ impl Default for ConsumerSettings {
             rebalance_timeout: Duration::from_secs(30),
             heartbeat_interval: Duration::from_secs(2),
             reset_to: LATEST,
-            instance_id: None,
             limits: FetchLimits::default(),
         }
     }
@@ -87,8 +84,7 @@ impl Consumer {
         topics: Vec<String>,
         settings: ConsumerSettings,
     ) -> Consumer {
-        let mut member = Membership::outside(group);
-        member.instance_id = settings.instance_id.clone();
+        let member = Membership::outside(group);
         let group = Group {
             topics,
             member,
@@ -186,9 +182,7 @@ impl Consumer {
     /// commit.
     pub async fn close(self) -> Result<()> {
         match self.group {
-            Some(group) if group.joined && group.member.instance_id.is_none() => {
-                self.client.leave(&group.member).await
-            }
+            Some(group) if group.joined => self.client.leave(&group.member).await,
             _ => Ok(()),
         }
     }

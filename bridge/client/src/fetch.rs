@@ -19,7 +19,7 @@ use weir_protocol::wire::list_offsets::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };
 
-use super::connection::{Charged, RequestOptions, typed};
+use super::connection::{RequestOptions, typed};
 use super::error::{Error, Result};
 use super::handling::{Handling, RequestKind};
 use super::intake::{Charging, Intake};
@@ -166,13 +166,13 @@ impl Client {
                     }
                 }
             }
-            let options = RequestOptions { newest, held: limits.max_wait, omits_client_id: false };
+            let held = limits.max_wait;
+            let options = RequestOptions { newest, held, intake, omits_client_id: false };
             let mut requests = Vec::new();
             for (&leader, wants) in &leaders {
                 let mut request = fetch_request(wants, id, limits);
                 request.rack_id.extend(self.sensor.map(|hash| format!("{SENSOR_RACK}{hash}")));
                 requests.push(async move {
-                    let request = Charged(&request, intake);
                     let response = self.exchange(Broker::Node(leader), &request, options);
                     let response = typed::<FetchRequest>(response.await)?;
                     Error::check(response.error_code, || format!("fetching from node {leader}"))?;

@@ -42,18 +42,12 @@ impl CommittedOffset {
 pub struct Membership {
     pub group: String,
     pub member_id: String,
-    pub instance_id: Option<String>,
     pub generation_id: i32,
 }
 
 impl Membership {
     pub fn outside(group: &str) -> Membership {
-        Membership {
-            group: group.to_string(),
-            member_id: String::new(),
-            instance_id: None,
-            generation_id: -1,
-        }
+        Membership { group: group.to_string(), member_id: String::new(), generation_id: -1 }
     }
 }
 
@@ -163,7 +157,6 @@ impl Client {
                     group_id: group.clone(),
                     generation_id_or_member_epoch: member.generation_id,
                     member_id: member.member_id.clone(),
-                    group_instance_id: member.instance_id.clone(),
                     topics: offsets.chunk_by(|a, b| a.topic == b.topic).map(topic).collect(),
                     ..Default::default()
                 };
@@ -188,7 +181,7 @@ impl Client {
                 session_timeout_ms: timeouts.session.as_millis() as i32,
                 rebalance_timeout_ms: timeouts.rebalance.as_millis() as i32,
                 member_id: member.member_id.clone(),
-                group_instance_id: member.instance_id.clone(),
+                group_instance_id: None,
                 protocol_type: PROTOCOL_TYPE.to_string(),
                 protocols: vec![JoinGroupRequestProtocol {
                     name: protocol.to_string(),
@@ -220,7 +213,7 @@ impl Client {
                 group_id: member.group.clone(),
                 generation_id: member.generation_id,
                 member_id: member.member_id.clone(),
-                group_instance_id: member.instance_id.clone(),
+                group_instance_id: None,
                 protocol_type: Some(PROTOCOL_TYPE.to_string()),
                 protocol_name: Some(protocol.to_string()),
                 assignments: assignments.into_iter().map(assignment).collect(),
@@ -238,7 +231,7 @@ impl Client {
                 group_id: member.group.clone(),
                 generation_id: member.generation_id,
                 member_id: member.member_id.clone(),
-                group_instance_id: member.instance_id.clone(),
+                group_instance_id: None,
             };
             let response = self.request(Broker::Group(&member.group), &request).await?;
             self.check_member(member, response.error_code, "sending a heartbeat to")
@@ -247,14 +240,12 @@ impl Client {
 
     pub fn leave<'a>(&'a self, member: &'a Membership) -> Boxed<'a, Result<()>> {
         Box::pin(async move {
+            let member_identity =
+                MemberIdentity { member_id: member.member_id.clone(), ..Default::default() };
             let request = LeaveGroupRequest {
                 group_id: member.group.clone(),
                 member_id: member.member_id.clone(),
-                members: vec![MemberIdentity {
-                    member_id: member.member_id.clone(),
-                    group_instance_id: member.instance_id.clone(),
-                    reason: None,
-                }],
+                members: vec![member_identity],
             };
             let response = self.request(Broker::Group(&member.group), &request).await?;
             self.check_member(member, response.error_code, "leaving")

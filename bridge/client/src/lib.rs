@@ -73,19 +73,16 @@ mod versions;
 pub use admin::NewTopic;
 pub use aws::{Aws, region_of};
 pub use bucket::Bucket;
-pub use consumer::prepare_rejoin;
-pub use consumer::{Consumer, ConsumerSettings, Polled};
+pub use consumer::{Consumer, ConsumerSettings, Polled, prepare_rejoin};
 pub use coverage::{Coverage, CoverageLookup, PendingCoverage};
 pub use cursor::{OutOfRange, RecordCursor};
 pub use epochs::EpochEnd;
 pub use error::{Error, ErrorKind, RecordError, Result};
-pub use fetch::join_all;
-pub use fetch::{EARLIEST, FetchFrom, FetchLimits, Fetched, LATEST, OffsetAt};
+pub use fetch::{EARLIEST, FetchFrom, FetchLimits, Fetched, LATEST, OffsetAt, join_all};
 pub use follower::{Bounds, Edge, Follower, FollowerKind, Place, STUCK_AFTER, Waiting, hold_from};
 pub use frames::without_size;
 pub use gate::{DownlinkGate, DownlinksStarting};
-pub use group::CommittedOffset;
-pub use group::{GroupTimeouts, Membership};
+pub use group::{CommittedOffset, GroupTimeouts, Membership};
 pub use handling::{Handling, RequestKind};
 pub use local::{LocalNode, MemoryConnection, Outlooks, SiteView};
 pub use login::Sasl;
@@ -95,8 +92,7 @@ pub use oauth::{ClientAuth, OAuth};
 pub use open_batch::{OpenBatch, RecordBatch, RecordRef};
 pub use produce::{Acks, ProduceTimes, Produced, ToPartition, patience};
 pub use proxy::Proxy;
-pub use records::record_timestamp;
-pub use records::{Batch, Batches, OwnedRecord, decode_records, open_section};
+pub use records::{Batch, Batches, OwnedRecord, decode_records, open_section, record_timestamp};
 pub use secret::Secret;
 pub use selection::{StartAt, TopicFilter, matches_pattern};
 pub use standby::{Role, Standby};
@@ -213,7 +209,7 @@ pub struct Client {
 }
 
 struct Inner {
-    settings: Settings,
+    settings: Arc<Settings>,
     trust: Option<ClientConfigCache>,
     tokens: Tokens,
     state: Mutex<State>,
@@ -247,7 +243,7 @@ impl Client {
         let trust = settings.tls.clone().map(ClientConfigCache::new);
         let (tokens, state) = (Tokens::default(), Mutex::default());
         Client {
-            inner: Arc::new(Inner { settings, trust, tokens, state }),
+            inner: Arc::new(Inner { settings: Arc::new(settings), trust, tokens, state }),
             charging: Charging::Off,
             sensor: None,
         }
@@ -322,7 +318,7 @@ impl Client {
         &'a self,
         to: Broker<'a>,
         request: &'a dyn AnyRequest,
-        options: RequestOptions,
+        options: RequestOptions<'a>,
     ) -> Boxed<'a, Result<Box<dyn Any>>> {
         Box::pin(async move {
             // After a network failure, another broker may have taken over the role.
@@ -370,7 +366,7 @@ impl Client {
         &'a self,
         to: Broker<'a>,
         request: R,
-        options: RequestOptions,
+        options: RequestOptions<'a>,
         read: impl Fn(R::Response) -> Result<T> + Send + Sync + 'a,
     ) -> Boxed<'a, Result<T>> {
         Box::pin(async move {

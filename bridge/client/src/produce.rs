@@ -105,7 +105,7 @@ impl Client {
         &self,
         transactional_id: Option<&str>,
         batches: &[ToPartition],
-        options: RequestOptions,
+        options: RequestOptions<'_>,
         repeat_for: Duration,
     ) -> Vec<Result<Produced>> {
         // The previous transaction's markers are still being written. That is no fault of the
@@ -141,7 +141,7 @@ impl Client {
         &self,
         transactional_id: Option<&str>,
         batches: &[&ToPartition],
-        options: RequestOptions,
+        options: RequestOptions<'_>,
     ) -> Vec<Result<Produced>> {
         let partitions: Vec<_> = batches.iter().map(|b| (b.topic.as_str(), b.partition)).collect();
         let found = match self.leaders(&partitions).await {

@@ -100,11 +100,8 @@ impl Client {
         let tunnel = settings.proxy.as_ref().map(Proxy::tunnel).transpose()?;
         Ok(ConnectionSettings {
             dialer: Dialer::new(settings.meter.clone(), tunnel),
-            client_id: settings.client_id.clone(),
-            connect_timeout: settings.connect_timeout,
-            request_timeout: settings.request_timeout,
+            client: settings.clone(),
             tls: tls.map_err(|why| Error::new(ErrorKind::Login, why))?,
-            sasl: settings.sasl.clone(),
             tokens: self.inner.tokens.clone(),
         })
     }

@@ -433,9 +433,9 @@ impl Transaction {
     ///
     /// It omits the client id, which is a quarter of an EndTxn request. The transactional id
     /// identifies the producer, and bandwidth quotas apply only to Produce and Fetch.
-    fn options(&self) -> RequestOptions {
+    fn options(&self) -> RequestOptions<'static> {
         let newest = self.producer().protocol() == Protocol::Second;
-        RequestOptions { newest, held: Duration::ZERO, omits_client_id: true }
+        RequestOptions { newest, omits_client_id: true, ..Default::default() }
     }
 
     fn producer(&self) -> MutexGuard<'_, Producer> {

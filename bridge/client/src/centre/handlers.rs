@@ -207,14 +207,10 @@ impl State {
 
     fn configs(&self, request: DescribeConfigsRequest) -> DescribeConfigsResponse {
         let results = request.resources.into_iter().map(|resource| {
-            let bytes_max = self.script.message_bytes_max.get(&resource.resource_name);
-            let configs = [
-                ("cleanup.policy", "delete".to_string()),
-                ("max.message.bytes", bytes_max.map_or(1_048_588, |bytes| *bytes).to_string()),
-            ];
+            let configs = [("cleanup.policy", "delete"), ("max.message.bytes", "1048588")];
             let configs = configs.into_iter().map(|(name, value)| DescribeConfigsResourceResult {
                 name: name.into(),
-                value: Some(value),
+                value: Some(value.into()),
                 ..Default::default()
             });
             DescribeConfigsResult {

@@ -20,8 +20,6 @@ use weir_net::auth::salted;
 pub struct Logins {
     /// Passwords by user.
     pub users: BTreeMap<String, String>,
-    /// Valid bearer tokens.
-    pub tokens: Vec<String>,
     /// `connections.max.reauth.ms`.
     pub session: Option<Duration>,
 }
@@ -60,7 +58,7 @@ impl Login {
                 state.logins_rejected += usize::from(answer.error_code.is_error());
                 Ok(Some(reply.with(&answer)))
             }
-            _ if logins.users.is_empty() && logins.tokens.is_empty() => Ok(None),
+            _ if logins.users.is_empty() => Ok(None),
             _ if self.mechanism.is_none() && self.until > Some(Instant::now()) => Ok(None),
             _ => Err(ErrorCode::ILLEGAL_SASL_STATE),
         }
@@ -119,11 +117,8 @@ impl Login {
     }
 }
 
-/// Whether a PLAIN or OAUTHBEARER message has valid credentials.
+/// Whether a PLAIN message has valid credentials.
 fn is_valid(logins: &Logins, message: &[u8]) -> bool {
     let message = String::from_utf8_lossy(message);
-    let is_password =
-        |(user, password): (&String, &String)| message == format!("\0{user}\0{password}");
-    let is_token = |token: &String| message == format!("n,,\u{1}auth=Bearer {token}\u{1}\u{1}");
-    logins.users.iter().any(is_password) || logins.tokens.iter().any(is_token)
+    logins.users.iter().any(|(user, password)| message == format!("\0{user}\0{password}"))
 }

@@ -24,6 +24,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
+use weir_net::runtime::{self, lock};
 use weir_protocol::error::ErrorCode;
 use weir_protocol::types::TopicId;
 use weir_protocol::wire::ApiKey;
@@ -43,10 +44,6 @@ pub struct Script {
     pub without_replicas: BTreeSet<String>,
     /// Records whose value has this prefix are rejected individually with INVALID_RECORD.
     pub invalid: Option<&'static str>,
-    /// Records with a later timestamp are rejected individually with INVALID_TIMESTAMP.
-    pub timestamp_max: Option<i64>,
-    /// `max.message.bytes` by topic. Larger batches get MESSAGE_TOO_LARGE.
-    pub message_bytes_max: BTreeMap<String, usize>,
     /// The bandwidth of the link, which all nodes share.
     pub link_bytes_per_second: Option<u64>,
     /// The throttle time of each Produce response. The connection is not served during it.
@@ -126,7 +123,7 @@ impl Centre {
             logins_rejected: 0,
             batch_bytes: 0,
             unthrottled: 0,
-            link_free: weir_net::runtime::now(),
+            link_free: runtime::now(),
             held: Duration::ZERO,
         };
         let centre = Centre(Arc::new(Mutex::new(state)));
@@ -268,10 +265,6 @@ impl Centre {
     fn lock(&self) -> MutexGuard<'_, State> {
         lock(&self.0)
     }
-}
-
-fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
-    state.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
 }
 
 impl State {

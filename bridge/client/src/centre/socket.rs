@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 use async_net::{TcpListener, TcpStream};
 use bytes::Bytes;
 use futures_lite::{AsyncReadExt, AsyncWriteExt};
-use weir_net::runtime;
+use weir_net::runtime::{self, lock};
 use weir_protocol::wire::{AnyRequest, ApiKey, Frame, decode_request_header};
 
+use super::State;
 use super::handlers::Reply;
 use super::logins::Login;
-use super::{State, lock};
 use crate::{MemoryConnection, simulated};
 
 #[derive(Debug)]

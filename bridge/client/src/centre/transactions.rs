@@ -125,26 +125,16 @@ impl State {
         if script.without_replicas.contains(topic) {
             return Err((ErrorCode::NOT_ENOUGH_REPLICAS, Vec::new()));
         }
-        if script.message_bytes_max.get(topic).is_some_and(|max| batch.len() > *max) {
-            return Err((ErrorCode::MESSAGE_TOO_LARGE, Vec::new()));
-        }
         let records = decode_records(header, batch, i64::MIN);
         let records = records.map_err(|_| (ErrorCode::INVALID_RECORD, Vec::new()))?;
-        let (mut invalid, mut late) = (Vec::new(), Vec::new());
+        let mut invalid = Vec::new();
         for (index, record) in records.iter().enumerate() {
             let value = record.value.as_deref().unwrap_or_default();
             if script.invalid.is_some_and(|bad| value.starts_with(bad.as_bytes())) {
                 invalid.push(index as i32);
             }
-            if script.timestamp_max.is_some_and(|max| record.timestamp > max) {
-                late.push(index as i32);
-            }
         }
-        match (invalid.is_empty(), late.is_empty()) {
-            (true, true) => Ok(()),
-            (false, _) => Err((ErrorCode::INVALID_RECORD, invalid)),
-            (true, false) => Err((ErrorCode::INVALID_TIMESTAMP, late)),
-        }
+        if invalid.is_empty() { Ok(()) } else { Err((ErrorCode::INVALID_RECORD, invalid)) }
     }
 
     pub(super) fn producer_id(&mut self, request: InitProducerIdRequest) -> InitProducerIdResponse {
