@@ -41,7 +41,7 @@ pub(crate) struct Session<'a> {
     pipeline: Pipeline<'a>,
     state: &'a mut SessionState,
     discovery: Discovery,
-    backfilling: Backfilling,
+    backfilling: Backfilling<'a>,
     thinning: Thinning,
     retentions: Retentions,
     refresh_due: Instant,
@@ -70,10 +70,11 @@ impl<'a> Session<'a> {
         let transactional =
             TransactionalId { id: id.clone(), timeout: state.link.transaction_timeout() };
         let transactional = route.settings().transactional.then_some(&transactional);
-        let started = Writer::start(target, transactional, id.clone(), state.link.clone()).await;
-        let (mut writer, committed) = started.map_err(SessionEnd::Target)?;
+        let link = state.link.clone();
+        let (account, store) = (route.account().clone(), route.store().clone());
+        let started = Writer::start(target, transactional, id.clone(), link, account, store);
+        let (writer, committed) = started.await.map_err(SessionEnd::Target)?;
         identity.confirm(&id).await?;
-        writer.attach(route.account().clone(), route.store().clone());
         route.handle().update(|status| {
             status.target_cluster = target_cluster.clone();
             status.transactional_id = id.clone();

@@ -46,8 +46,8 @@ const TRANSACTION_TIME: Duration = Duration::from_millis(1_500);
 const BEHIND_FOR: Duration = Duration::from_secs(2);
 
 /// The state of the backfill lane in one session.
-pub(crate) struct Backfilling {
-    reader: Reader,
+pub(crate) struct Backfilling<'a> {
+    reader: Reader<'a>,
     live_bytes: usize,
     backfill_bytes: usize,
     /// Duration of the fastest transaction so far, which is mostly round trips.
@@ -56,8 +56,8 @@ pub(crate) struct Backfilling {
     behind_since: Option<Instant>,
 }
 
-impl Backfilling {
-    pub fn new(live: &Reader) -> Backfilling {
+impl<'a> Backfilling<'a> {
+    pub fn new(live: &Reader<'a>) -> Backfilling<'a> {
         Backfilling {
             reader: live.for_backfill(),
             live_bytes: FIRST_BATCH_SET_BYTES,
@@ -88,11 +88,11 @@ impl Backfilling {
         }
     }
 
-    pub fn reader(&self) -> &Reader {
+    pub fn reader(&self) -> &Reader<'a> {
         &self.reader
     }
 
-    pub fn reader_mut(&mut self) -> &mut Reader {
+    pub fn reader_mut(&mut self) -> &mut Reader<'a> {
         &mut self.reader
     }
 

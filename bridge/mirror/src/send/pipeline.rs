@@ -15,7 +15,7 @@ use crate::store::Carrier;
 pub(crate) struct Pipeline<'a> {
     pub route: &'a RouteContext,
     /// The reader of the live lane.
-    pub reader: Reader,
+    pub reader: Reader<'a>,
     pub writer: Writer,
     pub rejections: &'a mut Rejections,
     /// Set while the records from before a restore are sent under the old identity.

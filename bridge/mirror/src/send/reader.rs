@@ -15,13 +15,11 @@ use weir_protocol::types::TopicId;
 
 use crate::context::RouteContext;
 use crate::gap::{Gap, Thinned};
-use crate::memory::Share;
 use crate::origin::Origin;
 use crate::progress::{Key, Lane};
 use crate::send::batch_set::{BatchSet, PartitionBatches};
 use crate::send::link::Link;
 use crate::send::rebatch::{Rebatcher, Room, Rules, Stop, TargetBatch, Workarounds};
-use crate::status::RouteHandle;
 
 /// Maximum time that one fetch waits for new records.
 pub(crate) const IDLE_WAIT: Duration = Duration::from_secs(2);
@@ -93,22 +91,17 @@ impl ReadLimits<'_> {
 }
 
 #[derive(Clone)]
-pub(crate) struct Reader {
+pub(crate) struct Reader<'a> {
+    route: &'a RouteContext,
     lane: Lane,
-    source: Client,
     /// The origin of all its records, without their topic and partition.
     origin: Origin,
-    sends_original: bool,
     /// Provides the batch size limits.
     link: Link,
-    handle: RouteHandle,
-    memory: Share,
     /// The room in the batch set that is being read.
     room: Room,
     /// Whether the last read has stopped at a record that exceeds the route's share of memory.
     wants_oversized: bool,
-    /// Prefix of the topic names on the target.
-    prefix: Arc<str>,
     /// In fetch order, which rotates so that no partition starves another.
     pub partitions: Vec<ReadPartition>,
     /// Whether a fetch found a topic deleted or recreated, so that the session must rediscover
@@ -118,28 +111,23 @@ pub(crate) struct Reader {
     pub held: Option<Arc<str>>,
 }
 
-impl Reader {
+impl<'a> Reader<'a> {
     /// Creates the live lane's reader, without partitions. `cluster` is the origin that it stamps
     /// on records.
-    pub fn new(route: &RouteContext, link: Link, cluster: &str, target_cluster: &str) -> Reader {
-        let settings = route.settings();
+    pub fn new(route: &'a RouteContext, link: Link, cluster: &str, target_cluster: &str) -> Self {
         Reader {
+            route,
             lane: Lane::Live,
-            source: route.local().clone(),
             origin: Origin {
                 cluster: cluster.into(),
                 target_cluster: target_cluster.into(),
-                site: settings.site.as_deref().map(Into::into),
+                site: route.settings().site.as_deref().map(Into::into),
                 is_shared: route.is_shared(),
                 ..Origin::default()
             },
-            sends_original: settings.send_original,
             link,
-            handle: route.handle().clone(),
-            memory: route.memory().clone(),
             room: Room::default(),
             wants_oversized: false,
-            prefix: settings.prefix.as_str().into(),
             partitions: Vec::new(),
             is_outdated: false,
             held: None,
@@ -147,17 +135,18 @@ impl Reader {
     }
 
     /// Creates the backfill lane's reader for the same session, without partitions.
-    pub fn for_backfill(&self) -> Reader {
+    pub fn for_backfill(&self) -> Reader<'a> {
         Reader { lane: Lane::Backfill, partitions: Vec::new(), ..self.clone() }
     }
 
     /// Reads the next batch set, which is empty if no record came in time. Cancel safe: positions
     /// move only when it returns.
     pub async fn next_batch_set(&mut self, limits: ReadLimits<'_>) -> Result<BatchSet> {
-        let limits = ReadLimits { bytes: limits.bytes.min(self.memory.set_bytes()), ..limits };
+        let memory = self.route.memory();
+        let limits = ReadLimits { bytes: limits.bytes.min(memory.set_bytes()), ..limits };
         let wants_oversized = std::mem::take(&mut self.wants_oversized);
-        let permit = if wants_oversized { self.memory.oversized().await } else { None };
-        self.room = Room::new(self.memory.set_bytes(), permit.is_some());
+        let permit = if wants_oversized { memory.oversized().await } else { None };
+        self.room = Room::new(memory.set_bytes(), permit.is_some());
         let mut open = Rebatchers::new();
         self.take_found_gaps(&mut open);
         let mut read = 0;
@@ -232,10 +221,10 @@ impl Reader {
         // Fetch by topic id, because a recreated topic has other records at these offsets.
         let mut ids = BTreeMap::new();
         ids.extend(self.partitions.iter().map(|p| (p.key.0.to_string(), p.topic_id)));
-        for fetched in self.source.fetch_by_id(&ids, &from, limits).await? {
+        for fetched in self.route.local().fetch_by_id(&ids, &from, limits).await? {
             if !fetched.records.is_empty() {
                 read += fetched.records.len();
-                self.handle.update(|status| status.note_fetched(&fetched));
+                self.route.handle().update(|status| status.note_fetched(&fetched));
             }
             if !self.room.is_full() {
                 self.handle_response(open, fetched).await?;
@@ -283,6 +272,7 @@ impl Reader {
         index: usize,
         fetched: &Fetched,
     ) -> Option<(String, Duration)> {
+        let route = self.route;
         let rebatcher = self.open(open, index);
         rebatcher.room = self.room.enter(rebatcher.held_bytes());
         let (partition, mut failure) = (&mut self.partitions[index], None);
@@ -299,7 +289,7 @@ impl Reader {
             };
             if header.base_offset.0 > rebatcher.position && !partition.compacted {
                 // The policy may have changed since the session began.
-                partition.compacted = may_have_holes(&self.source, &partition.key.0).await;
+                partition.compacted = may_have_holes(route.local(), &partition.key.0).await;
             }
             if partition.compacted {
                 rebatcher.allow_holes();
@@ -309,7 +299,7 @@ impl Reader {
                 break;
             }
             let is_compressed = header.codec() != Some(Codec::None);
-            let _permit = if is_compressed { Some(self.memory.unpacking().await) } else { None };
+            let _permit = if is_compressed { Some(route.memory().unpacking().await) } else { None };
             match records {
                 Some(batch) => rebatcher.batch(&header, &batch),
                 None => rebatcher.skip(&header),
@@ -339,7 +329,7 @@ impl Reader {
     /// Handles a position outside the source's log: writes a gap marker and resumes inside the log.
     async fn out_of_range(&mut self, open: &mut Rebatchers, index: usize) -> Result<()> {
         let (topic, number) = self.partitions[index].key.clone();
-        let Range { start, end } = self.source.log_range(&topic, number).await?;
+        let Range { start, end } = self.route.local().log_range(&topic, number).await?;
         let named = self.partitions[index].topic_id != TopicId::NONE;
         let limit = self.partitions[index].end;
         let rebatcher = self.open(open, index);
@@ -401,13 +391,13 @@ impl Reader {
         }
     }
 
-    fn open<'a>(&self, open: &'a mut Rebatchers, index: usize) -> &'a mut Rebatcher {
+    fn open<'b>(&self, open: &'b mut Rebatchers, index: usize) -> &'b mut Rebatcher {
         let partition = &self.partitions[index];
         open.entry(partition.key.clone()).or_insert_with(|| {
-            let target_topic = self.lane.topic(&format!("{}{}", self.prefix, partition.key.0));
+            let target_topic = self.lane.topic(&self.route.target_name(&partition.key.0));
             let rules = Rules {
                 batch_bytes: self.link.batch_bytes(&target_topic),
-                sends_original: self.sends_original,
+                sends_original: self.route.settings().send_original,
                 end: partition.end,
                 unsupported_codecs: self.link.unsupported_codecs(),
                 dense: !partition.compacted,
@@ -433,7 +423,7 @@ impl Reader {
             }
             (partition.position, partition.gap) = (rebatcher.position, None);
             batch_set.bytes += rebatcher.batches.iter().map(TargetBatch::link_bytes).sum::<usize>();
-            self.handle.update(|status| status.schema_ids.add_all(&rebatcher.schema_ids));
+            self.route.handle().update(|status| status.schema_ids.add_all(&rebatcher.schema_ids));
             let last_batch = partition.last_batch.filter(|(_, end)| *end == rebatcher.position);
             batch_set.parts.push(PartitionBatches {
                 key,

@@ -2,36 +2,43 @@
 
 use std::time::Duration;
 
-use weir_client::TransactionalId;
 use weir_client::centre::Centre;
+use weir_client::{Client, TransactionalId};
 use weir_protocol::batch::{Builder, Codec};
 use weir_protocol::error::ErrorCode;
 use weir_protocol::types::TopicId;
 use weir_protocol::wire::ApiKey;
 
-use crate::position::Position;
+use crate::position::{Position, Positions};
 use crate::progress::{Key, Progress};
 use crate::send::batch_set::{BatchSet, PartitionBatches};
 use crate::send::link::Link;
 use crate::send::rebatch::TargetBatch;
 use crate::send::writer::{Outcome, Writer, Written};
 use crate::settings::Route;
+use crate::status::Handle;
+use crate::store::RouteStore;
 use crate::tests::world::{World, block_on};
+use crate::usage::{Account, Usage};
 
 const GROUP: &str = "weir.site.route";
 
 /// A writer of some topics with one partition each, all at position 0.
 async fn writer(centre: &Centre, topics: &[&str], request_timeout: Duration) -> Writer {
-    let link = link(request_timeout);
-    let id = TransactionalId { id: GROUP.into(), timeout: link.transaction_timeout() };
-    let client = centre.client_within(request_timeout);
-    let started = Writer::start(client, Some(&id), GROUP.into(), link).await;
-    let mut writer = started.unwrap().0;
+    let (mut writer, _) = start(centre.client_within(request_timeout), link(request_timeout)).await;
     for topic in topics {
         centre.create(topic, 1);
         writer.written.insert(key(topic), written(topic, 0));
     }
     writer
+}
+
+/// Starts the writer of a route that has no budget.
+async fn start(client: Client, link: Link) -> (Writer, Positions) {
+    let id = TransactionalId { id: GROUP.into(), timeout: link.transaction_timeout() };
+    let account = Account::new(&Usage::new(client.clone(), &[Route::default()], &Handle::new()), 0);
+    let store = RouteStore::new(client.clone(), "route");
+    Writer::start(client, Some(&id), GROUP.into(), link, account, store).await.unwrap()
 }
 
 fn link(request_timeout: Duration) -> Link {
@@ -178,9 +185,7 @@ fn a_transaction_timeout_shrinks_the_next_transaction() {
     let link = link(Duration::from_secs(2));
     block_on(async {
         for _ in 0..10 {
-            let id = TransactionalId { id: GROUP.into(), timeout: link.transaction_timeout() };
-            let started = Writer::start(centre.client(), Some(&id), GROUP.into(), link.clone());
-            let (mut writer, committed) = started.await.unwrap();
+            let (mut writer, committed) = start(centre.client(), link.clone()).await;
             let position = committed.values().next().map_or(0, |it| it.progress.position);
             if position == 0 {
                 centre.create("t", 1);

@@ -30,7 +30,6 @@ use super::rejected::{self, Rejection};
 use super::{Context, Sink};
 use blame::{Blame, Suspects};
 use weir_client::Client;
-use weir_net::budget::Budget;
 use weir_net::{Backoff, runtime};
 use window::Window;
 
@@ -74,7 +73,6 @@ pub(super) struct Sender<'a> {
     is_prompt: bool,
     /// Doubles with each cancelled request, so that a large record gets through a slow link.
     borrowing_time: Duration,
-    budget: Budget,
     backoff: Backoff,
     rejection_logged_at: Option<Instant>,
 }
@@ -104,7 +102,6 @@ impl<'a> Sender<'a> {
             has_delivered: false,
             is_prompt: false,
             borrowing_time: BORROWING_TIME,
-            budget: client.budget(),
             backoff: BACKOFF.with_jitter(runtime::wall_ms() as u64),
             rejection_logged_at: None,
         }
@@ -316,7 +313,8 @@ impl<'a> Sender<'a> {
     /// Sleeps, and gives up the sink's memory if another task needs it meanwhile.
     async fn rest(&mut self, delay: Duration) {
         let deadline = runtime::now() + delay;
-        while !self.budget.is_contended() && runtime::now() < deadline {
+        let budget = self.client.budget();
+        while !budget.is_contended() && runtime::now() < deadline {
             runtime::sleep_until(deadline.min(runtime::now() + CHECK_INTERVAL)).await;
         }
         if runtime::now() < deadline {

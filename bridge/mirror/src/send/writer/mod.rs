@@ -99,8 +99,9 @@ pub(crate) struct Writer {
     closed_on: HashMap<Key, (i64, u32)>,
     link: Link,
     /// The monthly budget, which admits each transaction.
-    account: Option<Account>,
-    store: Option<RouteStore>,
+    account: Account,
+    /// Saves the offsets of records in shared topics.
+    store: RouteStore,
 }
 
 /// The reason why a partition's records were not committed.
@@ -120,6 +121,8 @@ impl Writer {
         transactional: Option<&TransactionalId>,
         group: String,
         link: Link,
+        account: Account,
+        store: RouteStore,
     ) -> Result<(Writer, Positions)> {
         let transaction = match transactional {
             Some(id) => Some(Transaction::start(target.clone(), id).await?),
@@ -140,8 +143,8 @@ impl Writer {
             ends: HashMap::new(),
             failing: HashMap::new(),
             link,
-            account: None,
-            store: None,
+            account,
+            store,
         };
         Ok((writer, committed))
     }
@@ -162,14 +165,9 @@ impl Writer {
             let mut left: Vec<_> =
                 parts.iter().map(|part| Slice { part, from: 0, to: 0 }).collect();
             while !left.is_empty() || !renewed.is_empty() {
-                let transfer_bytes =
-                    self.account.as_ref().map_or(usize::MAX, Account::transfer_bytes);
-                let bytes =
-                    Slice::fill(&mut left, self.link.transaction_bytes().min(transfer_bytes));
-                let _permit = match &self.account {
-                    Some(account) => Some(account.admit(bytes).await),
-                    None => None,
-                };
+                let bytes_max = self.link.transaction_bytes().min(self.account.transfer_bytes());
+                let bytes = Slice::fill(&mut left, bytes_max);
+                let _permit = self.account.admit(bytes).await;
                 let (mut reasons, opened) = (Reasons::new(), runtime::now());
                 let attempt = self.attempt(&mut left, &renewed, retry_for, &mut reasons).await;
                 let committed = attempt.inspect_err(|error| self.learn(error, bytes))?;
@@ -191,11 +189,6 @@ impl Writer {
             }
         }
         Ok(outcomes)
-    }
-
-    /// Makes the writer obey the route's budget, and save the offsets of records in shared topics.
-    pub fn attach(&mut self, account: Account, store: RouteStore) {
-        (self.account, self.store) = (Some(account), Some(store));
     }
 
     /// The position that the group has committed for a source partition, under a target topic.

@@ -84,7 +84,8 @@ impl Writer {
     /// Saves the offsets of the open transaction's records in shared topics, unless the saved range
     /// covers them. Call it before the commit, whose response may be lost.
     pub(super) async fn save_unconfirmed(&mut self) {
-        let (Some(store), mut has_changed) = (&self.store, false) else { return };
+        let store = &self.store;
+        let mut has_changed = false;
         for (topic, offsets) in std::mem::take(&mut self.appended) {
             let Some(mut record) = store.topic(&topic) else { continue };
             let range = &mut record.placement.unconfirmed[self.lane as usize];
