@@ -71,8 +71,9 @@ pub use websocket::{OriginCheck, OriginHeaders};
 pub use wiring::Wiring;
 
 use async_channel::Sender;
+use hub::Hub;
 use net::accept::bind_to;
-use net::clients::Query;
+use net::context::Query;
 use net::reactor::Reactor;
 use rules::Rules;
 use source::Source;
@@ -208,20 +209,19 @@ impl Mqtt {
 
     /// Refreshes the statistics that are computed only on demand, for the next [`Mqtt::status`].
     pub fn look(&self) -> impl Future<Output = ()> + use<> {
-        let response = self.query(Query::Status);
+        let response = self.query(Hub::update_status);
         async { response.await.unwrap_or_default() }
     }
 
     /// Whether the broker's thread responds in time.
     pub fn responds(&self) -> impl Future<Output = bool> + use<> {
-        let (sender, done) = async_channel::bounded(1);
-        let is_sent = self.queries.try_send(Query::Status(sender)).is_ok();
-        async move { is_sent && within(QUERY_TIMEOUT, done.recv()).await.is_some() }
+        let response = self.query(Hub::update_status);
+        async { response.await.is_some() }
     }
 
     /// Lists up to 2,000 connected clients, sorted by identifier.
     pub fn clients(&self) -> impl Future<Output = Vec<ClientStatus>> + use<> {
-        let response = self.query(Query::Clients);
+        let response = self.query(|hub| hub.directory().clients());
         async { response.await.unwrap_or_default() }
     }
 
@@ -230,14 +230,15 @@ impl Mqtt {
         Devices::new(self.queries.clone(), user)
     }
 
-    fn query<T>(
+    fn query<T: Send + 'static>(
         &self,
-        make_query: fn(Sender<T>) -> Query,
+        read: fn(&Hub) -> T,
     ) -> impl Future<Output = Option<T>> + use<T> {
         let queries = self.queries.clone();
         async move {
             let (sender, response) = async_channel::bounded(1);
-            queries.try_send(make_query(sender)).ok()?;
+            let query: Query = Box::new(move |it| _ = sender.try_send(read(&it.hub_now())));
+            queries.try_send(query).ok()?;
             within(QUERY_TIMEOUT, response.recv()).await?.ok()
         }
     }

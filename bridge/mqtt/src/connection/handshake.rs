@@ -7,6 +7,9 @@ use crate::slab::Key;
 use std::rc::Rc;
 use std::time::Instant;
 
+/// Client identifiers are stored in every record. The protocol requires at least 23 bytes.
+pub(crate) const CLIENT_ID_BYTES_MAX: usize = 256;
+
 /// State that matters only until a CONNECT is accepted.
 #[derive(Debug, Default)]
 pub(super) struct Handshake {
@@ -34,14 +37,15 @@ impl Handshake {
 }
 
 impl Connection {
-    /// Notes a CONNECT. `identity` is called only the first time that it is handled.
-    pub fn start_handshake(
-        &mut self,
-        connect: &Connect,
-        identity: impl FnOnce() -> ClaimedIdentity,
-    ) {
+    /// Notes a CONNECT. Its names are copied only the first time that it is handled.
+    pub fn start_handshake(&mut self, connect: &Connect) {
         (self.version, self.is_bridge) = (Some(connect.version), connect.is_bridge);
-        self.extras.claimed_identity.get_or_insert_with(|| Box::new(identity()));
+        self.extras.claimed_identity.get_or_insert_with(|| {
+            let id = connect.client_id.as_str();
+            let client_id = if id.len() <= CLIENT_ID_BYTES_MAX { id } else { cut(id) };
+            let user = connect.user.as_deref().map(|user| cut(user).into());
+            Box::new(ClaimedIdentity { client_id: client_id.into(), user })
+        });
     }
 
     /// Notes the client identifier in a CONNECT that could not be decoded.

@@ -24,7 +24,7 @@ mod receipts;
 mod socket;
 
 pub(crate) use all::Connections;
-pub(crate) use handshake::ClaimedIdentity;
+pub(crate) use handshake::{CLIENT_ID_BYTES_MAX, ClaimedIdentity};
 pub(crate) use io::Event;
 pub(crate) use limits::Limits;
 pub(crate) use receipts::Receipts;

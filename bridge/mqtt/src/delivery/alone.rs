@@ -216,11 +216,6 @@ impl SubscriberRecord {
         }
         self.parked.retain(|(offset, ..)| *offset < end);
     }
-
-    /// The offset from which nothing was sent.
-    pub fn next(&self) -> i64 {
-        self.next
-    }
 }
 
 /// The first offset in `local` that a subscriber has not received. Its messages in flight count as

@@ -155,7 +155,7 @@ impl Delivery {
             return false;
         }
         let is_held = backlog.is_none() && self.outlet.capacity.admits(subscriber, message.size());
-        let bytes_max = self.maintenance.limits().bytes;
+        let bytes_max = self.maintenance.bytes_max;
         self.change(key, |subscriber, outlet| {
             if message.retain {
                 subscriber.supersede(message.topic);

@@ -44,11 +44,6 @@ impl Subscriber {
             self.exclusions.get_or_insert_default().inherit_heard(other);
         }
     }
-
-    /// Restores the result of [`Delivery::stored_exclusions`].
-    pub fn restore_exclusions(&mut self, bytes: &[u8], clock: Clock) {
-        self.exclusions = Exclusions::decode(bytes, clock).map(Box::new);
-    }
 }
 
 impl Delivery {

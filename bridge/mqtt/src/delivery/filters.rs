@@ -154,11 +154,6 @@ impl Filters {
 pub(crate) struct FilterSet(Filters);
 
 impl FilterSet {
-    pub fn insert(&mut self, filter: &str) {
-        let subscriber = Key::from_bits(1);
-        self.0.insert(filter, Subscription { subscriber, options: Options::default() });
-    }
-
     pub fn is_empty(&self) -> bool {
         self.0.root.is_empty()
     }
@@ -171,7 +166,8 @@ impl FilterSet {
 impl<'a> FromIterator<&'a str> for FilterSet {
     fn from_iter<I: IntoIterator<Item = &'a str>>(filters: I) -> FilterSet {
         let mut set = FilterSet::default();
-        filters.into_iter().for_each(|filter| set.insert(filter));
+        let any = Subscription { subscriber: Key::from_bits(1), options: Options::default() };
+        filters.into_iter().for_each(|filter| set.0.insert(filter, any));
         set
     }
 }

@@ -115,12 +115,12 @@ impl Job {
     pub fn rewind(&mut self, unsent: Option<&Origin>) {
         self.is_running = false;
         match &mut self.task {
-            Task::Retained(task) => task.unlisted = task.resumes_at(unsent)..i64::MAX,
+            Task::Retained(task) => {
+                task.unlisted = task.resumes_at(unsent)..i64::MAX;
+                task.listed = Vec::new();
+            }
             Task::History(history) => *history = history.resumed_at(unsent),
             Task::Replay { is_requested, .. } => *is_requested = false,
-        }
-        if let Task::Retained(task) = &mut self.task {
-            task.listed = Vec::new();
         }
     }
 }

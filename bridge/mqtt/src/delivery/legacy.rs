@@ -29,18 +29,10 @@ pub(crate) struct LegacyRecord {
     since: Vec<(String, String, i32, i64)>,
     /// Filters whose retained messages are still to be sent; format 5 appends them.
     #[serde(skip)]
-    pending_retained: Vec<(String, i64)>,
+    pub pending_retained: Vec<(String, i64)>,
 }
 
 impl LegacyRecord {
-    pub fn with_pending_retained(self, pending_retained: Vec<(String, i64)>) -> LegacyRecord {
-        LegacyRecord { pending_retained, ..self }
-    }
-
-    pub fn pending_retained(&self) -> &[(String, i64)] {
-        &self.pending_retained
-    }
-
     pub fn filters(&self) -> impl Iterator<Item = &str> {
         self.subscriptions.iter().map(|(path, ..)| super::plain_filter(path))
     }

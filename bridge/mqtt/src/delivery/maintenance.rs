@@ -13,6 +13,7 @@ use super::outlet::Outlet;
 use super::queue::{ITEM_BYTES, Slot, Totals};
 use super::subscriber::{OFFLINE_BYTES_MAX, Subscriber};
 use super::{Delivery, Outputs, Safeguard};
+use crate::rules::settings;
 use crate::slab::Key;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -34,7 +35,9 @@ const PARKING_RATIO: u64 = 4;
 
 #[derive(Debug, Default)]
 pub(super) struct Maintenance {
-    limits: QueueLimits,
+    /// The limits on the messages that wait for one session.
+    pub bytes_max: u64,
+    pub age_max: Duration,
     parking_delay_bytes_max: u64,
     /// The durable end of the log when parking was last considered.
     previous_end: i64,
@@ -47,21 +50,14 @@ pub(super) struct Maintenance {
     handed_over: VecDeque<(Instant, i64)>,
 }
 
-/// The limits on the messages that wait for one session.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct QueueLimits {
-    pub bytes: u64,
-    pub age: Duration,
-}
-
 impl Maintenance {
-    pub fn limits(&self) -> QueueLimits {
-        self.limits
-    }
-
-    pub fn new(flash_bytes: u64, limits: QueueLimits) -> Maintenance {
-        let parking_delay_bytes_max = kept_tail_bytes(flash_bytes) / 2;
-        Maintenance { limits, parking_delay_bytes_max, ..Maintenance::default() }
+    pub fn new(settings: &settings::Mqtt) -> Maintenance {
+        Maintenance {
+            bytes_max: settings.session_queue_bytes,
+            age_max: Duration::from_secs(settings.session_queue_seconds.into()),
+            parking_delay_bytes_max: kept_tail_bytes(settings.flash_bytes) / 2,
+            ..Maintenance::default()
+        }
     }
 }
 
@@ -94,7 +90,7 @@ impl Delivery {
 
     /// Expires old messages, and parks the ones that have pinned the log since the previous round.
     pub fn run_maintenance(&mut self, outputs: &mut Outputs) {
-        let (now, age_max) = (outputs.clock.now, self.maintenance.limits().age);
+        let (now, age_max) = (outputs.clock.now, self.maintenance.age_max);
         let busy = self.subscribers.iter().filter(|(_, subscriber)| !subscriber.is_drained());
         for key in busy.map(|(key, _)| key).collect::<Vec<_>>() {
             self.change(key, |subscriber, outlet| {

@@ -5,15 +5,14 @@ use super::properties::{StoredProperties, is_topic_name, put_binary, put_pair};
 use super::{Outputs, Safeguard};
 use crate::encoding::Payload;
 use crate::ingest::LEFT_OUT;
-use crate::packet::{
-    Properties, Publish, Value, Version, is_gateways, property, put_length, put_text,
-};
+use crate::packet::{Properties, Publish, Value, Version, is_gateways, property, put_text};
 use crate::rules::{self, Written};
 use crate::slab::Key;
 use serde::{Deserialize, Serialize};
 use weir_client::commands::{TAG, Tag};
 use weir_client::headers;
 use weir_protocol::batch::Record;
+use weir_protocol::bytes::{put_uvarint, uvarint_len};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Message<'a> {
@@ -221,13 +220,13 @@ impl<'a> Message<'a> {
     /// Returns the size of the packet.
     pub fn packet_bytes(&self, copy: &PacketFields) -> usize {
         let len = self.body_bytes(copy, self.numbers(copy, None, &mut [0; NUMBERS_BYTES]).len());
-        1 + length_bytes(len) + len
+        1 + uvarint_len(len as u32) + len
     }
 
     fn body_bytes(&self, copy: &PacketFields, numbers: usize) -> usize {
         let properties = numbers + self.properties.len();
         let properties = match copy.version {
-            Version::V5 => length_bytes(properties) + properties,
+            Version::V5 => uvarint_len(properties as u32) + properties,
             _ => 0,
         };
         let identifier = if copy.qos == 0 { 0 } else { 2 };
@@ -254,13 +253,13 @@ impl<'a> Message<'a> {
         let mut numbers = [0; NUMBERS_BYTES];
         let numbers = self.numbers(copy, alias, &mut numbers);
         out.push(0x30 | u8::from(copy.dup) << 3 | copy.qos << 1 | u8::from(copy.retain));
-        put_length(self.body_bytes(copy, numbers.len()), out);
+        put_uvarint(out, self.body_bytes(copy, numbers.len()) as u32);
         put_text(self.topic, out);
         if copy.qos > 0 {
             out.extend_from_slice(&copy.packet_identifier.to_be_bytes());
         }
         if copy.version == Version::V5 {
-            put_length(numbers.len() + self.properties.len(), out);
+            put_uvarint(out, (numbers.len() + self.properties.len()) as u32);
             out.extend_from_slice(numbers);
             out.extend_from_slice(self.properties);
         }
@@ -307,16 +306,6 @@ pub(crate) const SUBSCRIPTIONS_MAX: usize = 16;
 
 /// Maximum size of the expiry, alias and subscription identifier properties.
 const NUMBERS_BYTES: usize = 5 + 3 + 5 * SUBSCRIPTIONS_MAX;
-
-/// Returns the size of a length as a Variable Byte Integer.
-fn length_bytes(len: usize) -> usize {
-    match len {
-        0..=0x7f => 1,
-        0x80..=0x3fff => 2,
-        0x4000..=0x1f_ffff => 3,
-        _ => 4,
-    }
-}
 
 /// Copies the properties of a PUBLISH that are forwarded to subscribers unchanged.
 fn copy_properties(properties: Properties, out: &mut Vec<u8>) {

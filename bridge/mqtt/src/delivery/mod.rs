@@ -86,12 +86,11 @@ use capacity::Capacity;
 use filters::{Filters, Subscription};
 use groups::Groups;
 use log::Log;
-use maintenance::{Maintenance, QueueLimits};
+use maintenance::Maintenance;
 use outlet::Outlet;
 pub(crate) use overtaken::Newest;
 use reads::Reads;
 use std::collections::BTreeSet;
-use std::time::Duration;
 use subscriber::Subscriber;
 use sync::Syncs;
 use weir_client::TrueTime;
@@ -133,15 +132,11 @@ pub(crate) struct Outputs<'a> {
 impl Delivery {
     pub fn new(settings: &settings::Mqtt, node: NodeId, time: TrueTime) -> Delivery {
         let downlinks = Downlinks::new(&settings.downlink).expect("settings are checked before");
-        let age = Duration::from_secs(settings.session_queue_seconds.into());
         Delivery {
             outlet: Outlet { capacity: Capacity::new(settings.memory), ..Outlet::default() },
             converter: Converter::new(downlinks),
             commands: Commands::new(node, time),
-            maintenance: Maintenance::new(
-                settings.flash_bytes,
-                QueueLimits { bytes: settings.session_queue_bytes, age },
-            ),
+            maintenance: Maintenance::new(settings),
             ..Delivery::default()
         }
     }

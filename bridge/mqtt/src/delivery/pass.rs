@@ -268,7 +268,7 @@ impl Delivery {
         if !refills {
             return true;
         }
-        let bytes_max = self.maintenance.limits().bytes;
+        let bytes_max = self.maintenance.bytes_max;
         // A sixteenth more than necessary is dropped, or each new message would cause a read.
         let max = bytes_max - if reader.dropped > 0 { bytes_max / 16 } else { 0 };
         // The messages in memory are older, so they go first.

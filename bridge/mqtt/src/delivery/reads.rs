@@ -136,7 +136,7 @@ impl Delivery {
         }
         let backlog = subscriber.queue.backlog()?;
         if capacity.wants_refill(subscriber)
-            || subscriber.queue.totals().bytes > self.maintenance.limits().bytes
+            || subscriber.queue.totals().bytes > self.maintenance.bytes_max
         {
             return Some((Origin::in_log(backlog.offsets.start), is_online));
         }

@@ -1,6 +1,7 @@
 //! The stored form of a subscriber, in its session's record. Fields are encoded by position.
 
 use super::entry::{self, Entry, Origin};
+use super::exclusions::Exclusions;
 use super::filters::Options;
 use super::jobs::{History, Job, RetainedTask, Scope, Task};
 use super::queue::{Item, Slot, Terms};
@@ -16,11 +17,11 @@ use weir_protocol::small::SmallMap;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SubscriberRecord {
     /// Page 0 of its subscriptions.
-    pub(super) subscriptions: Page,
+    pub subscriptions: Page,
     /// The number of further pages, which are records of their own.
-    pub(super) pages_count: u16,
+    pub pages_count: u16,
     /// The offset in the delivery log from which on nothing was sent.
-    pub(super) next: i64,
+    pub next: i64,
     pub(super) sent: Vec<SentRecord>,
     /// Messages below `next` that were not sent, as offset, terms and entry.
     pub(super) parked: Vec<(i64, Terms, Vec<u8>)>,
@@ -75,14 +76,6 @@ impl Page {
 }
 
 impl SubscriberRecord {
-    pub fn first_page(&self) -> &Page {
-        &self.subscriptions
-    }
-
-    pub fn pages_count(&self) -> u16 {
-        self.pages_count
-    }
-
     pub fn pages(&self) -> impl Iterator<Item = (u16, &Page)> {
         self.pages.iter().map(|(number, page)| (*number, page))
     }
@@ -201,7 +194,7 @@ impl Delivery {
             subscriber.parked_below = copies.map(|it| it.origin().offset + 1).max().unwrap_or(0);
             sent.into_iter().for_each(|sent| subscriber.window.push(sent));
             cut.into_iter().for_each(|cut| subscriber.window.move_identifiers(cut));
-            subscriber.restore_exclusions(&record.exclusions, clock);
+            subscriber.exclusions = Exclusions::decode(&record.exclusions, clock).map(Box::new);
             repeats
                 .into_iter()
                 .for_each(|it| subscriber.exclusions.get_or_insert_default().skip(it));

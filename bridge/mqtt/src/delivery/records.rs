@@ -280,7 +280,7 @@ impl Delivery {
         let age = u64::try_from(clock.wall_ms.saturating_sub(message.time)).unwrap_or(0);
         let age = Duration::from_millis(age);
         let is_plausible = *source == Source::Log
-            && age <= self.maintenance.limits().age + self.maintenance.limits().age / 8;
+            && age <= self.maintenance.age_max + self.maintenance.age_max / 8;
         clock.now.checked_sub(age).filter(|_| is_plausible).unwrap_or(clock.now)
     }
 }

@@ -154,8 +154,7 @@ impl Done {
     }
 
     fn to_offset(&self) -> CommittedOffset {
-        let (topic, offset, metadata) = (super::LOG.into(), self.lowest(), self.metadata());
-        CommittedOffset { topic, partition: 0, offset, leader_epoch: -1, metadata }
+        CommittedOffset::new(super::LOG, 0, self.lowest(), self.metadata())
     }
 
     /// Whether both agree on the state of some stripes.

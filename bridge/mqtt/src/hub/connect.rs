@@ -4,21 +4,18 @@ use super::capacity::{TOO_MANY_CONNECTIONS, TOO_MANY_SESSIONS};
 use super::outage::NO_SESSION;
 use super::{Hub, Step};
 use crate::connection::access::Owner;
-use crate::connection::{Blocked, ClaimedIdentity, Limits};
-use crate::history::{Cause, cut};
+use crate::connection::{Blocked, CLIENT_ID_BYTES_MAX, Limits};
+use crate::history::Cause;
 use crate::packet::{Connack, Connect, MqttError, Version, Will, connack, disconnect, reason};
 use crate::session::{Session, SessionWill, WillState};
 use crate::slab::Key;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Client identifiers are stored in every record. The protocol requires at least 23 bytes.
-const CLIENT_ID_BYTES_MAX: usize = 256;
-
 impl Hub {
     pub(crate) fn connect(&mut self, key: Key, mut connect: Connect) -> Result<Step, MqttError> {
         let Some(connection) = self.connections.get_mut(key) else { return Ok(Step::Handled) };
-        connection.start_handshake(&connect, || identity(&connect));
+        connection.start_handshake(&connect);
         if connection.is_surplus() {
             self.log_connections_limit();
             return Err(TOO_MANY_CONNECTIONS);
@@ -307,11 +304,4 @@ impl Hub {
         disconnect(self.version(key), reason::SESSION_TAKEN_OVER, self.output(key));
         self.end_because(key, Cause::Moved);
     }
-}
-
-fn identity(Connect { client_id, user, .. }: &Connect) -> ClaimedIdentity {
-    let is_valid = client_id.len() <= CLIENT_ID_BYTES_MAX;
-    let client_id = if is_valid { client_id.as_str() } else { cut(client_id) };
-    let user = user.as_deref().map(|user| cut(user).into());
-    ClaimedIdentity { client_id: client_id.into(), user }
 }

@@ -61,6 +61,16 @@ impl Hub {
         self.end_because(key, Cause::Lost);
     }
 
+    /// Ends a connection, and sends its client a reason code if the protocol allows that.
+    pub(super) fn dismiss(&mut self, key: Key, reason: u8, cause: Cause) {
+        // No DISCONNECT may precede the CONNACK (MQTT-3.14.0-1).
+        let open = self.connections.get(key).filter(|it| it.is_open());
+        if let Some(version) = open.and_then(|it| it.version()) {
+            disconnect(version, reason, self.output(key));
+        }
+        self.end_because(key, cause);
+    }
+
     /// Ends a connection at the MQTT level. Its pending output is still written before the socket
     /// is closed.
     pub(super) fn end_because(&mut self, key: Key, cause: Cause) {
@@ -103,7 +113,7 @@ impl Hub {
             self.sessions.mark_dirty(Some(session_key));
         }
         self.send_will(session_key);
-        self.clear_idle_positions(Some(session_key));
+        self.clear_idle_positions(session_key);
     }
 
     /// Ends and removes a connection whose socket is being closed.
@@ -121,19 +131,16 @@ impl Hub {
 
     /// Clears the positions of an offline session once none of its records is in flight, so that a
     /// restart need not search for them.
-    pub(super) fn clear_idle_positions(&mut self, session_key: Option<Key>) {
-        let session = session_key.and_then(|key| self.sessions.get_mut(key));
-        if let Some(session) = session
+    pub(super) fn clear_idle_positions(&mut self, session_key: Key) {
+        if let Some(session) = self.sessions.get_mut(session_key)
             && session.connection.is_none()
             && !session.positions.is_empty()
             && session.all_durable()
         {
             session.positions.clear();
-            self.sessions.mark_dirty(session_key);
+            self.sessions.mark_dirty(Some(session_key));
         }
-        let moving =
-            session_key.filter(|key| self.sessions.get(*key).is_some_and(|s| s.moves_to.is_some()));
-        moving.into_iter().for_each(|key| self.hand_over_session(key));
+        self.hand_over_session(session_key);
     }
 
     /// Ends a session. Its record stays until its client's will is in the log.
@@ -171,14 +178,10 @@ impl Hub {
         let keys: Vec<Key> = self.connections.iter_mut().map(|(key, _)| key).collect();
         for key in keys {
             let Some(connection) = self.connections.get_mut(key) else { continue };
-            if connection.source().is_some() {
-                self.source_leaves(key);
-                continue;
+            match connection.source() {
+                Some(_) => self.source_leaves(key),
+                None => self.dismiss(key, reason::SERVER_SHUTTING_DOWN, Cause::Lost),
             }
-            if let Some(version) = connection.version().filter(|_| connection.is_open()) {
-                disconnect(version, reason::SERVER_SHUTTING_DOWN, self.output(key));
-            }
-            self.end(key);
         }
         let lagging = self.sessions.iter().filter(|(_, session)| session.record_before.is_some());
         for key in lagging.map(|(key, _)| key).collect::<Vec<_>>() {

@@ -5,7 +5,6 @@ use super::login::WRONG;
 use crate::connection::login::Login;
 use crate::history::{Cause, Event};
 use crate::slab::Key;
-use std::net::IpAddr;
 use std::rc::Rc;
 
 impl Hub {
@@ -47,20 +46,11 @@ impl Hub {
         let Some(connection) = connection else { return };
         let user = connection.peer().user().cloned();
         let (client_id, address) = (connection.client_id().clone(), connection.peer().address);
-        self.record_of((&client_id, user.as_deref()), Cause::Denied(what), address, Some(topic));
+        let event = Event::new(self.clock.now, Cause::Denied(what), address, Some(topic));
+        self.record((&client_id, user.as_deref()), event);
     }
 
-    pub(super) fn record_of(
-        &mut self,
-        client: (&Rc<str>, Option<&str>),
-        cause: Cause,
-        address: Option<IpAddr>,
-        topic: Option<&str>,
-    ) {
-        self.record(client, Event::new(self.clock.now, cause, address, topic));
-    }
-
-    fn record(&mut self, client: (&Rc<str>, Option<&str>), event: Event) {
+    pub(super) fn record(&mut self, client: (&Rc<str>, Option<&str>), event: Event) {
         let has_session = |client_id: &str| self.sessions.find(client_id).is_some();
         self.stats.history_mut().add(client, event, &has_session);
     }

@@ -3,8 +3,8 @@
 use super::Hub;
 use crate::connection::access::Viewer;
 use crate::devices::Error;
-use crate::history::Cause;
-use crate::packet::{disconnect, reason};
+use crate::history::{Cause, Event};
+use crate::packet::reason;
 use crate::slab::Key;
 use std::time::Instant;
 
@@ -25,7 +25,7 @@ impl Hub {
             self.directory().local_session_of(client_id)?.and_then(|key| self.sessions.get(key));
         let key = session.and_then(|session| session.connection).ok_or(Error::NotConnected)?;
         log::info!("mqtt: {viewer} disconnects client {client_id:?}");
-        self.end_for_administrator(key);
+        self.dismiss(key, reason::ADMINISTRATIVE_ACTION, Cause::Administrator);
         Ok(())
     }
 
@@ -37,8 +37,10 @@ impl Hub {
         let (name, connection) = (session.client_id.clone(), session.connection);
         let is_persistent = session.is_persistent();
         log::info!("mqtt: {viewer} deletes the session of client {client_id:?}");
-        connection.into_iter().for_each(|key| self.end_for_administrator(key));
-        self.record_of((&name, None), Cause::SessionDeleted, None, None);
+        if let Some(key) = connection {
+            self.dismiss(key, reason::ADMINISTRATIVE_ACTION, Cause::Administrator);
+        }
+        self.record((&name, None), Event::new(self.clock.now, Cause::SessionDeleted, None, None));
         // A clean session has ended with its connection.
         if self.sessions.find(client_id) == Some(key) {
             self.forget(key);
@@ -52,14 +54,5 @@ impl Hub {
 
     pub fn has_session(&self, key: Key) -> bool {
         self.sessions.get(key).is_some()
-    }
-
-    fn end_for_administrator(&mut self, key: Key) {
-        let Some(connection) = self.connections.get(key) else { return };
-        // No DISCONNECT may precede the CONNACK (MQTT-3.14.0-1).
-        if let Some(version) = connection.version().filter(|_| connection.is_open()) {
-            disconnect(version, reason::ADMINISTRATIVE_ACTION, self.output(key));
-        }
-        self.end_because(key, Cause::Administrator);
     }
 }

@@ -154,7 +154,7 @@ impl Hub {
         if let Some((connection, number)) = waiting {
             self.acknowledge_or_end(connection, number, rejected);
         }
-        self.clear_idle_positions(Some(session_key));
+        self.clear_idle_positions(session_key);
     }
 
     fn session_durable(&mut self, session_key: Key, version: u32) {

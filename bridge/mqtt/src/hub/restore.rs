@@ -119,7 +119,7 @@ impl Restored {
     /// The highest offset of the delivery log that a session has reached.
     pub fn log_end(&self) -> i64 {
         let subscribers = self.sessions.values().filter_map(|it| it.record.subscriber.as_ref());
-        subscribers.map(|subscriber| subscriber.next()).max().unwrap_or(0)
+        subscribers.map(|subscriber| subscriber.next).max().unwrap_or(0)
     }
 
     /// See [`SessionRecord::limit_to`].
@@ -256,13 +256,13 @@ impl Hub {
                 Role::Claimant if self.remote.has_copy(&client_id) => self.remote.adopt(&client_id),
                 Role::Giver => self.remote.give(&client_id, record.clone(), *epoch, now),
                 Role::Holder => {
-                    self.restore_session(client_id.clone(), record, found, now, *epoch);
+                    self.restore_session(client_id.clone(), record, found, *epoch);
                     self.remote.mark_changed(&client_id);
                 }
                 // The claim is the only copy. The previous gateway has dealt with the will.
                 Role::Claimant => {
                     let record = SessionRecord { will: None, ..record.clone() };
-                    let key = self.restore_session(client_id, &record, found, now, *epoch);
+                    let key = self.restore_session(client_id, &record, found, *epoch);
                     key.into_iter().for_each(|key| self.rewrite_session(key));
                 }
             }
@@ -283,10 +283,9 @@ impl Hub {
         client_id: Rc<str>,
         record: &SessionRecord,
         found: &[UnreleasedPublish],
-        now: Instant,
         epoch: u32,
     ) -> Option<Key> {
-        let mut session = Session::restored(client_id.clone(), record, found, now);
+        let mut session = Session::restored(client_id.clone(), record, found, self.clock.now);
         if self.sources.is_obsolete(&client_id) {
             session.expiry = session.expiry.min(OBSOLETE_SOURCE_SECONDS);
         }
@@ -318,7 +317,7 @@ impl Hub {
         }
         self.send_will(key);
         // The tick finds when a delayed will is due, and when the session expires.
-        self.connections.tick_by(Some(now));
+        self.connections.tick_by(Some(self.clock.now));
         Some(key)
     }
 }

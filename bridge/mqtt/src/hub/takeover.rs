@@ -151,9 +151,7 @@ impl Hub {
         if record.expiry == 0 {
             self.push_record(client_id, Some(record), epoch, &[], AckToken::Untracked);
         }
-        if let Some(key) =
-            self.restore_session(client_id.clone(), record, found, self.clock.now, epoch)
-        {
+        if let Some(key) = self.restore_session(client_id.clone(), record, found, epoch) {
             self.sessions.get_mut(key).into_iter().for_each(|it| it.admits = it.next_version());
             self.rewrite_session(key);
             self.flush_records();

@@ -2,7 +2,7 @@
 
 use super::Hub;
 use crate::clock::earlier;
-use crate::history::Cause;
+use crate::history::{Cause, Event};
 use crate::packet::{MqttError, reason};
 use crate::session::{Session, WillState};
 use crate::slab::Key;
@@ -102,7 +102,8 @@ impl Hub {
             self.stats.traffic().sessions_expired += 1;
             let client_id = session.client_id.clone();
             if !crate::source::is_of_source(&client_id) {
-                self.record_of((&client_id, None), Cause::SessionExpired, None, None);
+                let event = Event::new(self.clock.now, Cause::SessionExpired, None, None);
+                self.record((&client_id, None), event);
             }
             self.forget(key);
         }

@@ -1,7 +1,7 @@
 //! Wills: published when a client vanishes, and remembered until they are durable.
 
 use super::Hub;
-use crate::history::Cause;
+use crate::history::{Cause, Event};
 use crate::ingest::AckToken;
 use crate::packet::{Incoming, Publish, is_reserved, property};
 use crate::pipeline::Storing;
@@ -84,7 +84,7 @@ impl Hub {
             self.sessions.mark_dirty(Some(session_key));
             self.connections.tick_by(expires);
         }
-        self.clear_idle_positions(Some(session_key));
+        self.clear_idle_positions(session_key);
     }
 
     /// Tries to publish a will. Returns `false` if it must be retried.
@@ -184,7 +184,8 @@ impl Hub {
 
     fn deny_will(&mut self, will: &DueWill, topic: &str) -> bool {
         let client = (&will.client_id, will.owner.as_ref().map(|owner| &*owner.user));
-        self.record_of(client, Cause::Denied("Will denied by the ACLs"), will.address, Some(topic));
+        let cause = Cause::Denied("Will denied by the ACLs");
+        self.record(client, Event::new(self.clock.now, cause, will.address, Some(topic)));
         log::info!("mqtt: client \"{}\" may not publish its will", will.client_id);
         let (access, sender) = (self.auth.access(), (will.owner.as_ref(), will.address));
         self.stats.count_denial(access.will_lacks_permission(sender, &will.client_id, topic));

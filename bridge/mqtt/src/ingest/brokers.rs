@@ -147,7 +147,7 @@ impl Ingest {
     }
 
     pub(super) fn may_send(&self, broker: usize) -> bool {
-        !self.brokers[broker].is_full() && !self.outage.is_suspended() && !self.local.is_opening()
+        !self.brokers[broker].is_full() && !self.is_suspended() && !self.local.is_opening()
     }
 
     /// Returns how long new records can be left unread without delaying any request or response.

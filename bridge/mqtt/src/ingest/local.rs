@@ -237,10 +237,9 @@ impl Ingest {
         self.restart_requests();
         opened.iter().for_each(|(topic, found)| self.opened(*topic, found, now));
         for topic in (0..self.topics.len()).map(TopicNumber) {
-            if self.close_if_provisional(topic) {
-                continue;
+            if !self.close_if_provisional(topic) {
+                self.look_up_leaders(topic);
             }
-            self.look_up_leaders(topic);
         }
     }
 

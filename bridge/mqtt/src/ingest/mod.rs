@@ -39,7 +39,6 @@ use opening::Topic;
 pub(crate) use opening::{Kind, PartitionMetadata, TopicMetadata, TopicSpec};
 use outage::Outage;
 use partition::{Home, Partition};
-use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 pub(crate) use token::{AckToken, Outcome, Part};
@@ -79,7 +78,7 @@ pub(crate) struct Record<'a> {
 pub(crate) struct TopicNumber(usize);
 
 /// Index of a partition in an [`Ingest`], unique across topics.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct PartitionHandle(u32);
 
 impl PartitionHandle {

@@ -38,10 +38,6 @@ struct Failing {
 }
 
 impl Outage {
-    pub fn is_suspended(&self) -> bool {
-        self.is_suspended
-    }
-
     pub fn on_storage_error(&mut self, number: usize, partition: &Partition, now: Instant) {
         let at = self.failing.iter().position(|it| it.number == number).unwrap_or_else(|| {
             let broker = partition.broker;

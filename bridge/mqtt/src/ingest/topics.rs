@@ -144,13 +144,9 @@ pub(crate) async fn leaders(
     leader_lookups: Vec<(TopicNumber, String)>,
 ) -> Vec<(TopicNumber, Vec<(i32, NodeId)>)> {
     let names: Vec<&str> = leader_lookups.iter().map(|(_, name)| name.as_str()).collect();
-    let topics = match client.cluster(Some(&names)).await {
-        Ok(cluster) => cluster.topics,
-        Err(error) => {
-            log::debug!("mqtt: {error}");
-            Vec::new()
-        }
-    };
+    let cluster = client.cluster(Some(&names)).await;
+    let cluster = cluster.inspect_err(|error| log::debug!("mqtt: {error}"));
+    let topics = cluster.map(|cluster| cluster.topics).unwrap_or_default();
     let leaders = |name: &str| {
         let topic = topics.iter().find(|topic| topic.name == name);
         let partitions = topic.into_iter().flat_map(|topic| &topic.partitions);

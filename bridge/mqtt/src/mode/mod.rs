@@ -106,6 +106,13 @@ impl Mode {
         }
     }
 
+    fn as_alone(&self) -> Option<&Alone> {
+        match self {
+            Mode::Standalone | Mode::InSite(_) => None,
+            Mode::Alone(alone, _) => Some(alone),
+        }
+    }
+
     /// Whether it belongs to a site, even if it is cut off from it.
     fn has_site(&self) -> bool {
         matches!(self, Mode::InSite(_) | Mode::Alone(_, Some(_)))
@@ -140,11 +147,8 @@ impl Mode {
     /// The time of a session's will, unless that is the present. During a cut it must be older than
     /// anything that the client has published at another gateway since.
     pub fn will_time(&self, session: &Session) -> Option<i64> {
-        match self {
-            Mode::Standalone | Mode::InSite(_) => None,
-            Mode::Alone(alone, _) if session.seen_ms == 0 => Some(alone.cut().since_ms),
-            Mode::Alone(..) => Some(session.seen_ms),
-        }
+        let since_ms = self.as_alone()?.cut().since_ms;
+        Some(if session.seen_ms == 0 { since_ms } else { session.seen_ms })
     }
 
     pub fn entry_log(&self) -> EntryLog {
@@ -189,10 +193,7 @@ impl Mode {
     /// Whether acknowledgements wait for the merge. Clients are sent away meanwhile, so each QoS 1
     /// publish may be a resend.
     pub fn holds_acknowledgements(&self) -> bool {
-        match self {
-            Mode::Standalone | Mode::InSite(_) => false,
-            Mode::Alone(alone, _) => !alone.acknowledges(),
-        }
+        self.as_alone().is_some_and(|alone| !alone.acknowledges())
     }
 
     /// Keeps the acknowledgement of a durable publish if it must wait. Returns whether it must.
@@ -259,10 +260,7 @@ impl Mode {
 
     /// Whether this gateway and another may each have served the same session.
     pub fn sessions_may_diverge(&self, sessions: &SessionStore, now: Instant) -> bool {
-        match self {
-            Mode::Standalone | Mode::InSite(_) => sessions.follows_cut(now),
-            Mode::Alone(..) => true,
-        }
+        self.as_alone().is_some() || sessions.follows_cut(now)
     }
 
     /// Notes QoS 2 publishes that their client may have completed at another gateway.
@@ -278,18 +276,12 @@ impl Mode {
     /// The offsets from which the local store continues the internal topics, if they are read there
     /// and from this gateway's replicas.
     pub fn local_starts(&self) -> Option<Offsets> {
-        match self {
-            Mode::Standalone | Mode::InSite(_) => None,
-            Mode::Alone(alone, _) => Some(alone.cut().starts),
-        }
+        self.as_alone().map(|alone| alone.cut().starts)
     }
 
     /// Whether it writes notices and claims, trims the log, deletes groups and runs sources.
     pub fn coordinates(&self) -> bool {
-        match self {
-            Mode::Standalone | Mode::InSite(_) => true,
-            Mode::Alone(..) => false,
-        }
+        self.as_alone().is_none()
     }
 
     pub fn writes_notices(&self, ingest: &Ingest) -> bool {

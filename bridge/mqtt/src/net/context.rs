@@ -21,6 +21,9 @@ const CHECK_EVERY_MAX: Duration = Duration::from_millis(100);
 /// Delay before a failed request is retried.
 const PAUSE: Duration = Duration::from_millis(100);
 
+/// Another thread's request for the status, or to inspect and manage clients.
+pub(crate) type Query = Box<dyn FnOnce(&Rc<Context>) + Send>;
+
 pub(crate) struct Context {
     hub: RefCell<Hub>,
     client: Client,

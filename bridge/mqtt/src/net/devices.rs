@@ -1,7 +1,6 @@
 //! Inspects and manages the broker's clients from another thread.
 
-use super::clients::Query;
-use super::context::Context;
+use super::context::{Context, Query};
 use super::manage::Task;
 use crate::devices::{
     Details, Error, Group, NewMessage, RetainedPage, RetainedSearch, Search, Stored, TIMEOUT,
@@ -68,7 +67,7 @@ impl Devices {
     ) -> Result<T, Error> {
         let (sender, response) = async_channel::bounded(1);
         let user = self.user.clone();
-        let start = move |context: Rc<Context>| {
+        let start = move |context: &Rc<Context>| {
             // The caller may have reported a timeout while the broker was starting.
             if !sender.is_closed() {
                 let task = Task::new(context.clone(), user);
@@ -76,7 +75,7 @@ impl Devices {
             }
         };
         let exchange = async {
-            self.queries.send(Query::Manage(Box::new(start))).await.ok()?;
+            self.queries.send(Box::new(start)).await.ok()?;
             response.recv().await.ok()
         };
         // The broker's own timeout has the better message.

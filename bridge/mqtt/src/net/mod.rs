@@ -17,9 +17,8 @@
 //! start      from the log to a running hub    restore     sessions of an earlier run
 //! actions    the hub's I/O requests           tails       partitions that it follows
 //! shared     shared subscriptions             membership  how gateways divide their messages
-//! takeover   sessions of other gateways       clients     the status, for other threads
+//! takeover   sessions of other gateways       manage      an operator's requests
 //! waiting    messages that are encoded late   expiry      expired retained messages
-//! manage     an operator's requests
 //! ```
 //!
 //! [Commands](crate::commands::tasks), [cuts](crate::cut::tasks) and
@@ -27,7 +26,6 @@
 
 pub(super) mod accept;
 pub(super) mod actions;
-pub(super) mod clients;
 pub(super) mod context;
 pub(super) mod devices;
 mod expiry;
@@ -48,8 +46,7 @@ pub(super) mod takeover;
 mod waiting;
 mod websocket;
 
-use self::clients::Query;
-use self::context::Context;
+use self::context::{Context, Query};
 use self::reactor::{Reactor, Ready, TRANSPORTS};
 use self::receive_buffers::ReceiveBuffers;
 use self::signal::Signal;
@@ -131,7 +128,13 @@ impl Net {
         self.context.spawn(self.clone().serve());
         self.context.spawn(self.clone().run_ticks());
         self.context.spawn(self.clone().watch_node());
-        self.context.spawn(clients::serve_queries(self.context.clone(), query_receiver));
+        self.context.spawn(self.clone().serve_queries(query_receiver));
+    }
+
+    async fn serve_queries(self: Rc<Net>, query_receiver: Receiver<Query>) {
+        while let Ok(query) = query_receiver.recv().await {
+            query(&self.context);
+        }
     }
 
     /// Runs the thread until `task` is done.

@@ -3,13 +3,14 @@
 //!
 //! Short fixed-size responses are encoded directly, which avoids building a library value for each.
 
-use super::fields::{property, put_length, put_text};
+use super::fields::{property, put_text};
 use super::subscribe::{self, Acknowledgement, Filter};
 use super::{Framed, MqttError, Publish, frame, reason, validate};
 use bytes::BytesMut;
 use rumqttc::mqttbytes::v4;
 use rumqttc::v5::mqttbytes::v5;
 use std::fmt;
+use weir_protocol::bytes::put_uvarint;
 
 /// The protocol version of a connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -190,7 +191,7 @@ pub(crate) fn decode(
 /// Writes a packet with this first byte and body.
 pub(super) fn write_packet(first: u8, body: &[u8], out: &mut Vec<u8>) {
     out.push(first);
-    put_length(body.len(), out);
+    put_uvarint(out, body.len() as u32);
     out.extend_from_slice(body);
 }
 
@@ -360,7 +361,7 @@ pub(crate) fn auth(reason: u8, method: &str, data: &[u8], out: &mut Vec<u8>) {
     properties.extend_from_slice(&len.to_be_bytes());
     properties.extend_from_slice(data);
     let mut body = vec![reason];
-    put_length(properties.len(), &mut body);
+    put_uvarint(&mut body, properties.len() as u32);
     body.extend(properties);
     write_packet(0xf0, &body, out);
 }

@@ -150,15 +150,6 @@ pub(crate) fn put_text(text: &str, out: &mut Vec<u8>) {
     out.extend_from_slice(bytes);
 }
 
-/// Writes a Variable Byte Integer.
-pub(crate) fn put_length(mut len: usize, out: &mut Vec<u8>) {
-    while len > 0x7f {
-        out.push(len as u8 | 0x80);
-        len >>= 7;
-    }
-    out.push(len as u8);
-}
-
 /// Identifiers of the properties that the broker uses.
 pub(crate) mod property {
     pub const PAYLOAD_FORMAT: u8 = 1;

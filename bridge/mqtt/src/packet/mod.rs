@@ -22,7 +22,7 @@ pub(crate) use codec::{
     Auth, Connack, Connect, Packet, Password, Version, Will, auth, connack, decode, disconnect,
     pingresp, pubrel, response, suback, unsuback,
 };
-pub(crate) use fields::{Fields, Properties, Value, property, put_length, put_text};
+pub(crate) use fields::{Fields, Properties, Value, property, put_text};
 pub(crate) use publish::{Incoming, Publish};
 pub(crate) use reserved::{is_gateways, is_reserved, is_sys};
 pub(crate) use subscribe::{

@@ -132,9 +132,7 @@ impl Rules {
     /// topic of retained messages would yield duplicates.
     pub fn may_generate(&self, rule: usize, name: &str) -> bool {
         let topic = &self.rules[rule].topic;
-        topic.literal().is_none()
-            && !is_reserved(name)
-            && topic.may_generate(name, |text| text.chars().map(allowed).collect())
+        topic.literal().is_none() && !is_reserved(name) && topic.may_generate(name)
     }
 
     /// Finds only the Kafka topic of a message.
@@ -245,12 +243,7 @@ fn topic_name(raw: &str, out: &mut String) {
     if is_reserved(raw) {
         out.push_str("mqtt");
     }
-    for character in raw.chars() {
-        if out.len() == NAME_BYTES_MAX {
-            break;
-        }
-        out.push(allowed(character));
-    }
+    out.extend(raw.chars().map(allowed).take(NAME_BYTES_MAX - out.len()));
     if matches!(out.as_str(), "" | "." | "..") {
         out.clear();
         out.push('_');

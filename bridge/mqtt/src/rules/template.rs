@@ -76,14 +76,14 @@ impl Template {
 
     /// Whether the template may have produced a name, which must contain its literal parts in
     /// order.
-    pub fn may_generate(&self, name: &str, allowed: impl Fn(&str) -> String) -> bool {
+    pub fn may_generate(&self, name: &str) -> bool {
         let (mut rest, mut open) = (name, false);
         for part in &self.0 {
             let Part::Text(text) = part else {
                 open = true;
                 continue;
             };
-            let text = allowed(text);
+            let text: String = text.chars().map(super::allowed).collect();
             let at = if open { rest.find(&text) } else { rest.starts_with(&text).then_some(0) };
             let Some(at) = at else { return false };
             (rest, open) = (&rest[at + text.len()..], false);

@@ -108,24 +108,22 @@ pub(super) fn seen_ms(value: Option<&[u8]>) -> i64 {
 
 impl SessionRecord {
     pub fn encode(&self) -> Vec<u8> {
-        let mut bytes = self.owner.as_ref().map_or(Vec::new(), |it| append(it, vec![WITH_OWNER]));
-        let format = match (&self.legacy, &self.will) {
-            (Some(legacy), _) if !legacy.pending_retained().is_empty() => WITH_PENDING_RETAINED,
-            (Some(_), _) => WITH_CURSORS,
-            _ if self.subscriber.is_some() || !self.partial.is_empty() => WITH_OFFSET,
-            (None, Some(_)) => WITH_WILL,
-            (None, None) => PLAIN,
+        let start = |format| {
+            let mut bytes =
+                self.owner.as_ref().map_or(Vec::new(), |it| append(it, vec![WITH_OWNER]));
+            bytes.push(format);
+            append(self, bytes)
         };
-        bytes.push(format);
-        let bytes = append(self, bytes);
-        let bytes = match (format, &self.legacy, &self.will) {
-            (WITH_PENDING_RETAINED, Some(legacy), will) => {
-                append(&(will, legacy, legacy.pending_retained()), bytes)
+        let bytes = match (&self.legacy, &self.will) {
+            (Some(legacy), will) if !legacy.pending_retained.is_empty() => {
+                append(&(will, legacy, &legacy.pending_retained), start(WITH_PENDING_RETAINED))
             }
-            (WITH_CURSORS, Some(legacy), will) => append(&(will, legacy), bytes),
-            (WITH_OFFSET, _, will) => append(&(will, &self.subscriber, &self.partial), bytes),
-            (_, _, Some(will)) => append(will, bytes),
-            _ => bytes,
+            (Some(legacy), will) => append(&(will, legacy), start(WITH_CURSORS)),
+            (None, will) if self.subscriber.is_some() || !self.partial.is_empty() => {
+                append(&(will, &self.subscriber, &self.partial), start(WITH_OFFSET))
+            }
+            (None, Some(will)) => append(will, start(WITH_WILL)),
+            (None, None) => start(PLAIN),
         };
         if self.topic_ids.is_empty() { bytes } else { append(&self.topic_ids, bytes) }
     }
@@ -164,11 +162,11 @@ impl SessionRecord {
             PLAIN => {}
             WITH_WILL => record.will = Some(take(rest)?),
             WITH_CURSORS | WITH_PENDING_RETAINED => {
-                let (will, legacy): (_, LegacyRecord) = take(rest)?;
-                let pending_retained =
-                    if *format == WITH_PENDING_RETAINED { take(rest)? } else { Vec::new() };
-                (record.will, record.legacy) =
-                    (will, Some(Box::new(legacy.with_pending_retained(pending_retained))));
+                let (will, mut legacy): (_, LegacyRecord) = take(rest)?;
+                if *format == WITH_PENDING_RETAINED {
+                    legacy.pending_retained = take(rest)?;
+                }
+                (record.will, record.legacy) = (will, Some(Box::new(legacy)));
             }
             WITH_OFFSET => (record.will, record.subscriber, record.partial) = take(rest)?,
             _ => return None,
@@ -200,7 +198,7 @@ impl SessionRecord {
     }
 
     pub fn has_pages(&self) -> bool {
-        self.subscriber.as_ref().is_some_and(|subscriber| subscriber.pages_count() > 0)
+        self.subscriber.as_ref().is_some_and(|subscriber| subscriber.pages_count > 0)
     }
 
     /// The keys and values of the pages that are written with this record.
@@ -237,5 +235,5 @@ pub(crate) fn has_subscription(key: &[u8], value: &[u8], path: &str) -> bool {
         return record.page.has(path);
     }
     let subscriber = SessionRecord::decode(value).and_then(|record| record.subscriber);
-    subscriber.is_some_and(|subscriber| subscriber.first_page().has(path))
+    subscriber.is_some_and(|subscriber| subscriber.subscriptions.has(path))
 }

@@ -4,11 +4,11 @@ use super::users::login;
 use super::wire::{packet, packets, publish, text};
 use super::world::{Device, World, header};
 use super::{CONNACK, DISCONNECT};
-use crate::packet::put_length;
 use std::sync::Arc;
 use weir_net::auth::salted;
 use weir_protocol::auth::scram::{Credential, ITERATIONS_MIN, Login, Mechanism};
 use weir_protocol::auth::{Access, Authorizer, Local};
+use weir_protocol::bytes::put_uvarint;
 
 const AUTH: u8 = 0xf0;
 
@@ -33,7 +33,7 @@ fn properties(method: &str, data: &[u8]) -> Vec<u8> {
     let data = [&(data.len() as u16).to_be_bytes(), data].concat();
     let all = [&[21][..], &text(method), &[22], &data].concat();
     let mut with_length = Vec::new();
-    put_length(all.len(), &mut with_length);
+    put_uvarint(&mut with_length, all.len() as u32);
     with_length.extend(all);
     with_length
 }

@@ -29,29 +29,25 @@ pub(crate) struct UpgradeResponse {
 pub(crate) fn respond(request: &[u8], origin_check: &OriginCheck) -> Option<UpgradeResponse> {
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut parsed = httparse::Request::new(&mut headers);
-    let accepted = match parsed.parse(request) {
+    Some(match parsed.parse(request) {
         Ok(httparse::Status::Complete(len)) if len == request.len() => {
             accept(&parsed, origin_check)
         }
         Ok(httparse::Status::Complete(_)) => {
-            Err(error_response(400, "unexpected data after the request"))
+            error_response(400, "unexpected data after the request")
         }
         Ok(httparse::Status::Partial) if request.len() < HEAD_BYTES_MAX => return None,
-        Ok(httparse::Status::Partial) => Err(error_response(431, "the request is too long")),
-        Err(_) => Err(error_response(
+        Ok(httparse::Status::Partial) => error_response(431, "the request is too long"),
+        Err(_) => error_response(
             400,
             "this port serves MQTT over WebSocket and expects an HTTP upgrade request",
-        )),
-    };
-    Some(match accepted {
-        Ok(bytes) => UpgradeResponse { bytes, is_accepted: true },
-        Err(bytes) => UpgradeResponse { bytes, is_accepted: false },
+        ),
     })
 }
 
-fn accept(request: &httparse::Request, origin_check: &OriginCheck) -> Result<Vec<u8>, Vec<u8>> {
+fn accept(request: &httparse::Request, origin_check: &OriginCheck) -> UpgradeResponse {
     if request.method != Some("GET") {
-        return Err(error_response(405, "a WebSocket handshake must use GET"));
+        return error_response(405, "a WebSocket handshake must use GET");
     }
     let visitor = OriginHeaders {
         host: header(request, "host"),
@@ -59,29 +55,29 @@ fn accept(request: &httparse::Request, origin_check: &OriginCheck) -> Result<Vec
         forwarded_host: header(request, "x-forwarded-host"),
     };
     if let Some((code, message)) = origin_check(&visitor) {
-        return Err(error_response(code, &message));
+        return error_response(code, &message);
     }
     let asks = |name, word| words(request, name).any(|said| said.eq_ignore_ascii_case(word));
     if !asks("upgrade", "websocket") || !asks("connection", "upgrade") {
-        return Err(error_response(426, "this endpoint requires a WebSocket upgrade"));
+        return error_response(426, "this endpoint requires a WebSocket upgrade");
     }
     if header(request, "sec-websocket-version") != "13" {
-        return Err(error_response(426, "only WebSocket version 13 is supported"));
+        return error_response(426, "only WebSocket version 13 is supported");
     }
     let key = header(request, "sec-websocket-key");
     if key.len() != 24 {
-        return Err(error_response(400, "Sec-WebSocket-Key must be 16 bytes in base64"));
+        return error_response(400, "Sec-WebSocket-Key must be 16 bytes in base64");
     }
     let mut offered = words(request, "sec-websocket-protocol");
     let Some(protocol) = offered.find(|protocol| PROTOCOLS.contains(protocol)) else {
-        return Err(error_response(400, "the client must request the subprotocol \"mqtt\""));
+        return error_response(400, "the client must request the subprotocol \"mqtt\"");
     };
     let response = format!(
         "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
          Sec-WebSocket-Accept: {}\r\nSec-WebSocket-Protocol: {protocol}\r\n\r\n",
         accept_key(key),
     );
-    Ok(response.into_bytes())
+    UpgradeResponse { bytes: response.into_bytes(), is_accepted: true }
 }
 
 /// The value of Sec-WebSocket-Accept for a client's key.
@@ -124,7 +120,7 @@ fn words<'a>(request: &httparse::Request<'_, 'a>, name: &str) -> impl Iterator<I
     all.flat_map(|value| value.split(',')).map(str::trim)
 }
 
-fn error_response(code: u16, message: &str) -> Vec<u8> {
+fn error_response(code: u16, message: &str) -> UpgradeResponse {
     let (reason, more) = match code {
         400 => ("Bad Request", ""),
         403 => ("Forbidden", ""),
@@ -134,12 +130,12 @@ fn error_response(code: u16, message: &str) -> Vec<u8> {
         _ => ("Request Header Fields Too Large", ""),
     };
     let message = message.trim_end();
-    format!(
+    let response = format!(
         "HTTP/1.1 {code} {reason}\r\n{more}Content-Type: text/plain; charset=utf-8\r\n\
          Content-Length: {}\r\nConnection: close\r\n\r\n{message}\n",
         message.len() + 1,
-    )
-    .into_bytes()
+    );
+    UpgradeResponse { bytes: response.into_bytes(), is_accepted: false }
 }
 
 #[cfg(test)]

@@ -42,10 +42,8 @@ pub(crate) struct Copier {
 }
 
 struct Producer {
-    id: i64,
-    epoch: i16,
-    /// The next sequence numbers for the retained messages and the log.
-    sequences: [i32; 2],
+    /// The stamps of the next batches for the retained messages and the log.
+    stamps: [ProducerStamp; 2],
 }
 
 impl Purpose<'_> {
@@ -95,9 +93,10 @@ impl Copier {
             }
             granted => granted?,
         };
-        let epoch = granted.producer_epoch;
-        let mut producer = Producer { id: granted.producer_id, epoch, sequences: [0; 2] };
-        if epoch > 0 {
+        let (producer_id, producer_epoch) = (granted.producer_id, granted.producer_epoch);
+        let stamp = ProducerStamp { producer_id, producer_epoch, ..ProducerStamp::default() };
+        let mut producer = Producer { stamps: [stamp; 2] };
+        if producer_epoch > 0 {
             let mut fence = Builder::default();
             fence.push(context.site_ms(), Some(b""), Some(b""), &[]);
             producer.append(context, LOG, fence).await?;
@@ -209,16 +208,10 @@ impl Producer {
         if records.is_empty() {
             return Ok(());
         }
-        let next = &mut self.sequences[usize::from(topic == LOG)];
+        let stamp = &mut self.stamps[usize::from(topic == LOG)];
         let count = records.records_count();
-        let stamp = ProducerStamp {
-            producer_id: self.id,
-            producer_epoch: self.epoch,
-            base_sequence: *next,
-            transactional: false,
-        };
         let client = context.client();
-        let batch = Bytes::from(records.build(Some(stamp)));
+        let batch = Bytes::from(records.build(Some(*stamp)));
         let is_too_large = |error: &Error| error.code() == Some(ErrorCode::MESSAGE_TOO_LARGE);
         let mut result = client.produce(topic, 0, batch.clone(), Acks::All).await;
         if result.as_ref().is_err_and(is_too_large) {
@@ -229,7 +222,7 @@ impl Producer {
             result = client.produce(topic, 0, batch.clone(), Acks::All).await;
         }
         match result {
-            Ok(_) => *next = (i64::from(*next) + i64::from(count)) as i32 & i32::MAX,
+            Ok(_) => stamp.base_sequence = stamp.base_sequence.wrapping_add(count) & i32::MAX,
             Err(error) if is_too_large(&error) => {
                 context.peek().counters().lock().left_out += 1;
                 log::warn!("mqtt: a record of {} bytes is too large for {topic}", batch.len());

@@ -64,8 +64,7 @@ fn group(node: NodeId) -> String {
 
 /// An offset in the delivery log, as a group commits it.
 pub(crate) fn in_log(offset: i64) -> CommittedOffset {
-    let metadata = String::new();
-    CommittedOffset { topic: LOG.into(), partition: 0, offset, leader_epoch: -1, metadata }
+    CommittedOffset::new(LOG, 0, offset, String::new())
 }
 
 /// A group's offsets in the delivery log and in the journal.

@@ -1,6 +1,6 @@
 //! Decides how a partition continues after the node has rejected its oldest batch.
 
-use super::{Batch, FollowUp, Partition, RetryState};
+use super::{BACKOFF, Batch, FollowUp, Partition, RetryState};
 use crate::ingest::AckToken;
 use crate::ingest::rebuild::{rebuilt, untimed, without_value};
 use std::time::{Duration, Instant};
@@ -44,7 +44,8 @@ impl Partition {
             _ if error.is_retriable() => {}
             _ => follow_up.rejected = true,
         }
-        let pause = self.backoff.next_delay();
+        let pause = BACKOFF.delay_after(self.failures);
+        self.failures = self.failures.saturating_add(1);
         let pause = if follow_up.find_leader { pause.min(LOOKUP_PAUSE_MAX) } else { pause };
         let waits = follow_up.reopen || follow_up.rejected || follow_up.larger.is_some();
         let until = (!waits).then_some(now + pause);

@@ -34,10 +34,9 @@ const BATCH_BYTES: usize = 256 << 10;
 /// Kafka keeps the sequences of five batches of each producer.
 pub(super) const IN_FLIGHT_MAX: usize = 5;
 
-const PAUSE: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(2);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Partition {
     pub topic: usize,
     pub index: i32,
@@ -66,7 +65,8 @@ pub(super) struct Partition {
     /// overtake the first.
     is_established: bool,
     retry: Option<RetryState>,
-    backoff: Backoff,
+    /// Errors in a row, each of which doubles the backoff.
+    failures: u32,
     /// Number of times the oldest batch was rejected for its timestamps.
     timestamps_tried: u32,
     /// The largest batch size for which a higher topic limit has been requested.
@@ -81,8 +81,9 @@ pub(super) struct Partition {
 }
 
 /// The place where a partition's records are written: see [`super::local`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Home {
+    #[default]
     Site,
     /// This partition of the local store.
     Local(i32),
@@ -131,28 +132,12 @@ impl Partition {
         Partition {
             topic,
             index,
-            listed: false,
             broker: super::brokers::LOCAL,
-            home: Home::Site,
             site_end: end,
             end,
             accepted_end: end,
-            pushed: 0,
-            open: Builder::new(),
-            tokens: Vec::new(),
-            since: None,
-            queue: VecDeque::new(),
-            in_flight: 0,
             producer,
-            is_established: false,
-            retry: None,
-            backoff: Backoff::new(PAUSE, PAUSE_MAX),
-            timestamps_tried: 0,
-            requested_bytes: 0,
-            batch_bytes: 0,
-            sealed_bytes: 0,
-            deferred_bytes: 0,
-            patience: Patience::default(),
+            ..Partition::default()
         }
     }
 
@@ -348,7 +333,7 @@ impl Partition {
             follow_up.durable = Some((batch.since, batch.tokens.len()));
             done.extend(batch.tokens.into_iter().map(|token| (token, Outcome::Durable)));
             follow_up.stored = Some(batch.bytes);
-            self.backoff.reset();
+            self.failures = 0;
             self.timestamps_tried = 0;
             self.is_established = true;
         } else {
@@ -368,8 +353,8 @@ impl Partition {
     pub fn disconnected(&mut self, now: Instant) {
         self.in_flight = 0;
         if !self.queue.is_empty() {
-            let (error, until) = (ErrorCode::NETWORK_EXCEPTION, Some(now + self.backoff.peek()));
-            self.retry = Some(RetryState { error, failed: 0, until });
+            let until = Some(now + BACKOFF.delay_after(self.failures));
+            self.retry = Some(RetryState { error: ErrorCode::NETWORK_EXCEPTION, failed: 0, until });
         }
     }
 
@@ -415,7 +400,7 @@ impl Partition {
         }
         self.end = end.unwrap_or(self.site_end);
         self.accepted_end = self.end;
-        self.backoff.reset();
+        self.failures = 0;
         self.restamp(producer);
     }
 
@@ -465,7 +450,7 @@ impl Partition {
     pub fn expedite(&mut self, now: Instant) {
         if let Some(retry) = &mut self.retry {
             retry.until = Some(now);
-            self.backoff.reset();
+            self.failures = 0;
         }
     }
 

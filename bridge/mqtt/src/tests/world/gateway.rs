@@ -2,8 +2,7 @@
 
 use crate::hub::Hub;
 use crate::net::Net;
-use crate::net::clients::Query;
-use crate::net::context::Context;
+use crate::net::context::{Context, Query};
 use crate::net::reactor::Reactor;
 use crate::rules::Rules;
 use crate::rules::settings;
@@ -89,7 +88,7 @@ impl Gateway {
 
     /// Asks for the counters that are not kept up to date.
     pub(super) fn refresh_status(&self) {
-        self.queries.try_send(Query::Status(async_channel::bounded(1).0)).ok().unwrap();
+        self.queries.try_send(Box::new(|context| context.hub_now().update_status())).ok().unwrap();
     }
 
     pub fn status(&self) -> Status {

@@ -120,7 +120,6 @@ impl Writer {
         let mut deadline = runtime::now() + PROGRESS_WITHIN;
         while !self.ingest.is_idle() {
             while let Some(spec) = self.ingest.next_to_open() {
-                let spec = self.ingest.spec(spec.topic);
                 self.opened(context, &spec, topics::open(context.client(), &spec).await)?;
             }
             if self.ingest.has_leader_lookups() {
