@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::value::Type;
 
 /// A stream, a table, or a topic without a declaration.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Source {
     pub name: String,
     pub topic: String,
@@ -29,9 +29,10 @@ pub struct Source {
     pub is_untyped: bool,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Kind {
+    #[default]
     Topic,
     Stream,
     Table,
@@ -39,10 +40,11 @@ pub enum Kind {
     WindowedTable,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Format {
     /// Avro, Protobuf, JSON, a number or text, whichever a record is.
+    #[default]
     Auto,
     Json,
     Delimited(char),
@@ -62,18 +64,7 @@ pub struct SourceColumn {
 
 impl Source {
     pub fn of_topic(topic: &str) -> Source {
-        Source {
-            name: topic.into(),
-            topic: topic.into(),
-            kind: Kind::Topic,
-            format: Format::Auto,
-            columns: Vec::new(),
-            is_open: true,
-            timestamp: None,
-            timestamp_format: None,
-            time_zone: None,
-            is_untyped: false,
-        }
+        Source { name: topic.into(), topic: topic.into(), is_open: true, ..Source::default() }
     }
 
     /// Finds a column by its exact name, or else regardless of case.

@@ -86,7 +86,7 @@ pub struct Plan {
     pub bytes: usize,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Input {
     pub source: Source,
     pub reads: Vec<Read>,

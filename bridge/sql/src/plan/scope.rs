@@ -38,14 +38,7 @@ impl Scope {
                 return Err(Error::invalid(alias.position, message));
             }
             scope.aliases.push(alias.text.clone());
-            scope.inputs.push(Input {
-                source,
-                reads: vec![],
-                key: 0,
-                time: None,
-                computed_time: None,
-                is_lookup: false,
-            });
+            scope.inputs.push(Input { source, ..Input::default() });
         }
         for index in 0..scope.inputs.len() {
             scope.inputs[index].key = scope.read(index, Origin::Key, Type::String, "key").0;

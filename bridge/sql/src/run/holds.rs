@@ -2,7 +2,6 @@
 //!
 //! The holds start at the committed positions, to which a query returns after a crash.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use crate::catalog::{self, Progress, Query};
@@ -17,7 +16,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 pub const NAME: &str = "all queries";
 
 /// Reports the holds periodically. After an error, the node keeps the previous report.
-pub async fn keep(shared: &Shared) -> Infallible {
+pub async fn keep(shared: &Shared) {
     let client = shared.client();
     loop {
         let reported = report(shared, &client).await;

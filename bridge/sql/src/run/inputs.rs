@@ -130,11 +130,6 @@ impl Inputs {
         self.cursors.iter_mut().filter(|cursor| !self.topics[cursor.input()].is_lookup)
     }
 
-    /// Takes the progress of the queries that write to each input. Call it before a fetch.
-    pub fn follow(&mut self, feeds: &[Option<Feed>]) {
-        self.topics.iter_mut().zip(feeds).for_each(|(topic, feed)| topic.feed = *feed);
-    }
-
     pub fn resume_at(&mut self, horizon: i64) {
         self.cursors.iter_mut().for_each(|cursor| cursor.resume_at(horizon));
     }
@@ -253,9 +248,11 @@ impl Inputs {
     pub async fn fill(
         &mut self,
         client: &Client,
+        feeds: &[Option<Feed>],
         missed: &mut u64,
         patience: Duration,
     ) -> weir_client::Result<()> {
+        self.topics.iter_mut().zip(feeds).for_each(|(topic, feed)| topic.feed = *feed);
         let mut outcome = self.refresh(client).await;
         self.has_moved = false;
         self.is_frugal = self.is_frugal && !self.cursors.iter().all(Cursor::is_at_end);

@@ -70,8 +70,7 @@ pub async fn run(shared: &Shared) {
         shared.stopped().await;
         sleep(STOP_WITHIN).await;
     };
-    let holds = async { match holds::keep(shared).await {} };
-    Box::pin(work).or(deadline).or(Box::pin(holds)).await;
+    Box::pin(work).or(deadline).or(Box::pin(holds::keep(shared))).await;
     shared.set_status(Vec::new());
 }
 

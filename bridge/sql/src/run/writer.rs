@@ -166,11 +166,8 @@ impl Writer {
             let headers: Vec<Header<'_>> =
                 headers.iter().map(|(name, it)| (&**name, it.as_deref())).collect();
             if !outbox.push(timestamp, (key.as_deref(), value.as_deref()), &headers) {
-                outbox.push(
-                    timestamp,
-                    (None, None),
-                    &headers[..headers.len().min(OWN_HEADERS.len())],
-                );
+                let own = &headers[..headers.len().min(OWN_HEADERS.len())];
+                outbox.push(timestamp, (None, None), own);
             }
         }
         Ok(())

@@ -10,6 +10,7 @@ use crate::limits::BURST_BYTES_MAX;
 use crate::meter::{Meter, Overrun};
 use crate::plan::{Plan, Remarks};
 use crate::run::Output;
+use crate::status::Counters;
 use crate::value::Value;
 
 /// Rows are handed over once there are this many bytes.
@@ -33,6 +34,7 @@ pub struct Collector {
     /// With `ORDER BY`, all rows with the values to sort by.
     sorted: Vec<(Vec<Value<'static>>, String)>,
     sorted_bytes: usize,
+    /// The position of the first record that was unreadable, and the reason.
     first_unreadable: Option<String>,
     remarks: Remarks,
     /// Whether records are read only for the remarks.
@@ -59,21 +61,31 @@ impl Collector {
         self.left == 0
     }
 
-    pub fn remarks(&self) -> Vec<String> {
-        self.remarks.notes(&self.plan)
-    }
-
-    pub fn is_trial(&self) -> bool {
-        self.is_trial
-    }
-
     pub fn sorted_bytes(&self) -> usize {
         self.sorted_bytes
     }
 
-    /// The position of the first record that was unreadable, and the reason.
-    pub fn first_unreadable(&self) -> Option<&str> {
-        self.first_unreadable.as_deref()
+    /// Returns sentences about the result. `waiting` says why the query cannot continue.
+    pub fn notes(&self, counters: Counters, waiting: Option<String>) -> Vec<String> {
+        let Counters { late, unreadable, missed, .. } = counters;
+        let remarks = self.remarks.notes(&self.plan);
+        if self.is_trial {
+            let first = self.first_unreadable.as_ref();
+            let first = first.map(|first| format!("a recent record is unreadable, at {first}"));
+            return first.into_iter().chain(remarks).collect();
+        }
+        let first = self.first_unreadable.as_ref().map(|first| format!(", first at {first}"));
+        let notes = [
+            (late, "late and left out: set a longer GRACE PERIOD".to_string()),
+            (unreadable, format!("unreadable and left out{}", first.unwrap_or_default())),
+            (missed, "deleted before the query could read them".to_string()),
+        ];
+        let sentence = |(count, what): (u64, String)| match count {
+            0 => None,
+            1 => Some(format!("1 record was {}", what.replace("read them", "read it"))),
+            _ => Some(format!("{count} records were {what}")),
+        };
+        notes.into_iter().filter_map(sentence).chain(waiting).chain(remarks).collect()
     }
 
     /// Returns the rows so far. Sorted ones all come at the end.

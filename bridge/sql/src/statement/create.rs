@@ -50,10 +50,8 @@ impl Context {
         let name = &create.name;
         // Otherwise the name would hide that topic from everyone's queries.
         if name.text != properties.topic.text && self.topic(&name.text).await?.is_some() {
-            return Err(conflict(
-                name,
-                format!("{} is the name of a topic: choose another", name.text),
-            ));
+            let message = format!("{} is the name of a topic: choose another", name.text);
+            return Err(conflict(name, message));
         }
         let (source, query) = match &create.select {
             Some(select) => self.define_query(create, select, properties).await?,
@@ -139,10 +137,8 @@ impl Context {
         };
         for Declared { name, kind, is_key } in &create.columns {
             if source.column(&name.text).is_some() {
-                return Err(Error::invalid(
-                    name.position,
-                    format!("two columns are called {}", name.text),
-                ));
+                let message = format!("two columns are called {}", name.text);
+                return Err(Error::invalid(name.position, message));
             }
             if *is_key && source.columns.iter().any(|column| column.is_key) {
                 return Err(Error::invalid(name.position, "a source has only one key column"));
@@ -239,10 +235,9 @@ pub fn admit(
     bytes_max: usize,
 ) -> Result<Changes> {
     if definitions.contains_key(&name.text) {
-        return Err(conflict(
-            name,
-            format!("{} already exists: use CREATE OR REPLACE, or choose another name", name.text),
-        ));
+        let message =
+            format!("{} already exists: use CREATE OR REPLACE, or choose another name", name.text);
+        return Err(conflict(name, message));
     }
     let is_full = new.query.is_some() && catalog::queries(definitions).count() >= QUERIES_MAX;
     let bytes = definitions.values().flatten().map(|it| it.bytes()).sum::<usize>() + new.bytes();
@@ -266,10 +261,9 @@ pub fn admit(
         while let Some(topic) = reached.get(next).cloned() {
             let reads = |query: &Query| query.inputs.iter().any(|input| input.topic == topic);
             if reads(query) {
-                return Err(conflict(
-                    name,
-                    format!("the query would read its own results, through the topic {topic}"),
-                ));
+                let message =
+                    format!("the query would read its own results, through the topic {topic}");
+                return Err(conflict(name, message));
             }
             for (other, query) in catalog::queries(definitions).filter(|(_, query)| reads(query)) {
                 for written in [other.source.topic.clone(), other.aside(query)] {

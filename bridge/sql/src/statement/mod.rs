@@ -207,10 +207,8 @@ impl Context {
             None => {
                 let topics = self.visible_topics().await?;
                 let known = topics.iter().map(|topic| topic.name.as_str());
-                let hint = suggestion(
-                    &name.text,
-                    known.chain(self.visible().map(|it| it.source.name.as_str())),
-                );
+                let known = known.chain(self.visible().map(|it| it.source.name.as_str()));
+                let hint = suggestion(&name.text, known);
                 format!("there is no topic, stream or table {}{hint}", name.text)
             }
         };

@@ -175,10 +175,8 @@ pub fn check_name(Name { text, position }: &Name, room: usize) -> Result<()> {
         return Err(Error::invalid(*position, message));
     }
     if weir_client::reserved::is_reserved(text) {
-        return Err(Error::invalid(
-            *position,
-            format!("the name {text} is reserved for the gateway"),
-        ));
+        let message = format!("the name {text} is reserved for the gateway");
+        return Err(Error::invalid(*position, message));
     }
     Ok(())
 }

@@ -7,13 +7,14 @@ use std::sync::Arc;
 use super::create::admit;
 use super::properties::{self, Properties};
 use super::revise::revise;
+use super::show::steps;
 use super::{Context, Rows, conflict, denied};
 use crate::catalog::{Definition, Entries, Progress, Query, STATE};
 use crate::error::{Error, ErrorKind, Result};
-use crate::plan::{self, Change, Effect};
+use crate::plan::{Change, Effect};
 use crate::sql::ast::{Create, Name, Since};
 use crate::store::{self, Changes, Reach};
-use crate::value::{Type, Value};
+use crate::value::Value;
 use weir_client::OwnedRecord;
 use weir_net::budget::Pool;
 
@@ -77,11 +78,7 @@ impl Context {
     pub(super) async fn explain_replacement(&self, create: &Create, sql: &str) -> Result<Rows> {
         let (new, changed) = self.redefine(create, sql, &properties::read(create)?).await?;
         let progress = self.shared.progress().read(&self.client, Reach::Visible).await?;
-        let mut rows = Rows::listing(&["step", "detail", "state"].map(|it| (it, Type::String)));
-        if let Some(query) = &new.query {
-            let steps = plan::explain(&new.plan(query)?);
-            steps.into_iter().for_each(|step| rows.push(&step.map(Value::text)));
-        }
+        let mut rows = steps(new.query.as_ref().map(|query| new.plan(query)).transpose()?.as_ref());
         for (query, effect) in self.effects(&changed, &progress).await? {
             let (step, what) = match &effect {
                 Effect::Kept(what) => ("keep", *what),

@@ -16,25 +16,34 @@ pub struct Column {
 }
 
 /// A running statement. Dropping it ends it.
+#[derive(Default)]
 pub struct Rows {
     columns: Vec<Column>,
     listed: Option<Vec<String>>,
-    notes: Vec<String>,
     select: Option<Remote>,
+    follows: bool,
+    summary: Summary,
     /// The memory of `listed`.
     memory: Option<Reservation>,
+}
+
+/// The facts about a result, as of its last page.
+#[derive(Default)]
+pub struct Summary {
+    pub counters: Counters,
+    pub lag: u64,
+    pub notes: Vec<String>,
 }
 
 impl Rows {
     pub(super) fn listing(columns: &[(&str, Type)]) -> Rows {
         let columns =
             columns.iter().map(|(name, kind)| Column { name: (*name).into(), kind: kind.name() });
-        let columns = columns.collect();
-        Rows { columns, listed: None, notes: Vec::new(), select: None, memory: None }
+        Rows { columns: columns.collect(), ..Rows::default() }
     }
 
-    pub(super) fn fed_by(self, select: Remote) -> Rows {
-        Rows { select: Some(select), ..self }
+    pub(super) fn fed_by(self, select: Remote, follows: bool) -> Rows {
+        Rows { select: Some(select), follows, ..self }
     }
 
     pub(super) fn push(&mut self, row: &[Value<'_>]) {
@@ -50,7 +59,7 @@ impl Rows {
     }
 
     pub(super) fn add_note(&mut self, note: String) {
-        self.notes.push(note);
+        self.summary.notes.push(note);
     }
 
     pub fn columns(&self) -> &[Column] {
@@ -59,7 +68,7 @@ impl Rows {
 
     /// Whether it runs until it is dropped or reaches its `LIMIT`.
     pub fn follows(&self) -> bool {
-        self.select.as_ref().is_some_and(Remote::follows)
+        self.follows
     }
 
     /// Works for a few milliseconds, or waits up to a second, and returns the rows so far: each is
@@ -67,25 +76,25 @@ impl Rows {
     ///
     /// The memory of the rows stays reserved until the next call. Cancel-safe.
     pub async fn next(&mut self) -> Result<Option<Vec<String>>> {
-        match &mut self.select {
-            Some(select) => select.next().await,
-            None => Ok(self.listed.take()),
-        }
+        let Some(select) = &mut self.select else { return Ok(self.listed.take()) };
+        let page = select.next().await?;
+        self.summary = page.summary;
+        page.rows
     }
 
     /// The input records that have been read, skipped as late, and so on.
     pub fn counters(&self) -> Counters {
-        self.select.as_ref().map(Remote::counters).unwrap_or_default()
+        self.summary.counters
     }
 
     /// The input records that are still to be read.
     pub fn lag(&self) -> u64 {
-        self.select.as_ref().map_or(0, Remote::lag)
+        self.summary.lag
     }
 
     /// Sentences about the result, such as "3 records were unreadable: ...". Complete at the end.
     pub fn notes(&self) -> Vec<String> {
-        self.select.as_ref().map_or_else(|| self.notes.clone(), Remote::notes)
+        self.summary.notes.clone()
     }
 }
 

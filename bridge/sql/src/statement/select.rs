@@ -11,7 +11,7 @@ use weir_protocol::error::ErrorCode;
 
 use super::Context;
 use super::collector::Collector;
-use super::rows::Rows;
+use super::rows::{Rows, Summary};
 use crate::access::Owner;
 use crate::catalog::{Definition, Progress};
 use crate::error::{Error, ErrorKind, Position, Result};
@@ -22,7 +22,6 @@ use crate::run::{Task, Turn, locate, meter, wait_for_records};
 use crate::shared::Shared;
 use crate::source::Format;
 use crate::sql::ast;
-use crate::status::Counters;
 use weir_client::Client;
 use weir_net::runtime::{LocalBoxed, elapsed, now, sleep, within};
 
@@ -43,22 +42,13 @@ pub struct Remote {
     pages: Receiver<Page>,
     /// Whether a request is still to be answered, because a call was cancelled.
     has_asked: bool,
-    follows: bool,
-    summary: Summary,
     _permit: Permit,
 }
 
 /// The outcome of a turn. It has no rows at the end.
-struct Page {
-    rows: Result<Option<Vec<String>>>,
-    summary: Summary,
-}
-
-#[derive(Default)]
-struct Summary {
-    counters: Counters,
-    lag: u64,
-    notes: Vec<String>,
+pub struct Page {
+    pub rows: Result<Option<Vec<String>>>,
+    pub summary: Summary,
 }
 
 struct Select {
@@ -159,39 +149,20 @@ impl Context {
         self.shared.worker().spawn(Box::new(job)).map_err(|error| {
             Error::new(ErrorKind::Unavailable, format!("cannot start a thread: {error}"))
         })?;
-        let summary = Summary::default();
-        let remote =
-            Remote { requests, pages, has_asked: false, follows, summary, _permit: permit };
-        Ok(rows.fed_by(remote))
+        Ok(rows.fed_by(Remote { requests, pages, has_asked: false, _permit: permit }, follows))
     }
 }
 
 impl Remote {
-    pub fn follows(&self) -> bool {
-        self.follows
-    }
-
-    pub fn counters(&self) -> Counters {
-        self.summary.counters
-    }
-
-    pub fn lag(&self) -> u64 {
-        self.summary.lag
-    }
-
-    pub fn notes(&self) -> Vec<String> {
-        self.summary.notes.clone()
-    }
-
-    pub async fn next(&mut self) -> Result<Option<Vec<String>>> {
+    pub async fn next(&mut self) -> Result<Page> {
         if !std::mem::replace(&mut self.has_asked, true) {
             let _ = self.requests.try_send(());
         }
         let page = self.pages.recv().await;
         let page =
             page.map_err(|_| Error::new(ErrorKind::Unavailable, "the SELECT has stopped"))?;
-        (self.has_asked, self.summary) = (false, page.summary);
-        page.rows
+        self.has_asked = false;
+        Ok(page)
     }
 }
 
@@ -207,7 +178,8 @@ impl Select {
             let Some(rows) = gone.or(async { Some(self.turn().await) }).await else { return };
             let (counters, lag, has_failed) =
                 (self.task.counters(), self.task.lag(), rows.is_err());
-            let summary = Summary { counters, lag, notes: self.notes() };
+            let notes = self.collector.notes(counters, self.waiting_note());
+            let summary = Summary { counters, lag, notes };
             if pages.try_send(Page { rows, summary }).is_err() || has_failed {
                 return;
             }
@@ -231,28 +203,6 @@ impl Select {
         self.plan.mode == Mode::Following
     }
 
-    fn notes(&self) -> Vec<String> {
-        let Counters { late, unreadable, missed, .. } = self.task.counters();
-        let remarks = self.collector.remarks();
-        if self.collector.is_trial() {
-            let first = self.collector.first_unreadable();
-            let first = first.map(|first| format!("a recent record is unreadable, at {first}"));
-            return first.into_iter().chain(remarks).collect();
-        }
-        let first = self.collector.first_unreadable().map(|first| format!(", first at {first}"));
-        let notes = [
-            (late, "late and left out: set a longer GRACE PERIOD".to_string()),
-            (unreadable, format!("unreadable and left out{}", first.unwrap_or_default())),
-            (missed, "deleted before the query could read them".to_string()),
-        ];
-        let sentence = |(count, what): (u64, String)| match count {
-            0 => None,
-            1 => Some(format!("1 record was {}", what.replace("read them", "read it"))),
-            _ => Some(format!("{count} records were {what}")),
-        };
-        notes.into_iter().filter_map(sentence).chain(self.waiting_note()).chain(remarks).collect()
-    }
-
     fn waiting_note(&self) -> Option<String> {
         self.task.obstacle().map(|why| format!("the query cannot continue: {why}"))
     }
@@ -269,7 +219,7 @@ impl Select {
             wait_for_records(&self.client, self.task.awaited().collect(), WAIT_MAX).await;
         }
         let start = now();
-        let filled = self.task.fill(&self.client, WAIT_MAX).await;
+        let filled = self.task.fill(&self.client, &[], WAIT_MAX).await;
         self.share.clone().in_turn(|| self.check_permissions().and_then(|()| self.work())).await?;
         self.has_ended = self.task.is_finished();
         let has_caught_up = self.follows() && self.last_turn == Turn::Idle;

@@ -129,7 +129,7 @@ impl Context {
             let message = format!("{} is not a query: use DESCRIBE", name.text);
             return Err(Error::invalid(name.position, message));
         };
-        let mut rows = steps(&definition.plan(query)?);
+        let mut rows = steps(Some(&definition.plan(query)?));
         rows.add_note(self.origin(definition));
         Ok(rows)
     }
@@ -144,7 +144,7 @@ impl Context {
         } else {
             return Err(Error::new(ErrorKind::Invalid, "a declaration has no steps to explain"));
         };
-        Ok(steps(&plan))
+        Ok(steps(Some(&plan)))
     }
 
     /// Only users who may manage a definition see the name of its owner.
@@ -193,8 +193,9 @@ impl Context {
     }
 }
 
-fn steps(plan: &Plan) -> Rows {
+/// Lists the steps of a plan. A declaration has none.
+pub fn steps(plan: Option<&Plan>) -> Rows {
     let mut rows = Rows::listing(&[("step", TEXT), ("detail", TEXT), ("state", TEXT)]);
-    plan::explain(plan).into_iter().for_each(|step| rows.push(&step.map(Value::text)));
+    plan.into_iter().flat_map(plan::explain).for_each(|step| rows.push(&step.map(Value::text)));
     rows
 }

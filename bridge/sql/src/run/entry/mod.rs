@@ -305,8 +305,7 @@ impl Entry {
     pub async fn fill(&mut self, client: &Client, feeds: &[Option<Feed>]) {
         let is_current = !self.is_replaced();
         let Some(running) = self.running.as_mut().filter(|_| is_current) else { return };
-        running.task.follow(feeds);
-        let outcome = running.task.fill(client, PATIENCE).await;
+        let outcome = running.task.fill(client, feeds, PATIENCE).await;
         let obstacle = running.task.obstacle().map(String::from);
         running.error = outcome.err().map(|error| error.to_string()).or(obstacle);
     }

@@ -10,7 +10,7 @@ mod time;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use super::clock::{Clock, LONG_AGO, Moment};
+use super::clock::{Clock, Feed, LONG_AGO, Moment};
 use super::cursor::{Cursor, OPEN_MAX};
 use super::inputs::Inputs;
 use super::schemas::Schemas;
@@ -97,7 +97,6 @@ struct Slice {
 struct Processor {
     plan: Rc<Plan>,
     state: State,
-    state_bytes_max: usize,
     meter: Meter,
     /// Whether the current record may have changed the state, so that it cannot be read again.
     is_applying: bool,
@@ -155,7 +154,6 @@ impl Task {
             timers: time::Timers::new(progress),
             processor: Processor {
                 state,
-                state_bytes_max: usize::MAX,
                 meter,
                 is_applying: false,
                 has_lost_result: false,
@@ -262,11 +260,17 @@ impl Task {
     }
 
     /// Fetches records and schemas, and waits for memory for about `patience` if it must.
-    /// [`Task::work`] may be called even after an error.
-    pub async fn fill(&mut self, client: &Client, patience: Duration) -> weir_client::Result<()> {
+    /// [`Task::work`] may be called even after an error. `feeds` has the progress of the queries
+    /// that write to each input.
+    pub async fn fill(
+        &mut self,
+        client: &Client,
+        feeds: &[Option<Feed>],
+        patience: Duration,
+    ) -> weir_client::Result<()> {
         self.processor.schemas.look_up().await;
         let (start, missed) = (Instant::now(), &mut self.processor.counters.missed);
-        let outcome = self.inputs.fill(client, missed, patience).await;
+        let outcome = self.inputs.fill(client, feeds, missed, patience).await;
         let repeated = if std::mem::take(&mut self.has_released) { 3 } else { 1 };
         self.slice.length = (start.elapsed() * repeated).clamp(TURN, TURN_MAX);
         for input in self.inputs.take_replaced() {
@@ -291,7 +295,6 @@ impl Task {
         state_bytes_max: usize,
     ) -> Result<Turn, Overrun> {
         let processor = &mut self.processor;
-        processor.state_bytes_max = state_bytes_max;
         processor.meter.limit_state(state_bytes_max);
         processor.clock.start_turn(Moment::now());
         self.inputs.start_turn(processor.clock.moment());

@@ -121,12 +121,8 @@ impl Processor {
             (_, None) => return fate == Fate::Taken,
         };
         *count += 1;
-        output.set_aside(
-            &self.plan.inputs[arrival.input].source.topic,
-            record,
-            reason,
-            &self.meter,
-        );
+        let topic = &self.plan.inputs[arrival.input].source.topic;
+        output.set_aside(topic, record, reason, &self.meter);
         false
     }
 

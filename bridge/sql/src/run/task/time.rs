@@ -25,11 +25,6 @@ impl Timers {
 }
 
 impl Task {
-    /// Takes the progress of the queries that write to each input.
-    pub fn follow(&mut self, feeds: &[Option<Feed>]) {
-        self.inputs.follow(feeds);
-    }
-
     /// Notes that all results so far are committed.
     pub fn note_committed(&mut self) {
         self.timers.committed = self.timers.emitted;
@@ -83,7 +78,7 @@ impl Task {
     /// this closes the entries that all partitions have left behind.
     pub(super) fn make_room(&mut self, output: &mut dyn Output) -> bool {
         let it = &self.processor;
-        if it.state.counted_bytes() > it.state_bytes_max / 2
+        if it.state.counted_bytes() > it.meter.state_bytes_max() / 2
             && !it.plan.reads_latest
             && let Some(time) = self.inputs.backlog_time()
             && let time = time.min(it.clock.moment().wall)
