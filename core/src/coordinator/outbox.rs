@@ -188,14 +188,6 @@ impl<T: Default> Outbox<T> {
         (decided.collect(), waiting.collect())
     }
 
-    /// The last records of each key among the batches that are polled and not durable.
-    #[cfg(test)]
-    pub fn overlay(&self) -> alloc::collections::BTreeMap<Bytes, Option<Bytes>> {
-        let polled = self.in_flight.iter().filter(|entry| entry.token.0 < self.polled);
-        let records = polled.flat_map(|entry| &entry.records);
-        records.map(|record| (record.key.clone(), record.value.clone())).collect()
-    }
-
     pub fn wake_at(&mut self, at: Time) {
         self.wake = Some(self.wake.map_or(at, |wake| wake.min(at)));
     }

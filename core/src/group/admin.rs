@@ -2,11 +2,12 @@
 
 use super::offsets::{Committed, TOPIC_IDS_FROM};
 use super::state::{Group, Member, State};
-use super::{Groups, Topics, offsets, share, streams};
+use super::{Groups, Topics, share, streams};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use weir_protocol::error::ErrorCode;
 use weir_protocol::types::TopicId;
 use weir_protocol::wire::group::*;
@@ -46,18 +47,12 @@ pub struct GroupView<'a> {
 }
 
 /// A member, for status and console.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct MemberView<'a> {
-    pub id: &'a str,
-    pub instance_id: Option<&'a str>,
-    pub client_id: &'a str,
-}
-
-/// The options of an OffsetFetch request.
-struct FetchOptions<'a, T> {
-    api_version: i16,
-    topics: &'a T,
-    stable: bool,
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MemberStatus {
+    pub member_id: String,
+    pub group_instance_id: Option<String>,
+    pub client_id: String,
 }
 
 impl Groups {
@@ -97,26 +92,23 @@ impl Groups {
         others.chain(shares)
     }
 
-    pub fn members(&self, id: &str) -> impl Iterator<Item = MemberView<'_>> {
-        let classic = self.groups.get(id).into_iter().flat_map(|group| &group.members);
-        let classic = classic.map(|(id, member)| MemberView {
-            id,
-            instance_id: member.instance_id.as_deref(),
-            client_id: &member.client_id,
-        });
-        let consumer = self.consumer_group(id).into_iter().flat_map(|consumer| &consumer.members);
-        let consumer = consumer.map(|(id, member)| MemberView {
-            id,
-            instance_id: member.subscription.instance_id.as_deref(),
-            client_id: &member.subscription.client_id,
-        });
-        let share = self.shares.get(id).into_iter().flat_map(|group| &group.members);
-        let share = share.map(|(id, member)| MemberView {
-            id,
-            instance_id: None,
-            client_id: &member.client_id,
-        });
-        classic.chain(consumer).chain(share)
+    pub fn members(&self, id: &str) -> Vec<MemberStatus> {
+        let status = |id: &str, instance_id: &Option<String>, client_id: &str| MemberStatus {
+            member_id: id.into(),
+            group_instance_id: instance_id.clone(),
+            client_id: client_id.into(),
+        };
+        let mut all = Vec::new();
+        for (id, member) in self.groups.get(id).into_iter().flat_map(|group| &group.members) {
+            all.push(status(id, &member.instance_id, &member.client_id));
+        }
+        for (id, member) in self.consumer_group(id).into_iter().flat_map(|group| &group.members) {
+            all.push(status(id, &member.subscription.instance_id, &member.subscription.client_id));
+        }
+        for (id, member) in self.shares.get(id).into_iter().flat_map(|group| &group.members) {
+            all.push(status(id, &None, &member.client_id));
+        }
+        all
     }
 
     /// A share group's progress: topic, partition index, start offset, and the number of completed
@@ -159,24 +151,12 @@ impl Groups {
         ListGroupsResponse { groups: listed.collect(), ..ListGroupsResponse::default() }
     }
 
-    pub fn describe(
-        &self,
-        api_version: i16,
-        request: &DescribeGroupsRequest,
-    ) -> DescribeGroupsResponse {
-        let describe = |id: &String| {
-            let mut described = match self.groups.get(id) {
-                Some(group) if group.consumer.is_none() => described(group),
-                Some(_) => unknown(id, api_version, "is not a classic group"),
-                None => unknown(id, api_version, "not found"),
-            };
-            if request.include_authorized_operations {
-                described.authorized_operations = ALL_OPERATIONS;
-            }
-            described
-        };
-        let groups = request.groups.iter().map(describe).collect();
-        DescribeGroupsResponse { groups, ..DescribeGroupsResponse::default() }
+    pub fn describe(&self, api_version: i16, id: &str) -> DescribedGroup {
+        match self.groups.get(id) {
+            Some(group) if group.consumer.is_none() => described(group),
+            Some(_) => unknown(id, api_version, "is not a classic group"),
+            None => unknown(id, api_version, "not found"),
+        }
     }
 
     /// Handles OffsetFetch. Returns only durable offsets, so that none ever goes back. With
@@ -188,96 +168,81 @@ impl Groups {
         request: &OffsetFetchRequest,
         topics: &impl Topics,
     ) -> OffsetFetchResponse {
-        let options = FetchOptions { api_version, topics, stable: request.require_stable };
+        let fetch = |id: &str, requested: Option<Vec<OffsetFetchRequestTopics>>| {
+            let requested = requested.unwrap_or_else(|| self.with_offsets(id, api_version, topics));
+            let one =
+                |topic| self.fetch_topic(id, topic, api_version, request.require_stable, topics);
+            requested.into_iter().map(one).collect::<Vec<_>>()
+        };
         if api_version >= GROUPS_FROM {
-            let fetch = |group: &OffsetFetchRequestGroup| {
+            let groups = request.groups.iter().map(|group| {
                 let consumer = self.consumer_group(&group.group_id);
                 let checked = consumer.map_or(Ok(()), |consumer| consumer.check_fetch(group));
-                let topics = match &group.topics {
-                    _ if checked.is_err() => Vec::new(),
-                    Some(requested) => self.fetch_some(&group.group_id, requested, &options),
-                    None => self.fetch_all(&group.group_id, &options),
+                let (topics, error_code) = match checked {
+                    Ok(()) => (fetch(&group.group_id, group.topics.clone()), ErrorCode::NONE),
+                    Err(code) => (Vec::new(), code),
                 };
-                let error_code = checked.err().unwrap_or_default();
                 OffsetFetchResponseGroup { group_id: group.group_id.clone(), topics, error_code }
+            });
+            return OffsetFetchResponse {
+                groups: groups.collect(),
+                ..OffsetFetchResponse::default()
             };
-            let groups = request.groups.iter().map(fetch).collect();
-            return OffsetFetchResponse { groups, ..OffsetFetchResponse::default() };
         }
         let requested = |topic: &OffsetFetchRequestTopic| OffsetFetchRequestTopics {
             name: topic.name.clone(),
             topic_id: TopicId::NONE,
             partition_indexes: topic.partition_indexes.clone(),
         };
-        let fetched = match &request.topics {
-            Some(named) => {
-                let requested: Vec<_> = named.iter().map(requested).collect();
-                self.fetch_some(&request.group_id, &requested, &options)
-            }
-            None => self.fetch_all(&request.group_id, &options),
-        };
-        let topics = fetched.into_iter().map(single_group).collect();
+        let requested = request.topics.as_ref().map(|named| named.iter().map(requested).collect());
+        let topics = fetch(&request.group_id, requested).into_iter().map(single_group).collect();
         OffsetFetchResponse { topics, ..OffsetFetchResponse::default() }
     }
 
-    fn fetch_some(
+    /// The partitions for which a group has offsets, of the topics that the client may describe.
+    fn with_offsets(
         &self,
         id: &str,
-        requested: &[OffsetFetchRequestTopics],
-        options: &FetchOptions<'_, impl Topics>,
-    ) -> Vec<OffsetFetchResponseTopics> {
-        let FetchOptions { api_version, topics, stable } = *options;
-        let group = self.groups.get(id);
-        let fetch = |topic: &OffsetFetchRequestTopics| {
-            let mut error_code = ErrorCode::NONE;
-            let mut name = Some(topic.name.as_str());
-            if api_version >= TOPIC_IDS_FROM {
-                name = offsets::find(topics, api_version, "", topic.topic_id).map(|t| t.name);
-                error_code =
-                    if name.is_none() { ErrorCode::UNKNOWN_TOPIC_ID } else { ErrorCode::NONE };
-            }
-            if name.is_some_and(|name| !topics.is_allowed(name)) {
-                (name, error_code) = (None, ErrorCode::TOPIC_AUTHORIZATION_FAILED);
-            }
-            let partition = |index: &i32| {
-                if stable && name.is_some_and(|name| self.is_unstable(id, name, *index)) {
-                    return fetched(*index, None, ErrorCode::UNSTABLE_OFFSET_COMMIT);
-                }
-                let committed = group.and_then(|group| group.committed(name?, *index));
-                fetched(*index, committed, error_code)
-            };
-            OffsetFetchResponseTopics {
-                name: topic.name.clone(),
-                topic_id: topic.topic_id,
-                partitions: topic.partition_indexes.iter().map(partition).collect(),
-            }
-        };
-        requested.iter().map(fetch).collect()
+        api_version: i16,
+        topics: &impl Topics,
+    ) -> Vec<OffsetFetchRequestTopics> {
+        let offsets = self.groups.get(id).into_iter().flat_map(|group| &group.offsets);
+        let allowed = offsets.filter(|(name, _)| topics.is_allowed(name));
+        let all = allowed.map(|(name, partitions)| OffsetFetchRequestTopics {
+            name: name.clone(),
+            topic_id: topics.by_name(name).map_or(TopicId::NONE, |known| known.id),
+            partition_indexes: partitions.keys().copied().collect(),
+        });
+        // Newer clients know topics by id only.
+        all.filter(|it| api_version < TOPIC_IDS_FROM || it.topic_id != TopicId::NONE).collect()
     }
 
-    fn fetch_all(
+    fn fetch_topic(
         &self,
         id: &str,
-        options: &FetchOptions<'_, impl Topics>,
-    ) -> Vec<OffsetFetchResponseTopics> {
-        let FetchOptions { api_version, topics, stable } = *options;
-        let Some(group) = self.groups.get(id) else { return Vec::new() };
-        let mut all = Vec::new();
-        for (name, partitions) in group.offsets.iter().filter(|(it, _)| topics.is_allowed(it)) {
-            let topic_id = topics.by_name(name).map_or(TopicId::NONE, |known| known.id);
-            // The client knows topics by id only.
-            if api_version >= TOPIC_IDS_FROM && topic_id == TopicId::NONE {
-                continue;
+        topic: OffsetFetchRequestTopics,
+        api_version: i16,
+        require_stable: bool,
+        topics: &impl Topics,
+    ) -> OffsetFetchResponseTopics {
+        let group = self.groups.get(id);
+        let name = match api_version {
+            TOPIC_IDS_FROM.. => topics.by_id(topic.topic_id).map(|known| known.name),
+            _ => Some(topic.name.as_str()),
+        };
+        let is_forbidden = name.is_some_and(|name| !topics.is_allowed(name));
+        let partition = |&index: &i32| match name {
+            None => fetched(index, None, ErrorCode::UNKNOWN_TOPIC_ID),
+            Some(_) if is_forbidden => fetched(index, None, ErrorCode::TOPIC_AUTHORIZATION_FAILED),
+            Some(name) if require_stable && self.is_unstable(id, name, index) => {
+                fetched(index, None, ErrorCode::UNSTABLE_OFFSET_COMMIT)
             }
-            let is_unstable = |index| stable && self.is_unstable(id, name, index);
-            let partition = |(&index, committed)| match is_unstable(index) {
-                true => fetched(index, None, ErrorCode::UNSTABLE_OFFSET_COMMIT),
-                false => fetched(index, Some(committed), ErrorCode::NONE),
-            };
-            let partitions = partitions.iter().map(partition).collect();
-            all.push(OffsetFetchResponseTopics { name: name.clone(), topic_id, partitions });
-        }
-        all
+            Some(name) => {
+                fetched(index, group.and_then(|it| it.committed(name, index)), ErrorCode::NONE)
+            }
+        };
+        let partitions = topic.partition_indexes.iter().map(partition).collect();
+        OffsetFetchResponseTopics { name: topic.name, topic_id: topic.topic_id, partitions }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::outbox::{Context, OnDurable};
 use super::state::{Group, InitialDelay, Member, State, join_error};
-use super::{Caller, RequestToken, records};
+use super::{Caller, INITIAL_REBALANCE_DELAY_MS, RequestToken, records};
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -254,7 +254,7 @@ impl Group {
         let was_empty = self.state == State::Empty;
         self.set_state(cx, State::PreparingRebalance);
         if was_empty {
-            let delay_ms = i64::from(cx.settings.initial_rebalance_delay_ms);
+            let delay_ms = INITIAL_REBALANCE_DELAY_MS;
             let remaining_ms = (self.rebalance_timeout_ms() - delay_ms).max(0);
             self.initial = Some(InitialDelay { remaining_ms, delay_ms, member_added: false });
             self.join_deadline = Some(cx.wake_in(delay_ms));
@@ -278,7 +278,7 @@ impl Group {
             Some(InitialDelay { remaining_ms, delay_ms, member_added: true })
                 if remaining_ms > 0 =>
             {
-                let next_ms = i64::from(cx.settings.initial_rebalance_delay_ms).min(remaining_ms);
+                let next_ms = INITIAL_REBALANCE_DELAY_MS.min(remaining_ms);
                 self.initial = Some(InitialDelay {
                     remaining_ms: (remaining_ms - delay_ms).max(0),
                     delay_ms: next_ms,

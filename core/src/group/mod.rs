@@ -8,8 +8,8 @@
 //!
 //! Usage:
 //!
-//! - When the gateway becomes the partition's leader, a [`Coordinator`] loads the groups through
-//!   [`Machine`]. Call [`Groups::forget_deleted_topics`] before handling requests.
+//! - When the gateway becomes the partition's leader, a [`coordinator::Coordinator`] loads the
+//!   groups through [`Machine`]. Call [`Groups::forget_deleted_topics`] before handling requests.
 //! - Each request is one call. Some calls return the response. The others take a [`RequestToken`]
 //!   and respond through [`Output::Respond`], which may take minutes (a join waits for other
 //!   members).
@@ -54,15 +54,12 @@ use weir_protocol::rng::Rng;
 use weir_protocol::types::{Time, WallTime};
 use weir_protocol::wire::AnyResponse;
 
-pub use admin::{ALL_OPERATIONS, GROUPS_FROM, GroupView, MemberView};
+pub use admin::{ALL_OPERATIONS, GROUPS_FROM, GroupView, MemberStatus};
 pub use capacity::Usage;
 pub use errors::{offset_fetch_error, refusal};
 pub use state::State;
 pub use streams::topics_of;
 pub use topics::{GroupConfigs, KnownTopic, StreamsConfigs, Topics};
-
-/// The coordinator of the groups of one partition.
-pub type Coordinator = coordinator::Coordinator<Groups>;
 
 /// The request's API version and the client's identity.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -73,18 +70,17 @@ pub struct Caller {
     pub client_host: String,
 }
 
-/// Kafka's broker configs for groups.
+/// `group.initial.rebalance.delay.ms`: the time that the first member of an empty group waits for
+/// others. Kafka's 3 s save rebalances when hundreds of members start together, but a gateway's
+/// groups have two or three, and a user of `kcat -G` is waiting for the first record. The
+/// `server.properties` shipped with Kafka until 3.x set 0 for that reason. 200 ms is enough for
+/// members that one script starts, and a later member costs only one quick rebalance.
+pub const INITIAL_REBALANCE_DELAY_MS: i64 = 200;
+/// Kafka's `offsets.retention.minutes`. Applies to empty groups and to individual offsets.
+const OFFSETS_RETENTION_MS: i64 = 7 * 24 * 3_600_000;
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// `group.initial.rebalance.delay.ms`: the time that the first member of an empty group waits
-    /// for others.
-    pub initial_rebalance_delay_ms: u32,
-    /// `group.min.session.timeout.ms` and `group.max.session.timeout.ms`.
-    pub session_timeout_ms_min: i32,
-    pub session_timeout_ms_max: i32,
-    /// `offsets.retention.minutes`, in milliseconds. Applies to empty groups and to individual
-    /// offsets.
-    pub offsets_retention_ms: i64,
     /// `offsets.retention.check.interval.ms`. The check also removes empty groups without offsets.
     pub offsets_retention_check_interval_ms: u64,
     /// Determines the limits that all groups share.
@@ -92,20 +88,8 @@ pub struct Settings {
 }
 
 impl Default for Settings {
-    /// Kafka's defaults, except for the initial delay. Kafka's 3 s save rebalances when hundreds of
-    /// members start together, but a gateway's groups have two or three, and a user of `kcat -G` is
-    /// waiting for the first record. The `server.properties` shipped with Kafka until 3.x set 0 for
-    /// that reason. 200 ms is enough for members that one script starts, and a later member costs
-    /// only one quick rebalance.
     fn default() -> Settings {
-        Settings {
-            initial_rebalance_delay_ms: 200,
-            session_timeout_ms_min: 6_000,
-            session_timeout_ms_max: 1_800_000,
-            offsets_retention_ms: 7 * 24 * 3_600_000,
-            offsets_retention_check_interval_ms: 600_000,
-            memory: Memory::default(),
-        }
+        Settings { offsets_retention_check_interval_ms: 600_000, memory: Memory::default() }
     }
 }
 
@@ -154,11 +138,10 @@ impl Groups {
         };
         self.expiry_due = now.plus_ms(self.settings.offsets_retention_check_interval_ms);
         let now_ms = self.wall_ms(now).min(latest_ms);
-        let retention_ms = self.settings.offsets_retention_ms;
         let mut records = Vec::new();
         let mut consumers = Vec::new();
         for group in self.groups.values() {
-            let expired = group.expired(now_ms, retention_ms, first_ms);
+            let expired = group.expired(now_ms, OFFSETS_RETENTION_MS, first_ms);
             let is_bare =
                 group.is_empty() && group.pending.is_empty() && group.uncommitted.is_empty();
             if is_bare && expired.len() == group.all_offsets().count() {
@@ -189,38 +172,11 @@ impl Groups {
         let members = [self.fire_consumer_timers(now), self.expire_share_members(now)];
         let mut next = members.into_iter().flatten().min();
         for group in self.groups.values_mut() {
-            let (settings, outbox) = (&self.settings, &mut self.outbox);
-            let wake = group.fire_timers(&mut Context { now, wall_ms, settings, outbox });
+            let wake = group.fire_timers(&mut Context { now, wall_ms, outbox: &mut self.outbox });
             next = [next, wake].into_iter().flatten().min();
         }
         self.outbox.set_wake(next);
         self.groups.retain(|_, group| !group.is_forgettable());
-    }
-
-    /// The live records once all polled batches are durable. Loading these, followed by later
-    /// batches, restores the same groups.
-    #[cfg(test)]
-    pub(crate) fn live_records(&self) -> Vec<Record> {
-        let overlay = self.outbox.overlay();
-        let mut live = Vec::new();
-        for group in self.groups.values() {
-            if let Some(value) = &group.record {
-                let value = Some(value.clone());
-                live.push(Record { key: records::group_key(&group.id), value });
-            }
-            if let Some(consumer) = &group.consumer {
-                let deltas = consumer.deltas();
-                live.extend(deltas.iter().map(|delta| consumer.record(delta, &group.id)));
-            }
-            live.extend(group.all_offsets().map(|(topic, partition, committed)| {
-                records::offset(&group.id, topic, partition, committed)
-            }));
-        }
-        live.extend(self.shares.records());
-        live.retain(|record| !overlay.contains_key(&record.key));
-        let newer = overlay.into_iter().filter(|(_, value)| value.is_some());
-        live.extend(newer.map(|(key, value)| Record { key, value }));
-        live
     }
 
     /// Applies a durable record, which may be part of a transaction.
@@ -283,8 +239,7 @@ impl Groups {
     ) -> Option<T> {
         let wall_ms = self.wall_ms(now);
         let group = self.groups.get_mut(id)?;
-        let (settings, outbox) = (&self.settings, &mut self.outbox);
-        Some(step(group, &mut Context { now, wall_ms, settings, outbox }))
+        Some(step(group, &mut Context { now, wall_ms, outbox: &mut self.outbox }))
     }
 
     /// Milliseconds since 1970, or -1 while the clock is not trusted.
@@ -321,9 +276,8 @@ impl Machine for Groups {
     /// Starts the sessions of all restored members, in their stored generation.
     fn loaded(&mut self, now: Time) {
         let wall_ms = self.wall_ms(now);
-        let (settings, outbox) = (&self.settings, &mut self.outbox);
-        let mut cx = Context { now, wall_ms, settings, outbox };
-        self.expiry_due = now.plus_ms(settings.offsets_retention_check_interval_ms);
+        let mut cx = Context { now, wall_ms, outbox: &mut self.outbox };
+        self.expiry_due = now.plus_ms(self.settings.offsets_retention_check_interval_ms);
         for group in self.groups.values_mut() {
             group.members.values_mut().for_each(|member| member.renew_session(&mut cx));
             group.measure();
@@ -340,8 +294,7 @@ impl Machine for Groups {
 
     fn resign(mut self, now: Time) -> Vec<(RequestToken, AnyResponse)> {
         let (code, wall_ms) = (ErrorCode::NOT_COORDINATOR, self.wall_ms(now));
-        let (settings, outbox) = (&self.settings, &mut self.outbox);
-        let mut cx = Context { now, wall_ms, settings, outbox };
+        let mut cx = Context { now, wall_ms, outbox: &mut self.outbox };
         for group in self.groups.values() {
             group.members.iter().for_each(|(id, member)| member.fail_waiting(&mut cx, id, code));
         }

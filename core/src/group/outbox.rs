@@ -1,7 +1,7 @@
 //! The context of a group's state machine, and the actions to run once a batch is durable.
 
+use super::RequestToken;
 use super::state::{join_error, sync_error};
-use super::{RequestToken, Settings};
 use crate::coordinator;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -20,7 +20,6 @@ pub(super) struct Context<'a> {
     pub now: Time,
     /// Milliseconds since 1970, or -1 while the clock is not trusted.
     pub wall_ms: i64,
-    pub settings: &'a Settings,
     pub outbox: &'a mut Outbox,
 }
 

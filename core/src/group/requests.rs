@@ -5,10 +5,11 @@ use super::consumer::Commit;
 use super::offsets::{GROUP_ID_NOT_FOUND_FROM, decide_commit};
 use super::outbox::OnDurable;
 use super::state::{Group, Member, State, join_error, sync_error};
-use super::{Caller, Groups, Record, RequestToken, Topics, join};
+use super::{Caller, Groups, OFFSETS_RETENTION_MS, Record, RequestToken, Topics, join};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::ops::RangeInclusive;
 use weir_protocol::error::ErrorCode;
 use weir_protocol::types::Time;
 use weir_protocol::wire::AnyResponse;
@@ -17,6 +18,8 @@ use weir_protocol::wire::offsets::*;
 
 /// LeaveGroup from this version on has several members, each with its own error.
 const LEAVE_SEVERAL_FROM: i16 = 3;
+/// Kafka's `group.min.session.timeout.ms` and `group.max.session.timeout.ms`.
+const SESSION_TIMEOUTS_MS: RangeInclusive<i32> = 6_000..=1_800_000;
 
 impl Groups {
     pub fn join(
@@ -58,8 +61,7 @@ impl Groups {
         if request.group_id.is_empty() {
             return Err(ErrorCode::INVALID_GROUP_ID);
         }
-        let timeouts = self.settings.session_timeout_ms_min..=self.settings.session_timeout_ms_max;
-        if !timeouts.contains(&request.session_timeout_ms) {
+        if !SESSION_TIMEOUTS_MS.contains(&request.session_timeout_ms) {
             return Err(ErrorCode::INVALID_SESSION_TIMEOUT);
         }
         let protocols = request.protocols.iter().map(|p| p.name.len() + p.metadata.len() + 64);
@@ -205,12 +207,11 @@ impl Groups {
     /// written once per seventh of the retention time, because an offset expires by its timestamp
     /// once no member is subscribed to the topic.
     fn repeats(&self, request: &OffsetCommitRequest, records: &[Record]) -> bool {
-        let age_max_ms = self.settings.offsets_retention_ms / 7;
         let group = self.groups.get(&request.group_id);
         // A batch in flight may change the stored offsets.
         request.generation_id_or_member_epoch >= 0
             && self.outbox.in_flight().next().is_none()
-            && group.is_some_and(|group| group.has_committed(records, age_max_ms))
+            && group.is_some_and(|group| group.has_committed(records, OFFSETS_RETENTION_MS / 7))
     }
 
     /// A consumer that only commits offsets creates a group with its first commit.
@@ -262,12 +263,11 @@ impl Groups {
         for group_id in &request.groups_names {
             let error_code = match self.groups.get(group_id) {
                 None => match self.share_tombstones(group_id) {
-                    Some(tombstones) => {
-                        let code = tombstones.as_ref().err().copied().unwrap_or_default();
-                        records.extend(tombstones.into_iter().flatten());
-                        code
+                    Ok(tombstones) => {
+                        records.extend(tombstones);
+                        ErrorCode::NONE
                     }
-                    None => ErrorCode::GROUP_ID_NOT_FOUND,
+                    Err(code) => code,
                 },
                 Some(group) if !group.is_empty() => ErrorCode::NON_EMPTY_GROUP,
                 Some(group) => {

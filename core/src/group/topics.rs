@@ -23,29 +23,19 @@ pub trait Topics {
     fn version(&self) -> u64;
 
     /// Whether the client is authorized for a topic.
-    fn is_allowed(&self, _name: &str) -> bool {
-        true
-    }
+    fn is_allowed(&self, name: &str) -> bool;
 
     /// The configs of a consumer group.
-    fn configs(&self, _group: &str) -> GroupConfigs {
-        GroupConfigs::default()
-    }
+    fn configs(&self, group: &str) -> GroupConfigs;
 
     /// The configs of a share group.
-    fn share_configs(&self, _group: &str) -> GroupConfigs {
-        GroupConfigs::default()
-    }
+    fn share_configs(&self, group: &str) -> GroupConfigs;
 
     /// The configs of a streams group.
-    fn streams_configs(&self, _group: &str) -> StreamsConfigs {
-        StreamsConfigs::default()
-    }
+    fn streams_configs(&self, group: &str) -> StreamsConfigs;
 
     /// Whether the client is authorized to create a topic.
-    fn may_create(&self, _name: &str) -> bool {
-        true
-    }
+    fn may_create(&self, name: &str) -> bool;
 }
 
 /// The configs of a consumer group (KIP-848) or a share group (KIP-932), which ignores the
@@ -83,14 +73,4 @@ pub struct StreamsConfigs {
     pub initial_rebalance_delay_ms: i32,
     /// `streams.num.standby.replicas`: copies of each task's state.
     pub standby_replicas: i32,
-}
-
-impl Default for StreamsConfigs {
-    fn default() -> StreamsConfigs {
-        StreamsConfigs {
-            members: GroupConfigs::default(),
-            initial_rebalance_delay_ms: 200,
-            standby_replicas: 0,
-        }
-    }
 }

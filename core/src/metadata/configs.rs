@@ -260,6 +260,14 @@ fn in_range(number: i64, min: i64, max: i64) -> Result<(), String> {
     }
 }
 
+/// Sets a config, or removes it if `value` is `None`.
+pub(super) fn set(configs: &mut Configs, name: &str, value: Option<&str>) {
+    match value {
+        Some(value) => configs.insert(name.into(), value.into()),
+        None => configs.remove(name),
+    };
+}
+
 /// The elements of a comma-separated list.
 pub fn elements(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(str::trim).filter(|element| !element.is_empty())

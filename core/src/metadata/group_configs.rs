@@ -1,7 +1,7 @@
 //! Per-group configs (KIP-848, KIP-932, KIP-1071), under Kafka's names. They are part of the
 //! metadata because any gateway may become a group's coordinator.
 
-use super::configs::Configs;
+use super::configs::{self, Configs};
 use super::plan::{Change, ConfigOperation};
 use super::{Image, MetadataError, Plan, Record};
 use alloc::format;
@@ -199,10 +199,7 @@ impl Image {
 
     pub(super) fn apply_group_config(&mut self, group: &str, name: &str, value: Option<&str>) {
         let set = self.group_configs.entry(group.into()).or_default();
-        match value {
-            Some(value) => set.insert(name.into(), value.into()),
-            None => set.remove(name),
-        };
+        configs::set(set, name, value);
         if set.is_empty() {
             self.group_configs.remove(group);
         }

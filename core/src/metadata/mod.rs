@@ -27,6 +27,7 @@ pub(crate) use plan::invalid;
 pub use plan::{
     Change, ConfigOperation, CreatedTopic, MetadataError, NewTopic, Plan, TopicDefaults, check_name,
 };
+pub(crate) use record::access_difference;
 pub use record::{LEVEL_FIRST, Record};
 pub use redundancy::Redundancy;
 pub use restore::{RestorePoint, epoch_by_clock};
@@ -206,10 +207,7 @@ impl Image {
     }
 
     fn apply_default(&mut self, name: &str, value: Option<&str>) {
-        match value {
-            Some(value) => self.cluster_defaults.insert(name.into(), value.into()),
-            None => self.cluster_defaults.remove(name),
-        };
+        configs::set(&mut self.cluster_defaults, name, value);
         self.defaults = self.cluster_defaults.clone();
         self.defaults.extend(self.own_defaults.clone());
         for topic in self.topics.values_mut() {
@@ -250,10 +248,7 @@ impl Image {
                     if name == marks::SHORT {
                         self.shortness.apply_mark(node, value.as_deref());
                     }
-                    match value {
-                        Some(value) => broker.configs.insert(name, value),
-                        None => broker.configs.remove(&name),
-                    };
+                    configs::set(&mut broker.configs, &name, value.as_deref());
                 }
             }
             Record::BrokerRemoved { node } => {
@@ -310,10 +305,7 @@ impl Image {
             topic.is_placed = value.is_some();
             return;
         }
-        match value {
-            Some(value) => topic.configs.insert(name.into(), value.into()),
-            None => topic.configs.remove(name),
-        };
+        configs::set(&mut topic.configs, name, value);
         topic.update_policy(&self.defaults);
     }
 
@@ -340,7 +332,7 @@ impl Image {
             records.extend(configs.iter().map(config));
         }
         records.extend(self.quotas.records());
-        records.extend(self.access_records());
+        records.extend(access_difference(&Access::default(), &self.access));
         for topic in self.topics.values() {
             let mut configs = topic.configs.clone();
             if topic.stopped_compacting && level >= WAS_COMPACTED_LEVEL {
@@ -364,18 +356,6 @@ impl Image {
             }
         }
         records
-    }
-
-    fn access_records(&self) -> impl Iterator<Item = Record> {
-        let credentials = self.access.users.iter().flat_map(|(user, credentials)| {
-            credentials.iter().map(|credential| Record::Credential {
-                user: user.clone(),
-                mechanism: credential.mechanism,
-                credential: Some(credential.clone()),
-            })
-        });
-        let acls = self.access.acls.iter();
-        credentials.chain(acls.map(|acl| Record::Acl { acl: acl.clone(), exists: true }))
     }
 
     /// `None` before the cluster's first record.

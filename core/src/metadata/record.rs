@@ -9,8 +9,8 @@ use super::quotas::{Entity, QuotaKey};
 use alloc::string::String;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
-use weir_protocol::auth::Acl;
 use weir_protocol::auth::scram::{Credential, Mechanism};
+use weir_protocol::auth::{Access, Acl};
 use weir_protocol::types::{BrokerEpoch, NodeId, PartitionNumber, TopicId};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -134,3 +134,23 @@ pub enum Record {
 
 /// The feature level of a cluster that has no [`Record::Level`].
 pub const LEVEL_FIRST: u16 = 1;
+
+/// The records that turn the users and ACLs `from` into `to`.
+pub(crate) fn access_difference(from: &Access, to: &Access) -> Vec<Record> {
+    let mut records = Vec::new();
+    // Removals come first, since a changed password is one credential in place of another.
+    for (has, lacks, exists) in [(from, to, false), (to, from, true)] {
+        for (user, credentials) in &has.users {
+            let others = lacks.users.get(user).map_or(&[][..], Vec::as_slice);
+            let record = |credential: &Credential| Record::Credential {
+                user: user.clone(),
+                mechanism: credential.mechanism,
+                credential: exists.then(|| credential.clone()),
+            };
+            records.extend(credentials.iter().filter(|it| !others.contains(it)).map(record));
+        }
+        let acls = has.acls.difference(&lacks.acls);
+        records.extend(acls.map(|acl| Record::Acl { acl: acl.clone(), exists }));
+    }
+    records
+}

@@ -200,17 +200,6 @@ impl Changes {
         self.queue.is_empty() && self.in_flight.is_none()
     }
 
-    /// Removes all pending changes and returns their callers. Used when this gateway can no longer
-    /// decide them.
-    pub fn drain(&mut self) -> Vec<Caller> {
-        let in_flight = self.in_flight.take().and_then(|in_flight| in_flight.then.caller());
-        let queued = self.queue.drain(..).filter_map(|change| match change {
-            Change::Admin(caller, _) => Some(caller),
-            _ => None,
-        });
-        in_flight.into_iter().chain(queued).collect()
-    }
-
     /// Removes the changes that clients and gateways have requested, and returns the clients. The
     /// change in flight still holds up the next one, because it may yet be committed.
     pub fn abandon(&mut self) -> Vec<Caller> {

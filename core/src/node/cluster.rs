@@ -275,11 +275,8 @@ impl Node {
 
     fn coordinator(&self, caller: Caller, key: String, key_type: i8) -> Coordinator {
         let permissions = self.permissions(caller);
-        let leader = match key_type {
-            KEY_TRANSACTION => self.transaction_coordinator_of(&key).ok(),
-            _ => self.coordinator_of(&key).ok(),
-        };
-        let leader = leader.and_then(|leader| self.image.broker(leader));
+        let topic = if key_type == KEY_TRANSACTION { TRANSACTION_STATE } else { CONSUMER_OFFSETS };
+        let leader = self.coordinator_of(topic, &key).and_then(|leader| self.image.broker(leader));
         let (error_code, message) = match key_type {
             KEY_GROUP if !permissions.may_group(Operation::Describe, &key) => {
                 (ErrorCode::GROUP_AUTHORIZATION_FAILED, "Group authorization failed.")

@@ -52,7 +52,7 @@ pub(super) enum SessionKind {
 }
 
 #[derive(Debug, Default)]
-struct Session {
+pub(super) struct Session {
     /// The epoch that the next request must have.
     epoch: i32,
     by_id: bool,
@@ -126,17 +126,8 @@ impl Sessions {
         Ok((SessionKind::Incremental(id), requested))
     }
 
-    /// Records the offsets sent to the client, and moves partitions that had records to the end.
-    pub fn sent(
-        &mut self,
-        kind: SessionKind,
-        sent: impl Iterator<Item = (TopicKey, i32, SentOffsets)>,
-    ) {
-        let (SessionKind::Opened(id) | SessionKind::Incremental(id)) = kind else { return };
-        let Some(session) = self.by_id.get_mut(&id) else { return };
-        for (topic, partition, sent) in sent {
-            session.sent(&(topic, partition), sent);
-        }
+    pub fn get_mut(&mut self, id: i32) -> Option<&mut Session> {
+        self.by_id.get_mut(&id)
     }
 
     fn open(
@@ -188,14 +179,6 @@ impl Sessions {
     }
 }
 
-/// The state of one partition as sent in a response.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct SentOffsets {
-    pub high_watermark: i64,
-    pub log_start: i64,
-    pub had_records: bool,
-}
-
 impl Session {
     fn put(&mut self, requested: RequestedPartition) {
         let key = (requested.topic.clone(), requested.partition);
@@ -215,11 +198,13 @@ impl Session {
         }
     }
 
-    fn sent(&mut self, key: &(TopicKey, i32), sent: SentOffsets) {
+    /// Records the high watermark and log start offset sent to the client. A partition that had
+    /// records moves to the end.
+    pub fn sent(&mut self, key: &(TopicKey, i32), offsets: (i64, i64), had_records: bool) {
         let Some(turn) = self.turns.get_mut(key) else { return };
         let Some(mut requested) = self.partitions.remove(turn) else { return };
-        requested.sent = Some((sent.high_watermark, sent.log_start));
-        if sent.had_records {
+        requested.sent = Some(offsets);
+        if had_records {
             *turn = self.next_turn;
             self.next_turn += 1;
         }

@@ -66,24 +66,14 @@ struct Parts<'a> {
 
 impl Node {
     pub fn standing(&self, now: Time) -> Standing {
+        let is_overdue =
+            |since: Option<Time>| since.is_some_and(|at| at.plus_ms(SITE_WAIT_MS) <= now);
         match self.start.is_joined() {
             // A gateway that hears the controller, but is not heard, keeps its lease.
             true if self.replicas.cut_off || self.is_fenced() => Standing::CutOff,
-            true if self
-                .local
-                .leaderless_since
-                .is_some_and(|at| at.plus_ms(SITE_WAIT_MS) <= now) =>
-            {
-                Standing::CutOff
-            }
+            true if is_overdue(self.local.leaderless_since) => Standing::CutOff,
             true => Standing::InSite,
-            false
-                if self
-                    .waits_for_site_since()
-                    .is_some_and(|at| at.plus_ms(SITE_WAIT_MS) <= now) =>
-            {
-                Standing::CutOff
-            }
+            false if is_overdue(self.waits_for_site_since()) => Standing::CutOff,
             false => Standing::Starting,
         }
     }

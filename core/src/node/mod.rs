@@ -55,6 +55,7 @@ mod status;
 mod timers;
 mod topics;
 
+pub use crate::group::MemberStatus;
 pub use haste::Wearers;
 pub use lazy::FLUSH_INTERVAL;
 pub use replication::{ReplicaRole, ReplicaStatus};
@@ -64,8 +65,8 @@ pub use site::{
     AccessCopy, AccessState, Copy, History, Release, SiteStatus, Survey, recover, renumber, survey,
 };
 pub use status::{
-    ApiStatus, ConnectionStatus, GroupStatus, MemberStatus, OffsetStatus, PartitionStatus, Phase,
-    Status, TopicStatus,
+    ApiStatus, ConnectionStatus, GroupStatus, OffsetStatus, PartitionStatus, Phase, Status,
+    TopicStatus,
 };
 
 use crate::metadata::{self, Image};

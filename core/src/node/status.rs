@@ -5,6 +5,7 @@
 
 use super::Node;
 use super::shrinking::{Shrinking, Shrunk};
+use crate::group::MemberStatus;
 use crate::metadata::{Redundancy, Topic};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -136,14 +137,6 @@ pub struct GroupStatus {
     pub generation: i32,
     pub members: Vec<MemberStatus>,
     pub offsets: Vec<OffsetStatus>,
-}
-
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct MemberStatus {
-    pub member_id: String,
-    pub group_instance_id: Option<String>,
-    pub client_id: String,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

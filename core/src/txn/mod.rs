@@ -67,7 +67,7 @@ use state::{Progress, Transaction};
 use weir_protocol::bytes::Malformed;
 use weir_protocol::error::ErrorCode;
 use weir_protocol::limits::TRANSACTIONAL_IDS_MAX;
-use weir_protocol::types::{Time, WallTime};
+use weir_protocol::types::{LeaderEpoch, Time, WallTime};
 use weir_protocol::wire::AnyResponse;
 
 pub use admin::Filter;
@@ -77,31 +77,12 @@ pub use state::{Partitions, Protocol, State};
 
 /// The minimum interval between repeats of a warning.
 const LOG_EVERY_MS: u64 = 60_000;
-
-/// Kafka's broker configs for transactions.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Settings {
-    /// `transaction.max.timeout.ms`: the longest `transaction.timeout.ms` of a producer.
-    pub timeout_ms_max: i32,
-    /// `transactional.id.expiration.ms`: an id that has no transaction for this long is removed.
-    pub expiration_ms: i64,
-    /// `transaction.remove.expired.transaction.cleanup.interval.ms`.
-    pub expiration_interval_ms: u64,
-    /// Producer ids below this one were allocated before the site was restored from a backup. Their
-    /// open transactions are aborted, and their producers are fenced.
-    pub first_producer_id: i64,
-}
-
-impl Default for Settings {
-    fn default() -> Settings {
-        Settings {
-            timeout_ms_max: 900_000,
-            expiration_ms: 7 * 24 * 3_600_000,
-            expiration_interval_ms: 3_600_000,
-            first_producer_id: 0,
-        }
-    }
-}
+/// Kafka's `transaction.max.timeout.ms`: the longest `transaction.timeout.ms` of a producer.
+const TIMEOUT_MS_MAX: i32 = 900_000;
+/// Kafka's `transactional.id.expiration.ms`: an id without a transaction for this long is removed.
+const EXPIRATION_MS: i64 = 7 * 24 * 3_600_000;
+/// Kafka's `transaction.remove.expired.transaction.cleanup.interval.ms`.
+const EXPIRATION_INTERVAL_MS: u64 = 3_600_000;
 
 /// The response to send once a batch is durable.
 #[derive(Clone, Debug, Default)]
@@ -120,7 +101,9 @@ impl OnDurable {
 /// The transactional ids of one partition of `__transaction_state`.
 #[derive(Clone, Debug, Default)]
 pub struct Transactions {
-    settings: Settings,
+    /// Producer ids below this one were allocated before the site was restored from a backup. Their
+    /// open transactions are aborted, and their producers are fenced.
+    first_producer_id: i64,
     /// The coordinator epoch, which is the partition's leader epoch. Partitions use it to reject
     /// markers from earlier coordinators.
     epoch: i32,
@@ -142,8 +125,8 @@ pub struct Transactions {
 }
 
 impl Transactions {
-    pub fn new(settings: Settings, epoch: i32) -> Transactions {
-        Transactions { settings, epoch, ..Transactions::default() }
+    pub fn new(epoch: LeaderEpoch, first_producer_id: i64) -> Transactions {
+        Transactions { first_producer_id, epoch: epoch.0, ..Transactions::default() }
     }
 
     /// The number of transactional ids.
@@ -181,8 +164,8 @@ impl Transactions {
         let Some(first_ms) = self.clock.first_ms().filter(|_| now >= self.expiry_due) else {
             return;
         };
-        self.expiry_due = now.plus_ms(self.settings.expiration_interval_ms);
-        let before_ms = self.clock.wall_ms(now).min(latest_ms) - self.settings.expiration_ms;
+        self.expiry_due = now.plus_ms(EXPIRATION_INTERVAL_MS);
+        let before_ms = self.clock.wall_ms(now).min(latest_ms) - EXPIRATION_MS;
         let is_old = |txn: &Transaction| {
             let updated_ms = if txn.updated_ms < 0 { first_ms } else { txn.updated_ms };
             let is_idle = txn.state == State::Empty || txn.state.is_complete();
@@ -217,7 +200,7 @@ impl Transactions {
         };
         let Progress { pending, markers_in_flight, due, .. } = *txn.progress();
         let due = due.filter(|_| txn.state == stored.state);
-        let predates_restore = stored.producer_id < self.settings.first_producer_id;
+        let predates_restore = stored.producer_id < self.first_producer_id;
         *txn = Transaction { previous, ..stored };
         if predates_restore {
             txn.progress_mut().predates_restore = true;
@@ -243,7 +226,7 @@ impl Machine for Transactions {
 
     /// Resumes open transactions: resends their markers, and continues their timeouts.
     fn loaded(&mut self, now: Time) {
-        self.expiry_due = now.plus_ms(self.settings.expiration_interval_ms);
+        self.expiry_due = now.plus_ms(EXPIRATION_INTERVAL_MS);
         let ids: Vec<String> = self.by_id.keys().cloned().collect();
         for id in ids {
             self.continue_timeout(now, &id);

@@ -3,7 +3,7 @@
 use super::held::HeldRequest;
 use super::protocol_v2::ended;
 use super::state::{NO_PRODUCER, Partitions, Protocol, State, Transaction};
-use super::{OnDurable, Transactions};
+use super::{OnDurable, TIMEOUT_MS_MAX, Transactions};
 use crate::coordinator::RequestToken;
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -52,7 +52,7 @@ impl Transactions {
         if id.is_empty() || is_half {
             return self.outbox.respond(reply_to, init_error(ErrorCode::INVALID_REQUEST));
         }
-        if !(1..=self.settings.timeout_ms_max).contains(&request.transaction_timeout_ms) {
+        if !(1..=TIMEOUT_MS_MAX).contains(&request.transaction_timeout_ms) {
             let code = ErrorCode::INVALID_TRANSACTION_TIMEOUT;
             return self.outbox.respond(reply_to, init_error(code));
         }

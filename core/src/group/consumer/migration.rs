@@ -99,11 +99,8 @@ impl Groups {
         let mut draft = Draft::new(group_id, before);
         let env = Env { now, wall_ms, topics, configs };
         let response = draft.join_classic(&env, caller, id, request)?;
-        let change = draft.into_change();
-        if let Some((after, records)) = &change {
-            self.check_change(group_id, before, after, records).map_err(|(code, _)| code)?;
-        }
-        Ok((change, response))
+        let change = self.changed(group_id, before, draft.into_change(), Vec::new());
+        Ok((change.map_err(|(code, _)| code)?, response))
     }
 
     pub(in crate::group) fn sync_with_consumer_group(

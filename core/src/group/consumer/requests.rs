@@ -156,20 +156,23 @@ impl Groups {
         Ok((change, response))
     }
 
-    /// Prepends `records` to a change, and checks the result against the limits.
+    /// Prepends `records` to a change. Checks that there is memory for it, and that it fits in one
+    /// batch, since it must be atomic.
     pub(in crate::group) fn changed(
         &self,
         group_id: &str,
         before: &ConsumerGroup,
-        mut change: Change,
+        change: Change,
         mut records: Vec<Record>,
     ) -> Result<Change, GroupError> {
-        if let Some((after, change_records)) = &mut change {
-            records.append(change_records);
-            *change_records = records;
-            self.check_change(group_id, before, after, change_records)?;
+        let Some((after, change_records)) = change else { return Ok(None) };
+        records.extend(change_records);
+        self.check_members_bytes(group_id, after.bytes().saturating_sub(before.bytes()))?;
+        if records.iter().map(Record::bytes).sum::<usize>() > GROUP_RECORD_BYTES_MAX {
+            log_large_group(group_id);
+            return Err((ErrorCode::UNKNOWN_SERVER_ERROR, "The group is too large.".into()));
         }
-        Ok(change)
+        Ok(Some((after, records)))
     }
 
     /// Limits the size of a member.
@@ -183,25 +186,6 @@ impl Groups {
         let names = request.subscribed_topic_names.iter().flatten().map(|name| name.len() + 32);
         let ids = request.group_id.len() + request.member_id.len() + caller.client_id.len();
         check_member_bytes(texts + ids + names.sum::<usize>())
-    }
-
-    /// Checks that there is memory for a change, and that it fits in one batch, since it must be
-    /// atomic.
-    pub(super) fn check_change(
-        &self,
-        id: &str,
-        before: &ConsumerGroup,
-        after: &ConsumerGroup,
-        records: &[Record],
-    ) -> Result<(), GroupError> {
-        let grows = after.bytes().saturating_sub(before.bytes());
-        self.check_members_bytes(id, grows)?;
-        if records.iter().map(Record::bytes).sum::<usize>() > GROUP_RECORD_BYTES_MAX {
-            log_large_group(id);
-            let why = "The group is too large.".into();
-            return Err((ErrorCode::UNKNOWN_SERVER_ERROR, why));
-        }
-        Ok(())
     }
 
     /// Replaces a consumer group, or removes it if `after` is `None`, and writes the records.

@@ -50,7 +50,7 @@ pub(super) struct ShareGroup {
     pub epoch: i32,
     pub members: SmallMap<String, Member>,
     /// Whether the group has a record, which it does from its first state until it is deleted.
-    is_stored: bool,
+    pub is_stored: bool,
     /// The durable states.
     pub states: BTreeMap<Partition, ShareStateValue>,
     /// The newest leader epoch that has read each partition's state: earlier leaders are fenced.

@@ -192,17 +192,14 @@ impl Groups {
         not_found(id, "share", self.groups.contains_key(id))
     }
 
-    /// The tombstones that delete a share group, or `None` if it does not exist.
-    pub(in crate::group) fn share_tombstones(
-        &self,
-        id: &str,
-    ) -> Option<Result<Vec<Record>, ErrorCode>> {
-        let group = self.shares.get(id)?;
+    /// The tombstones that delete a share group.
+    pub(in crate::group) fn share_tombstones(&self, id: &str) -> Result<Vec<Record>, ErrorCode> {
+        let group = self.shares.get(id).ok_or(ErrorCode::GROUP_ID_NOT_FOUND)?;
         if !group.members.is_empty() {
-            return Some(Err(ErrorCode::NON_EMPTY_GROUP));
+            return Err(ErrorCode::NON_EMPTY_GROUP);
         }
         let states = group.states.keys().map(|partition| tombstone(id, partition));
-        Some(Ok(states.chain([records::share_group(id, None)]).collect()))
+        Ok(states.chain([records::share_group(id, None)]).collect())
     }
 
     /// Tombstones for the states of deleted topics.

@@ -175,18 +175,6 @@ impl Groups {
 }
 
 impl ShareGroups {
-    #[cfg(test)]
-    pub fn records(&self) -> impl Iterator<Item = Record> {
-        let groups = self.by_id.iter();
-        groups.flat_map(|(id, group)| {
-            let record = |((topic, index), state): (&Partition, &ShareStateValue)| {
-                records::share_state(&share_key(id, *topic, *index), Some(state))
-            };
-            let itself = group.is_stored.then(|| records::share_group(id, Some(group.epoch)));
-            itself.into_iter().chain(group.states.iter().map(record))
-        })
-    }
-
     pub fn apply_group(&mut self, id: &str, epoch: Option<i32>) {
         let group = self.by_id.entry(id.into()).or_default();
         group.is_stored = epoch.is_some();

@@ -1,14 +1,13 @@
 //! Tests of groups across leader changes of their partition.
 
 use super::*;
-use crate::coordinator::{batch_of, partition_of};
-use crate::group::Coordinator;
+use crate::coordinator::{Coordinator, batch_of, partition_of};
 use weir_protocol::types::{LeaderEpoch, Offset};
 use weir_protocol::wire::AnyRequest;
 
 /// A partition of `__consumer_offsets`, with its coordinator.
 struct Partition {
-    coordinator: Coordinator,
+    coordinator: Coordinator<Groups>,
     topics: Model,
     now: Time,
     batches: Vec<(Offset, Bytes)>,

@@ -307,18 +307,14 @@ fn tools_see_groups_by_state_and_the_assignments_of_members() {
     };
     assert_eq!((list("", ""), list("stable", "CLASSIC"), list("Empty", "")), (1, 1, 0));
     assert_eq!(list("", "consumer"), 0);
-    let request = DescribeGroupsRequest {
-        groups: vec![GROUP.into(), "nobody".into()],
-        include_authorized_operations: false,
-    };
-    let described = world.groups.describe(6, &request).groups;
+    let described = [GROUP, "nobody"].map(|id| world.groups.describe(6, id));
     assert_eq!(described[0].group_state, "Stable");
     assert_eq!((&*described[0].protocol_type, &*described[0].protocol_data), ("consumer", "range"));
     let leader = described[0].members.iter().find(|m| m.member_id == members[0].member_id);
     assert_eq!(leader.unwrap().member_assignment, Bytes::from("0"));
     assert_eq!(leader.unwrap().client_host, "/10.0.0.7");
     assert_eq!(described[1].error_code, ErrorCode::GROUP_ID_NOT_FOUND);
-    let described = world.groups.describe(5, &request).groups;
+    let described = [GROUP, "nobody"].map(|id| world.groups.describe(5, id));
     let dead = (described[1].error_code, &*described[1].group_state);
     assert_eq!(dead, (ErrorCode::NONE, "Dead"));
 }

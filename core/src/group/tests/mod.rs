@@ -5,6 +5,7 @@
 mod consumer_simulation;
 mod consumers;
 mod failover;
+mod live_records;
 mod membership;
 mod migration;
 mod offsets;
@@ -56,8 +57,28 @@ impl Topics for Model {
         self.0.iter().map(|topic| 1 + topic.2 as u64).sum()
     }
 
+    fn is_allowed(&self, _: &str) -> bool {
+        true
+    }
+
+    fn configs(&self, _: &str) -> GroupConfigs {
+        GroupConfigs::default()
+    }
+
+    fn share_configs(&self, _: &str) -> GroupConfigs {
+        GroupConfigs::default()
+    }
+
     fn streams_configs(&self, _: &str) -> StreamsConfigs {
-        StreamsConfigs { standby_replicas: self.1, ..StreamsConfigs::default() }
+        StreamsConfigs {
+            members: GroupConfigs::default(),
+            initial_rebalance_delay_ms: 200,
+            standby_replicas: self.1,
+        }
+    }
+
+    fn may_create(&self, _: &str) -> bool {
+        true
     }
 }
 
@@ -83,7 +104,6 @@ impl World {
         let settings = Settings {
             offsets_retention_check_interval_ms: 0,
             memory: weir_protocol::limits::Memory::SMALLEST,
-            ..Settings::default()
         };
         World {
             groups: Groups::new(settings.clone(), 0),

@@ -1,7 +1,7 @@
 //! Tests of when offsets committed in a transaction become visible.
 
 use super::*;
-use crate::group::Coordinator;
+use crate::coordinator::Coordinator;
 use weir_protocol::wire::txn::*;
 
 const PRODUCER: i64 = 7;

@@ -3,7 +3,7 @@
 use super::super::configs::{TLS_HOST, TLS_PORT};
 use super::super::{Broker, Image, MetadataError, PartitionState, Record, marks};
 use super::draft::{Draft, LogCondition};
-use super::{Controller, Decision, Session};
+use super::{Controller, Decision, SESSION_MS, Session};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -164,7 +164,7 @@ impl Controller {
         let why = format!(
             "Node id {node} is in use by the gateway at {}:{}, which was seen within the last {} \
              ms. Give this gateway a different [node] id, or wait.",
-            known.peer.0, known.peer.1, self.settings.session_ms
+            known.peer.0, known.peer.1, SESSION_MS
         );
         reject(ErrorCode::DUPLICATE_BROKER_REGISTRATION, why)
     }

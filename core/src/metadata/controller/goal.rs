@@ -2,7 +2,6 @@
 
 use super::super::Image;
 use super::Controller;
-use weir_protocol::small::SmallMap;
 use weir_protocol::types::{Nanos, NodeId, Time};
 
 /// The settings of a site that heals itself.
@@ -52,27 +51,23 @@ pub(super) enum Fate {
     Leaves,
 }
 
-/// The times since which gateways have been offline without a break.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Absences(SmallMap<NodeId, Time>);
-
 impl Controller {
     /// Notes which gateways are offline, including configured voters that have never registered.
     pub(super) fn note_absences(&mut self, now: Time, image: &Image, goal: &Goal) {
-        self.absences.0.retain(|node, _| !image.is_alive(*node));
+        self.absences.retain(|node, _| !image.is_alive(*node));
         let all = image.brokers().map(|broker| broker.node).chain(goal.voters.iter().copied());
         for node in all.filter(|node| !image.is_alive(*node)) {
-            self.absences.0.entry(node).or_insert(now);
+            self.absences.entry(node).or_insert(now);
         }
     }
 
     /// Ends the absence of a gateway that has returned, however briefly.
     pub(super) fn end_absence(&mut self, node: NodeId) {
-        self.absences.0.remove(&node);
+        self.absences.remove(&node);
     }
 
     pub(super) fn is_overdue(&self, now: Time, goal: &Goal, node: NodeId) -> bool {
-        self.absences.0.get(&node).is_some_and(|since| *since + goal.healing.replace_after <= now)
+        self.absences.get(&node).is_some_and(|since| *since + goal.healing.replace_after <= now)
     }
 
     pub(super) fn fate(&self, now: Time, image: &Image, goal: &Goal, node: NodeId) -> Fate {

@@ -50,23 +50,17 @@ use weir_protocol::limits;
 use weir_protocol::small::SmallMap;
 use weir_protocol::types::{Nanos, NodeId, Time};
 
-/// The controller's identity and timeouts.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
     /// The gateway that the controller runs on.
     pub node: NodeId,
-    /// A gateway that is silent for this long is fenced.
-    pub session_ms: u64,
-    /// The interval at which leadership returns to preferred leaders that are back in sync.
-    pub imbalance_check_ms: u64,
     /// Whether gateways that fail together leave the in-sync sets together.
     pub waits_in_doubt: bool,
 }
 
 impl Settings {
-    /// Creates settings for a radio-linked site. A session lasts six quorum heartbeats.
     pub fn new(node: NodeId) -> Settings {
-        Settings { node, session_ms: 1_500, imbalance_check_ms: 10_000, waits_in_doubt: true }
+        Settings { node, waits_in_doubt: true }
     }
 }
 
@@ -84,6 +78,10 @@ impl<T> Decision<T> {
     }
 }
 
+/// A gateway that is silent for this long is fenced: six quorum heartbeats, for a radio link.
+const SESSION_MS: u64 = 1_500;
+/// The interval at which leadership returns to preferred leaders that are back in sync.
+const IMBALANCE_CHECK_MS: u64 = 10_000;
 /// The minimum session time left to a gateway that was already silent before this controller
 /// started.
 const GRACE_MS: u64 = 300;
@@ -119,7 +117,8 @@ pub struct Controller {
     imbalance_check: Time,
     /// See [`epoch_by_clock`](super::epoch_by_clock).
     clock_epoch: i32,
-    absences: goal::Absences,
+    /// The times since which gateways have been offline without a break.
+    absences: SmallMap<NodeId, Time>,
     cards: SmallMap<NodeId, CardReport>,
 }
 
@@ -130,9 +129,9 @@ impl Controller {
             settings,
             sessions: image.brokers().map(|broker| (broker.node, session)).collect(),
             postponed_until: now,
-            imbalance_check: now.plus_ms(settings.imbalance_check_ms),
+            imbalance_check: now.plus_ms(IMBALANCE_CHECK_MS),
             clock_epoch: 0,
-            absences: goal::Absences::default(),
+            absences: SmallMap::new(),
             cards: SmallMap::new(),
         }
     }
@@ -152,7 +151,7 @@ impl Controller {
             draft.leave_together(&silent, None);
         }
         if now >= self.imbalance_check {
-            self.imbalance_check = now.plus_ms(self.settings.imbalance_check_ms);
+            self.imbalance_check = now.plus_ms(IMBALANCE_CHECK_MS);
             restore_preferred_leaders(&mut draft);
         }
         draft.into_records()
@@ -160,16 +159,15 @@ impl Controller {
 
     /// The gateways to fence now, or `None` if that must wait for one whose fate is in doubt.
     fn silent_for_good(&mut self, now: Time, image: &Image) -> Option<Vec<NodeId>> {
-        let session_ms = self.settings.session_ms;
         let alive = image.brokers().filter(|broker| !broker.fenced).map(|broker| broker.node);
         let (silent, others): (Vec<_>, Vec<_>) = alive.partition(|it| self.is_silent(now, *it));
         let holds = |node: &&NodeId| image.replicas_count(**node) > 0;
-        let may_wait = |node: &NodeId| self.session_end(*node).map(|end| end.plus_ms(session_ms));
+        let may_wait = |node: &NodeId| self.session_end(*node).map(|end| end.plus_ms(SESSION_MS));
         let waits_until = silent.iter().filter(holds).filter_map(may_wait).min();
         let waits_until = waits_until.filter(|_| self.settings.waits_in_doubt);
         let mut others = others.iter().filter(holds).filter_map(|node| self.sessions.get(node));
         let is_in_doubt =
-            |it: &Session| !it.is_confirmed || it.last_seen.plus_ms(session_ms / 2) < now;
+            |it: &Session| !it.is_confirmed || it.last_seen.plus_ms(SESSION_MS / 2) < now;
         if waits_until.is_some_and(|until| now < until) && others.any(is_in_doubt) {
             self.postponed_until = now.plus_ms(POSTPONED_MS);
             return None;
@@ -187,7 +185,7 @@ impl Controller {
     /// have received heartbeats meanwhile.
     fn forgive_stall(&mut self, now: Time, image: &Image) {
         let late = now.since(self.deadline(image));
-        if late > Nanos::from_ms(self.settings.session_ms / 4) {
+        if late > Nanos::from_ms(SESSION_MS / 4) {
             for session in self.sessions.values_mut() {
                 session.last_seen = now;
             }
@@ -205,7 +203,7 @@ impl Controller {
     /// controller. A gateway that has long been silent thus gets no full session from a new
     /// controller.
     pub fn heard_before(&mut self, now: Time, node: NodeId, heard: Time) {
-        let least = self.at_most_left(now, GRACE_MS);
+        let least = at_most_left(now, GRACE_MS);
         if let Some(session) = self.sessions.get_mut(&node) {
             session.last_seen = heard.max(least).min(now);
         }
@@ -214,17 +212,11 @@ impl Controller {
     /// Shortens the session of a gateway whose connection has closed: it reconnects soon, or is
     /// dead.
     pub fn disconnected(&mut self, now: Time, node: NodeId) {
-        let latest = self.at_most_left(now, RECONNECT_MS);
+        let latest = at_most_left(now, RECONNECT_MS);
         if let Some(session) = self.sessions.get_mut(&node) {
             session.last_seen = session.last_seen.min(latest);
             session.is_confirmed = false;
         }
-    }
-
-    /// The last-heard time at which a session has `left_ms` left.
-    fn at_most_left(&self, now: Time, left_ms: u64) -> Time {
-        let ago = self.settings.session_ms.saturating_sub(left_ms) * 1_000_000;
-        Time(now.0.saturating_sub(ago))
     }
 
     fn renew_session(&mut self, now: Time, node: NodeId) {
@@ -233,12 +225,17 @@ impl Controller {
 
     fn session_end(&self, node: NodeId) -> Option<Time> {
         let session = self.sessions.get(&node)?;
-        Some(session.superseded_at.unwrap_or(session.last_seen.plus_ms(self.settings.session_ms)))
+        Some(session.superseded_at.unwrap_or(session.last_seen.plus_ms(SESSION_MS)))
     }
 
     fn is_silent(&self, now: Time, node: NodeId) -> bool {
         self.session_end(node).is_none_or(|end| now >= end)
     }
+}
+
+/// The last-heard time at which a session has `left_ms` left.
+fn at_most_left(now: Time, left_ms: u64) -> Time {
+    Time(now.0.saturating_sub(SESSION_MS.saturating_sub(left_ms) * 1_000_000))
 }
 
 /// Returns partitions to their preferred leaders that are in sync again.

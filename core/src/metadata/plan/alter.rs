@@ -85,10 +85,7 @@ impl Plan<'_> {
         let (mut altered, mut values) = (set.clone(), Values::new());
         for (name, operation, value) in changes {
             let new = self.altered_one(set, name, *operation, value.as_deref())?;
-            match &new {
-                Some(value) => altered.insert(name.clone(), value.clone()),
-                None => altered.remove(name),
-            };
+            configs::set(&mut altered, name, new.as_deref());
             if values.insert(name.clone(), new).is_some() {
                 return super::invalid(format!("Error due to duplicate config keys: {name}"));
             }

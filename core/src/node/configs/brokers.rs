@@ -177,7 +177,6 @@ fn own_configs(settings: &Settings, image: &Image) -> Vec<DescribeConfigsResourc
         listeners += &format!(",SSL://{}:{}", tls.host.as_deref().unwrap_or_default(), tls.port);
     }
     let factor = image.default_replication_factor(settings.default_replication_factor).to_string();
-    let rebalance_delay_ms = group::Settings::default().initial_rebalance_delay_ms;
     let own = [
         ("advertised.listeners", listeners),
         ("auto.create.topics.enable", settings.auto_create_topics.to_string()),
@@ -186,7 +185,7 @@ fn own_configs(settings: &Settings, image: &Image) -> Vec<DescribeConfigsResourc
         ("default.replication.factor", factor.clone()),
         ("delete.topic.enable", "true".into()),
         ("fetch.max.bytes", limits::FETCH_BYTES_MAX.to_string()),
-        ("group.initial.rebalance.delay.ms", rebalance_delay_ms.to_string()),
+        ("group.initial.rebalance.delay.ms", group::INITIAL_REBALANCE_DELAY_MS.to_string()),
         ("log.cleaner.backoff.ms", (EXPIRE_EVERY.0 / 1_000_000).to_string()),
         ("node.id", settings.node.0.to_string()),
         ("num.partitions", settings.num_partitions.to_string()),

@@ -8,7 +8,7 @@ use super::super::site::{GROUPS_LEVEL, SHARES_LEVEL, STREAMS_LEVEL};
 use super::transactions::for_version;
 use super::{CoordinatorState, Coordinators, MetadataView, Recipient, partition_for};
 use crate::coordinator::RequestToken;
-use crate::group::{self, GROUPS_FROM, Groups, Usage, refusal};
+use crate::group::{self, ALL_OPERATIONS, GROUPS_FROM, Groups, Usage, refusal};
 use crate::metadata::{CONSUMER_OFFSETS, Image};
 use alloc::boxed::Box;
 use alloc::format;
@@ -17,7 +17,7 @@ use alloc::vec::Vec;
 use weir_protocol::auth::{Operation, ResourceType};
 use weir_protocol::error::ErrorCode;
 use weir_protocol::small::SmallMap;
-use weir_protocol::types::{NodeId, PartitionNumber, Time};
+use weir_protocol::types::{PartitionNumber, Time};
 use weir_protocol::wire::consumer_group::ConsumerGroupHeartbeatResponse;
 use weir_protocol::wire::group::*;
 use weir_protocol::wire::offsets::{OffsetFetchRequest, OffsetFetchResponse};
@@ -57,12 +57,6 @@ pub(in crate::node) fn partition_of_group(
 }
 
 impl Node {
-    /// Returns the gateway that coordinates a group.
-    pub(in crate::node) fn coordinator_of(&self, group: &str) -> Result<NodeId, ErrorCode> {
-        let number = partition_of_group(&self.image, group)?;
-        self.known_leader(number).ok_or(ErrorCode::COORDINATOR_NOT_AVAILABLE)
-    }
-
     pub(in crate::node) fn on_group_request(
         &mut self,
         now: Time,
@@ -234,20 +228,19 @@ impl Node {
         let permissions = self.connections.permissions(caller, &self.rights);
         let mut groups = Vec::new();
         for id in request.groups {
-            let serving = self.coordinators.described(&permissions, &self.image, &id);
-            let one = DescribeGroupsRequest { groups: Vec::from([id.clone()]), ..request };
-            match serving {
-                Ok(serving) => groups.extend(serving.describe(caller.version, &one).groups),
-                Err(error_code) => {
-                    groups.push(DescribedGroup { error_code, group_id: id, ..Default::default() });
+            groups.push(match self.coordinators.described(&permissions, &self.image, &id) {
+                Ok(serving) => {
+                    let mut group = serving.describe(caller.version, &id);
+                    if request.include_authorized_operations {
+                        group.authorized_operations =
+                            permissions.operations(ALL_OPERATIONS, ResourceType::Group, &id);
+                    }
+                    group
                 }
-            }
-        }
-        if request.include_authorized_operations {
-            for group in groups.iter_mut().filter(|group| group.authorized_operations >= 0) {
-                let (all, id) = (group.authorized_operations, &group.group_id);
-                group.authorized_operations = permissions.operations(all, ResourceType::Group, id);
-            }
+                Err(error_code) => {
+                    DescribedGroup { error_code, group_id: id, ..Default::default() }
+                }
+            });
         }
         self.reply(caller, DescribeGroupsResponse { groups, ..Default::default() });
     }

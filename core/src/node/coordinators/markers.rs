@@ -40,10 +40,8 @@ impl Node {
             });
             all.all(|number| number.is_some_and(|number| replicas.is_only_replica(number)))
         };
-        let coordinator = self.coordinators.by_number.get_mut(&number);
         if replicas.is_only_replica(number)
-            && let Some(Ok(CoordinatorState::Transactions(transactions))) =
-                coordinator.map(|it| it.serving())
+            && let Ok(transactions) = self.coordinators.transactions(number)
             && transactions.appended(token, are_local)
             && !self.settings.unguarded.disorders_transactions
         {

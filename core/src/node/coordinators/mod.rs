@@ -28,7 +28,7 @@ use super::connections::Caller;
 use crate::coordinator::{self, Ended, Machine, Record, RequestToken, batch_of};
 use crate::group::{self, Groups};
 use crate::metadata::{CONSUMER_OFFSETS, Image, TRANSACTION_STATE};
-use crate::txn::{self, Transactions};
+use crate::txn::Transactions;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use metadata_view::MetadataView;
@@ -38,7 +38,7 @@ use weir_protocol::batch::{Header, ProducerStamp};
 use weir_protocol::error::ErrorCode;
 use weir_protocol::limits::Memory;
 use weir_protocol::small::SmallMap;
-use weir_protocol::types::{ConnId, LeaderEpoch, Offset, PartitionNumber, Time, WallTime};
+use weir_protocol::types::{ConnId, LeaderEpoch, NodeId, Offset, PartitionNumber, Time, WallTime};
 use weir_protocol::wire::AnyResponse;
 
 pub(super) use groups::partition_of_group;
@@ -177,6 +177,12 @@ impl Node {
         self
     }
 
+    /// Returns the gateway that coordinates a group or transactional id, given its internal topic.
+    pub(super) fn coordinator_of(&self, topic: &str, id: &str) -> Option<NodeId> {
+        let (number, _) = partition_for(&self.image, topic, id).ok()?;
+        self.known_leader(number)
+    }
+
     /// Creates or removes a partition's coordinator after this gateway's role in it may have
     /// changed.
     pub(super) fn coordinate(&mut self, now: Time, number: PartitionNumber) {
@@ -200,8 +206,7 @@ impl Node {
                 }
                 false => {
                     let first_producer_id = self.image.restore_point().producer_id;
-                    let settings = txn::Settings { first_producer_id, ..txn::Settings::default() };
-                    CoordinatorState::Transactions(Transactions::new(settings, epoch.0))
+                    CoordinatorState::Transactions(Transactions::new(epoch, first_producer_id))
                 }
             };
             state.set_wall_clock(now, self.coordinators_clock(now));

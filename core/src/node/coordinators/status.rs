@@ -1,8 +1,8 @@
 //! The groups that this gateway coordinates, for status and console.
 
-use super::super::{GroupStatus, MemberStatus, Node, OffsetStatus};
+use super::super::{GroupStatus, Node, OffsetStatus};
 use super::CoordinatorState;
-use crate::group::{GroupView, Groups, MemberView};
+use crate::group::{GroupView, Groups};
 use alloc::vec::Vec;
 use weir_protocol::small::OrderBy;
 use weir_protocol::types::TopicId;
@@ -41,18 +41,13 @@ impl Node {
             Some(OffsetStatus { topic, partition, committed, lag, oldest_waiting_ms: None })
         };
         let offsets = groups.committed(view.id).map(offset);
-        let member = |member: MemberView<'_>| MemberStatus {
-            member_id: member.id.into(),
-            group_instance_id: member.instance_id.map(Into::into),
-            client_id: member.client_id.into(),
-        };
         GroupStatus {
             id: view.id.into(),
             state: view.state.into(),
             protocol_type: view.protocol_type.into(),
             protocol: view.protocol.into(),
             generation: view.generation,
-            members: groups.members(view.id).map(member).collect(),
+            members: groups.members(view.id),
             offsets: offsets.chain(groups.share_offsets(view.id).filter_map(share)).collect(),
         }
     }

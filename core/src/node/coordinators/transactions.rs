@@ -13,7 +13,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use weir_protocol::auth::Operation;
 use weir_protocol::error::ErrorCode;
-use weir_protocol::types::{NodeId, PartitionNumber, Time};
+use weir_protocol::types::{PartitionNumber, Time};
 use weir_protocol::wire::producers::InitProducerIdRequest;
 use weir_protocol::wire::txn::*;
 use weir_protocol::wire::{AnyRequest, AnyResponse, ApiKey};
@@ -49,15 +49,6 @@ impl Coordinators {
 }
 
 impl Node {
-    /// Returns the gateway that coordinates a transactional id.
-    pub(in crate::node) fn transaction_coordinator_of(
-        &self,
-        id: &str,
-    ) -> Result<NodeId, ErrorCode> {
-        let (number, _) = partition_for(&self.image, TRANSACTION_STATE, id)?;
-        self.known_leader(number).ok_or(ErrorCode::COORDINATOR_NOT_AVAILABLE)
-    }
-
     /// Handles InitProducerId with a transactional id. Returns the request if it needs a new
     /// producer id and `new_id` is `None`.
     pub(in crate::node) fn init_transactional_producer(

@@ -11,7 +11,7 @@ use super::super::hanging::{TransactionKey, is_unknown};
 use super::super::site::TRANSACTIONS_V2_LEVEL;
 use super::internal_requests::decode_response_to;
 use super::partition_for;
-use crate::metadata::CONSUMER_OFFSETS;
+use crate::metadata::{CONSUMER_OFFSETS, TRANSACTION_STATE};
 use crate::txn::PartitionAddition;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -75,10 +75,10 @@ impl Node {
     ) {
         let topic = transaction.topics.first();
         let first = topic.and_then(|it| Some((it.name.clone(), *it.partitions.first()?)));
-        let coordinator = self.transaction_coordinator_of(&transaction.transactional_id);
+        let coordinator = self.coordinator_of(TRANSACTION_STATE, &transaction.transactional_id);
         let is_reachable = |it: &NodeId| self.site.is_reachable(*it);
         let pending = PendingVerification { first, purpose };
-        let Some(coordinator) = coordinator.ok().filter(is_reachable) else {
+        let Some(coordinator) = coordinator.filter(is_reachable) else {
             return self.on_verification_response(now, pending, None);
         };
         let transactions = Vec::from([transaction]);

@@ -2,7 +2,7 @@
 
 use super::read::with_aborted;
 use super::{Fetch, Fetches, PartitionResult};
-use crate::node::fetch_sessions::{RequestedPartition, SentOffsets, SessionKind, TopicKey};
+use crate::node::fetch_sessions::{RequestedPartition, SessionKind, TopicKey};
 use crate::node::read_context::ReadContext;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -24,7 +24,7 @@ impl Fetches {
             SessionKind::Opened(id) | SessionKind::Incremental(id) => id,
         };
         let mut response = FetchResponse { session_id, ..FetchResponse::default() };
-        let mut sent = Vec::new();
+        let mut session = self.sessions.get_mut(session_id);
         for (target, found) in fetch.targets.into_iter().zip(found) {
             let found = with_aborted(cx.log, &target, found);
             let (requested, read_committed) = (target.requested, target.read_committed);
@@ -32,24 +32,20 @@ impl Fetches {
             if found.error_code == ErrorCode::KAFKA_STORAGE_ERROR {
                 cx.replicas.note_damage();
             }
+            let offsets = (found.high_watermark, found.log_start);
             let has_changed = found.error_code.is_error()
                 || found.nearby.is_some()
                 || !found.records.is_empty()
-                || requested.sent != Some((found.high_watermark, found.log_start));
+                || requested.sent != Some(offsets);
             if matches!(fetch.kind, SessionKind::Incremental(_)) && !has_changed {
                 continue;
             }
-            if session_id != 0 {
-                let offsets = SentOffsets {
-                    high_watermark: found.high_watermark,
-                    log_start: found.log_start,
-                    had_records: !found.records.is_empty(),
-                };
-                sent.push((requested.topic.clone(), requested.partition, offsets));
+            if let Some(session) = &mut session {
+                let key = (requested.topic.clone(), requested.partition);
+                session.sent(&key, offsets, !found.records.is_empty());
             }
             push_partition(&mut response, requested, found, read_committed);
         }
-        self.sessions.sent(fetch.kind, sent.into_iter());
         let frame = fetch.caller.frame(response);
         cx.response_memory.note_response(frame.len());
         cx.clients.send(fetch.caller, frame);

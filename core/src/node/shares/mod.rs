@@ -273,8 +273,8 @@ impl Shares {
         for id in calls {
             self.unpark(id);
         }
-        for (key, holder) in self.sessions.of(conn) {
-            self.end_session(cx, now, &key, holder);
+        for key in self.sessions.of(conn) {
+            self.end_session(cx, now, &key);
         }
     }
 }

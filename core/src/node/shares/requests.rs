@@ -71,9 +71,8 @@ impl Shares {
             acknowledges: !acks.is_empty(),
         };
         let resolved = key.and_then(|key| {
-            let before = self.sessions.holder(&key).filter(|_| update.epoch == 0);
-            if let Some(holder) = before {
-                self.end_session(cx, now, &key, holder);
+            if update.epoch == 0 {
+                self.end_session(cx, now, &key);
             }
             let (holder, wanted) = self.sessions.fetch(&key, update)?;
             Ok((key, holder, wanted))
@@ -168,7 +167,7 @@ impl Shares {
             }
         }
         if epoch == LAST {
-            self.end_session(cx, now, &key, holder);
+            self.end_session(cx, now, &key);
         }
         self.pull(cx, now, id);
         self.respond_if_done(cx, id);
@@ -205,14 +204,8 @@ impl Shares {
     }
 
     /// Ends a session, and releases the records that its member holds.
-    pub(super) fn end_session(
-        &mut self,
-        cx: &mut ReadContext<'_>,
-        now: Time,
-        key: &MemberKey,
-        holder: Holder,
-    ) {
-        self.sessions.end(key);
+    pub(super) fn end_session(&mut self, cx: &mut ReadContext<'_>, now: Time, key: &MemberKey) {
+        let Some(holder) = self.sessions.end(key) else { return };
         let of_group = self.led.keys().filter(|share| share.group == key.0);
         let shares: Vec<ShareKey> = of_group.cloned().collect();
         for share in shares {

@@ -51,10 +51,6 @@ pub(super) struct SessionUpdate {
 }
 
 impl Sessions {
-    pub fn holder(&self, key: &MemberKey) -> Option<Holder> {
-        self.by_key.get(key).map(|session| session.holder)
-    }
-
     /// Whether any member of the group has a session on this gateway.
     pub fn has_group(&self, group: &str) -> bool {
         let from = (String::from(group), String::new());
@@ -62,9 +58,9 @@ impl Sessions {
     }
 
     /// Returns the sessions of a connection.
-    pub fn of(&self, conn: ConnId) -> Vec<(MemberKey, Holder)> {
+    pub fn of(&self, conn: ConnId) -> Vec<MemberKey> {
         let of = self.by_key.iter().filter(|(_, session)| session.conn == conn);
-        of.map(|(key, session)| (key.clone(), session.holder)).collect()
+        of.map(|(key, _)| key.clone()).collect()
     }
 
     /// Applies a fetch to its session, and returns the member and the partitions to read. Before a
@@ -148,10 +144,10 @@ impl Sessions {
         }
     }
 
-    pub fn end(&mut self, key: &MemberKey) {
-        if let Some(session) = self.by_key.remove(key) {
-            self.partitions -= session.partitions.len();
-        }
+    pub fn end(&mut self, key: &MemberKey) -> Option<Holder> {
+        let session = self.by_key.remove(key)?;
+        self.partitions -= session.partitions.len();
+        Some(session.holder)
     }
 }
 

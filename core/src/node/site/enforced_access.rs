@@ -21,11 +21,10 @@
 
 use super::super::changes::Change;
 use super::super::{Node, Output};
-use crate::metadata::{Image, Record};
+use crate::metadata::{Image, Record, access_difference};
 use crate::quorum::{self, Content, Position};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use weir_protocol::auth::scram::Credential;
 use weir_protocol::auth::{Access, Acl, Authorizer, Local};
 use weir_protocol::checksum;
 use weir_protocol::types::Time;
@@ -72,7 +71,7 @@ impl AccessCopy {
     }
 
     pub fn encode(&self) -> Vec<u8> {
-        let records = difference(&Access::default(), &self.access);
+        let records = access_difference(&Access::default(), &self.access);
         let bytes = postcard::to_allocvec(&(COPY_VERSION, self.store, self.index, records));
         let mut bytes = bytes.expect("a record has no type that postcard lacks");
         bytes.extend(checksum::crc32c(&bytes).to_be_bytes());
@@ -139,7 +138,9 @@ impl Node {
         let copy = self.site.access_copy.take();
         let copy = copy.filter(|it| is_damaged && it.store == store && it.index >= snapshot_index);
         let (base_index, base) = match (&copy, snapshot) {
-            (Some(copy), _) => (copy.index, Some(difference(&Access::default(), &copy.access))),
+            (Some(copy), _) => {
+                (copy.index, Some(access_difference(&Access::default(), &copy.access)))
+            }
             (None, Some(it)) => {
                 (snapshot_index, super::records(Position { term: 1, ..it.position }, &it.payload))
             }
@@ -176,7 +177,8 @@ impl Node {
     pub(super) fn repair_access(&mut self, now: Time) {
         let is_sole = self.site.quorum().is_some_and(|it| it.members().voters.len() == 1);
         let EnforcedAccess::Stored(stored) = &self.site.access else { return };
-        let lost = if is_sole { difference(self.image.access(), stored) } else { Vec::new() };
+        let lost =
+            if is_sole { access_difference(self.image.access(), stored) } else { Vec::new() };
         if !lost.is_empty() {
             log::warn!(
                 "the damaged metadata is missing {} user and ACL changes: restoring them from the \
@@ -251,30 +253,10 @@ fn access_after(records: impl IntoIterator<Item = Record>) -> Arc<Access> {
     image.access().clone()
 }
 
-/// The records that turn `from` into `to`.
-fn difference(from: &Access, to: &Access) -> Vec<Record> {
-    let mut records = Vec::new();
-    // Removals come first, since a changed password is one credential in place of another.
-    for (has, lacks, exists) in [(from, to, false), (to, from, true)] {
-        for (user, credentials) in &has.users {
-            let others = lacks.users.get(user).map_or(&[][..], Vec::as_slice);
-            let record = |credential: &Credential| Record::Credential {
-                user: user.clone(),
-                mechanism: credential.mechanism,
-                credential: exists.then(|| credential.clone()),
-            };
-            records.extend(credentials.iter().filter(|it| !others.contains(it)).map(record));
-        }
-        let acls = has.acls.difference(&lacks.acls);
-        records.extend(acls.map(|acl| Record::Acl { acl: acl.clone(), exists }));
-    }
-    records
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use weir_protocol::auth::scram::Mechanism;
+    use weir_protocol::auth::scram::{Credential, Mechanism};
 
     fn access(users: &[(&str, &str)]) -> Access {
         let mut access = Access::default();
@@ -289,7 +271,8 @@ mod tests {
     fn the_difference_adds_changes_and_removes_users() {
         let from = access(&[("ann", "old"), ("bob", "same"), ("cy", "gone")]);
         let to = access(&[("ann", "new"), ("bob", "same"), ("di", "added")]);
-        let records = [difference(&Access::default(), &from), difference(&from, &to)].concat();
+        let records =
+            [access_difference(&Access::default(), &from), access_difference(&from, &to)].concat();
         assert_eq!(*access_after(records), to);
     }
 

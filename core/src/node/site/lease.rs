@@ -30,23 +30,18 @@ const LEASE_MS: u64 = 2_000;
 /// long time.
 const DEPOSED_MS: u64 = 500;
 
-#[derive(Debug, Default)]
-pub(super) struct Lease {
-    in_touch: Time,
-}
-
 impl Node {
     /// Renews the lease if a message came from the controller.
     pub(super) fn renew_lease(&mut self, now: Time, from: NodeId) {
         if self.site.controller_id() == Some(from) {
-            self.site.lease.in_touch = now;
+            self.site.in_touch = now;
             self.check_lease(now);
         }
     }
 
     pub(super) fn on_deposed(&mut self, now: Time) {
         let ago = Nanos::from_ms(LEASE_MS - DEPOSED_MS);
-        self.site.lease.in_touch = Time(now.0.saturating_sub(ago.0));
+        self.site.in_touch = Time(now.0.saturating_sub(ago.0));
     }
 
     /// Returns a partition's leader as reported to clients.
@@ -73,16 +68,16 @@ impl Node {
     /// Returns the time at which this gateway is cut off unless it hears from the controller.
     pub(in crate::node) fn lease_end(&self) -> Option<Time> {
         let counts = self.start.is_joined() && !self.site.leads() && !self.replicas.cut_off;
-        counts.then(|| self.site.lease.in_touch.plus_ms(LEASE_MS))
+        counts.then(|| self.site.in_touch.plus_ms(LEASE_MS))
     }
 
     /// Updates whether this gateway is cut off. Must run before any input is handled, because the
     /// process may have been suspended.
     pub(in crate::node) fn check_lease(&mut self, now: Time) {
         if self.site.leads() || !self.start.is_joined() {
-            self.site.lease.in_touch = now;
+            self.site.in_touch = now;
         }
-        let cut_off = now >= self.site.lease.in_touch.plus_ms(LEASE_MS)
+        let cut_off = now >= self.site.in_touch.plus_ms(LEASE_MS)
             || self.is_read_only()
                 && self.phase != Phase::Replaying
                 && self.site.has_other_members();

@@ -94,7 +94,8 @@ pub(super) struct SiteMembership {
     peers: SmallMap<NodeId, Hello>,
     /// The time of the last message from each peer.
     last_seen: SmallMap<NodeId, Time>,
-    lease: lease::Lease,
+    /// The time from which this gateway's `lease` counts.
+    in_touch: Time,
     /// The latest time at which this gateway stops, once it is shutting down.
     leave_by: Option<Time>,
     requests: controller_requests::ControllerRequests,
@@ -435,7 +436,8 @@ impl Node {
         let members = self.site.quorum.as_ref().map(Quorum::members);
         let failed =
             self.site.voter_change.take_if(|it| !members.is_some_and(|all| it.is_complete(all)));
-        for caller in self.changes.drain().into_iter().chain(failed.map(|it| it.caller)) {
+        let callers = core::mem::take(&mut self.changes).abandon();
+        for caller in callers.into_iter().chain(failed.map(|it| it.caller)) {
             self.close(caller);
         }
     }

@@ -76,7 +76,7 @@ fn only_the_producer_that_aborts_by_init_producer_id_continues() {
 #[test]
 fn a_restore_aborts_open_transactions_and_fences_every_epoch_of_their_producers() {
     let (mut world, producer) = in_transaction();
-    (world.settings.first_producer_id, world.next_producer_id) = (5_000, 5_000);
+    (world.first_producer_id, world.next_producer_id) = (5_000, 5_000);
     world.lead_anew(0);
     assert!(!world.mark(true).unwrap().committed);
     for epoch in 0..4 {
@@ -97,7 +97,7 @@ fn a_restore_aborts_open_transactions_and_fences_every_epoch_of_their_producers(
 fn a_restore_completes_a_commit_that_was_decided() {
     let (mut world, producer) = in_transaction();
     assert_eq!(world.end(producer, true), NONE);
-    world.settings.first_producer_id = 5_000;
+    world.first_producer_id = 5_000;
     world.lead_anew(0);
     assert!(world.mark(true).unwrap().committed);
 }

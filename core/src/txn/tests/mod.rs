@@ -22,8 +22,8 @@ struct World {
     transactions: Transactions,
     now: Time,
     epoch: i32,
-    /// The settings for the next coordinator.
-    settings: Settings,
+    /// The restore point of the next coordinator.
+    first_producer_id: i64,
     /// The durable records.
     log: Vec<Record>,
     /// Batches that are appended but not flushed.
@@ -42,10 +42,10 @@ struct World {
 impl World {
     fn new() -> World {
         let mut world = World {
-            transactions: Transactions::new(Settings::default(), 0),
+            transactions: Transactions::new(LeaderEpoch(0), 0),
             now: Time::ZERO.plus_ms(1_000),
             epoch: 0,
-            settings: Settings::default(),
+            first_producer_id: 0,
             log: Vec::new(),
             unflushed: VecDeque::new(),
             flushes_itself: true,
@@ -137,7 +137,7 @@ impl World {
         self.unflushed.clear();
         self.markers.clear();
         self.epoch += 1;
-        let begun = Transactions::new(self.settings.clone(), self.epoch);
+        let begun = Transactions::new(LeaderEpoch(self.epoch), self.first_producer_id);
         let ended = core::mem::replace(&mut self.transactions, begun);
         for (reply_to, response) in ended.resign(self.now) {
             assert!(self.replies.insert(reply_to, response).is_none(), "answered twice");
