@@ -131,15 +131,17 @@ async fn run(
     bridge.with_mqtt(|mqtt| listening.add_mqtt(mqtt));
     let node = Node::new(handle.clone(), &executor);
     let observer = Observer::new(node.clone(), bridge.clone(), config);
-    let fleet = Fleet::new(config, observer.clone(), port.clone());
+    let fleet = Fleet::new(config, observer.clone());
     let running = Running::new(config, layers, &observer, &fleet, &guard, crashes);
     spawn_local(&executor, reload::watch(running.clone())).detach();
     let auth = http::AuthConfig { authority, tls_port: listening.http_tls.map(|at| at.port()) };
     let log = Arc::new(store.reader()?);
     let parts =
         http::Parts { node, bridge: bridge.clone(), observer, running, guard, auth, port, log };
-    http::start_registry([(schemas, None), (schemas_tls, acceptor.clone())], parts.clone())?;
-    http::start([(console, None), (console_tls, acceptor.clone())], parts.clone())?;
+    if let registry @ Some(_) = bridge.registry() {
+        http::start(registry, [(schemas, None), (schemas_tls, acceptor.clone())], parts.clone())?;
+    }
+    http::start(None, [(console, None), (console_tls, acceptor.clone())], parts.clone())?;
     let accept = [Some((kafka, None)), kafka_tls.map(|listener| (listener, acceptor))];
     let accept = accept.into_iter().flatten().map(|it| driver.listen(it)).collect::<Vec<_>>();
     let node = executor.spawn(driver.run());

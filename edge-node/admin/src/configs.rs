@@ -27,12 +27,19 @@ pub enum Resource<'a> {
 
 impl Resource<'_> {
     /// Returns Kafka's resource type and name.
-    pub(super) fn id(self) -> (i8, String) {
+    fn id(self) -> (i8, String) {
         match self {
             Resource::Topic(name) => (2, name.into()),
             Resource::Gateway(node) => (4, node.to_string()),
             Resource::Site => (4, String::new()),
         }
+    }
+
+    /// Selects some of its configs for a request, or else all.
+    pub(super) fn select(self, keys: Option<&[&str]>) -> DescribeConfigsResource {
+        let (resource_type, resource_name) = self.id();
+        let configuration_keys = keys.map(|keys| keys.iter().map(|key| key.to_string()).collect());
+        DescribeConfigsResource { resource_type, resource_name, configuration_keys }
     }
 
     /// Returns Kafka's `ConfigSource` for a value that is set on this resource itself.
@@ -124,14 +131,9 @@ pub(super) async fn apply(
 
 /// Returns every config of a resource, including defaults.
 pub async fn describe(client: &Client, resource: Resource<'_>) -> Result<Vec<Setting>> {
-    let (resource_type, resource_name) = resource.id();
     let action = format!("describing the configs of {}", resource.label());
     let request = DescribeConfigsRequest {
-        resources: vec![DescribeConfigsResource {
-            resource_type,
-            resource_name,
-            configuration_keys: None,
-        }],
+        resources: vec![resource.select(None)],
         include_documentation: true,
         ..Default::default()
     };
@@ -191,15 +193,8 @@ pub(super) async fn gateway_states(
     nodes: &[i32],
 ) -> Result<SmallMap<i32, GatewayState>> {
     const KEYS: [&str; 5] = [DRAINING, LEAVING, "weir.replicas", "weir.may.fail", "weir.unmerged"];
-    let resource = |node: &i32| {
-        let (resource_type, resource_name) = Resource::Gateway(*node).id();
-        let configuration_keys = Some(KEYS.map(String::from).into());
-        DescribeConfigsResource { resource_type, resource_name, configuration_keys }
-    };
-    let request = DescribeConfigsRequest {
-        resources: nodes.iter().map(resource).collect(),
-        ..Default::default()
-    };
+    let resources = nodes.iter().map(|node| Resource::Gateway(*node).select(Some(&KEYS))).collect();
+    let request = DescribeConfigsRequest { resources, ..Default::default() };
     let attempt = async || client.request(source, &request).await;
     let response = client.retry(source, attempt).await?;
     let found = response.results.iter().filter(|result| result.error_code == ErrorCode::NONE);

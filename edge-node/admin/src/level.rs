@@ -13,7 +13,7 @@ use std::time::Duration;
 use weir_client::{Broker, Client};
 use weir_net::runtime::within;
 use weir_protocol::wire::api_versions::ApiVersionsRequest;
-use weir_protocol::wire::configs::{DescribeConfigsRequest, DescribeConfigsResource};
+use weir_protocol::wire::configs::DescribeConfigsRequest;
 use weir_protocol::wire::features::{FeatureUpdateKey, UpdateFeaturesRequest};
 
 const FEATURE: &str = "weir.level";
@@ -159,10 +159,8 @@ impl Level {
         self.newest = self.newest.max(Some((own.max_version, node)));
         self.learn(node, own.max_version, None);
 
-        let (resource_type, resource_name) = Resource::Gateway(node).id();
-        let configuration_keys = Some(KEYS.map(String::from).into());
-        let resource = DescribeConfigsResource { resource_type, resource_name, configuration_keys };
-        let request = DescribeConfigsRequest { resources: vec![resource], ..Default::default() };
+        let resources = vec![Resource::Gateway(node).select(Some(&KEYS))];
+        let request = DescribeConfigsRequest { resources, ..Default::default() };
         let results = client.request(Broker::Node(node), &request).await?.results;
         let [version, levels, on_trial, wait_ms] = KEYS
             .map(|key| results.first()?.configs.iter().find(|it| it.name == key)?.value.as_deref());

@@ -186,8 +186,7 @@ async fn select(client: &Client, names: &[String]) -> Result<Vec<(String, Vec<i3
                 (topic.to_string(), vec![index.parse::<i32>().map_err(invalid)?])
             }
             None => {
-                let attempt = async || client.topic(text).await;
-                let found = client.retry(Broker::Any, attempt).await?;
+                let found = client.await_topic(Broker::Any, text).await?;
                 (text.clone(), found.partitions.iter().map(|known| known.index).collect())
             }
         };

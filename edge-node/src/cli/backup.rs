@@ -40,8 +40,8 @@ const BLOCK_BYTES: u32 = 4096;
 pub fn command(args: &BackupArgs) -> Outcome {
     let before = may_hold(&args.folder)?;
     let keys = if args.keys { sealed_keys(args)? } else { None };
-    let mut copied =
-        Copied { unreadable: before.is_none().then(BTreeSet::new), ..Copied::default() };
+    let unreadable = before.is_none().then(BTreeSet::new);
+    let mut run = Run { args, copied_bytes: 0, copied: BTreeSet::new(), unreadable };
     for _ in 0..ROUNDS_MAX {
         let mut manifest: Manifest = args.target.get(PATH)?;
         if before.as_ref().is_some_and(|before| before.store != manifest.store) {
@@ -51,11 +51,11 @@ pub fn command(args: &BackupArgs) -> Outcome {
                 args.folder.display()
             )));
         }
-        if !choose_files(args, before.as_ref(), &mut manifest, &mut copied)? {
+        if !choose_files(&mut run, before.as_ref(), &mut manifest)? {
             continue;
         }
         let backup = Backup::new(&args.folder, manifest)?;
-        if !copy(args, &backup, &mut copied)? {
+        if !copy(&mut run, &backup)? {
             continue;
         }
         let findings = Findings::of(&backup.manifest, &mut |at, len| backup.read(at, len));
@@ -63,12 +63,12 @@ pub fn command(args: &BackupArgs) -> Outcome {
             let why = crate::storage::explain_open_error(&error, &args.folder);
             format!("the backup is unusable, because its log cannot be opened: {why}")
         })?;
-        if findings.has_new_damage() && remove_damaged_old_files(&backup, &findings, &copied) {
+        if findings.has_new_damage() && remove_damaged_old_files(&run, &backup, &findings) {
             continue;
         }
         backup.finish()?;
         keys.iter().try_for_each(|keys| keys.write(&args.folder))?;
-        return print_summary(args, &backup, &copied, &findings);
+        return print_summary(&run, &backup, &findings);
     }
     Err(Failure::Failed(
         "the gateway overwrites its log faster than it can be copied: run `weir backup` over a \
@@ -77,11 +77,12 @@ pub fn command(args: &BackupArgs) -> Outcome {
     ))
 }
 
-/// The data copied by this run.
-#[derive(Default)]
-struct Copied {
-    bytes: u64,
-    uses: BTreeSet<u64>,
+/// One run of the command, and the data that it has copied.
+struct Run<'a> {
+    args: &'a BackupArgs,
+    copied_bytes: u64,
+    /// The segments that were copied in full.
+    copied: BTreeSet<u64>,
     /// The segments and positions of the blocks that were replaced with zeros. `None` if such a
     /// block fails the backup.
     unreadable: Option<BTreeSet<(u64, u32)>>,
@@ -127,7 +128,7 @@ fn may_hold(directory: &Path) -> Result<Option<Manifest>, Failure> {
 /// Deletes the files of an earlier backup that may have been corrupted since, so that they are
 /// copied again. Returns whether there were any. Intact files stay, because the gateway's own slot
 /// may be the damaged one.
-fn remove_damaged_old_files(backup: &Backup, findings: &Findings, copied: &Copied) -> bool {
+fn remove_damaged_old_files(run: &Run, backup: &Backup, findings: &Findings) -> bool {
     let mut intact = BTreeSet::new();
     // A slot that cannot be read ends the walk, and the rest count as damaged.
     let _ = walk(backup.manifest.medium_bytes, &mut |at, len| backup.read(at, len), |item| {
@@ -139,7 +140,7 @@ fn remove_damaged_old_files(backup: &Backup, findings: &Findings, copied: &Copie
         true
     });
     findings.damages.iter().for_each(|damage| _ = intact.remove(&damage.slot));
-    let old = backup.manifest.uses.iter().filter(|one| !copied.uses.contains(&one.seg_seq));
+    let old = backup.manifest.uses.iter().filter(|one| !run.copied.contains(&one.seg_seq));
     let damaged = old.filter(|one| !intact.contains(&one.slot));
     damaged.filter(|one| fs::remove_file(backup.path(one)).is_ok()).count() > 0
 }
@@ -147,10 +148,9 @@ fn remove_damaged_old_files(backup: &Backup, findings: &Findings, copied: &Copie
 /// Picks a file for each slot: an existing one only if it matches the slot, and never one that the
 /// previous backup still needs for other contents. Returns false if the gateway has reused a slot.
 fn choose_files(
-    args: &BackupArgs,
+    run: &mut Run,
     before: Option<&Manifest>,
     manifest: &mut Manifest,
-    copied: &mut Copied,
 ) -> Result<bool, Failure> {
     let before = before.iter().flat_map(|manifest| &manifest.uses);
     let before: HashMap<_, _> = before.map(|it| ((it.seg_seq, it.bytes), it.variant)).collect();
@@ -159,11 +159,11 @@ fn choose_files(
         let needed = before.get(&(one.seg_seq, one.bytes)).copied();
         for variant in needed.into_iter().chain([needed.map_or(0, |variant| variant + 1)]) {
             one.variant = variant;
-            let path = one.path(&args.folder);
-            let is_fresh = Some(variant) != needed && copied.uses.contains(&one.seg_seq);
+            let path = one.path(&run.args.folder);
+            let is_fresh = Some(variant) != needed && run.copied.contains(&one.seg_seq);
             let file = File::open(&path).ok().filter(|_| !is_fresh);
             let Some(file) = file else { continue };
-            match matches(args, one, &file, slot_bytes, copied)? {
+            match matches(run, one, &file, slot_bytes)? {
                 None => return Ok(false),
                 Some(true) => break,
                 Some(false) if Some(variant) == needed => {}
@@ -178,15 +178,14 @@ fn choose_files(
 /// full slot, only the last block is compared: it holds the checksum of the last commit group,
 /// which covers all earlier ones.
 fn matches(
-    args: &BackupArgs,
+    run: &mut Run,
     one: &Use,
     file: &File,
     slot_bytes: u32,
-    copied: &mut Copied,
 ) -> Result<Option<bool>, Failure> {
     let from = if one.bytes == slot_bytes { one.bytes.saturating_sub(TAIL_BYTES) } else { 0 };
     for at in (from..one.bytes).step_by(CHUNK_BYTES as usize) {
-        let Some(chunk) = chunk(args, one, at, copied)? else { return Ok(None) };
+        let Some(chunk) = chunk(run, one, at)? else { return Ok(None) };
         let mut kept = vec![0; chunk.len()];
         if file.read_exact_at(&mut kept, at.into()).is_err() || kept != chunk {
             return Ok(Some(false));
@@ -196,32 +195,23 @@ fn matches(
 }
 
 /// Reads the next chunk of a slot. Returns `None` if the gateway has reused the slot.
-fn chunk(
-    args: &BackupArgs,
-    one: &Use,
-    at: u32,
-    copied: &mut Copied,
-) -> Result<Option<Vec<u8>>, Failure> {
-    read(args, one, at..one.bytes.min(at.saturating_add(CHUNK_BYTES)), copied)
+fn chunk(run: &mut Run, one: &Use, at: u32) -> Result<Option<Vec<u8>>, Failure> {
+    read(run, one, at..one.bytes.min(at.saturating_add(CHUNK_BYTES)))
 }
 
 /// Reads a range of a slot, block by block if the gateway cannot read all of it.
-fn read(
-    args: &BackupArgs,
-    one: &Use,
-    Range { start: at, end }: Range<u32>,
-    copied: &mut Copied,
-) -> Result<Option<Vec<u8>>, Failure> {
+fn read(run: &mut Run, one: &Use, range: Range<u32>) -> Result<Option<Vec<u8>>, Failure> {
+    let Range { start: at, end } = range;
     let (Use { slot, seg_seq, .. }, bytes) = (one, end - at);
     let path = format!("{PATH}/{slot}?seg_seq={seg_seq}&at={at}&bytes={bytes}");
-    let Response { status, body, .. } = args.target.send_empty(Method::GET, &path)?;
-    match (status.as_u16(), &mut copied.unreadable) {
+    let Response { status, body, .. } = run.args.target.send_empty(Method::GET, &path)?;
+    match (status.as_u16(), &mut run.unreadable) {
         (200, _) if body.len() == bytes as usize => Ok(Some(body)),
         (409, _) => Ok(None),
         (500, None) => Err(Failure::Failed(format!(
             "the gateway cannot read slot {slot} of its log, so its card may be failing. The \
              backup in {} is kept. Use an empty directory to save everything that can be read",
-            args.folder.display()
+            run.args.folder.display()
         ))),
         (500, Some(unreadable)) if bytes <= BLOCK_BYTES => {
             unreadable.insert((*seg_seq, at));
@@ -229,16 +219,16 @@ fn read(
         }
         (500, Some(_)) => {
             let starts = (at..end).step_by(BLOCK_BYTES as usize);
-            let blocks = starts.map(|at| read(args, one, at..end.min(at + BLOCK_BYTES), copied));
+            let blocks = starts.map(|at| read(run, one, at..end.min(at + BLOCK_BYTES)));
             let blocks: Option<Vec<Vec<u8>>> = blocks.collect::<Result<_, _>>()?;
             Ok(blocks.map(|blocks| blocks.concat()))
         }
-        _ => Err(args.target.explain_status(status, &body)?),
+        _ => Err(run.args.target.explain_status(status, &body)?),
     }
 }
 
 /// Copies the missing slots. Returns false if the gateway has reused one of them.
-fn copy(args: &BackupArgs, backup: &Backup, copied: &mut Copied) -> Result<bool, Failure> {
+fn copy(run: &mut Run, backup: &Backup) -> Result<bool, Failure> {
     let cannot = |error| format!("cannot write to {}: {error}", backup.directory.display());
     let directory = backup.slots_directory();
     fs::DirBuilder::new().recursive(true).mode(0o700).create(&directory).map_err(cannot)?;
@@ -253,43 +243,38 @@ fn copy(args: &BackupArgs, backup: &Backup, copied: &mut Copied) -> Result<bool,
         let file = options.write(true).create(true).truncate(true).mode(0o600);
         let mut file = file.open(backup.path(one)).map_err(cannot)?;
         for at in (0..one.bytes).step_by(CHUNK_BYTES as usize) {
-            let Some(chunk) = chunk(args, one, at, copied)? else {
+            let Some(chunk) = chunk(run, one, at)? else {
                 drop(fs::remove_file(backup.path(one)));
                 return Ok(false);
             };
             file.write_all(&chunk).map_err(cannot)?;
-            copied.bytes += chunk.len() as u64;
+            run.copied_bytes += chunk.len() as u64;
             progress.add(chunk.len() as u64);
         }
         file.sync_data().map_err(cannot)?;
-        copied.uses.insert(one.seg_seq);
+        run.copied.insert(one.seg_seq);
     }
     Ok(true)
 }
 
-fn print_summary(
-    args: &BackupArgs,
-    backup: &Backup,
-    copied: &Copied,
-    findings: &Findings,
-) -> Outcome {
+fn print_summary(run: &Run, backup: &Backup, findings: &Findings) -> Outcome {
     let Manifest { node, made_ms, uses, .. } = &backup.manifest;
-    let unreadable = copied.unreadable.as_ref().map_or(0, BTreeSet::len);
+    let unreadable = run.unreadable.as_ref().map_or(0, BTreeSet::len);
     let is_damaged = findings.is_damaged() || unreadable > 0;
-    let (has_keys, keys_text) = keys_summary(args, &backup.manifest);
-    if args.target.json {
+    let (has_keys, keys_text) = keys_summary(run.args, &backup.manifest);
+    if run.args.target.json {
         return print_json(&serde_json::json!({
             "node": node, "made_ms": made_ms, "bytes": backup.manifest.bytes(),
-            "slots": uses.len(), "copied_bytes": copied.bytes, "damaged": is_damaged,
+            "slots": uses.len(), "copied_bytes": run.copied_bytes, "damaged": is_damaged,
             "keys": has_keys,
         }));
     }
-    let directory = args.folder.display();
+    let directory = run.args.folder.display();
     print(&format!(
         "backup of gateway {node}: {} in {}, {} copied in this run\n",
         format_bytes(backup.manifest.bytes()),
         counted(uses.len(), "slot"),
-        format_bytes(copied.bytes),
+        format_bytes(run.copied_bytes),
     ))?;
     if unreadable > 0 {
         print(&format!("the gateway could not read {}\n", counted(unreadable, "block")))?;

@@ -8,7 +8,7 @@ use super::node::Node;
 use crate::config::Config;
 use crate::driver::Handle;
 use crate::status::alarms::AlarmLog;
-use crate::status::health::{self, Reported};
+use crate::status::health::{self, Problem};
 use crate::status::losses::LossLog;
 use crate::status::readiness::{Readiness, Verdict};
 use crate::status::{ClockOffset, RelayedLink, Status, excerpt};
@@ -112,10 +112,10 @@ impl Observer {
 
     /// Acknowledges those of the problems that allow it, and returns them. They must come from a
     /// current status. `user` is for the log.
-    pub fn acknowledge(&self, mut problems: Vec<Reported>, user: &str) -> Vec<Reported> {
-        problems.retain(|it| it.acknowledgeable && self.losses.acknowledge(&it.subject));
-        for Reported { subject, summary, .. } in &problems {
-            info!("{user} has acknowledged {}: {}", subject.label, excerpt(summary, 300));
+    pub fn acknowledge(&self, mut problems: Vec<Problem>, user: &str) -> Vec<Problem> {
+        problems.retain(|it| it.is_acknowledgeable && self.losses.acknowledge(&it.subject()));
+        for Problem { label, summary, .. } in &problems {
+            info!("{user} has acknowledged {label}: {}", excerpt(summary, 300));
         }
         problems
     }

@@ -65,7 +65,7 @@ impl Host for Running {
                 return Err(health::NOT_ACKNOWLEDGEABLE.into());
             }
             match self.observer().save_losses().await {
-                true => Ok(done.into_iter().map(|it| it.subject.label).collect()),
+                true => Ok(done.into_iter().map(|it| it.label).collect()),
                 false => Err(health::NOT_SAVED.into()),
             }
         })

@@ -42,7 +42,7 @@ pub struct Status {
     pub started_alone: bool,
     /// The gateway's own verdict, which only `/api/v1/status` includes. See [`health::reported`].
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub problems: Option<Vec<health::Reported>>,
+    pub problems: Option<Vec<health::Problem>>,
     pub losses: Vec<losses::Loss>,
     /// `None` unless the MQTT broker has stopped responding.
     pub mqtt_silent_seconds: Option<u64>,

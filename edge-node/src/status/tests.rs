@@ -32,15 +32,15 @@ fn changed(changes: &[(&str, Value)]) -> Status {
     Status::from_json(json).expect("the status parses")
 }
 
-fn labels(status: &Status) -> Vec<&'static str> {
-    problems(status).iter().map(|problem| problem.label).collect()
+fn labels(status: &Status) -> Vec<String> {
+    problems(status).into_iter().map(|problem| problem.label).collect()
 }
 
 /// Checks that one changed field causes exactly one problem, whose summary contains `words`.
 fn check(pointer: &str, value: Value, severity: Severity, label: &str, words: &str) {
     let found = problems(&changed(&[(pointer, value)]));
     let [problem] = &found[..] else { panic!("{pointer}: {found:?}") };
-    assert_eq!((problem.severity, problem.label), (severity, label), "{pointer}");
+    assert_eq!((problem.severity, &*problem.label), (severity, label), "{pointer}");
     assert!(problem.summary.contains(words), "{problem:?}");
     assert_eq!(is_healthy(&found), severity == Severity::Notice, "{pointer}");
 }

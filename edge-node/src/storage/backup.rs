@@ -111,13 +111,8 @@ impl Manifest {
         self.uses.iter().map(|one| u64::from(one.bytes)).sum()
     }
 
-    /// Returns the byte position of a slot in the log.
-    pub fn position(&self, slot: u32) -> u64 {
-        bytes_of(self.slot_bytes, slot)
-    }
-
     /// Returns the log's geometry, or `None` if the manifest is inconsistent.
-    pub fn superblock(&self) -> Option<Geometry> {
+    fn superblock(&self) -> Option<Geometry> {
         let store = u128::from_str_radix(&self.store, 16).ok()?.to_be_bytes();
         let Manifest { node, slot_bytes, slots, .. } = *self;
         let fits = |one: &Use| one.slot < slots && one.bytes <= slot_bytes;
@@ -133,7 +128,7 @@ impl Manifest {
 pub struct Backup {
     pub directory: PathBuf,
     pub manifest: Manifest,
-    superblock: Geometry,
+    pub(super) superblock: Geometry,
     by_slot: HashMap<u32, Use>,
     /// The file that was read last.
     open: RefCell<Option<(u32, File)>>,

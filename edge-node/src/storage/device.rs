@@ -112,13 +112,8 @@ pub fn length(mut file: &File) -> io::Result<u64> {
     file.seek(SeekFrom::End(0))
 }
 
-/// Opens a block device exclusively, so that it cannot be mounted. Fails with `ResourceBusy` if it
-/// is in use.
-pub fn open_device(path: &Path) -> io::Result<File> {
-    exclusive().open(path)
-}
-
-/// The options of [`open_device`].
+/// The options that open a block device exclusively, so that it cannot be mounted. Opening fails
+/// with `ResourceBusy` if it is in use.
 pub fn exclusive() -> OpenOptions {
     let mut options = File::options();
     options.read(true).write(true).custom_flags(OFlags::EXCL.bits() as i32);
@@ -158,7 +153,7 @@ pub fn user(path: &Path) -> Option<String> {
     if swaps.lines().any(|line| line.split_whitespace().next().map(Path::new) == Some(&real)) {
         return Some("in use as swap space".into());
     }
-    match open_device(path) {
+    match exclusive().open(path) {
         Err(error) if error.raw_os_error() == Some(Errno::BUSY.raw_os_error()) => Some(
             "in use (one of its partitions may be mounted, or another program has it open)".into(),
         ),

@@ -18,7 +18,6 @@ const WIPED_BYTES: u64 = 1 << 20;
 pub struct Formatting {
     /// The size of the log. Defaults to the entire device.
     pub bytes: Option<u64>,
-    pub slot_bytes: Option<u32>,
     pub node: i32,
     /// The number of times that `--yes` was given.
     pub yes: u8,
@@ -77,7 +76,7 @@ fn make(
             ));
         }
     };
-    let start = size::geometry_for(bytes, formatting.slot_bytes)?;
+    let start = size::geometry_for(bytes, None)?;
     let Start::Format { store, slot_bytes, slots } = start else {
         unreachable!("figures are those of a format")
     };

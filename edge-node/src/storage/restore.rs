@@ -10,7 +10,7 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use weir_log::inspect::{Geometry, superblocks};
+use weir_log::inspect::{Geometry, bytes_of, superblocks};
 
 const CHUNK_BYTES: usize = 1 << 20;
 
@@ -30,7 +30,6 @@ pub fn restore(
     directory: &Path,
     on_progress: &mut dyn FnMut(u64),
 ) -> Result<Restored, String> {
-    let known = backup.manifest.superblock().ok_or("the backup has no log")?;
     if fs::read_dir(directory).is_ok_and(|mut files| files.next().is_some()) {
         let named = directory.display();
         return Err(format!("{named} is not empty: specify a new directory with --data"));
@@ -43,30 +42,27 @@ pub fn restore(
     options.mode(PRIVATE_FILE);
     let file = options.read(true).write(true).create(true).truncate(true).open(&path);
     let file = file.map_err(|error| advice(&error, "make", &path))?;
-    copy(backup, &known, &file, on_progress).map_err(|error| advice(&error, "write", &path))?;
+    copy(backup, &file, on_progress).map_err(|error| advice(&error, "write", &path))?;
+    let known = backup.superblock;
     Ok(Restored { directory: directory.to_path_buf(), path, file, known, _lock: lock })
 }
 
-fn copy(
-    backup: &Backup,
-    known: &Geometry,
-    log: &File,
-    on_progress: &mut dyn FnMut(u64),
-) -> io::Result<()> {
+fn copy(backup: &Backup, log: &File, on_progress: &mut dyn FnMut(u64)) -> io::Result<()> {
     let manifest = &backup.manifest;
     log.set_len(manifest.medium_bytes)?;
     // The gateway expects its log's space to be allocated. Not every file system supports that.
     let _ = fallocate(log, FallocateFlags::empty(), 0, manifest.medium_bytes);
     let mut chunk = vec![0; CHUNK_BYTES];
     for one in &manifest.uses {
-        let (mut from, mut at) = (File::open(backup.path(one))?, manifest.position(one.slot));
+        let mut from = File::open(backup.path(one))?;
+        let mut at = bytes_of(manifest.slot_bytes, one.slot);
         while let read @ 1.. = from.read(&mut chunk)? {
             log.write_all_at(&chunk[..read], at)?;
             at += read as u64;
             on_progress(read as u64);
         }
     }
-    write_superblocks(log, known)?;
+    write_superblocks(log, &backup.superblock)?;
     log.sync_all()
 }
 

@@ -29,6 +29,14 @@ pub fn store_name(store: &[u8; 16]) -> String {
     hex(&store[..])
 }
 
+/// Returns the contents of a file if it exists, and explains a failure.
+pub fn read_file(path: &Path) -> Result<Option<Vec<u8>>, String> {
+    match fs::read(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        read => read.map(Some).map_err(|error| advice(&error, "read", path)),
+    }
+}
+
 /// Calls [`replace`], and explains a failure.
 pub fn write_file(path: &Path, content: impl AsRef<[u8]>, mode: u32) -> Result<(), String> {
     replace(path, content, mode).map_err(|error| advice(&error, "write", path))
@@ -37,11 +45,7 @@ pub fn write_file(path: &Path, content: impl AsRef<[u8]>, mode: u32) -> Result<(
 /// Returns the id of the store that the data directory belongs to, if it is recorded.
 pub fn identity(directory: &Path) -> Result<Option<String>, String> {
     let path = directory.join(IDENTITY);
-    let bytes = match fs::read(&path) {
-        Ok(bytes) => bytes,
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(advice(&error, "read", &path)),
-    };
+    let Some(bytes) = read_file(&path)? else { return Ok(None) };
     let table: Option<toml::Table> = text::decode(&bytes).ok().and_then(|text| text.parse().ok());
     let store = table.and_then(|table| Some(table.get("store")?.as_str()?.to_string()));
     store.map(Some).ok_or_else(|| {

@@ -157,7 +157,7 @@ fn formatting_needs_confirmation_to_overwrite() {
     let directory = directory("format");
     fs::create_dir_all(&directory).unwrap();
     let path = directory.join("card.img");
-    let formatting = |yes| Formatting { bytes: Some(64 << 20), slot_bytes: None, node: 1, yes };
+    let formatting = |yes| Formatting { bytes: Some(64 << 20), node: 1, yes };
     for (content, at, enough) in [
         (&b""[..], 0, 0),
         (b"holiday pictures", 9_000, 1),

@@ -7,6 +7,7 @@ use crate::{Error, Result};
 use serde::{Serialize, Serializer};
 use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, HashMap};
+use weir_client::matches_pattern;
 use weir_mirror::fleet::record::TOPIC;
 use weir_protocol::small::OrderBy;
 
@@ -137,7 +138,7 @@ impl Filter {
     fn selects(&self, site: &FleetSite) -> bool {
         let is_labelled =
             |label: &String| site.report.as_ref().is_some_and(|it| has_label(&it.labels, label));
-        let is_named = self.names.iter().any(|pattern| matches(pattern, &site.name));
+        let is_named = self.names.iter().any(|pattern| matches_pattern(pattern, &site.name));
         (is_named || self.names.is_empty()) && self.labels.iter().all(is_labelled)
     }
 }
@@ -148,15 +149,6 @@ pub fn has_label(labels: &BTreeMap<String, String>, condition: &str) -> bool {
         Some((name, value)) => labels.get(name.trim()).is_some_and(|it| it.trim() == value.trim()),
         None => labels.contains_key(condition.trim()),
     }
-}
-
-fn matches(pattern: &str, name: &str) -> bool {
-    let Some((start, rest)) = pattern.split_once('*') else { return pattern == name };
-    let (middle, end) = rest.rsplit_once('*').unwrap_or(("", rest));
-    let inner = name.strip_prefix(start).and_then(|name| name.strip_suffix(end));
-    let after = |inner: &'_ str, part| inner.find(part).map(|at| at + str::len(part));
-    let Some(inner) = inner else { return false };
-    middle.split('*').try_fold(0, |at, part| Some(at + after(&inner[at..], part)?)).is_some()
 }
 
 impl Summary {

@@ -30,7 +30,8 @@ const COVERED: [(&str, Kind); 5] = [
 const LOSS_AHEAD: &str = "MIRROR LOSS AHEAD";
 
 /// The kinds of problems, worst first. The names are published.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Kind {
     Silent,
     Missing,
@@ -78,12 +79,6 @@ impl Kind {
     /// Whether data may not be reaching the centre.
     pub fn is_urgent(self) -> bool {
         self <= Kind::Losing
-    }
-}
-
-impl Serialize for Kind {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(self.name())
     }
 }
 

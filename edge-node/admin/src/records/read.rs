@@ -16,7 +16,7 @@ use weir_client::{
     RecordCursor, RecordRef, RequestKind,
 };
 use weir_net::budget::{Budget, Pool, Reservation, Shortage};
-use weir_protocol::batch::{self, Builder};
+use weir_protocol::batch::{self, Headers};
 use weir_protocol::error::ErrorCode;
 use weir_protocol::limit_reached;
 use weir_sql::Record as Stored;
@@ -62,13 +62,6 @@ pub enum Output {
     Csv {
         copies: usize,
     },
-}
-
-/// The reason why a batch was not read to its end.
-enum Stop {
-    Visitor,
-    /// One response can take minutes to search, and its memory and the caller's turn are shared.
-    Time,
 }
 
 #[derive(Default)]
@@ -219,11 +212,8 @@ impl Reader {
         visit: &mut dyn FnMut(&Record<'_>),
     ) -> Result<bool> {
         let headers = record.headers.iter().map(|(name, value)| (name.as_str(), value.as_deref()));
-        let mut batch = Builder::new();
-        batch.push(0, None, None, &headers.collect::<Vec<_>>());
-        let (_, section) = batch.into_section();
-        let encoded = batch::records(&section, 1).next().and_then(|read| read.ok());
-        let headers = encoded.expect("the batch was just built").headers;
+        let mut buffer = Vec::new();
+        let headers = Headers::encode(&headers.collect::<Vec<_>>(), &mut buffer);
         let (key, value) = (record.key.as_deref(), record.value.as_deref());
         let (offset, timestamp) = (record.offset, record.timestamp);
         let stored = Stored { partition, offset, timestamp, key, value, headers };
@@ -262,12 +252,9 @@ impl Reader {
             if batch.is_data() {
                 used_bytes += batch.header().batch_bytes as usize;
                 span.batch_time = Some(batch.header().max_timestamp);
-                if let Some(stop) = self.records((budget, &mut pace), &batch, span, visit).await? {
+                if let Some(flow) = self.records((budget, &mut pace), &batch, span, visit).await? {
                     span.fetch_bytes = used_bytes.clamp(FETCH_BYTES_MIN, FETCH_BYTES_MAX);
-                    return Ok(match stop {
-                        Stop::Visitor => ControlFlow::Break(()),
-                        Stop::Time => ControlFlow::Continue(()),
-                    });
+                    return Ok(flow);
                 }
             }
             span.offset = span.offset.max(batch.end_offset()).min(span.end);
@@ -279,13 +266,14 @@ impl Reader {
         Ok(ControlFlow::Continue(()))
     }
 
+    /// Returns the outcome of the fetch if that ends before the batch does.
     async fn records(
         &mut self,
         (budget, pace): (&Budget, &mut Pace),
         batch: &RecordBatch,
         span: &mut Span,
         visit: Visit<'_>,
-    ) -> Result<Option<Stop>> {
+    ) -> Result<Option<ControlFlow<()>>> {
         let (header, open) = (batch.header(), batch.open_waiting().await?);
         let is_ruled_out = self.filter.rules_out(open.section());
         let is_whole = span.offset <= header.base_offset.0 && header.last_offset().0 < span.end;
@@ -312,16 +300,17 @@ impl Reader {
                     && visit(&record.with_texts(&texts)).is_break()
                 {
                     span.offset = offset;
-                    return Ok(Some(Stop::Visitor));
+                    return Ok(Some(ControlFlow::Break(())));
                 }
                 memory.shrink_to(0);
             }
             self.read += 1;
             let may_be_slow = is_tested && (may_be_encoded || self.filter.condition.is_some());
             let is_due = pace.count(value.map_or(0, <[u8]>::len)) || may_be_slow;
+            // One response can take minutes to search. Its memory and the caller's turn are shared.
             if is_due && pace.share_thread().await && pace.is_overdue() {
                 span.offset = span.offset.max(offset.min(header.last_offset().0) + 1);
-                return Ok(Some(Stop::Time));
+                return Ok(Some(ControlFlow::Continue(())));
             }
         }
         Ok(None)

@@ -26,8 +26,7 @@ pub fn command(log: &Log) -> Outcome {
 }
 
 fn format(args: &FormatArgs) -> Outcome {
-    let formatting =
-        Formatting { bytes: args.bytes, slot_bytes: None, node: args.node, yes: args.yes };
+    let formatting = Formatting { bytes: args.bytes, node: args.node, yes: args.yes };
     let made = storage::format(&args.path, &formatting)?;
     let bytes = u64::from(made.slot_bytes) * u64::from(made.slots);
     let name = storage::store_name(&made.store);

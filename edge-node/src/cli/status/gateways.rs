@@ -129,7 +129,7 @@ fn table(names: &[String], responses: &[Result<Status, String>]) -> String {
         let cells = match response {
             Ok(status) => {
                 for problem in health::reported(status) {
-                    note(&format!("{}: {}", problem.subject.label, problem.summary));
+                    note(&format!("{}: {}", problem.label, problem.summary));
                 }
                 cells(status)
             }

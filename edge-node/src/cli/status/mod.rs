@@ -10,7 +10,7 @@ use super::http::parse;
 use super::output::{folded, plain, print, print_folded, print_json, screen};
 use super::{Failure, Outcome};
 use crate::status::Status;
-use crate::status::health::{Acknowledged, NOT_SAVED, Reported};
+use crate::status::health::{Acknowledged, NOT_SAVED, Problem};
 use report::{Earlier, Report};
 use serde::Deserialize;
 use serde_json::Value;
@@ -63,7 +63,7 @@ pub fn acknowledge(AcknowledgeArgs { label, name, target, .. }: &AcknowledgeArgs
     if acknowledged.is_empty() {
         return print("there is nothing to acknowledge\n");
     }
-    let line = |it: &Reported| plain(&format!("acknowledged {}: {}", it.subject.label, it.summary));
+    let line = |it: &Problem| plain(&format!("acknowledged {}: {}", it.label, it.summary));
     let notice = (!saved).then(|| NOT_SAVED.to_string());
     let lines: Vec<String> = acknowledged.iter().map(line).chain(notice).collect();
     print_folded(&(lines.join("\n") + "\n"))
@@ -117,5 +117,5 @@ pub fn mirrors(target: &HttpTarget) -> Outcome {
     if status.mirror.routes.is_empty() {
         return print("there is no [[mirror]] in the configuration\n");
     }
-    print_folded(&Report { status: &status, earlier: None, verbose: false }.mirrors_only())
+    print_folded(&report::mirrors_only(&status))
 }

@@ -1,7 +1,7 @@
 //! Renders a gateway's status as text for the terminal.
 
 use crate::cli::output::{Table, plain};
-use crate::status::health::{self, Reported};
+use crate::status::health::{self, Problem};
 use crate::status::{
     GroupLag, Status, TopicTotals, direction_name, last_flush, log_bytes, log_free_bytes,
     mirror_backlog,
@@ -61,10 +61,10 @@ impl Lines {
         self.0 += &table.render(false);
     }
 
-    fn problems(&mut self, problems: &[Reported]) {
-        for Reported { subject, summary, advice, acknowledgeable, .. } in problems {
-            let line = format!("{}: {summary} {advice}", subject.label);
-            let hint = if *acknowledgeable { " Clear this with weir acknowledge." } else { "" };
+    fn problems(&mut self, problems: &[Problem]) {
+        for Problem { label, summary, advice, is_acknowledgeable, .. } in problems {
+            let line = format!("{label}: {summary} {advice}");
+            let hint = if *is_acknowledgeable { " Clear this with weir acknowledge." } else { "" };
             self.push(format!("{}{hint}", line.trim_end()));
         }
     }
@@ -110,16 +110,6 @@ impl Report<'_> {
         out.0
     }
 
-    /// The output of `weir mirror status`.
-    pub fn mirrors_only(&self) -> String {
-        let mut out = Lines::default();
-        let problems = health::mirror_problems(self.status);
-        let problems: Vec<_> = problems.into_iter().map(Reported::from).collect();
-        mirrors(&mut out, self.status, &problems);
-        out.problems(&problems);
-        out.0
-    }
-
     fn rates(&self, out: &mut Lines) {
         let (now, Some(earlier)) = (self.status, self.earlier) else { return };
         let cpu_seconds = (now.process.cpu_seconds - earlier.status.process.cpu_seconds).max(0.0);
@@ -158,6 +148,15 @@ impl Report<'_> {
         }
         out.table(&table);
     }
+}
+
+/// The output of `weir mirror status`.
+pub fn mirrors_only(status: &Status) -> String {
+    let mut out = Lines::default();
+    let problems = health::mirror_problems(status);
+    mirrors(&mut out, status, &problems);
+    out.problems(&problems);
+    out.0
 }
 
 /// The line that shows a named site and its fleet reports.
@@ -344,7 +343,7 @@ fn sinks(out: &mut Lines, status: &Status) {
 }
 
 /// The table of mirrors, with each one's backlog and its last error unless `problems` names it.
-fn mirrors(out: &mut Lines, status: &Status, problems: &[Reported]) {
+fn mirrors(out: &mut Lines, status: &Status, problems: &[Problem]) {
     let routes = &status.mirror.routes;
     if routes.is_empty() {
         return;

@@ -24,7 +24,6 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use weir_admin::cluster;
-use weir_client::LocalNode;
 use weir_client::{Bootstrap, Client, Standby};
 use weir_mirror::State;
 use weir_mirror::fleet::{Observation, Reporter, Settings};
@@ -46,7 +45,6 @@ const STANDBY: Standby = Standby { topics: Some(&[]), interval: Duration::ZERO }
 
 pub struct Fleet {
     observer: Arc<Observer>,
-    port: Arc<dyn LocalNode>,
     phase: Mutex<Phase>,
 }
 
@@ -74,9 +72,9 @@ enum End {
 }
 
 impl Fleet {
-    pub fn new(config: &Config, observer: Arc<Observer>, port: Arc<dyn LocalNode>) -> Arc<Fleet> {
+    pub fn new(config: &Config, observer: Arc<Observer>) -> Arc<Fleet> {
         let phase = Mutex::new(Phase::Waiting(Arc::new(config.clone())));
-        Arc::new(Fleet { observer, port, phase })
+        Arc::new(Fleet { observer, phase })
     }
 
     /// Starts reporting, now that the gateway serves.
@@ -127,9 +125,9 @@ impl Fleet {
             return Ok(None);
         }
         info!("fleet: this gateway belongs to site {site}");
-        let (observer, port) = (self.observer.clone(), self.port.clone());
+        let observer = self.observer.clone();
         let (end, ended) = async_channel::bounded(1);
-        let run = move || smol::block_on(run(&config, &observer, port, ended));
+        let run = move || smol::block_on(run(&config, &observer, ended));
         let handle = spawn_thread("weir-fleet", MIRROR_STACK_BYTES, Box::new(run));
         let handle = handle.map_err(|why| format!("cannot start a thread for reports: {why}"))?;
         Ok(Some(Thread { site, end, handle }))
@@ -145,8 +143,9 @@ impl Thread {
     }
 }
 
-async fn run(config: &Config, observer: &Observer, port: Arc<dyn LocalNode>, end: Receiver<End>) {
+async fn run(config: &Config, observer: &Observer, end: Receiver<End>) {
     let Some((settings, route)) = config.reporting() else { return };
+    let port = observer.bridge().port();
     let local = Bootstrap::Local(port.clone());
     let client = || {
         let settings = weir_client::Settings::new(local.clone(), "weir-fleet");

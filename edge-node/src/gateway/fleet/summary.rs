@@ -75,7 +75,7 @@ fn orders(status: &Status, problems: &[Problem]) -> Option<Orders> {
 pub fn problems(status: &Status) -> Vec<Problem> {
     let found = health::problems(status).into_iter().map(|problem| Problem {
         severity: problem.severity,
-        label: problem.label.into(),
+        label: problem.label,
         summary: match problem.kind {
             Kind::Storage | Kind::Site | Kind::Mirror => problem.summary,
             _ => without_reason(problem.summary),

@@ -3,7 +3,7 @@
 use crate::http::dispatch::Call;
 use crate::http::response::{Reply, error, json};
 use crate::http::status::Status;
-use crate::status::health::{self, Acknowledged, Reported};
+use crate::status::health::{self, Acknowledged, Problem};
 use std::time::Duration;
 use weir_net::runtime::within;
 
@@ -13,9 +13,8 @@ const SAVE_WAIT: Duration = Duration::from_secs(5);
 /// Acknowledges all problems that allow it, or those with a `label` and perhaps a `name`.
 pub async fn acknowledge(call: Call) -> Reply {
     let (label, name) = (call.parameters.get("label"), call.parameters.get("name"));
-    let is_named = |it: &Reported| {
-        label.is_none_or(|label| it.has_label(label))
-            && name.is_none_or(|name| name == it.subject.name)
+    let is_named = |it: &Problem| {
+        label.is_none_or(|label| it.has_label(label)) && name.is_none_or(|name| name == it.name)
     };
     let mut problems = health::reported(&Status::collect(call.state()).await);
     problems.retain(is_named);

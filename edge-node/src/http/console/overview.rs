@@ -69,7 +69,7 @@ fn health(status: &Status, problems: &[Problem], silent: usize, is_administrator
                 section.problem.bad[*severity == Severity::Critical] {
                     strong { (summary) } " " (advice)
                     @if problem.is_acknowledgeable && is_administrator {
-                        " " (acknowledge(problem.label, &problem.name, "Acknowledge"))
+                        " " (acknowledge(&problem.label, &problem.name, "Acknowledge"))
                     }
                 }
             }

@@ -13,7 +13,7 @@ pub fn problems(page: &mut Page, status: &Status) {
     for (at, problem) in problems.iter().enumerate() {
         let Problem { severity, label, kind, name, .. } = problem;
         let is_same = |it: &&Problem| {
-            (it.label, it.severity, it.kind, &it.name) == (*label, *severity, *kind, name)
+            (&it.label, it.severity, it.kind, &it.name) == (label, *severity, *kind, name)
         };
         if !problems[..at].iter().any(|it| is_same(&it)) {
             let (severity, kind) = (word(severity), word(kind));

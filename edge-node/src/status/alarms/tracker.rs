@@ -120,7 +120,7 @@ impl Tracker {
             None if !self.make_room(critical, now_ms) => return,
             None => {
                 let (label, kind, name) =
-                    (problem.label.into(), problem.kind, problem.name.clone());
+                    (problem.label.clone(), problem.kind, problem.name.clone());
                 let (start_ms, end_ms) = (now_ms, Some(now_ms));
                 self.current.push(Alarm {
                     label,

@@ -10,9 +10,9 @@ impl Findings {
     /// Reports a follower that has stalled for too long, and returns whether it has.
     pub(super) fn stuck(
         &mut self,
-        label: &'static str,
+        label: &str,
         (stalled_seconds, lag): (u64, Option<u64>),
-        advice: &'static str,
+        advice: &str,
     ) -> bool {
         let stalled = Duration::from_secs(stalled_seconds);
         if stalled >= STUCK_AFTER {
@@ -23,7 +23,7 @@ impl Findings {
         stalled >= STUCK_AFTER
     }
 
-    pub(super) fn missed(&mut self, label: &'static str, tally: Tally) {
+    pub(super) fn missed(&mut self, label: &str, tally: Tally) {
         let subject = self.subject();
         self.loss(
             label,

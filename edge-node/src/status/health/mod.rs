@@ -33,15 +33,16 @@ pub const NOT_ACKNOWLEDGEABLE: &str =
 const UPGRADE: &str = "The gateway runs a newer release; upgrade this command to see more.";
 
 /// A condition that an operator should know about. The texts may contain names and errors that
-/// came from outside, so escape them for display.
-#[derive(Debug)]
+/// came from outside, so escape them for display. The JSON keys are a published interface.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Problem {
     /// Critical if clients are being rejected or records are being lost. A warning if the gateway
     /// works, but needs attention. A notice if something happened since startup that needs no
     /// action by itself.
     pub severity: Severity,
     /// A fixed name for the condition, which scripts can search for.
-    pub label: &'static str,
+    pub label: String,
     /// The part of the gateway that has the problem.
     pub kind: Kind,
     /// The part's name; empty if there is only one of its kind.
@@ -49,45 +50,30 @@ pub struct Problem {
     /// One sentence that describes the condition.
     pub summary: String,
     /// The remedy, in full sentences; empty if there is nothing to do.
-    pub advice: &'static str,
-    /// Whether the problem ends when an operator acknowledges it.
-    pub is_acknowledgeable: bool,
-}
-
-/// A [`Problem`] as the API sends it. The JSON keys are a published interface.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Reported {
-    pub severity: Severity,
-    #[serde(flatten)]
-    pub subject: Subject,
-    pub summary: String,
     pub advice: String,
-    pub acknowledgeable: bool,
+    /// Whether the problem ends when an operator acknowledges it.
+    #[serde(rename = "acknowledgeable")]
+    pub is_acknowledgeable: bool,
 }
 
 /// The response to an acknowledgement. The JSON keys are a published interface.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Acknowledged {
-    pub acknowledged: Vec<Reported>,
+    pub acknowledged: Vec<Problem>,
     /// Whether the acknowledgement is on the card, and so outlasts a restart.
     pub saved: bool,
 }
 
-impl Reported {
+impl Problem {
     /// Compares without regard to case, and to the separator between words.
     pub fn has_label(&self, label: &str) -> bool {
         let words = |label: &str| label.replace(['-', '_'], " ").to_uppercase();
-        words(label) == words(&self.subject.label)
+        words(label) == words(&self.label)
     }
-}
 
-impl From<Problem> for Reported {
-    fn from(problem: Problem) -> Reported {
-        let Problem { severity, label, kind, name, summary, advice, is_acknowledgeable } = problem;
-        let (subject, advice) = (Subject { label: label.into(), kind, name }, advice.into());
-        Reported { severity, subject, summary, advice, acknowledgeable: is_acknowledgeable }
+    pub fn subject(&self) -> Subject {
+        Subject { label: self.label.clone(), kind: self.kind, name: self.name.clone() }
     }
 }
 
@@ -98,9 +84,8 @@ pub fn problems(status: &Status) -> Vec<Problem> {
 
 /// The problems that a gateway has sent with its status. It may know more rules than this release.
 /// A gateway that sent none is judged here.
-pub fn reported(status: &Status) -> Vec<Reported> {
-    let judge = || problems(status).into_iter().map(Reported::from).collect();
-    status.problems.clone().unwrap_or_else(judge)
+pub fn reported(status: &Status) -> Vec<Problem> {
+    status.problems.clone().unwrap_or_else(|| problems(status))
 }
 
 /// Applies only the rules for mirrors.
@@ -167,59 +152,43 @@ impl Findings {
         self.problems
     }
 
-    fn critical(&mut self, label: &'static str, summary: impl Into<String>, advice: &'static str) {
-        self.add(Severity::Critical, label, summary.into(), advice);
+    fn critical(&mut self, label: &str, summary: impl Into<String>, advice: &str) {
+        self.problems.push(self.problem(Severity::Critical, label, summary.into(), advice));
     }
 
-    fn warning(&mut self, label: &'static str, summary: impl Into<String>, advice: &'static str) {
-        self.add(Severity::Warning, label, summary.into(), advice);
+    fn warning(&mut self, label: &str, summary: impl Into<String>, advice: &str) {
+        self.problems.push(self.problem(Severity::Warning, label, summary.into(), advice));
     }
 
-    fn notice(&mut self, label: &'static str, summary: String, advice: &'static str) {
-        self.add(Severity::Notice, label, summary, advice);
+    fn notice(&mut self, label: &str, summary: String, advice: &str) {
+        self.problems.push(self.problem(Severity::Notice, label, summary, advice));
     }
 
     /// Reports a past loss, which is a warning until an operator acknowledges it. Call this even
     /// if the tally is 0. `summary` receives the number that has not been acknowledged.
     fn loss(
         &mut self,
-        label: &'static str,
+        label: &str,
         tally: Tally,
-        advice: &'static str,
+        advice: &str,
         summary: impl FnOnce(u64) -> String,
     ) {
         self.tally(Severity::Warning, label, tally, advice, summary);
     }
 
-    /// Like [`Findings::loss`], but critical until it is acknowledged.
-    fn critical_loss(
-        &mut self,
-        label: &'static str,
-        tally: Tally,
-        advice: &'static str,
-        summary: impl FnOnce(u64) -> String,
-    ) {
-        self.tally(Severity::Critical, label, tally, advice, summary);
-    }
-
     /// Reports a condition that is a warning until it ends or an operator acknowledges it.
     /// `episode` identifies the occurrence: an acknowledgement does not cover the next one.
-    fn episode(
-        &mut self,
-        label: &'static str,
-        episode: u64,
-        summary: String,
-        advice: &'static str,
-    ) {
+    fn episode(&mut self, label: &str, episode: u64, summary: String, advice: &str) {
         self.loss(label, Tally::Episode(episode), advice, |_| summary);
     }
 
+    /// Like [`Findings::loss`], with another severity.
     fn tally(
         &mut self,
         severity: Severity,
-        label: &'static str,
+        label: &str,
         tally: Tally,
-        advice: &'static str,
+        advice: &str,
         summary: impl FnOnce(u64) -> String,
     ) {
         let subject = Subject { label: label.into(), kind: self.kind, name: self.name.clone() };
@@ -227,28 +196,15 @@ impl Findings {
         let lost = known.map_or(tally.total(), |loss| loss.unacknowledged);
         self.tallies.push((subject, tally));
         if lost > 0 {
-            self.add(severity, label, summary(lost), advice).is_acknowledgeable = true;
+            let problem = self.problem(severity, label, summary(lost), advice);
+            self.problems.push(Problem { is_acknowledgeable: true, ..problem });
         }
     }
 
-    fn add(
-        &mut self,
-        severity: Severity,
-        label: &'static str,
-        summary: String,
-        advice: &'static str,
-    ) -> &mut Problem {
-        let (kind, name, is_acknowledgeable) = (self.kind, self.name.clone(), false);
-        self.problems.push(Problem {
-            severity,
-            label,
-            kind,
-            name,
-            summary,
-            advice,
-            is_acknowledgeable,
-        });
-        self.problems.last_mut().expect("one was just added")
+    fn problem(&self, severity: Severity, label: &str, summary: String, advice: &str) -> Problem {
+        let (label, advice) = (label.into(), advice.into());
+        let (kind, name) = (self.kind, self.name.clone());
+        Problem { severity, label, kind, name, summary, advice, is_acknowledgeable: false }
     }
 }
 

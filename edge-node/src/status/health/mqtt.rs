@@ -183,8 +183,8 @@ mod tests {
         all.filter(|it| matches!(it.kind, Kind::Mqtt | Kind::Source)).collect()
     }
 
-    fn labels(mqtt: Value) -> Vec<&'static str> {
-        found(mqtt).iter().map(|it| it.label).collect()
+    fn labels(mqtt: Value) -> Vec<String> {
+        found(mqtt).into_iter().map(|it| it.label).collect()
     }
 
     #[test]

@@ -68,7 +68,7 @@ mod tests {
     use super::*;
     use crate::status::health::{Severity, problems};
 
-    fn warnings(query: QueryStatus) -> Vec<&'static str> {
+    fn warnings(query: QueryStatus) -> Vec<String> {
         let problems = problems(&Status { queries: vec![query], ..Status::default() }).into_iter();
         let own = problems.filter(|it| it.kind == Kind::Query && it.severity == Severity::Warning);
         own.map(|problem| problem.label).collect()

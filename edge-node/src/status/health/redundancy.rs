@@ -93,7 +93,7 @@ mod tests {
         found.retain(|it| it.kind == Kind::Site);
         assert_eq!(found.len(), expected.len(), "{found:?}");
         for (it, (label, severity, words)) in found.iter().zip(expected) {
-            assert!((it.label, it.severity) == (*label, *severity), "{it:?}");
+            assert!((&*it.label, it.severity) == (*label, *severity), "{it:?}");
             assert!(it.summary.contains(words), "{it:?}");
         }
     }

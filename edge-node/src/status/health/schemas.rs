@@ -87,7 +87,8 @@ mod tests {
                 ..Default::default()
             };
             let found = problems(&Status { schemas: Some(registry), ..Status::default() });
-            found.iter().map(|it| it.label).filter(|it| it.contains("REGISTRY")).collect::<Vec<_>>()
+            let labels = found.into_iter().map(|it| it.label);
+            labels.filter(|it| it.contains("REGISTRY")).collect::<Vec<_>>()
         };
         assert!(labels(Some(89), Some(8), None).is_empty() && labels(None, None, None).is_empty());
         assert_eq!(labels(Some(400), Some(1), None), ["REGISTRY FULL"]);

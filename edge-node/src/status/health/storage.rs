@@ -1,7 +1,7 @@
 //! The health rules for storage: free space, the card, and replication within the site.
 
 use super::history::largest_topic;
-use super::{Findings, Tally, UPGRADE, count};
+use super::{Findings, Severity, Tally, UPGRADE, count};
 use crate::status::{Kind, Status};
 use std::time::Duration;
 use weir_admin::text::units::{format_age, format_count, format_seconds};
@@ -133,12 +133,10 @@ impl Findings {
         const SEE_JOURNAL: &str = "The journal has the details. The card may be failing.";
         let Stats { damaged_ranges, write_failures, scrub, .. } = &status.node.log;
         let advice = "weir log check lists them. The card may be failing.";
-        self.critical_loss(
-            "DAMAGED",
-            Tally::OnRecord(u64::from(*damaged_ranges)),
-            advice,
-            |lost| format!("Records are damaged and lost in {}.", count(lost, "offset range")),
-        );
+        let ranges = Tally::OnRecord(u64::from(*damaged_ranges));
+        self.tally(Severity::Critical, "DAMAGED", ranges, advice, |lost| {
+            format!("Records are damaged and lost in {}.", count(lost, "offset range"))
+        });
         // The ranges above omit what a reader has found, once the gateway has restarted.
         self.loss("DAMAGE FOUND", Tally::SinceStart(status.node.damage_found), advice, |found| {
             format!("Records without another copy were found damaged in {}.", count(found, "place"))
@@ -152,7 +150,8 @@ impl Findings {
             },
         );
         let advice = "Replace the card soon.";
-        self.critical_loss("WRITE ERRORS", Tally::SinceStart(*write_failures), advice, |failed| {
+        let failures = Tally::SinceStart(*write_failures);
+        self.tally(Severity::Critical, "WRITE ERRORS", failures, advice, |failed| {
             format!("{} to the card failed.", count(failed, "write"))
         });
         self.loss("SCRUB", Tally::SinceStart(scrub.damages), SEE_JOURNAL, |found| {
@@ -248,7 +247,7 @@ mod tests {
     use super::*;
 
     /// The labels of the storage and site problems that need attention.
-    fn labels(change: impl FnOnce(&mut weir_core::node::Status)) -> Vec<&'static str> {
+    fn labels(change: impl FnOnce(&mut weir_core::node::Status)) -> Vec<String> {
         let mut status = Status::default();
         status.node.controller_reachable = true;
         change(&mut status.node);
@@ -256,7 +255,7 @@ mod tests {
         found.retain(|it| {
             [Kind::Storage, Kind::Site].contains(&it.kind) && it.severity != Severity::Notice
         });
-        found.iter().map(|it| it.label).collect()
+        found.into_iter().map(|it| it.label).collect()
     }
 
     #[test]

@@ -11,14 +11,12 @@
 //! Why a file of its own: earlier releases can still restore the log, and a later backup without
 //! the passphrase leaves the keys in place.
 
-use crate::storage::state_files::write_file;
+use crate::storage::state_files::{read_file, write_file};
 use crate::storage::{PRIVATE_FILE, advice, create_directory};
 use base64ct::{Base64, Encoding};
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::fs;
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use weir_net::auth::sealed;
 use weir_net::text::hex;
@@ -76,11 +74,8 @@ impl Keys {
     pub fn read(data: &Path) -> Result<Keys, String> {
         let mut files = BTreeMap::new();
         for name in FILES {
-            let path = directory(data).join(name);
-            match fs::read(&path) {
-                Ok(bytes) => drop(files.insert(name.into(), Base64::encode_string(&bytes))),
-                Err(error) if error.kind() == ErrorKind::NotFound => {}
-                Err(error) => return Err(advice(&error, "read", &path)),
+            if let Some(bytes) = read_file(&directory(data).join(name))? {
+                files.insert(name.into(), Base64::encode_string(&bytes));
             }
         }
         Ok(Keys(files))
@@ -114,10 +109,7 @@ impl SealedKeys {
     /// Reads the keys of a backup, if it has any.
     pub fn read(backup: &Path) -> Result<Option<SealedKeys>, String> {
         let path = backup.join(SEALED_FILE);
-        let bytes = match fs::read(&path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            read => read.map_err(|error| advice(&error, "read", &path))?,
-        };
+        let Some(bytes) = read_file(&path)? else { return Ok(None) };
         let value = serde_json::from_slice::<serde_json::Value>(&bytes).unwrap_or_default();
         if value["version"].as_u64().is_some_and(|version| version > VERSION) {
             return Err(format!("{} was written by a newer weir", path.display()));

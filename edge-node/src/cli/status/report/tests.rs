@@ -58,7 +58,7 @@ fn a_mirror_shows_its_month_its_backfill_and_the_time_until_loss() {
     let route = json!({ "name": "a", "month": month, "backfill_lag": 7, "loss_in_seconds": 600 });
     let old = json!({ "name": "b", "direction": "down" });
     let status = parsed(json!({ "mirror": { "routes": [route, old], "uplink": month } }));
-    let text = Report { status: &status, earlier: None, verbose: false }.mirrors_only();
+    let text = mirrors_only(&status);
     for words in [
         "a: 1 MiB this month, forecast 3 MiB, budget 1 GiB",
         "all mirrors: 1 MiB this month",
@@ -78,7 +78,7 @@ fn a_mirror_error_appears_once_and_without_control_characters() {
     let route = json!({ "name": "central", "state": state, "last_error": error });
     let status = parsed(json!({ "mirror": { "routes": [route] } }));
     let report = Report { status: &status, earlier: None, verbose: false };
-    for text in [report.overview(), report.mirrors_only()] {
+    for text in [report.overview(), mirrors_only(report.status)] {
         assert_eq!(text.matches("denied").count(), 1, "{text}");
         assert!(text.contains("retrying") && !text.contains('\x1b'), "{text}");
     }

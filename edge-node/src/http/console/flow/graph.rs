@@ -160,7 +160,7 @@ impl<'a> Graph<'a> {
                 _ => "not connected".into(),
             };
             let node = Node::new(stage, caption, name, "devices".into());
-            Node { figures, rate, trouble, weight: CONFIGURED, ..node }
+            Node { figures, rate, trouble: trouble.clone(), weight: CONFIGURED, ..node }
         };
         if !incoming.is_empty() {
             let at = self.add(node(Stage::Inputs, "MQTT source", Counter::SourceIn(name)));
@@ -296,9 +296,9 @@ impl<'a> Graph<'a> {
     }
 
     /// The most urgent problem of a part.
-    fn trouble(&self, kind: Kind, name: &str) -> Option<(Severity, &'static str)> {
+    fn trouble(&self, kind: Kind, name: &str) -> Option<(Severity, String)> {
         let problem = self.problems.iter().find(|it| it.kind == kind && it.name == name)?;
-        (problem.severity != Severity::Notice).then_some((problem.severity, problem.label))
+        (problem.severity != Severity::Notice).then(|| (problem.severity, problem.label.clone()))
     }
 }
 

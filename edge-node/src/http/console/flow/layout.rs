@@ -43,11 +43,13 @@ impl Column {
 /// A part in trouble is the most important, followed by the topics that it reads.
 pub fn fold(mut nodes: Vec<Node>) -> Vec<Node> {
     let own = |node: &Node| {
-        node.weight + u32::from(!node.from.is_empty()) + node.trouble.map_or(0, |_| TROUBLE)
+        node.weight
+            + u32::from(!node.from.is_empty())
+            + node.trouble.as_ref().map_or(0, |_| TROUBLE)
     };
     let mut weights: Vec<u32> = nodes.iter().map(own).collect();
     for node in nodes.iter().filter(|node| node.stage > Stage::Topics) {
-        let weight = node.trouble.map_or(IS_READ, |_| FEEDS_TROUBLE);
+        let weight = node.trouble.as_ref().map_or(IS_READ, |_| FEEDS_TROUBLE);
         node.from.iter().for_each(|from| weights[*from] |= weight);
     }
     let (mut shown, mut moved_to) = (Vec::new(), vec![0; nodes.len()]);
@@ -93,7 +95,7 @@ fn remainder(stage: Stage, hidden: &[&Node]) -> Node {
     Node {
         figures,
         rate,
-        trouble: hidden.iter().filter_map(|node| node.trouble).min(),
+        trouble: hidden.iter().filter_map(|node| node.trouble.clone()).min(),
         from: hidden.iter().flat_map(|node| &node.from).copied().collect(),
         is_remainder: true,
         ..Node::new(stage, "", &name, page.into())

@@ -47,7 +47,7 @@ struct Node {
     /// Records per second, if that is known.
     rate: Option<f64>,
     /// The severity and label of its most urgent problem.
-    trouble: Option<(Severity, &'static str)>,
+    trouble: Option<(Severity, String)>,
     /// The nodes that it receives records from.
     from: Vec<usize>,
     /// The topic of a query's results.
@@ -133,7 +133,7 @@ fn part(node: &Node, nodes: &[Node]) -> Markup {
                 }
             }
             " " a href=(node.page) title=[tooltip] { (node.name) }
-            @if let Some((_, label)) = node.trouble {
+            @if let Some((_, label)) = &node.trouble {
                 " " (badge(label, is_critical))
             }
             " " span { (node.figures) }

@@ -21,7 +21,8 @@ fn shown(status: &Status, mqtt: &settings::Mqtt) -> Vec<String> {
     let nodes = layout::fold(graph::Graph::nodes(status, mqtt, &rates, &problems));
     let describe = |node: &Node| {
         let inputs: Vec<&str> = node.from.iter().map(|from| &*nodes[*from].name).collect();
-        let trouble = node.trouble.map(|(_, label)| format!(" {label}")).unwrap_or_default();
+        let trouble =
+            node.trouble.as_ref().map(|(_, label)| format!(" {label}")).unwrap_or_default();
         format!("{}{trouble} < {}", node.name, inputs.join(", "))
             .trim_end_matches([' ', '<'])
             .into()

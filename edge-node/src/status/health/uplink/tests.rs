@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 /// The labels of the warnings about a streaming mirror with these fields, on a gateway that has run
 /// for an hour and has these topics.
-fn warnings(mut route: Value, topics: &[&str]) -> Vec<&'static str> {
+fn warnings(mut route: Value, topics: &[&str]) -> Vec<String> {
     let defaults = json!({ "name": "m", "state": { "state": "streaming" }, "topics": ["sensors"] });
     for (key, value) in defaults.as_object().unwrap() {
         route.as_object_mut().unwrap().entry(key).or_insert(value.clone());
@@ -17,7 +17,7 @@ fn warnings(mut route: Value, topics: &[&str]) -> Vec<&'static str> {
     let json =
         json!({ "uptime_seconds": 3_600, "topics": topics, "mirror": { "routes": [route] } });
     let problems = health::mirror_problems(&Status::from_json(json).unwrap());
-    problems.iter().filter(|it| it.severity != Severity::Notice).map(|it| it.label).collect()
+    problems.into_iter().filter(|it| it.severity != Severity::Notice).map(|it| it.label).collect()
 }
 
 #[test]
