@@ -216,10 +216,15 @@ impl Client {
         &'a self,
         wanted: &'a [(String, i32, i64)],
     ) -> Boxed<'a, Result<Vec<OffsetAt>>> {
+        /// Enough requests to hide a link's latency, and too few to fill a slow link.
+        const AT_ONCE: usize = 16;
         Box::pin(async move {
             let mut found = Vec::new();
-            for (topic, partition, timestamp) in wanted {
-                found.push(self.list_offset(CONSUMER, topic, *partition, *timestamp).await?);
+            for some in wanted.chunks(AT_ONCE) {
+                let requests = some.iter().map(|it| self.list_offset(CONSUMER, &it.0, it.1, it.2));
+                for offset in join_all(Vec::from_iter(requests)).await {
+                    found.push(offset?);
+                }
             }
             Ok(found)
         })
