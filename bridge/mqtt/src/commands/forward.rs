@@ -76,7 +76,7 @@ impl Forward<'_> {
         let headers = [(headers::DOWNLINK_FROM, Some(from.as_bytes()))];
         let Some(copies) = copies else {
             if pipeline.log_own(message, &headers, copy) {
-                pipeline.ingest.hurry("");
+                pipeline.ingest.hurry_unnamed();
             }
             return;
         };

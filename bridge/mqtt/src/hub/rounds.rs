@@ -154,7 +154,7 @@ impl Rounds {
                     ingest.stop_waiting();
                     let partitions = [ingest.retained(), ingest.log()];
                     if partitions.iter().any(|it| ingest.has_pending(*it)) {
-                        ingest.hurry("");
+                        ingest.hurry_unnamed();
                     }
                     Sync::Announcing(partitions.map(|it| ingest.pushed(it)))
                 }

@@ -49,6 +49,11 @@ impl BrokerQueue {
 }
 
 impl Ingest {
+    /// Like [`Ingest::hurry`], when the broker itself is waiting, so that no client is blamed.
+    pub fn hurry_unnamed(&mut self) {
+        self.hurry("");
+    }
+
     /// Hurries every record that has been pushed, because this client is waiting.
     pub fn hurry(&mut self, client: impl Into<Rc<str>> + Clone) {
         self.deferred.hurry(client.clone());

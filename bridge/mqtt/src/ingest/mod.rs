@@ -220,7 +220,7 @@ impl Ingest {
         }
         brokers::list(partition, handle.index(), &mut self.brokers);
         if is_waited_for && !matches!(token, AckToken::Session { .. }) {
-            self.hurry("");
+            self.hurry_unnamed();
         }
     }
 

@@ -198,7 +198,7 @@ impl Context {
         let partition = self.peek().ingest().sessions();
         let pushed = self.peek().ingest().pushed(partition);
         if self.peek().ingest().has_pending(partition) {
-            self.hub().ingest().hurry("");
+            self.hub().ingest().hurry_unnamed();
         }
         self.until(&|hub| hub.ingest().done(partition) >= pushed).await;
     }

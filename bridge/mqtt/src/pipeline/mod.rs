@@ -88,7 +88,7 @@ impl Pipeline<'_> {
             self.ingest.push_after(first, partition, record, AckToken::Untracked, clock.now);
         }
         if self.notices.take_awaited() {
-            self.ingest.hurry("");
+            self.ingest.hurry_unnamed();
         }
     }
 }

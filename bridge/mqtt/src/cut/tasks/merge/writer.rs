@@ -151,7 +151,7 @@ impl Writer {
     async fn exchange(&mut self, context: &Context, deadline: Instant) -> bool {
         let timeout = deadline.saturating_duration_since(runtime::now());
         let mut exchanges = Vec::new();
-        self.ingest.hurry("");
+        self.ingest.hurry_unnamed();
         for (broker, node) in Vec::from_iter(self.ingest.brokers()).into_iter().enumerate() {
             let Some(request) = self.ingest.request(broker, runtime::now()) else { continue };
             let sent = send(context, (broker, node), self.connections.remove(&broker), request);
