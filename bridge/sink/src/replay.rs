@@ -84,13 +84,11 @@ impl Replay {
         (sink, context): (&Sink, &Context),
         client: &Client,
     ) -> weir_client::Result<()> {
-        let copy = match std::mem::replace(&mut entry.content, Content::Lost) {
-            Content::Record(copy) => copy,
-            Content::Nothing => {
-                entry.content = Content::Nothing;
-                return Ok(());
-            }
-            _ => return Ok(()),
+        if matches!(entry.content, Content::Nothing) {
+            return Ok(());
+        }
+        let Content::Record(copy) = std::mem::replace(&mut entry.content, Content::Lost) else {
+            return Ok(());
         };
         let Some((source, offset)) = self.source_of(&copy) else { return Ok(()) };
         let timestamp = header(&copy, "timestamp").and_then(|it| it.parse::<i64>().ok());

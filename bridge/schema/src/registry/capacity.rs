@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use weir_net::budget::{Budget, Pool};
 use weir_protocol::limit_reached;
 
+use super::Registry;
 use crate::rest::Response;
 use crate::state::{Record, State};
 
@@ -31,37 +32,28 @@ pub struct Status {
 /// The most that a registry stores on the largest machine.
 const BYTES_MAX: usize = 64 << 20;
 
-#[derive(Clone, Copy)]
-pub struct Capacity {
-    bytes_max: usize,
+/// Leaves most of the log to readings even while compaction has yet to remove the records of
+/// deleted schemas.
+pub fn bytes_max(budget: &Budget, log_bytes: u64) -> usize {
+    let log_share = usize::try_from(log_bytes / 16).unwrap_or(usize::MAX);
+    BYTES_MAX.min(budget.capacity(Pool::State) / 4).min(log_share)
 }
 
-impl Capacity {
-    /// Leaves most of the log to readings even while compaction has yet to remove the records of
-    /// deleted schemas.
-    pub fn new(budget: &Budget, log_bytes: u64) -> Capacity {
-        let log_share = usize::try_from(log_bytes / 16).unwrap_or(usize::MAX);
-        Capacity { bytes_max: BYTES_MAX.min(budget.capacity(Pool::State) / 4).min(log_share) }
-    }
-
-    pub fn bytes_max(self) -> usize {
-        self.bytes_max
-    }
-
+impl Registry {
     /// Rejects a change that grows the state beyond the limit. Deleting is always possible.
-    pub fn check(self, state: &State, records: &[Record]) -> Result<(), Response> {
+    pub(super) fn check_capacity(&self, state: &State, records: &[Record]) -> Result<(), Response> {
         if records.is_empty() {
             return Ok(());
         }
         let mut after = state.clone();
         records.iter().for_each(|record| after.apply(&record.key, record.value.as_deref()));
-        if after.bytes() <= self.bytes_max.max(state.bytes()) {
+        if after.bytes() <= self.0.bytes_max.max(state.bytes()) {
             return Ok(());
         }
         let message = format!(
             "The registry has reached its limit of {} KiB of schemas, which depends on the \
              gateway's memory and on flash.bytes. Permanently delete unused versions.",
-            self.bytes_max >> 10
+            self.0.bytes_max >> 10
         );
         limit_reached!("schemas: a change was rejected. {message}");
         Err(Response::error(42205, message))

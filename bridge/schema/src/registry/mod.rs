@@ -26,7 +26,6 @@ use super::state::{Record, Reference, State};
 use super::store::{Decide, Snapshot, Store, Unavailable};
 use super::upstream::{self, Relay, Upstream};
 use cache::Cache;
-use capacity::Capacity;
 pub use capacity::Status;
 use tracked::Tracked;
 pub use tracked::{Latest, Version};
@@ -63,7 +62,7 @@ struct Shared {
     rule_subjects: Mutex<Vec<String>>,
     upstream: Option<Upstream>,
     budget: Budget,
-    capacity: Capacity,
+    bytes_max: usize,
     safe_mode: SafeMode,
     jobs: Sender<thread::Job>,
 }
@@ -98,16 +97,16 @@ impl Registry {
     ) -> Result<Registry, String> {
         weir_client::reserved::reserve_schemas();
         let (budget, safe_mode) = (node.budget(), node.safe_mode());
-        let (capacity, (jobs, queued)) =
-            (Capacity::new(&budget, log_bytes), async_channel::unbounded());
+        let bytes_max = capacity::bytes_max(&budget, log_bytes);
+        let (jobs, queued) = async_channel::unbounded();
         let registry = Registry(Arc::new(Shared {
-            store: Store::new(node, settings.first_id, capacity.bytes_max()),
+            store: Store::new(node, settings.first_id, bytes_max),
             cache: Cache::default(),
             rule_subjects: Mutex::default(),
             tracked: Tracked::new(budget.clone(), settings.upstream.is_some()),
             upstream: settings.upstream.as_ref().map(|it| Upstream::new(it, budget.clone())),
             budget,
-            capacity,
+            bytes_max,
             safe_mode,
             jobs,
         }));
@@ -213,7 +212,7 @@ impl Registry {
         let state = self.0.store.loaded().map(|snapshot| snapshot.state);
         Status {
             bytes: state.as_ref().map(|state| state.bytes() as u64),
-            bytes_max: self.0.capacity.bytes_max() as u64,
+            bytes_max: self.0.bytes_max as u64,
             versions: state.map(|state| state.version_count() as u64),
             versions_max: rest::VERSIONS_MAX as u64,
             versions_lost: self.0.store.versions_lost(),
@@ -256,7 +255,7 @@ impl Registry {
         let decide = |snapshot: &Snapshot, meter: &Meter, next_id| {
             let decision = rest::decide((&snapshot.state, meter), request, rights, next_id);
             let (state, records) = (&snapshot.state, &decision.records);
-            match self.0.capacity.check(state, records).and(self.check_rules(state, records)) {
+            match self.check_capacity(state, records).and(self.check_rules(state, records)) {
                 Ok(()) => decision,
                 Err(response) => Decision { response, records: Vec::new() },
             }
@@ -328,7 +327,7 @@ impl Registry {
     pub(super) async fn update(&self, decide: &Change<'_>) -> Result<(), Response> {
         let decide = |state: &State, meter: &Meter| {
             let records = decide(state, meter)?;
-            self.0.capacity.check(state, &records).map(|()| records)
+            self.check_capacity(state, &records).map(|()| records)
         };
         if self.metered(&|snapshot, meter| decide(&snapshot.state, meter)).await?.0?.is_empty() {
             return Ok(());

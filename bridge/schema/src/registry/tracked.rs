@@ -11,7 +11,6 @@ use super::cache::is_same;
 use crate::format::{Footprint, Invalid, Schema};
 use crate::lock;
 use crate::state::{Resolved, State};
-use crate::upstream::Upstream;
 
 /// Bounds the memory for parsed schemas.
 const SUBJECTS_MAX: usize = 1_000;
@@ -105,11 +104,9 @@ impl Tracked {
     pub fn update(&self, state: &State, subjects: Vec<String>, missing: &dyn Fn(&str) -> Latest) {
         let mut sources = lock(&self.sources);
         for subject in subjects {
-            let number = state.latest_version(state.unalias(&subject)).map(|it| it.number);
-            let mut source = number.zip(state.latest(&subject));
-            source.take_if(|_| {
-                self.has_upstream && !Upstream::has_latest(state, state.unalias(&subject))
-            });
+            let version = state.latest_version(state.unalias(&subject));
+            let version = version.filter(|it| !self.has_upstream || state.is_from_upstream(it.id));
+            let source = version.map(|it| (it.number, state.resolve(it.id, &it.definition)));
             let latest = match source {
                 Some(source)
                     if sources.get(&subject).is_some_and(|it| is_unchanged(it, &source)) =>

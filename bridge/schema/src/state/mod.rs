@@ -147,12 +147,6 @@ impl State {
         Some(self.resolve(id, self.definition(id)?))
     }
 
-    /// The latest version of a subject that is not deleted, following an alias.
-    pub fn latest(&self, subject: &str) -> Option<Result<Resolved, Invalid>> {
-        let version = self.latest_version(self.unalias(subject))?;
-        Some(self.resolve(version.id, &version.definition))
-    }
-
     pub fn definition(&self, id: u32) -> Option<&Arc<Definition>> {
         let in_default_context = self.uses(id).find(|(subject, _)| context(subject).is_empty());
         Some(&in_default_context.or_else(|| self.uses(id).next())?.1.definition)

@@ -87,7 +87,8 @@ fn unknown_fields_and_records_of_other_registries_are_tolerated() {
         (r#"{"keytype":"SCHEMA","subject":"x","version":1,"magic":1}"#, Some(r#"{"id":20}"#)),
         ("not JSON", Some("neither")),
     ]);
-    assert_eq!(state.latest("p").unwrap().unwrap().definition.kind, SchemaType::Protobuf);
+    let latest = state.latest_version("p").unwrap();
+    assert_eq!(state.schema(latest.id).unwrap().unwrap().definition.kind, SchemaType::Protobuf);
     assert_eq!((state.version_count(), state.highest_id()), (1, 20));
 }
 

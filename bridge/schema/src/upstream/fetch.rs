@@ -117,7 +117,7 @@ impl<'a> Relay<'a> {
         let found = ids.iter().find(|it| matches!(it.context.as_deref(), None | Some("" | ".")));
         let id = found.ok_or_else(|| id_not_found(guid))?.id;
         self.fetch_id(id, None, rights).await?;
-        self.update(&|state, _| Ok(copy::name(state, id, guid))).await
+        self.registry.update(&|state, _| Ok(copy::name(state, id, guid))).await
     }
 
     /// Returns the path of a version at the centre.
@@ -182,7 +182,7 @@ impl<'a> Relay<'a> {
             _ => self.fetch_id(id, Some(subject), &Unrestricted).await?,
         }
         if let Some(guid) = guid.as_deref().and_then(Guid::parse) {
-            self.update(&|state, _| Ok(copy::name(state, id, guid))).await?;
+            self.registry.update(&|state, _| Ok(copy::name(state, id, guid))).await?;
         }
         Ok(id)
     }
@@ -225,7 +225,7 @@ impl<'a> Relay<'a> {
         // For a new id, even the references that the copy has are fetched. The centre may have
         // deleted them and reused their numbers.
         let entries = if is_known { vec![entry] } else { self.with_references(entry).await? };
-        let kept = self.update(&|state, meter| copy::add((state, meter), &entries)).await;
+        let kept = self.registry.update(&|state, meter| copy::add((state, meter), &entries)).await;
         if let Err(response) = &kept
             && !link::is_failure(response)
             && self.upstream.checks.is_new_conflict(id)

@@ -31,7 +31,6 @@ use self::names::Prefix;
 use self::refresh::Checks;
 use super::Registry;
 use super::meter::Meter;
-use super::registry::Change;
 use super::rest::Response;
 use super::state::State;
 use weir_client::{Proxy, Secret};
@@ -103,9 +102,5 @@ impl Relay<'_> {
     /// Like [`Relay::read`], for work that may parse schemas.
     async fn metered<T>(self, read: &dyn Fn(&State, &Meter) -> T) -> Result<T, Response> {
         Ok(self.registry.metered(&|snapshot, meter| read(&snapshot.state, meter)).await?.0)
-    }
-
-    async fn update(self, decide: &Change<'_>) -> Result<(), Response> {
-        self.registry.update(decide).await
     }
 }

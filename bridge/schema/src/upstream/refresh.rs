@@ -142,11 +142,6 @@ fn status<'a>(known: &'a mut HashMap<Check, Status>, check: &Check) -> &'a mut S
 }
 
 impl Upstream {
-    /// Whether the latest version in the copy is one that the centre has assigned.
-    pub fn has_latest(state: &State, subject: &str) -> bool {
-        state.latest_version(subject).is_some_and(|version| state.is_from_upstream(version.id))
-    }
-
     /// The state of a rule's subject that is not in the copy. Starts fetching it if necessary.
     pub fn missing(&self, subject: &str) -> Latest {
         let check = Check::Version(subject.into(), None);
@@ -230,7 +225,7 @@ impl Relay<'_> {
             Err(error) if is_absent(&error) => Outcome::Absent,
             Err(error) => return Err(error),
         };
-        self.update(&|state, _| Ok(copy::retire(state, subject, &held))).await?;
+        self.registry.update(&|state, _| Ok(copy::retire(state, subject, &held))).await?;
         Ok(outcome)
     }
 
@@ -243,7 +238,7 @@ impl Relay<'_> {
             Err(error) => return Err(error),
         };
         held.retain(|(number, _)| !numbers.contains(number));
-        self.update(&|state, _| Ok(copy::retire(state, subject, &held))).await?;
+        self.registry.update(&|state, _| Ok(copy::retire(state, subject, &held))).await?;
         Ok(Outcome::Found(numbers))
     }
 
@@ -258,7 +253,7 @@ impl Relay<'_> {
             let is_changed = state.config(subject) != config.as_ref();
             Ok(Vec::from_iter(is_changed.then(|| Record::config(subject, config.as_ref()))))
         };
-        self.update(&changes).await?;
+        self.registry.update(&changes).await?;
         Ok(config.map_or(Outcome::Absent, |config| Outcome::Config(config.into())))
     }
 

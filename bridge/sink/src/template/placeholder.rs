@@ -5,6 +5,7 @@ use std::cell::Cell;
 use std::fmt;
 
 use base64ct::{Base64, Encoding};
+use weir_schema::format::escaped_bytes;
 use weir_value::{Node, Payload};
 
 use super::json;
@@ -95,12 +96,7 @@ impl Allowance {
 
     /// Spends the size that a text has once it is escaped.
     pub(super) fn spend_on(&self, text: &str) -> Result<(), String> {
-        let growth = |byte: u8| match byte {
-            b'"' | b'\\' | b'\n' | b'\r' | b'\t' => 1,
-            0..0x20 => 5,
-            _ => 0,
-        };
-        self.spend(text.len() + text.bytes().map(growth).sum::<usize>())
+        self.spend(escaped_bytes(text))
     }
 
     pub(super) fn spend_on_base64(&self, bytes: &[u8]) -> Result<(), String> {
@@ -276,12 +272,10 @@ impl<'a> Part<'a> {
     }
 
     fn at(&self, path: &str) -> Option<Found<'_>> {
-        match self.bytes {
-            None => Some(Found::Missing),
-            Some(_) => {
-                Some(self.payload.as_ref()?.root().get(path).map_or(Found::Missing, Found::Node))
-            }
+        if self.bytes.is_none() {
+            return Some(Found::Missing);
         }
+        Some(self.payload.as_ref()?.root().get(path).map_or(Found::Missing, Found::Node))
     }
 }
 

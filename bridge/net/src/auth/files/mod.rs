@@ -157,7 +157,10 @@ impl Files {
             while let Some(files) = files.upgrade() {
                 for file in &mut watched {
                     if file.has_changed() {
-                        files.reload(&file.path);
+                        match files.take(&file.path) {
+                            Ok(()) => info!("{} was reloaded", file.path.display()),
+                            Err(why) => error!("{why}: the previous version stays in force"),
+                        }
                     }
                 }
                 files.notify();
@@ -203,13 +206,6 @@ impl Files {
         let is_new = self.state().is_new;
         if let Some(listener) = listener.as_ref().filter(|_| is_new) {
             listener(self.local());
-        }
-    }
-
-    fn reload(&self, path: &Path) {
-        match self.take(path) {
-            Ok(()) => info!("{} was reloaded", path.display()),
-            Err(why) => error!("{why}: the previous version stays in force"),
         }
     }
 

@@ -23,23 +23,25 @@ const PROBLEMS_MAX: usize = 100;
 const PAIR_BYTES: usize = 400;
 const STEP_BYTES: usize = 4;
 
-/// Returns `None` if the comparison needs more than `bytes_max` of memory.
-pub fn problems(reader: &Avro, writer: &Avro, bytes_max: usize) -> Option<Vec<String>> {
-    let mut graph = Graph { reader: &reader.types, writer: &writer.types, ..Graph::default() };
-    graph.pair((reader.root, writer.root));
-    let mut next = 0;
-    while next < graph.pairs.len() {
-        graph.examine(next);
-        if graph.pairs.len() > PAIRS_MAX || graph.steps > STEPS_MAX {
-            return Some(vec!["The schemas are too complex to compare".into()]);
+impl Avro {
+    /// Returns `None` if the comparison needs more than `bytes_max` of memory.
+    pub fn problems_within(&self, writer: &Avro, bytes_max: usize) -> Option<Vec<String>> {
+        let mut graph = Graph { reader: &self.types, writer: &writer.types, ..Graph::default() };
+        graph.pair((self.root, writer.root));
+        let mut next = 0;
+        while next < graph.pairs.len() {
+            graph.examine(next);
+            if graph.pairs.len() > PAIRS_MAX || graph.steps > STEPS_MAX {
+                return Some(vec!["The schemas are too complex to compare".into()]);
+            }
+            if graph.pairs.len() * PAIR_BYTES + graph.steps * STEP_BYTES > bytes_max {
+                return None;
+            }
+            next += 1;
         }
-        if graph.pairs.len() * PAIR_BYTES + graph.steps * STEP_BYTES > bytes_max {
-            return None;
-        }
-        next += 1;
+        graph.spread_failures();
+        Some(graph.explain())
     }
-    graph.spread_failures();
-    Some(graph.explain())
 }
 
 #[derive(Default)]

@@ -11,7 +11,7 @@ use super::super::{DEPTH_MAX, escaped_bytes, non_finite};
 use super::logical::{DURATION_PARTS, Logical, format_decimal};
 use super::tree::quote;
 use super::types::{Id, Kind, Type, Types};
-use super::{Avro, ValueError};
+use super::{Avro, Invalid, ValueError};
 
 /// The output may be this long, plus the schema's length, plus an allowance for each input byte
 /// that covers a long field name.
@@ -19,26 +19,28 @@ const OUTPUT_BYTES_BASE: usize = 64 << 10;
 const OUTPUT_BYTES_PER_BYTE: usize = 256;
 const OUTPUT_BYTES_MAX: usize = 32 << 20;
 
-/// Returns `None` if the text is longer than `bytes_max`.
-pub fn decode(schema: &Avro, body: &[u8], bytes_max: usize) -> Result<Option<String>, ValueError> {
-    let allowance = body.len().saturating_mul(OUTPUT_BYTES_PER_BYTE);
-    let limit = allowance.saturating_add(OUTPUT_BYTES_BASE + schema.text_bytes);
-    let mut decoder = Decoder {
-        types: &schema.types,
-        input: Input(body),
-        out: String::new(),
-        limit: limit.min(OUTPUT_BYTES_MAX),
-        bytes_max,
-        is_short_of_room: false,
-    };
-    match decoder.any(schema.root, 0) {
-        _ if decoder.is_short_of_room => return Ok(None),
-        decoded => decoded?,
-    }
-    match decoder.input.0.len() {
-        0 => Ok(Some(decoder.out)),
-        1 => Err("1 byte is left after the value".into()),
-        count => Err(format!("{count} bytes are left after the value").into()),
+impl Avro {
+    /// Returns `None` if the text is longer than `bytes_max`.
+    pub fn decode_within(&self, body: &[u8], bytes_max: usize) -> Result<Option<String>, Invalid> {
+        let allowance = body.len().saturating_mul(OUTPUT_BYTES_PER_BYTE);
+        let limit = allowance.saturating_add(OUTPUT_BYTES_BASE + self.text_bytes);
+        let mut decoder = Decoder {
+            types: &self.types,
+            input: Input(body),
+            out: String::new(),
+            limit: limit.min(OUTPUT_BYTES_MAX),
+            bytes_max,
+            is_short_of_room: false,
+        };
+        match decoder.any(self.root, 0) {
+            _ if decoder.is_short_of_room => return Ok(None),
+            decoded => decoded?,
+        }
+        match decoder.input.0.len() {
+            0 => Ok(Some(decoder.out)),
+            1 => Err(Invalid("1 byte is left after the value".into())),
+            count => Err(Invalid(format!("{count} bytes are left after the value"))),
+        }
     }
 }
 

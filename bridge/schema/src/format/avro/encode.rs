@@ -10,9 +10,9 @@ use weir_protocol::bytes::put_varlong;
 
 use super::super::DEPTH_MAX;
 use super::logical::{self, Logical};
-use super::tree::{Json, Member, is_integer};
+use super::tree::{Json, Member, Syntax, is_integer};
 use super::types::{Field, Id, Kind, NameList, Type, Types};
-use super::{Avro, ValueError, excerpt};
+use super::{Avro, Invalid, ValueError, excerpt};
 
 /// A step is one value, one branch or field looked at, or [`BYTES_PER_STEP`] bytes of text.
 const STEPS_BASE: usize = 100_000;
@@ -25,17 +25,22 @@ const OUTPUT_BYTES_MAX: usize = 32 << 20;
 /// The number of ranks that [`rank`] returns.
 const RANKS: u8 = 6;
 
-pub fn encode(schema: &Avro, json: &Json<'_>, json_bytes: usize) -> Result<Vec<u8>, ValueError> {
-    let mut encoder = Encoder {
-        types: &schema.types,
-        out: Vec::with_capacity(json_bytes / 2),
-        steps_left: json_bytes.saturating_mul(STEPS_PER_BYTE).saturating_add(STEPS_BASE),
-        is_default: false,
-    };
-    match encoder.any(schema.root, json, 0) {
-        Ok(()) => Ok(encoder.out),
-        Err(_) if encoder.steps_left == 0 => Err(TOO_COMPLEX.into()),
-        Err(error) => Err(error),
+impl Avro {
+    pub fn encode(&self, json: &[u8]) -> Result<Vec<u8>, Invalid> {
+        let text = str::from_utf8(json).map_err(|_| Invalid("the payload is not UTF-8".into()))?;
+        let value = Json::parse(text, Syntax::Strict)
+            .map_err(|why| Invalid(format!("the payload is not valid JSON: {why}")))?;
+        let mut encoder = Encoder {
+            types: &self.types,
+            out: Vec::with_capacity(json.len() / 2),
+            steps_left: json.len().saturating_mul(STEPS_PER_BYTE).saturating_add(STEPS_BASE),
+            is_default: false,
+        };
+        match encoder.any(self.root, &value, 0) {
+            Ok(()) => Ok(encoder.out),
+            Err(_) if encoder.steps_left == 0 => Err(Invalid(TOO_COMPLEX.into())),
+            Err(error) => Err(error.into()),
+        }
     }
 }
 

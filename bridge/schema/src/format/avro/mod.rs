@@ -35,10 +35,7 @@ mod types;
 use weir_net::text::{Replacement, replace_controls};
 
 use self::types::{Id, Types};
-use super::{Import, Invalid, SCHEMA_BYTES_MAX, ValueError, shorten};
-
-/// The most text in a schema's references, which bounds the memory of one parsed schema.
-const IMPORT_BYTES_MAX: usize = 4 * SCHEMA_BYTES_MAX;
+use super::{Import, Invalid, ValueError, shorten};
 
 #[derive(Debug)]
 pub struct Avro {
@@ -47,46 +44,6 @@ pub struct Avro {
     /// The top-level types of the references, which the text names without defining them.
     imported: Vec<Id>,
     text_bytes: usize,
-}
-
-impl Avro {
-    pub fn parse(text: &str, imports: &[Import<'_>]) -> Result<Avro, Invalid> {
-        let import_bytes: usize = imports.iter().map(|import| import.text.len()).sum();
-        if import_bytes > IMPORT_BYTES_MAX {
-            let reason = format!("the references are longer than {IMPORT_BYTES_MAX} bytes in all");
-            return Err(Invalid(reason));
-        }
-        let mut parser = parse::Parser::new();
-        let mut imported = Vec::new();
-        for Import { name, text } in imports {
-            let in_reference = |why| Invalid(format!("in the reference {name}: {why}"));
-            imported.push(parser.parse(text).map_err(in_reference)?);
-        }
-        let root = parser.parse(text).map_err(Invalid)?;
-        let text_bytes = text.len() + import_bytes;
-        let schema = Avro { types: parser.finish(), root, imported, text_bytes };
-        print::check_limits(&schema).map_err(Invalid)?;
-        Ok(schema)
-    }
-
-    pub fn text(&self, is_normalized: bool) -> String {
-        print::text(self, is_normalized)
-    }
-
-    pub fn problems_within(&self, writer: &Avro, bytes_max: usize) -> Option<Vec<String>> {
-        compatibility::problems(self, writer, bytes_max)
-    }
-
-    pub fn decode_within(&self, body: &[u8], bytes_max: usize) -> Result<Option<String>, Invalid> {
-        decode::decode(self, body, bytes_max).map_err(Invalid::from)
-    }
-
-    pub fn encode(&self, json: &[u8]) -> Result<Vec<u8>, Invalid> {
-        let text = str::from_utf8(json).map_err(|_| Invalid("the payload is not UTF-8".into()))?;
-        let value = tree::Json::parse(text, tree::Syntax::Strict)
-            .map_err(|why| Invalid(format!("the payload is not valid JSON: {why}")))?;
-        encode::encode(self, &value, json.len()).map_err(Invalid::from)
-    }
 }
 
 impl ValueError {

@@ -8,14 +8,16 @@
 
 use std::collections::{HashMap, HashSet};
 
-use super::super::DEPTH_MAX;
-use super::excerpt;
+use super::super::{DEPTH_MAX, SCHEMA_BYTES_MAX};
 use super::logical::Logical;
-use super::print::java_double;
+use super::print::{check_limits, java_double};
 use super::tree::{Json, Syntax};
 use super::types::{Field, Id, Kind, Name, NameList, Properties, Type, Types};
 use super::types::{join_name, split_name};
+use super::{Avro, Import, Invalid, excerpt};
 
+/// The most text in a schema's references, which bounds the memory of one parsed schema.
+const IMPORT_BYTES_MAX: usize = 4 * SCHEMA_BYTES_MAX;
 /// Every type stores its full name, so a long namespace would multiply the memory of a schema.
 const NAME_BYTES_MAX: usize = 512;
 
@@ -23,7 +25,7 @@ const TYPE_KEYS: [&str; 10] =
     ["doc", "fields", "items", "name", "namespace", "size", "symbols", "values", "type", "aliases"];
 const FIELD_KEYS: [&str; 6] = ["default", "doc", "name", "order", "type", "aliases"];
 
-pub struct Parser {
+struct Parser {
     /// Starts with the primitives, in the order of [`Kind::PRIMITIVES`].
     types: Types,
     ids: HashMap<String, Id>,
@@ -31,14 +33,32 @@ pub struct Parser {
     pending: HashSet<Id>,
 }
 
-impl Parser {
-    pub fn new() -> Parser {
+impl Avro {
+    pub fn parse(text: &str, imports: &[Import<'_>]) -> Result<Avro, Invalid> {
+        let import_bytes: usize = imports.iter().map(|import| import.text.len()).sum();
+        if import_bytes > IMPORT_BYTES_MAX {
+            let reason = format!("the references are longer than {IMPORT_BYTES_MAX} bytes in all");
+            return Err(Invalid(reason));
+        }
         let types = Kind::PRIMITIVES.map(Type::plain).into();
-        Parser { types, ids: HashMap::new(), pending: HashSet::new() }
+        let mut parser = Parser { types, ids: HashMap::new(), pending: HashSet::new() };
+        let mut imported = Vec::new();
+        for Import { name, text } in imports {
+            let in_reference = |why| Invalid(format!("in the reference {name}: {why}"));
+            imported.push(parser.parse(text).map_err(in_reference)?);
+        }
+        let root = parser.parse(text).map_err(Invalid)?;
+        let text_bytes = text.len() + import_bytes;
+        parser.types.shrink_to_fit();
+        let schema = Avro { types: parser.types, root, imported, text_bytes };
+        check_limits(&schema).map_err(Invalid)?;
+        Ok(schema)
     }
+}
 
+impl Parser {
     /// Parses a schema, which may use the named types of those parsed before it.
-    pub fn parse(&mut self, text: &str) -> Result<Id, String> {
+    fn parse(&mut self, text: &str) -> Result<Id, String> {
         let json = Json::parse(text, Syntax::Schema)
             .map_err(|why| format!("the schema is not valid JSON: {why}"))?;
         let root = self.any(&json, "", 0)?;
@@ -46,11 +66,6 @@ impl Parser {
             Some(&id) => Err(format!("the type \"{}\" is not defined", self.types[id].full_name())),
             None => Ok(root),
         }
-    }
-
-    pub fn finish(mut self) -> Types {
-        self.types.shrink_to_fit();
-        self.types
     }
 
     fn any(&mut self, json: &Json<'_>, namespace: &str, depth: usize) -> Result<Id, String> {

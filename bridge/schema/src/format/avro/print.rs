@@ -11,8 +11,10 @@ use super::tree::{Json, Member, is_integer, quote};
 use super::types::{Field, Id, Kind, Name, Type, Types, join_name, split_name};
 use weir_protocol::small::OrderBy;
 
-pub fn text(schema: &Avro, is_normalized: bool) -> String {
-    Printer::run(schema, is_normalized).out
+impl Avro {
+    pub fn text(&self, is_normalized: bool) -> String {
+        Printer::run(self, is_normalized).out
+    }
 }
 
 /// Checks that the printed text can be parsed again. It can be deeper and longer than the original,

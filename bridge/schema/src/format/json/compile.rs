@@ -117,7 +117,7 @@ impl<'a> Compiler<'a> {
     fn kind(&mut self, at: Located<'a>) -> Checked<'a, Kind> {
         let json = at.json;
         let mut parts = Vec::new();
-        let is_recent = self.resolver.draft(at).is_2019_or_later();
+        let is_recent = matches!(self.resolver.draft(at), Draft::Of2019 | Draft::Of2020);
         // Dynamic references are compared by their static target.
         for key in ["$ref", "$recursiveRef", "$dynamicRef"] {
             if let Some(value) = json.get(key).filter(|_| is_recent || key == "$ref") {

@@ -57,10 +57,6 @@ impl Draft {
         ];
         drafts.into_iter().find(|(part, _)| uri.contains(part)).map(|(_, draft)| draft)
     }
-
-    pub fn is_2019_or_later(self) -> bool {
-        matches!(self, Draft::Of2019 | Draft::Of2020)
-    }
 }
 
 impl<'a> Resolver<'a> {
