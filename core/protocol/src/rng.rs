@@ -6,7 +6,7 @@
 use alloc::vec::Vec;
 
 /// SplitMix64 (Steele, Lea, Flood 2014): 64 bits of state, every seed is good.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Rng(u64);
 
 impl Rng {

@@ -195,8 +195,10 @@ impl Groups {
             partition_indexes: topic.partition_indexes.clone(),
         };
         let requested = request.topics.as_ref().map(|named| named.iter().map(requested).collect());
-        let topics = fetch(&request.group_id, requested).into_iter().map(single_group).collect();
-        OffsetFetchResponse { topics, ..OffsetFetchResponse::default() }
+        let topics = fetch(&request.group_id, requested).into_iter();
+        let topics =
+            topics.map(|it| OffsetFetchResponseTopic { name: it.name, partitions: it.partitions });
+        OffsetFetchResponse { topics: topics.collect(), ..OffsetFetchResponse::default() }
     }
 
     /// The partitions for which a group has offsets, of the topics that the client may describe.
@@ -246,30 +248,18 @@ impl Groups {
     }
 }
 
-fn fetched(
+pub(super) fn fetched(
     partition_index: i32,
     committed: Option<&Committed>,
     error_code: ErrorCode,
-) -> OffsetFetchResponsePartitions {
-    OffsetFetchResponsePartitions {
+) -> OffsetFetchResponsePartition {
+    OffsetFetchResponsePartition {
         partition_index,
         committed_offset: committed.map_or(-1, |committed| committed.offset),
         committed_leader_epoch: committed.map_or(-1, |committed| committed.leader_epoch),
         metadata: Some(committed.map_or_else(String::new, |committed| committed.metadata.clone())),
         error_code,
     }
-}
-
-fn single_group(topic: OffsetFetchResponseTopics) -> OffsetFetchResponseTopic {
-    let partition = |fetched: OffsetFetchResponsePartitions| OffsetFetchResponsePartition {
-        partition_index: fetched.partition_index,
-        committed_offset: fetched.committed_offset,
-        committed_leader_epoch: fetched.committed_leader_epoch,
-        metadata: fetched.metadata,
-        error_code: fetched.error_code,
-    };
-    let partitions = topic.partitions.into_iter().map(partition).collect();
-    OffsetFetchResponseTopic { name: topic.name, partitions }
 }
 
 /// Describes a classic group. Metadata and assignments are included only if it is stable, since

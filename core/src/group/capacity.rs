@@ -8,6 +8,7 @@
 //! records.
 
 use super::Groups;
+use super::consumer::GroupError;
 use super::offsets::Committed;
 use super::state::Group;
 use alloc::format;
@@ -84,7 +85,7 @@ impl Groups {
             return;
         }
         let (mut records, mut consumers) = (Vec::new(), Vec::new());
-        for group in self.groups.values().filter(|group| group.is_unused()) {
+        for group in self.groups.values().filter(|it| it.is_bare() && it.offsets.is_empty()) {
             match group.consumer {
                 Some(_) => consumers.push(group.id.clone()),
                 None => records.extend(group.tombstones()),
@@ -95,7 +96,7 @@ impl Groups {
     }
 
     /// Checks that this gateway may have another group.
-    pub(super) fn check_new_group(&self, id: &str) -> Result<(), (ErrorCode, String)> {
+    pub(super) fn check_new_group(&self, id: &str) -> Result<(), GroupError> {
         let max = self.settings.memory.groups();
         if self.groups_count() < with_reserve(max, id) {
             return self.check_members_bytes(id, id_bytes(id));
@@ -110,11 +111,7 @@ impl Groups {
     }
 
     /// Checks that a group's members may use `more` additional bytes.
-    pub(super) fn check_members_bytes(
-        &self,
-        id: &str,
-        more: usize,
-    ) -> Result<(), (ErrorCode, String)> {
+    pub(super) fn check_members_bytes(&self, id: &str, more: usize) -> Result<(), GroupError> {
         let max = self.settings.memory.members_bytes();
         let held = self.usage().members_bytes + self.other_usage.members_bytes;
         if more == 0 || held + more <= with_reserve(max, id) {
@@ -219,16 +216,14 @@ impl Group {
         old
     }
 
-    fn is_unused(&self) -> bool {
-        self.is_empty()
-            && self.pending.is_empty()
-            && self.offsets.is_empty()
-            && self.uncommitted.is_empty()
+    /// Whether the group has no members, pending members or open transactions.
+    pub(super) fn is_bare(&self) -> bool {
+        self.is_empty() && self.pending.is_empty() && self.uncommitted.is_empty()
     }
 }
 
 /// Checks the size of a member's subscription and metadata.
-pub(super) fn check_member_bytes(bytes: usize) -> Result<(), (ErrorCode, String)> {
+pub(super) fn check_member_bytes(bytes: usize) -> Result<(), GroupError> {
     if bytes <= GROUP_MEMBER_BYTES_MAX {
         return Ok(());
     }
@@ -245,7 +240,7 @@ pub(super) fn log_full_group(id: &str, max: usize) {
 }
 
 /// Logs that a `kind` of group has reached the member limit, and returns the error.
-pub(super) fn full_group(kind: &str, id: &str) -> (ErrorCode, String) {
+pub(super) fn full_group(kind: &str, id: &str) -> GroupError {
     log_full_group(id, GROUP_MEMBERS_MAX);
     let why = format!(
         "The {kind} group has reached its maximum capacity of {GROUP_MEMBERS_MAX} members."

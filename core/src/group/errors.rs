@@ -1,6 +1,6 @@
 //! Error responses to group requests when this gateway is not the coordinator or is still loading.
 
-use super::admin::GROUPS_FROM;
+use super::admin::{GROUPS_FROM, fetched};
 use super::state::join_error;
 use super::transactions::{as_commit, as_transactional};
 use super::{outbox, share};
@@ -80,18 +80,8 @@ pub fn offset_fetch_error(
     }
     let reject = |topic: OffsetFetchRequestTopic| OffsetFetchResponseTopic {
         name: topic.name,
-        partitions: topic.partition_indexes.into_iter().map(|index| unknown(index, code)).collect(),
+        partitions: topic.partition_indexes.iter().map(|it| fetched(*it, None, code)).collect(),
     };
     let topics = request.topics.unwrap_or_default().into_iter().map(reject).collect();
     OffsetFetchResponse { error_code: code, topics, ..OffsetFetchResponse::default() }
-}
-
-fn unknown(partition_index: i32, error_code: ErrorCode) -> OffsetFetchResponsePartition {
-    OffsetFetchResponsePartition {
-        partition_index,
-        committed_offset: -1,
-        committed_leader_epoch: -1,
-        metadata: Some(Default::default()),
-        error_code,
-    }
 }

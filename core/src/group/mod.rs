@@ -94,7 +94,7 @@ impl Default for Settings {
 }
 
 /// The groups of one partition of `__consumer_offsets`.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Groups {
     settings: Settings,
     rng: Rng,
@@ -115,18 +115,7 @@ pub struct Groups {
 impl Groups {
     /// `seed` is used for member ids, and must differ after each restart.
     pub fn new(settings: Settings, seed: u64) -> Groups {
-        Groups {
-            settings,
-            rng: Rng::new(seed),
-            groups: BTreeMap::new(),
-            shares: ShareGroups::default(),
-            offsets_count: 0,
-            other_usage: Usage::default(),
-            clock: Clock::default(),
-            expiry_due: Time::ZERO,
-            outbox: Outbox::default(),
-            undo: VecDeque::new(),
-        }
+        Groups { settings, rng: Rng::new(seed), ..Groups::default() }
     }
 
     /// Removes expired offsets, and empty groups without offsets, if the check is due. `latest_ms`
@@ -142,9 +131,7 @@ impl Groups {
         let mut consumers = Vec::new();
         for group in self.groups.values() {
             let expired = group.expired(now_ms, OFFSETS_RETENTION_MS, first_ms);
-            let is_bare =
-                group.is_empty() && group.pending.is_empty() && group.uncommitted.is_empty();
-            if is_bare && expired.len() == group.all_offsets().count() {
+            if group.is_bare() && expired.len() == group.all_offsets().count() {
                 match group.consumer {
                     Some(_) => consumers.push(group.id.clone()),
                     None => records.extend(group.tombstones()),

@@ -74,11 +74,6 @@ impl Connection {
         self.slots.len()
     }
 
-    /// Notes the API of a new request.
-    pub fn note_request(&mut self, api: ApiKey) {
-        self.has_records |= matches!(api, ApiKey::Produce | ApiKey::Fetch | ApiKey::ShareFetch);
-    }
-
     /// Fills a slot, and emits all responses that are now next in order.
     pub fn complete(
         &mut self,
@@ -154,30 +149,29 @@ impl Connections {
         (connection.identity, connection.dialed_host) = (identity, dialed_host);
     }
 
-    /// Whether the connection belongs to the MQTT broker of one of the site's gateways. Any client
-    /// can send that client id, so the principal must be a gateway too.
+    /// The client id of a connection from one of the site's gateways. Any client can send any
+    /// client id, so the principal must be a gateway too.
+    pub fn gateway_client_id(&self, conn: ConnId) -> Option<&str> {
+        let connection = self.get(conn).filter(|it| it.identity.principal == Principal::Gateway)?;
+        Some(&connection.client_id)
+    }
+
+    /// Whether the connection belongs to the MQTT broker of one of the site's gateways.
     pub fn is_for_devices(&self, conn: ConnId) -> bool {
-        self.by_id.get(&conn).is_some_and(|connection| {
-            connection.identity.principal == Principal::Gateway
-                && connection.client_id == MQTT_CLIENT_ID
-        })
+        self.gateway_client_id(conn) == Some(MQTT_CLIENT_ID)
     }
 
     /// Whether a connection serves the gateway's own work, which no device is waiting for.
     pub fn is_background(&self, conn: ConnId) -> bool {
-        self.by_id.get(&conn).is_some_and(|connection| {
-            connection.identity.principal == Principal::Gateway
-                && connection.client_id != MQTT_CLIENT_ID
-        })
+        self.gateway_client_id(conn).is_some_and(|id| id != MQTT_CLIENT_ID)
     }
 
     pub fn measures_lag(&self, conn: ConnId) -> bool {
-        let client_id = self.get(conn).map(|connection| connection.client_id.as_str());
-        matches!(client_id, Some(MIRROR_CLIENT_ID | SINK_CLIENT_ID)) && self.is_background(conn)
+        matches!(self.gateway_client_id(conn), Some(MIRROR_CLIENT_ID | SINK_CLIENT_ID))
     }
 
     pub fn is_for_queries(&self, conn: ConnId) -> bool {
-        self.is_background(conn) && self.get(conn).is_some_and(|it| it.client_id == QUERY_CLIENT_ID)
+        self.gateway_client_id(conn) == Some(QUERY_CLIENT_ID)
     }
 
     /// Whether a client uses the MQTT broker's client id, regardless of its principal.

@@ -23,7 +23,6 @@ use weir_log::{
     Append, AppendError, Batches, Cleanup, FetchError, FetchSpec, Hold, Log, Policy, Rank,
     ReadOutcome, RequestId, Retention, RetentionClass,
 };
-use weir_protocol::auth::Principal;
 use weir_protocol::batch::Header;
 use weir_protocol::error::ErrorCode;
 use weir_protocol::local::{self, Standing};
@@ -113,9 +112,7 @@ impl Node {
 
     /// Whether a connection's requests are for the local store.
     pub(super) fn is_local_client(&self, conn: ConnId) -> bool {
-        self.connections.get(conn).is_some_and(|it| {
-            it.client_id == local::CLIENT_ID && it.identity.principal == Principal::Gateway
-        })
+        self.connections.gateway_client_id(conn) == Some(local::CLIENT_ID)
     }
 
     pub(super) fn on_local_request(&mut self, now: Time, caller: Caller, request: AnyRequest) {

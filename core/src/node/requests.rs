@@ -90,7 +90,8 @@ impl Node {
     /// Charges a request to its client's quotas. Returns the throttle time in milliseconds.
     fn meter_request(&mut self, now: Time, conn: ConnId, api: ApiKey, bytes: usize) -> i32 {
         let Some(connection) = self.connections.get_mut(conn) else { return 0 };
-        connection.note_request(api);
+        connection.has_records |=
+            matches!(api, ApiKey::Produce | ApiKey::Fetch | ApiKey::ShareFetch);
         let produced = if api == ApiKey::Produce { bytes } else { 0 };
         let quotas = self.image.quotas();
         self.meters.charge_request(now, quotas, conn, connection, produced, &mut self.outputs)

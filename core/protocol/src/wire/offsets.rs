@@ -95,15 +95,7 @@ message! {
     pub struct OffsetFetchResponseTopics {
         name: String [..=9],
         topic_id: TopicId [10..],
-        partitions: Vec<OffsetFetchResponsePartitions>,
-    }
-
-    pub struct OffsetFetchResponsePartitions {
-        partition_index: i32,
-        committed_offset: i64,
-        committed_leader_epoch: i32 = -1,
-        metadata: Option<String>,
-        error_code: ErrorCode,
+        partitions: Vec<OffsetFetchResponsePartition>,
     }
 }
 

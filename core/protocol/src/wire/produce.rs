@@ -1,6 +1,7 @@
 //! Produce: writes record batches to the leader.
 
 use super::Records;
+use super::fetch::{LeaderIdAndEpoch, NodeEndpoint};
 use super::schema::message;
 use crate::error::ErrorCode;
 use crate::types::TopicId;
@@ -50,8 +51,4 @@ message! {
         batch_index: i32,
         batch_index_error_message: Option<String>,
     }
-
-    pub struct LeaderIdAndEpoch { leader_id: i32 = -1, leader_epoch: i32 = -1 }
-
-    pub struct NodeEndpoint { node_id: i32, host: String, port: i32, rack: Option<String> }
 }

@@ -87,13 +87,10 @@ impl Draft<'_> {
 }
 
 impl ConsumerGroup {
-    fn classics(&self) -> impl Iterator<Item = &Classic> {
-        self.members.values().filter_map(|member| member.subscription.classic.as_ref())
-    }
-
     /// Whether all members of the classic protocol support an assignor, for a downgrade.
     fn supports(&self, protocol: &str) -> bool {
-        self.classics().all(|classic| classic.protocols.iter().any(|(name, _)| name == protocol))
+        let mut classics = self.members.values().filter_map(|it| it.subscription.classic.as_ref());
+        classics.all(|classic| classic.protocols.iter().any(|(name, _)| name == protocol))
     }
 
     /// Whether all members but these use the classic protocol.

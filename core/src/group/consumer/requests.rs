@@ -108,7 +108,7 @@ impl Groups {
         topics: &impl Topics,
     ) -> Result<(Change, ConsumerGroupHeartbeatResponse), GroupError> {
         heartbeat::check(caller.api_version, request)?;
-        self.check_size(caller, request)?;
+        check_size(caller, request)?;
         let names = request.subscribed_topic_names.iter().flatten();
         if !names.into_iter().all(|name| topics.is_allowed(name)) {
             let why = "Topic authorization failed.".into();
@@ -173,19 +173,6 @@ impl Groups {
             return Err((ErrorCode::UNKNOWN_SERVER_ERROR, "The group is too large.".into()));
         }
         Ok(Some((after, records)))
-    }
-
-    /// Limits the size of a member.
-    fn check_size(
-        &self,
-        caller: &Caller,
-        request: &ConsumerGroupHeartbeatRequest,
-    ) -> Result<(), GroupError> {
-        let texts = [&request.instance_id, &request.rack_id, &request.subscribed_topic_regex];
-        let texts = texts.into_iter().flatten().map(String::len).sum::<usize>();
-        let names = request.subscribed_topic_names.iter().flatten().map(|name| name.len() + 32);
-        let ids = request.group_id.len() + request.member_id.len() + caller.client_id.len();
-        check_member_bytes(texts + ids + names.sum::<usize>())
     }
 
     /// Replaces a consumer group, or removes it if `after` is `None`, and writes the records.
@@ -327,4 +314,13 @@ impl Group {
         let is_written = self.record.is_some() || self.generation > 0;
         is_written.then(|| records::tombstone(records::group_key(&self.id)))
     }
+}
+
+/// Limits the size of a member.
+fn check_size(caller: &Caller, request: &ConsumerGroupHeartbeatRequest) -> Result<(), GroupError> {
+    let texts = [&request.instance_id, &request.rack_id, &request.subscribed_topic_regex];
+    let texts = texts.into_iter().flatten().map(String::len).sum::<usize>();
+    let names = request.subscribed_topic_names.iter().flatten().map(|name| name.len() + 32);
+    let ids = request.group_id.len() + request.member_id.len() + caller.client_id.len();
+    check_member_bytes(texts + ids + names.sum::<usize>())
 }

@@ -196,7 +196,8 @@ impl Controller {
             (standing.fenced, standing.may_stop) = (true, true);
         } else if broker.fenced && heartbeat.applied >= heartbeat.epoch.0 {
             draft.unfence(heartbeat.node, broker.draining);
-            self.end_absence(heartbeat.node);
+            // Any return ends an absence, however brief.
+            self.absences.remove(&heartbeat.node);
             standing.fenced = false;
         }
         Decision { records: draft.into_records(), answer: Ok(standing) }

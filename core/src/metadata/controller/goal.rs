@@ -61,11 +61,6 @@ impl Controller {
         }
     }
 
-    /// Ends the absence of a gateway that has returned, however briefly.
-    pub(super) fn end_absence(&mut self, node: NodeId) {
-        self.absences.remove(&node);
-    }
-
     pub(super) fn is_overdue(&self, now: Time, goal: &Goal, node: NodeId) -> bool {
         self.absences.get(&node).is_some_and(|since| *since + goal.healing.replace_after <= now)
     }

@@ -122,7 +122,13 @@ impl Plan<'_> {
         topic: &Topic,
         configs: &[(String, Option<String>)],
     ) -> Result<(), MetadataError> {
-        self.alter_configs(topic, &replacing(&topic.configs, configs))
+        let removed = topic.configs.keys().filter(|name| !configs.iter().any(|(n, _)| n == *name));
+        let deletes = removed.map(|name| (name.clone(), ConfigOperation::Delete, None));
+        let sets = configs.iter().map(|(name, value)| match value {
+            Some(value) => (name.clone(), ConfigOperation::Set, Some(value.clone())),
+            None => (name.clone(), ConfigOperation::Delete, None),
+        });
+        self.alter_configs(topic, &deletes.chain(sets).collect::<Vec<Change>>())
     }
 
     fn altered_one(
@@ -169,17 +175,6 @@ impl Plan<'_> {
         }
         Ok(Some(new))
     }
-}
-
-/// The changes that turn `set` into exactly `configs`.
-fn replacing(set: &Configs, configs: &[(String, Option<String>)]) -> Vec<Change> {
-    let removed = set.keys().filter(|name| !configs.iter().any(|(n, _)| n == *name));
-    let deletes = removed.map(|name| (name.clone(), ConfigOperation::Delete, None));
-    let sets = configs.iter().map(|(name, value)| match value {
-        Some(value) => (name.clone(), ConfigOperation::Set, Some(value.clone())),
-        None => (name.clone(), ConfigOperation::Delete, None),
-    });
-    deletes.chain(sets).collect()
 }
 
 pub(super) fn check_config(name: &str, value: &str) -> Result<(), MetadataError> {

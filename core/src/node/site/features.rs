@@ -5,7 +5,7 @@
 //! The checks and their messages are those of Apache Kafka 4.3.1 (`FeatureControlManager`).
 
 use super::super::Node;
-use super::super::changes::{Continuation, ControllerRequest, OnApplied};
+use super::super::changes::{Continuation, ControllerRequest, OnApplied, result_fields};
 use super::super::connections::Caller;
 use super::{GROUPS_LEVEL, SHARES_LEVEL, STREAMS_LEVEL, TRANSACTIONS_V2_LEVEL};
 use crate::metadata::MetadataError;
@@ -101,21 +101,15 @@ impl Node {
             }
             outcome => outcome,
         };
-        let mut response = UpdateFeaturesResponse::default();
-        match outcome {
-            Ok(_) => {
-                let result = |update: &FeatureUpdateKey| UpdatableFeatureResult {
-                    feature: update.feature.clone(),
-                    error_code: ErrorCode::NONE,
-                    error_message: Some("NONE".into()),
-                };
-                response.results = request.feature_updates.iter().map(result).collect();
-            }
-            Err(rejection) => {
-                (response.error_code, response.error_message) =
-                    (rejection.code, Some(rejection.message));
-            }
-        }
+        let result = |update: &FeatureUpdateKey| UpdatableFeatureResult {
+            feature: update.feature.clone(),
+            error_code: ErrorCode::NONE,
+            error_message: Some("NONE".into()),
+        };
+        let results = outcome.map(|_| request.feature_updates.iter().map(result).collect());
+        let (results, error_code, error_message) = result_fields(results);
+        let response =
+            UpdateFeaturesResponse { error_code, error_message, results, ..Default::default() };
         self.counts.error(caller.api, response.error_code);
         self.reply(caller, response);
     }

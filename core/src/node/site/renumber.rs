@@ -12,10 +12,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use weir_log::OpenError;
 use weir_log::inspect::Perform;
+use weir_protocol::local::SESSIONS_PREFIX;
 use weir_protocol::types::NodeId;
-
-/// The name prefix of the topic in which a gateway stores its MQTT clients' subscriptions.
-const SESSIONS: &str = "__mqtt_sessions-";
 
 /// Changes the node id in a log that no node has open. The caller must update the superblocks.
 pub fn renumber(
@@ -59,5 +57,5 @@ fn rename(mut record: Record, from: NodeId, to: NodeId) -> Record {
 }
 
 fn sessions_of(node: NodeId) -> String {
-    format!("{SESSIONS}{}", node.0)
+    format!("{SESSIONS_PREFIX}{}", node.0)
 }
