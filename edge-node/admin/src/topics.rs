@@ -18,13 +18,6 @@ pub struct NewTopic {
     pub configs: Vec<Change>,
 }
 
-/// Changes to an existing topic.
-pub struct Alteration {
-    /// The new number of partitions, which can only increase.
-    pub partitions: Option<i32>,
-    pub configs: Vec<Change>,
-}
-
 #[derive(Serialize)]
 pub struct Description {
     pub name: String,
@@ -78,10 +71,16 @@ fn kafka_topic(topic: &NewTopic) -> weir_client::NewTopic {
     }
 }
 
-/// Changes the configs first, then adds partitions. The two steps are not atomic.
-pub async fn alter(client: &Client, name: &str, alteration: &Alteration) -> Result<()> {
-    configs::alter(client, Resource::Topic(name), &alteration.configs).await?;
-    if let Some(count) = alteration.partitions {
+/// Changes the configs first, then raises the number of partitions, which cannot decrease. The two
+/// steps are not atomic.
+pub async fn alter(
+    client: &Client,
+    name: &str,
+    changes: &[Change],
+    partitions: Option<i32>,
+) -> Result<()> {
+    configs::alter(client, Resource::Topic(name), changes).await?;
+    if let Some(count) = partitions {
         client.create_partitions(name, count).await?;
     }
     Ok(())

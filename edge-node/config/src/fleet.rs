@@ -19,7 +19,8 @@ pub const SITE: &str = "{site}";
 /// error in every mirror as well.
 pub fn name(section: &mut Section, cluster: &Cluster) -> Option<String> {
     let written = section.string("name")?;
-    let name = with_host_name(&written);
+    let host = weir_machine::name();
+    let name = written.replace("{hostname}", host.split('.').next().unwrap_or_default());
     if name != written && cluster.voters.len() > 1 {
         section.fail("name cannot contain {hostname}: all gateways of a site need the same name");
     }
@@ -27,12 +28,6 @@ pub fn name(section: &mut Section, cluster: &Cluster) -> Option<String> {
     let origin = if name == written { String::new() } else { format!(" (from {written:?})") };
     section.fail(&format!("name {name:?}{origin} is invalid: {why}"));
     Some("invalid".into())
-}
-
-/// Replaces `{hostname}` with the host name up to its first dot.
-fn with_host_name(text: &str) -> String {
-    let host = weir_machine::name();
-    text.replace("{hostname}", host.split('.').next().unwrap_or_default())
 }
 
 /// Reads the rest of the section.

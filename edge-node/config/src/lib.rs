@@ -246,17 +246,19 @@ fn read(values: Table) -> Result<Config, String> {
     root.finish();
     let mut errors = errors.take();
     let bridges = !config.mirrors.is_empty() || !config.mqtt.source.is_empty();
-    if bridges && !config.node.roles.broker {
-        let sentence = "a witness stores no records, so it cannot run mirrors or sources: remove \
-                        [[mirror]] and [[mqtt.source]], or add \"broker\" to node.roles";
-        errors.push(sentence.into());
+    for (is_configured, what, sections) in [
+        (bridges, "mirrors or sources", "[[mirror]] and [[mqtt.source]]"),
+        (!config.sinks.is_empty(), "sinks", "[[sink]]"),
+        (config.schemas.is_some(), "the schema registry", "[schemas]"),
+    ] {
+        if is_configured && !config.node.roles.broker {
+            errors.push(format!(
+                "a witness stores no records, so it cannot run {what}: remove {sections}, or add \
+                 \"broker\" to node.roles"
+            ));
+        }
     }
-    if !config.sinks.is_empty() && !config.node.roles.broker {
-        let message = "a witness stores no records, so it cannot run sinks: remove [[sink]], or \
-                       add \"broker\" to node.roles";
-        errors.push(message.into());
-    }
-    errors.extend(schemas::conflicts(&config));
+    errors.extend(schemas::conflict(&config));
     // In the order of the file's lines.
     errors.order_by_key(|error| error.split(':').nth(1)?.parse::<usize>().ok());
     if errors.is_empty() { Ok(config) } else { Err(errors.join("\n")) }

@@ -25,26 +25,17 @@ pub fn schemas(mut section: Section) -> Option<Schemas> {
     (listen.is_some() || listen_tls.is_some()).then_some(Schemas { listen, listen_tls, registry })
 }
 
-/// Finds settings in other sections that cannot be combined with the registry.
-pub fn conflicts(config: &Config) -> Vec<String> {
-    let mut conflicts = Vec::new();
-    if config.schemas.is_none() {
-        return conflicts;
-    }
-    if !config.node.roles.broker {
-        let message = "a witness stores no records, so it cannot run the schema registry: remove \
-                       [schemas], or add \"broker\" to node.roles";
-        conflicts.push(message.into());
-    }
+/// Reports a use of the registry's topic in `[mqtt]`.
+pub fn conflict(config: &Config) -> Option<String> {
     let mqtt = &config.mqtt;
     let rules = mqtt.rule.iter().map(|rule| &rule.topic).chain([&mqtt.default_topic]);
-    if rules.chain(mqtt.downlink.iter().map(|downlink| &downlink.topic)).any(|it| it == TOPIC) {
-        conflicts.push(format!(
+    let mut topics = rules.chain(mqtt.downlink.iter().map(|downlink| &downlink.topic));
+    (config.schemas.is_some() && topics.any(|it| it == TOPIC)).then(|| {
+        format!(
             "the topic {TOPIC} belongs to the schema registry, so [mqtt] cannot use it: choose \
              another topic"
-        ));
-    }
-    conflicts
+        )
+    })
 }
 
 impl Config {

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use weir_admin::records::Decoder;
 use weir_admin::schemas::Bundle;
 use weir_client::{Client, OwnedRecord, StateTopic};
+use weir_net::budget::Budget;
 use weir_protocol::error::ErrorCode;
 use weir_schema::TOPIC;
 use weir_schema::format::Schema;
@@ -36,9 +37,9 @@ impl Decoding {
             http.map(|it| HttpTarget { http: Some(it), login: target.login.clone(), json: false });
         let (client, state, topic) = (client.clone(), State::default(), StateTopic::new(TOPIC, 0));
         let source = Rc::new(Mutex::new(Source { client, http, state, topic, has_warned: false }));
-        Decoder::new(move |id| {
+        Decoder::within(Budget::unlimited(), move |id| {
             let source = source.clone();
-            async move { source.lock().await.schema(id).await.map(Arc::new) }
+            Box::pin(async move { Ok(source.lock().await.schema(id).await.map(Arc::new)) })
         })
     }
 }

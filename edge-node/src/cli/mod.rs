@@ -132,8 +132,8 @@ fn dispatch(cli: &mut Cli) -> Outcome {
         Command::Last(args) => last::command(args),
         Command::Device(command) => device::command(command),
         Command::Sql(args) => sql::command(args),
-        Command::Status(args) if args.ready => status::ready(&args.target),
-        Command::Status(args) if args.alive => status::alive(&args.target),
+        Command::Status(args) if args.ready => status::check(&args.target, "/readyz", "ready\n"),
+        Command::Status(args) if args.alive => status::check(&args.target, "/healthz", "alive\n"),
         Command::Status(args) if args.alarms => status::alarms::command(&args.target),
         Command::Status(args) if args.site || !args.gateways.is_empty() => {
             status::gateways::command(args)
@@ -172,11 +172,7 @@ fn serve_command(args: &ServeArgs) -> Outcome {
     serve::serve(&config, &layers).map_err(Failure::Failed)
 }
 
-/// Loads the configuration from the file, the environment and the options.
-fn configured(args: &ServeArgs) -> Result<config::Config, Failure> {
-    sources(args).and_then(|sources| sources.load()).map_err(Failure::Usage)
-}
-
+/// Reads the settings of the file, the environment and the options.
 fn sources(args: &ServeArgs) -> Result<config::Sources, String> {
     let file = args.config.clone().or_else(|| std::env::var_os("WEIR_CONFIG").map(PathBuf::from));
     let mut flags = args.set.clone();

@@ -6,7 +6,7 @@ use super::{Failure, Outcome, pairs};
 use weir_admin::Error;
 use weir_admin::configs::Change;
 use weir_admin::text::units::format_count;
-use weir_admin::topics::{self, Alteration, NewTopic, Partition};
+use weir_admin::topics::{self, NewTopic, Partition};
 
 pub fn command(topic: &Topic) -> Outcome {
     match topic {
@@ -34,8 +34,7 @@ pub fn command(topic: &Topic) -> Outcome {
         Topic::Alter { name, partitions, config, delete_config, target } => {
             let mut configs = parse_configs(config)?;
             configs.extend(delete_config.iter().cloned().map(|name| Change { name, value: None }));
-            let alteration = Alteration { partitions: *partitions, configs };
-            target.run(topics::alter(&target.client()?, name, &alteration))?;
+            target.run(topics::alter(&target.client()?, name, &configs, *partitions))?;
             print_done("altered", std::slice::from_ref(name), target.json)
         }
         Topic::Delete { names, target } => {

@@ -3,7 +3,7 @@
 use super::api::schemas::{decoder, schemas};
 use super::dispatch::Call;
 use super::login::Access;
-use super::record_access::Turn;
+use super::record_access::take_turn;
 use super::request::Query;
 use super::response::{Reply, Response, error};
 use super::tally::Share;
@@ -160,7 +160,7 @@ async fn update(
 /// The latest value of every sensor whose topic the client may read.
 pub async fn last(call: Call) -> Reply {
     let state = call.state();
-    let _turn = Turn::wait(state).await.ok_or_else(|| error(503, BUSY))?;
+    let _turn = take_turn(state).await.ok_or_else(|| error(503, BUSY))?;
     let request = (Selection::of(&call.parameters), PAGE_TIME);
     let last = readings(state, &call.access, request, |view| Last::new(state, view)).await?;
     let mut at = Some(0);

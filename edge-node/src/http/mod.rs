@@ -105,7 +105,7 @@ struct Server {
 struct State {
     parts: Parts,
     client: Client,
-    /// See [`record_access::Turn`].
+    /// See [`record_access::take_turn`].
     turn: smol::lock::Mutex<()>,
     readings: browse::Cache,
     histories: api::history::Cache,

@@ -20,31 +20,24 @@ const UNREAD_RECORD_BYTES_MAX: usize = UNREAD_BYTES_MAX / 4 * 3;
 /// Responses up to this size are bounded by the number of connections.
 const SMALL_RESPONSE_BYTES: usize = 16 << 10;
 
-/// Permission to read records. Requests take turns, because each may hold several times the
-/// largest record until its response is sent.
-pub struct Turn<'a> {
-    _guard: MutexGuard<'a, ()>,
-}
-
-impl Turn<'_> {
-    /// Waits for earlier requests, and for their clients to read the responses. Returns `None` if
-    /// they do not.
-    pub async fn wait(state: &State) -> Option<Turn<'_>> {
-        let guard = state.turn.lock().await;
-        let until = Instant::now() + UNREAD_WAIT;
-        while state.unread_bytes.get() >= UNREAD_RECORD_BYTES_MAX {
-            if Instant::now() >= until {
-                limit_reached!(
-                    "HTTP clients have left {} MiB of responses unread: requests for records are \
-                     rejected until they read them or time out",
-                    UNREAD_RECORD_BYTES_MAX >> 20
-                );
-                return None;
-            }
-            Timer::after(Duration::from_millis(10)).await;
+/// Waits for earlier requests for records, and for their clients to read the responses. Returns
+/// `None` if they do not. Requests take turns, because each may hold several times the largest
+/// record until its response is sent.
+pub async fn take_turn(state: &State) -> Option<MutexGuard<'_, ()>> {
+    let guard = state.turn.lock().await;
+    let until = Instant::now() + UNREAD_WAIT;
+    while state.unread_bytes.get() >= UNREAD_RECORD_BYTES_MAX {
+        if Instant::now() >= until {
+            limit_reached!(
+                "HTTP clients have left {} MiB of responses unread: requests for records are \
+                 rejected until they read them or time out",
+                UNREAD_RECORD_BYTES_MAX >> 20
+            );
+            return None;
         }
-        Some(Turn { _guard: guard })
+        Timer::after(Duration::from_millis(10)).await;
     }
+    Some(guard)
 }
 
 /// Passes on a response, unless it is large and does not fit beside those that clients have yet to

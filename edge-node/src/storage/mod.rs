@@ -361,11 +361,6 @@ fn create_directory(directory: &Path) -> io::Result<()> {
     sync_directory_of(directory)
 }
 
-/// Locks a data directory.
-fn lock(directory: &Path) -> Result<File, String> {
-    take_lock(directory, open_lock(directory))
-}
-
 fn open_lock(directory: &Path) -> io::Result<File> {
     let mut options = File::options();
     options.read(true).write(true).create(true).truncate(false);
@@ -378,6 +373,7 @@ fn is_unwritable(error: &io::Error) -> bool {
     matches!(error.kind(), ReadOnlyFilesystem | StorageFull | QuotaExceeded)
 }
 
+/// Locks a data directory.
 fn take_lock(directory: &Path, opened: io::Result<File>) -> Result<File, String> {
     let path = directory.join("lock");
     let mut file = opened.map_err(|error| advice(&error, "open", &path))?;

@@ -2,7 +2,8 @@
 //! name that no gateway opens.
 
 use super::{
-    PRIVATE_FILE, advice, check_free_space, create_directory, lock, new_name, state_files,
+    PRIVATE_FILE, advice, check_free_space, create_directory, new_name, open_lock, state_files,
+    take_lock,
 };
 use crate::storage::backup::Backup;
 use rustix::fs::{FallocateFlags, fallocate};
@@ -36,7 +37,7 @@ pub fn restore(
     }
     create_directory(directory).map_err(|error| advice(&error, "make", directory))?;
     check_free_space(directory, backup.manifest.medium_bytes)?;
-    let lock = lock(directory)?;
+    let lock = take_lock(directory, open_lock(directory))?;
     let path = new_name(&directory.join("flash.log"));
     let mut options = File::options();
     options.mode(PRIVATE_FILE);

@@ -249,16 +249,11 @@ fn new_ca() -> Result<(String, String), String> {
     // The number distinguishes the CAs of different cards in a client's trust store.
     let public = key.public_key_raw();
     let number: String = public.iter().rev().take(4).map(|byte| format!("{byte:02x}")).collect();
-    let name = format!("Weir CA {number} of {}", crate::machine::name());
-    let certificate = ca_params(&name).self_signed(&key).map_err(cannot_make)?;
-    Ok((certificate.pem(), key.serialize_pem()))
-}
-
-fn ca_params(name: &str) -> CertificateParams {
-    let mut params = params(name);
+    let mut params = params(&format!("Weir CA {number} of {}", crate::machine::name()));
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    params
+    let certificate = params.self_signed(&key).map_err(cannot_make)?;
+    Ok((certificate.pem(), key.serialize_pem()))
 }
 
 fn params(name: &str) -> CertificateParams {

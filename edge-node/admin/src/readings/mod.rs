@@ -24,7 +24,6 @@ pub use table::Limits;
 pub use topics::{Topics, query_outputs};
 pub use view::{Kinds, Reader, Search, Sensor, Snapshot, View};
 
-use super::Result;
 use crate::text::lossy;
 use weir_client::{Client, OwnedRecord};
 use weir_mirror::{HEADER_SITE, original_key};
@@ -33,13 +32,6 @@ use weir_protocol::batch::Headers;
 const HEADER_MQTT_TOPIC: &str = "mqtt.topic";
 /// Longer than any MQTT topic. A key can have megabytes.
 const NAME_BYTES_MAX: usize = 128 << 10;
-
-/// Returns the topics that may hold readings.
-pub async fn sensor_topics(client: &Client) -> Result<Vec<String>> {
-    let mut topics = super::topics::names(client).await?;
-    topics.retain(|topic| topics::may_hold_readings(topic));
-    Ok(topics)
-}
 
 /// Decodes the first characters of a value, without converting the rest.
 pub fn excerpt(value: &[u8], chars: usize) -> String {

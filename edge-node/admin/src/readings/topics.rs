@@ -18,7 +18,7 @@ pub enum Topics<'a> {
 }
 
 impl Topics<'_> {
-    pub(super) fn contains(self, topic: &str) -> bool {
+    pub fn contains(self, topic: &str) -> bool {
         match self {
             Topics::Only(topics) => topics.iter().any(|it| it == topic),
             Topics::Except(outputs) => {
@@ -30,7 +30,7 @@ impl Topics<'_> {
 
 /// False for internal topics, a fleet's topics, rejected records, and the topic of a schema
 /// registry, also with a mirror's prefix.
-pub(super) fn may_hold_readings(topic: &str) -> bool {
+fn may_hold_readings(topic: &str) -> bool {
     let prefix = topic.strip_suffix(weir_schema::TOPIC);
     !is_reserved(topic)
         && !prefix.is_some_and(|it| it.is_empty() || it.ends_with(['.', '-', '_']))

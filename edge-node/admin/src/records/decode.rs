@@ -56,17 +56,7 @@ pub struct Texts {
 type Parts<'a> = [Option<&'a [u8]>; 2];
 
 impl Decoder {
-    pub fn new<F>(lookup: impl Fn(u32) -> F + 'static) -> Decoder
-    where
-        F: Future<Output = Option<Arc<Schema>>> + 'static,
-    {
-        Decoder::within(Budget::unlimited(), move |id| {
-            let found = lookup(id);
-            Box::pin(async { Ok(found.await) })
-        })
-    }
-
-    /// Creates a decoder for the gateway, which reserves its memory.
+    /// Creates a decoder that reserves its memory in `budget`.
     pub fn within(budget: Budget, lookup: impl Fn(u32) -> Lookup + 'static) -> Decoder {
         Decoder { lookup: Some(Rc::new(lookup)), budget, ..Decoder::default() }
     }

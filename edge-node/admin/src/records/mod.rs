@@ -41,12 +41,6 @@ const CLOCK_SKEW_MS: i64 = 60_000;
 /// An offset for each topic and partition.
 pub type Offsets = BTreeMap<(String, i32), i64>;
 
-pub struct NewRecord<'a> {
-    pub topic: &'a str,
-    pub key: Option<&'a [u8]>,
-    pub value: &'a [u8],
-}
-
 /// The outcome of [`Scan::page`].
 pub struct Page {
     /// The position of the next page, in the form that [`Start::parse`] accepts as `at`.
@@ -59,12 +53,12 @@ pub struct Page {
 
 /// Writes one record to an existing topic with `acks=all`. The key selects the partition, as in
 /// Kafka's Java client; a record without a key goes to partition 0.
-pub async fn produce(client: &Client, record: &NewRecord<'_>) -> Result<()> {
-    let partitions = client.topic(record.topic).await?.partitions.len() as u32;
-    let partition = record.key.map_or(0, |key| partition_of_key(key, partitions.max(1)));
+pub async fn produce(client: &Client, topic: &str, key: Option<&[u8]>, value: &[u8]) -> Result<()> {
+    let partitions = client.topic(topic).await?.partitions.len() as u32;
+    let partition = key.map_or(0, |key| partition_of_key(key, partitions.max(1)));
     let mut batch = Builder::new();
-    batch.push(Moment::now().0, record.key, Some(record.value), &[]);
-    produce_batch(client, record.topic, partition as i32, batch).await
+    batch.push(Moment::now().0, key, Some(value), &[]);
+    produce_batch(client, topic, partition as i32, batch).await
 }
 
 /// Writes a batch with `acks=all`.

@@ -8,7 +8,7 @@ use crate::cli::{Failure, Outcome};
 use std::io;
 use weir_admin::configs::Change;
 use weir_admin::records::produce_batch;
-use weir_admin::topics::{self, Alteration, NewTopic};
+use weir_admin::topics::{self, NewTopic};
 use weir_client::{Client, partition_of_key};
 use weir_net::http::{Method, Request};
 use weir_protocol::batch::Builder;
@@ -38,8 +38,8 @@ pub async fn create_topics(client: &Client) -> Outcome {
         let topic = NewTopic { name, partitions: Some(PARTITIONS), ..NewTopic::default() };
         topics::create_if_missing(client, &topic).await?;
     }
-    let configs = vec![Change::parse("retention.ms=365d")];
-    Ok(topics::alter(client, FREEZER_TOPIC, &Alteration { partitions: None, configs }).await?)
+    let configs = [Change::parse("retention.ms=365d")];
+    Ok(topics::alter(client, FREEZER_TOPIC, &configs, None).await?)
 }
 
 /// Writes the readings of the day before `now_ms`.

@@ -93,7 +93,7 @@ impl Centre {
 pub fn load(path: &Path, site: Option<&str>) -> Result<Config, Failure> {
     let flags: Vec<String> = site.iter().map(|site| format!("fleet.name=\"{site}\"")).collect();
     let args = crate::cli::args::ServeArgs { config: Some(path.into()), data: None, set: flags };
-    crate::cli::configured(&args)
+    crate::cli::sources(&args).and_then(|sources| sources.load()).map_err(Failure::Usage)
 }
 
 /// Runs an operation until it completes or the user interrupts it.

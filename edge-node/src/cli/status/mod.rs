@@ -39,17 +39,12 @@ pub fn status(target: &HttpTarget, verbose: bool) -> Outcome {
     print_folded(&Report { status: &fetch(target)?, earlier: None, verbose }.overview())
 }
 
-/// A health check for containers, which have no `curl`. Fails unless readings are accepted.
-pub fn ready(target: &HttpTarget) -> Outcome {
-    target.request(Method::GET, "/readyz")?;
-    print("ready\n")
-}
-
-/// The check for supervisors that restart whatever fails it. A restart cures neither a read-only
-/// card nor a full disk, and it interrupts local control.
-pub fn alive(target: &HttpTarget) -> Outcome {
-    target.request(Method::GET, "/healthz")?;
-    print("alive\n")
+/// A health check for containers, which have no `curl`. `/readyz` fails unless readings are
+/// accepted. `/healthz` is for supervisors that restart whatever fails it: a restart cures neither
+/// a read-only card nor a full disk, and it interrupts local control.
+pub fn check(target: &HttpTarget, path: &str, verdict: &str) -> Outcome {
+    target.request(Method::GET, path)?;
+    print(verdict)
 }
 
 pub fn acknowledge(AcknowledgeArgs { label, name, target, .. }: &AcknowledgeArgs) -> Outcome {

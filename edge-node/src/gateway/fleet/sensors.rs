@@ -14,7 +14,7 @@ use std::convert::Infallible;
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 use weir_admin::fleet::sensors::{Reading, Table};
-use weir_admin::readings::{name_of, sensor_topics};
+use weir_admin::readings::{Topics, name_of};
 use weir_admin::records::{Offsets, offsets_at, partitions_of};
 use weir_admin::text::moment::Moment;
 use weir_client::{Client, FetchFrom, LATEST, OwnedRecord, TopicFilter};
@@ -162,9 +162,10 @@ impl Watcher {
     /// Adds the new readings to the table, and advances it to `now`.
     async fn read(&mut self, observer: &Observer, now: i64) -> weir_admin::Result<()> {
         let (client, Some(table)) = (&self.client, &mut self.table) else { return Ok(()) };
-        let queries = observer.bridge().queries().status();
-        let mut topics = sensor_topics(client).await?;
-        topics.retain(|it| !it.ends_with(".rejected") && queries.iter().all(|q| q.output != *it));
+        let queries = observer.bridge().queries().status().into_iter();
+        let outputs: Vec<String> = queries.map(|query| query.output).collect();
+        let mut topics = weir_admin::topics::names(client).await?;
+        topics.retain(|topic| Topics::Except(&outputs).contains(topic));
         let partitions = partitions_of(client, &topics, None).await?;
         let ends = offsets_at(client, &partitions, LATEST).await?;
         // A position beyond the end belongs to a topic that has been recreated.

@@ -4,7 +4,7 @@
 use super::records::busy;
 use crate::http::connection::Connection;
 use crate::http::dispatch::Call;
-use crate::http::record_access::Turn;
+use crate::http::record_access::take_turn;
 use crate::http::response::{Reply, Response, error};
 use crate::http::tally::Share;
 use futures_lite::stream;
@@ -89,7 +89,7 @@ impl Download {
     /// Appends the next chunk to `out`. Returns `None` if the request gets no turn.
     async fn next_chunk(&mut self, mut out: Vec<u8>) -> weir_admin::Result<Option<Vec<u8>>> {
         let state = self.connection.state();
-        let Some(_turn) = Turn::wait(state).await else { return Ok(None) };
+        let Some(_turn) = take_turn(state).await else { return Ok(None) };
         let start = out.len();
         let read = self.export.next_chunk(&state.client, &mut out).await;
         self.is_complete = matches!(read, Ok(true));

@@ -7,7 +7,7 @@ use super::schemas::{decoder, schemas};
 use crate::http::State;
 use crate::http::dispatch::Call;
 use crate::http::login::Access;
-use crate::http::record_access::Turn;
+use crate::http::record_access::take_turn;
 use crate::http::request::Query;
 use crate::http::response::{Reply, error, json};
 use serde_json::json;
@@ -144,7 +144,7 @@ impl Search {
     /// Reads on for a limited time. Returns `None` if the request gets no turn.
     pub async fn read(&self, state: &State, access: &Access) -> Result<Option<Found<'_>>> {
         for turns in 1..=EMPTY_TURNS_MAX {
-            let Some(_turn) = Turn::wait(state).await else { break };
+            let Some(_turn) = take_turn(state).await else { break };
             let mut found = Found { range: self.range.1.lock().await, page: None };
             advance(state, access, &self.range.0, &mut found.range).await?;
             if let Some((request, page)) = &self.page {

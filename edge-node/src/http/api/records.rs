@@ -3,12 +3,10 @@
 use super::export;
 use crate::http::BUSY;
 use crate::http::dispatch::Call;
-use crate::http::record_access::{self, Turn, deliver};
+use crate::http::record_access::{self, deliver, take_turn};
 use crate::http::response::{Reply, Response, done, error};
 use serde_json::json;
-use weir_admin::records::{
-    self, ExportFormat, NewRecord, Output, Page, Reader, Record, Scan, Span, put_json,
-};
+use weir_admin::records::{self, ExportFormat, Output, Page, Reader, Record, Scan, Span, put_json};
 use weir_client::EARLIEST;
 
 /// One page of records, or a download if `format` is given.
@@ -34,7 +32,7 @@ async fn stored_bytes(call: &Call) -> Reply {
     if !matches!((part, header), ("value" | "key", _) | (_, Some(1..))) {
         return Err(error(400, "part must be value, key, or header1, header2 and so on"));
     }
-    let _turn = Turn::wait(call.state()).await.ok_or_else(busy)?;
+    let _turn = take_turn(call.state()).await.ok_or_else(busy)?;
     let all = records::Start::Since(EARLIEST).spans(call.client(), &call.name, Some(partition));
     let exists = all.await?.iter().any(|all| (all.offset..all.end).contains(&offset));
     let mut bytes = None;
@@ -60,7 +58,7 @@ async fn stored_bytes(call: &Call) -> Reply {
 }
 
 async fn page(call: &Call, scan: Scan) -> Reply {
-    let _turn = Turn::wait(call.state()).await.ok_or_else(busy)?;
+    let _turn = take_turn(call.state()).await.ok_or_else(busy)?;
     let mut body = br#"{"records":["#.to_vec();
     let start = body.len();
     let mut add = |record: &Record<'_>| {
@@ -84,12 +82,8 @@ pub async fn produce(call: Call) -> Reply {
         let message = r#"the body has no value: send {"key": "pump", "value": 21.5} or value=21.5"#;
         return Err(error(400, message));
     }
-    let record = NewRecord {
-        topic: &call.name,
-        key: call.parameters.get("key").map(str::as_bytes),
-        value: value.unwrap_or_default().as_bytes(),
-    };
-    records::produce(call.client(), &record).await?;
+    let key = call.parameters.get("key").map(str::as_bytes);
+    records::produce(call.client(), &call.name, key, value.unwrap_or_default().as_bytes()).await?;
     Ok(done())
 }
 

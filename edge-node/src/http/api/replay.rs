@@ -1,14 +1,11 @@
 //! Rejected records and dead letters, as in `weir replay`.
 
-use crate::config::Config;
-use crate::gateway::bridge::Bridge;
+use crate::http::Parts;
 use crate::http::dispatch::Call;
 use crate::http::login::Access;
 use crate::http::response::{Reply, error, json};
-use std::sync::Arc;
 use weir_admin::replay::{self, Owner, Replayed, Resend, Rules};
 use weir_admin::{Error, Result};
-use weir_client::LocalNode;
 use weir_mqtt::Wiring;
 use weir_sink::Resent;
 
@@ -19,9 +16,7 @@ struct Job {
     topic: String,
     at: Option<String>,
     access: Access,
-    config: Arc<Config>,
-    bridge: Arc<Bridge>,
-    node: Arc<dyn LocalNode>,
+    parts: Parts,
 }
 
 /// Each part has a thread, so that it saves its progress even if the client disconnects.
@@ -30,14 +25,11 @@ pub async fn run(call: Call) -> Reply {
         return Err(error(403, "the ACLs do not allow you to read this topic"));
     }
     let turn = TURN.try_lock().ok_or_else(|| error(409, "another replay is running: try again"))?;
-    let parts = &call.state().parts;
     let job = Job {
         topic: call.name.clone(),
         at: call.parameters.get("at").map(String::from),
         access: call.access.clone(),
-        config: parts.running.config(),
-        bridge: parts.bridge.clone(),
-        node: parts.port.clone(),
+        parts: call.state().parts.clone(),
     };
     let (sender, result) = smol::channel::bounded(1);
     let thread = std::thread::Builder::new().name("weir-replay".into());
@@ -52,17 +44,15 @@ pub async fn run(call: Call) -> Reply {
 
 impl Job {
     async fn run(&self) -> Result<Replayed> {
-        let (topic, mqtt) = (self.topic.as_str(), &self.config.mqtt);
-        let (node, at) = (self.node.clone(), self.at.as_deref());
-        if let Some(sink) = self.config.sinks.iter().find(|sink| sink.rejected_topic() == topic) {
+        let Parts { running, bridge, port, .. } = &self.parts;
+        let config = running.config();
+        let (topic, mqtt) = (self.topic.as_str(), &config.mqtt);
+        let (node, at) = (port.clone(), self.at.as_deref());
+        if let Some(sink) = config.sinks.iter().find(|sink| sink.rejected_topic() == topic) {
             let resend: Resend<'_> = &|index, offsets| {
                 Box::pin(async move {
                     let Resent { next, delivered: replayed, rejected: remaining, skipped, error } =
-                        self.bridge
-                            .sinks()
-                            .resend(sink, index, offsets)
-                            .await
-                            .map_err(Error::Failed)?;
+                        bridge.sinks().resend(sink, index, offsets).await.map_err(Error::Failed)?;
                     Ok((
                         next,
                         Replayed { replayed, remaining, skipped, error, ..Replayed::default() },
@@ -80,8 +70,7 @@ impl Job {
                  MQTT rule on this gateway"
             )));
         };
-        let (registry, may_write) =
-            (self.bridge.registry(), &|it: &str| self.access.may_produce(it));
+        let (registry, may_write) = (bridge.registry(), &|it: &str| self.access.may_produce(it));
         let rules = Rules { wiring, registry, topics_max: mqtt.topics_max, may_write };
         replay::replay(node, topic, Owner::Rules(rules), at).await
     }

@@ -3,7 +3,7 @@
 use crate::http::dispatch::Call;
 use crate::http::response::{Reply, done, json};
 use weir_admin::configs::{self, Change, Resource};
-use weir_admin::topics::{self, Alteration, NewTopic};
+use weir_admin::topics::{self, NewTopic};
 
 pub async fn configs(call: Call) -> Reply {
     Ok(json(&configs::overrides(call.client(), Resource::Topic(&call.name)).await?))
@@ -23,8 +23,7 @@ pub async fn create(call: Call) -> Reply {
 
 pub async fn alter(call: Call) -> Reply {
     let partitions = call.parameters.number("partitions")?;
-    let alteration = Alteration { partitions, configs: changes(&call) };
-    topics::alter(call.client(), &call.name, &alteration).await?;
+    topics::alter(call.client(), &call.name, &changes(&call), partitions).await?;
     Ok(done())
 }
 

@@ -73,9 +73,9 @@ fn connector(one: &Connector, shows_errors: bool) -> Markup {
                 @else if one.errors().next().is_some() { "Only administrators can see the error." }
             }
             td {
-                @if is_paused { (button("connectors", "resume", name, "Resume")) }
-                @else { (button("connectors", "pause", name, "Pause")) }
-                (button("connectors", "restart", name, "Restart"))
+                @if is_paused { (button("connectors?do=resume", name, "Resume")) }
+                @else { (button("connectors?do=pause", name, "Pause")) }
+                (button("connectors?do=restart", name, "Restart"))
             }
         }
     }

@@ -155,9 +155,9 @@ fn required_acls(route: &RouteStatus) -> Markup {
 }
 
 fn mirror(status: &Status, route: &RouteStatus) -> Markup {
-    let (verb, text) = match route.state {
-        State::Paused => ("resume", "Resume"),
-        _ => ("pause", "Pause"),
+    let (action, text) = match route.state {
+        State::Paused => ("mirrors?do=resume", "Resume"),
+        _ => ("mirrors?do=pause", "Pause"),
     };
     let unknown = || "unknown".to_string();
     let age = route.oldest_waiting_ms.map(|ms| format_age(Duration::from_millis(ms)));
@@ -180,7 +180,7 @@ fn mirror(status: &Status, route: &RouteStatus) -> Markup {
             td.n { (format_count(route.records)) }
             td.n { (rate(Some(route.records_per_second))) }
             td.n { (format_count(route.gaps)) }
-            td { (button("mirrors", verb, &route.name, text)) }
+            td { (button(action, &route.name, text)) }
         }
     }
 }

@@ -77,15 +77,9 @@ pub fn choice(name: &str, label: &str, options: &[(&str, &str)], chosen: &str) -
 }
 
 /// A button that acts on one item. It is a form of its own, so it needs no script.
-pub fn button(page: &str, verb: &str, name: &str, text: &str) -> Markup {
-    button_of(page, "", (verb, name), text)
-}
-
-/// A button for another kind of item than the page lists; `of` names the kind.
-pub fn button_of(page: &str, of: &str, (verb, name): (&str, &str), text: &str) -> Markup {
-    let of = if of.is_empty() { String::new() } else { format!("&of={of}") };
+pub fn button(action: &str, name: &str, text: &str) -> Markup {
     html! {
-        form.small method="post" action=(format!("{page}?do={verb}{of}")) {
+        form.small method="post" action=(action) {
             input type="hidden" name="name" value=(name);
             button aria-label=(format!("{text} {name}")) { (text) }
         }
@@ -119,7 +113,7 @@ mod tests {
     fn text_from_a_device_is_escaped() {
         let evil = "\"><script>alert(1)</script>";
         for markup in
-            [field("a", evil, evil), button("topics", "x", evil, "Go"), required("a", evil)]
+            [field("a", evil, evil), button("topics?do=x", evil, "Go"), required("a", evil)]
         {
             assert!(!markup.into_string().contains("<script"));
         }

@@ -105,11 +105,11 @@ fn row(snapshot: &Snapshot, query: &QueryStatus) -> Markup {
         QueryState::Denied | QueryState::Failed => "state bad",
         _ => "state warn",
     };
-    let (verb, text) = match query.state {
+    let (action, text) = match query.state {
         // Safe mode has paused it, and it would continue after a reload.
-        QueryState::Paused if query.error.is_some() => ("pause", "Pause"),
-        QueryState::Paused | QueryState::Failed => ("resume", "Resume"),
-        _ => ("pause", "Pause"),
+        QueryState::Paused if query.error.is_some() => ("queries?do=pause", "Pause"),
+        QueryState::Paused | QueryState::Failed => ("queries?do=resume", "Resume"),
+        _ => ("queries?do=pause", "Pause"),
     };
     html! {
         tr {
@@ -124,7 +124,7 @@ fn row(snapshot: &Snapshot, query: &QueryStatus) -> Markup {
             td.n { (format_count(counters.missed)) }
             td.n { (format_bytes(query.state_bytes)) }
             td {
-                (button("queries", verb, name, text))
+                (button(action, name, text))
                 form.small action="queries" {
                     input type="hidden" name="drop" value=(name);
                     button aria-label=(format!("Drop {name}")) { "Drop" }

@@ -1,6 +1,6 @@
 //! The site page: gateways, the quorum and partition placement.
 
-use super::parts::{button, button_of, checkbox, field, required, wide_table};
+use super::parts::{button, checkbox, field, required, wide_table};
 use super::{Context, Part, Parts};
 use maud::{Markup, html};
 use weir_admin::cluster::{self, Gateway, Status};
@@ -54,12 +54,12 @@ fn row(site: &Status, gateway: &Gateway) -> Markup {
             td.n { (gateway.leads) }
             td.n { (gateway.behind) }
             td {
-                @if gateway.draining { (button("site", "resume", &node, "Resume")) }
+                @if gateway.draining { (button("site?do=resume", &node, "Resume")) }
                 @else if gateway.broker && has_others {
-                    (button("site", "drain", &node, "Drain"))
+                    (button("site?do=drain", &node, "Drain"))
                 }
                 @if site.role(gateway) == "observer" {
-                    (button("site", "add-voter", &node, "Make a voter"))
+                    (button("site?do=add-voter", &node, "Make a voter"))
                 }
             }
         }
@@ -76,7 +76,7 @@ fn moves(moving: &[Reassignment]) -> Markup {
                 td { (nodes(&one.replicas)) }
                 td { (nodes(&one.adding)) }
                 td { (nodes(&one.removing)) }
-                td { (button_of("site", "partitions", ("cancel", &name), "Cancel")) }
+                td { (button("site?do=cancel&of=partitions", &name, "Cancel")) }
             }
         }
     };

@@ -7,7 +7,7 @@ pub use value::{brief, excerpt, full};
 use super::parts::{table, time};
 use super::{Context, Part, Parts};
 use crate::http::BUSY;
-use crate::http::record_access::{self, Turn};
+use crate::http::record_access::{self, take_turn};
 use maud::{Markup, html};
 use weir_admin::readings;
 use weir_admin::records::{Filter, Reader, Record, Span, Start};
@@ -50,7 +50,7 @@ pub async fn page(context: &mut Context<'_>) -> Parts {
     }
     let partition = query.number("partition")?.unwrap_or(0);
     let offset: i64 = query.number("offset")?.ok_or("No offset was specified.")?;
-    let _turn = Turn::wait(state).await.ok_or(BUSY)?;
+    let _turn = take_turn(state).await.ok_or(BUSY)?;
     let mut log = Start::Since(EARLIEST).spans(&state.client, topic, Some(partition)).await?;
     let log = log.pop().ok_or("The topic has no such partition.")?;
     if offset >= log.end || offset < 0 {

@@ -3,7 +3,7 @@
 use crate::http::BUSY;
 use crate::http::console::parts::{choice, field, table, time};
 use crate::http::console::{Context, record};
-use crate::http::record_access::{self, Turn};
+use crate::http::record_access::{self, take_turn};
 use crate::http::request::Query;
 use maud::{Markup, html};
 use weir_admin::Error;
@@ -73,7 +73,7 @@ pub async fn list(context: &mut Context<'_>, name: &str) -> Result<Markup, Strin
         Some(listing) => listing,
         None => start(context, name)?,
     };
-    let turn = Turn::wait(context.state).await.ok_or(BUSY)?;
+    let turn = take_turn(context.state).await.ok_or(BUSY)?;
     listing.update(&context.state.client).await?;
     drop(turn);
     let markup = shown(&listing, context.query, name);
