@@ -215,7 +215,7 @@ impl Groups {
     }
 
     /// A consumer that only commits offsets creates a group with its first commit.
-    fn check_commit_of_new_group(
+    pub(super) fn check_commit_of_new_group(
         &self,
         request: &OffsetCommitRequest,
         api_version: i16,

@@ -52,13 +52,7 @@ impl Groups {
                 consumer.check_commit(Commit::Transactional, &request, topics)
             }
             Some(group) => group.check_transactional(&request),
-            // A consumer that only commits offsets creates a group with its first commit.
-            None if request.generation_id_or_member_epoch >= 0 => {
-                Err(ErrorCode::ILLEGAL_GENERATION)
-            }
-            None => self
-                .check_new_group(&request.group_id)
-                .map_err(|_| ErrorCode::INVALID_COMMIT_OFFSET_SIZE),
+            None => self.check_commit_of_new_group(&request, BY_NAME),
         };
         let budget = self.offsets_budget(&request.group_id);
         let wall_ms = self.clock.wall_ms(now);

@@ -7,7 +7,7 @@ use weir_protocol::wire::share_state::*;
 
 const TOPIC: TopicId = TopicId([7; 16]);
 
-fn beat(world: &mut World, id: &str, epoch: i32) -> ShareGroupHeartbeatResponse {
+pub(super) fn beat(world: &mut World, id: &str, epoch: i32) -> ShareGroupHeartbeatResponse {
     let request = ShareGroupHeartbeatRequest {
         group_id: GROUP.into(),
         member_id: id.into(),

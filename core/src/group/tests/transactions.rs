@@ -183,3 +183,11 @@ fn an_offset_is_not_committed_if_its_topic_was_deleted_during_the_transaction() 
     world.end(PRODUCER, true);
     assert_eq!(world.fetched(true), Ok(-1));
 }
+
+#[test]
+fn a_transaction_cannot_take_the_name_of_a_share_group() {
+    let mut world = World::new();
+    let joined = shares::beat(&mut world, "a", 0);
+    assert_eq!(world.transactional(PRODUCER, 5), ErrorCode::ILLEGAL_GENERATION);
+    assert_eq!(shares::beat(&mut world, "a", joined.member_epoch).error_code, ErrorCode::NONE);
+}
