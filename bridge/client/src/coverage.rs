@@ -12,10 +12,6 @@ pub struct Coverage {
     pub input_id: TopicId,
     /// The topic of the results.
     pub output: String,
-    /// The window size. A result's timestamp is the start of its window.
-    pub size_ms: i64,
-    /// Whether records are assigned to windows by their own timestamps, and not by a field.
-    pub uses_record_time: bool,
     /// For each input partition, ascending ranges of offsets whose records are in all their
     /// windows, each of which has been committed to `output`.
     pub covered: Vec<Vec<Range<i64>>>,

@@ -27,6 +27,7 @@ pub(super) struct Intake {
     state: Mutex<State>,
 }
 
+#[derive(Default)]
 struct State {
     /// Memory that is reserved already. With it, the fetch does not queue behind waiting tasks.
     prepaid: Option<Reservation>,
@@ -36,10 +37,7 @@ struct State {
 
 impl Intake {
     pub fn new(budget: Budget, prepaid: Option<Reservation>) -> Intake {
-        Intake {
-            budget,
-            state: Mutex::new(State { prepaid, offered_bytes: 0, has_dropped: false }),
-        }
+        Intake { budget, state: Mutex::new(State { prepaid, ..State::default() }) }
     }
 
     /// Reserves the memory for a response, or returns `None` if it must be dropped.

@@ -87,9 +87,7 @@ pub(super) async fn log_in(
     broker: &str,
     to: &Connection,
 ) -> Result<Option<Duration>> {
-    let (mechanism, advice) = (sasl.mechanism(), sasl.advice());
-    let redactor = Redactor::default();
-    let mut login = Login { to, broker, mechanism, advice, lifetime: None, redactor };
+    let mut login = Login { to, broker, sasl, lifetime: None, redactor: Redactor::default() };
     login.handshake().await?;
     match sasl {
         Sasl::Plain { username, password } => {
@@ -144,8 +142,7 @@ const QUOTE_CHARS_MAX: usize = 1_000;
 struct Login<'a> {
     to: &'a Connection,
     broker: &'a str,
-    mechanism: &'static str,
-    advice: &'static str,
+    sasl: &'a Sasl,
     lifetime: Option<Duration>,
     /// The credentials that the broker has been sent, and may quote.
     redactor: Redactor,
@@ -153,7 +150,7 @@ struct Login<'a> {
 
 impl Login<'_> {
     fn failure(&self, why: impl std::fmt::Display) -> Error {
-        let Login { broker, mechanism, .. } = self;
+        let (broker, mechanism) = (self.broker, self.sasl.mechanism());
         Error::new(ErrorKind::Login, format!("login to {broker} with {mechanism} failed: {why}"))
     }
 
@@ -162,7 +159,7 @@ impl Login<'_> {
     }
 
     async fn handshake(&mut self) -> Result<()> {
-        let handshake = SaslHandshakeRequest { mechanism: self.mechanism.into() };
+        let handshake = SaslHandshakeRequest { mechanism: self.sasl.mechanism().into() };
         let response = self.to.login_request(&handshake).await?;
         match response.error_code {
             ErrorCode::NONE => Ok(()),
@@ -186,7 +183,7 @@ impl Login<'_> {
             if why.contains(TOO_MANY_CONNECTS) {
                 runtime::sleep(TOO_MANY_CONNECTS_PAUSE).await;
             } else if !why.contains(PRINCIPAL_CHANGED) {
-                return Err(self.failure(format!("{quoted}: {}", self.advice)));
+                return Err(self.failure(format!("{quoted}: {}", self.sasl.advice())));
             }
             return Err(Error { kind: ErrorKind::Network, ..self.failure(quoted) });
         }
@@ -223,7 +220,7 @@ impl Login<'_> {
         }
         // The response describes the error. The broker fails the login once we acknowledge it.
         self.authenticate(vec![1]).await.ok();
-        let (why, advice) = (self.redactor.excerpt(&response, QUOTE_CHARS_MAX), self.advice);
+        let (why, advice) = (self.redactor.excerpt(&response, QUOTE_CHARS_MAX), self.sasl.advice());
         Err(self.failure(format!("the broker rejected the token: {why}: {advice}")))
     }
 

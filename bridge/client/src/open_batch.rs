@@ -39,6 +39,18 @@ pub struct RecordRef<'a> {
     pub data: batch::Record<'a>,
 }
 
+/// The records section of a batch, decompressed to at most `bytes_max` outside the budget.
+pub fn open_section(header: &Header, batch: &Bytes, bytes_max: usize) -> Result<Bytes> {
+    let batch = RecordBatch::new(Batch::Data(*header, batch.clone()), 0, Budget::unlimited());
+    batch.open_within(bytes_max).map(|open| open.section)
+}
+
+/// Returns the records of a batch from offset `from` on.
+pub fn decode_records(header: &Header, batch: &Bytes, from: i64) -> Result<Vec<OwnedRecord>> {
+    let batch = RecordBatch::new(Batch::Data(*header, batch.clone()), from, Budget::unlimited());
+    batch.open()?.decode(from)
+}
+
 impl RecordBatch {
     pub(super) fn new(batch: Batch, from: i64, budget: Budget) -> RecordBatch {
         match batch {
@@ -136,10 +148,6 @@ impl RecordBatch {
 }
 
 impl OpenBatch {
-    pub(super) fn into_section(self) -> Bytes {
-        self.section
-    }
-
     pub fn header(&self) -> &Header {
         &self.header
     }

@@ -1,16 +1,13 @@
-//! Splits a fetch response into batches, skips aborted transactions, and decompresses records
-//! within a limit.
+//! Splits a fetch response into batches, and skips aborted transactions.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashSet};
 
 use bytes::Bytes;
-use weir_net::budget::Budget;
 use weir_protocol::batch::{self, Header};
 
 use super::error::{Error, Result};
 use super::fetch::Fetched;
-use super::open_batch::{OpenBatch, RecordBatch};
 
 /// Iterates over the complete batches of a response, as a `read_committed` consumer sees them.
 #[derive(Debug)]
@@ -91,19 +88,6 @@ impl Iterator for Batches {
         let context = format!("reading a batch of {}-{}", self.topic, self.partition);
         Some(Err(Error::malformed(context)))
     }
-}
-
-/// The records section of a batch, decompressed to at most `bytes_max` outside the budget.
-pub fn open_section(header: &Header, batch: &Bytes, bytes_max: usize) -> Result<Bytes> {
-    let batch = RecordBatch::new(Batch::Data(*header, batch.clone()), 0, Budget::unlimited());
-    batch.open_within(bytes_max).map(OpenBatch::into_section)
-}
-
-/// Returns the records of a batch from offset `from` on.
-pub fn decode_records(header: &Header, batch: &Bytes, from: i64) -> Result<Vec<OwnedRecord>> {
-    RecordBatch::new(Batch::Data(*header, batch.clone()), from, Budget::unlimited())
-        .open()?
-        .decode(from)
 }
 
 /// Returns a record's timestamp, which is the batch's if the topic uses `LogAppendTime`.

@@ -9,7 +9,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_lite::FutureExt;
 use smol::lock::{Mutex, MutexGuardArc};
 use weir_net::runtime;
 
@@ -56,11 +55,7 @@ impl Share {
 
     /// Waits briefly for the right to exceed [`Share::set_bytes`] by one record or batch.
     pub async fn oversized(&self) -> Option<Permit> {
-        let timeout = async {
-            runtime::sleep(OVERSIZED_WITHIN).await;
-            None
-        };
-        async { Some(self.oversized.lock_arc().await) }.or(timeout).await
+        runtime::within(OVERSIZED_WITHIN, self.oversized.lock_arc()).await
     }
 
     /// Waits for the right to decompress a large batch. Never hold it while using the link.

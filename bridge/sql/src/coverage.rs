@@ -54,10 +54,8 @@ impl Coverages {
         }
         let has_results = client.topic(&definition.source.topic).await?.id == output_id;
         let positions = inputs.into_iter().next();
-        let plan = definition.plan(basis).ok();
-        let (Some(size), Some(plan), Some(positions)) =
-            (plan.as_ref().and_then(window_size), plan, positions)
-        else {
+        let plan = definition.plan(basis).ok().filter(is_summary);
+        let (Some(plan), Some(positions)) = (plan, positions) else {
             return Ok(Err(format!(
                 "{name} is not a table of final results over the tumbling or hopping windows of \
                  one stream, or it leaves some out with HAVING, WHEN or ON CHANGE"
@@ -81,18 +79,15 @@ impl Coverages {
             input: plan.inputs[0].source.topic.clone(),
             input_id: positions.topic_id,
             output: definition.source.topic.clone(),
-            size_ms: size,
-            uses_record_time: plan.inputs[0].time.is_none(),
             covered: positions.partitions.iter().map(covered).collect(),
         }))
     }
 }
 
-/// Returns the size of a plan's windows, if its results can stand in for their records.
-pub fn window_size(plan: &Plan) -> Option<i64> {
+/// Whether a plan's results can stand in for their records.
+pub fn is_summary(plan: &Plan) -> bool {
     let is_final =
         plan.grouping.as_ref().is_some_and(|it| !it.emits_changes && it.having.is_none());
     let has_all = plan.pairing.is_none() && plan.alarm.is_none() && plan.dead_band.is_none();
-    let Shape::Hopping { size, .. } = plan.window()?.shape else { return None };
-    (is_final && has_all).then_some(size)
+    is_final && has_all && plan.window().is_some_and(|it| matches!(it.shape, Shape::Hopping { .. }))
 }

@@ -128,12 +128,10 @@ impl Reporter {
             let Some(last) = last.filter(|last| !is_shutdown || last.gateways_up <= 1) else {
                 return;
             };
-            let send = async {
-                if let Err(failure) = self.send(Report { stopped: true, ..last }).await {
-                    log::warn!("fleet: cannot report the shutdown: {}", failure.message);
-                }
-            };
-            futures_lite::future::or(Box::pin(send), runtime::sleep(STOP_WITHIN)).await;
+            let send = Box::pin(self.send(Report { stopped: true, ..last }));
+            if let Some(Err(failure)) = runtime::within(STOP_WITHIN, send).await {
+                log::warn!("fleet: cannot report the shutdown: {}", failure.message);
+            }
         })
     }
 

@@ -91,7 +91,6 @@ enum Wake {
     Journal,
     /// The route was paused or resumed.
     Resumed,
-    Timer,
 }
 
 impl<'a> InboundSession<'a> {
@@ -149,11 +148,10 @@ impl<'a> InboundSession<'a> {
                 watched.await;
                 Wake::Journal
             };
-            let timer = async {
-                runtime::sleep_until(wake_at).await;
-                Wake::Timer
-            };
-            match woken.or(journalled).or(self.next_response()).or(timer).await {
+            let events = woken.or(journalled).or(self.next_response());
+            let limit = wake_at.saturating_duration_since(runtime::now());
+            let Some(wake) = runtime::within(limit, events).await else { continue };
+            match wake {
                 Wake::Response(pending, response) => {
                     self.handle_response(pending, response).await?
                 }
@@ -167,7 +165,6 @@ impl<'a> InboundSession<'a> {
                     self.is_outdated |=
                         !std::mem::take(&mut self.blocked).is_empty() || !self.unusable.is_empty();
                 }
-                Wake::Timer => {}
             }
         }
     }

@@ -99,10 +99,8 @@ impl Discovery {
         if !self.target_is_the_same(pipeline, sent_at).await? {
             return Ok(Discovered::Outdated);
         }
-        if pipeline.writer.format == Format::One
-            && position_format(pipeline.route, self.is_new_route).await? == Format::Two
-        {
-            pipeline.writer.format = Format::Two;
+        if pipeline.writer.format == Format::One {
+            pipeline.writer.format = position_format(pipeline.route, self.is_new_route).await?;
         }
         let mut topics = mirrored_topics(pipeline.route.filter(), cluster);
         pipeline.rejections.retain_topics(&topics);

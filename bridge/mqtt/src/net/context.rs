@@ -181,8 +181,7 @@ impl Context {
         let Some(starts) = self.local_starts() else {
             return self.client.read_to_end(topic, partition, Some(offset), apply).await;
         };
-        let from = FetchFrom { topic: topic.into(), partition, offset };
-        self.store.read_to_end(starts, from, &mut apply).await
+        self.store.read_to_end(starts, FetchFrom::new(topic, partition, offset), &mut apply).await
     }
 
     pub async fn until(&self, condition: &dyn Fn(&mut Hub) -> bool) {

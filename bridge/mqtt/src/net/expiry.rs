@@ -81,8 +81,7 @@ async fn delete_expired(context: &Context) {
 async fn rewrite_shadowed(context: &Context) -> Result<(), Error> {
     let (first, mut last) = (|| context.peek().delivery().retained().first_shadowed(), None);
     while let Some((topic, offset)) = first().filter(|it| last != Some(it.1)) {
-        let cursor =
-            context.fetch(FetchFrom { topic: RETAINED.into(), partition: 0, offset }, 1).await?;
+        let cursor = context.fetch(FetchFrom::new(RETAINED, 0, offset), 1).await?;
         context.sync().await;
         if context.peek().delivery().retained().offset_of(&topic) != Some(offset) {
             continue;

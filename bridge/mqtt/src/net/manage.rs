@@ -234,8 +234,7 @@ impl Task {
         if runtime::now() >= self.deadline {
             return Err(Error::Failed("reading the messages takes too long".into()));
         }
-        let from = FetchFrom { topic: topic.into(), partition: 0, offset };
-        let cursor = self.context.fetch(from, FETCH_BYTES).await;
+        let cursor = self.context.fetch(FetchFrom::new(topic, 0, offset), FETCH_BYTES).await;
         cursor.map_err(|error| Error::Failed(error.to_string()))
     }
 }

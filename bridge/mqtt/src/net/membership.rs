@@ -40,7 +40,6 @@ pub(crate) struct Member {
     membership: Membership,
     /// `None` while the gateway is not a member.
     joined: Option<Joined>,
-    heartbeat_due: Instant,
 }
 
 /// The client count that the gateway joined with, and its assignment.
@@ -48,6 +47,7 @@ struct Joined {
     clients: usize,
     at: Instant,
     stripes: Stripes,
+    heartbeat_due: Instant,
 }
 
 impl Joined {
@@ -61,18 +61,17 @@ impl Joined {
 
 impl Member {
     pub fn new(client: Client, group: &str) -> Member {
-        let membership = Membership::outside(group);
-        Member { client, membership, joined: None, heartbeat_due: runtime::now() }
+        Member { client, membership: Membership::outside(group), joined: None }
     }
 
     /// Sends a heartbeat if one is due. Returns `false` if the gateway must join or rejoin.
     pub async fn stays(&mut self, clients: usize) -> Result<bool, Error> {
-        let Some(joined) = &self.joined else { return Ok(false) };
+        let Some(joined) = &mut self.joined else { return Ok(false) };
         if !joined.is_outgrown(clients) {
-            if runtime::now() < self.heartbeat_due {
+            if runtime::now() < joined.heartbeat_due {
                 return Ok(true);
             }
-            self.heartbeat_due = runtime::now() + HEARTBEAT;
+            joined.heartbeat_due = runtime::now() + HEARTBEAT;
             match self.client.heartbeat(&self.membership).await {
                 Ok(()) => return Ok(true),
                 Err(error) if error.is_retriable() => return Ok(true),
@@ -104,8 +103,7 @@ impl Member {
         let (bits, reported) = split_user_data(assignment).unwrap_or_default();
         let stripes = Stripes::from_bits(u64::from_be_bytes(bits));
         let at = runtime::now();
-        self.joined = Some(Joined { clients, at, stripes });
-        self.heartbeat_due = at + HEARTBEAT;
+        self.joined = Some(Joined { clients, at, stripes, heartbeat_due: at + HEARTBEAT });
         Ok((stripes, reported))
     }
 

@@ -134,10 +134,8 @@ impl RetainedLedger {
         let Some(left) = self.free_bytes.checked_sub(TOPIC_BYTES + topic.len()) else {
             return self.is_full = true;
         };
-        let agreed = None;
-        let local = None;
-        let remote = None;
-        let entry = Entry { flow, agreed, local, remote, is_theirs: false, event: 0 };
+        let entry =
+            Entry { flow, agreed: None, local: None, remote: None, is_theirs: false, event: 0 };
         self.entries.insert(topic.into(), entry);
         self.free_bytes = left;
     }

@@ -20,7 +20,7 @@ use crate::delivery::{Admission, Bridge, Message};
 use crate::packet::client::{Limits, describe};
 use crate::packet::reason;
 use crate::status::{Counters, SourceStatus};
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -65,17 +65,17 @@ pub(crate) struct BrokerLink {
     limits: Limits,
     /// Zero if neither side has one.
     keep_alive: Duration,
+    pinged_at: Cell<Instant>,
     state: RefCell<State>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct State {
     /// Packets that the broker has not answered, oldest first.
     requests: VecDeque<Request>,
     /// Total size of the messages that were sent, and of the ones known to have arrived.
     sent_bytes: u64,
     arrived_bytes: u64,
-    pinged_at: Instant,
     /// Time since which messages have been in flight or rejected for a quota, and none has left.
     waiting_since: Option<Instant>,
     /// Limit on messages in flight: 0 during a pause, then one more with each acknowledgement.
@@ -136,23 +136,12 @@ impl BrokerLink {
         let both = [settings.keep_alive, limits.keep_alive];
         let seconds = both.into_iter().filter(|seconds| *seconds > 0).min().unwrap_or(0);
         let state = RefCell::new(State {
-            requests: VecDeque::new(),
-            sent_bytes: 0,
-            arrived_bytes: 0,
-            pinged_at: now,
-            waiting_since: None,
             window: if sends_singly { 0 } else { u16::MAX },
             paused_until: sends_singly.then(|| now + IDLE_FIRST),
-            pauses_in_a_row: 0,
-            retried_topics: Vec::new(),
-            has_advanced: false,
-            held: Vec::new(),
-            held_since: None,
-            pings: 0,
-            pongs: 0,
+            ..State::default()
         });
         let keep_alive = Duration::from_secs(seconds.into());
-        BrokerLink { shared, limits, keep_alive, state }
+        BrokerLink { shared, limits, keep_alive, pinged_at: Cell::new(now), state }
     }
 
     pub fn limits(&self) -> Limits {
@@ -180,12 +169,12 @@ impl BrokerLink {
     }
 
     pub fn tick(&self, now: Instant) -> Due {
-        let mut state = self.state.borrow_mut();
         let ping_every = Some(self.keep_alive / 2).filter(|every| !every.is_zero());
-        let ping = ping_every.is_some_and(|every| state.pinged_at + every <= now);
+        let ping = ping_every.is_some_and(|every| self.pinged_at.get() + every <= now);
         if ping {
-            state.ping(now);
+            self.on_pingreq(now);
         }
+        let mut state = self.state.borrow_mut();
         if state.held_since.take_if(|since| *since + HOLD_MAX <= now).is_some() {
             self.shared.suspects.borrow_mut().on_held_too_long();
         }
@@ -193,7 +182,7 @@ impl BrokerLink {
         if resume {
             state.window = 1;
         }
-        let next_ping = ping_every.map(|every| state.pinged_at + every);
+        let next_ping = ping_every.map(|every| self.pinged_at.get() + every);
         let may_hold = self.shared.suspects.borrow().is_holding().then(|| now + HOLD_MAX);
         let release = state.held_since.map(|since| since + HOLD_MAX).or(may_hold);
         let next = next_ping.into_iter().chain(state.paused_until).chain(release).min();
@@ -206,7 +195,11 @@ impl BrokerLink {
 
     /// Notes a PINGREQ, and returns its number.
     pub fn on_pingreq(&self, now: Instant) -> u64 {
-        self.state.borrow_mut().ping(now)
+        self.pinged_at.set(now);
+        let mut state = self.state.borrow_mut();
+        state.pings += 1;
+        state.track(0, "", None);
+        state.pings
     }
 
     pub fn on_pingresp(&self) {
@@ -360,12 +353,6 @@ impl State {
         let end = self.requests.front().map_or(self.sent_bytes, |next| next.end_bytes);
         let seconds = end.saturating_sub(self.arrived_bytes) / BYTES_PER_SECOND_MIN;
         Duration::from_secs(seconds).min(TRANSFER_MAX)
-    }
-
-    fn ping(&mut self, now: Instant) -> u64 {
-        (self.pinged_at, self.pings) = (now, self.pings + 1);
-        self.track(0, "", None);
-        self.pings
     }
 
     fn track(&mut self, packet_identifier: u16, topic: &str, watched: Option<(Traits, Instant)>) {

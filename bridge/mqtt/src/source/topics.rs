@@ -43,8 +43,7 @@ pub(crate) enum Flow {
 /// One entry of `topics`.
 struct Entry<'a> {
     pattern: &'a str,
-    is_incoming: bool,
-    is_outgoing: bool,
+    flow: Flow,
     qos: u8,
     local_prefix: &'a str,
     remote_prefix: &'a str,
@@ -57,10 +56,10 @@ pub(crate) fn directions(settings: &settings::Source) -> Result<(Direction, Dire
     for line in &settings.topics {
         let wrong = |why: String| format!("topics: \"{line}\": {why}");
         let entry = Entry::parse(line, settings.qos).map_err(|why| wrong(why.into()))?;
-        if entry.is_incoming {
+        if entry.flow != Flow::Out {
             incoming.add(&entry, (entry.remote_prefix, entry.local_prefix)).map_err(wrong)?;
         }
-        if entry.is_outgoing {
+        if entry.flow != Flow::In {
             outgoing.add(&entry, (entry.local_prefix, entry.remote_prefix)).map_err(wrong)?;
         }
     }
@@ -145,10 +144,10 @@ impl<'a> Entry<'a> {
         if !(1..=5).contains(&words.len()) {
             return Err("expected: pattern [in|out|both [qos [local-prefix [remote-prefix]]]]");
         }
-        let (is_incoming, is_outgoing) = match word(1).map(str::to_ascii_lowercase).as_deref() {
-            Some("in") => (true, false),
-            Some("out") | None => (false, true),
-            Some("both") => (true, true),
+        let flow = match word(1).map(str::to_ascii_lowercase).as_deref() {
+            Some("in") => Flow::In,
+            Some("out") | None => Flow::Out,
+            Some("both") => Flow::Both,
             Some(_) => return Err("the direction must be in, out or both"),
         };
         let qos = match word(2) {
@@ -166,7 +165,7 @@ impl<'a> Entry<'a> {
         if pattern.is_empty() && (local_prefix.is_empty() || remote_prefix.is_empty()) {
             return Err("an empty pattern needs both prefixes");
         }
-        Ok(Entry { pattern, is_incoming, is_outgoing, qos, local_prefix, remote_prefix })
+        Ok(Entry { pattern, flow, qos, local_prefix, remote_prefix })
     }
 }
 

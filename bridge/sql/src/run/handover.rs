@@ -5,7 +5,7 @@
 //! failover before that commit leaves the old revision, so the conversion happens exactly once.
 
 use crate::catalog::{InputPositions, Position, Progress, Query};
-use crate::coverage::window_size;
+use crate::coverage::is_summary;
 use crate::plan::{Change, Mapping, Mode, Plan};
 use weir_client::Client;
 
@@ -28,7 +28,7 @@ impl Handover {
             start: query.start.inputs.clone(),
             reloads: (0..change.inputs.len()).filter(|input| change.reloads(*input)).collect(),
             has_first_table: change.new.joins_tables(),
-            was_summary: window_size(change.old).is_some(),
+            was_summary: is_summary(change.old),
         }
     }
 

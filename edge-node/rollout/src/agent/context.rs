@@ -88,8 +88,7 @@ impl Visit {
                 notes.map(|all| Event::Noted(all.first().and_then(|it| it.metadata.parse().ok())))
             }
             Request::WriteNote(serial, offset) => {
-                let metadata = serial.to_string();
-                let note = CommittedOffset { topic, partition, offset, leader_epoch: -1, metadata };
+                let note = CommittedOffset::new(&topic, partition, offset, serial.to_string());
                 self.client.commit(&group, &[note]).await.map(|()| Event::Done)
             }
             Request::Send(outcome) => {

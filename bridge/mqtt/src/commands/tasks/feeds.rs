@@ -341,20 +341,17 @@ impl Feed {
         };
         let (before, log_end) = (cursor.next, context.peek().delivery().log_durable());
         if fetched.error_code == ErrorCode::OFFSET_OUT_OF_RANGE {
-            let (client, partition) =
-                (context.client(), (fetched.topic.as_str(), fetched.partition));
-            let end = client.log_end(partition.0, partition.1).await?;
-            cursor.next =
-                cursor.next.min(end).max(client.log_start(partition.0, partition.1).await?);
+            let (topic, partition) = (fetched.topic.as_str(), fetched.partition);
+            let end = context.client().log_end(topic, partition).await?;
+            let start = context.client().log_start(topic, partition).await?;
+            cursor.next = cursor.next.min(end).max(start);
             cursor.live_from = cursor.live_from.min(end);
             let missed = cursor.next - before.max(cursor.live_from);
             if missed > 0 && self.purpose == Purpose::Downlink {
                 context.peek().counters().lock().downlink_missed += missed as u64;
                 log::warn!(
-                    "mqtt: {missed} records of {}-{} were deleted before they were sent to \
-                     subscribers. Raise flash.bytes if the log is full",
-                    partition.0,
-                    partition.1
+                    "mqtt: {missed} records of {topic}-{partition} were deleted before they were \
+                     sent to subscribers. Raise flash.bytes if the log is full"
                 );
             }
         } else if !fetched.error_code.is_error() {

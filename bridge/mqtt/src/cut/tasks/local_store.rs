@@ -84,8 +84,7 @@ impl LocalStore {
 
     /// Reads a local partition. Unless `wait` is zero, it waits for a record.
     pub async fn read(&self, index: i32, offset: i64, wait: Duration) -> Result<Fetched, Error> {
-        let from = FetchFrom { topic: TOPIC.into(), partition: index, offset };
-        self.fetch(from, wait, READ_BYTES).await
+        self.fetch((TOPIC, index), offset, wait, READ_BYTES).await
     }
 
     /// Reads a topic as a cut sees it. Entries and retained messages come from the local store if
@@ -104,10 +103,10 @@ impl LocalStore {
             _ => (-1, i64::MAX),
         };
         if from.offset >= start {
-            let from = FetchFrom { topic: TOPIC.into(), partition, offset: from.offset };
-            return self.fetch(from, Duration::ZERO, max_bytes).await;
+            return self.fetch((TOPIC, partition), from.offset, Duration::ZERO, max_bytes).await;
         }
-        let found = self.fetch(from.clone(), Duration::ZERO, max_bytes).await;
+        let found =
+            self.fetch((&from.topic, from.partition), from.offset, Duration::ZERO, max_bytes).await;
         let mut fetched = found.unwrap_or_else(|_| Fetched::new(from.topic, Default::default()));
         let earlier = headers(&fetched).take_while(|batch| batch.last_offset().0 < start);
         let bytes = earlier.map(|batch| batch.batch_bytes as usize).sum();
@@ -139,9 +138,7 @@ impl LocalStore {
 
     /// The last batch of a local partition or a replica, and the offset after it.
     pub async fn last_batch(&self, topic: &str, partition: i32) -> (Option<Header>, i64) {
-        let fetch = |offset| {
-            self.fetch(FetchFrom { topic: topic.into(), partition, offset }, Duration::ZERO, 1)
-        };
+        let fetch = |offset| self.fetch((topic, partition), offset, Duration::ZERO, 1);
         let end = fetch(i64::MAX).await.map_or(0, |fetched| fetched.high_watermark);
         (fetch(end - 1).await.ok().and_then(|fetched| headers(&fetched).last()), end)
     }
@@ -154,18 +151,18 @@ impl LocalStore {
 
     async fn fetch(
         &self,
-        from: FetchFrom,
+        (topic, partition): (&str, i32),
+        fetch_offset: i64,
         wait: Duration,
         max_bytes: i32,
     ) -> Result<Fetched, Error> {
-        let FetchFrom { topic, partition, offset: fetch_offset } = from;
         let partitions = vec![FetchPartition { partition, fetch_offset, ..Default::default() }];
-        let topics = vec![FetchTopic { topic: topic.clone(), partitions, ..Default::default() }];
+        let topics = vec![FetchTopic { topic: topic.into(), partitions, ..Default::default() }];
         let max_wait_ms = wait.as_millis() as i32;
         let request = FetchRequest { max_wait_ms, max_bytes, topics, ..Default::default() };
         let response = self.request(&request, 12).await?;
         let found = response.responses.into_iter().flat_map(|topic| topic.partitions).next();
-        Ok(Fetched::new(topic, found.unwrap_or_default()))
+        Ok(Fetched::new(topic.into(), found.unwrap_or_default()))
     }
 
     /// Each request has a connection of its own, so that none waits behind another.

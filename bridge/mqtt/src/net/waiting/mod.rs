@@ -172,8 +172,7 @@ impl Drain {
         self.read_progress(Reach::Complete).await?;
         let from = self.next(queue);
         let (records, mut next) = self.fetch(&queue.name, from.max(start), FETCH_BYTES).await?;
-        let (context, client) = (self.context.clone(), self.client.clone());
-        let (mut batches, mut moved) = (Batches::new(&context, &client), 0);
+        let (mut batches, mut moved) = (Batches::new(&self.context, &self.client), 0);
         for record in &records {
             let Some(destination) = destination(record) else { continue };
             if !batches.add(&mut self.encoder, record, &destination).await? {
@@ -191,7 +190,7 @@ impl Drain {
                 return Err(error);
             }
             let lost = next.abs_diff(from).saturating_sub(moved);
-            context.peek().counters().lock().waiting_lost += lost;
+            self.context.peek().counters().lock().waiting_lost += lost;
             self.read_progress(Reach::Complete).await?;
         }
         self.transaction = Some(transaction);

@@ -24,9 +24,6 @@ use weir_protocol::batch::{self, Record};
 use weir_protocol::local;
 use weir_protocol::small::SmallSet;
 
-/// The number of reads from the local store after which the progress is stored.
-const READS_PER_STEP: usize = 4;
-
 pub(super) struct Messages {
     cut: Cut,
     correction: Correction,
@@ -159,9 +156,7 @@ impl Messages {
                 self.writer.push(context, topic, &record);
                 count += 1;
             };
-            for _ in 0..READS_PER_STEP {
-                read_local(context, local::RECORDS, &mut self.next.records, end, &mut each).await?;
-            }
+            read_local(context, local::RECORDS, &mut self.next.records, end, &mut each).await?;
             self.writer.flush(context).await?;
             let next = self.next.records;
             update_cut(context, |cut| cut.records_merged_to = next).await?;
@@ -202,10 +197,7 @@ impl Messages {
                     self.writer.push(context, RETAINED, &record);
                 }
             };
-            for _ in 0..READS_PER_STEP {
-                read_local(context, local::RETAINED, &mut self.next.retained, end, &mut each)
-                    .await?;
-            }
+            read_local(context, local::RETAINED, &mut self.next.retained, end, &mut each).await?;
             self.writer.flush(context).await?;
         }
     }
@@ -242,9 +234,7 @@ impl Messages {
             let mut next = self.next.log;
             let mut each =
                 |_: &_, record: &Record, offset| self.merge_entry(context, record, offset, moved);
-            for _ in 0..READS_PER_STEP {
-                read_local(context, local::LOG, &mut next, end, &mut each).await?;
-            }
+            read_local(context, local::LOG, &mut next, end, &mut each).await?;
             self.writer.flush(context).await?;
             update_cut(context, |cut| cut.log_merged_to = cut.log_merged_to.max(next)).await?;
             self.entries.forget_below(next.max(self.cut.log_merged_to));

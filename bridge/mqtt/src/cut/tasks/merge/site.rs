@@ -16,6 +16,9 @@ const PAUSE: Duration = Duration::from_millis(10);
 /// The number of partitions that are read at a time. Each may hold a response in memory.
 const CONCURRENT_MAX: usize = 8;
 
+/// The number of reads from the local store after which the progress is stored.
+const READS_PER_STEP: usize = 4;
+
 /// Runs independent requests concurrently. One after the other, a merge would take a round trip for
 /// each partition of the site, also while new messages wait for it.
 pub(super) async fn concurrently<T>(
@@ -95,7 +98,7 @@ pub(super) async fn common_end(
     Ok(start.min(epoch_end.unwrap_or(start)).min(client.log_end(topic, 0).await?))
 }
 
-/// Reads a local partition once, calls `each` with its records in `next..end`, and moves `next`.
+/// Calls `each` with one step of a local partition's records in `next..end`, and moves `next`.
 pub(super) async fn read_local(
     context: &Context,
     index: i32,
@@ -103,7 +106,10 @@ pub(super) async fn read_local(
     end: i64,
     each: &mut dyn FnMut(&Header, &Record, i64),
 ) -> Result<(), Error> {
-    if *next < end {
+    for _ in 0..READS_PER_STEP {
+        if *next >= end {
+            break;
+        }
         let fetched = context.store().read(index, *next, Duration::ZERO).await?;
         let after = each_record(&fetched, *next, |batch, record, offset| {
             if offset < end {
