@@ -138,10 +138,8 @@ async fn run(
     let log = Arc::new(store.reader()?);
     let parts =
         http::Parts { node, bridge: bridge.clone(), observer, running, guard, auth, port, log };
-    if let registry @ Some(_) = bridge.registry() {
-        http::start(registry, [(schemas, None), (schemas_tls, acceptor.clone())], parts.clone())?;
-    }
-    http::start(None, [(console, None), (console_tls, acceptor.clone())], parts.clone())?;
+    http::start_registry([(schemas, None), (schemas_tls, acceptor.clone())], parts.clone())?;
+    http::start([(console, None), (console_tls, acceptor.clone())], parts.clone())?;
     let accept = [Some((kafka, None)), kafka_tls.map(|listener| (listener, acceptor))];
     let accept = accept.into_iter().flatten().map(|it| driver.listen(it)).collect::<Vec<_>>();
     let node = executor.spawn(driver.run());

@@ -143,9 +143,23 @@ impl Service {
     }
 }
 
-/// Serves the schema registry if one is given, and otherwise the API, the console and the metrics,
-/// until the process ends.
-pub fn start(registry: Option<Registry>, listeners: Listeners, parts: Parts) -> Result<(), String> {
+/// Serves the API, the console and the metrics until the process ends.
+pub fn start(listeners: Listeners, parts: Parts) -> Result<(), String> {
+    start_service(None, listeners, parts)
+}
+
+/// Serves the schema registry, if there is one, until the process ends.
+pub fn start_registry(listeners: Listeners, parts: Parts) -> Result<(), String> {
+    let Some(registry) = parts.bridge.registry() else { return Ok(()) };
+    start_service(Some(registry), listeners, parts)
+}
+
+/// Serves the registry if one is given, and otherwise the console.
+fn start_service(
+    registry: Option<Registry>,
+    listeners: Listeners,
+    parts: Parts,
+) -> Result<(), String> {
     let bound = |(listener, acceptor): (Option<Endpoint>, _)| Some((listener?, acceptor));
     let listeners: Vec<_> = listeners.into_iter().filter_map(bound).collect();
     if listeners.is_empty() {
