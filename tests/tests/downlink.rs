@@ -168,7 +168,11 @@ fn commands_outlive_retention_until_the_downlink_has_read_them() {
 fn members_of_a_shared_subscription_get_each_message_once() {
     let mut gateway = Gateway::started("shared");
     let members = ["one", "two", "three"].map(|name| Listener::new(&gateway, name, GROUP));
-    publish(&gateway, 0..300);
+    // A member that has too many messages in flight is skipped, so they come in small rounds.
+    for end in (30..=300).step_by(30) {
+        publish(&gateway, end - 30..end);
+        numbers(&members, end);
+    }
     let (counts, heard) = numbers(&members, 300);
     assert_eq!(counts, [100; 3], "they take turns");
     assert_eq!(heard, (0..300).collect::<Vec<_>>());
