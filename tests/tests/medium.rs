@@ -119,14 +119,21 @@ fn the_budget_is_never_exceeded_and_running_out_of_it_is_said() {
     for words in ["the oldest records are expired early", "expiring the oldest records early"] {
         assert!((1..10).contains(&said.matches(words).count()), "{words}: {said}");
     }
-    let (_, metrics) = gateway.http("/metrics").unwrap();
-    assert!(metrics.contains(&format!("weir_flash_pressure{{state=\"{pressure}\"}} 1")));
+    check_pressure_metric(&gateway);
     assert!(gateway.weir(&["status"]).success().contains("DISK BUDGET"));
 }
 
 /// The pressure on the disk budget, from the gateway's status.
 fn pressure(gateway: &Gateway) -> String {
     gateway.status()["log"]["pressure"].as_str().unwrap().to_string()
+}
+
+/// Checks that the metrics agree with the status. The pressure may change between two requests.
+fn check_pressure_metric(gateway: &Gateway) {
+    wait_for("the metrics show the pressure", Duration::from_secs(20), || {
+        let line = format!("weir_flash_pressure{{state=\"{}\"}} 1", pressure(gateway));
+        gateway.http("/metrics").unwrap().1.contains(&line).then_some(())
+    });
 }
 
 /// Appends numbers to a topic until not even one more is taken. Gives how many were acknowledged,
@@ -140,8 +147,7 @@ fn fill(gateway: &Gateway, client: &Client, topic: &str) -> (u32, Error, Vec<Str
         let sent = smol::block_on(client.produce_once(None, topic, 0, batch, Acks::All));
         let state = pressure(gateway);
         if states.last() != Some(&state) {
-            let (_, metrics) = gateway.http("/metrics").unwrap();
-            assert!(metrics.contains(&format!("weir_flash_pressure{{state=\"{state}\"}} 1")));
+            check_pressure_metric(gateway);
             states.push(state);
         }
         match sent {
