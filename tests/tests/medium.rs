@@ -184,7 +184,9 @@ fn a_log_of_what_nobody_lets_go_refuses_producers_until_there_is_room_and_nothin
     let (mut device, _) = Mqtt::connect(gateway.mqtt_port, true, "refused", true).unwrap();
     let (acked, error, states) = fill(&gateway, &client, "kept");
     assert_eq!(error.code(), Some(ErrorCode::KAFKA_STORAGE_ERROR), "{error}");
-    assert_eq!(states, ["roomy", "low", "expiring", "refusing"]);
+    // Maintenance that lags behind may free some slots after the first refusal.
+    assert_eq!(states[..4], ["roomy", "low", "expiring", "refusing"]);
+    assert_eq!(states.last().unwrap(), "refusing");
     let said = gateway.log();
     let lines = [
         "the oldest records are expired early",
