@@ -146,7 +146,7 @@ pub async fn try_records(
 
 pub fn numbers(records: &[OwnedRecord]) -> Vec<u32> {
     let number = |record: &OwnedRecord| {
-        let value = String::from_utf8(record.value.clone().unwrap().to_vec()).unwrap();
+        let value = String::from_utf8_lossy(record.value.as_ref().unwrap());
         value.split(':').next().unwrap().parse::<u32>().unwrap()
     };
     records.iter().map(number).collect()

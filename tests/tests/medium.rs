@@ -4,12 +4,15 @@
 mod read_only;
 
 use std::fs::{self, File};
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 use weir_client::{Acks, Client, CommittedOffset, Error};
+use weir_protocol::batch::Builder;
 use weir_protocol::error::ErrorCode;
+use weir_protocol::rng::Rng;
 use weir_tests::loopback::Loop;
 use weir_tests::mqtt::{Mqtt, PUBACK};
 use weir_tests::tools::{Output, command, run, run_with_input};
@@ -136,14 +139,27 @@ fn check_pressure_metric(gateway: &Gateway) {
     });
 }
 
+/// Numbered records that packing cannot shrink. A log of other records gains room for as long as
+/// maintenance runs, so it has no one moment at which it is full.
+fn unpackable(numbers: Range<u32>) -> Vec<u8> {
+    let mut builder = Builder::new();
+    for number in numbers {
+        let mut rng = Rng::new(number.into());
+        let noise = (0..3_000).map(|_| rng.below(256) as u8);
+        let value: Vec<u8> = format!("{number}:").bytes().chain(noise).collect();
+        builder.push(numbered::first_timestamp(), None, Some(&value), &[]);
+    }
+    builder.build(None)
+}
+
 /// Appends numbers to a topic until not even one more is taken. Gives how many were acknowledged,
 /// why no more were, and each state of the disk budget on the way.
 fn fill(gateway: &Gateway, client: &Client, topic: &str) -> (u32, Error, Vec<String>) {
     let mut states = vec![pressure(gateway)];
-    let (mut acked, mut count) = (0, 400);
+    let (mut acked, mut count) = (0, 15);
     loop {
-        assert!(acked < 300_000, "{acked} records are in 16 MiB: {states:?}");
-        let batch = numbered::batch(acked..acked + count, false);
+        assert!(acked < 6_000, "{acked} records are in 16 MiB: {states:?}");
+        let batch = unpackable(acked..acked + count).into();
         let sent = smol::block_on(client.produce_once(None, topic, 0, batch, Acks::All));
         let state = pressure(gateway);
         if states.last() != Some(&state) {
@@ -184,9 +200,7 @@ fn a_log_of_what_nobody_lets_go_refuses_producers_until_there_is_room_and_nothin
     let (mut device, _) = Mqtt::connect(gateway.mqtt_port, true, "refused", true).unwrap();
     let (acked, error, states) = fill(&gateway, &client, "kept");
     assert_eq!(error.code(), Some(ErrorCode::KAFKA_STORAGE_ERROR), "{error}");
-    // Maintenance that lags behind may free some slots after the first refusal.
-    assert_eq!(states[..4], ["roomy", "low", "expiring", "refusing"]);
-    assert_eq!(states.last().unwrap(), "refusing");
+    assert_eq!(states, ["roomy", "low", "expiring", "refusing"]);
     let said = gateway.log();
     let lines = [
         "the oldest records are expired early",
