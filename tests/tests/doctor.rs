@@ -51,7 +51,9 @@ fn a_board_is_measured_beside_its_gateway_and_nothing_is_left() {
 #[test]
 fn an_interrupted_check_leaves_nothing() {
     let data = folder("doctor-interrupted");
-    for (name, file) in [("INT", "timed-flushes"), ("INT", "gateway"), ("KILL", "gateway")] {
+    // A killed check leaves the removal to its gateway, which is still starting.
+    let kills = [("KILL", "gateway"); 3];
+    for (name, file) in [("INT", "timed-flushes"), ("INT", "gateway")].into_iter().chain(kills) {
         let mut child = spawn(doctor(&data, "--seconds 600").stderr(Stdio::null()));
         let file = data.join(format!("weir-doctor-{}/{file}", child.id()));
         wait_for("the check starts", LIMIT, || file.exists().then_some(()));

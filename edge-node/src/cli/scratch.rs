@@ -21,6 +21,8 @@ use std::thread::{self, JoinHandle};
 
 pub const DEMO_PREFIX: &str = "weir-demo-";
 pub const DOCTOR_PREFIX: &str = "weir-doctor-";
+/// The environment variable with which a child restarts itself once its parent has died.
+const ORPHAN: &str = "WEIR_ORPHAN";
 /// The number of log lines that explain why a child has failed.
 const LOG_LINES: usize = 5;
 
@@ -54,8 +56,15 @@ pub fn run_child(config: &Path) -> Outcome {
     let Some(directory) = config.parent().filter(is_temporary).map(Path::to_path_buf) else {
         return Err(Failure::Usage("--child is for the demo's own use".into()));
     };
+    if std::env::var_os(ORPHAN).is_some() {
+        drop(Directory(directory));
+        std::process::exit(1);
+    }
     let watch = move || {
         _ = io::copy(&mut io::stdin(), &mut io::sink());
+        // This ends the gateway's threads. They would create files during the removal, or miss one
+        // and exit in the middle of it.
+        _ = Command::new(program()).args(std::env::args_os().skip(1)).env(ORPHAN, "1").exec();
         drop(Directory(directory));
         std::process::exit(1);
     };
@@ -84,7 +93,7 @@ impl Directory {
 
 impl Drop for Directory {
     fn drop(&mut self) {
-        // In a child, a gateway may still be creating files.
+        // Another child may still be creating files.
         for _ in 0..10 {
             if fs::remove_dir_all(&self.0).is_ok() || !self.0.exists() {
                 return;
@@ -109,10 +118,7 @@ impl Process {
     pub fn new(name: &'static str, directory: &Directory, settings: &str) -> io::Result<Process> {
         let config = directory.path().join(format!("{name}.toml"));
         fs::write(&config, format!("[node]\ndata = \"{name}\"\n\n{settings}"))?;
-        // After a change of user, the program's directory may be out of reach.
-        let program = std::env::current_exe().ok().filter(|it| it.exists());
-        let program = program.unwrap_or("/proc/self/exe".into());
-        Ok(Process { name, program, config, running: None })
+        Ok(Process { name, program: program(), config, running: None })
     }
 
     pub fn id(&self) -> Option<u32> {
@@ -175,6 +181,11 @@ impl Drop for Process {
         // Its data is about to be deleted, so there is no reason to let it stop cleanly.
         self.kill();
     }
+}
+
+/// The path of this program. After a change of user, its directory may be out of reach.
+fn program() -> PathBuf {
+    std::env::current_exe().ok().filter(|it| it.exists()).unwrap_or("/proc/self/exe".into())
 }
 
 fn last_lines(log: ChildStderr) -> String {
