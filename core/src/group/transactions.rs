@@ -27,7 +27,8 @@ use weir_protocol::wire::consumer_offsets::OffsetCommitKey;
 use weir_protocol::wire::offsets::*;
 use weir_protocol::wire::txn::*;
 
-/// The version of OffsetCommit that names topics as TxnOffsetCommit does.
+/// The version of OffsetCommit that names topics and rejects an unknown group as TxnOffsetCommit
+/// does.
 const BY_NAME: i16 = 8;
 
 impl Groups {
