@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
+use weir_protocol::small::SmallMap;
 
 /// A site's partition in a shared topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,6 +26,18 @@ pub(super) struct Placement {
     /// positions do not cover. A lost position is searched for there, and not among all the records
     /// of other sites.
     pub unconfirmed: [Range<i64>; 2],
+    /// By source partition: where it stood in each partition that it has left, the oldest first.
+    #[serde(skip)]
+    pub former: SmallMap<i32, Vec<Confirmed>>,
+}
+
+/// The last record that a partition of the target has confirmed for a source partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Confirmed {
+    pub partition: i32,
+    /// The offsets after that record, at the target and at the source.
+    pub target_next: i64,
+    pub position: i64,
 }
 
 impl Placement {

@@ -11,8 +11,8 @@
 //!
 //! Route and topic records are followed by their history, also encoded with postcard. A topic's
 //! history is followed by its backfills, and a route's by its floor for thinning. Last come the
-//! topic's placement, carrier, superseded positions, backfilled ranges and predecessors, and the
-//! site's name in the route's identity. Earlier releases ignore what they do not know.
+//! topic's placement, carrier, superseded positions, backfilled ranges, predecessors and former
+//! partitions, and the site's name in the route's identity. Earlier releases ignore what is new.
 //!
 //! The target's committed positions take precedence, but they expire after seven days
 //! (`offsets.retention.minutes`); the saved ones then show what the target had confirmed. The topic

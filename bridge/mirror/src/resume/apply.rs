@@ -17,6 +17,7 @@ use crate::send::reader::{ReadPartition, may_have_holes};
 use crate::send::retention::check_compaction;
 use crate::send::writer::Written;
 use crate::session_end::SessionEnd;
+use crate::settings::Order;
 use crate::store::{TopicRecord, ids_differ};
 
 /// Adds a topic's new partitions. `token` marks their positions as those of this process.
@@ -53,6 +54,7 @@ pub(crate) async fn add_topic(
             in_group: pipeline.writer.committed(&placement.topic, partition.index),
             placement: &placement,
             is_named: route.store().route().site.is_some(),
+            is_live_first: route.settings().order == Order::LiveFirst,
             is_backfill_lost,
             refill_room,
             fork: pipeline.fork(&(name.clone(), partition.index)),

@@ -6,6 +6,7 @@ use weir_client::{
 
 use crate::context::RouteContext;
 use crate::origin::Origin;
+use crate::placement::Confirmed;
 use crate::progress::Lane;
 use crate::resume::decide::{Decided, Finding, Findings, Probe};
 use crate::resume::recover::{Search, Sender};
@@ -74,11 +75,14 @@ impl<'a> Prober<'a> {
             Probe::EpochEnd(epoch) => {
                 return Ok(self.epoch_end(epoch).await?.map(|it| it.offset.into()));
             }
-            Probe::RestoreAfter(epoch) => {
-                let restores = self.route.restores().await.map_err(SessionEnd::Source)?;
-                let Some(first) = restores.into_iter().find(|it| *it > epoch) else {
-                    return Ok(None);
+            Probe::RestoreAfter(after) | Probe::LastRestore { after } => {
+                let mut restores = self.route.restores().await.map_err(SessionEnd::Source)?;
+                restores.retain(|it| *it > after);
+                let first = match probe {
+                    Probe::RestoreAfter(_) => restores.first(),
+                    _ => restores.last(),
                 };
+                let Some(first) = first else { return Ok(None) };
                 return Ok(self.epoch_end(first - 1).await?.map(|it| it.offset.into()));
             }
             Probe::TargetEnd(partition) => self.target_end(Lane::Live, partition).await,
@@ -91,12 +95,20 @@ impl<'a> Prober<'a> {
             Probe::LastSent { lane, from, after } => {
                 default_if(concerns_topic, self.last_sent(lane, from, after).await)
             }
-            Probe::Loss(target_next) => {
-                let search = self.search(Lane::Live, Sender::Site);
+            Probe::Loss(Confirmed { partition, target_next, .. }) => {
+                let search = self.search_in((Lane::Live, partition), Sender::Site);
                 default_if(is_refusal, search.loss(target_next).await)
             }
-            Probe::BackfillEnd => {
-                default_if(concerns_topic, self.search(Lane::Backfill, Sender::Site).end().await)
+            Probe::LastOfSite(lane, partition) => {
+                let search = self.search_in((lane, partition), Sender::Site);
+                default_if(concerns_topic, search.end().await)
+            }
+            Probe::Successors { after, until } => {
+                let search = self.search_in((Lane::Live, after.partition), Sender::Site);
+                default_if(
+                    concerns_topic,
+                    search.successors(after.target_next, after.position..until).await,
+                )
             }
             Probe::BeforeRecreation(from) => {
                 self.search(Lane::Live, Sender::Identity(None)).before_recreation(from).await
@@ -139,10 +151,17 @@ impl<'a> Prober<'a> {
 
     /// A search in the partition to which the site's record refers.
     fn search(&self, lane: Lane, sender: Sender) -> Search<'a> {
-        let (topic, partition) = (self.topic.name.as_str(), self.partition.index);
-        let saved = self.route.store().topic(topic).unwrap_or_default();
-        let cluster = self.cluster.into();
-        let origin = Origin { cluster, topic: topic.into(), partition, ..Origin::default() };
-        Search::new(self.route, origin, (lane, saved.placement.partition(partition)), sender)
+        let saved = self.route.store().topic(&self.topic.name).unwrap_or_default();
+        self.search_in((lane, saved.placement.partition(self.partition.index)), sender)
+    }
+
+    fn search_in(&self, at: (Lane, i32), sender: Sender) -> Search<'a> {
+        let origin = Origin {
+            cluster: self.cluster.into(),
+            topic: self.topic.name.as_str().into(),
+            partition: self.partition.index,
+            ..Origin::default()
+        };
+        Search::new(self.route, origin, at, sender)
     }
 }

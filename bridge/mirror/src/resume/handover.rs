@@ -24,7 +24,7 @@ use crate::resume::decide::history::inherited;
 use crate::resume::evidence::Prober;
 use crate::session_end::{SessionEnd, default_if, is_refusal};
 use crate::status::backlog::mirrored_topics;
-use crate::store::{AllRecords, Carrier, PartitionProgress, TopicRecord, ids_differ};
+use crate::store::{AllRecords, Carrier, PartitionProgress, TopicRecord, ids_differ, site_prefix};
 
 /// The timeout of a producer that only fences its predecessor.
 const FENCING_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
@@ -88,15 +88,20 @@ impl Handover<'_> {
             // Both routes may be sending it, under different addresses of the centre.
             let is_shared =
                 own.is_some() && *rest == topic.name && route.other(name, rest).is_some();
-            if is_shared || !has_id(record) && record.carrier.centre != self.own.centre {
+            let is_here = has_id(record) || record.carrier.centre == self.own.centre;
+            // An unsent record may be from a backup, after which its route has sent something.
+            let is_left = record.is_unsent() && route.other(name, rest).is_none();
+            let unsent = store.topic(&topic.name).filter(|it| is_left && it.is_unsent());
+            if is_shared || !is_here && unsent.is_none() {
                 continue;
             }
             let is_current = |it: &TopicRecord| {
                 !ids_differ(it.source_id, topic.id) && !ids_differ(it.target_id, id)
             };
-            let record = TopicRecord { carrier: self.carrier(name, record), ..record.clone() };
+            let carrier = self.carrier(name, record);
+            let record = TopicRecord { carrier, ..unsent.unwrap_or_else(|| record.clone()) };
             if is_current(&record) {
-                let updated = self.update(topic, record, own.filter(is_current)).await?;
+                let updated = self.update(topic, (name, record), own.filter(is_current)).await?;
                 store.set_topic(&topic.name, updated);
                 log::info!(
                     "mirror {}: {target} continues where mirror {name} has left it",
@@ -138,7 +143,11 @@ impl Handover<'_> {
         if !record.carrier.group.is_empty() {
             return record.carrier.clone();
         }
-        let saved = self.all.routes.get(name).cloned().unwrap_or_default();
+        let mut saved = self.all.routes.get(name).cloned().unwrap_or_default();
+        if saved.tokens.is_empty() {
+            let is_named = |site: &String| self.own.group.starts_with(&site_prefix(site));
+            saved.site = self.route.settings().site.clone().filter(is_named);
+        }
         let (group, origin) =
             (saved.identity(&self.site, name), format!("{}{}", self.site, saved.suffix));
         Carrier { centre: String::new(), route: name.into(), group, origin }
@@ -168,11 +177,15 @@ impl Handover<'_> {
     async fn update(
         &self,
         topic: &Topic,
-        mut record: TopicRecord,
+        (owner, mut record): (&str, TopicRecord),
         own: Option<TopicRecord>,
     ) -> Result<TopicRecord, SessionEnd> {
-        let (target, theirs) =
-            (self.route.target_name(&topic.name), self.positions_of(&record.carrier).await?);
+        let target = self.route.target_name(&topic.name);
+        let mut groups = vec![self.positions_of(&record.carrier).await?];
+        if record.carrier.route != owner {
+            // A backup may have the record as its owner took it over, before that began to send.
+            groups.push(self.positions_of(&self.carrier(owner, &TopicRecord::default())).await?);
+        }
         record.superseded.clear();
         let has_restore = !self.route.store().route().history.pending_restores.is_empty();
         for partition in &topic.partitions {
@@ -185,10 +198,10 @@ impl Handover<'_> {
                 .union(&own.as_ref().map(|it| it.progress(index)).unwrap_or_default());
             let prober = Prober::new(self.route, (topic, partition), &self.own.origin);
             let mut target_next = -1;
-            let both = [theirs.get(&key), self.committed.get(&key)].into_iter().flatten();
+            let all = groups.iter().chain([self.committed]).filter_map(|it| it.get(&key));
             // After a card was copied back, leader epochs repeat and cannot limit a position.
-            let both = both.filter(|it| restore.is_some() || has_restore || self.is_known(it));
-            for position in both.filter(|it| !ids_differ(it.topic_id, topic.id)) {
+            let all = all.filter(|it| restore.is_some() || has_restore || self.is_known(it));
+            for position in all.filter(|it| !ids_differ(it.topic_id, topic.id)) {
                 let sent = prober.decide(|findings| inherited(position, restore, findings)).await?;
                 // A position that has been superseded hides a backlog.
                 if self.all.topics.values().all(|it| {

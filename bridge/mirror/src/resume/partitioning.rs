@@ -54,7 +54,7 @@ pub(crate) fn choose_placement(
         placement.unconfirmed = Default::default();
     }
     if ids_differ(saved.source_id, topic.id) {
-        (placement.since, placement.unconfirmed) = Default::default();
+        placement = Placement { topic: placement.topic, shared, ..Placement::default() };
     }
     placement
 }

@@ -49,8 +49,9 @@ pub(crate) struct Search<'a> {
 
 /// Something that a scan finds at the target.
 enum Seen {
-    /// A record or a marker of the source partition, with the position after it.
-    Own(Finding),
+    /// A record or a marker of the source partition, with the position after it, and the source
+    /// offsets that it stands for.
+    Own(Finding, Range<i64>),
     /// The marker after which the offsets of a recreated topic begin, with the position before it.
     Recreation(Finding),
     /// A batch without such records.
@@ -82,10 +83,19 @@ impl<'a> Search<'a> {
         if within.is_empty() {
             return Ok(None);
         }
+        let stable = self.stable_range(within.end).await?;
+        let within = within.start.max(stable.start)..within.end.min(stable.end);
+        self.backwards(within, usize::MAX, after).await
+    }
+
+    /// Returns the range of committed records, once no open transaction hides any before `until`.
+    async fn stable_range(&self, until: i64) -> Result<Range<i64>> {
         let started = runtime::now();
         let mut stable = self.range().await?;
-        let end = self.fetch_one(stable.end).await?.response().high_watermark;
-        let end = end.max(stable.end).min(within.end);
+        if stable.end >= until {
+            return Ok(stable);
+        }
+        let end = self.fetch_one(stable.end).await?.response().high_watermark.min(until);
         while stable.end < end {
             if runtime::elapsed(started) > STABLE_WITHIN {
                 let Search { topic, partition, .. } = self;
@@ -95,13 +105,15 @@ impl<'a> Search<'a> {
             runtime::sleep(Duration::from_secs(1)).await;
             stable = self.range().await?;
         }
-        self.backwards(within.start.max(stable.start)..end, usize::MAX, after).await
+        Ok(stable)
     }
 
     /// Checks that the target still has the last record that it confirmed, before `target_next`. If
     /// not, as after a restore, returns the position after the last record that it has, or 0.
     pub async fn loss(&self, target_next: i64) -> Result<Option<Finding>> {
-        if target_next <= self.range().await?.start || self.has_record(target_next).await? {
+        // A restore may have reopened the record's own transaction, which is then aborted.
+        let stable = self.stable_range(target_next).await?;
+        if target_next <= stable.start || self.has_record(target_next).await? {
             return Ok(None);
         }
         Ok(self.end().await?.or(Some(0.into())))
@@ -127,9 +139,31 @@ impl<'a> Search<'a> {
                     && header(it, HEADER_OFFSET).is_some()
                     && self.see(it, batch.header()).is_none()
             };
-            is_lost |= self.route.is_shared() && batch.open()?.decode(last)?.iter().any(is_foreign);
+            let is_shared = self.route.is_shared() || self.partition != self.origin.partition;
+            is_lost |= is_shared && batch.open()?.decode(last)?.iter().any(is_foreign);
         }
         Ok(!is_lost)
+    }
+
+    /// Returns the position at which the first hole in these source offsets begins, according to a
+    /// bounded search from the target offset `from` on.
+    pub async fn successors(&self, from: i64, offsets: Range<i64>) -> Result<Option<Finding>> {
+        let range = self.range().await?;
+        let from = from.max(range.start);
+        let mut found = Finding::from(offsets.start);
+        let mut is_over = false;
+        let mut next = offsets.start;
+        let visit = |seen| match seen {
+            _ if is_over || found.offset >= offsets.end => {}
+            Seen::Own(own, covered) if (covered.start..=covered.end).contains(&next) => {
+                found = later(Some(found), own);
+                next = covered.end;
+            }
+            Seen::Recreation(_) => is_over = found.offset > offsets.start,
+            _ => {}
+        };
+        self.scan(from..range.end.min(from + SEARCH_OFFSETS), visit).await?;
+        Ok(Some(found))
     }
 
     /// Returns the position that the source topic had reached before it was recreated, according to
@@ -143,7 +177,7 @@ impl<'a> Search<'a> {
         let mut found = None;
         let mut is_over = false;
         let visit = |seen| {
-            if let (Seen::Own(own) | Seen::Recreation(own), false) = (&seen, is_over) {
+            if let (Seen::Own(own, _) | Seen::Recreation(own), false) = (&seen, is_over) {
                 found = Some(later(found, *own));
                 is_over = matches!(seen, Seen::Recreation(_));
             }
@@ -179,7 +213,7 @@ impl<'a> Search<'a> {
             let mut step = Vec::new();
             let offsets = from..end;
             let visit = |seen| match seen {
-                Seen::Own(own) => {
+                Seen::Own(own, _) => {
                     found = Some(later(found, own));
                     step.clear();
                 }
@@ -261,22 +295,22 @@ impl<'a> Search<'a> {
             other_identity,
             timestamp: None,
         };
+        let gap = || serde_json::from_slice::<Gap>(record.value.as_deref()?).ok();
         Some(match header(record, GAP).filter(|_| is_marker_key(record.key.as_deref())) {
-            None => Seen::Own(Finding { timestamp, ..at(offset + 1) }),
+            None => Seen::Own(Finding { timestamp, ..at(offset + 1) }, offset..offset + 1),
             Some(Gap::RECREATED) => Seen::Recreation(at(offset)),
             // Thinned records are still at the source, so their end would not be found again.
-            Some(Gap::THINNED) => {
-                Seen::Own(at(serde_json::from_slice::<Gap>(record.value.as_deref()?).ok()?.to))
-            }
+            Some(Gap::THINNED) => gap().map(|gap| Seen::Own(at(gap.to), offset..gap.to))?,
             // From the start of a gap, the reader finds its end again.
-            Some(_) => Seen::Own(at(offset)),
+            Some(_) => Seen::Own(at(offset), offset..gap().map_or(offset, |gap| gap.to)),
         })
     }
 }
 
 /// Combines a record with the ones before it, whose positions may be higher.
 fn later(before: Option<Finding>, record: Finding) -> Finding {
-    Finding { offset: before.map_or(0, |it| it.offset).max(record.offset), ..record }
+    let furthest = before.filter(|it| it.offset >= record.offset).unwrap_or(record);
+    Finding { offset: furthest.offset, timestamp: furthest.timestamp, ..record }
 }
 
 /// Returns the last header of a name, because every hop appends its own.

@@ -4,6 +4,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{RouteRecord, TopicRecord};
+use crate::placement::Placement;
 
 const VERSION: u8 = 1;
 
@@ -13,8 +14,8 @@ pub(super) fn encode(record: &impl Serialize) -> Vec<u8> {
 
 pub(super) fn encode_topic(topic: &TopicRecord) -> Vec<u8> {
     let TopicRecord { history, backfills, placement, carrier, superseded, backfilled, .. } = topic;
-    let predecessors = &topic.predecessors;
-    encode(&(topic, history, backfills, placement, carrier, superseded, backfilled, predecessors))
+    let last = (&topic.predecessors, &placement.former);
+    encode(&(topic, history, backfills, placement, carrier, superseded, backfilled, last))
 }
 
 pub(super) fn decode_route(value: &[u8]) -> Option<RouteRecord> {
@@ -28,6 +29,7 @@ pub(super) fn decode_topic(value: &[u8]) -> Option<TopicRecord> {
     let (history, backfills, placement) = (part(&mut rest), part(&mut rest), part(&mut rest));
     let (carrier, superseded, backfilled) = (part(&mut rest), part(&mut rest), part(&mut rest));
     let record = TopicRecord { predecessors: part(&mut rest), ..record };
+    let placement = Placement { former: part(&mut rest), ..placement };
     Some(TopicRecord { history, backfills, placement, carrier, superseded, backfilled, ..record })
 }
 
@@ -47,7 +49,6 @@ fn part<T: DeserializeOwned + Default>(bytes: &mut &[u8]) -> T {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::placement::Placement;
 
     /// The new parts follow the bytes that earlier releases write and read.
     #[test]
@@ -74,6 +75,11 @@ mod tests {
         assert_eq!((&*topic.carrier.group, topic.superseded[&0].position), ("g", 5));
         assert_eq!(topic.backfilled.partitions[&0].all.first(), Some(&(1..3)));
         assert_eq!((topic.predecessors[&0].position, topic.predecessors[&0].target_end), (2, 7));
+
+        let stored = [&stored[..], b"\x01\x00\x01\x02\x08\x06"].concat();
+        let topic = decode_topic(&stored).unwrap();
+        let former = topic.placement.former[&0][0];
+        assert_eq!((former.partition, former.target_next, former.position), (1, 4, 3));
         assert_eq!(encode_topic(&topic), stored);
     }
 }

@@ -27,6 +27,8 @@ pub(super) fn decide(
     let mut start = saved.backfills.get(&partition).map(|it| it.target_start);
     let mut search_from = start.filter(|_| evidence.committed().is_none());
     if let Some(sent) = sent {
+        // The backlog may be that of a lost history, which the ranges do not include yet.
+        ranges.add(&progress.backlog);
         ranges.lose_from(sent);
         progress.backlog.clear();
         start = None;
@@ -61,17 +63,25 @@ fn sent_before_loss(
 ) -> Decided<Option<i64>> {
     let Evidence { partition, saved, .. } = *evidence;
     let Some(oldest) = ranges.all.first() else { return Ok(None) };
+    let at = saved.placement.partition(partition);
     if resume.resend == Some(Resend::TargetLostRecords) {
+        let former = saved.placement.former.get(&partition).into_iter().flatten();
+        let mut sent = 0;
         // A marker means that the live lane has gone back to an earlier topic.
-        let last = findings.find(Probe::BackfillEnd)?.filter(|_| resume.gap.is_none());
-        return last.map_or(Ok(0), |last| findings.shared(last)).map(Some);
+        for at in former.map(|it| it.partition).chain([at]).filter(|_| resume.gap.is_none()) {
+            let last = findings.find(Probe::LastOfSite(Lane::Backfill, at))?;
+            sent = sent.max(last.map_or(Ok(0), |last| findings.shared(last))?);
+        }
+        return Ok(Some(sent));
     }
     let confirmed = saved.progress(partition).oldest_unsent();
     if (evidence.committed().is_none() || resume.resend.is_some())
         && ranges.skipped.is_empty()
         && (saved.placement.since(partition)..confirmed).contains(&oldest.start)
     {
-        return Ok(findings.get(Probe::BackfillEnd)?.filter(|end| *end < confirmed));
+        return Ok(findings
+            .get(Probe::LastOfSite(Lane::Backfill, at))?
+            .filter(|end| *end < confirmed));
     }
     Ok(None)
 }

@@ -5,7 +5,7 @@ use weir_client::EpochEnd;
 use weir_protocol::types::TopicId;
 
 use super::{Decided, Findings, Probe};
-use crate::placement::{SitePartition, differ};
+use crate::placement::{Confirmed, SitePartition, differ};
 use crate::position::Position;
 use crate::progress::Progress;
 use crate::store::{PartitionProgress, TopicRecord};
@@ -53,8 +53,10 @@ pub(crate) struct Fork {
     /// Whether the target has records from beyond the fork.
     pub is_target_ahead: bool,
     stored: PartitionProgress,
-    /// The partitioning of the committed position, if there is one. The site may have been restored
-    /// to a time before it was chosen.
+    /// The last records that the site has saved and that the target has committed.
+    confirmed: Vec<Confirmed>,
+    /// The partitioning of the committed position, if that is ahead of the saved one. The site may
+    /// have been restored to a time before it was chosen.
     site_partition: Option<Option<SitePartition>>,
 }
 
@@ -66,32 +68,39 @@ impl Fork {
         findings: &Findings,
     ) -> Decided<Fork> {
         // The offset up to which the histories are known to be the same.
-        let mut shared = match cause {
+        let shared = match cause {
             Cause { restore_epoch: Some(first), .. } => findings.get(Probe::EpochEnd(first - 1))?,
             Cause { is_foreign: false, .. } => Some(i64::MAX),
             // Without transactions nothing stops two clones from committing in turn.
             Cause { is_transactional: false, .. } => None,
             _ => findings.epoch_end(&saved.history.epochs, partition)?,
         };
-        // Trimming also removes leader epochs, so a fork at the log start may really be lower, and
-        // records of the new history may have been deleted that need a gap marker.
-        if shared.is_some_and(|it| 0 < it && it < i64::MAX)
-            && findings.get(Probe::SourceStart)? >= shared
-        {
-            shared = None;
-        }
         let early_end = found.and_then(Found::early_end);
-        let offset = shared.unwrap_or(0).min(early_end.unwrap_or(i64::MAX));
+        let limit = shared.unwrap_or(0).min(early_end.unwrap_or(i64::MAX));
+        let offset = findings.unless_trimmed(limit)?;
         let mut progress = saved.progress(partition);
         let mut stored = saved.stored(partition);
+        let last = |shared: Option<SitePartition>, target_next, position| {
+            let partition = shared.map_or(partition, |it| it.index);
+            (target_next > 0).then_some(Confirmed { partition, target_next, position })
+        };
+        // Without a confirmed record, only a search shows what the saved partition has.
+        let saved_next = if stored.target_next > 0 { stored.target_next } else { i64::MAX };
+        let mut confirmed =
+            Vec::from_iter(last(saved.placement.shared, saved_next, stored.position));
         let position = found.map(|it| &it.position);
-        if let Some(position) = position {
-            progress = progress.union(&position.progress.before(offset));
-            stored.target_next = stored.target_next.max(position.target_next);
+        // After a restore of the target, the site's partitioning may be the later one.
+        let newer = position.filter(|it| it.progress.position > stored.position);
+        if let Some(Position { progress: committed, target_next, shared, .. }) = position {
+            progress = progress.union(&committed.before(offset));
+            confirmed.extend(newer.and(last(*shared, *target_next, progress.position)));
+            if newer.is_some() || !differ(*shared, saved.placement.shared) {
+                stored.target_next = stored.target_next.max(*target_next);
+            }
         }
         if shared == Some(i64::MAX) {
             // An unclean election can truncate even records that this site has saved as confirmed.
-            progress.truncate(offset);
+            progress.truncate(limit);
         }
         let reached = offset.max(progress.position);
         Ok(Fork {
@@ -102,7 +111,8 @@ impl Fork {
             is_target_ahead: early_end.is_some()
                 || position.is_some_and(|it| it.progress.position > reached),
             stored,
-            site_partition: position.map(|it| it.shared),
+            confirmed,
+            site_partition: newer.map(|it| it.shared),
         })
     }
 
@@ -119,6 +129,9 @@ impl Fork {
         let has_moved = differ(std::mem::replace(&mut record.placement.shared, chosen), chosen);
         if has_moved && record.target_id != TopicId::NONE {
             record.placement.since = record.partitions.iter().map(|it| it.position).collect();
+            for (index, fork) in (0..).zip(forks) {
+                record.placement.former.entry(index).or_default().extend(&fork.confirmed);
+            }
             // The saved offsets are those of other partitions.
             record.partitions.iter_mut().for_each(|it| it.target_next = it.target_next.min(0));
         }
@@ -133,5 +146,7 @@ pub(crate) fn inherited(
 ) -> Decided<Progress> {
     let epoch = position.epoch.into_iter().chain(restore_epoch.map(|first| first - 1)).min();
     let end = epoch.map_or(Ok(None), |epoch| findings.get(Probe::EpochEnd(epoch)))?;
-    Ok(position.progress.before(end.unwrap_or(i64::MAX)))
+    let end = end.unwrap_or(i64::MAX);
+    let end = if restore_epoch.is_some() { findings.unless_trimmed(end)? } else { end };
+    Ok(position.progress.before(end))
 }

@@ -21,6 +21,7 @@
 
 mod backlog;
 pub(crate) mod history;
+mod search;
 #[cfg(test)]
 mod tests;
 
@@ -28,14 +29,10 @@ use weir_protocol::types::TopicId;
 
 use self::backlog::Lanes;
 use crate::gap::Gap;
-use crate::placement::{Placement, differ};
+use crate::placement::{Confirmed, Placement, SitePartition, differ};
 use crate::position::Position;
 use crate::progress::{Lane, Progress};
 use crate::store::{PartitionProgress, Predecessor, TopicRecord, ids_differ};
-
-/// The offsets at the end of a target partition that are searched for a first transaction. Earlier
-/// records may be those of another card, and are not worth their traffic.
-const FIRST_TRANSACTION_OFFSETS: i64 = 1_000;
 
 /// The metadata of a topic on the target.
 #[derive(Clone, Copy, Debug)]
@@ -63,6 +60,7 @@ pub(crate) struct Evidence<'a> {
     pub placement: &'a Placement,
     /// Whether the route has had a site's name from its start.
     pub is_named: bool,
+    pub is_live_first: bool,
     pub is_backfill_lost: bool,
     /// The number of lost ranges that may still become a backlog.
     pub refill_room: usize,
@@ -85,6 +83,10 @@ pub(crate) enum Probe {
     EpochEnd(i32),
     /// The point of the first restore after a leader epoch, if there was one.
     RestoreAfter(i32),
+    /// The point of the last restore, if that was after a leader epoch.
+    LastRestore {
+        after: i32,
+    },
     /// The end of a partition of the target topic.
     TargetEnd(i32),
     /// The same for either lane; nothing if the target rejects the request.
@@ -96,12 +98,17 @@ pub(crate) enum Probe {
         from: i64,
         after: i64,
     },
-    /// Nothing if the target still has the record before this offset. Otherwise the source position
-    /// after the last record that it has.
-    Loss(i64),
-    /// The source position after the last record of the backfill topic: 0 if that has never had
-    /// one, and nothing if that is unknown.
-    BackfillEnd,
+    /// Nothing if the target still has this record. Otherwise the source position after the last
+    /// record that its partition has.
+    Loss(Confirmed),
+    /// The source position after the site's last record in a partition of a lane: 0 if that has
+    /// never had one, and nothing if that is unknown.
+    LastOfSite(Lane, i32),
+    /// The source position after the site's records that follow one without a hole.
+    Successors {
+        after: Confirmed,
+        until: i64,
+    },
     /// The position that the topic had reached when it was recreated, from a target offset on.
     BeforeRecreation(i64),
 }
@@ -148,7 +155,31 @@ impl Findings {
     /// with the record's sender.
     fn shared(&self, record: Finding) -> Decided<i64> {
         let Some(epoch) = record.other_identity else { return Ok(record.offset) };
-        Ok(record.offset.min(self.get(Probe::RestoreAfter(epoch))?.unwrap_or(0)))
+        let fork = self.get(Probe::RestoreAfter(epoch))?.unwrap_or(0);
+        Ok(record.offset.min(self.unless_trimmed(fork)?))
+    }
+
+    /// The position after a record at the target, or 0 if the source has another one there.
+    fn verified(&self, record: Finding) -> Decided<i64> {
+        let Some(timestamp) = record.timestamp else { return Ok(record.offset) };
+        let has = self.get(Probe::SourceHas { offset: record.offset - 1, timestamp })?;
+        Ok(has.map_or(0, |_| record.offset))
+    }
+
+    /// The position up to `until` that a record at the target shows the source's history to have
+    /// reached there.
+    fn reached(&self, record: Finding, until: i64) -> Decided<i64> {
+        match record.timestamp {
+            Some(_) if record.offset <= until => self.verified(record),
+            _ => Ok(self.shared(record)?.min(until)),
+        }
+    }
+
+    /// The offset of a fork, or 0 if it is unknown. Trimming also removes leader epochs, so a fork
+    /// at the log start may really be lower, and the deleted records may need a gap marker.
+    fn unless_trimmed(&self, fork: i64) -> Decided<i64> {
+        let is_trimmed = 0 < fork && fork < i64::MAX && self.get(Probe::SourceStart)? >= Some(fork);
+        Ok(if is_trimmed { 0 } else { fork })
     }
 
     /// The end of the leader epoch that a list gives for a partition.
@@ -174,6 +205,8 @@ pub(crate) struct Resume {
     /// The marker that precedes the first record.
     pub gap: Option<Gap>,
     pub resend: Option<Resend>,
+    /// See [`Placement::former`].
+    former: Vec<Confirmed>,
 }
 
 #[derive(Clone, Debug)]
@@ -190,7 +223,8 @@ pub(crate) struct Decision {
 pub(crate) fn decide(evidence: &Evidence<'_>, findings: &Findings) -> Decided<Decision> {
     let Evidence { partition, saved, placement, .. } = *evidence;
     let mut resume = evidence.resume(findings)?;
-    let backlog = resume.progress.backlog.clone();
+    let known = resume.progress.clone();
+    evidence.add_lost_history(findings, &mut resume)?;
     let mut lanes = backlog::decide(evidence, findings, &mut resume)?;
     let position = resume.progress.position;
 
@@ -210,14 +244,19 @@ pub(crate) fn decide(evidence: &Evidence<'_>, findings: &Findings) -> Decided<De
     // The saved target offsets are those of the old partition.
     let has_sent = resume.target_next >= 0 || position > evidence.stored().first;
     let has_moved = has_sent && evidence.has_moved();
+    resume.former.retain(|it| it.position <= position);
     if has_moved {
+        let left = evidence.committed().map_or(saved.placement.shared, |it| it.shared);
+        resume.former.extend(evidence.confirmed(&resume, left));
         resume.target_next = findings.get(Probe::TargetEnd(at))?.unwrap_or(0);
         if !resume.progress.backlog.is_empty() {
             lanes.start = findings.get(Probe::TargetEndIfAny(Lane::Backfill, at))?.unwrap_or(0);
         }
     }
 
-    let is_replaced = evidence.committed().is_none() || resume.progress.backlog != backlog;
+    let is_replaced = evidence.committed().is_none()
+        || resume.progress.backlog != known.backlog
+        || position > known.position;
     let in_group = evidence.in_group.map(|it| it.progress.clone());
     let superseded = in_group.filter(|it| is_replaced && *it != resume.progress);
     Ok(Decision { resume, lanes, has_moved, predecessor, superseded })
@@ -236,7 +275,10 @@ impl Decision {
         record.predecessors.extend(self.predecessor.map(|it| (partition, it)));
         record.superseded.remove(&partition);
         record.superseded.extend(self.superseded.clone().map(|it| (partition, it)));
-        if self.has_moved {
+        record.placement.former.remove(&partition);
+        let former = Some(self.resume.former.clone()).filter(|it| !it.is_empty());
+        record.placement.former.extend(former.map(|it| (partition, it)));
+        if self.has_moved || progress.position < record.placement.since(partition) {
             let since = &mut record.placement.since;
             since.resize(since.len().max(partition as usize + 1), 0);
             since[partition as usize] = progress.position;
@@ -258,13 +300,33 @@ impl Evidence<'_> {
         (self.saved.placement.partition(self.partition) as usize) < self.target.partitions
     }
 
+    /// The last record before `resume`, if it was sent with this partitioning.
+    fn confirmed(&self, resume: &Resume, shared: Option<SitePartition>) -> Option<Confirmed> {
+        let Resume { target_next, progress: Progress { position, .. }, .. } = *resume;
+        let partition = shared.map_or(self.partition, |it| it.index);
+        let since = resume.former.last().map(|it| it.position).unwrap_or_else(|| {
+            let since = self.saved.placement.since(self.partition);
+            if differ(shared, self.saved.placement.shared) { 0 } else { since }
+        });
+        (target_next > 0 && position > since.max(self.stored().first)).then_some(Confirmed {
+            partition,
+            target_next,
+            position,
+        })
+    }
+
     /// Implements the table at the top.
     fn resume(&self, findings: &Findings) -> Decided<Resume> {
         let stored = self.stored();
         let progress = self.saved.progress(self.partition);
-        let mut saved = Resume { progress, target_next: stored.target_next, ..Resume::default() };
+        let former = self.placement.former.get(&self.partition).cloned().unwrap_or_default();
+        let mut saved =
+            Resume { progress, target_next: stored.target_next, former, ..Resume::default() };
         let is_confirmed = stored.target_next >= 0;
-        if (is_confirmed || stored.position > stored.first) && self.is_target_recreated(findings)? {
+        // The group may have been read just before the topic was deleted.
+        let is_outdated = self.target.is_new && self.committed().is_some();
+        let has_sent = is_confirmed || stored.position > stored.first;
+        if is_outdated || has_sent && self.is_target_recreated(findings)? {
             let progress = Progress::at(stored.first);
             let resend = Some(Resend::TargetRecreated);
             return Ok(Resume { progress, target_next: -1, resend, ..saved });
@@ -280,8 +342,8 @@ impl Evidence<'_> {
             // The position is that of an earlier topic at a target that was restored, or of a later
             // topic in a history that was rolled back.
             (Some(_), _) if is_confirmed => {
-                if self.has_saved_partition()
-                    && !self.rewind_to_loss(findings, &mut saved)?
+                if !self.rewind_to_loss(findings, &mut saved)?
+                    && self.has_saved_partition()
                     && self.fork.is_some()
                 {
                     let found = findings.get(Probe::BeforeRecreation(stored.target_next))?;
@@ -293,8 +355,8 @@ impl Evidence<'_> {
                 let position = old.partitions.get(self.partition as usize).map(|it| it.position);
                 saved.gap = position.and_then(|it| self.marker_after(old.source_id, it));
             }
-            (None, None) if self.target.is_new || !self.has_saved_partition() => {}
-            (None, None) if self.rewind_to_loss(findings, &mut saved)? => {}
+            (None, None) if self.target.is_new || self.rewind_to_loss(findings, &mut saved)? => {}
+            (None, None) if !self.has_saved_partition() => {}
             (None, None) => self.add_unsaved(findings, &mut saved)?,
         }
         Ok(saved)
@@ -308,10 +370,11 @@ impl Evidence<'_> {
             return Ok(false);
         }
         // Without topic ids, the only sign is a partition that has lost all the route's records.
-        let target_next = self.stored().target_next;
+        let PartitionProgress { position, target_next, .. } = self.stored();
+        let partition = self.saved.placement.partition(self.partition);
+        let loss = Probe::Loss(Confirmed { partition, target_next, position });
         Ok(!self.has_saved_partition()
-            || target_next > 0
-                && findings.find(Probe::Loss(target_next))?.is_some_and(|it| it.target_next < 0))
+            || target_next > 0 && findings.find(loss)?.is_some_and(|it| it.target_next < 0))
     }
 
     /// The marker between the records of a deleted topic and those of this one. A rule's topic that
@@ -320,82 +383,6 @@ impl Evidence<'_> {
     fn marker_after(&self, old: TopicId, position: i64) -> Option<Gap> {
         let is_placeholder = old.0[6] >> 4 == 8 && old.0[8..] == self.source_id.0[8..];
         (!is_placeholder).then(|| Gap::between(position, Gap::RECREATED))
-    }
-
-    /// Moves the saved position back if the target has lost records that it had confirmed. Returns
-    /// whether it has.
-    fn rewind_to_loss(&self, findings: &Findings, resume: &mut Resume) -> Decided<bool> {
-        let Evidence { partition, saved, .. } = *self;
-        let PartitionProgress { position, first, target_next } = self.stored();
-        if target_next <= 0 || position <= saved.placement.since(partition).max(first) {
-            return Ok(false);
-        }
-        let Some(last) = findings.find(Probe::Loss(target_next))? else { return Ok(false) };
-        let predecessor = saved.predecessors.get(&partition);
-        if let Some(predecessor) = predecessor.filter(|it| last.target_next <= it.target_end) {
-            resume.gap = Some(Gap::between(predecessor.position, Gap::RECREATED));
-            resume.progress.position = first;
-            resume.target_next = -1;
-        } else {
-            resume.progress.position = findings.shared(last)?.clamp(first, position);
-            resume.target_next = last.target_next;
-        }
-        resume.resend = Some(Resend::TargetLostRecords);
-        Ok(true)
-    }
-
-    /// Moves the saved position past the records that have arrived since it was saved.
-    fn add_unsaved(&self, findings: &Findings, resume: &mut Resume) -> Decided<()> {
-        let Evidence { partition, saved, .. } = *self;
-        let PartitionProgress { position, target_next, .. } = self.stored();
-        let Some(from) = self.search_start(findings)? else { return Ok(()) };
-        match findings.find(Probe::LastSent { lane: Lane::Live, from, after: position })? {
-            Some(found) => {
-                // The target's records may be those of a history that was rolled back.
-                let shared = findings.epoch_end(&saved.history.sending_epochs, partition)?;
-                if let (None, None, Some(timestamp)) = (shared, self.fork, found.timestamp)
-                    && findings
-                        .get(Probe::SourceHas { offset: found.offset - 1, timestamp })?
-                        .is_none()
-                {
-                    return Ok(());
-                }
-                resume.progress.position =
-                    position.max(found.offset.min(shared.unwrap_or(i64::MAX)));
-                resume.target_next = found.target_next;
-            }
-            None if target_next < 0 => {
-                let predecessor = saved.predecessors.get(&partition);
-                resume.gap = predecessor.map(|it| Gap::between(it.position, Gap::RECREATED));
-            }
-            None => {}
-        }
-        Ok(())
-    }
-
-    /// The target offset from which on there may be records that the site has not saved.
-    fn search_start(&self, findings: &Findings) -> Decided<Option<i64>> {
-        let Evidence { partition, saved, .. } = *self;
-        let PartitionProgress { position, target_next, .. } = self.stored();
-        let is_new_to_shared = self.placement.shared.is_some() && saved.placement.topic.is_empty();
-        if is_new_to_shared && self.is_named && saved.placement.shared.is_none() {
-            // The route has never written there, so all records are those of other sites.
-            return Ok(None);
-        }
-        let floor = saved.predecessors.get(&partition).map(|it| it.target_end);
-        // The first release saved nothing, and a shared topic is searched only in a saved range.
-        if target_next >= 0 || saved.predates_route || saved.placement.shared.is_some() {
-            return Ok(Some(target_next.max(floor.unwrap_or(0))));
-        }
-        if saved.history.sending_epochs.is_empty() || is_new_to_shared {
-            return Ok(None);
-        }
-        // Even the first transaction may have arrived without its response.
-        if findings.get(Probe::SourceEnd)?.is_some_and(|end| end <= position) {
-            return Ok(floor);
-        }
-        let end = findings.get(Probe::TargetEnd(partition))?.filter(|end| *end > 0);
-        Ok(end.map(|end| (end - FIRST_TRANSACTION_OFFSETS).max(0)).max(floor))
     }
 
     /// Whether the saved or the committed state puts the records in another partition of the same

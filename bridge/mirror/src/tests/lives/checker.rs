@@ -15,6 +15,8 @@ pub(super) struct Partition {
     /// By offset.
     pub numbers: Vec<u64>,
     pub start: usize,
+    /// The offsets at which the manual's promises let a record be deleted without a gap marker.
+    pub unmarked: std::ops::Range<usize>,
 }
 
 pub(super) fn value(partition: usize, number: u64, padding: &[u8]) -> Vec<u8> {
@@ -24,6 +26,14 @@ pub(super) fn value(partition: usize, number: u64, padding: &[u8]) -> Vec<u8> {
 /// The committed records of a target topic and its backfill topic, by their partitions.
 #[derive(Clone, Default)]
 pub(super) struct Arrived(pub Vec<Vec<OwnedRecord>>);
+
+/// The records of the backfill topics that the centre has deleted.
+#[derive(Default)]
+pub(super) struct Deleted {
+    pub records: Arrived,
+    /// The records that went to a backfill topic after a backup that was then restored.
+    pub forgotten: BTreeSet<u64>,
+}
 
 impl Arrived {
     pub fn read(centre: &Client, target: &str) -> Arrived {
@@ -59,11 +69,9 @@ impl Arrived {
 
     /// Fails if a record is missing, unless the source has deleted it and a marker says so, or it
     /// or its marker was among the records that the centre has `deleted`.
-    pub fn check_complete(&self, source: &[Partition], deleted: &Arrived) -> Result<(), String> {
-        let numbers = |it: &Arrived| -> BTreeSet<u64> {
-            it.0.iter().flatten().filter_map(parse).map(|(_, number)| number).collect()
-        };
-        let [arrived, had_arrived] = [self, deleted].map(numbers);
+    pub fn check_complete(&self, source: &[Partition], deleted: &Deleted) -> Result<(), String> {
+        let Deleted { records: deleted, forgotten } = deleted;
+        let [arrived, had_arrived] = [self, deleted].map(Arrived::numbers);
         let gaps: Vec<_> = self.0.iter().chain(&deleted.0).flatten().filter_map(gap).collect();
         for (index, partition) in source.iter().enumerate() {
             let is_marked = |offset: usize| {
@@ -73,13 +81,18 @@ impl Arrived {
             for (offset, number) in partition.numbers.iter().enumerate() {
                 let is_gone = offset < partition.start;
                 if !(arrived.contains(number)
-                    || is_gone && (had_arrived.contains(number) || is_marked(offset)))
+                    || had_arrived.contains(number) && (is_gone || forgotten.contains(number))
+                    || is_gone && (is_marked(offset) || partition.unmarked.contains(&offset)))
                 {
                     return Err(format!("record {number} at {index}:{offset} is missing"));
                 }
             }
         }
         Ok(())
+    }
+
+    pub fn numbers(&self) -> BTreeSet<u64> {
+        self.0.iter().flatten().filter_map(parse).map(|(_, number)| number).collect()
     }
 
     /// Lists the records and markers of each partition, for a failure's message.

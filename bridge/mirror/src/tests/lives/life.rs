@@ -1,5 +1,6 @@
 //! A site and a centre, each a real node, and everything that can happen to them.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use weir_client::compress::compress;
@@ -12,7 +13,7 @@ use weir_protocol::wire::topics::{
     DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
 };
 
-use super::checker::{Arrived, Partition, value};
+use super::checker::{Arrived, Deleted, Partition, value};
 use super::link::{CENTRE, Cut, Link};
 use crate::State;
 use crate::progress::Lane;
@@ -69,6 +70,7 @@ struct Backup {
     flash: Flash,
     source: Vec<Partition>,
     is_topic_recreated: bool,
+    backfilled: BTreeSet<u64>,
 }
 
 pub(super) struct Life {
@@ -82,12 +84,12 @@ pub(super) struct Life {
     records_count: u64,
     backup: Option<Backup>,
     centre_backup: Option<Flash>,
-    /// The records of the backfill topics that the centre has deleted.
-    deleted: Arrived,
+    deleted: Deleted,
     /// Whether the centre has deleted a topic since its backup.
     is_target_recreated: bool,
     has_lost_positions: bool,
     was_shared: bool,
+    was_live_first: bool,
     /// The row of the manual's promises that allows records to arrive twice.
     exception: Option<&'static str>,
     _world: World,
@@ -100,6 +102,7 @@ impl Life {
         block_on(site.1.create_topic(&NewTopic::new(TOPIC, partitions as i32, &[]))).unwrap();
         let mut life = Life {
             rng: Rng::new(seed),
+            was_live_first: route.order == Order::LiveFirst,
             was_shared: route.partition == Partitioning::Site,
             route: Route {
                 name: "r".into(),
@@ -118,7 +121,7 @@ impl Life {
             records_count: 0,
             backup: None,
             centre_backup: None,
-            deleted: Arrived::default(),
+            deleted: Deleted::default(),
             is_target_recreated: false,
             has_lost_positions: false,
             exception: None,
@@ -156,7 +159,7 @@ impl Life {
                 let name = self.target(lane);
                 self.is_target_recreated = self.centre_backup.is_some();
                 if lane == Lane::Backfill {
-                    self.deleted.0.extend(Arrived::read(&self.centre.1, &name).0);
+                    self.deleted.records.0.extend(Arrived::read(&self.centre.1, &name).0);
                 }
                 if block_on(self.centre.1.find_topic(&name)).unwrap().is_some() {
                     block_on(self.centre.1.delete_topic(&name)).unwrap();
@@ -165,7 +168,8 @@ impl Life {
             Event::Backup => {
                 let source = self.source.clone();
                 let flash = image_of(self.site.0);
-                self.backup = Some(Backup { flash, source, is_topic_recreated: false });
+                let backfilled = self.backfilled();
+                self.backup = Some(Backup { flash, source, is_topic_recreated: false, backfilled });
             }
             Event::Restore => self.restore(true),
             Event::CopyCardBack => self.restore(false),
@@ -177,6 +181,7 @@ impl Life {
             }
             Event::ChangeOrder => {
                 self.edit(|it| it.order = other(it.order, [Order::Strict, Order::LiveFirst]));
+                self.was_live_first = true;
             }
             Event::ChangePartitioning if self.route.site.is_none() => {}
             Event::ChangePartitioning => {
@@ -218,7 +223,12 @@ impl Life {
                 arrived.check_once_and_in_order().map_err(explain)?;
             }
             match arrived.check_complete(&self.source, &self.deleted) {
-                Ok(()) => return Ok(arrived),
+                Ok(()) => {
+                    self.source
+                        .iter_mut()
+                        .for_each(|it| it.unmarked.end = it.unmarked.end.min(it.start));
+                    return Ok(arrived);
+                }
                 Err(what) if is_over => return Err(explain(what)),
                 // Without that, an idle route checks the centre's topics only every 15 minutes.
                 Err(_) => self.hurry(),
@@ -228,6 +238,13 @@ impl Life {
 
     fn target(&self, lane: Lane) -> String {
         lane.topic(&format!("{}{TOPIC}", self.route.prefix))
+    }
+
+    /// The records that have reached a backfill topic.
+    fn backfilled(&self) -> BTreeSet<u64> {
+        let topics = ["m", "n"].map(|prefix| Lane::Backfill.topic(&format!("{prefix}.{TOPIC}")));
+        let now = topics.iter().flat_map(|it| Arrived::read(&self.centre.1, it).numbers());
+        now.chain(self.deleted.records.numbers()).collect()
     }
 
     fn start_mirror(&mut self) {
@@ -334,16 +351,22 @@ impl Life {
 
     fn restore(&mut self, is_told: bool) {
         let Some(backup) = &self.backup else { return };
+        let forgotten = &self.backfilled() - &backup.backfilled;
+        self.deleted.forgotten.extend(forgotten);
         let exceptions = [
             (!is_told, "a card image is copied back"),
             (backup.is_topic_recreated, "a topic was recreated after the backup"),
             (self.was_shared && self.has_lost_positions, "a shared topic's position has expired"),
+            (self.was_live_first && self.has_lost_positions, "a backfill's position has expired"),
         ];
         self.exception = exceptions.iter().find(|it| it.0).map(|it| it.1).or(self.exception);
         let lost = std::mem::replace(&mut self.source, backup.source.clone());
         // A record that has had its gap marker is not sent when it comes back.
         for (partition, lost) in self.source.iter_mut().zip(lost) {
             partition.start = partition.start.max(lost.start.min(partition.numbers.len()));
+            if !is_told {
+                partition.unmarked = partition.numbers.len()..lost.numbers.len();
+            }
         }
         let flash = backup.flash.clone();
         self.restart_site(|machine| {

@@ -10,7 +10,7 @@ mod link;
 use weir_cluster::seeds::check_in_parallel;
 use weir_protocol::rng::Rng;
 
-use self::checker::Arrived;
+use self::checker::{Arrived, Deleted};
 use self::life::Event::{self, *};
 use self::life::Life;
 use self::life::Shape::*;
@@ -91,6 +91,8 @@ fn shrink(seed: u64, setting: Setting, mut events: Vec<Event>, mut failure: Stri
             failure = other;
         }
     }
+    log::info!("test: the shortest life that fails follows");
+    drop(run(seed, setting, &events));
     format!("SIM_SEED={seed}: {setting:?} {events:?}: UpstreamExactlyOnce: {failure}")
 }
 
@@ -110,6 +112,21 @@ fn each_record_arrives_once_or_is_covered_by_a_gap_marker() {
 }
 
 #[test]
+fn a_restored_centre_or_card_costs_no_record_in_combination_with_other_faults() {
+    let reopened_transaction = [1544];
+    let moved = [679, 758, 905, 930, 1075, 3710];
+    let renamed = [546, 628, 1278, 1306, 1431, 1506, 4042];
+    let trimmed = [1934, 5257];
+    let overtaken = [3226, 3652, 4224, 5192, 5198];
+    let deleted_target = [4625];
+    let all = [&reopened_transaction[..], &moved, &renamed, &trimmed, &overtaken, &deleted_target];
+    for seed in all.concat() {
+        let (setting, events) = draw(seed);
+        run(seed, setting, &events).unwrap_or_else(|failure| panic!("SIM_SEED={seed}: {failure}"));
+    }
+}
+
+#[test]
 fn the_checker_finds_a_lost_a_repeated_and_a_misplaced_record() {
     let (life, arrived) = run(0, Setting::default(), &[]).unwrap();
     let changed = |change: fn(&mut Vec<weir_client::OwnedRecord>)| {
@@ -117,7 +134,7 @@ fn the_checker_finds_a_lost_a_repeated_and_a_misplaced_record() {
         change(&mut arrived.0[0]);
         arrived
             .check_once_and_in_order()
-            .and(arrived.check_complete(life.source(), &Arrived::default()))
+            .and(arrived.check_complete(life.source(), &Deleted::default()))
             .unwrap_err()
     };
     assert!(changed(|records| drop(records.remove(1))).contains("is missing"));
@@ -160,6 +177,33 @@ fn a_copied_card_does_not_count_the_records_of_its_lost_history() {
 fn a_backup_from_before_a_site_left_its_shared_topic_repeats_nothing() {
     let events = [CatchUp, ChangePartitioning, Write(Small), Backup, CatchUp, Restore];
     check(Setting { is_named: true, is_shared: true, ..Setting::default() }, &events);
+}
+
+#[test]
+fn a_restored_centre_gets_what_it_has_lost_from_before_a_move_and_nothing_else() {
+    let named = Setting { is_named: true, ..Setting::default() };
+    let moved = [Write(Small), CatchUp, ChangePartitioning, CatchUp];
+    check(named, &[&[BackUpCentre], &moved[..], &[RestoreCentre]].concat());
+    let later = [BackUpCentre, Write(Small), CatchUp, Rename, CatchUp, RestoreCentre];
+    check(named, &[&moved[..], &later].concat());
+    check(named, &[&moved[..], &[Expiry]].concat());
+}
+
+#[test]
+fn a_backup_repeats_nothing_that_was_sent_under_a_name_that_it_does_not_know() {
+    for is_live_first in [false, true] {
+        let setting = Setting { is_live_first, ..Setting::default() };
+        let unsent = [Write(Small), CatchUp, Expiry, Write(Small), Backup];
+        check(setting, &[&unsent[..], &[Rename, CatchUp, Rename, Restore]].concat());
+        check(setting, &[&unsent[..], &[ChangePrefix, CatchUp, Expiry, Restore]].concat());
+    }
+}
+
+#[test]
+fn a_backup_skips_no_backlog_that_was_overtaken_after_it() {
+    let unsent = [Write(Small), CatchUp, Expiry, Write(Backlog), Backup];
+    let overtaken = [MendLink, CutLink(AtCommit), WaitMs(2_000), Expiry, Restore];
+    check(Setting { is_live_first: true, ..Setting::default() }, &[unsent, overtaken].concat());
 }
 
 #[test]

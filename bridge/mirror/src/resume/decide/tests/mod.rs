@@ -207,12 +207,14 @@ fn a_deleted_topic_leaves_a_marker_but_a_replaced_placeholder_does_not() {
             in_group: None,
             placement: &Placement::default(),
             is_named: false,
+            is_live_first: false,
             is_backfill_lost: false,
             refill_room: 0,
             fork: None,
         };
         let mut findings = Findings::default();
         findings.add(Probe::TargetEndIfAny(Lane::Live, 0), Some(9.into()));
+        findings.add(Probe::LastRestore { after: -1 }, None);
         let resume = decide(&evidence, &findings).expect("nothing else is needed").resume;
         let marker = resume.gap.map(|gap| gap.from);
         assert_eq!((resume.progress.position, marker), (0, has_marker.then_some(5)));

@@ -184,6 +184,7 @@ impl Model {
             in_group: self.centre.groups.get(&self.card.identity),
             placement: &placement,
             is_named: shared.is_some(),
+            is_live_first: self.target != Target::Old,
             is_backfill_lost: record.has_backfilled() && record.backfilled.target_id != backfill_id,
             refill_room: 20,
             fork,
@@ -252,14 +253,31 @@ impl Model {
                 let first = self.card.restores.iter().find(|it| **it > epoch)?;
                 Some(self.epoch_end(first - 1).into())
             }
+            Probe::LastRestore { after } => {
+                let last = self.card.restores.last().filter(|it| **it > after)?;
+                Some(self.epoch_end(last - 1).into())
+            }
             Probe::TargetEnd(_) => offset(log(Lane::Live).len()),
             Probe::TargetEndIfAny(lane, _) => offset(log(lane).len()),
             Probe::LastSent { lane, from, .. } => {
                 entries(lane, from).filter(is_own).last().map(finding)
             }
-            Probe::Loss(next) if next <= log(Lane::Live).len() as i64 => None,
+            Probe::Loss(it) if it.target_next <= log(Lane::Live).len() as i64 => None,
             Probe::Loss(_) => entries(Lane::Live, 0).last().map(finding).or(offset(0)),
-            Probe::BackfillEnd => entries(Lane::Backfill, 0).last().map(finding).or(offset(0)),
+            Probe::LastOfSite(lane, _) => entries(lane, 0).last().map(finding).or(offset(0)),
+            Probe::Successors { after, until } => {
+                let mut found = Finding::from(after.position);
+                for next in entries(Lane::Live, after.target_next.max(0)) {
+                    if found.offset >= until
+                        || next.0.is_recreation && found.offset > after.position
+                    {
+                        break;
+                    } else if finding(next).offset == found.offset + 1 {
+                        found = finding(next);
+                    }
+                }
+                Some(found)
+            }
             Probe::BeforeRecreation(from) => {
                 let own = entries(Lane::Live, from).filter(is_own);
                 own.take_while(|it| !it.0.is_recreation).last().map(finding)

@@ -1,0 +1,188 @@
+//! Corrects the saved position by the target's records, when its group has no position to go by.
+
+use super::{Decided, Evidence, Finding, Findings, Probe, Resend, Resume};
+use crate::gap::Gap;
+use crate::placement::Confirmed;
+use crate::progress::Lane;
+use crate::store::PartitionProgress;
+
+/// The offsets at the end of a target partition that are searched for a first transaction. Earlier
+/// records may be those of another card, and are not worth their traffic.
+const FIRST_TRANSACTION_OFFSETS: i64 = 1_000;
+
+impl Evidence<'_> {
+    /// Moves the saved position back if the target has lost records that it had confirmed, in any
+    /// partition that the route has used. Returns whether it has.
+    pub(super) fn rewind_to_loss(&self, findings: &Findings, resume: &mut Resume) -> Decided<bool> {
+        let PartitionProgress { position, first, .. } = self.stored();
+        let saved_partition = self.saved.placement.partition(self.partition);
+        let mut confirmed = resume.former.clone();
+        confirmed.extend(self.confirmed(resume, self.saved.placement.shared));
+        // A target loses its newest records, so the search ends at the first one that remains.
+        let mut lost = Vec::new();
+        while let Some(&newest) = confirmed.last() {
+            let found = match (newest.partition as usize) < self.target.partitions {
+                true => findings.find(Probe::Loss(newest))?,
+                false => Some(0.into()),
+            };
+            let Some(found) = found else { break };
+            lost.push((newest.partition, found));
+            confirmed.pop();
+        }
+        let Some(&(partition, last)) = lost.iter().rev().max_by_key(|it| it.1.offset) else {
+            return Ok(false);
+        };
+        let intact = confirmed.last().map_or(first, |it| it.position);
+        let predecessor = self.saved.predecessors.get(&self.partition);
+        if let Some(predecessor) = predecessor.filter(|it| last.target_next <= it.target_end) {
+            resume.gap = Some(Gap::between(predecessor.position, Gap::RECREATED));
+            resume.progress.position = first;
+            resume.target_next = -1;
+        } else {
+            let position = findings.shared(last)?.max(intact).min(position);
+            resume.progress.position = position;
+            resume.target_next = last.target_next;
+            if partition != saved_partition || position == intact && !confirmed.is_empty() {
+                let remains = Confirmed { partition, target_next: last.target_next, position };
+                confirmed.extend(Some(remains).filter(|_| position > intact));
+                let end = findings.get(Probe::TargetEndIfAny(Lane::Live, saved_partition))?;
+                resume.target_next = end.unwrap_or(0);
+            }
+        }
+        resume.former = confirmed;
+        resume.resend = Some(Resend::TargetLostRecords);
+        Ok(true)
+    }
+
+    /// Moves the position past the records that the site has sent after the backup from which it
+    /// was restored. It may have done so under a name that the backup does not know.
+    pub(super) fn add_lost_history(&self, findings: &Findings, resume: &mut Resume) -> Decided<()> {
+        let position = resume.progress.position;
+        if resume.gap.is_some() || self.target.is_new {
+            return Ok(());
+        }
+        let began = self.saved.history.sending_epochs.get(self.partition as usize);
+        let restore = findings.get(Probe::LastRestore { after: began.copied().unwrap_or(-1) })?;
+        let restore = findings.unless_trimmed(restore.unwrap_or(0))?;
+        if restore <= position {
+            return Ok(());
+        }
+        let partition = self.placement.partition(self.partition);
+        let Some(mut last) = findings.find(Probe::LastOfSite(Lane::Live, partition))? else {
+            return Ok(());
+        };
+        let until = last.offset.min(restore);
+        // The last record says nothing about those before it if it may have overtaken them, or if
+        // its sender's history is unknown.
+        let is_in_doubt = self.may_have_overtaken(findings)? || findings.shared(last)? < until;
+        if is_in_doubt || last.offset > restore {
+            let is_start = self.has_moved() || position == self.stored().first;
+            let target_next = if is_start { 0 } else { resume.target_next };
+            let after = Confirmed { partition, target_next, position };
+            let end = self.before_hole(findings, after, until)?;
+            if is_in_doubt || findings.verified(end)? <= position {
+                last = end;
+            }
+        }
+        let shared = findings.reached(last, restore)?;
+        if shared > position {
+            resume.progress.position = shared;
+            resume.target_next = if self.has_moved() { 0 } else { last.target_next };
+            resume.epoch = None;
+        }
+        Ok(())
+    }
+
+    fn may_have_overtaken(&self, findings: &Findings) -> Decided<bool> {
+        let end = Probe::TargetEndIfAny(Lane::Backfill, self.placement.partition(self.partition));
+        Ok(self.is_live_first || findings.get(end)? > Some(0))
+    }
+
+    /// Moves the saved position past the records that have arrived since it was saved.
+    pub(super) fn add_unsaved(&self, findings: &Findings, resume: &mut Resume) -> Decided<()> {
+        let Evidence { partition, saved, .. } = *self;
+        let PartitionProgress { position, target_next, .. } = self.stored();
+        let Some(from) = self.search_start(findings)? else { return Ok(()) };
+        match findings.find(Probe::LastSent { lane: Lane::Live, from, after: position })? {
+            Some(found) => {
+                // The target's records may be those of a history that was rolled back.
+                let shared = findings.epoch_end(&saved.history.sending_epochs, partition)?;
+                if shared.or(self.fork).is_none() && findings.verified(found)? < found.offset {
+                    return Ok(());
+                }
+                let offset = found.offset.min(shared.unwrap_or(i64::MAX));
+                let found =
+                    self.before_unknown_backlog(findings, from, Finding { offset, ..found })?;
+                resume.progress.position = position.max(found.offset);
+                resume.target_next = found.target_next;
+            }
+            None if target_next < 0 => {
+                let predecessor = saved.predecessors.get(&partition);
+                resume.gap = predecessor.map(|it| Gap::between(it.position, Gap::RECREATED));
+            }
+            None => {}
+        }
+        Ok(())
+    }
+
+    /// Returns the last record before a backlog that was overtaken without the site's knowledge,
+    /// because its card has gone back since. Without such a backlog, that is `last`.
+    fn before_unknown_backlog(
+        &self,
+        findings: &Findings,
+        target_next: i64,
+        last: Finding,
+    ) -> Decided<Finding> {
+        let position = self.stored().position;
+        let ranges = self.saved.backfilled.partitions.get(&self.partition);
+        let has_known_holes = ranges.is_some_and(|it| !it.skipped.is_empty());
+        let may_have_overtaken = self.is_live_first || self.fork.is_some();
+        if last.timestamp.is_none() || !may_have_overtaken || has_known_holes {
+            return Ok(last);
+        }
+        let partition = self.saved.placement.partition(self.partition);
+        let after = Confirmed { partition, target_next, position };
+        let end = self.before_hole(findings, after, last.offset)?;
+        if end.offset >= last.offset {
+            return Ok(last);
+        }
+        // No record has this timestamp, so the probe succeeds only where the source has a hole too.
+        let hole = Probe::SourceHas { offset: end.offset, timestamp: i64::MIN };
+        let target_next = end.target_next.max(target_next);
+        Ok(if findings.get(hole)?.is_some() { last } else { Finding { target_next, ..end } })
+    }
+
+    /// Returns the last record before the first offset below `until` that neither lane has sent.
+    fn before_hole(&self, findings: &Findings, after: Confirmed, until: i64) -> Decided<Finding> {
+        // Backlogs are sent in order, so the live lane's holes before their last record are filled.
+        let filled = findings.find(Probe::LastOfSite(Lane::Backfill, after.partition))?;
+        let filled = filled.map_or(Ok(0), |it| findings.reached(it, until))?;
+        let after = Confirmed { position: after.position.max(filled), ..after };
+        Ok(findings.find(Probe::Successors { after, until })?.unwrap_or(after.position.into()))
+    }
+
+    /// The target offset from which on there may be records that the site has not saved.
+    fn search_start(&self, findings: &Findings) -> Decided<Option<i64>> {
+        let Evidence { partition, saved, .. } = *self;
+        let PartitionProgress { position, target_next, .. } = self.stored();
+        let is_new_to_shared = self.placement.shared.is_some() && saved.placement.topic.is_empty();
+        if is_new_to_shared && self.is_named && saved.placement.shared.is_none() {
+            // The route has never written there, so all records are those of other sites.
+            return Ok(None);
+        }
+        let floor = saved.predecessors.get(&partition).map(|it| it.target_end);
+        // The first release saved nothing, and a shared topic is searched only in a saved range.
+        if target_next >= 0 || saved.predates_route || saved.placement.shared.is_some() {
+            return Ok(Some(target_next.max(floor.unwrap_or(0))));
+        }
+        if saved.history.sending_epochs.is_empty() || is_new_to_shared {
+            return Ok(None);
+        }
+        // Even the first transaction may have arrived without its response.
+        if findings.get(Probe::SourceEnd)?.is_some_and(|end| end <= position) {
+            return Ok(floor);
+        }
+        let end = findings.get(Probe::TargetEnd(partition))?.filter(|end| *end > 0);
+        Ok(end.map(|end| (end - FIRST_TRANSACTION_OFFSETS).max(0)).max(floor))
+    }
+}
