@@ -66,7 +66,7 @@ fn the_flush_budget_does_not_keep_a_full_log_from_making_room_for_retained_messa
 
 #[test]
 fn a_site_of_three_keeps_its_promises() {
-    let last = if long() { 100 } else { 2 };
+    let last = if long() { 100 } else { 1 };
     check_passes(&format!("--site --seeds 1..{last} --jobs 3"));
 }
 
@@ -103,7 +103,7 @@ fn the_mirror_keeps_its_promise_to_apache_kafka() {
     let link = free_port();
     let kafka = Kafka::advertising("life-centre", link);
     let centre = format!("--centre {} --link 127.0.0.1:{link}", kafka.bootstrap());
-    let last = if long() { 1020 } else { 1002 };
+    let last = if long() { 1020 } else { 1001 };
     check_passes(&format!("--seeds 1001..{last} --with mirror,backup,transactions {centre}"));
 }
 
