@@ -11,7 +11,8 @@
 //!
 //! A record that is taken is first brought up to date from the group of its last carrier, whose
 //! commits are ahead of it. Its new route may have an older position in its own group, which the
-//! record then supersedes.
+//! record then supersedes. After a restore, any route that has since been removed may have sent more
+//! than the backup shows, so the groups of all of them count.
 
 use weir_client::{Topic, Transaction, TransactionalId};
 use weir_protocol::types::TopicId;
@@ -38,6 +39,8 @@ struct Handover<'a> {
     /// The site's cluster id, and the first leader epoch after each of its restores.
     site: String,
     restores: Vec<i32>,
+    /// After a restore, the positions in the groups of the routes that no longer exist.
+    removed: Vec<Positions>,
 }
 
 /// Gives a route the records for its topics and its destination. Does nothing the second time.
@@ -54,7 +57,14 @@ pub(crate) async fn take_over(
     let cluster = route.local().cluster(None).await.map_err(SessionEnd::Source)?;
     let restores = route.restores().await.map_err(SessionEnd::Source)?;
     let site = cluster.cluster_id.clone().unwrap_or_else(|| "unknown".into());
-    let handover = Handover { route, own, committed, all, site, restores };
+    let mut handover = Handover { route, own, committed, all, site, restores, removed: Vec::new() };
+    if !route.store().route().history.pending_restores.is_empty() {
+        let is_removed = |name: &&String| *name != route.name() && !route.has_other(name);
+        for name in handover.all.routes.keys().filter(is_removed) {
+            let positions = handover.positions_of(&handover.carrier_of(name)).await?;
+            handover.removed.extend(Some(positions).filter(|it| !it.is_empty()));
+        }
+    }
     for topic in mirrored_topics(route.filter(), cluster) {
         handover.settle(&topic).await?;
     }
@@ -88,20 +98,16 @@ impl Handover<'_> {
             // Both routes may be sending it, under different addresses of the centre.
             let is_shared =
                 own.is_some() && *rest == topic.name && route.other(name, rest).is_some();
-            let is_here = has_id(record) || record.carrier.centre == self.own.centre;
-            // An unsent record may be from a backup, after which its route has sent something.
-            let is_left = record.is_unsent() && route.other(name, rest).is_none();
-            let unsent = store.topic(&topic.name).filter(|it| is_left && it.is_unsent());
-            if is_shared || !is_here && unsent.is_none() {
+            if is_shared || !has_id(record) && record.carrier.centre != self.own.centre {
                 continue;
             }
             let is_current = |it: &TopicRecord| {
                 !ids_differ(it.source_id, topic.id) && !ids_differ(it.target_id, id)
             };
-            let carrier = self.carrier(name, record);
-            let record = TopicRecord { carrier, ..unsent.unwrap_or_else(|| record.clone()) };
+            let record = TopicRecord { carrier: self.carrier(name, record), ..record.clone() };
             if is_current(&record) {
-                let updated = self.update(topic, (name, record), own.filter(is_current)).await?;
+                let theirs = [self.positions_of(&record.carrier).await?];
+                let updated = self.update(topic, record, own.filter(is_current), &theirs).await?;
                 store.set_topic(&topic.name, updated);
                 log::info!(
                     "mirror {}: {target} continues where mirror {name} has left it",
@@ -116,6 +122,9 @@ impl Handover<'_> {
         if let Some(mut own) = store.topic(&topic.name).filter(TopicRecord::is_unsent) {
             own.partitions.iter_mut().for_each(|it| it.position = it.position.max(it.first));
             store.set_topic(&topic.name, own);
+        }
+        if let Some(own) = store.record(topic).filter(|_| !self.removed.is_empty()) {
+            store.set_topic(&topic.name, self.update(topic, own, None, &self.removed).await?);
         }
         Ok(())
     }
@@ -140,11 +149,13 @@ impl Handover<'_> {
 
     /// The carrier of a route's record. Earlier releases did not store it.
     fn carrier(&self, name: &str, record: &TopicRecord) -> Carrier {
-        if !record.carrier.group.is_empty() {
-            return record.carrier.clone();
-        }
+        if record.carrier.group.is_empty() { self.carrier_of(name) } else { record.carrier.clone() }
+    }
+
+    fn carrier_of(&self, name: &str) -> Carrier {
         let mut saved = self.all.routes.get(name).cloned().unwrap_or_default();
         if saved.tokens.is_empty() {
+            // It has chosen its identity after the backup, by the same rule as this route.
             let is_named = |site: &String| self.own.group.starts_with(&site_prefix(site));
             saved.site = self.route.settings().site.clone().filter(is_named);
         }
@@ -173,19 +184,15 @@ impl Handover<'_> {
         store.set_topic(&key, TopicRecord { carrier: self.carrier(name, &earlier), ..earlier });
     }
 
-    /// Adds to a record what its carrier has committed since, and what this route has sent.
+    /// Adds to a record what other routes have committed since, and what this route has sent.
     async fn update(
         &self,
         topic: &Topic,
-        (owner, mut record): (&str, TopicRecord),
+        mut record: TopicRecord,
         own: Option<TopicRecord>,
+        theirs: &[Positions],
     ) -> Result<TopicRecord, SessionEnd> {
         let target = self.route.target_name(&topic.name);
-        let mut groups = vec![self.positions_of(&record.carrier).await?];
-        if record.carrier.route != owner {
-            // A backup may have the record as its owner took it over, before that began to send.
-            groups.push(self.positions_of(&self.carrier(owner, &TopicRecord::default())).await?);
-        }
         record.superseded.clear();
         let has_restore = !self.route.store().route().history.pending_restores.is_empty();
         for partition in &topic.partitions {
@@ -198,7 +205,7 @@ impl Handover<'_> {
                 .union(&own.as_ref().map(|it| it.progress(index)).unwrap_or_default());
             let prober = Prober::new(self.route, (topic, partition), &self.own.origin);
             let mut target_next = -1;
-            let all = groups.iter().chain([self.committed]).filter_map(|it| it.get(&key));
+            let all = theirs.iter().chain([self.committed]).filter_map(|it| it.get(&key));
             // After a card was copied back, leader epochs repeat and cannot limit a position.
             let all = all.filter(|it| restore.is_some() || has_restore || self.is_known(it));
             for position in all.filter(|it| !ids_differ(it.topic_id, topic.id)) {

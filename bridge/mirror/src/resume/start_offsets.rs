@@ -93,8 +93,8 @@ async fn note_older(route: &RouteContext, topics: &[Topic]) -> Result<()> {
 }
 
 /// Returns the record of a route that has given up a topic, and takes it if nothing was sent. One
-/// that has sent, or may have since a backup, is left to the handover, since only the target can
-/// tell. Until then, a position before the first offset makes retention spare the backlog.
+/// that has sent is left to the handover, since only the target can tell whether it is the same
+/// centre. Until then, a position before the first offset makes retention spare the backlog.
 fn predecessor(route: &RouteContext, all: &AllRecords, topic: &Topic) -> Option<TopicRecord> {
     let would_skip_backlog = |record: &TopicRecord| {
         route.settings().start == StartAt::Latest
@@ -105,7 +105,7 @@ fn predecessor(route: &RouteContext, all: &AllRecords, topic: &Topic) -> Option<
             && route.other(name, rest).is_none()
             && (record.is_unsent() || would_skip_backlog(record))
     })?;
-    if record.is_unsent() && route.store().route().history.pending_restores.is_empty() {
+    if record.is_unsent() {
         route.store().take_topic(name, &topic.name);
     }
     let is_recreated = ids_differ(record.source_id, topic.id);

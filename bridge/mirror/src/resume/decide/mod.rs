@@ -246,7 +246,8 @@ pub(crate) fn decide(evidence: &Evidence<'_>, findings: &Findings) -> Decided<De
     let has_moved = has_sent && evidence.has_moved();
     resume.former.retain(|it| it.position <= position);
     if has_moved {
-        let left = evidence.committed().map_or(saved.placement.shared, |it| it.shared);
+        let committed = evidence.committed().filter(|_| resume.resend.is_none());
+        let left = committed.map_or(saved.placement.shared, |it| it.shared);
         resume.former.extend(evidence.confirmed(&resume, left));
         resume.target_next = findings.get(Probe::TargetEnd(at))?.unwrap_or(0);
         if !resume.progress.backlog.is_empty() {
@@ -254,9 +255,12 @@ pub(crate) fn decide(evidence: &Evidence<'_>, findings: &Findings) -> Decided<De
         }
     }
 
+    let is_same_topic =
+        evidence.in_group.is_some_and(|it| !ids_differ(it.topic_id, evidence.source_id));
     let is_replaced = evidence.committed().is_none()
         || resume.progress.backlog != known.backlog
-        || position > known.position;
+        || position > known.position
+        || resume.resend == Some(Resend::TargetLostRecords) && is_same_topic;
     let in_group = evidence.in_group.map(|it| it.progress.clone());
     let superseded = in_group.filter(|it| is_replaced && *it != resume.progress);
     Ok(Decision { resume, lanes, has_moved, predecessor, superseded })
@@ -336,6 +340,14 @@ impl Evidence<'_> {
                 let Position { progress, target_next, epoch, .. } = committed.clone();
                 // A target that was restored has gone back.
                 let is_behind = progress.position < stored.position && target_next >= 0;
+                // It may still have later records that another route has sent.
+                let mut found = saved.clone();
+                if is_behind
+                    && self.rewind_to_loss(findings, &mut found)?
+                    && found.progress.position > progress.position
+                {
+                    return Ok(found);
+                }
                 let target_next = target_next.max(if is_behind { 0 } else { stored.target_next });
                 return Ok(Resume { progress, target_next, epoch, ..saved });
             }

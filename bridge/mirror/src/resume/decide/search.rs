@@ -39,7 +39,12 @@ impl Evidence<'_> {
             resume.progress.position = first;
             resume.target_next = -1;
         } else {
-            let position = findings.shared(last)?.max(intact).min(position);
+            let kept = match last.other_identity {
+                Some(_) => findings.shared(last)?,
+                // A card that was copied back may have kept its identity.
+                None => findings.verified(last)?,
+            };
+            let position = kept.max(intact).min(position);
             resume.progress.position = position;
             resume.target_next = last.target_next;
             if partition != saved_partition || position == intact && !confirmed.is_empty() {

@@ -114,8 +114,8 @@ fn each_record_arrives_once_or_is_covered_by_a_gap_marker() {
 #[test]
 fn a_restored_centre_or_card_costs_no_record_in_combination_with_other_faults() {
     let reopened_transaction = [1544];
-    let moved = [679, 758, 905, 930, 1075, 3710];
-    let renamed = [546, 628, 1278, 1306, 1431, 1506, 4042];
+    let moved = [679, 758, 905, 930, 1075, 3710, 4465];
+    let renamed = [546, 628, 1278, 1306, 1382, 1431, 1506, 1614, 4042, 5069, 5461];
     let trimmed = [1934, 5257];
     let overtaken = [3226, 3652, 4224, 5192, 5198];
     let deleted_target = [4625];
