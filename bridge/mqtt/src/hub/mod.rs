@@ -178,7 +178,8 @@ impl Hub {
         run(rounds, &mut pipeline)
     }
 
-    #[inline]
+    /// Always inlined: builds are optimised for size, and each publish would copy the result twice.
+    #[inline(always)]
     fn split(&mut self) -> (&mut Rounds, Pipeline<'_>) {
         let Hub { settings, mode, topics, ingest, delivery, notices, stats, connections, .. } =
             self;

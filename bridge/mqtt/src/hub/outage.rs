@@ -46,8 +46,8 @@ impl Hub {
     /// Whether an outage keeps a connection's next QoS 1 or 2 publish from being acknowledged,
     /// wherever it would be stored.
     pub(super) fn cannot_acknowledge(&self, key: Key, qos: u8) -> bool {
-        let connection = self.connections.get(key).filter(|_| qos > 0 && self.ingest.has_outage());
-        let Some(connection) = connection else { return false };
+        let connection = (qos > 0 && self.ingest.has_outage()).then(|| self.connections.get(key));
+        let Some(connection) = connection.flatten() else { return false };
         let session = connection.session().and_then(|session| self.sessions.get(session));
         let needs_record = qos == 2 && session.is_some_and(Session::is_persistent);
         connection.must_reconnect() || needs_record && !self.ingest.stores_sessions()

@@ -206,10 +206,13 @@ impl Hub {
     /// Whether the client may publish to the topic that its message is diverted to, if it is
     /// diverted.
     fn may_divert(&mut self, key: Key, target: Target) -> bool {
-        let topic = target.is_redirected().then(|| self.ingest.name(target.acl_partition).0);
+        if !target.is_redirected() {
+            return true;
+        }
+        let topic = self.ingest.name(target.acl_partition).0;
         let access = self.auth.access();
-        let both = self.connections.get(key).zip(topic);
-        both.is_none_or(|(one, topic)| access.allows_stored(one, MqttAction::Publish, topic))
+        let connection = self.connections.get(key);
+        connection.is_none_or(|one| access.allows_stored(one, MqttAction::Publish, topic))
     }
 
     fn deny(&mut self, key: Key, topic: &str, publish: &Publish) -> Step {

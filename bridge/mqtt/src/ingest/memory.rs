@@ -93,9 +93,12 @@ impl Ingest {
     /// Whether a record of this size should wait because it is large and enough large batches are
     /// already queued or in flight.
     pub fn is_busy_for(&self, bytes: usize, memory: Memory) -> bool {
+        if bytes < LARGE_BYTES {
+            return false;
+        }
         let moving = self.partitions.iter().filter(|partition| partition.is_moving());
         let large = moving.flat_map(|it| it.batch_sizes()).filter(|it| *it >= LARGE_BYTES);
-        bytes >= LARGE_BYTES && large.count() >= memory.mqtt_large_batches()
+        large.count() >= memory.mqtt_large_batches()
     }
 
     /// Whether publishers that are blocked on a partition should retry. This requires a fair amount
