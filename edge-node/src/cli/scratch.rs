@@ -1,8 +1,8 @@
 //! The gateways that `weir demo` and `weir doctor` start, their ports and their directory.
 //!
 //! A child is an ordinary gateway with one addition: its standard input is a pipe from its parent.
-//! When that closes, the parent has died, so the child removes the directory and exits. Nothing is
-//! left behind even if the parent gets SIGKILL.
+//! When that closes, the parent has died, so the child exits and has the directory removed. Nothing
+//! is left behind even if the parent gets SIGKILL.
 
 use crate::cli::args::ServeArgs;
 use crate::cli::output::plain;
@@ -21,8 +21,8 @@ use std::thread::{self, JoinHandle};
 
 pub const DEMO_PREFIX: &str = "weir-demo-";
 pub const DOCTOR_PREFIX: &str = "weir-doctor-";
-/// The environment variable with which a child restarts itself once its parent has died.
-const ORPHAN: &str = "WEIR_ORPHAN";
+/// The environment variable that tells a child to run no gateway, and only to remove the directory.
+const REMOVER: &str = "WEIR_REMOVER";
 /// The number of log lines that explain why a child has failed.
 const LOG_LINES: usize = 5;
 
@@ -56,16 +56,22 @@ pub fn run_child(config: &Path) -> Outcome {
     let Some(directory) = config.parent().filter(is_temporary).map(Path::to_path_buf) else {
         return Err(Failure::Usage("--child is for the demo's own use".into()));
     };
-    if std::env::var_os(ORPHAN).is_some() {
+    let wait_for_parent = || _ = io::copy(&mut io::stdin(), &mut io::sink());
+    if std::env::var_os(REMOVER).is_some() {
+        wait_for_parent();
         drop(Directory(directory));
-        std::process::exit(1);
+        return Ok(());
     }
     let watch = move || {
-        _ = io::copy(&mut io::stdin(), &mut io::sink());
-        // This ends the gateway's threads. They would create files during the removal, or miss one
-        // and exit in the middle of it.
-        _ = Command::new(program()).args(std::env::args_os().skip(1)).env(ORPHAN, "1").exec();
-        drop(Directory(directory));
+        wait_for_parent();
+        // The gateway's threads would create files during the removal, or miss one and exit in the
+        // middle of it. So another process removes the directory once this one has ended.
+        let mut remover = Command::new(program());
+        remover.args(std::env::args_os().skip(1)).env(REMOVER, "1");
+        let remover = remover.stdin(Stdio::piped()).stderr(Stdio::null()).spawn();
+        if remover.is_err() {
+            drop(Directory(directory));
+        }
         std::process::exit(1);
     };
     thread::Builder::new().spawn(watch).map_err(|it| format!("cannot start a thread: {it}"))?;
