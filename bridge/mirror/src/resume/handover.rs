@@ -11,8 +11,8 @@
 //!
 //! A record that is taken is first brought up to date from the group of its last carrier, whose
 //! commits are ahead of it. Its new route may have an older position in its own group, which the
-//! record then supersedes. After a restore, any route that has since been removed may have sent more
-//! than the backup shows, so the groups of all of them count.
+//! record then supersedes. After a restore, any route that has since been removed may have sent
+//! more than the backup shows, so the groups of all of them count.
 
 use weir_client::{Topic, Transaction, TransactionalId};
 use weir_protocol::types::TopicId;
