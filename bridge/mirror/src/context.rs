@@ -37,6 +37,7 @@ pub(crate) struct RouteContext {
     memory: Share,
     started: Instant,
     has_lost_history: Cell<bool>,
+    restores: RefCell<Vec<i32>>,
 }
 
 impl RouteContext {
@@ -67,6 +68,7 @@ impl RouteContext {
             memory,
             started: runtime::now(),
             has_lost_history: Cell::new(false),
+            restores: RefCell::default(),
         }
     }
 
@@ -164,9 +166,16 @@ impl RouteContext {
     }
 
     /// The first leader epoch after each restore of the site, the oldest first.
-    pub async fn restores(&self) -> Result<Vec<i32>> {
+    pub fn restores(&self) -> Vec<i32> {
+        self.restores.borrow().clone()
+    }
+
+    /// Looks up [`Self::restores`] for the next session.
+    pub async fn read_restores(&self) -> Result<()> {
         let site = self.local.cluster(Some(&[])).await?;
-        default_if(|error| !error.handling(None).repeats(), self.local.restores(&site).await)
+        let restores = self.local.restores(&site).await;
+        self.restores.replace(default_if(|error| !error.handling(None).repeats(), restores)?);
+        Ok(())
     }
 
     /// Notes that the source has gone back to before records that the target has. Later ones that

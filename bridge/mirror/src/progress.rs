@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 pub(super) const BACKFILL_SUFFIX: &str = ".backfill";
 
 /// The ranges are committed with every position, and must fit its metadata.
-const RANGES_MAX: usize = 32;
+pub(super) const RANGES_MAX: usize = 32;
 
 /// A partition of the source: topic and index.
 pub(super) type Key = (Arc<str>, i32);

@@ -183,7 +183,8 @@ impl Outbound {
 
     /// Records the site's restores that the route has not seen yet.
     async fn note_restore(&mut self) -> Result<(), SessionEnd> {
-        let mut epochs = self.route.restores().await.map_err(SessionEnd::Source)?;
+        self.route.read_restores().await.map_err(SessionEnd::Source)?;
+        let mut epochs = self.route.restores();
         let mut record = self.route.store().route();
         epochs.retain(|epoch| *epoch > record.history.last_restore);
         if let Some(last) = epochs.last().filter(|_| self.store_failures == 0) {

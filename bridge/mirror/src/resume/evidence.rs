@@ -37,7 +37,7 @@ impl<'a> Prober<'a> {
         &self,
         decide: impl Fn(&Findings) -> Decided<T>,
     ) -> Result<T, SessionEnd> {
-        let mut findings = Findings::default();
+        let mut findings = Findings::new(self.route.restores());
         loop {
             match decide(&findings) {
                 Ok(decision) => return Ok(decision),
@@ -58,33 +58,20 @@ impl<'a> Prober<'a> {
         }
     }
 
-    async fn probe(&self, probe: Probe) -> Result<Option<Finding>, SessionEnd> {
+    async fn probe(&self, probe: Probe) -> Result<Vec<Finding>, SessionEnd> {
         let (name, index) = (&self.topic.name, self.partition.index);
         let source = self.route.local();
         let found = match probe {
-            Probe::SourceStart if self.partition.leader < 0 => return Ok(None),
+            Probe::SourceStart if self.partition.leader < 0 => Ok(None),
             Probe::SourceStart => {
-                let start = source.log_start(name, index).await.map_err(SessionEnd::Source)?;
-                return Ok(Some(start.into()));
+                Ok(Some(source.log_start(name, index).await.map_err(SessionEnd::Source)?.into()))
             }
-            Probe::SourceEnd => return Ok(source.log_end(name, index).await.ok().map(Into::into)),
+            Probe::SourceEnd => Ok(source.log_end(name, index).await.ok().map(Into::into)),
             Probe::SourceHas { offset, timestamp } => {
                 let has = self.source_has(offset, timestamp).await.map_err(SessionEnd::Source)?;
-                return Ok(has.then(|| offset.into()));
+                Ok(has.then(|| offset.into()))
             }
-            Probe::EpochEnd(epoch) => {
-                return Ok(self.epoch_end(epoch).await?.map(|it| it.offset.into()));
-            }
-            Probe::RestoreAfter(after) | Probe::LastRestore { after } => {
-                let mut restores = self.route.restores().await.map_err(SessionEnd::Source)?;
-                restores.retain(|it| *it > after);
-                let first = match probe {
-                    Probe::RestoreAfter(_) => restores.first(),
-                    _ => restores.last(),
-                };
-                let Some(first) = first else { return Ok(None) };
-                return Ok(self.epoch_end(first - 1).await?.map(|it| it.offset.into()));
-            }
+            Probe::EpochEnd(epoch) => Ok(self.epoch_end(epoch).await?.map(|it| it.offset.into())),
             Probe::TargetEnd(partition) => self.target_end(Lane::Live, partition).await,
             Probe::TargetEndIfAny(lane, partition) => {
                 default_if(concerns_topic, self.target_end(lane, partition).await)
@@ -103,18 +90,16 @@ impl<'a> Prober<'a> {
                 let search = self.search_in((lane, partition), Sender::Site);
                 default_if(concerns_topic, search.end().await)
             }
-            Probe::Successors { after, until } => {
+            Probe::Runs { after, until } => {
                 let search = self.search_in((Lane::Live, after.partition), Sender::Site);
-                default_if(
-                    concerns_topic,
-                    search.successors(after.target_next, after.position..until).await,
-                )
+                let runs = search.runs(after.target_next, after.position..until).await;
+                return default_if(concerns_topic, runs).map_err(SessionEnd::Target);
             }
             Probe::BeforeRecreation(from) => {
                 self.search(Lane::Live, Sender::Identity(None)).before_recreation(from).await
             }
         };
-        found.map_err(SessionEnd::Target)
+        found.map(Vec::from_iter).map_err(SessionEnd::Target)
     }
 
     /// A record that retention or compaction has deleted counts as the same.

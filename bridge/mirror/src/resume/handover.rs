@@ -55,7 +55,7 @@ pub(crate) async fn take_over(
     let all = route.store().read_all().await.map_err(SessionEnd::Source)?;
     let Some(all) = all else { return Ok(()) };
     let cluster = route.local().cluster(None).await.map_err(SessionEnd::Source)?;
-    let restores = route.restores().await.map_err(SessionEnd::Source)?;
+    let restores = route.restores();
     let site = cluster.cluster_id.clone().unwrap_or_else(|| "unknown".into());
     let mut handover = Handover { route, own, committed, all, site, restores, removed: Vec::new() };
     if !route.store().route().history.pending_restores.is_empty() {

@@ -73,10 +73,7 @@ pub(crate) async fn position_after(
 ) -> Result<Option<Finding>> {
     let mut found = None;
     while !at_target.is_empty() {
-        let from = FetchFrom::new(&origin.topic, origin.partition, position);
-        let limits = FetchLimits { max_wait: Duration::ZERO, ..FetchLimits::default() };
-        let batches = RecordCursor::fetch(source, from, limits).await?.into_iter().flatten();
-        let Some(batch) = batches.flatten().find(RecordBatch::is_data) else { break };
+        let Some(batch) = next_batch(source, origin, position).await? else { break };
         let header = batch.header();
         let open = batch.open_if_readable()?;
         let may_have_passed =
@@ -92,4 +89,16 @@ pub(crate) async fn position_after(
         at_target = &at_target[index + 1..];
     }
     Ok(found)
+}
+
+/// Returns the source's first batch of data that ends after a position.
+pub(crate) async fn next_batch(
+    source: &Client,
+    origin: &Origin,
+    position: i64,
+) -> Result<Option<RecordBatch>> {
+    let from = FetchFrom::new(&origin.topic, origin.partition, position);
+    let limits = FetchLimits { max_wait: Duration::ZERO, ..FetchLimits::default() };
+    let batches = RecordCursor::fetch(source, from, limits).await?.into_iter().flatten();
+    Ok(batches.flatten().find(RecordBatch::is_data))
 }

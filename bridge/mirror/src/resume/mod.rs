@@ -20,5 +20,6 @@ pub(crate) mod partitioning;
 pub(crate) mod recover;
 pub(crate) mod refill;
 pub(crate) mod rollback;
+mod runs;
 pub(crate) mod start_offsets;
 pub(crate) mod topics;

@@ -20,6 +20,7 @@ use crate::origin::{HEADER_CLUSTER, HEADER_OFFSET, HEADER_PARTITION, HEADER_TOPI
 use crate::progress::Lane;
 use crate::resume::decide::Finding;
 use crate::resume::headerless::{Fingerprint, original_timestamp, position_after};
+use crate::resume::runs::Runs;
 
 /// A partition is searched backwards from its end, in at most `STEPS` steps of `STEP_OFFSETS`. A
 /// larger batch is one step.
@@ -48,10 +49,10 @@ pub(crate) struct Search<'a> {
 }
 
 /// Something that a scan finds at the target.
-enum Seen {
-    /// A record or a marker of the source partition, with the position after it, and the source
-    /// offsets that it stands for.
-    Own(Finding, Range<i64>),
+pub(super) enum Seen {
+    /// A record or a marker of the source partition, with the position after it, and the end of
+    /// the source offsets that it stands for.
+    Own(Finding, i64),
     /// The marker after which the offsets of a recreated topic begin, with the position before it.
     Recreation(Finding),
     /// A batch without such records.
@@ -145,25 +146,27 @@ impl<'a> Search<'a> {
         Ok(!is_lost)
     }
 
-    /// Returns the position at which the first hole in these source offsets begins, according to a
-    /// bounded search from the target offset `from` on.
-    pub async fn successors(&self, from: i64, offsets: Range<i64>) -> Result<Option<Finding>> {
+    /// Returns the runs of records with these source offsets, from the target offset `from` on. The
+    /// search ends when it has met none for a long stretch.
+    pub async fn runs(&self, from: i64, offsets: Range<i64>) -> Result<Vec<Finding>> {
         let range = self.range().await?;
-        let from = from.max(range.start);
-        let mut found = Finding::from(offsets.start);
-        let mut is_over = false;
-        let mut next = offsets.start;
-        let visit = |seen| match seen {
-            _ if is_over || found.offset >= offsets.end => {}
-            Seen::Own(own, covered) if (covered.start..=covered.end).contains(&next) => {
-                found = later(Some(found), own);
-                next = covered.end;
+        let mut runs = Runs::new(offsets);
+        let mut from = from.max(range.start);
+        let mut end = from + SEARCH_OFFSETS;
+        while from < end.min(range.end) && !runs.is_complete() {
+            let mut step = Vec::new();
+            from = self
+                .scan(from..range.end.min(from + 1), |seen| step.push(seen))
+                .await?
+                .max(from + 1);
+            for seen in step {
+                if matches!(seen, Seen::Own(..)) {
+                    end = from + SEARCH_OFFSETS;
+                }
+                runs.add(self.route.local(), &self.origin, seen).await?;
             }
-            Seen::Recreation(_) => is_over = found.offset > offsets.start,
-            _ => {}
-        };
-        self.scan(from..range.end.min(from + SEARCH_OFFSETS), visit).await?;
-        Ok(Some(found))
+        }
+        runs.finish(self.route.local(), &self.origin).await
     }
 
     /// Returns the position that the source topic had reached before it was recreated, according to
@@ -243,8 +246,9 @@ impl<'a> Search<'a> {
         Ok(found)
     }
 
-    /// Visits the committed records in a range of offsets, and possibly some later ones.
-    async fn scan(&self, offsets: Range<i64>, mut visit: impl FnMut(Seen)) -> Result<()> {
+    /// Visits the committed records in a range of offsets, and possibly some later ones. Returns
+    /// the offset after them.
+    async fn scan(&self, offsets: Range<i64>, mut visit: impl FnMut(Seen)) -> Result<i64> {
         let mut offset = offsets.start;
         while offset < offsets.end {
             let from = FetchFrom::new(&self.topic, self.partition, offset);
@@ -268,7 +272,7 @@ impl<'a> Search<'a> {
             }
             offset = cursor.offset();
         }
-        Ok(())
+        Ok(offset)
     }
 
     /// Returns `None` for a record with another origin.
@@ -289,20 +293,21 @@ impl<'a> Search<'a> {
         let epoch = sender.split_once('.').and_then(|it| i32::from_str_radix(it.1, 16).ok());
         let other_identity = (sender != &**cluster).then(|| epoch.unwrap_or(0));
         let timestamp = original_timestamp(batch, record.timestamp);
-        let at = |offset| Finding {
-            offset,
+        let at = |after| Finding {
+            start: offset,
+            offset: after,
             target_next: record.offset + 1,
             other_identity,
             timestamp: None,
         };
         let gap = || serde_json::from_slice::<Gap>(record.value.as_deref()?).ok();
         Some(match header(record, GAP).filter(|_| is_marker_key(record.key.as_deref())) {
-            None => Seen::Own(Finding { timestamp, ..at(offset + 1) }, offset..offset + 1),
+            None => Seen::Own(Finding { timestamp, ..at(offset + 1) }, offset + 1),
             Some(Gap::RECREATED) => Seen::Recreation(at(offset)),
             // Thinned records are still at the source, so their end would not be found again.
-            Some(Gap::THINNED) => gap().map(|gap| Seen::Own(at(gap.to), offset..gap.to))?,
+            Some(Gap::THINNED) => gap().map(|gap| Seen::Own(at(gap.to), gap.to))?,
             // From the start of a gap, the reader finds its end again.
-            Some(_) => Seen::Own(at(offset), offset..gap().map_or(offset, |gap| gap.to)),
+            Some(_) => Seen::Own(at(offset), gap().map_or(offset, |gap| gap.to)),
         })
     }
 }

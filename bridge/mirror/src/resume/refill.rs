@@ -54,9 +54,10 @@ impl BackfilledRanges {
         clip(&mut self.lost, 0..progress.position);
     }
 
-    /// Notes that the backfill topic has lost everything. The source starts at `start`.
-    pub fn lose(&mut self, start: i64, progress: &mut Progress) {
-        clip(&mut self.all, start..progress.position);
+    /// Notes that the backfill topic has lost everything. Gap markers replace the ranges that the
+    /// source has deleted, as they do in a target topic that starts over.
+    pub fn lose(&mut self, progress: &mut Progress) {
+        clip(&mut self.all, 0..progress.position);
         (self.lost, self.skipped) = (self.all.clone(), Vec::new());
         progress.backlog.clear();
     }
@@ -161,12 +162,12 @@ mod tests {
     }
 
     #[test]
-    fn a_deleted_backfill_topic_gets_the_ranges_that_the_source_has_in_portions() {
+    fn a_deleted_backfill_topic_gets_its_ranges_in_portions() {
         let (mut ranges, mut progress) = (backfilled(), Progress::at(70));
-        ranges.lose(15, &mut progress);
+        ranges.lose(&mut progress);
         assert_eq!(
             (ranges.refill(&mut progress, 2), &*progress.backlog),
-            (2, &[15..20, 30..40][..])
+            (2, &[10..20, 30..40][..])
         );
         assert_eq!(ranges.refill(&mut progress, 2), 0);
         assert!(!ranges.allows_jump(70));

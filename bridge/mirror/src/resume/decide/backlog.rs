@@ -40,13 +40,16 @@ pub(super) fn decide(
         add_sent(findings, search_from.take(), &mut before)?;
         ranges.start_over(&before.backlog, is_backfill_lost);
     }
+    if start.is_none() && sent.is_none() && !progress.backlog.is_empty() {
+        // The backlog of a lost history. The topic may end with records of an earlier source topic.
+        let at = evidence.placement.partition(partition);
+        start = findings.get(Probe::TargetEndIfAny(Lane::Backfill, at))?;
+    }
     progress.truncate(evidence.fork.unwrap_or(i64::MAX));
     add_sent(findings, search_from, progress)?;
     ranges.resume(progress);
     if is_backfill_lost {
-        // Unsent records that the source has deleted still need their gap marker.
-        let log_start = findings.get(Probe::SourceStart)?.unwrap_or(0);
-        ranges.lose(log_start.min(progress.oldest_unsent()), progress);
+        ranges.lose(progress);
         start = None;
     }
     let refilled = ranges.refill(progress, refill_room);

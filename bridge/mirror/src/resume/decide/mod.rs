@@ -68,7 +68,7 @@ pub(crate) struct Evidence<'a> {
     pub fork: Option<i64>,
 }
 
-/// A fact about one partition that takes a request. Each is an offset, or nothing.
+/// A fact about one partition that takes a request. All but `Runs` find one offset at most.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Probe {
     /// The log start offset; like its end, nothing while the partition has no leader.
@@ -81,12 +81,6 @@ pub(crate) enum Probe {
     },
     /// The end of a leader epoch at the source, if it is known.
     EpochEnd(i32),
-    /// The point of the first restore after a leader epoch, if there was one.
-    RestoreAfter(i32),
-    /// The point of the last restore, if that was after a leader epoch.
-    LastRestore {
-        after: i32,
-    },
     /// The end of a partition of the target topic.
     TargetEnd(i32),
     /// The same for either lane; nothing if the target rejects the request.
@@ -104,8 +98,9 @@ pub(crate) enum Probe {
     /// The source position after the site's last record in a partition of a lane: 0 if that has
     /// never had one, and nothing if that is unknown.
     LastOfSite(Lane, i32),
-    /// The source position after the site's records that follow one without a hole.
-    Successors {
+    /// The site's records that follow one in the live lane, as runs between which the source has
+    /// other records. The last run may lie beyond `until`.
+    Runs {
         after: Confirmed,
         until: i64,
     },
@@ -116,6 +111,8 @@ pub(crate) enum Probe {
 /// The result of a probe.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Finding {
+    /// The source offset at which a record, a marker or a run begins.
+    pub start: i64,
     pub offset: i64,
     /// The target's offset after the record that a search has found; -1 if there is none.
     pub target_next: i64,
@@ -127,24 +124,36 @@ pub(crate) struct Finding {
 
 impl From<i64> for Finding {
     fn from(offset: i64) -> Finding {
-        Finding { offset, target_next: -1, other_identity: None, timestamp: None }
+        Finding { start: offset, offset, target_next: -1, other_identity: None, timestamp: None }
     }
 }
 
 /// The results of the probes so far.
-#[derive(Debug, Default)]
-pub(crate) struct Findings(Vec<(Probe, Option<Finding>)>);
+#[derive(Debug)]
+pub(crate) struct Findings {
+    /// The first leader epoch after each restore of the site, the oldest first.
+    restores: Vec<i32>,
+    results: Vec<(Probe, Vec<Finding>)>,
+}
 
 /// A result, or the probe that it still needs.
 pub(crate) type Decided<T> = Result<T, Probe>;
 
 impl Findings {
-    pub fn add(&mut self, probe: Probe, finding: Option<Finding>) {
-        self.0.push((probe, finding));
+    pub fn new(restores: Vec<i32>) -> Findings {
+        Findings { restores, results: Vec::new() }
+    }
+
+    pub fn add(&mut self, probe: Probe, found: Vec<Finding>) {
+        self.results.push((probe, found));
+    }
+
+    fn all(&self, probe: Probe) -> Decided<&[Finding]> {
+        self.results.iter().find(|it| it.0 == probe).map(|it| &*it.1).ok_or(probe)
     }
 
     fn find(&self, probe: Probe) -> Decided<Option<Finding>> {
-        self.0.iter().find(|it| it.0 == probe).map(|it| it.1).ok_or(probe)
+        Ok(self.all(probe)?.first().copied())
     }
 
     fn get(&self, probe: Probe) -> Decided<Option<i64>> {
@@ -155,8 +164,13 @@ impl Findings {
     /// with the record's sender.
     fn shared(&self, record: Finding) -> Decided<i64> {
         let Some(epoch) = record.other_identity else { return Ok(record.offset) };
-        let fork = self.get(Probe::RestoreAfter(epoch))?.unwrap_or(0);
-        Ok(record.offset.min(self.unless_trimmed(fork)?))
+        Ok(record.offset.min(self.restore_point(self.restores.iter().find(|it| **it > epoch))?))
+    }
+
+    /// The offset to which a restore has gone back, given the first epoch after it; 0 if unknown.
+    fn restore_point(&self, first_epoch: Option<&i32>) -> Decided<i64> {
+        let end = first_epoch.map_or(Ok(None), |first| self.get(Probe::EpochEnd(first - 1)))?;
+        self.unless_trimmed(end.unwrap_or(0))
     }
 
     /// The position after a record at the target, or 0 if the source has another one there.

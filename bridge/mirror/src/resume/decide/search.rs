@@ -1,6 +1,6 @@
 //! Corrects the saved position by the target's records, when its group has no position to go by.
 
-use super::{Decided, Evidence, Finding, Findings, Probe, Resend, Resume};
+use super::{Decided, Evidence, Findings, Probe, Resend, Resume};
 use crate::gap::Gap;
 use crate::placement::Confirmed;
 use crate::progress::Lane;
@@ -9,6 +9,17 @@ use crate::store::PartitionProgress;
 /// The offsets at the end of a target partition that are searched for a first transaction. Earlier
 /// records may be those of another card, and are not worth their traffic.
 const FIRST_TRANSACTION_OFFSETS: i64 = 1_000;
+
+impl Resume {
+    /// Moves forward to a position that a record at the target has shown.
+    fn move_to(&mut self, position: i64, target_next: i64) {
+        if position > self.progress.position {
+            self.progress.position = position;
+            self.target_next = target_next;
+            self.epoch = None;
+        }
+    }
+}
 
 impl Evidence<'_> {
     /// Moves the saved position back if the target has lost records that it had confirmed, in any
@@ -67,40 +78,69 @@ impl Evidence<'_> {
             return Ok(());
         }
         let began = self.saved.history.sending_epochs.get(self.partition as usize);
-        let restore = findings.get(Probe::LastRestore { after: began.copied().unwrap_or(-1) })?;
-        let restore = findings.unless_trimmed(restore.unwrap_or(0))?;
+        let restore = findings.restores.last().filter(|last| Some(*last) > began);
+        let restore = findings.restore_point(restore)?;
         if restore <= position {
             return Ok(());
         }
         let partition = self.placement.partition(self.partition);
-        let Some(mut last) = findings.find(Probe::LastOfSite(Lane::Live, partition))? else {
+        let Some(last) = findings.find(Probe::LastOfSite(Lane::Live, partition))? else {
             return Ok(());
         };
         let until = last.offset.min(restore);
         // The last record says nothing about those before it if it may have overtaken them, or if
         // its sender's history is unknown.
-        let is_in_doubt = self.may_have_overtaken(findings)? || findings.shared(last)? < until;
+        let is_in_doubt =
+            self.may_have_overtaken(findings, partition)? || findings.shared(last)? < until;
         if is_in_doubt || last.offset > restore {
             let is_start = self.has_moved() || position == self.stored().first;
             let target_next = if is_start { 0 } else { resume.target_next };
-            let after = Confirmed { partition, target_next, position };
-            let end = self.before_hole(findings, after, until)?;
-            if is_in_doubt || findings.verified(end)? <= position {
-                last = end;
-            }
+            self.follow(findings, resume, Confirmed { partition, target_next, position }, until)?;
+        } else {
+            resume.move_to(findings.reached(last, restore)?, last.target_next);
         }
-        let shared = findings.reached(last, restore)?;
-        if shared > position {
-            resume.progress.position = shared;
-            resume.target_next = if self.has_moved() { 0 } else { last.target_next };
-            resume.epoch = None;
+        if self.has_moved() && resume.progress.position > position {
+            resume.target_next = 0;
         }
         Ok(())
     }
 
-    fn may_have_overtaken(&self, findings: &Findings) -> Decided<bool> {
-        let end = Probe::TargetEndIfAny(Lane::Backfill, self.placement.partition(self.partition));
-        Ok(self.is_live_first || findings.get(end)? > Some(0))
+    /// Whether the live lane may have left a backlog behind that the site does not know, because
+    /// its card has gone back since. A route creates the backfill topic before it does that.
+    fn may_have_overtaken(&self, findings: &Findings, partition: i32) -> Decided<bool> {
+        let end = Probe::TargetEndIfAny(Lane::Backfill, partition);
+        Ok(self.is_live_first || findings.get(end)?.is_some())
+    }
+
+    /// Moves the position along the site's records in both lanes, up to `until`. The offsets that
+    /// they have overtaken become a backlog.
+    fn follow(
+        &self,
+        findings: &Findings,
+        resume: &mut Resume,
+        after: Confirmed,
+        until: i64,
+    ) -> Decided<()> {
+        // Backlogs are sent in order, so the live lane's holes before their last record are filled.
+        let filled = findings.find(Probe::LastOfSite(Lane::Backfill, after.partition))?;
+        let filled = filled.map_or(Ok(0), |it| findings.reached(it, until))?;
+        let after = Confirmed { position: after.position.max(filled), ..after };
+        resume.move_to(after.position, after.target_next);
+        for run in findings.all(Probe::Runs { after, until })? {
+            let start = run.start.min(until);
+            if start > resume.progress.position {
+                let may_have_overtaken = self.may_have_overtaken(findings, after.partition)?;
+                if !(may_have_overtaken && resume.progress.overtake(start)) {
+                    break;
+                }
+                resume.epoch = None;
+            }
+            resume.move_to(findings.reached(*run, until)?, run.target_next);
+            if resume.progress.position < run.offset {
+                break;
+            }
+        }
+        Ok(())
     }
 
     /// Moves the saved position past the records that have arrived since it was saved.
@@ -115,10 +155,15 @@ impl Evidence<'_> {
                 if shared.or(self.fork).is_none() && findings.verified(found)? < found.offset {
                     return Ok(());
                 }
-                let offset = found.offset.min(shared.unwrap_or(i64::MAX));
-                let found =
-                    self.before_unknown_backlog(findings, from, Finding { offset, ..found })?;
-                resume.progress.position = position.max(found.offset);
+                let until = shared.map_or(found.offset, |shared| shared.min(found.offset));
+                let at = saved.placement.partition(partition);
+                let ranges = saved.backfilled.partitions.get(&partition);
+                let has_known_holes = ranges.is_some_and(|it| !it.skipped.is_empty());
+                if !has_known_holes && self.may_have_overtaken(findings, at)? {
+                    let after = Confirmed { partition: at, target_next: from, position };
+                    return self.follow(findings, resume, after, until);
+                }
+                resume.progress.position = position.max(until);
                 resume.target_next = found.target_next;
             }
             None if target_next < 0 => {
@@ -128,42 +173,6 @@ impl Evidence<'_> {
             None => {}
         }
         Ok(())
-    }
-
-    /// Returns the last record before a backlog that was overtaken without the site's knowledge,
-    /// because its card has gone back since. Without such a backlog, that is `last`.
-    fn before_unknown_backlog(
-        &self,
-        findings: &Findings,
-        target_next: i64,
-        last: Finding,
-    ) -> Decided<Finding> {
-        let position = self.stored().position;
-        let ranges = self.saved.backfilled.partitions.get(&self.partition);
-        let has_known_holes = ranges.is_some_and(|it| !it.skipped.is_empty());
-        let may_have_overtaken = self.is_live_first || self.fork.is_some();
-        if last.timestamp.is_none() || !may_have_overtaken || has_known_holes {
-            return Ok(last);
-        }
-        let partition = self.saved.placement.partition(self.partition);
-        let after = Confirmed { partition, target_next, position };
-        let end = self.before_hole(findings, after, last.offset)?;
-        if end.offset >= last.offset {
-            return Ok(last);
-        }
-        // No record has this timestamp, so the probe succeeds only where the source has a hole too.
-        let hole = Probe::SourceHas { offset: end.offset, timestamp: i64::MIN };
-        let target_next = end.target_next.max(target_next);
-        Ok(if findings.get(hole)?.is_some() { last } else { Finding { target_next, ..end } })
-    }
-
-    /// Returns the last record before the first offset below `until` that neither lane has sent.
-    fn before_hole(&self, findings: &Findings, after: Confirmed, until: i64) -> Decided<Finding> {
-        // Backlogs are sent in order, so the live lane's holes before their last record are filled.
-        let filled = findings.find(Probe::LastOfSite(Lane::Backfill, after.partition))?;
-        let filled = filled.map_or(Ok(0), |it| findings.reached(it, until))?;
-        let after = Confirmed { position: after.position.max(filled), ..after };
-        Ok(findings.find(Probe::Successors { after, until })?.unwrap_or(after.position.into()))
     }
 
     /// The target offset from which on there may be records that the site has not saved.

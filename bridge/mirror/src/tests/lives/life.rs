@@ -89,7 +89,6 @@ pub(super) struct Life {
     is_target_recreated: bool,
     has_lost_positions: bool,
     was_shared: bool,
-    was_live_first: bool,
     /// The row of the manual's promises that allows records to arrive twice.
     exception: Option<&'static str>,
     _world: World,
@@ -102,7 +101,6 @@ impl Life {
         block_on(site.1.create_topic(&NewTopic::new(TOPIC, partitions as i32, &[]))).unwrap();
         let mut life = Life {
             rng: Rng::new(seed),
-            was_live_first: route.order == Order::LiveFirst,
             was_shared: route.partition == Partitioning::Site,
             route: Route {
                 name: "r".into(),
@@ -127,10 +125,9 @@ impl Life {
             exception: None,
             _world: world,
         };
-        for lane in [Lane::Live, Lane::Backfill] {
-            let limit = MESSAGE_BYTES_MAX.to_string();
-            let topic = NewTopic::new(&life.target(lane), 2, &[("max.message.bytes", &limit)]);
-            block_on(life.centre.1.create_topic(&topic)).unwrap();
+        life.create_target(Lane::Live);
+        if life.route.order == Order::LiveFirst {
+            life.create_target(Lane::Backfill);
         }
         life.link.fail();
         life.start_mirror();
@@ -180,8 +177,8 @@ impl Life {
                 self.edit(|it| it.prefix = other(&*it.prefix, ["m.", "n."]).into());
             }
             Event::ChangeOrder => {
+                self.create_target(Lane::Backfill);
                 self.edit(|it| it.order = other(it.order, [Order::Strict, Order::LiveFirst]));
-                self.was_live_first = true;
             }
             Event::ChangePartitioning if self.route.site.is_none() => {}
             Event::ChangePartitioning => {
@@ -238,6 +235,14 @@ impl Life {
 
     fn target(&self, lane: Lane) -> String {
         lane.topic(&format!("{}{TOPIC}", self.route.prefix))
+    }
+
+    fn create_target(&self, lane: Lane) {
+        let (name, limit) = (self.target(lane), MESSAGE_BYTES_MAX.to_string());
+        if block_on(self.centre.1.find_topic(&name)).unwrap().is_none() {
+            let topic = NewTopic::new(&name, 2, &[("max.message.bytes", &limit)]);
+            block_on(self.centre.1.create_topic(&topic)).unwrap();
+        }
     }
 
     /// The records that have reached a backfill topic.
@@ -357,7 +362,6 @@ impl Life {
             (!is_told, "a card image is copied back"),
             (backup.is_topic_recreated, "a topic was recreated after the backup"),
             (self.was_shared && self.has_lost_positions, "a shared topic's position has expired"),
-            (self.was_live_first && self.has_lost_positions, "a backfill's position has expired"),
         ];
         self.exception = exceptions.iter().find(|it| it.0).map(|it| it.1).or(self.exception);
         let lost = std::mem::replace(&mut self.source, backup.source.clone());

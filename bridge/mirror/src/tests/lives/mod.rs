@@ -118,7 +118,7 @@ fn a_restored_centre_or_card_costs_no_record_in_combination_with_other_faults() 
     let renamed = [546, 628, 1278, 1306, 1382, 1431, 1506, 1614, 4042, 5069, 5461];
     let trimmed = [1934, 5257];
     let overtaken = [3226, 3652, 4224, 5192, 5198];
-    let deleted_target = [4625];
+    let deleted_target = [4625, 4743];
     let all = [&reopened_transaction[..], &moved, &renamed, &trimmed, &overtaken, &deleted_target];
     for seed in all.concat() {
         let (setting, events) = draw(seed);
@@ -200,10 +200,13 @@ fn a_backup_repeats_nothing_that_was_sent_under_a_name_that_it_does_not_know() {
 }
 
 #[test]
-fn a_backup_skips_no_backlog_that_was_overtaken_after_it() {
+fn a_backup_neither_skips_nor_repeats_a_backlog_that_was_overtaken_after_it() {
     let unsent = [Write(Small), CatchUp, Expiry, Write(Backlog), Backup];
     let overtaken = [MendLink, CutLink(AtCommit), WaitMs(2_000), Expiry, Restore];
-    check(Setting { is_live_first: true, ..Setting::default() }, &[unsent, overtaken].concat());
+    let live_first = Setting { is_live_first: true, ..Setting::default() };
+    check(live_first, &[unsent, overtaken].concat());
+    let later = [Write(Backlog), Write(Small)];
+    check(live_first, &[&unsent[..], &later, &overtaken].concat());
 }
 
 #[test]

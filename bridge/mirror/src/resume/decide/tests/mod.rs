@@ -72,11 +72,10 @@ impl History {
         let mut next = self.clone();
         next.events.push(event);
         let number = next.events.len() as u8;
-        let Model { card, centre, target, .. } = &mut next.model;
+        let Model { card, centre, is_live_first, .. } = &mut next.model;
         match event {
             Event::Send { is_saved } => next.send(1, Lane::Live, is_saved)?,
-            // A broker that old cannot show that its backfill topic was deleted.
-            Event::Overtake if *target != Target::Old => next.send(3, Lane::Live, false)?,
+            Event::Overtake if *is_live_first => next.send(3, Lane::Live, false)?,
             Event::SendBacklog { is_saved } if !card.saved.backfills.is_empty() => {
                 next.send(0, Lane::Backfill, is_saved)?;
             }
@@ -150,8 +149,13 @@ impl History {
 }
 
 /// Checks all sequences up to a length, the shortest first. Returns their number.
-fn explore(target: Target, length: usize, is_blind: fn(Probe) -> bool) -> Result<usize, String> {
-    let model = Model { target, card: Card::default(), centre: Centre::default(), is_blind };
+fn explore(
+    (target, is_live_first): (Target, bool),
+    length: usize,
+    is_blind: fn(Probe) -> bool,
+) -> Result<usize, String> {
+    let model =
+        Model { target, is_live_first, card: Card::default(), centre: Centre::default(), is_blind };
     let start = History {
         model,
         events: Vec::new(),
@@ -179,15 +183,18 @@ fn walk(history: History, left: usize, results: &mut Vec<Result<(), String>>) {
 #[test]
 fn no_sequence_of_events_skips_or_repeats_a_record() {
     let length = if std::env::var_os("WEIR_TESTS_LONG").is_some() { 7 } else { 5 };
-    for target in [Target::Own, Target::Shared, Target::Old] {
-        let count = explore(target, length, |_| false).unwrap_or_else(|it| panic!("{it}"));
+    let strict = [Target::Own, Target::Shared, Target::Old].map(|target| (target, false));
+    // An old broker cannot show that its backfill topic was deleted.
+    for route in strict.into_iter().chain([(Target::Own, true), (Target::Shared, true)]) {
+        let count = explore(route, length, |_| false).unwrap_or_else(|it| panic!("{it}"));
         assert!(count > 2_000, "only {count} sequences");
     }
 }
 
 #[test]
 fn the_model_notices_a_search_that_finds_nothing() {
-    let fault = |is_blind| explore(Target::Own, 4, is_blind).expect_err("no check has failed");
+    let fault =
+        |is_blind| explore((Target::Own, false), 4, is_blind).expect_err("no check has failed");
     assert!(fault(|it| matches!(it, Probe::LastSent { .. })).starts_with("a record is repeated"));
     assert!(fault(|it| matches!(it, Probe::Loss(_))).starts_with("a record is skipped"));
 }
@@ -212,9 +219,8 @@ fn a_deleted_topic_leaves_a_marker_but_a_replaced_placeholder_does_not() {
             refill_room: 0,
             fork: None,
         };
-        let mut findings = Findings::default();
-        findings.add(Probe::TargetEndIfAny(Lane::Live, 0), Some(9.into()));
-        findings.add(Probe::LastRestore { after: -1 }, None);
+        let mut findings = Findings::new(Vec::new());
+        findings.add(Probe::TargetEndIfAny(Lane::Live, 0), vec![9.into()]);
         let resume = decide(&evidence, &findings).expect("nothing else is needed").resume;
         let marker = resume.gap.map(|gap| gap.from);
         assert_eq!((resume.progress.position, marker), (0, has_marker.then_some(5)));

@@ -60,6 +60,7 @@ pub(super) struct Entry {
 #[derive(Clone, Debug)]
 pub(super) struct Model {
     pub target: Target,
+    pub is_live_first: bool,
     pub card: Card,
     pub centre: Centre,
     /// Selects probes that find nothing, to show that the checks can fail.
@@ -184,7 +185,7 @@ impl Model {
             in_group: self.centre.groups.get(&self.card.identity),
             placement: &placement,
             is_named: shared.is_some(),
-            is_live_first: self.target != Target::Old,
+            is_live_first: self.is_live_first,
             is_backfill_lost: record.has_backfilled() && record.backfilled.target_id != backfill_id,
             refill_room: 20,
             fork,
@@ -216,7 +217,7 @@ impl Model {
     }
 
     fn decide<T>(&self, decide: impl Fn(&Findings) -> Decided<T>) -> T {
-        let mut findings = Findings::default();
+        let mut findings = Findings::new(self.card.restores.clone());
         loop {
             match decide(&findings) {
                 Ok(decision) => return decision,
@@ -229,35 +230,29 @@ impl Model {
         self.card.log.partition_point(|record| record.1 <= epoch) as i64
     }
 
-    fn answer(&self, probe: Probe) -> Option<Finding> {
+    fn answer(&self, probe: Probe) -> Vec<Finding> {
         let log = |lane: Lane| &self.centre.logs[lane as usize];
         let entries = |lane, from: i64| log(lane).iter().zip(1..).skip(from as usize);
         let is_own = |it: &(&Entry, i64)| it.0.identity == self.card.identity;
         let finding = |(entry, target_next): (&Entry, i64)| Finding {
+            start: entry.position_after - i64::from(entry.number.is_some()),
             offset: if entry.is_recreation { 0 } else { entry.position_after },
             target_next,
             timestamp: entry.number.map(i64::from),
             other_identity: Some(entry.identity).filter(|it| *it != self.card.identity),
         };
         let offset = |offset: usize| Some((offset as i64).into());
-        match probe {
+        Vec::from_iter(match probe {
             _ if (self.is_blind)(probe) => None,
             Probe::SourceStart => offset(0),
             Probe::SourceEnd => offset(self.card.log.len()),
             Probe::SourceHas { offset, timestamp } => {
-                let record = self.card.log.get(offset as usize)?;
-                (i64::from(record.0) == timestamp).then(|| offset.into())
+                let record = self.card.log.get(offset as usize);
+                record.filter(|it| i64::from(it.0) == timestamp).map(|_| offset.into())
             }
             Probe::EpochEnd(epoch) => Some(self.epoch_end(epoch).into()),
-            Probe::RestoreAfter(epoch) => {
-                let first = self.card.restores.iter().find(|it| **it > epoch)?;
-                Some(self.epoch_end(first - 1).into())
-            }
-            Probe::LastRestore { after } => {
-                let last = self.card.restores.last().filter(|it| **it > after)?;
-                Some(self.epoch_end(last - 1).into())
-            }
             Probe::TargetEnd(_) => offset(log(Lane::Live).len()),
+            Probe::TargetEndIfAny(Lane::Backfill, _) if !self.is_live_first => None,
             Probe::TargetEndIfAny(lane, _) => offset(log(lane).len()),
             Probe::LastSent { lane, from, .. } => {
                 entries(lane, from).filter(is_own).last().map(finding)
@@ -265,24 +260,28 @@ impl Model {
             Probe::Loss(it) if it.target_next <= log(Lane::Live).len() as i64 => None,
             Probe::Loss(_) => entries(Lane::Live, 0).last().map(finding).or(offset(0)),
             Probe::LastOfSite(lane, _) => entries(lane, 0).last().map(finding).or(offset(0)),
-            Probe::Successors { after, until } => {
-                let mut found = Finding::from(after.position);
-                for next in entries(Lane::Live, after.target_next.max(0)) {
-                    if found.offset >= until
-                        || next.0.is_recreation && found.offset > after.position
-                    {
+            Probe::Runs { after, until } => {
+                let mut runs: Vec<Finding> = Vec::new();
+                for entry in entries(Lane::Live, after.target_next.max(0)) {
+                    let next = runs.last().map_or(after.position, |run| run.offset);
+                    let has_begun = runs.first().is_some_and(|it| it.start <= after.position);
+                    let record = finding(entry);
+                    if next >= until || entry.0.is_recreation && has_begun {
                         break;
-                    } else if finding(next).offset == found.offset + 1 {
-                        found = finding(next);
+                    } else if entry.0.is_recreation {
+                        runs.clear();
+                    } else if record.offset > next {
+                        let joined = runs.pop_if(|_| record.start <= next);
+                        runs.push(Finding { start: joined.unwrap_or(record).start, ..record });
                     }
                 }
-                Some(found)
+                return runs;
             }
             Probe::BeforeRecreation(from) => {
                 let own = entries(Lane::Live, from).filter(is_own);
                 own.take_while(|it| !it.0.is_recreation).last().map(finding)
             }
-        }
+        })
     }
 }
 
