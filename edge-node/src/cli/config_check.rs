@@ -1,6 +1,7 @@
 //! `weir config check`: validates a configuration without starting a gateway.
 
-use super::args::{CheckArgs, HttpTarget};
+use super::args::HttpTarget;
+use super::args::config::CheckArgs;
 use super::output::{lines, print};
 use super::{Failure, Outcome, sources};
 use crate::config::Address;

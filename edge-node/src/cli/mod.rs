@@ -6,6 +6,7 @@ mod args;
 mod backup;
 mod bench;
 mod cluster;
+mod config;
 mod config_check;
 mod config_import;
 mod connect;
@@ -41,7 +42,8 @@ mod user;
 
 pub use args::{Cli, Command, DemoArgs, HttpTarget, KafkaTarget, Login};
 
-use crate::{config, serve};
+use crate::config::Sources;
+use crate::serve;
 use args::ServeArgs;
 use clap::error::ErrorKind;
 use clap::{CommandFactory, FromArgMatches};
@@ -141,8 +143,7 @@ fn dispatch(cli: &mut Cli) -> Outcome {
         Command::Status(args) => status::status(&args.target, cli.verbose > 0),
         Command::Acknowledge(args) => status::acknowledge(args),
         Command::Top(args) => status::top(args, cli.verbose > 0),
-        Command::Config(args::Config::Check(args)) => config_check::command(args),
-        Command::Config(args::Config::Import(args)) => config_import::command(args),
+        Command::Config(command) => config::command(command),
         Command::Backup(args) => backup::command(args),
         Command::Restore(args) => restore::command(args),
         Command::Log(log) => log::command(log),
@@ -173,7 +174,7 @@ fn serve_command(args: &ServeArgs) -> Outcome {
 }
 
 /// Reads the settings of the file, the environment and the options.
-fn sources(args: &ServeArgs) -> Result<config::Sources, String> {
+fn sources(args: &ServeArgs) -> Result<Sources, String> {
     let file = args.config.clone().or_else(|| std::env::var_os("WEIR_CONFIG").map(PathBuf::from));
     let mut flags = args.set.clone();
     if let Some(data) = &args.data {
@@ -182,7 +183,7 @@ fn sources(args: &ServeArgs) -> Result<config::Sources, String> {
     // A variable that is not UTF-8 cannot be one of Weir's.
     let environment = std::env::vars_os()
         .filter_map(|(name, text)| Some((name.into_string().ok()?, text.into_string().ok()?)));
-    config::Sources::read(file.as_deref(), environment, &flags)
+    Sources::read(file.as_deref(), environment, &flags)
 }
 
 #[cfg(test)]

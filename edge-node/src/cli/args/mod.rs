@@ -3,6 +3,7 @@
 pub mod access;
 pub mod backup;
 pub mod cluster;
+pub mod config;
 pub mod connector;
 pub mod demo;
 pub mod device;
@@ -113,9 +114,9 @@ pub enum Command {
     /// Show, pause, restart and configure the connectors of a Kafka Connect cluster (connect.url)
     #[command(subcommand)]
     Connector(Connector),
-    /// Check a configuration, or import one from Mosquitto
+    /// Show and check the settings, or import them from Mosquitto
     #[command(subcommand)]
-    Config(Config),
+    Config(config::Config),
     /// Back up a running gateway to a directory
     Backup(BackupArgs),
     /// Create a data directory from a backup
@@ -179,48 +180,6 @@ pub struct HttpTarget {
     /// Print JSON
     #[arg(long)]
     pub json: bool,
-}
-
-#[derive(Debug, Subcommand)]
-#[command(after_help = "Examples:
-  weir config check --config /etc/weir/weir.toml
-  weir config import /etc/mosquitto/mosquitto.conf")]
-pub enum Config {
-    /// Report every error with its line number; exits with code 2 if there are any
-    #[command(after_help = "Example: weir config check --config /etc/weir/weir.toml")]
-    Check(CheckArgs),
-    /// Convert a mosquitto.conf, and list the lines that have no equivalent
-    #[command(after_help = "Example: weir config import /etc/mosquitto/mosquitto.conf")]
-    Import(ImportArgs),
-}
-
-#[derive(Args, Debug)]
-pub struct CheckArgs {
-    #[command(flatten)]
-    pub serve: ServeArgs,
-    /// The memory that the gateway will have, for example 128MiB [default: this machine's]
-    #[arg(long, value_name = "SIZE")]
-    pub memory: Option<String>,
-    /// The running gateway to compare the mirrors with [env: WEIR_HTTP] [default: http.listen]
-    #[arg(long, value_name = "HOST:PORT")]
-    pub http: Option<String>,
-    #[command(flatten)]
-    pub login: Login,
-}
-
-#[derive(Args, Debug)]
-pub struct ImportArgs {
-    /// Mosquitto's main configuration file
-    pub file: PathBuf,
-    /// The file to write. Bridge passwords are written to private files next to it
-    #[arg(short, long, value_name = "FILE", default_value = "weir.toml")]
-    pub output: PathBuf,
-    /// The data directory [default: that of the file being replaced, or weir-data]
-    #[arg(long, value_name = "DIR")]
-    pub data: Option<PathBuf>,
-    /// Replace existing files
-    #[arg(long)]
-    pub force: bool,
 }
 
 #[derive(Args, Debug)]

@@ -9,7 +9,7 @@ mod defaults;
 mod listeners;
 
 use super::Outcome;
-use super::args::ImportArgs;
+use super::args::config::ImportArgs;
 use super::output::{plain, print_folded};
 use crate::config;
 use crate::storage::sync_directory_of;
