@@ -45,6 +45,10 @@ pub const LISTEN_TLS: Style = Style {
 };
 
 impl Address {
+    pub(super) fn loopback(port: u16) -> Address {
+        Address { host: "127.0.0.1".into(), port }
+    }
+
     /// Parses an address. The error is a message for the operator.
     pub fn read(text: &str, style: Style) -> Result<Address, String> {
         let text = text.trim();

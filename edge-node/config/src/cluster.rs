@@ -2,6 +2,8 @@
 
 use super::address::{Address, KAFKA, LISTEN, Style};
 use super::section::Section;
+use super::setting::spell_set;
+use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 use weir_core::metadata::controller::Healing;
@@ -15,6 +17,13 @@ pub struct Roles {
     pub broker: bool,
     /// Takes part in elections of the controller. A gateway that does not is an observer.
     pub voter: bool,
+}
+
+impl fmt::Display for Roles {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let names = [self.broker.then_some("broker"), self.voter.then_some("voter")];
+        f.debug_list().entries(names.iter().flatten()).finish()
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -91,7 +100,7 @@ pub fn cluster(
     let healing = healing(&mut section);
     section.finish();
     let default = Address { host: "0.0.0.0".into(), port: 9093 };
-    let listen = peer.address("listen", LISTEN).unwrap_or(default);
+    let listen = peer.address_or("listen", LISTEN, default);
     let advertise = peer.address("advertise", Style { port: Some(listen.port), ..KAFKA });
     peer.finish();
     let peer = Peer { listen, advertise };
@@ -100,15 +109,13 @@ pub fn cluster(
 
 fn healing(section: &mut Section) -> Healing {
     let default = Healing::default();
+    let range = Duration::from_secs(1)..=REPLACE_AFTER_MAX;
     let replace_after =
-        section.duration("replace_after", Duration::from_secs(1)..=REPLACE_AFTER_MAX);
+        section.duration_or("replace_after", range, Duration::from_nanos(default.replace_after.0));
     Healing {
         is_enabled: section.boolean("auto_heal"),
-        replace_after: replace_after
-            .map_or(default.replace_after, |it| Nanos(it.as_nanos() as u64)),
-        copy_rate: section
-            .bytes("copy_rate", 64 << 10..=u64::MAX >> 1)
-            .unwrap_or(default.copy_rate),
+        replace_after: Nanos(replace_after.as_nanos() as u64),
+        copy_rate: section.bytes_or("copy_rate", 64 << 10..=u64::MAX >> 1, default.copy_rate),
     }
 }
 
@@ -140,5 +147,7 @@ fn voters(section: &mut Section) -> SmallMap<i32, Address> {
             voters.len()
         ));
     }
+    let listed: Vec<String> = voters.iter().map(|(id, at)| format!("{id}@{at}")).collect();
+    section.show("voters", &spell_set(&listed));
     voters
 }

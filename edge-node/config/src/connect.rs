@@ -2,6 +2,7 @@
 
 use super::login::tls_files;
 use super::section::Section;
+use super::setting::without_login;
 use weir_admin::connectors::Connect;
 use weir_client::Secret;
 use weir_net::http::Url;
@@ -12,6 +13,7 @@ const WORKER_PORT: u16 = 8083;
 pub fn connect(mut section: Section) -> Option<Connect> {
     // Read as a plain string, so that an error does not repeat a password in the URL.
     let text = section.non_empty("url");
+    section.hide("url", without_login);
     let url = text.as_deref().and_then(|text| {
         let invalid = |why| section.fail(&format!("url must be like http://connect:8083: {why}"));
         parse_url(text).map_err(invalid).ok()

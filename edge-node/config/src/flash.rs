@@ -1,6 +1,7 @@
 //! The section `[flash]`: the log's place and size, its flushes, and the card's lifetime.
 
 use super::section::Section;
+use super::setting::spell_bytes;
 use std::path::PathBuf;
 use std::time::Duration;
 use weir_admin::text::units;
@@ -58,6 +59,9 @@ pub(super) fn flash(mut section: Section) -> Flash {
         fits.then_some(bytes as u32)
     };
     let slot_bytes = section.text("slot_bytes", "a power of two from 64KiB to 64MiB", slot);
+    if let Some(bytes) = slot_bytes {
+        section.show("slot_bytes", &spell_bytes(bytes.into()));
+    }
     let per_second = |text: &str| match text {
         "unlimited" | "0" => Some(Flushes::Unlimited),
         number => number.parse().ok().map(Flushes::PerSecond),
@@ -65,14 +69,20 @@ pub(super) fn flash(mut section: Section) -> Flash {
     let flushes = section
         .text("flushes_per_second", "a whole number or \"unlimited\"", per_second)
         .unwrap_or(Flushes::ByDevice);
-    let window = section.duration("flush_window", Duration::ZERO..=FLUSH_WINDOW_MAX);
-    let window = window.unwrap_or(Duration::from_nanos(FLUSH_WINDOW.0));
-    let interval = section.duration("flush_interval", Duration::ZERO..=FLUSH_INTERVAL_MAX);
-    let interval = interval.unwrap_or(Duration::from_nanos(FLUSH_INTERVAL.0));
+    match flushes {
+        Flushes::ByDevice => {}
+        Flushes::Unlimited => section.show("flushes_per_second", &"unlimited"),
+        Flushes::PerSecond(number) => section.show("flushes_per_second", &number),
+    }
+    let [window, interval] = [FLUSH_WINDOW, FLUSH_INTERVAL].map(|it| Duration::from_nanos(it.0));
+    let window = section.duration_or("flush_window", Duration::ZERO..=FLUSH_WINDOW_MAX, window);
+    let interval =
+        section.duration_or("flush_interval", Duration::ZERO..=FLUSH_INTERVAL_MAX, interval);
     let checkpoint_bytes = section.bytes("checkpoint_bytes", 1 << 20..=4 << 30);
     let (card, auto_seconds) = card(&mut section, flushes);
-    let keep_until_full = section.boolean("keep_until_full").unwrap_or(false);
+    let keep_until_full = section.boolean_or("keep_until_full", false);
     let days = section.float("scrub_days", 0.0..=3_650.0).unwrap_or(SCRUB_DAYS);
+    section.show("scrub_days", &days);
     let scrub = (days > 0.0).then(|| Duration::from_secs_f64(days * 86_400.0));
     section.finish();
     Flash {
@@ -104,8 +114,10 @@ fn card(section: &mut Section, flushes: Flushes) -> (Option<Card>, Option<u64>) 
         section.fail("card_years needs card_tbw, the card's rated endurance in terabytes written");
     }
     let years = years.unwrap_or(CARD_YEARS);
+    section.show("card_years", &years);
     let wanted_seconds = (years * YEAR_SECONDS as f64) as u64;
     let Some(Some(tbw)) = tbw else { return (None, tbw.map(|_| wanted_seconds)) };
+    section.show("card_tbw", &tbw);
     if flushes != Flushes::ByDevice {
         section
             .fail("card_tbw and flushes_per_second both limit the flush rate: remove one of them");

@@ -2,6 +2,7 @@
 
 use super::Cluster;
 use super::section::{Section, nearest};
+use super::setting::spell_duration;
 use std::time::Duration;
 use weir_admin::text::units::parse_duration;
 use weir_mirror::fleet::Settings;
@@ -24,6 +25,7 @@ pub fn name(section: &mut Section, cluster: &Cluster) -> Option<String> {
     if name != written && cluster.voters.len() > 1 {
         section.fail("name cannot contain {hostname}: all gateways of a site need the same name");
     }
+    section.show("name", &name);
     let Err(why) = check_name(&name) else { return Some(name) };
     let origin = if name == written { String::new() } else { format!(" (from {written:?})") };
     section.fail(&format!("name {name:?}{origin} is invalid: {why}"));
@@ -32,13 +34,14 @@ pub fn name(section: &mut Section, cluster: &Cluster) -> Option<String> {
 
 /// Reads the rest of the section.
 pub fn fleet(mut section: Section, name: Option<String>, routes: &[Route]) -> Option<Settings> {
-    let labels = section.section("labels").into_strings(check_label);
+    let labels = section.section("labels").into_strings(check_label, str::to_string);
     if labels.len() > LABELS_MAX {
         section.fail(&format!("labels has {} entries; the limit is {LABELS_MAX}", labels.len()));
     }
     let interval = section.text("interval", "a duration from 1s to 24h, such as \"5m\"", |text| {
         parse_duration(text).filter(|it| (Duration::from_secs(1)..=INTERVAL_MAX).contains(it))
     });
+    section.show("interval", &spell_duration(interval.unwrap_or(INTERVAL)));
     let sensor_timeout =
         section.duration("sensor_timeout", Duration::from_secs(1)..=INTERVAL_MAX * 30);
     let chosen = section.string("mirror");
@@ -51,6 +54,7 @@ pub fn fleet(mut section: Section, name: Option<String>, routes: &[Route]) -> Op
     let settings = name.map(|name| {
         let mirror = mirror(chosen, routes).inspect_err(|why| section.fail(why));
         let (mirror, interval) = (mirror.unwrap_or_default(), interval.unwrap_or(INTERVAL));
+        section.show("mirror", &mirror.as_deref().unwrap_or_default());
         Settings { name, labels, mirror, interval, sensor_timeout, orders }
     });
     section.finish();
@@ -59,13 +63,14 @@ pub fn fleet(mut section: Section, name: Option<String>, routes: &[Route]) -> Op
 
 fn policy(section: &mut Section) -> Option<Policy> {
     let keys = section.path("order_keys");
-    let mut may_set = section.strings("orders_may_set").unwrap_or_default();
+    let mut may_set = section.unordered("orders_may_set");
     may_set.retain(|entry| !entry.is_empty());
     for why in may_set.iter().filter_map(|entry| super::layer::check_permission(entry).err()) {
         section.fail(&format!("orders_may_set {why}"));
     }
-    let within = section.duration("confirm_within", Duration::from_secs(2)..=INTERVAL_MAX);
-    Some(Policy { keys: keys?, may_set, confirm_within: within.unwrap_or(CONFIRM_WITHIN) })
+    let range = Duration::from_secs(2)..=INTERVAL_MAX;
+    let confirm_within = section.duration_or("confirm_within", range, CONFIRM_WITHIN);
+    Some(Policy { keys: keys?, may_set, confirm_within })
 }
 
 /// Returns the name of the route to report through.

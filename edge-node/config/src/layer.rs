@@ -14,7 +14,7 @@ use weir_mirror::fleet::orders::is_within;
 pub const BYTES_MAX: usize = 64 << 10;
 
 /// The name of a layer in error messages.
-const NAME: &str = "the order";
+pub(super) const NAME: &str = "the order";
 
 /// The sections that `fleet.orders_may_set` can list, and the three permissions that name none.
 const PERMISSIONS: &str = "auth connect flash fleet http kafka mirror mqtt queries schemas sink \
@@ -32,7 +32,8 @@ const DESTINATIONS: [&str; 8] =
     ["bootstrap", "url", "upstream", "tls", "ca", "sasl", "proxy", "oauth"];
 
 /// Parts of the names of headers and URL parameters that hold secrets.
-const SECRET_NAMES: [&str; 7] = ["auth", "cookie", "key", "pass", "secret", "sig", "token"];
+pub(super) const SECRET_NAMES: [&str; 7] =
+    ["auth", "cookie", "key", "pass", "secret", "sig", "token"];
 
 impl Sources {
     /// Loads the configuration with a layer, if the gateway's own settings permit that layer.

@@ -17,6 +17,7 @@ mod queries;
 mod schemas;
 mod section;
 mod security;
+mod setting;
 mod sink;
 mod tree;
 mod upstream;
@@ -28,11 +29,13 @@ pub use address::{Address, Style};
 pub use cluster::{Cluster, Roles};
 pub use schemas::Schemas;
 pub use security::{Auth, Tls};
+pub use setting::{Origin, Setting};
 
 use address::{KAFKA, LISTEN};
 pub use flash::{Flash, Flushes};
 use footprint::Footprint;
 use section::{Errors, Section, nearest};
+use setting::Settings;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -65,6 +68,7 @@ pub struct Config {
     pub auth: Auth,
     pub flash: Flash,
     pub topic_defaults: BTreeMap<String, String>,
+    settings: Settings,
 }
 
 #[derive(Clone, Debug)]
@@ -219,6 +223,7 @@ fn read(values: Table) -> Result<Config, String> {
     let (roles, cluster) =
         cluster::cluster(root.section("cluster"), root.section("peer"), node.id, configured);
     node.roles = roles;
+    root.show("node.roles", &roles);
     let schemas = schemas::schemas(root.section("schemas"));
     let mut fleet = root.section("fleet");
     let site = fleet::name(&mut fleet, &cluster);
@@ -241,7 +246,8 @@ fn read(values: Table) -> Result<Config, String> {
         tls: security::tls(root.section("tls")),
         auth: security::auth(root.section("auth")),
         flash: flash::flash(root.section("flash")),
-        topic_defaults: root.section("topic_defaults").into_strings(topic_config),
+        topic_defaults: root.section("topic_defaults").into_strings(topic_config, str::to_string),
+        settings: Settings::new(root.take_settings()),
     };
     root.finish();
     let mut errors = errors.take();
@@ -274,8 +280,8 @@ fn topic_config(name: &str, value: &str) -> Result<(), String> {
 
 /// Also returns the configured roles. The effective roles depend on `[cluster]`.
 fn node(mut section: Section) -> (Node, Option<Roles>) {
-    let id = section.integer("id", 0..=i64::from(i32::MAX)).unwrap_or(1) as i32;
-    let data = section.string("data").unwrap_or_else(|| "weir-data".into());
+    let id = section.integer_or("id", 0..=i64::from(i32::MAX), 1);
+    let data = section.string_or("data", "weir-data");
     let rack = section.string("rack");
     let configured = cluster::roles(&mut section);
     section.finish();
@@ -285,8 +291,7 @@ fn node(mut section: Section) -> (Node, Option<Roles>) {
 
 fn kafka(mut section: Section) -> Kafka {
     let hour = Duration::from_secs(3_600);
-    let listen = section.address("listen", LISTEN);
-    let listen = listen.unwrap_or(Address { host: "127.0.0.1".into(), port: 9092 });
+    let listen = section.address_or("listen", LISTEN, Address::loopback(9092));
     let clients = Style { port: Some(listen.port), ..KAFKA };
     let listen_tls = security::listen_tls(&mut section, "listen_tls", ("listen", Some(&listen)));
     let kafka = Kafka {
@@ -294,25 +299,26 @@ fn kafka(mut section: Section) -> Kafka {
         listen_tls,
         listen,
         advertise: section.address("advertise", clients),
-        connections_max: section.integer("connections_max", 1..=100_000).unwrap_or(2_000) as usize,
-        idle_max: section
-            .duration("idle_max", Duration::from_secs(10)..=24 * hour)
-            .unwrap_or(Duration::from_secs(600)),
-        num_partitions: section.integer("num_partitions", 1..=1_000).unwrap_or(1) as i32,
+        connections_max: section.integer_or("connections_max", 1..=100_000, 2_000),
+        idle_max: section.duration_or(
+            "idle_max",
+            Duration::from_secs(10)..=24 * hour,
+            Duration::from_secs(600),
+        ),
+        num_partitions: section.integer_or("num_partitions", 1..=1_000, 1),
         default_replication_factor: section
             .integer("default_replication_factor", 1..=9)
             .map(|factor| factor as i16),
-        auto_create_topics: section.boolean("auto_create_topics").unwrap_or(true),
+        auto_create_topics: section.boolean_or("auto_create_topics", true),
     };
     section.finish();
     kafka
 }
 
 fn http(mut section: Section) -> Http {
-    let listen = section.address_or_off("listen", LISTEN);
-    let listen = listen.unwrap_or_else(|| Some(Address { host: "127.0.0.1".into(), port: 8080 }));
+    let listen = section.listener("listen", LISTEN, Some(Address::loopback(8080)));
     let listen_tls = security::listen_tls(&mut section, "listen_tls", ("listen", listen.as_ref()));
-    let host_names = section.strings("host_names").unwrap_or_default();
+    let host_names = section.unordered("host_names");
     section.finish();
     Http { listen, listen_tls, host_names }
 }

@@ -4,6 +4,7 @@
 //! without them, and keeps working when they are replaced.
 
 use super::section::Section;
+use super::setting::without_login;
 use weir_client::{Aws, ClientAuth, OAuth, Proxy, Sasl, Secret, region_of};
 use weir_net::tls::client::ClientTls;
 use weir_protocol::auth::scram::Mechanism;
@@ -44,6 +45,7 @@ const MECHANISMS: &str = "PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER or AW
 /// Reads the SASL settings of a mirror whose target has the brokers `bootstrap`.
 pub fn sasl(section: &mut Section, bootstrap: &[String]) -> Option<Sasl> {
     let name = section.string("sasl").unwrap_or_default().to_ascii_uppercase();
+    section.show("sasl", &name);
     let password = password(section, ["username", "password_file"]);
     let (oauth, aws) = (oauth(section), aws(section, bootstrap));
     let needs = |what: &str| {
@@ -73,6 +75,7 @@ pub fn sasl(section: &mut Section, bootstrap: &[String]) -> Option<Sasl> {
 /// Reads the OAuth keys, except the client id and secret, which use the keys of other logins.
 fn oauth(section: &mut Section) -> Option<OAuth> {
     let url = section.string("oauth_url");
+    section.hide("oauth_url", without_login);
     let scope = section.string("oauth_scope").unwrap_or_default();
     let audience = section.string("oauth_audience").unwrap_or_default();
     let client_auth = client_auth(section);
@@ -94,7 +97,7 @@ fn oauth(section: &mut Section) -> Option<OAuth> {
 }
 
 fn client_auth(section: &mut Section) -> Option<ClientAuth> {
-    match &*section.string("oauth_client_auth")? {
+    match &*section.string_or("oauth_client_auth", "auto") {
         "auto" => None,
         "basic" => Some(ClientAuth::Basic),
         "basic-unencoded" => Some(ClientAuth::BasicUnencoded),
@@ -121,8 +124,10 @@ pub fn proxy(section: &mut Section) -> Option<Proxy> {
 fn aws(section: &mut Section, bootstrap: &[String]) -> Aws {
     let region = section.non_empty("aws_region");
     let named = bootstrap.iter().find_map(|broker| region_of(broker));
+    let region = region.or(named.map(str::to_string)).unwrap_or_default();
+    section.show("aws_region", &region);
     Aws {
-        region: region.or(named.map(str::to_string)).unwrap_or_default(),
+        region,
         credentials: section.path("aws_credentials"),
         profile: section.non_empty("aws_profile"),
     }

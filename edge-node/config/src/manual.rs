@@ -109,6 +109,18 @@ fn the_manual_names_the_actual_defaults() {
     assert!(compared > 30, "{compared} defaults were compared");
 }
 
+#[test]
+fn every_key_is_listed_once_as_a_setting() {
+    let flags = LISTS.map(|(list, needed)| format!("{list}=[{{{needed}}}]"));
+    let config = load(None, std::iter::empty(), &flags).unwrap();
+    let unnamed = |key: &str| key.replace(".n.", ".").replace(".1.", ".");
+    let mut listed: Vec<String> = config.settings().iter().map(|it| unnamed(&it.key)).collect();
+    // Two sections with arbitrary keys, and a key that has no effect.
+    listed.extend(["fleet.labels", "sink.header", "mirror.pass_through_bytes"].map(String::from));
+    listed.sort();
+    assert_eq!(listed, keys().into_iter().collect::<Vec<_>>());
+}
+
 /// GO-2026-4827 (NATS): passwords on the command line were shown by monitoring. Weir reads every
 /// secret from a file.
 #[test]

@@ -3,7 +3,8 @@
 use super::address::{Address, KAFKA, Style};
 use super::fleet::{SITE, with_site};
 use super::login;
-use super::section::{Section, assign};
+use super::section::Section;
+use super::setting::spell_set;
 use std::time::Duration;
 use weir_client::{Sasl, StartAt};
 use weir_mirror::{Direction, LinkKind, Order, Partitioning, Route, Thin, Uplink, check_downward};
@@ -38,12 +39,12 @@ pub fn routes(
 }
 
 fn uplink(mut section: Section) -> Uplink {
-    let bytes_per_month = section.bytes("bytes_per_month", 0..=u64::MAX).unwrap_or(0);
+    let bytes_per_month = section.bytes_or("bytes_per_month", 0..=u64::MAX, 0);
     let mut uplink = Uplink { bytes_per_month, ..Uplink::default() };
     if (1..64 << 10).contains(&uplink.bytes_per_month) {
         section.fail("bytes_per_month must be 0 or at least 64KiB: did you leave out the unit?");
     }
-    assign(&mut uplink.month_starts_on, section.integer("month_starts_on", 1..=28));
+    uplink.month_starts_on = section.integer_or("month_starts_on", 1..=28, uplink.month_starts_on);
     section.finish();
     uplink
 }
@@ -52,21 +53,22 @@ fn route(section: &mut Section, uplink: Uplink) -> Route {
     let mut route = Route { uplink, ..Route::default() };
     route.name = section.string("name").unwrap_or_default();
     let directions = [("up", Direction::Up), ("down", Direction::Down)];
-    route.direction = section.choice("direction", &directions).unwrap_or(Direction::Up);
+    route.direction = section.choice_or("direction", &directions, Direction::Up);
     connection(section, &mut route);
-    route.topics = section.strings("topics").unwrap_or_default();
+    route.topics = section.unordered("topics");
     route.prefix = section.string("prefix").unwrap_or_default();
     let starts = [("earliest", StartAt::Earliest), ("latest", StartAt::Latest)];
-    route.start = section.choice("start", &starts).unwrap_or(StartAt::Earliest);
+    route.start = section.choice_or("start", &starts, StartAt::Earliest);
     let orders = [("strict", Order::Strict), ("live-first", Order::LiveFirst)];
-    route.order = section.choice("order", &orders).unwrap_or(Order::Strict);
+    route.order = section.choice_or("order", &orders, Order::Strict);
     let partitions = [("source", Partitioning::Source), ("site", Partitioning::Site)];
-    route.partition = section.choice("partition", &partitions).unwrap_or(Partitioning::Source);
-    route.transactional = section.boolean("transactional").unwrap_or(route.transactional);
-    route.retention_waits = section.boolean("retention_waits").unwrap_or(route.retention_waits);
+    route.partition = section.choice_or("partition", &partitions, Partitioning::Source);
+    route.transactional = section.boolean_or("transactional", route.transactional);
+    route.retention_waits = section.boolean_or("retention_waits", route.retention_waits);
     route.expire_after = section.duration("expire_after", Duration::from_secs(1)..=HOUR * 24 * 365);
     route.receipts = section.string("receipts");
-    assign(&mut route.replication_factor, section.integer("replication_factor", -1..=32_767));
+    route.replication_factor =
+        section.integer_or("replication_factor", -1..=32_767, route.replication_factor);
     traffic(section, &mut route);
     thin(section, &mut route);
     route
@@ -84,7 +86,8 @@ pub fn connection(section: &mut Section, route: &mut Route) {
             Err(why) => section.fail(&format!("bootstrap: \"{text}\" is invalid: {why}")),
         }
     }
-    let has_tls = section.boolean("tls").unwrap_or(has_tls);
+    section.show("bootstrap", &spell_set(&route.bootstrap));
+    let has_tls = section.boolean_or("tls", has_tls);
     route.tls = login::tls_files(section, has_tls);
     route.sasl = login::sasl(section, &route.bootstrap);
     route.proxy = login::proxy(section);
@@ -92,7 +95,10 @@ pub fn connection(section: &mut Section, route: &mut Route) {
 
 /// Gives a route its site, and replaces `{site}` in its settings.
 fn for_site(section: &Section, mut route: Route, site: Option<&str>) -> Route {
-    let fill = |key, text: &mut String| *text = with_site(section, key, text, site);
+    let fill = |key, text: &mut String| {
+        *text = with_site(section, key, text, site);
+        section.show(key, text);
+    };
     if route.prefix.ends_with(SITE) {
         section.fail(&format!(
             "prefix needs a separator after {SITE}, as in \"{SITE}.\": otherwise the topics and \
@@ -109,6 +115,7 @@ fn for_site(section: &Section, mut route: Route, site: Option<&str>) -> Route {
              \"{SITE}.\"?"
         ));
     }
+    section.show("topics", &spell_set(&route.topics));
     match &mut route.sasl {
         Some(Sasl::Plain { username, .. } | Sasl::Scram { username, .. }) => {
             fill("username", username);
@@ -135,16 +142,21 @@ fn thin(section: &mut Section, route: &mut Route) {
 /// Reads the keys that say when and how much a route sends.
 fn traffic(section: &mut Section, route: &mut Route) {
     let links = [("unmetered", LinkKind::Unmetered), ("metered", LinkKind::Metered)];
-    route.link = section.choice("link", &links).unwrap_or(LinkKind::Unmetered);
-    route.priority = section.integer("priority", -100..=100).unwrap_or(0) as i32;
-    route.bytes_per_second = section.bytes("bytes_per_second", 0..=u64::MAX).unwrap_or(0);
-    route.bytes_per_month = section.bytes("bytes_per_month", 0..=u64::MAX).unwrap_or(0);
-    route.ignore_budget = section.boolean("ignore_budget").unwrap_or(false);
+    route.link = section.choice_or("link", &links, LinkKind::Unmetered);
+    route.priority = section.integer_or("priority", -100..=100, 0);
+    route.bytes_per_second = section.bytes_or("bytes_per_second", 0..=u64::MAX, 0);
+    route.bytes_per_month = section.bytes_or("bytes_per_month", 0..=u64::MAX, 0);
+    route.ignore_budget = section.boolean_or("ignore_budget", false);
     route.linger_ms = section.milliseconds("linger_ms", HOUR);
-    assign(&mut route.request_timeout_ms, section.milliseconds("request_timeout_ms", HOUR));
-    assign(&mut route.transaction_bytes, section.bytes("transaction_bytes", 0..=1 << 30));
-    assign(&mut route.request_bytes_max, section.bytes("request_bytes_max", 0..=1 << 30));
-    route.send_original = section.boolean("send_original").unwrap_or(route.send_original);
+    section.show("linger_ms", &route.linger().as_millis());
+    route.request_timeout_ms =
+        section.milliseconds_or("request_timeout_ms", HOUR, route.request_timeout_ms);
+    route.transaction_bytes =
+        section.bytes_or("transaction_bytes", 0..=1 << 30, route.transaction_bytes);
+    route.request_bytes_max =
+        section.bytes_or("request_bytes_max", 0..=1 << 30, route.request_bytes_max);
+    route.send_original = section.boolean_or("send_original", route.send_original);
     // Earlier releases forwarded batches of this size without origin headers.
     section.bytes("pass_through_bytes", 0..=1 << 30);
+    section.omit("pass_through_bytes");
 }

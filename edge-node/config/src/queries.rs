@@ -14,12 +14,10 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 const MEMORY_SHARE: u64 = 64;
 
 pub fn queries(mut section: Section) -> Settings {
-    let state_bytes = section.bytes("state_bytes", 64 << 10..=256 << 20);
-    let timeout = section.duration("timeout", Duration::from_secs(1)..=Duration::from_secs(86_400));
+    let by_memory = STATE_BYTES.min(memory::available() / MEMORY_SHARE);
+    let state_bytes = section.bytes_or("state_bytes", 64 << 10..=256 << 20, by_memory);
+    let range = Duration::from_secs(1)..=Duration::from_secs(86_400);
+    let timeout = section.duration_or("timeout", range, TIMEOUT);
     section.finish();
-    let by_memory = || STATE_BYTES.min(memory::available() / MEMORY_SHARE);
-    Settings {
-        state_bytes: state_bytes.unwrap_or_else(by_memory),
-        timeout: timeout.unwrap_or(TIMEOUT),
-    }
+    Settings { state_bytes, timeout }
 }

@@ -16,11 +16,11 @@ pub struct Schemas {
 
 /// Returns `None` if the registry is off, which it is unless it has a listener.
 pub fn schemas(mut section: Section) -> Option<Schemas> {
-    let listen = section.address_or_off("listen", LISTEN).flatten();
+    let listen = section.listener("listen", LISTEN, None);
     let listen_tls = listen_tls(&mut section, "listen_tls", ("listen", listen.as_ref()));
-    let first_id = section.integer("first_id", 1..=i64::from(i32::MAX));
+    let first_id = section.integer_or("first_id", 1..=i64::from(i32::MAX), 1);
     let upstream = super::upstream::upstream(&mut section);
-    let registry = Settings { first_id: first_id.unwrap_or(1) as u32, upstream };
+    let registry = Settings { first_id, upstream };
     section.finish();
     (listen.is_some() || listen_tls.is_some()).then_some(Schemas { listen, listen_tls, registry })
 }

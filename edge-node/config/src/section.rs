@@ -1,7 +1,10 @@
 //! Reads one section of the configuration. Each getter declares a key and validates its value. Any
 //! key that is left over is an error, which suggests the closest valid key.
 
+mod listing;
+
 use super::address::{Address, Style};
+use super::setting::{Setting, spell_bytes, spell_duration, spell_list, spell_set};
 use super::tree::{Kind, Source, Table, Value, reparse};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -18,6 +21,8 @@ pub type Errors = Rc<RefCell<Vec<String>>>;
 pub struct Section {
     /// The section's name, as in `kafka` or `mirror[0]`. Empty for the root.
     path: String,
+    /// The section's name in the list of settings, as in `kafka` or `mirror.central`.
+    label: String,
     /// The location of the section's start.
     source: Option<Source>,
     values: Table,
@@ -26,23 +31,33 @@ pub struct Section {
     sources: SmallMap<&'static str, Source>,
     has_errors: Cell<bool>,
     errors: Errors,
+    /// The settings that all sections have read so far.
+    listed: Rc<RefCell<Vec<Setting>>>,
 }
 
 impl Section {
     pub fn root(values: Table, errors: Errors) -> Section {
-        Section::new(String::new(), None, values, errors)
+        let (path, label, source, known, sources, has_errors, listed) = Default::default();
+        Section { path, label, source, values, known, sources, has_errors, errors, listed }
     }
 
-    fn new(path: String, source: Option<Source>, values: Table, errors: Errors) -> Section {
-        let (known, sources, has_errors) = Default::default();
-        Section { path, source, values, known, sources, has_errors, errors }
+    fn child(&self, path: String, label: String) -> Section {
+        let empty = Section::root(Table::new(), self.errors.clone());
+        Section { path, label, listed: self.listed.clone(), ..empty }
     }
 
     fn path_of(&self, key: &str) -> String {
         if self.path.is_empty() { key.to_string() } else { format!("{}.{key}", self.path) }
     }
 
+    /// Takes a key's value, and lists the key.
     fn take(&mut self, key: &'static str) -> Option<Value> {
+        let value = self.take_unlisted(key);
+        self.list(key, value.as_ref().map(|value| &value.source));
+        value
+    }
+
+    fn take_unlisted(&mut self, key: &'static str) -> Option<Value> {
         self.known.push(key);
         let value = self.values.remove(key)?;
         self.sources.insert(key, value.source.clone());
@@ -113,7 +128,7 @@ impl Section {
         let Some(text) = kind.text() else {
             return self.report_invalid(key, &source, expected, kind.name());
         };
-        let text = unquote(&text);
+        let text = self.shown(key, unquote(&text));
         if let Err(why) = parse(text) {
             let colon = if why.is_empty() { "" } else { ": " };
             self.report_invalid(key, &source, expected, &format!("\"{text}\"{colon}{why}"));
@@ -121,18 +136,25 @@ impl Section {
     }
 
     pub fn address(&mut self, key: &'static str, style: Style) -> Option<Address> {
-        self.explained(key, "an address in the form \"host:port\"", |text| {
-            Address::read(text, style)
-        })
+        let expected = "an address in the form \"host:port\"";
+        let address = self.explained(key, expected, |text| Address::read(text, style))?;
+        Some(self.shown(key, address))
     }
 
-    /// Reads a listener's address. Returns `Some(None)` if it is switched off.
-    pub fn address_or_off(&mut self, key: &'static str, style: Style) -> Option<Option<Address>> {
+    /// Reads a listener's address. Returns `None` if it is switched off.
+    pub fn listener(
+        &mut self,
+        key: &'static str,
+        style: Style,
+        default: Option<Address>,
+    ) -> Option<Address> {
         let expected = "an address in the form \"host:port\", or \"off\"";
-        self.explained(key, expected, |text| match text {
+        let address = self.explained(key, expected, |text| match text {
             "off" | "" => Ok(None),
             text => Address::read(text, style).map(Some),
-        })
+        });
+        self.show(key, &"off");
+        Some(self.shown(key, address.unwrap_or(default)?))
     }
 
     /// Reads one of several names, and returns the value that goes with it.
@@ -153,7 +175,7 @@ impl Section {
             self.report_invalid(key, &source, "a string", kind.name());
             return None;
         };
-        Some(unquote(text).to_string())
+        Some(self.shown(key, unquote(text).to_string()))
     }
 
     /// Reads a string. An empty one counts as unset.
@@ -176,7 +198,8 @@ impl Section {
 
     pub fn integer(&mut self, key: &'static str, range: RangeInclusive<i64>) -> Option<i64> {
         let expected = format!("a whole number from {} to {}", range.start(), range.end());
-        self.text(key, &expected, |text| text.parse().ok().filter(|n| range.contains(n)))
+        let parse = |text: &str| text.parse().ok().filter(|n| range.contains(n));
+        self.text(key, &expected, parse).map(|number| self.shown(key, number))
     }
 
     /// Reads a list of integers, or a single one.
@@ -196,12 +219,16 @@ impl Section {
             }
             number
         };
-        items.map(parse).collect()
+        let numbers: Vec<u16> = items.map(parse).collect::<Option<_>>()?;
+        let texts: Vec<String> = numbers.iter().map(u16::to_string).collect();
+        self.show(key, &spell_set(&texts).replace('"', ""));
+        Some(numbers)
     }
 
     pub fn float(&mut self, key: &'static str, range: RangeInclusive<f64>) -> Option<f64> {
         let expected = format!("a number from {} to {}", range.start(), range.end());
-        self.text(key, &expected, |text| text.parse().ok().filter(|n| range.contains(n)))
+        let parse = |text: &str| text.parse().ok().filter(|n| range.contains(n));
+        self.text(key, &expected, parse).map(|number| self.shown(key, number))
     }
 
     pub fn boolean(&mut self, key: &'static str) -> Option<bool> {
@@ -217,6 +244,7 @@ impl Section {
         };
         let expected = format!("a size {bounds}, such as \"8GiB\"");
         self.text(key, &expected, |text| units::parse_bytes(text).filter(|n| range.contains(n)))
+            .inspect(|bytes| self.show(key, &spell_bytes(*bytes)))
     }
 
     /// A duration such as "30s", within bounds.
@@ -229,6 +257,7 @@ impl Section {
         let [min, max] = [range.start(), range.end()].map(show);
         let expected = format!("a duration from {min} to {max}, such as \"30s\"");
         self.text(key, &expected, |text| units::parse_duration(text).filter(|d| range.contains(d)))
+            .inspect(|duration| self.show(key, &spell_duration(*duration)))
     }
 
     /// Milliseconds up to `max`, as a number or as a duration such as "30s".
@@ -239,12 +268,17 @@ impl Section {
             let duration = bare.or_else(|| units::parse_duration(text))?;
             (duration <= max).then_some(duration.as_millis() as u64)
         })
+        .map(|number| self.shown(key, number))
     }
 
     /// Reads a list of strings, or a single string. Flags and variables may separate items with
     /// commas.
     pub fn strings(&mut self, key: &'static str) -> Option<Vec<String>> {
-        let Value { kind, source } = self.take(key)?;
+        let value = self.take(key)?;
+        self.items(key, value).inspect(|items| self.show(key, &spell_list(items)))
+    }
+
+    fn items(&self, key: &str, Value { kind, source }: Value) -> Option<Vec<String>> {
         let items = match kind {
             Kind::Array(items) => items,
             Kind::Raw(text) => match reparse(&text, &source) {
@@ -269,8 +303,8 @@ impl Section {
 
     /// Reads a nested section, which is empty if it is missing.
     pub fn section(&mut self, key: &'static str) -> Section {
-        let mut section = Section::new(self.path_of(key), None, Table::new(), self.errors.clone());
-        let Some(Value { kind, source }) = self.take(key) else { return section };
+        let mut section = self.child(self.path_of(key), self.listed_key(key));
+        let Some(Value { kind, source }) = self.take_unlisted(key) else { return section };
         let expected = format!("a section [{}]", section.path);
         match expand(kind, &source) {
             Kind::Table(values) => section.values = values,
@@ -282,7 +316,7 @@ impl Section {
     /// A list of sections, as in `[[mirror]]`.
     pub fn sections(&mut self, key: &'static str) -> Vec<Section> {
         let path = self.path_of(key);
-        let Some(Value { kind, source }) = self.take(key) else { return Vec::new() };
+        let Some(Value { kind, source }) = self.take_unlisted(key) else { return Vec::new() };
         let expected = format!("a list of sections [[{path}]]");
         let kind = expand(kind, &source);
         let Kind::Array(items) = kind else {
@@ -293,8 +327,11 @@ impl Section {
         for (index, item) in items.into_iter().enumerate() {
             match item.kind {
                 Kind::Table(values) => {
-                    let (path, errors) = (format!("{path}[{index}]"), self.errors.clone());
-                    sections.push(Section::new(path, Some(item.source), values, errors));
+                    let name = values.get("name").and_then(|name| name.kind.text());
+                    let name = name.unwrap_or_else(|| (index + 1).to_string());
+                    let label = self.listed_key(&format!("{key}.{}", unquote(&name)));
+                    let section = self.child(format!("{path}[{index}]"), label);
+                    sections.push(Section { source: Some(item.source), values, ..section });
                 }
                 other => self.report_invalid(key, &item.source, &expected, other.name()),
             }
@@ -303,10 +340,11 @@ impl Section {
     }
 
     /// Reads a section with arbitrary keys, such as Kafka's topic configs. `check` validates each
-    /// key and value.
+    /// key and value, and `public` returns the part of a value that is no secret.
     pub fn into_strings(
         mut self,
         check: fn(&str, &str) -> Result<(), String>,
+        public: fn(&str) -> String,
     ) -> BTreeMap<String, String> {
         let mut strings = BTreeMap::new();
         for (key, Value { kind, source }) in std::mem::take(&mut self.values) {
@@ -320,6 +358,12 @@ impl Section {
                 let error = format!("{source}: {}: {sentence}", self.path_of(&key));
                 self.errors.borrow_mut().push(error);
             }
+            // The names of HTTP headers ignore case.
+            let is_header = self.path.ends_with(".header");
+            let name = if is_header { key.to_ascii_lowercase() } else { key.clone() };
+            self.list(&name, Some(&source));
+            self.show(&name, &text.trim());
+            self.hide(&name, public);
             strings.insert(key, text);
         }
         strings
@@ -334,13 +378,6 @@ impl Section {
             let error = format!("{}: unknown key \"{path}\"{hint}", value.source);
             self.errors.borrow_mut().push(error);
         }
-    }
-}
-
-/// Replaces a default with the number that was read, if any. The getter's range must fit the field.
-pub fn assign<T: TryFrom<N>, N>(field: &mut T, number: Option<N>) {
-    if let Some(Ok(number)) = number.map(T::try_from) {
-        *field = number;
     }
 }
 

@@ -57,8 +57,8 @@ pub fn tls(mut section: Section) -> Tls {
         issuer_key: section.path("issuer_key"),
         client_ca: section.path("client_ca"),
         crl: section.path("crl"),
-        require_certificate: section.boolean("require_certificate").unwrap_or(false),
-        certificate_login: section.boolean("certificate_login").filter(|logs_in| !logs_in),
+        require_certificate: section.boolean_or("require_certificate", false),
+        certificate_login: (!section.boolean_or("certificate_login", true)).then_some(false),
     };
     if tls.require_certificate && tls.client_ca.is_none() {
         section.fail("require_certificate needs client_ca, the CAs that sign client certificates");
@@ -89,6 +89,8 @@ pub fn auth(mut section: Section) -> Auth {
         password_file: section.path("password_file"),
         acl_file: section.path("acl_file"),
     };
+    section.show("anonymous", &auth.anonymous.unwrap_or(true));
+    section.show("default", &if auth.default == Some(Permission::Deny) { "deny" } else { "allow" });
     section.finish();
     auth
 }
@@ -100,7 +102,7 @@ pub fn listen_tls(
     key: &'static str,
     plain: (&str, Option<&Address>),
 ) -> Option<Address> {
-    let address = section.address_or_off(key, LISTEN_TLS).flatten()?;
+    let address = section.listener(key, LISTEN_TLS, None)?;
     let is_taken = |other: &&Address| {
         let is_wildcard = |host: &str| matches!(host, "0.0.0.0" | "::");
         let meets =

@@ -1,7 +1,8 @@
 //! Reads `[[sink]]`.
 
 use super::login;
-use super::section::{Section, assign};
+use super::section::Section;
+use super::setting::{without_path, without_text, without_token};
 use std::time::Duration;
 use weir_client::StartAt;
 use weir_sink::{Database, Format, SecretText, Settings};
@@ -27,10 +28,10 @@ pub fn sinks(sections: Vec<Section>) -> Vec<Settings> {
     for mut section in sections {
         let name = section.string("name").unwrap_or_default();
         let mut sink = Settings { name, ..Settings::default() };
-        sink.topics = section.strings("topics").unwrap_or_default();
+        sink.topics = section.unordered("topics");
         let starts = [("earliest", StartAt::Earliest), ("latest", StartAt::Latest)];
-        sink.start = section.choice("start", &starts).unwrap_or(sink.start);
-        sink.retention_waits = section.boolean("retention_waits").unwrap_or(sink.retention_waits);
+        sink.start = section.choice_or("start", &starts, sink.start);
+        sink.retention_waits = section.boolean_or("retention_waits", sink.retention_waits);
         request(&mut section, &mut sink);
         batches(&mut section, &mut sink);
         section.check(sink.check(&sinks));
@@ -45,29 +46,35 @@ pub fn sinks(sections: Vec<Section>) -> Vec<Settings> {
 
 fn request(section: &mut Section, sink: &mut Settings) {
     sink.url = SecretText::new(section.string("url").unwrap_or_default());
+    section.hide("url", without_path);
     let uses_put = section.text("method", "\"POST\" or \"PUT\"", |text| {
         let is_put = text.eq_ignore_ascii_case("PUT");
         (is_put || text.eq_ignore_ascii_case("POST")).then_some(is_put)
     });
     sink.uses_put = uses_put.unwrap_or(false);
-    let headers = section.section("header").into_strings(|_, _| Ok(()));
+    section.show("method", &if sink.uses_put { "PUT" } else { "POST" });
+    let headers = section.section("header").into_strings(|_, _| Ok(()), without_text);
     sink.headers = headers.into_iter().map(|(name, text)| (name, SecretText::new(text))).collect();
     sink.login = login::password(section, ["username", "password_file"]);
     sink.tls = login::tls_files(section, true).unwrap_or_default();
     sink.proxy = login::proxy(section);
     sink.body = section.string("body");
+    section.hide("body", without_token);
     sink.success_statuses = section.integers("success_statuses", 200..=599).unwrap_or_default();
     sink.database = section.choice("database", &DATABASES);
-    let format = section.choice("format", &FORMATS).or(sink.database.map(|_| Format::Line));
-    sink.format = format.unwrap_or(Format::of_body(sink.body.as_deref()));
-    sink.gzip = section.boolean("gzip").unwrap_or(sink.gzip);
+    let by_body = Format::of_body(sink.body.as_deref());
+    sink.format =
+        section.choice_or("format", &FORMATS, sink.database.map_or(by_body, |_| Format::Line));
+    sink.gzip = section.boolean_or("gzip", sink.gzip);
 }
 
 fn batches(section: &mut Section, sink: &mut Settings) {
-    assign(&mut sink.batch_records, section.integer("batch_records", 1..=100_000));
-    assign(&mut sink.batch_bytes, section.bytes("batch_bytes", 1 << 10..=4 << 20));
-    let mut wait = |key| section.milliseconds(key, WAIT_MAX).map(Duration::from_millis);
-    sink.linger = wait("linger_ms").unwrap_or(sink.linger);
-    sink.request_timeout = wait("request_timeout_ms").unwrap_or(sink.request_timeout);
-    sink.bytes_per_second = section.bytes("bytes_per_second", 0..=u64::MAX).unwrap_or(0);
+    sink.batch_records = section.integer_or("batch_records", 1..=100_000, sink.batch_records);
+    sink.batch_bytes = section.bytes_or("batch_bytes", 1 << 10..=4 << 20, sink.batch_bytes);
+    let mut wait = |key, default: Duration| {
+        Duration::from_millis(section.milliseconds_or(key, WAIT_MAX, default.as_millis() as u64))
+    };
+    sink.linger = wait("linger_ms", sink.linger);
+    sink.request_timeout = wait("request_timeout_ms", sink.request_timeout);
+    sink.bytes_per_second = section.bytes_or("bytes_per_second", 0..=u64::MAX, 0);
 }

@@ -3,7 +3,7 @@
 //! Later sources replace earlier ones: file, then environment, then `--set`.
 
 use std::fmt;
-use std::rc::Rc;
+use std::sync::Arc;
 use toml::de::{DeTable, DeValue};
 use weir_protocol::small::SmallMap;
 
@@ -30,7 +30,7 @@ pub enum Kind {
 
 #[derive(Clone, Debug)]
 pub enum Source {
-    File { name: Rc<str>, line: usize },
+    File { name: Arc<str>, line: usize },
     Environment(String),
     Flag(String),
 }

@@ -2,6 +2,7 @@
 
 use super::login::password;
 use super::section::Section;
+use super::setting::without_login;
 use std::time::Duration;
 use weir_client::Proxy;
 use weir_net::http::Url;
@@ -12,6 +13,7 @@ const SECOND: Duration = Duration::from_secs(1);
 
 pub fn upstream(section: &mut Section) -> Option<Settings> {
     let url = section.non_empty("upstream");
+    section.hide("upstream", without_login);
     let login = password(section, ["upstream_username", "upstream_password_file"]);
     let tls = ClientTls {
         ca: section.path("upstream_ca"),
@@ -20,8 +22,9 @@ pub fn upstream(section: &mut Section) -> Option<Settings> {
     };
     let proxy = proxy(section);
     let prefix = section.string("upstream_prefix").unwrap_or_default();
-    let timeout = section.duration("upstream_timeout", SECOND..=600 * SECOND);
-    let refresh = section.duration("upstream_refresh", SECOND..=30 * 86_400 * SECOND);
+    let timeout = section.duration_or("upstream_timeout", SECOND..=600 * SECOND, 5 * SECOND);
+    let refresh =
+        section.duration_or("upstream_refresh", SECOND..=30 * 86_400 * SECOND, 3_600 * SECOND);
     let has_tls_files = tls != ClientTls::default();
     let Some(url) = url else {
         if login.is_some() || has_tls_files || proxy.is_some() || !prefix.is_empty() {
@@ -51,7 +54,6 @@ pub fn upstream(section: &mut Section) -> Option<Settings> {
         ),
     ];
     problems.iter().filter(|(applies, _)| *applies).for_each(|(_, problem)| section.fail(problem));
-    let (timeout, refresh) = (timeout.unwrap_or(5 * SECOND), refresh.unwrap_or(3_600 * SECOND));
     Some(Settings { url, login, tls, proxy, prefix, timeout, refresh })
 }
 
