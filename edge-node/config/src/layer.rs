@@ -25,7 +25,7 @@ const FIXED: &str = "node cluster peer fleet.name fleet.labels fleet.order_keys 
                      fleet.orders_may_set fleet.confirm_within flash.path flash.bytes \
                      flash.slot_bytes";
 
-const NAMED_LISTS: [&str; 3] = ["mirror", "sink", "mqtt.source"];
+pub(super) const NAMED_LISTS: [&str; 3] = ["mirror", "sink", "mqtt.source"];
 
 /// The keys that decide who receives a section's credentials, by their first word.
 const DESTINATIONS: [&str; 8] =
@@ -151,7 +151,7 @@ fn leaves<'t>(path: &str, table: &'t Table) -> Vec<(String, &'t Value)> {
 }
 
 /// Parses the sections that variables and flags give as text.
-fn expand_all(table: &mut Table) {
+pub(super) fn expand_all(table: &mut Table) {
     for value in table.values_mut() {
         if let Kind::Raw(_) = value.kind {
             let parsed = Value { kind: expand(value.kind.clone(), &value.source), ..value.clone() };

@@ -8,6 +8,7 @@ mod environment;
 mod flash;
 mod fleet;
 mod footprint;
+pub mod kept;
 pub mod layer;
 mod login;
 #[cfg(test)]
@@ -46,6 +47,8 @@ use weir_mirror::Route;
 use weir_mqtt::settings;
 use weir_net::text;
 use weir_protocol::small::OrderBy;
+
+const DEFAULT_DATA: &str = "weir-data";
 
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -156,6 +159,8 @@ pub struct Sources {
     file: Option<(String, String)>,
     environment: Vec<(String, String)>,
     flags: Vec<String>,
+    /// The text of [`kept::FILE`].
+    kept: Option<String>,
 }
 
 impl Sources {
@@ -165,7 +170,9 @@ impl Sources {
         flags: &[String],
     ) -> Result<Sources, String> {
         let environment = environment.filter(|(name, _)| name.starts_with("WEIR_")).collect();
-        Ok(Sources { file: file.map(read_file).transpose()?, environment, flags: flags.into() })
+        let file = file.map(read_file).transpose()?;
+        let own = Sources { file, environment, flags: flags.into(), kept: None };
+        Ok(Sources { kept: own.read_kept()?, ..own })
     }
 
     pub fn load(&self) -> Result<Config, String> {
@@ -175,6 +182,13 @@ impl Sources {
 
     /// Also returns whether the file has a key or a section.
     fn values(&self) -> Result<(Table, bool), String> {
+        let (mut values, has_file_settings) = self.own_values()?;
+        self.apply_kept(&mut values)?;
+        Ok((values, has_file_settings))
+    }
+
+    /// The same without the settings that are kept in the data directory.
+    fn own_values(&self) -> Result<(Table, bool), String> {
         let parsed = self.file.as_ref().map(|(name, text)| tree::parse(name, text));
         let mut values = parsed.transpose()?.unwrap_or_default();
         let has_file_settings = !values.is_empty();
@@ -281,7 +295,7 @@ fn topic_config(name: &str, value: &str) -> Result<(), String> {
 /// Also returns the configured roles. The effective roles depend on `[cluster]`.
 fn node(mut section: Section) -> (Node, Option<Roles>) {
     let id = section.integer_or("id", 0..=i64::from(i32::MAX), 1);
-    let data = section.string_or("data", "weir-data");
+    let data = section.string_or("data", DEFAULT_DATA);
     let rack = section.string("rack");
     let configured = cluster::roles(&mut section);
     section.finish();

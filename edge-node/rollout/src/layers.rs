@@ -140,6 +140,7 @@ impl Layers {
     pub(crate) fn open_in(process: Arc<dyn Process>, read: Read) -> Result<(Arc<Layers>, Config)> {
         let sources = read()?;
         let own = sources.load()?;
+        sources.forget_superseded().unwrap_or_else(|why| warn!("{why}"));
         let path = own.node.data.join(FILE);
         let variable = |name| process.variable(name)?.into_string().ok();
         let layers = Arc::new(Layers {
@@ -180,6 +181,7 @@ impl Layers {
         if !own.has_file_settings && lock(&self.sources).load()?.has_file_settings {
             return Ok(own);
         }
+        sources.forget_superseded().unwrap_or_else(|why| warn!("{why}"));
         *lock(&self.sources) = sources;
         self.on_top_of(own)
     }
