@@ -20,7 +20,7 @@ use crate::origin::{HEADER_CLUSTER, HEADER_OFFSET, HEADER_PARTITION, HEADER_TOPI
 use crate::progress::Lane;
 use crate::resume::decide::Finding;
 use crate::resume::headerless::{Fingerprint, original_timestamp, position_after};
-use crate::resume::runs::Runs;
+use crate::resume::runs::{Runs, Seen};
 
 /// A partition is searched backwards from its end, in at most `STEPS` steps of `STEP_OFFSETS`. A
 /// larger batch is one step.
@@ -46,17 +46,6 @@ pub(crate) struct Search<'a> {
     topic: String,
     partition: i32,
     sender: Sender,
-}
-
-/// Something that a scan finds at the target.
-pub(super) enum Seen {
-    /// A record or a marker of the source partition, with the position after it, and the end of
-    /// the source offsets that it stands for.
-    Own(Finding, i64),
-    /// The marker after which the offsets of a recreated topic begin, with the position before it.
-    Recreation(Finding),
-    /// A batch without such records.
-    Other(Fingerprint),
 }
 
 impl<'a> Search<'a> {

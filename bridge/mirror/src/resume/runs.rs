@@ -8,7 +8,17 @@ use crate::origin::Origin;
 use crate::progress::RANGES_MAX;
 use crate::resume::decide::Finding;
 use crate::resume::headerless::{Fingerprint, next_batch, position_after};
-use crate::resume::recover::Seen;
+
+/// Something that a scan finds at the target.
+pub(super) enum Seen {
+    /// A record or a marker of the source partition, with the position after it, and the end of
+    /// the source offsets that it stands for.
+    Own(Finding, i64),
+    /// The marker after which the offsets of a recreated topic begin, with the position before it.
+    Recreation(Finding),
+    /// A batch without such records.
+    Other(Fingerprint),
+}
 
 pub(super) struct Runs {
     /// The source offsets that are sought.
