@@ -243,6 +243,14 @@ class Site:
             gateway.write_config()
             gateway.process.send_signal(signal.SIGHUP)
 
+    def reload_and_wait(self):
+        """Reloads one gateway after the other, and returns when all have the new settings."""
+        for gateway in self.running:
+            gateway.write_config()
+            status, body = gateway.request("/api/v1/site/reload", self.admin, form={})
+            if status != 200:
+                raise Broken(f"{gateway} answers a reload with {status}: {body}")
+
     def wait_in_sync(self):
         """Waits until every gateway sees all replicas in sync and the whole metadata log."""
         gateways = [gateway for gateway in self.gateways if gateway not in self.removed]

@@ -256,9 +256,7 @@ fn a_reload_says_what_a_restart_would_change() {
     }
 }
 
-/// A rule takes effect immediately, and a subscriber receives the messages published while it was
-/// disconnected. It uses QoS 2, because the reload may precede a PUBACK and so repeat a QoS 1
-/// message.
+/// A rule takes effect immediately, and a subscriber receives the messages before and after it.
 #[test]
 fn mqtt_rules_change_while_kafka_clients_stay() {
     let mut gateway = Gateway::new("cli-reload-mqtt").config("");

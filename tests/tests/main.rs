@@ -57,6 +57,7 @@ mod mqtt_apps;
 mod mqtt_clients;
 mod mqtt_devices;
 mod mqtt_figures;
+mod mqtt_reload;
 mod mqtt_sources;
 mod mqtt_statements;
 mod package;

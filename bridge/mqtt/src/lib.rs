@@ -20,6 +20,8 @@
 //! stats       totals, and the messages under `$SYS`
 //! hub         the handlers for each packet and event, without I/O
 //! net         sockets, and the tasks that perform the hub's Kafka requests
+//! reload      new settings for the running broker
+//! running     the tasks of listeners and sources, which a reload replaces
 //! thread      the start and the end of the broker's thread
 //! wiring      how the configuration connects sources, rules and topics
 //! status      counters for other threads
@@ -45,7 +47,9 @@ mod net;
 mod notices;
 mod packet;
 mod pipeline;
+mod reload;
 mod rules;
+mod running;
 mod safeguard;
 mod session;
 mod slab;
@@ -61,6 +65,7 @@ mod wiring;
 pub use net::devices::Devices;
 pub use net::reactor::Transport;
 pub use packet::sparkplug::birth_of;
+pub use reload::Reloader;
 pub use rules::{KafkaTopics, settings};
 pub use stats::sys::is_read_only;
 pub use status::{
@@ -72,52 +77,36 @@ pub use wiring::Wiring;
 
 use async_channel::Sender;
 use hub::Hub;
-use net::accept::bind_to;
 use net::context::Query;
 use net::reactor::Reactor;
-use rules::Rules;
 use source::Source;
 use status::Counters;
-use std::net::{SocketAddr, TcpListener};
-use std::sync::Arc;
+use std::fmt;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
-use std::{fmt, io};
 use thread::{Setup, run};
 use weir_client::{DownlinkGate, LocalNode};
 use weir_net::auth::Authority;
-use weir_net::listen::bind_each;
-use weir_net::runtime::within;
+use weir_net::runtime::{lock, within};
 use weir_net::tls::Acceptor;
 use weir_schema::Registry;
 
 /// Time that a status query waits for the MQTT thread.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Length of the kernel's accept queue. When it is full, a device resends its SYN a second later.
-/// Linux caps it at `net.core.somaxconn`.
-const BACKLOG: i32 = 16_384;
-
 /// The running MQTT broker: one thread that owns every MQTT connection, session and source.
-#[derive(Debug)]
 pub struct Mqtt {
     counters: Arc<Counters>,
-    bound: Vec<Bound>,
+    reloader: Arc<Reloader>,
     serve: Sender<()>,
     queries: Sender<Query>,
     stop: Sender<()>,
     thread: JoinHandle<()>,
 }
 
-/// A bound socket, which does not listen until [`Mqtt::serve`].
-#[derive(Debug)]
-struct Bound {
-    transport: Transport,
-    address: SocketAddr,
-    socket: TcpListener,
-}
-
-/// An error message for the operator, explaining why the MQTT broker did not start.
+/// An error message for the operator, explaining why the MQTT broker cannot use its settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StartError(pub String);
 
@@ -144,30 +133,28 @@ impl Mqtt {
         registry: Option<Registry>,
         downlinks: &DownlinkGate,
     ) -> Result<Mqtt, StartError> {
-        settings.check().map_err(StartError)?;
-        let rules = Rules::new(settings).map_err(StartError)?;
-        let sources: Result<Vec<_>, _> = settings.source.iter().map(Source::new).collect();
-        let sources = sources.map_err(StartError)?;
-        let counters = Arc::new(Counters::new(sources.iter().map(Source::status).collect()));
-        track_subjects(settings, registry.as_ref(), &counters)?;
-        authority.set_mapping(settings.mapping());
-        let bound = bind_all(settings, acceptor.is_some())?;
-        commands::tasks::backlog::reset_holds(&*local, !settings.downlink.is_empty());
-        let listeners = bound.chunk_by(|a, b| a.transport == b.transport).map(|same| {
-            let sockets = same.iter().map(|one| one.socket.try_clone());
-            Ok((same[0].transport, sockets.collect::<io::Result<_>>()?))
+        let (changes, change_receiver) = async_channel::bounded(1);
+        let reloader = Arc::new(Reloader {
+            listeners: Mutex::default(),
+            changes,
+            authority: authority.clone(),
+            registry: registry.clone(),
+            downlinks: downlinks.clone(),
+            has_tls: acceptor.is_some(),
         });
-        let listeners = listeners.collect::<io::Result<_>>();
+        let (compiled, listeners) = reloader.prepare(settings)?;
+        let counters =
+            Arc::new(Counters::new(compiled.sources.iter().map(Source::status).collect()));
+        counters.set_subjects(&settings.subjects());
+        commands::tasks::backlog::reset_holds(&*local, !settings.downlink.is_empty());
         let (serve, serving) = async_channel::bounded(1);
         let (stop, stopped) = async_channel::bounded(1);
         let (queries, query_receiver) = async_channel::bounded(16);
         let setup = Setup {
-            settings: settings.clone(),
-            rules,
+            compiled,
             registry,
-            sources,
-            listeners: listeners
-                .map_err(|error| StartError(format!("cannot listen for MQTT: {error}")))?,
+            listeners,
+            changes: change_receiver,
             origin_check,
             local,
             authority,
@@ -179,28 +166,29 @@ impl Mqtt {
             reactor: Reactor::new()
                 .map_err(|error| StartError(format!("cannot wait for MQTT sockets: {error}")))?,
         };
-        let starting = (!settings.downlink.is_empty()).then(|| downlinks.close());
+        let starting = reloader.hold_downward_routes(settings);
         let thread = std::thread::Builder::new()
             .name("weir-mqtt".into())
             .stack_size(weir_schema::STACK_BYTES)
             .spawn(move || run(setup, starting))
             .map_err(|error| StartError(format!("cannot start a thread for MQTT: {error}")))?;
-        Ok(Mqtt { counters, bound, serve, queries, stop, thread })
+        Ok(Mqtt { counters, reloader, serve, queries, stop, thread })
     }
 
     /// Starts listening. Call it once the local node is ready.
     pub fn serve(&self) -> Result<(), StartError> {
-        for Bound { address, socket, .. } in &self.bound {
-            rustix::net::listen(socket, BACKLOG)
-                .map_err(|error| StartError(format!("cannot listen on {address}: {error}")))?;
-        }
+        lock(&self.reloader.listeners).listen().map_err(StartError)?;
         self.serve.close();
         Ok(())
     }
 
     /// Returns the address of the listener for a transport, if there is one.
     pub fn address(&self, transport: Transport) -> Option<SocketAddr> {
-        self.bound.iter().find(|one| one.transport == transport).map(|one| one.address)
+        lock(&self.reloader.listeners).address(transport)
+    }
+
+    pub fn reloader(&self) -> Arc<Reloader> {
+        self.reloader.clone()
     }
 
     pub fn status(&self) -> Status {
@@ -251,59 +239,6 @@ impl Mqtt {
             log::error!("mqtt: the thread panicked");
         }
     }
-}
-
-/// Makes the registry load the rules' subjects.
-fn track_subjects(
-    settings: &settings::Mqtt,
-    registry: Option<&Registry>,
-    counters: &Counters,
-) -> Result<(), StartError> {
-    let subjects: Vec<&str> = settings.rule.iter().filter_map(|it| it.subject.as_deref()).collect();
-    if let Some(registry) = registry {
-        registry.set_rule_subjects(&subjects);
-    } else if !subjects.is_empty() {
-        let why = "mqtt.rule.subject needs the schema registry, which starts only with the gateway";
-        return Err(StartError(why.into()));
-    }
-    subjects.iter().for_each(|subject| counters.subject(subject, |_| {}));
-    Ok(())
-}
-
-/// Binds the configured addresses without listening on them.
-fn bind_all(settings: &settings::Mqtt, has_tls: bool) -> Result<Vec<Bound>, StartError> {
-    let all = [
-        (Transport::Tcp, &settings.listen, "mqtt.listen"),
-        (Transport::WebSocket, &settings.websocket, "mqtt.websocket"),
-        (Transport::Tls, &settings.listen_tls, "mqtt.listen_tls"),
-        (Transport::WebSocketTls, &settings.websocket_tls, "mqtt.websocket_tls"),
-    ];
-    let mut bound = Vec::new();
-    for (transport, listen, key) in all.into_iter().filter(|(_, listen, _)| !listen.is_empty()) {
-        if transport.is_encrypted() && !has_tls {
-            return Err(StartError(format!("{key}: no TLS certificate is configured")));
-        }
-        bound.extend(bind(transport, listen, key)?);
-    }
-    Ok(bound)
-}
-
-fn bind(transport: Transport, listen: &str, key: &str) -> Result<Vec<Bound>, StartError> {
-    let cannot = |error: io::Error| {
-        let hint = match error.kind() {
-            io::ErrorKind::AddrInUse => {
-                "another program is using this port, perhaps Mosquitto: stop it (sudo systemctl \
-                 stop mosquitto), or choose another port"
-            }
-            io::ErrorKind::PermissionDenied => "choose a port of 1024 or higher",
-            _ => "choose another address",
-        };
-        let what = format!("cannot listen for MQTT on {listen}: {error}: {hint}");
-        StartError(format!("{what} with --set {key}=HOST:PORT"))
-    };
-    let bound =
-        |socket: TcpListener| Ok(Bound { transport, address: socket.local_addr()?, socket });
-    bind_each(listen, bind_to).and_then(|all| all.into_iter().map(bound).collect()).map_err(cannot)
 }
 
 #[cfg(test)]

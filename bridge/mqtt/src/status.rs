@@ -231,7 +231,12 @@ pub struct SourceStatus {
 /// The status, as the MQTT thread keeps it for the others. Totals that change with every message
 /// are copied here once for each round of events.
 #[derive(Debug)]
-pub(crate) struct Counters(Mutex<Status>);
+pub(crate) struct Counters {
+    /// Its sources are indexed by their numbers, and may include removed ones.
+    status: Mutex<Status>,
+    /// The numbers of the configured sources, in their order.
+    shown_sources: Mutex<Vec<usize>>,
+}
 
 impl Histogram {
     /// Counts `records` records that became durable `after` the first of them arrived.
@@ -248,16 +253,30 @@ impl Counters {
         let le_micros = (0..BUCKETS - 1).map(|bucket| 64 << bucket).collect();
         let durable = Histogram { le_micros, counts: vec![0; BUCKETS], sum_micros: 0 };
         let queued_bytes_max = QUEUED_BYTES_MAX as u64;
-        Counters(Mutex::new(Status { sources, durable, queued_bytes_max, ..Status::default() }))
+        let shown_sources = Mutex::new((0..sources.len()).collect());
+        let status = Mutex::new(Status { sources, durable, queued_bytes_max, ..Status::default() });
+        Counters { status, shown_sources }
     }
 
     pub fn lock(&self) -> MutexGuard<'_, Status> {
-        lock(&self.0)
+        lock(&self.status)
     }
 
     pub fn status(&self) -> Status {
         let status = self.lock().clone();
-        Status { dead_letters: status.subjects.iter().map(|it| it.dead_letters).sum(), ..status }
+        let shown = lock(&self.shown_sources);
+        let sources = shown.iter().filter_map(|it| status.sources.get(*it).cloned()).collect();
+        let dead_letters = status.subjects.iter().map(|it| it.dead_letters).sum();
+        Status { sources, dead_letters, ..status }
+    }
+
+    /// Shows the subjects of the rules, and others only if they have dead letters or a backlog.
+    pub fn set_subjects(&self, used: &[&str]) {
+        let is_shown = |it: &SubjectStatus| {
+            used.contains(&it.subject.as_str()) || it.dead_letters > 0 || it.waiting > 0
+        };
+        self.lock().subjects.retain(is_shown);
+        used.iter().for_each(|subject| self.subject(subject, |_| {}));
     }
 
     /// Changes the status of a subject, which is added if it is new.
@@ -268,6 +287,17 @@ impl Counters {
             all.len() - 1
         });
         change(&mut all[at]);
+    }
+
+    /// Replaces or adds the status of a source.
+    pub fn set_source(&self, number: usize, status: SourceStatus) {
+        let all = &mut self.lock().sources;
+        all.resize_with(all.len().max(number + 1), SourceStatus::default);
+        all[number] = status;
+    }
+
+    pub fn show_sources(&self, numbers: &[usize]) {
+        *lock(&self.shown_sources) = numbers.to_vec();
     }
 
     /// Updates the status of a source. Unknown numbers are ignored.

@@ -8,17 +8,18 @@ use crate::hub::{Hub, Parts};
 use crate::ingest::{Ingest, topics};
 use crate::mode::Mode;
 use crate::net::context::{Context, Query, clock};
-use crate::net::reactor::{Reactor, Transport};
+use crate::net::listeners::Bound;
+use crate::net::reactor::Reactor;
 use crate::net::{self, Net};
-use crate::rules::{Rules, settings};
+use crate::reload::{Change, Compiled};
+use crate::running::Running;
 use crate::session;
-use crate::source::{self, Source, Sources};
+use crate::source::{self, Sources};
 use crate::status::Counters;
 use crate::websocket::OriginCheck;
 use async_channel::Receiver;
 use futures_lite::future;
 use smol::LocalExecutor;
-use std::net::TcpListener;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,11 +42,10 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// The initial state of the MQTT thread.
 pub(crate) struct Setup {
-    pub settings: settings::Mqtt,
-    pub rules: Rules,
+    pub compiled: Compiled,
     pub registry: Option<Registry>,
-    pub sources: Vec<Source>,
-    pub listeners: Vec<(Transport, Vec<TcpListener>)>,
+    pub listeners: Vec<Arc<Bound>>,
+    pub changes: Receiver<Change>,
     pub origin_check: OriginCheck,
     pub local: Arc<dyn LocalNode>,
     pub authority: Arc<Authority>,
@@ -76,25 +76,15 @@ pub(crate) fn run(setup: Setup, downlinks: Option<DownlinksStarting>) {
             drop(downlinks);
         });
     }
-    let (starting, started) = async_channel::bounded(1);
-    let run_source = |number| source::tasks::run(net.clone(), number, upgraded, starting.clone());
-    let spawn_source = |number| runtime::spawn_local(&executor, run_source(number));
-    let sources: Vec<_> = (0..setup.sources.len()).map(spawn_source).collect();
-    drop(starting);
-    let accept = |listener| {
-        let started = started.clone();
-        let accept = net.clone().accept(listener, setup.serving.clone());
-        runtime::spawn_local(&executor, async move {
-            source::tasks::wait_for_sessions(started).await;
-            accept.await;
-        })
-    };
-    let accept: Vec<_> = setup.listeners.into_iter().map(accept).collect();
+    let mut running = Running::new(net.clone(), setup.serving);
     net.block_on(executor.run(async {
-        let _ = setup.stopped.recv().await;
-        drop(accept);
+        let serve = async {
+            running.start(setup.listeners, upgraded).await;
+            running.follow(setup.changes).await;
+        };
+        future::or(async { _ = setup.stopped.recv().await }, serve).await;
+        running.stop_accepting();
         wind_down(&context).await;
-        drop(sources);
     }));
 }
 
@@ -198,17 +188,18 @@ fn new_context(
     if producer.is_none() {
         ingest.suspend(runtime::now());
     }
+    let Compiled { settings, rules, sources } = &setup.compiled;
     let parts = Parts {
-        rules: setup.rules.clone(),
+        rules: rules.clone(),
         encoder: Encoder::new(setup.registry.clone()),
         counters: setup.counters.clone(),
         authority: setup.authority.clone(),
         ingest,
         time: setup.local.true_time(),
         mode,
-        sources: Sources::new(&setup.sources, &setup.settings, setup.counters.clone()),
+        sources: Sources::new(sources, settings, setup.counters.clone()),
     };
-    let hub = Hub::new(&setup.settings, parts, clock());
+    let hub = Hub::new(settings, parts, clock());
     Context::new(hub, client, LocalStore(setup.local.clone()), executor)
 }
 

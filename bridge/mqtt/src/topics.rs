@@ -93,6 +93,23 @@ impl TopicMap {
         }
     }
 
+    /// Replaces the rules. Messages that are queued, or wait for a schema, keep their topics.
+    pub fn reload(
+        &mut self,
+        rules: Rules,
+        settings: &settings::Mqtt,
+        existing: &[String],
+        ingest: &mut Ingest,
+    ) {
+        let encoder = Encoder::new(self.encoder.registry());
+        let old = std::mem::replace(self, TopicMap::new(rules, encoder, settings, ingest));
+        self.waiting = old.waiting;
+        old.generated.iter().chain(existing).for_each(|name| self.count_if_generated(name));
+        ingest.set_partition_counts(|name| self.spec_of(name).partitions);
+        // One of them may be the default topic now, for which nothing stands in.
+        ingest.retry_unusable();
+    }
+
     /// Returns the rules' topics that have fixed names, and the dead-letter topics.
     pub fn fixed(&self) -> impl Iterator<Item = TopicNumber> {
         self.fixed.iter().chain(&self.dead_letters).flatten().copied()
@@ -121,6 +138,10 @@ impl TopicMap {
         if waiting::is_queue(name) {
             self.waiting.open(name);
         }
+        self.count_if_generated(name);
+    }
+
+    fn count_if_generated(&mut self, name: &str) {
         let is_fixed = (0..self.rules.len()).any(|rule| self.is_named_by(rule, name));
         if !is_fixed && self.is_generated(name, "#") {
             self.generated.insert(name.into());

@@ -38,8 +38,6 @@ pub struct Bridge {
     flash_bytes: u64,
     /// Whether devices may connect.
     serves: AtomicBool,
-    /// Held while the MQTT broker stops, or restarts with new settings.
-    restart_lock: Mutex<()>,
 }
 
 /// The running mirrors. Dropping `stop` ends them.
@@ -83,7 +81,6 @@ impl Bridge {
             acceptor,
             flash_bytes: store.capacity(),
             serves: AtomicBool::new(false),
-            restart_lock: Mutex::default(),
         };
         // A witness serves no clients.
         if config.node.roles.broker {
@@ -99,13 +96,16 @@ impl Bridge {
         guard: weir_mqtt::OriginCheck,
     ) -> Result<Mqtt, String> {
         let (port, authority) = (self.port.clone(), self.authority.clone());
-        let memory = Memory::new(crate::machine::memory::available());
-        let settings =
-            &settings::Mqtt { memory, flash_bytes: self.flash_bytes, ..settings.clone() };
+        let settings = &self.for_this_machine(settings);
         let (acceptor, registry) = (self.acceptor.clone(), self.registry.clone());
         let started =
             Mqtt::start(settings, guard, port, authority, acceptor, registry, &self.downlinks);
         started.map_err(|error| error.0)
+    }
+
+    fn for_this_machine(&self, settings: &settings::Mqtt) -> settings::Mqtt {
+        let memory = Memory::new(crate::machine::memory::available());
+        settings::Mqtt { memory, flash_bytes: self.flash_bytes, ..settings.clone() }
     }
 
     /// `None` unless `[schemas]` has a listener.
@@ -149,29 +149,29 @@ impl Bridge {
         self.with_mqtt(Mqtt::serve).unwrap_or(Ok(())).map_err(|error| error.0)
     }
 
-    /// Restarts the MQTT broker with new settings, or with the previous ones if that fails. Devices
-    /// are disconnected, and resume their sessions.
+    /// Changes the settings of the running MQTT broker, and returns those that are now in force.
+    /// Blocks until they are.
+    ///
+    /// The first TLS listener needs a restart, which loads the certificate. Until then all
+    /// listeners stay as they are, because it may be meant to replace one of them.
     pub fn set_mqtt(
         &self,
         before: &settings::Mqtt,
         wanted: &settings::Mqtt,
-        guard: impl Fn() -> weir_mqtt::OriginCheck,
-    ) -> Result<(), String> {
-        let _lock = lock(&self.restart_lock);
-        let Some(running) = lock(&self.mqtt).take() else { return Ok(()) };
-        running.stop();
-        let begin = |settings| {
-            let mqtt = self.start_mqtt(settings, guard())?;
-            if self.serves.load(Ordering::Relaxed) {
-                mqtt.serve().map_err(|error| error.0)?;
-            }
-            *lock(&self.mqtt) = Some(mqtt);
-            Ok(())
-        };
-        begin(wanted).or_else(|why: String| {
-            begin(before)?;
-            Err(format!("{why}. MQTT continues with the previous settings"))
-        })
+    ) -> Result<settings::Mqtt, String> {
+        let mut settings = wanted.clone();
+        let Some(reloader) = self.with_mqtt(Mqtt::reloader) else { return Ok(settings) };
+        let wants_tls = !wanted.listen_tls.is_empty() || !wanted.websocket_tls.is_empty();
+        if wants_tls && self.acceptor.is_none() {
+            settings.listen.clone_from(&before.listen);
+            settings.websocket.clone_from(&before.websocket);
+            settings.listen_tls.clone_from(&before.listen_tls);
+            settings.websocket_tls.clone_from(&before.websocket_tls);
+        }
+        match reloader.reload(&self.for_this_machine(&settings)) {
+            Ok(()) => Ok(settings),
+            Err(why) => Err(format!("{why}. MQTT continues with the previous settings")),
+        }
     }
 
     /// `None` on a witness, and once it has stopped.
@@ -226,7 +226,6 @@ impl Bridge {
     pub async fn stop(self: &Arc<Self>) {
         let bridge = self.clone();
         let stop = move || {
-            let _lock = lock(&bridge.restart_lock);
             let mqtt = lock(&bridge.mqtt).take();
             lock(&bridge.mirrors).stop.close();
             if let Some(mqtt) = mqtt {

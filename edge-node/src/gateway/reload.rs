@@ -123,13 +123,10 @@ impl Running {
             bridge.sinks().set(&wanted.sinks)?;
             config.sinks.clone_from(&wanted.sinks);
         }
-        // TLS cannot be enabled unless a certificate was loaded at startup.
-        let has_certificate = used.uses_tls() || !wanted.uses_tls();
         let mut failed = None;
-        if differ(&used.mqtt, &wanted.mqtt) && has_certificate {
-            let guard = || self.guard.websocket();
-            match bridge.set_mqtt(&used.mqtt, &wanted.mqtt, guard) {
-                Ok(()) => config.mqtt.clone_from(&wanted.mqtt),
+        if differ(&used.mqtt, &wanted.mqtt) {
+            match bridge.set_mqtt(&used.mqtt, &wanted.mqtt) {
+                Ok(in_force) => config.mqtt = in_force,
                 Err(why) => failed = Some(why),
             }
         }

@@ -2,7 +2,7 @@
 
 from ..clients.mqtt import MqttClient
 from ..registry import Event, Moment, action, checker, feature, hook
-from ..waiting import Broken, NotYet, eventually, wait_until
+from ..waiting import Broken, NotYet, eventually
 from .topics import add_to_model, wait_for_partitions
 
 feature("devices", 0.7)
@@ -113,13 +113,12 @@ def change_rule(life):
     life.check()
     draw_rule(life)
     life.note(f"reload with the rule {life.rule}")
-    life.faults += 1
-    # A gateway closes its MQTT connections when the new rules take effect.
-    devices = [device_at(life, gateway, 5) for gateway in life.site.gateways]
+    devices = [device_at(life, gateway, 5) for gateway in life.site.running]
     before = [len(device.connacks) for device in devices]
-    life.site.reload()
+    life.site.reload_and_wait()
     for device, count in zip(devices, before):
-        wait_until(lambda: len(device.connacks) > count, f"{device} is not reconnected")
+        if not device.is_connected or len(device.connacks) > count:
+            raise Broken(f"a reload has disconnected {device}", "Complete")
 
 
 def draw_rule(life):

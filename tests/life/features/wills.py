@@ -13,13 +13,13 @@ REMOVAL_SECONDS = 2
 class Will(Message):
     is_prompt = False
 
-    def __init__(self, life):
+    def __init__(self, life, gateway=None):
         record = life.ledger.new_record(DEFAULT_TOPIC, None)
         super().__init__(life, record, f"will/{record.serial}", life.random.choice([1, 2]))
         self._faults = life.faults
         self._left_at = None
         self._is_due = False
-        self.device = Publisher(life, will=(self.topic, record.value, self.qos))
+        self.device = Publisher(life, will=(self.topic, record.value, self.qos), gateway=gateway)
 
     def withdraw(self):
         self._left_at = time.monotonic()

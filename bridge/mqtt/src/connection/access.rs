@@ -80,6 +80,11 @@ impl Access {
         }
     }
 
+    pub fn set_rules(&mut self, rules: Rules) {
+        self.rules = Some(rules);
+        self.decisions = Decisions::default();
+    }
+
     pub fn viewer(&self, user: User) -> Viewer {
         let access = Access::new(self.authority.clone(), None);
         let rules = access.rights.has_topic_denials().then(|| self.rules.clone()).flatten();

@@ -1,9 +1,10 @@
 //! Connection state that is rarely or only briefly needed.
 
 use super::oversize::Oversize;
-use super::{ClaimedIdentity, Connection};
+use super::{Allowance, ClaimedIdentity, Connection};
 use crate::cut::hash;
 use crate::lazy_box::Empty;
+use crate::packet::Version;
 use std::rc::Rc;
 use std::task::Waker;
 use std::time::Instant;
@@ -44,12 +45,30 @@ pub(super) struct Extras {
     pub must_reconnect: bool,
     /// The hashes of the topics whose retained message a resent QoS 1 publish has replaced.
     pub resent_states: Vec<u64>,
+    /// The limits from before a reload lowered them.
+    pub kept_allowance: Option<Allowance>,
 }
 
 impl Connection {
     /// Returns the index of the source, if this is an outgoing connection to another broker.
     pub fn source(&self) -> Option<usize> {
         self.extras.source
+    }
+
+    /// Keeps limits that are being lowered, since MQTT cannot tell a connected client of new ones.
+    pub fn keep_allowance(&mut self, mut old: Allowance) {
+        if self.is_new() {
+            return;
+        }
+        // Other peers were not told this limit, and are not disconnected for a larger publish.
+        if self.version != Some(Version::V5) || self.source().is_some() {
+            old.packet_bytes_max = 0;
+        }
+        self.extras.kept_allowance = Some(self.kept_allowance().map_or(old, |it| it.max(old)));
+    }
+
+    pub fn kept_allowance(&self) -> Option<Allowance> {
+        self.extras.kept_allowance
     }
 
     /// Returns the topic for which the client has defined an alias, which must not be 0.
@@ -141,6 +160,7 @@ impl Extras {
                 claimed_identity: None,
                 must_reconnect: false,
                 resent_states,
+                kept_allowance: None,
             } if incoming_aliases.is_empty()
                 && outgoing_aliases.is_empty()
                 && input.is_empty()
@@ -166,6 +186,7 @@ impl Empty for Extras {
         claimed_identity: None,
         must_reconnect: false,
         resent_states: Vec::new(),
+        kept_allowance: None,
     };
 }
 

@@ -19,6 +19,29 @@ pub(crate) struct Limits {
     silence_ms_max: u32,
 }
 
+/// The limits on what a client may send. MQTT 5 announces them in the CONNACK.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Allowance {
+    pub receive_maximum: u16,
+    pub topic_alias_maximum: u16,
+    pub packet_bytes_max: u32,
+}
+
+impl Allowance {
+    /// The higher value of each limit.
+    pub fn max(self, other: Allowance) -> Allowance {
+        Allowance {
+            receive_maximum: self.receive_maximum.max(other.receive_maximum),
+            topic_alias_maximum: self.topic_alias_maximum.max(other.topic_alias_maximum),
+            packet_bytes_max: self.packet_bytes_max.max(other.packet_bytes_max),
+        }
+    }
+
+    pub fn covers(self, other: Allowance) -> bool {
+        self.max(other) == self
+    }
+}
+
 impl Limits {
     /// The limits before CONNECT.
     pub(super) const INITIAL: Limits = Limits {

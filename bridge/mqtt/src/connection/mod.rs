@@ -26,7 +26,7 @@ mod socket;
 pub(crate) use all::Connections;
 pub(crate) use handshake::{CLIENT_ID_BYTES_MAX, ClaimedIdentity};
 pub(crate) use io::Event;
-pub(crate) use limits::Limits;
+pub(crate) use limits::{Allowance, Limits};
 pub(crate) use receipts::Receipts;
 
 use self::acks::PendingAcks;

@@ -84,7 +84,7 @@ impl Socket {
         self.frames.as_ref()?.closed()
     }
 
-    pub(super) fn awaits_upgrade(&self) -> bool {
+    pub fn awaits_upgrade(&self) -> bool {
         self.awaits_upgrade
     }
 

@@ -103,6 +103,14 @@ impl Alone {
         self.acknowledges
     }
 
+    /// Stops acknowledging, or starts if the stored cut says that it may have. Returns the
+    /// connections and numbers of the acknowledgements that no longer wait.
+    pub fn set_acknowledges(&mut self, is_wanted: bool) -> Vec<(Key, u32)> {
+        self.acknowledges = is_wanted && self.cut.acknowledges;
+        let count = if self.acknowledges { self.held.len() } else { 0 };
+        self.held.drain(..count).map(|(_, key, number)| (key, number)).collect()
+    }
+
     pub fn merge(&mut self) -> &mut MergeState {
         &mut self.merge
     }

@@ -51,13 +51,10 @@ pub(super) struct Maintenance {
 }
 
 impl Maintenance {
-    pub fn new(settings: &settings::Mqtt) -> Maintenance {
-        Maintenance {
-            bytes_max: settings.session_queue_bytes,
-            age_max: Duration::from_secs(settings.session_queue_seconds.into()),
-            parking_delay_bytes_max: kept_tail_bytes(settings.flash_bytes) / 2,
-            ..Maintenance::default()
-        }
+    pub fn set_limits(&mut self, settings: &settings::Mqtt) {
+        self.bytes_max = settings.session_queue_bytes;
+        self.age_max = Duration::from_secs(settings.session_queue_seconds.into());
+        self.parking_delay_bytes_max = kept_tail_bytes(settings.flash_bytes) / 2;
     }
 }
 

@@ -131,14 +131,20 @@ pub(crate) struct Outputs<'a> {
 
 impl Delivery {
     pub fn new(settings: &settings::Mqtt, node: NodeId, time: TrueTime) -> Delivery {
-        let downlinks = Downlinks::new(&settings.downlink).expect("settings are checked before");
-        Delivery {
+        let mut delivery = Delivery {
             outlet: Outlet { capacity: Capacity::new(settings.memory), ..Outlet::default() },
-            converter: Converter::new(downlinks),
             commands: Commands::new(node, time),
-            maintenance: Maintenance::new(settings),
             ..Delivery::default()
-        }
+        };
+        delivery.reload(settings);
+        delivery
+    }
+
+    /// Takes the downlinks and the limits on queues from the settings.
+    pub fn reload(&mut self, settings: &settings::Mqtt) {
+        let downlinks = Downlinks::new(&settings.downlink).expect("settings are checked before");
+        self.converter.set_downlinks(downlinks);
+        self.maintenance.set_limits(settings);
     }
 
     /// The offset of the next message.

@@ -30,8 +30,8 @@ pub(crate) struct Converter {
 pub(crate) struct InvalidTopic;
 
 impl Converter {
-    pub fn new(downlinks: Downlinks) -> Converter {
-        Converter { downlinks, ..Converter::default() }
+    pub fn set_downlinks(&mut self, downlinks: Downlinks) {
+        self.downlinks = downlinks;
     }
 
     pub fn downlinks(&self) -> &Downlinks {

@@ -85,6 +85,15 @@ impl Hub {
         self.resume_all();
     }
 
+    /// Applies a change of `mqtt.acknowledge_alone` to the current cut, as far as that allows it.
+    pub fn follow_acknowledge_alone(&mut self) {
+        let Some(alone) = self.mode.alone() else { return };
+        for (key, number) in alone.set_acknowledges(self.settings.acknowledge_alone) {
+            self.acknowledge(key, number);
+        }
+        self.report_cut();
+    }
+
     pub fn report_cut(&mut self) {
         let status =
             self.mode.alone().map(|it| it.status(self.ingest.local_ends(), self.clock.now));

@@ -36,7 +36,7 @@ impl Hub {
     }
 
     /// Applies the session expiry interval of a DISCONNECT. MQTT 5 forbids changing it from 0.
-    fn change_expiry(&mut self, key: Key, expiry: u32) -> Result<(), MqttError> {
+    pub(super) fn change_expiry(&mut self, key: Key, expiry: u32) -> Result<(), MqttError> {
         let expiry = expiry.min(self.settings.session_expiry_max);
         let session_key = self.connections.get(key).and_then(|connection| connection.session());
         let session = session_key.and_then(|key| self.sessions.get_mut(key));

@@ -76,7 +76,7 @@ impl Hub {
             return Err(MqttError::protocol("an unexpected packet during authentication"));
         }
         let before_login_max = connection.peer().bytes_max().map_or(u32::MAX, |max| max as u32);
-        let bytes_max = self.settings.packet_bytes_max.min(before_login_max);
+        let bytes_max = self.allowance(connection).packet_bytes_max.min(before_login_max);
         match frame(bytes, bytes_max) {
             Ok(Framed::Incomplete(total)) => {
                 let max = self.settings.memory.mqtt_input_bytes();
@@ -123,6 +123,8 @@ impl Hub {
             let endless = bytes.len() > self.settings.packet_bytes_max as usize;
             return if endless { Err(rejection) } else { Ok(None) };
         };
+        // A reload may have lowered the limit after this packet had reserved its memory.
+        self.release_input(key);
         if let Some(connection) = self.connections.get_mut(key) {
             connection.hold_oversize(Box::new(oversize));
         }

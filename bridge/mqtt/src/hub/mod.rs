@@ -23,7 +23,7 @@
 //! alone      the start and the end of a cut
 //! presence   clients without a stored session, on a site
 //! burst      publishes to one topic that arrive together
-//! capacity   limits on sessions and wills
+//! capacity   limits on sessions and wills reload     new settings
 //! safekeeping  what a full disk must not delete with the delivery log
 //! ```
 
@@ -42,6 +42,7 @@ mod outage;
 mod outcomes;
 mod presence;
 mod publish;
+mod reload;
 pub(super) mod restore;
 mod rounds;
 mod safekeeping;

@@ -185,7 +185,8 @@ impl Hub {
     /// Resolves or defines a topic alias. Returns `None` if the packet names its topic.
     fn alias(&mut self, key: Key, publish: &Publish) -> Result<Option<Rc<str>>, MqttError> {
         let Some(alias) = publish.alias else { return Ok(None) };
-        if alias > self.settings.topic_alias_maximum {
+        let allowance = self.connections.get(key).map(|it| self.allowance(it));
+        if allowance.is_some_and(|it| alias > it.topic_alias_maximum) {
             let why = "a topic alias exceeds the Topic Alias Maximum";
             return Err(MqttError::new(reason::TOPIC_ALIAS_INVALID, why));
         }
@@ -247,8 +248,8 @@ impl Hub {
     /// Enforces the limit on publishes in flight. Exceeding it is an error in MQTT 5. In 3.1.1 the
     /// publish waits, unless it depends on a PUBREL, which could be queued behind it.
     fn window(&self, key: Key, publish: &Publish) -> Result<Option<Step>, MqttError> {
-        let window = usize::from(self.settings.receive_maximum);
         let Some(connection) = self.connections.get(key) else { return Ok(None) };
+        let window = usize::from(self.allowance(connection).receive_maximum);
         let open = match connection.session().and_then(|session| self.sessions.get(session)) {
             // After a restore the client may have released the stored ones long ago.
             Some(session)
@@ -275,8 +276,9 @@ impl Hub {
 
     /// The number of further publishes that a connection may have in flight.
     pub(super) fn window_left(&self, key: Key) -> usize {
-        let window = usize::from(self.settings.receive_maximum);
-        self.connections.get(key).map_or(0, |it| window.saturating_sub(it.acks().len()))
+        let Some(connection) = self.connections.get(key) else { return 0 };
+        let window = usize::from(self.allowance(connection).receive_maximum);
+        window.saturating_sub(connection.acks().len())
     }
 
     /// Restores the retained message of a resent QoS 2 publish. A client resends in its original

@@ -19,7 +19,7 @@ use weir_protocol::types::NodeId;
 
 /// Time for which a gateway keeps the session of a source that it does not have. The site may be in
 /// the middle of adding that source, or its configuration file may be half written.
-const OBSOLETE_SOURCE_SECONDS: u32 = 24 * 3_600;
+pub(super) const OBSOLETE_SOURCE_SECONDS: u32 = 24 * 3_600;
 
 /// Sessions read from the log, and their QoS 2 publishes that still await a PUBREL.
 #[derive(Debug, Default)]
@@ -194,7 +194,7 @@ impl Restored {
 impl Hub {
     /// The topics that must be open before anything else happens.
     pub fn internal_topics(&mut self) -> Vec<TopicSpec> {
-        let sources = (self.sources.count() > 0).then(|| endpoint::topic(&mut self.ingest));
+        let sources = self.sources.were_configured().then(|| endpoint::topic(&mut self.ingest));
         let all = self.ingest.internal_topics().into_iter().chain(sources);
         all.map(|topic| self.ingest.spec(topic)).collect()
     }

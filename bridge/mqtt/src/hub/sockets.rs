@@ -86,7 +86,7 @@ impl Hub {
         counters.lock().missed = self.delivery.gaps().top();
         counters.lock().refused_clients = self.directory().refused_clients();
         counters.lock().groups_withheld = self.delivery.groups().withheld_count() as u64;
-        for number in 0..self.sources.count() {
+        for &number in self.sources.numbers() {
             let is_stuck =
                 self.sources.link(number).is_some_and(|(_, link)| link.is_stuck(self.clock.now));
             counters.source(number, |status| status.stuck = is_stuck);

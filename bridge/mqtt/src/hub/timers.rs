@@ -20,7 +20,8 @@ impl Hub {
     pub fn tick(&mut self) -> Option<Instant> {
         let now = self.clock.now;
         let mut silent = Vec::new();
-        let mut next = (0..self.sources.count()).filter_map(|it| self.source(it).tick()).min();
+        let sources = self.sources.numbers().to_vec();
+        let mut next = sources.into_iter().filter_map(|it| self.source(it).tick()).min();
         for (key, connection) in self.connections.iter_mut() {
             next = earlier(next, connection.expire_connect_delay(now));
             match connection.deadline() {

@@ -25,6 +25,13 @@ impl Ingest {
             notices: self.topic(GATEWAYS_TOPIC, 1, Kind::Compacted),
             log: self.topic(MQTT_DELIVERY, 1, Kind::Expiring { retention_ms }),
         };
+        // After a reload, the topic is known already.
+        self.topics[self.internal.log.0].spec.kind = Kind::Expiring { retention_ms };
+    }
+
+    /// The settings with which the delivery log is opened.
+    pub fn log_spec(&self) -> super::TopicSpec {
+        self.spec(self.internal.log)
     }
 
     pub fn internal_topics(&self) -> [TopicNumber; 4] {

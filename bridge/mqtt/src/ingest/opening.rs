@@ -127,6 +127,13 @@ impl Ingest {
         topic
     }
 
+    /// Sets the partition counts with which users' topics are created, by their names.
+    pub fn set_partition_counts(&mut self, count_of: impl Fn(&str) -> u32) {
+        for Topic { spec, .. } in self.topics.iter_mut().filter(|it| it.spec.kind == Kind::Plain) {
+            spec.partitions = count_of(&spec.name);
+        }
+    }
+
     /// Sets the fallback topic for the records of unusable topics.
     pub fn set_default(&mut self, topic: TopicNumber) {
         self.default = Some(topic);

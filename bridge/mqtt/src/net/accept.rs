@@ -1,34 +1,21 @@
 //! Accepts MQTT connections.
 
 use super::Net;
+use super::listeners::Bound;
 use super::reactor::Transport;
 use async_channel::Receiver;
-use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
 use std::io;
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::rc::Rc;
+use std::sync::Arc;
 use weir_net::listen::Listener;
-
-/// Binds a socket without listening on it.
-pub(crate) fn bind_to(address: SocketAddr) -> io::Result<TcpListener> {
-    let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
-    let flags = SocketFlags::CLOEXEC;
-    let socket = rustix::net::socket_with(family, SocketType::STREAM, flags, None)?;
-    // As in the standard library, since connections of the previous run may still be in TIME_WAIT.
-    sockopt::set_socket_reuseaddr(&socket, true)?;
-    rustix::net::bind(&socket, &address)?;
-    Ok(socket.into())
-}
 
 impl Net {
     /// Accepts connections forever, once the gateway is ready.
-    pub async fn accept(
-        self: Rc<Net>,
-        (transport, sockets): (Transport, Vec<TcpListener>),
-        serving: Receiver<()>,
-    ) {
+    pub async fn accept(self: Rc<Net>, bound: Arc<Bound>, serving: Receiver<()>) {
         let _ = serving.recv().await;
-        let sockets = Vec::from_iter(&sockets);
+        let transport = bound.transport;
+        let sockets = Vec::from_iter(&bound.sockets);
         let register = |socket: &TcpListener| {
             socket.set_nonblocking(true)?;
             self.reactor.add_listener(socket, transport)
@@ -38,7 +25,13 @@ impl Net {
         }
         let acceptor = self.acceptor.clone().filter(|_| transport.is_encrypted());
         let listener = Listener::new("mqtt", acceptor);
-        let readable = async || self.accept[transport as usize].wait().await;
+        let readable = async || {
+            let signal = &self.accept[transport as usize];
+            signal.wait().await;
+            while !bound.is_listening() {
+                signal.wait().await;
+            }
+        };
         loop {
             let accepted = listener.accept(&sockets, readable).await;
             if let Err(error) = self.accepted(&listener, accepted, transport) {

@@ -6,6 +6,7 @@ use crate::cut::Offsets;
 use crate::cut::tasks::local_store::{LocalStore, headers};
 use crate::delivery::LOG;
 use crate::hub::Hub;
+use async_channel::{Receiver, Sender};
 use smol::{LocalExecutor, Task};
 use std::cell::{Cell, RefCell, RefMut};
 use std::rc::{Rc, Weak};
@@ -38,6 +39,8 @@ pub(crate) struct Context {
     /// Its tasks hold this context, so they end when the executor is dropped.
     executor: Weak<LocalExecutor<'static>>,
     changed: Signal,
+    /// A channel that the next reload closes, which wakes any number of tasks.
+    reload: RefCell<(Sender<()>, Receiver<()>)>,
     pub wakeups: Wakeups,
 }
 
@@ -46,6 +49,8 @@ pub(crate) struct Context {
 pub(crate) struct Wakeups {
     /// The feeds, to store their positions now.
     pub positions: Signal,
+    /// The feeds, to list their topics now.
+    pub feeds: Signal,
     /// The task that serves the journal of commands.
     pub journal: Signal,
     /// The task that deletes expired retained messages.
@@ -68,6 +73,7 @@ impl Context {
             era_tasks: RefCell::default(),
             executor,
             changed: Signal::default(),
+            reload: RefCell::new(async_channel::bounded(1)),
             wakeups: Wakeups::default(),
         })
     }
@@ -103,6 +109,19 @@ impl Context {
         self.changed.wait().await;
     }
 
+    /// Wakes the tasks that depend on the settings.
+    pub fn announce_reload(&self) {
+        self.reload.replace(async_channel::bounded(1));
+        self.wakeups.feeds.notify();
+        self.wakeups.journal.notify();
+    }
+
+    /// Returns when the hub has new settings.
+    pub async fn next_reload(&self) {
+        let receiver = self.reload.borrow().1.clone();
+        let _ = receiver.recv().await;
+    }
+
     /// Returns the shared client, for requests that do not block at the broker.
     pub fn client(&self) -> &Client {
         &self.client
@@ -114,16 +133,19 @@ impl Context {
     }
 
     pub fn spawn(&self, task: impl Future<Output = ()> + 'static) {
-        if let Some(executor) = self.executor.upgrade() {
-            runtime::spawn_local(&executor, task).detach();
-        }
+        self.task(task).into_iter().for_each(Task::detach);
+    }
+
+    /// Spawns a task that ends when it is dropped. Returns `None` if the thread is ending.
+    pub fn task(&self, task: impl Future<Output = ()> + 'static) -> Option<Task<()>> {
+        self.executor.upgrade().map(|executor| runtime::spawn_local(&executor, task))
     }
 
     /// Spawns a task that ends when the gateway leaves or joins its site.
     pub fn spawn_in_era(&self, task: impl Future<Output = ()> + 'static) {
         let mut tasks = self.era_tasks.borrow_mut();
         tasks.retain(|task| !task.is_finished());
-        tasks.extend(self.executor.upgrade().map(|it| runtime::spawn_local(&it, task)));
+        tasks.extend(self.task(task));
     }
 
     pub fn era(&self) -> u64 {
@@ -235,7 +257,7 @@ pub(crate) async fn all_topics(client: &Client) -> Vec<Topic> {
 }
 
 /// Returns the end offset of a partition's committed records, if its leader responds in time.
-pub(super) async fn end_of(
+pub(crate) async fn end_of(
     context: &Context,
     partition: (&str, i32),
     deadline: Instant,

@@ -7,7 +7,7 @@
 //! ```text
 //! accept     new connections, TLS             serve       reads and writes all connections
 //! reactor    socket readiness                 websocket   MQTT over WebSocket
-//! produce    records to partition leaders
+//! produce    records to partition leaders     listeners   the bound sockets
 //! receive_buffers  the kernel memory of fast publishers
 //! ```
 //!
@@ -24,13 +24,14 @@
 //! [Commands](crate::commands::tasks), [cuts](crate::cut::tasks) and
 //! [sources](crate::source::tasks) have their tasks in their own directories.
 
-pub(super) mod accept;
+mod accept;
 pub(super) mod actions;
 pub(super) mod context;
 pub(super) mod devices;
 mod expiry;
 #[cfg(test)]
 mod inspect;
+pub(super) mod listeners;
 mod manage;
 mod membership;
 mod produce;

@@ -7,6 +7,7 @@
 //! the node's responses come from another thread. The few timers stay with `async-io`, except for
 //! one that may be set for each message.
 
+use crate::connection::Connection;
 use crate::slab::Key;
 use rustix::buffer::spare_capacity;
 use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
@@ -61,6 +62,13 @@ impl Transport {
 
     pub(crate) fn is_encrypted(self) -> bool {
         matches!(self, Transport::Tls | Transport::WebSocketTls)
+    }
+
+    /// Whether a client has connected with this transport.
+    pub(crate) fn carries(self, client: &Connection) -> bool {
+        let socket = client.socket();
+        self.is_encrypted() == client.peer().is_encrypted
+            && self.is_websocket() == (socket.is_websocket() || socket.awaits_upgrade())
     }
 }
 

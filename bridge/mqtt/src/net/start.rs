@@ -1,7 +1,8 @@
 //! Restores the hub's state from the last run, and starts the tasks that feed it.
 
-use super::context::{Context, all_topics, end_of};
+use super::context::{Context, all_topics};
 use super::{expiry, restore, tails, takeover, waiting};
+use crate::commands::tasks::additions::{self, OFFLINE_WAIT_MAX};
 use crate::commands::tasks::copier::Purpose;
 use crate::commands::tasks::unfinished::Unfinished;
 use crate::commands::tasks::{backlog, feeds, journal, unfinished};
@@ -9,20 +10,13 @@ use crate::delivery::{Ends, LOG};
 use crate::hub::Tail;
 use crate::hub::restore::Restored;
 use crate::ingest::{Kind, PartitionMetadata, TopicMetadata, TopicSpec, topics};
-use crate::notices::{self, Cursor, Position};
-use crate::rules::matches_pattern;
+use crate::notices;
 use crate::session;
 use futures_lite::future;
 use std::rc::Rc;
 use std::time::Duration;
 use weir_client::{Client, Topic, join_all};
 use weir_net::runtime;
-
-/// The group in which earlier releases stored their progress in retaining downlink records.
-const LEGACY_RETAINED_GROUP: &str = "weir.mqtt.retained";
-
-/// Maximum wait at startup for users' partitions whose gateways are offline.
-const OFFLINE_WAIT_MAX: Duration = Duration::from_secs(30);
 
 const STORAGE_CHECK_EVERY: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(100);
@@ -96,6 +90,7 @@ pub(crate) fn follow_site(context: &Rc<Context>, unfinished: Unfinished) {
         context.spawn_in_era(takeover::watch_site(context.clone()));
     }
     context.spawn_in_era(expiry::run(context.clone()));
+    context.spawn_in_era(additions::follow_reloads(context.clone()));
     context.spawn_in_era(feeds::run(context.clone()));
     context.spawn_in_era(backlog::watch(context.clone()));
     context.spawn_in_era(unfinished::run(context.clone(), unfinished));
@@ -184,33 +179,23 @@ pub(crate) async fn position_feeds(context: &Context, topics: &[Topic], log_end:
     let (mut ends, deadline) = (Ends::new(), runtime::now() + OFFLINE_WAIT_MAX);
     for topic in topics {
         let name = topic.name.as_str();
-        let is_known = context.peek().notices().has_downlink(|it| matches_pattern(it, name));
-        let downlink = downlinks.of(name).filter(|_| !is_known);
+        let downlink = downlinks.of(name).filter(|_| !additions::is_fed(context, name));
         let is_imported = imports && is_import_new && context.peek().topics().may_hold(name, "#");
         if downlink.is_none() && !is_imported {
             continue;
         }
-        let mut partitions = Vec::new();
-        for partition in &topic.partitions {
-            let end = end_of(context, (name, partition.index), deadline).await;
-            end.into_iter().for_each(|end| _ = ends.insert((name.into(), partition.index), end));
-            // A partition whose end is unknown continues from wherever that turns out to be.
-            let end = end.unwrap_or(i64::MAX);
-            partitions.push(Cursor { next: end, live_from: end });
+        let mut position = additions::at_end(context, topic, log_end, deadline).await;
+        let cursors = topic.partitions.iter().zip(&position.partitions);
+        for (partition, cursor) in cursors.filter(|(_, cursor)| cursor.next < i64::MAX) {
+            ends.insert((name.into(), partition.index), cursor.next);
         }
-        let mut position = Position { topic_id: topic.id.0, log_offset: log_end, partitions };
         if is_imported {
             let key = feeds::key(Purpose::Import, name);
             context.hub().notices().write_position(&key, position.clone());
         }
         let Some(downlink) = downlink else { continue };
         if downlink.retain {
-            let retained = context.client().committed(LEGACY_RETAINED_GROUP, None, false).await;
-            let retained = retained.unwrap_or_default();
-            for (index, cursor) in (0..).zip(&mut position.partitions) {
-                let found = retained.iter().find(|it| it.topic == name && it.partition == index);
-                cursor.next = found.map_or(0, |found| found.offset.clamp(0, cursor.next));
-            }
+            additions::rewind_for_retained(context, name, &mut position).await;
         }
         context.hub().notices().write_position(&feeds::key(Purpose::Downlink, name), position);
     }

@@ -386,9 +386,20 @@ impl Notices {
         self.is_first(|notice| notice.downlinks.iter().any(|pattern| matches(pattern)))
     }
 
-    /// Whether a stored notice has a downlink for which `matches` returns true.
+    /// Whether a notice has a downlink for which `matches` returns true.
     pub fn has_downlink(&self, matches: impl Fn(&str) -> bool) -> bool {
-        self.gateways.values().flat_map(|it| &it.notice.downlinks).any(|pattern| matches(pattern))
+        let notices = self.gateways.values().map(|it| &it.notice).chain([&self.own]);
+        notices.flat_map(|notice| &notice.downlinks).any(|pattern| matches(pattern))
+    }
+
+    pub fn own_downlinks(&self) -> &[String] {
+        &self.own.downlinks
+    }
+
+    pub fn set_downlinks(&mut self, patterns: Vec<String>) {
+        self.own.downlinks = patterns;
+        self.is_dirty = true;
+        self.is_awaited = true;
     }
 
     /// Whether a gateway has never written a notice, as those with an earlier release.

@@ -7,6 +7,7 @@ use super::filter::Pattern;
 use super::template::{Token, tokens};
 use crate::packet::sparkplug::is_certificate;
 use crate::rules::settings;
+use std::sync::Arc;
 use weir_client::matches_pattern;
 use weir_client::reserved::is_reserved;
 use weir_protocol::limits::TOPIC_NAME_BYTES_MAX;
@@ -24,7 +25,7 @@ pub(crate) struct Written<'h, 'a> {
 
 /// The downlinks of a configuration, compiled.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Downlinks(Vec<Downlink>);
+pub(crate) struct Downlinks(Arc<[Downlink]>);
 
 #[derive(Clone, Debug)]
 pub(crate) struct Downlink {

@@ -62,6 +62,11 @@ impl Mqtt {
         Downlinks::new(&self.downlink).map(|_| ())
     }
 
+    /// The subjects of the rules.
+    pub(crate) fn subjects(&self) -> Vec<&str> {
+        self.rule.iter().filter_map(|rule| rule.subject.as_deref()).collect()
+    }
+
     /// The part of these settings that `weir acl check` needs.
     pub fn mapping(&self) -> Mapping {
         let rules = self.rule.iter().map(|rule| (rule.filter.clone(), rule.topic.clone()));

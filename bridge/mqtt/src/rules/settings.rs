@@ -179,7 +179,7 @@ fn qos_default() -> u8 {
 }
 
 /// `[[mqtt.source]]`: a bridge to another broker.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Source {
     /// Names the source in logs, in the status and in the header `mqtt.client_id`.

@@ -42,7 +42,8 @@ pub(crate) struct RetainedLedger {
     must_store: bool,
     /// Counts live messages.
     events: u64,
-    free_bytes: usize,
+    bytes: usize,
+    bytes_max: usize,
     is_full: bool,
 }
 
@@ -98,7 +99,12 @@ impl Entry {
 
 impl RetainedLedger {
     pub fn new(bytes_max: usize) -> RetainedLedger {
-        RetainedLedger { free_bytes: bytes_max, ..RetainedLedger::default() }
+        RetainedLedger { bytes_max, ..RetainedLedger::default() }
+    }
+
+    /// Limits further topics. The known ones stay.
+    pub fn set_bytes_max(&mut self, bytes_max: usize) {
+        self.bytes_max = bytes_max;
     }
 
     /// Whether a topic has been left out for lack of memory.
@@ -131,13 +137,14 @@ impl RetainedLedger {
             }
             return;
         }
-        let Some(left) = self.free_bytes.checked_sub(TOPIC_BYTES + topic.len()) else {
+        let bytes = self.bytes + TOPIC_BYTES + topic.len();
+        if bytes > self.bytes_max {
             return self.is_full = true;
-        };
+        }
         let entry =
             Entry { flow, agreed: None, local: None, remote: None, is_theirs: false, event: 0 };
         self.entries.insert(topic.into(), entry);
-        self.free_bytes = left;
+        self.bytes = bytes;
     }
 
     /// Applies a stored record.
@@ -324,7 +331,7 @@ impl RetainedLedger {
     fn remove_if_empty(&mut self, topic: &str) {
         let is_needed = self.has_value(topic) || self.due.contains_key(topic);
         if !is_needed && self.entries.remove(topic).is_some() {
-            self.free_bytes += TOPIC_BYTES + topic.len();
+            self.bytes -= TOPIC_BYTES + topic.len();
         }
     }
 }

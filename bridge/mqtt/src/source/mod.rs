@@ -7,6 +7,7 @@
 //! traffic, replays   which messages are new  ledger, digest         the retained values
 //! endpoint           packets and records      outbox, incoming       the two directions
 //! plain              brokers that know no bridges
+//! reload             which sources are new, changed or removed
 //! tasks              connects, and compares the retained messages of both brokers
 //! ```
 
@@ -19,6 +20,7 @@ mod link;
 mod outbox;
 mod plain;
 mod record;
+mod reload;
 mod replays;
 mod settings;
 mod subscriptions;
@@ -63,10 +65,14 @@ const UNACCEPTABLE_LEVEL: u8 = 1;
 const RETAIN_NOT_SUPPORTED: u8 = 0x9a;
 const QOS_NOT_SUPPORTED: u8 = 0x9b;
 
-/// All sources, each known by its position in the configuration.
+/// All sources, each known by a number.
 #[derive(Debug)]
 pub(crate) struct Sources {
+    /// By number. A reload may have removed some.
     all: Vec<State>,
+    /// The numbers of the configured sources, in their order.
+    numbers: Vec<usize>,
+    counters: Arc<Counters>,
     receive_maximum: u16,
     /// The memory for the ledger of each source.
     ledger_bytes: usize,
@@ -94,6 +100,7 @@ struct Attempt {
     connection: Key,
     /// Dropped when the socket is closed.
     open: Option<Sender<()>>,
+    closed: Receiver<()>,
     has_connack: bool,
     accepted: Option<(Instant, Rc<BrokerLink>)>,
     /// Why the connection ends, if that is known.
@@ -142,32 +149,15 @@ impl Sources {
         settings: &crate::rules::settings::Mqtt,
         counters: Arc<Counters>,
     ) -> Sources {
-        let receive_maximum = settings.receive_maximum;
-        let ledger_bytes = settings.memory.retained_bytes() / 2 / all.len().max(1);
-        let state = |(number, source): (usize, &Source)| {
-            let has_bit = source.version != Version::V5 && source.settings.bridge_bit;
-            let source = Rc::new(source.clone());
-            let shared = Rc::new(Shared {
-                source: source.clone(),
-                number,
-                counters: counters.clone(),
-                traffic: RefCell::new(Traffic::new(source.clone())),
-                suspects: RefCell::default(),
-            });
-            State {
-                version: source.version,
-                bridge_bit: if has_bit { BridgeBit::On } else { BridgeBit::Off },
-                subscriptions: Subscriptions::new(shared.clone(), Record::default()),
-                shared,
-                will_qos: 1,
-                will_retains: source.settings.retain,
-                identifier: 0,
-                short_connections: 0,
-                attempt: None,
-            }
+        let mut sources = Sources {
+            all: Vec::new(),
+            numbers: Vec::new(),
+            counters,
+            receive_maximum: 0,
+            ledger_bytes: 0,
         };
-        let all = all.iter().enumerate().map(state).collect();
-        Sources { all, receive_maximum, ledger_bytes }
+        sources.set(all, settings);
+        sources
     }
 
     /// Installs the stored state of a source that this gateway starts to run.
@@ -177,8 +167,13 @@ impl Sources {
         *state.shared.traffic.borrow_mut().ledger() = ledger;
     }
 
-    pub fn count(&self) -> usize {
-        self.all.len()
+    pub fn numbers(&self) -> &[usize] {
+        &self.numbers
+    }
+
+    /// Whether there has been any source since the start.
+    pub fn were_configured(&self) -> bool {
+        !self.all.is_empty()
     }
 
     pub fn get(&self, number: usize) -> &Rc<Source> {
@@ -206,10 +201,15 @@ impl Sources {
         Some((attempt.connection, attempt.accepted.as_ref()?.1.clone()))
     }
 
+    /// The connection of a source, accepted or not, and a channel that closes with its socket.
+    fn connection(&self, number: usize) -> Option<(Key, Receiver<()>)> {
+        self.all[number].attempt.as_ref().map(|it| (it.connection, it.closed.clone()))
+    }
+
     /// Whether a session belongs to a source that was removed, or that no longer publishes.
     pub fn is_obsolete(&self, client_id: &str) -> bool {
         let mut publishing =
-            self.all.iter().map(|it| &it.shared.source).filter(|it| !it.outgoing.is_empty());
+            self.numbers.iter().map(|it| self.get(*it)).filter(|it| !it.outgoing.is_empty());
         let name = client_id.strip_prefix(SESSION_PREFIX);
         name.is_some_and(|name| !publishing.any(|it| it.settings.name == name))
     }
@@ -259,6 +259,7 @@ impl Sources {
         state.attempt = Some(Attempt {
             connection,
             open: Some(open),
+            closed: closed.clone(),
             has_connack: false,
             accepted: None,
             error: None,
@@ -396,6 +397,29 @@ impl Sources {
 }
 
 impl State {
+    fn new(source: &Source, number: usize, counters: &Arc<Counters>) -> State {
+        let has_bit = source.version != Version::V5 && source.settings.bridge_bit;
+        let source = Rc::new(source.clone());
+        let shared = Rc::new(Shared {
+            source: source.clone(),
+            number,
+            counters: counters.clone(),
+            traffic: RefCell::new(Traffic::new(source.clone())),
+            suspects: RefCell::default(),
+        });
+        State {
+            version: source.version,
+            bridge_bit: if has_bit { BridgeBit::On } else { BridgeBit::Off },
+            subscriptions: Subscriptions::new(shared.clone(), Record::default()),
+            shared,
+            will_qos: 1,
+            will_retains: source.settings.retain,
+            identifier: 0,
+            short_connections: 0,
+            attempt: None,
+        }
+    }
+
     fn on_response(&mut self, packet_identifier: u16, reason: u8) -> Outcome {
         let is_last = self.subscriptions.on_response(packet_identifier, reason);
         if is_last { Outcome::Store } else { Outcome::Nothing }

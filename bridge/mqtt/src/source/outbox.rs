@@ -120,6 +120,12 @@ impl Endpoint<'_> {
         self.subscriber().is_none_or(|it| self.delivery.has_sent_all(it))
     }
 
+    /// Whether a connection could end without a message being repeated in either direction.
+    pub(super) fn is_idle(&self) -> bool {
+        let is_drained = self.subscriber().is_none_or(|it| self.delivery.is_drained(it));
+        self.sources.link(self.number).is_none() || is_drained && self.has_acknowledged_all()
+    }
+
     /// Sends the broker the retained message at an offset.
     pub(super) fn forward_retained(&mut self, stored: (&Message, i64), qos: u8) {
         let Some(subscriber) = self.subscriber() else { return };

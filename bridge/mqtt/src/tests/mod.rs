@@ -31,6 +31,7 @@ mod ordering;
 mod outage;
 mod permissions;
 mod queues;
+mod reload;
 mod reporting;
 mod republishing;
 mod runs;

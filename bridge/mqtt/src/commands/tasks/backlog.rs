@@ -28,15 +28,24 @@ pub(crate) fn reset_holds(node: &dyn LocalNode, has_downlinks: bool) {
 }
 
 pub(crate) async fn watch(context: Rc<Context>) {
-    if context.peek().delivery().downlinks().is_empty() {
-        return;
+    let has_downlinks = || !context.peek().delivery().downlinks().is_empty();
+    loop {
+        if has_downlinks() {
+            measure(&context, has_downlinks).await;
+        }
+        reset_holds(&*context.store().0, false);
+        context.peek().counters().lock().downlink_stuck = false;
+        context.next_reload().await;
     }
+}
+
+async fn measure(context: &Context, has_downlinks: impl Fn() -> bool) {
     // The node flushes its log for a request for offsets, unless that is from a mirror or a sink.
     let client_id = SINK_CLIENT_ID.into();
     let client = Client::new(Settings { client_id, ..context.client().settings().clone() });
     let mut follower = Follower::new(runtime::now());
-    loop {
-        match report(&context, &client).await {
+    while has_downlinks() {
+        match report(context, &client).await {
             Ok(places) => _ = follower.observe(places, runtime::now()),
             Err(error) => log::debug!("mqtt: measuring the downlinks: {error}"),
         }

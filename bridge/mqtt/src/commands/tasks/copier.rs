@@ -79,7 +79,7 @@ pub(super) async fn enable_fencing(context: &Context) {
 impl Copier {
     /// Creates a copier. On a site, this fences earlier copiers with the same `name`.
     pub async fn start(context: &Context, name: Option<&str>) -> Result<Copier, Error> {
-        let converter = Converter::new(context.peek().delivery().downlinks().clone());
+        let converter = Converter::default();
         if !context.peek().mode().hands_over_tasks() {
             return Ok(Copier { converter, producer: None });
         }
@@ -149,6 +149,12 @@ impl Copier {
         let pipeline = &mut hub.pipeline();
         let mut is_full = false;
         let topic = fetched.topic.as_str();
+        let downlinks = pipeline.delivery.downlinks();
+        if purpose == Purpose::Downlink && downlinks.of(topic).is_none() {
+            // A reload has removed it here. Another gateway may still have to send these records.
+            return (cursor.next, false);
+        }
+        self.converter.set_downlinks(downlinks.clone());
         let scanned = scan(fetched, cursor.next, |batch, record, offset| {
             if offset >= end {
                 return ControlFlow::Break(());

@@ -95,8 +95,15 @@ pub(crate) async fn run(context: Rc<Context>) {
             Feeds { by_key, pending, idle, list_at, store_at, copied, legacy_seen_at, orphans };
         let error = loop {
             let has_downlinks = !context.peek().delivery().downlinks().is_empty();
-            if !has_downlinks && !context.peek().notices().offers_import() {
-                return context.hub().rounds().set_feeds_pin(None);
+            let is_idle = !has_downlinks && !feeds.has_removed_downlink(&context);
+            if is_idle && !context.peek().notices().offers_import() {
+                feeds.by_key.clear();
+                feeds.pending.clear();
+                feeds.idle = None;
+                context.hub().rounds().set_feeds_pin(None);
+                context.wakeups.feeds.wait().await;
+                feeds.list_at = runtime::now();
+                continue;
             }
             if let Err(error) = feeds.step(&context).await {
                 break error;
@@ -114,6 +121,11 @@ pub(crate) async fn run(context: Rc<Context>) {
 
 impl Feeds {
     async fn step(&mut self, context: &Context) -> Result<(), Error> {
+        if self.has_removed_downlink(context) {
+            // Another gateway may continue from there.
+            self.store(context).await;
+            self.list_at = runtime::now();
+        }
         if runtime::now() >= self.list_at {
             self.end_import(context);
             self.list(context).await?;
@@ -132,7 +144,8 @@ impl Feeds {
             ready.map_or(Poll::Pending, |ready| Poll::Ready(Some(ready)))
         });
         let time_to_list = async {
-            runtime::sleep_until(self.list_at).await;
+            context.wakeups.feeds.wait_until(Some(self.list_at)).await;
+            self.list_at = runtime::now();
             None
         };
         let time_to_store = async {
@@ -167,6 +180,12 @@ impl Feeds {
         }
         self.idle = Some((at, client));
         Ok(())
+    }
+
+    /// Whether a reload has removed the downlink of a feed.
+    fn has_removed_downlink(&self, context: &Context) -> bool {
+        let mut feeds = self.by_key.values().filter(|feed| feed.purpose == Purpose::Downlink);
+        feeds.any(|feed| context.peek().delivery().downlinks().of(&feed.topic.name).is_none())
     }
 
     /// Sends a fetch to each leader that has none in flight.

@@ -25,10 +25,11 @@ pub(crate) async fn run(context: Rc<Context>) {
     let client = context.new_client();
     let mut task = Task { context: &context, client, has_topic: false, searched_to: 0 };
     // A gateway that is cut off later could not look this up.
-    let mut needs_restore = !context.peek().delivery().downlinks().is_empty();
+    let mut needs_restore = true;
     loop {
         let has_held = context.peek().delivery().commands().clearances().take_held();
-        if has_held || std::mem::take(&mut needs_restore) {
+        let has_downlinks = !context.peek().delivery().downlinks().is_empty();
+        if has_held || has_downlinks && std::mem::take(&mut needs_restore) {
             task.find_decisions(has_held)
                 .await
                 .unwrap_or_else(|error| log::debug!("mqtt: {error}"));

@@ -151,6 +151,18 @@ impl Unfinished {
         Ok(())
     }
 
+    /// Waits for a reload that adds a downlink, and stores the offset that its commands follow.
+    async fn begin_with_first_downlink(&mut self, context: &Context) {
+        while context.peek().delivery().downlinks().is_empty() {
+            context.next_reload().await;
+        }
+        let offset = context.peek().delivery().log_durable();
+        while let Err(error) = self.commit(context, offset).await {
+            log::debug!("mqtt: {error}");
+            runtime::sleep(CHECK_EVERY).await;
+        }
+    }
+
     async fn commit(&mut self, context: &Context, offset: i64) -> Result<(), Error> {
         let ends = ends(context).await?;
         if self.starts.len() < STARTS_MAX {
@@ -184,7 +196,7 @@ async fn has_uncopied(context: &Context, topics: &[Topic]) -> bool {
 /// Periodically commits the offset that connected clients have acknowledged.
 pub(crate) async fn run(context: Rc<Context>, mut unfinished: Unfinished) {
     if context.peek().delivery().downlinks().is_empty() {
-        return;
+        unfinished.begin_with_first_downlink(&context).await;
     }
     let mut last = None;
     let mut last_at = runtime::now();

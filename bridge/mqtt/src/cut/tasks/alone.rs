@@ -13,6 +13,7 @@
 use super::local_store::{LocalStore, READ_BYTES};
 use super::{current_cut, merge, update_cut, with_alone};
 use crate::commands::tasks::journal;
+use crate::cut::alone::Alone;
 use crate::cut::merge::{Delivered, LAST_ENTRIES};
 use crate::cut::{Cut, Offsets};
 use crate::delivery::{LOG, RETAINED, Safeguard};
@@ -304,20 +305,21 @@ async fn follow_retained(context: &Context) {
 async fn rejoin(context: &Rc<Context>) {
     let node = &*context.store().0;
     let is_in_site = || node.site().standing == Standing::InSite;
-    let wait_while = async |holds: bool| {
-        while is_in_site() == holds {
-            runtime::sleep(CHECK_EVERY).await;
-        }
-    };
     let mut warn_at: Option<Instant> = None;
     loop {
-        wait_while(false).await;
+        start_acknowledging(context).await;
+        if !is_in_site() {
+            runtime::sleep(CHECK_EVERY).await;
+            continue;
+        }
         context.until(&|hub| hub.mode().alone().is_none_or(|it| it.cut().has_sessions)).await;
         context.hub().update_merge(|merge| merge.is_running = true);
         // Connections from before the cut would keep their requests until they time out.
         context.client().reset();
         let lost = async {
-            wait_while(true).await;
+            while is_in_site() {
+                runtime::sleep(CHECK_EVERY).await;
+            }
             Err(Error::new(weir_client::ErrorKind::Network, "the site is unreachable again"))
         };
         let Err(error) = future::or(merge::run(context), lost).await else { return };
@@ -331,6 +333,19 @@ async fn rejoin(context: &Rc<Context>) {
         let level = if is_due { log::Level::Warn } else { log::Level::Debug };
         log::log!(level, "mqtt: merging this gateway's records into the site: {error}; retrying");
         runtime::sleep(PAUSE).await;
+    }
+}
+
+/// Follows a reload that has set `mqtt.acknowledge_alone`. A merge treats unacknowledged messages
+/// differently, so the cut is stored first. No other task may store it meanwhile.
+async fn start_acknowledging(context: &Context) {
+    let is_wanted = context.peek().pipeline().settings.acknowledge_alone;
+    let is_due = |it: &mut Alone| it.cut().has_sessions && !it.cut().acknowledges;
+    if is_wanted && with_alone(context, is_due) == Some(true) {
+        match update_cut(context, |cut| cut.acknowledges = true).await {
+            Ok(()) => context.hub().follow_acknowledge_alone(),
+            Err(error) => log::debug!("mqtt: {error}"),
+        }
     }
 }
 

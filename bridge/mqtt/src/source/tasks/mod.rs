@@ -12,7 +12,7 @@ mod local;
 mod transport;
 
 use super::{Flow, Hello, Record, RetainedLedger, Source, TOPIC};
-use super::{agreed_key, decode_agreed, session_name};
+use super::{agreed_key, decode_agreed, endpoint, session_name};
 use crate::hub::Hub;
 use crate::net::Net;
 use crate::net::context::Context;
@@ -41,6 +41,9 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 /// configuration never creates the session, and must not keep the others from serving.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Time that a source which a reload stops gets for each step of its disconnect.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Returns when each source has dropped its sender: its session then gets all new messages.
 pub(crate) async fn wait_for_sessions(started: Receiver<()>) {
     if within(START_TIMEOUT, started.recv()).await.is_none() {
@@ -51,8 +54,42 @@ pub(crate) async fn wait_for_sessions(started: Receiver<()>) {
     }
 }
 
-/// Runs a source forever. It drops `starting` when clients may publish.
-pub(crate) async fn run(net: Rc<Net>, number: usize, is_upgraded: bool, starting: Sender<()>) {
+/// Runs a source until `stop` closes. It drops `starting` when clients may publish.
+pub(crate) async fn run(
+    net: Rc<Net>,
+    number: usize,
+    is_upgraded: bool,
+    starting: Sender<()>,
+    stop: Receiver<()>,
+) {
+    let context = net.context();
+    let leave = async {
+        let _ = stop.recv().await;
+        within(LEAVE_TIMEOUT, context.until(&|hub| hub.source(number).is_idle())).await;
+        disconnect(context, number).await;
+    };
+    // The connection's TLS must run until the last packets are sent.
+    future::or(leave, keep_connected(net.clone(), number, is_upgraded, starting)).await;
+    let source = context.peek().sources().get(number).clone();
+    if context.peek().sources().link(number).is_some() {
+        within(LEAVE_TIMEOUT, publish_state(context, &source, b"0")).await;
+    }
+    // A source with other settings continues from these records.
+    let topic = endpoint::topic(context.peek().ingest());
+    let Some(partition) = context.peek().ingest().partitions_of(topic).next() else { return };
+    context.hub().ingest().stop_waiting();
+    context.hub().ingest().hurry_unnamed();
+    within(LEAVE_TIMEOUT, context.until(&|hub| !hub.ingest().has_pending(partition))).await;
+}
+
+async fn disconnect(context: &Context, number: usize) {
+    let Some((key, closed)) = context.peek().sources().connection(number) else { return };
+    context.hub().source_leaves(key);
+    within(LEAVE_TIMEOUT, closed.recv()).await;
+    context.hub().closed(key);
+}
+
+async fn keep_connected(net: Rc<Net>, number: usize, is_upgraded: bool, starting: Sender<()>) {
     let context = net.context();
     let source = context.peek().sources().get(number).clone();
     let name = &source.settings.name;
@@ -139,6 +176,11 @@ async fn restore(
     (number, source): (usize, &Source),
     mut record: Record,
 ) -> io::Result<()> {
+    // The topic is not open yet if a reload has added the first source.
+    let topic = endpoint::topic(context.peek().ingest());
+    if !context.hub().ingest().is_open(topic) {
+        context.until(&|hub| hub.ingest().is_open(topic)).await;
+    }
     let name = &source.settings.name;
     let mut ledger = RetainedLedger::new(context.peek().sources().ledger_bytes);
     let prefix = agreed_key(name, "");

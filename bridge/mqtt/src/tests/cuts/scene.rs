@@ -20,6 +20,8 @@ pub(super) struct Scene {
     /// The times at which the network has changed.
     pub changes: Vec<i64>,
     pub is_publishing: bool,
+    /// Whether gateways get other settings at random times.
+    pub is_reloading: bool,
 }
 
 impl Scene {
@@ -52,6 +54,7 @@ impl Scene {
             power_cuts: Vec::new(),
             changes: Vec::new(),
             is_publishing: false,
+            is_reloading: false,
         };
         scene.until("the clients are ready", |it| it.subscribers.iter().all(|it| it.is_subscribed));
         scene
@@ -72,9 +75,30 @@ impl Scene {
                     self.sensors[at].publish(&mut self.world, &topic, qos, retain);
                 }
             }
+            if self.is_reloading && self.is_publishing && self.rng.percent(3) {
+                self.reload();
+            }
             let step = std::time::Duration::from_millis(1 + self.rng.below(80));
             self.world.wait_at_most(step, |_| false);
             self.poll_clients();
+        }
+    }
+
+    /// Gives a gateway other rules, downlinks and limits, which treat the messages as before.
+    fn reload(&mut self) {
+        let gateway = self.rng.below(GATEWAYS as u64) as usize;
+        let mut settings = self.world.settings.clone();
+        settings.receive_maximum = 10 + self.rng.below(100) as u16;
+        if self.rng.percent(50) {
+            let filter = "fixed/#".into();
+            settings.rule.push(settings::Rule { filter, partitions: 2, ..Default::default() });
+        }
+        let topic = ["comm*", "commands", "other"][self.rng.below(3) as usize].to_string();
+        settings.downlink.retain(|_| topic == "other");
+        settings.downlink.insert(0, settings::Downlink { topic, ..plant::downlink() });
+        if self.world.serves(gateway) {
+            println!("{}: gateway {gateway} is reloaded", runtime::wall_ms());
+            self.world.gateway(gateway).reload(&settings);
         }
     }
 

@@ -157,6 +157,15 @@ fn commands_shared_subscriptions_and_acls_keep_their_promises_across_cuts() {
 }
 
 #[test]
+fn they_keep_their_promises_across_reloads_before_during_and_after_cuts() {
+    let faults = |scene: &mut Scene| {
+        scene.is_reloading = true;
+        random_faults(scene)
+    };
+    for_each_seed(2, |seed| run(seed, faults));
+}
+
+#[test]
 fn a_resent_qos_1_state_does_not_replace_the_qos_2_state_that_followed_it() {
     run(3, random_faults).unwrap();
 }

@@ -4,12 +4,13 @@ use crate::hub::Hub;
 use crate::net::Net;
 use crate::net::context::{Context, Query};
 use crate::net::reactor::Reactor;
-use crate::rules::Rules;
+use crate::reload::{Change, Compiled};
 use crate::rules::settings;
-use crate::source::{Source, tasks};
+use crate::running::Running;
+use crate::source::Source;
 use crate::status::{Counters, Status};
 use crate::thread::{Setup, begin, wind_down};
-use async_channel::Sender;
+use async_channel::{Receiver, Sender};
 use smol::LocalExecutor;
 use std::cell::{Cell, OnceCell, RefMut};
 use std::net::{IpAddr, TcpStream};
@@ -29,6 +30,7 @@ pub(in crate::tests) struct Gateway {
     authority: Arc<Authority>,
     counters: Arc<Counters>,
     queries: Sender<Query>,
+    changes: Sender<Change>,
 }
 
 impl Gateway {
@@ -38,12 +40,13 @@ impl Gateway {
         authority: Arc<Authority>,
     ) -> Gateway {
         let (queries, query_receiver) = async_channel::bounded(16);
-        let sources: Vec<_> = settings.source.iter().map(|it| Source::new(it).unwrap()).collect();
-        let counters = Arc::new(Counters::new(sources.iter().map(Source::status).collect()));
+        let (changes, change_receiver) = async_channel::bounded(1);
+        let compiled = Compiled::new(settings).unwrap();
+        let counters =
+            Arc::new(Counters::new(compiled.sources.iter().map(Source::status).collect()));
         let setup = Setup {
-            settings: settings.clone(),
-            rules: Rules::new(settings).unwrap(),
-            sources,
+            compiled,
+            changes: change_receiver,
             listeners: Vec::new(),
             origin_check: Box::new(|_| None),
             local,
@@ -58,7 +61,17 @@ impl Gateway {
         };
         let (executor, started) = (Rc::new(LocalExecutor::new()), Rc::new(OnceCell::new()));
         executor.spawn(start(setup, Rc::downgrade(&executor), started.clone())).detach();
-        Gateway { executor, started, has_stopped: Rc::default(), authority, counters, queries }
+        let has_stopped = Rc::default();
+        Gateway { executor, started, has_stopped, authority, counters, queries, changes }
+    }
+
+    /// Returns a channel that closes when the settings are in force.
+    pub fn reload(&self, settings: &settings::Mqtt) -> Receiver<()> {
+        let (done, is_done) = async_channel::bounded(1);
+        let compiled = Compiled::new(settings).unwrap();
+        let change = Change { compiled, listeners: Vec::new(), downlinks: None, done };
+        assert!(self.changes.force_send(change).is_ok());
+        is_done
     }
 
     pub fn hub(&self) -> RefMut<'_, Hub> {
@@ -129,11 +142,8 @@ async fn start(
     let (context, upgraded) = begin(&setup, executor).await.unwrap();
     let net = Net::new(context.clone(), setup.reactor, None, setup.origin_check);
     net.start(setup.query_receiver);
-    let (starting, sources_started) = async_channel::bounded(1);
-    for number in 0..setup.sources.len() {
-        context.spawn(tasks::run(net.clone(), number, upgraded, starting.clone()));
-    }
-    drop(starting);
-    tasks::wait_for_sessions(sources_started).await;
+    let mut running = Running::new(net.clone(), setup.serving);
+    running.start(setup.listeners, upgraded).await;
     let _ = started.set((context, net));
+    running.follow(setup.changes).await;
 }

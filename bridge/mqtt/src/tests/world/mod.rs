@@ -184,6 +184,18 @@ impl World {
         self.start(0);
     }
 
+    /// Reloads the running gateways one after the other. They also get these settings at a start.
+    pub fn reload(&mut self, settings: settings::Mqtt) {
+        self.settings = settings;
+        self.running().into_iter().for_each(|index| self.reload_at(index));
+    }
+
+    /// Gives one gateway [`World::settings`], and returns as soon as its reload does.
+    pub fn reload_at(&mut self, index: usize) {
+        let done = self.gateway(index).reload(&self.settings);
+        assert!(self.wait_closely(TIMEOUT, |_| done.is_closed()), "the reload does not end");
+    }
+
     /// Shuts a gateway's MQTT broker down in order, and then ends the process.
     pub fn stop(&mut self, index: usize) {
         self.begin_stop(index);
