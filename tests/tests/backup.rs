@@ -322,3 +322,108 @@ fn keys_of_version_1_are_restored() {
         assert!(fs::read_to_string(data.join("tls").join(name)).unwrap().contains("PRIVATE KEY"));
     }
 }
+
+/// Starts a gateway whose sink has secrets in its URL, in a file and in a variable.
+fn station(name: &str, port: u16) -> Gateway {
+    let gateway = Gateway::new(name).set("flash.bytes=64MiB").env("KEY", "hush-key");
+    let token = file(&gateway, "token", "hush-token");
+    let mut gateway = gateway.config(&format!(
+        "[[sink]]\nname = 'on-call'\ntopics = ['alarms']\n\
+         url = 'http://127.0.0.1:{port}/hush-path'\n\
+         header = {{ Authorization = 'Bearer ${{file:{token}}}', X-Key = '${{KEY}}' }}\n"
+    ));
+    gateway.start();
+    gateway.weir(&["topic", "create", "alarms"]).success();
+    gateway
+}
+
+/// Returns the head of the request with which the gateway's sink posts a new record.
+fn posted(gateway: &Gateway, server: &TcpListener) -> String {
+    gateway.weir(&["produce", "alarms", "--value", "1"]).success();
+    server.set_nonblocking(true).unwrap();
+    let (stream, _) = wait_for("a request", Duration::from_secs(60), || server.accept().ok());
+    let lines = BufReader::new(stream).lines().map(Result::unwrap);
+    lines.take_while(|line| !line.is_empty()).collect::<Vec<_>>().join("\n")
+}
+
+#[test]
+fn a_restored_station_posts_with_its_secrets_and_without_its_old_files() {
+    let server = TcpListener::bind("127.0.0.1:0").unwrap();
+    let old = station("backup-settings", server.local_addr().unwrap().port());
+    let mut new = Gateway::new("backup-settings-new").set("flash.bytes=64MiB");
+    let (copy, passphrase) = (new.folder().join("copy"), file(&new, "passphrase", "water"));
+    let options = ["--passphrase-file", &passphrase, "--json"];
+    old.weir(&[&["backup", copy.to_str().unwrap(), "--keys"], &options[..]].concat()).success();
+    let later = backup(&old, &copy);
+    assert_eq!(later["settings_missing"], Value::Array(vec![]), "a later backup keeps them");
+    for name in ["settings.json", "secrets.json"] {
+        assert!(!fs::read_to_string(copy.join(name)).unwrap().contains("hush"));
+    }
+    fs::remove_file(old.folder().join("token")).unwrap();
+    drop(old);
+
+    let wrong = restore(&copy, &new.data(), &["--passphrase-file", &file(&new, "wrong", "wine")]);
+    assert!(wrong.stderr.contains("passphrase is wrong") && !new.data().exists(), "{wrong:?}");
+    let bare = json(restore(&copy, &new.folder().join("bare"), &["--without-keys", "--json"]));
+    assert_eq!(bare["settings_missing"].as_array().unwrap().len(), 3, "{bare}");
+    let restored = json(restore(&copy, &new.data(), &options));
+    assert_eq!(restored["settings_missing"], Value::Array(vec![]));
+    new.start();
+    let head = posted(&new, &server);
+    for secret in ["POST /hush-path", "Bearer hush-token", "hush-key"] {
+        assert!(head.contains(secret), "{head}");
+    }
+}
+
+#[test]
+fn a_restore_names_the_settings_that_it_cannot_bring_back() {
+    let server = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = server.local_addr().unwrap().port();
+    let mut gateway = station("backup-settings-missing", port);
+    let (copy, data) = (gateway.folder().join("copy"), gateway.data());
+    let said = gateway.weir(&["backup", copy.to_str().unwrap()]).success();
+    assert!(said.contains("sink.on-call.url: add --keys"), "{said}");
+    gateway.kill();
+    fs::remove_dir_all(&data).unwrap();
+    fs::remove_file(gateway.folder().join("weir.toml")).unwrap();
+
+    let said = restore(&copy, &data, &[]).success();
+    let url = data.join("settings/sink.on-call.url");
+    assert!(said.contains(url.to_str().unwrap()) && said.contains("variable KEY"), "{said}");
+    fs::write(url, format!("http://127.0.0.1:{port}/again")).unwrap();
+    gateway.start();
+    assert!(posted(&gateway, &server).starts_with("POST /again"));
+
+    let other = gateway.folder().join("other");
+    fs::write(copy.join("settings.json"), "{").unwrap();
+    let damaged = restore(&copy, &other, &[]);
+    assert!(damaged.stderr.contains("--without-settings") && !other.exists(), "{damaged:?}");
+    assert_eq!(json(restore(&copy, &other, &["--without-settings", "--json"]))["settings"], false);
+    fs::remove_file(copy.join("settings.json")).unwrap();
+    let earlier = restore(&copy, &gateway.folder().join("earlier"), &[]).success();
+    assert!(earlier.contains("has no settings") && earlier.contains("weir.toml"), "{earlier}");
+}
+
+/// The fixtures are from a backup whose passphrase is "water". They have every kind of secret.
+#[test]
+fn settings_of_version_1_are_restored() {
+    let gateway = Gateway::started("backup-settings-1");
+    let (copy, data) = (gateway.folder().join("copy"), gateway.folder().join("restored"));
+    backup(&gateway, &copy);
+    for name in ["settings", "secrets"] {
+        let fixture = root().join(format!("tests/tests/released/backup-{name}-1.json"));
+        fs::copy(fixture, copy.join(format!("{name}.json"))).unwrap();
+    }
+    let bare = json(restore(&copy, &gateway.folder().join("bare"), &["--without-keys", "--json"]));
+    assert_eq!(bare["settings_missing"].as_array().unwrap().len(), 6, "{bare}");
+    let passphrase = file(&gateway, "passphrase", "water");
+    let own = file(&gateway, "new.toml", "flash.bytes = '1GiB'");
+    let options = ["--passphrase-file", &passphrase, "--config", &own, "--node", "4"];
+    assert!(!restore(&copy, &data, &options).success().contains("warning"));
+    let shown = gateway.weir(&["config", "show", &own, "--data", data.to_str().unwrap()]).success();
+    for (key, value) in [("node.id", "4"), ("flash.bytes", "32MiB"), ("sink.pager.body", "***")] {
+        assert!(shown.lines().any(|it| it.starts_with(key) && it.ends_with(value)), "{shown}");
+    }
+    let key = fs::read_to_string(data.join("settings/sink.chat.header.X-Key")).unwrap();
+    assert_eq!(key, "hush-key");
+}

@@ -71,6 +71,7 @@ mod restore;
 mod rule_topics;
 mod safe_mode;
 mod schemas;
+mod settings_shown;
 mod share_groups;
 mod sinks;
 mod site;

@@ -15,6 +15,7 @@ mod login;
 mod manual;
 mod mirror;
 mod queries;
+pub mod report;
 mod schemas;
 mod section;
 mod security;

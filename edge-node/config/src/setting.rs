@@ -92,6 +92,10 @@ impl Setting {
         Setting { key, value: String::new(), origin, secret: None }
     }
 
+    pub(super) fn is_hidden(&self) -> bool {
+        self.secret.is_some()
+    }
+
     /// Whether the values are equal, including their hidden parts.
     pub fn has_same_value(&self, other: &Setting) -> bool {
         self.value == other.value && self.secret == other.secret
@@ -196,9 +200,11 @@ pub(super) fn spell_set(items: &[String]) -> String {
     spell_list(&items)
 }
 
-/// Hides everything, unless the text only names a variable or a file.
+/// Hides everything, unless the text only names a variable or a file, as in `Bearer ${TOKEN}`.
 pub(super) fn without_text(text: &str) -> String {
-    let name = text.strip_prefix("${").and_then(|rest| rest.strip_suffix('}'));
+    let after_scheme = ["Basic ", "Bearer ", "Token "].iter().find_map(|it| text.strip_prefix(it));
+    let name =
+        after_scheme.unwrap_or(text).strip_prefix("${").and_then(|rest| rest.strip_suffix('}'));
     let is_public = text.is_empty() || name.is_some_and(|name| !name.contains('}'));
     if is_public { text.into() } else { HIDDEN.into() }
 }

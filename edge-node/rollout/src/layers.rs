@@ -192,6 +192,11 @@ impl Layers {
         self.on_top_of(own)
     }
 
+    /// The gateway's own settings, as of the last start or reload.
+    pub fn sources(&self) -> Sources {
+        lock(&self.sources).clone()
+    }
+
     pub fn trials(&self) -> &Arc<Trials> {
         &self.trials
     }

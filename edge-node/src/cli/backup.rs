@@ -1,4 +1,4 @@
-//! `weir backup`: copies the log of a running gateway, and verifies the copy.
+//! `weir backup`: copies the log and the settings of a running gateway, and verifies the copy.
 //!
 //! The gateway does not pause for a backup. If it reuses a slot before that slot is copied, the
 //! backup starts another round with the gateway's new state, and copies only what is missing.
@@ -6,19 +6,20 @@
 //! A block that the gateway cannot read is copied as zeros, so that a failing card can still be
 //! saved. That never happens to an existing backup, which may hold the only good copy.
 
+mod settings;
+
 use super::args::backup::BackupArgs;
 use super::log::check::Findings;
-use super::output::{Progress, print, print_folded, print_json};
-use super::password::new_passphrase;
+use super::output::{Progress, plain_lines, print, print_folded, print_json};
 use super::{Failure, Outcome};
 use crate::http::CHUNK_BYTES;
-use crate::storage::backup::keys::{Keys, SealedKeys};
+use crate::storage::backup::keys::SealedKeys;
 use crate::storage::backup::{Backup, Manifest, Use};
 use crate::storage::check_free_space;
+use settings::Parts;
 use std::collections::{BTreeSet, HashMap};
 use std::fs::{self, File};
 use std::io::Write;
-use std::net::IpAddr;
 use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::Path;
@@ -39,7 +40,7 @@ const BLOCK_BYTES: u32 = 4096;
 
 pub fn command(args: &BackupArgs) -> Outcome {
     let before = may_hold(&args.folder)?;
-    let keys = if args.keys { sealed_keys(args)? } else { None };
+    let parts = Parts::fetch(args)?;
     let unreadable = before.is_none().then(BTreeSet::new);
     let mut run = Run { args, copied_bytes: 0, copied: BTreeSet::new(), unreadable };
     for _ in 0..ROUNDS_MAX {
@@ -67,8 +68,8 @@ pub fn command(args: &BackupArgs) -> Outcome {
             continue;
         }
         backup.finish()?;
-        keys.iter().try_for_each(|keys| keys.write(&args.folder))?;
-        return print_summary(&run, &backup, &findings);
+        parts.write(&args.folder)?;
+        return print_summary(&run, &backup, &findings, &parts);
     }
     Err(Failure::Failed(
         "the gateway overwrites its log faster than it can be copied: run `weir backup` over a \
@@ -89,30 +90,6 @@ struct Run<'a> {
 }
 
 const PATH: &str = "/api/v1/backup";
-
-/// Fetches and encrypts the gateway's generated keys, if it has any.
-fn sealed_keys(args: &BackupArgs) -> Result<Option<SealedKeys>, Failure> {
-    // The gateway checks this too, but cannot see past a forwarder on its own machine.
-    let url = args.target.url()?;
-    let is_loopback = url.host().parse().is_ok_and(|host: IpAddr| host.is_loopback());
-    if !(url.is_https() || is_loopback || url.host() == "localhost") {
-        return Err(Failure::Failed(format!(
-            "the keys would be sent from {} unencrypted: connect with TLS, using --ca FILE and \
-             the port of http.listen_tls",
-            url.server()
-        )));
-    }
-    let ca = args.target.get::<Manifest>(PATH)?.ca.ok_or_else(|| {
-        "the gateway's release cannot back up keys: upgrade it, or omit --keys and copy tls in \
-         its data directory"
-            .to_string()
-    })?;
-    let keys: Keys = args.target.get(&format!("{PATH}/keys"))?;
-    if keys.is_empty() {
-        return Ok(None);
-    }
-    Ok(Some(keys.seal(&ca, &new_passphrase(args.passphrase_file.as_deref())?)?))
-}
 
 /// Returns the backup that a directory already holds. Fails if it holds anything else.
 fn may_hold(directory: &Path) -> Result<Option<Manifest>, Failure> {
@@ -257,16 +234,19 @@ fn copy(run: &mut Run, backup: &Backup) -> Result<bool, Failure> {
     Ok(true)
 }
 
-fn print_summary(run: &Run, backup: &Backup, findings: &Findings) -> Outcome {
+fn print_summary(run: &Run, backup: &Backup, findings: &Findings, parts: &Parts) -> Outcome {
     let Manifest { node, made_ms, uses, .. } = &backup.manifest;
     let unreadable = run.unreadable.as_ref().map_or(0, BTreeSet::len);
     let is_damaged = findings.is_damaged() || unreadable > 0;
     let (has_keys, keys_text) = keys_summary(run.args, &backup.manifest);
+    let settings = parts.summary(&run.args.folder);
+    let parts_text = plain_lines(&(settings.text + &keys_text));
     if run.args.target.json {
         return print_json(&serde_json::json!({
             "node": node, "made_ms": made_ms, "bytes": backup.manifest.bytes(),
             "slots": uses.len(), "copied_bytes": run.copied_bytes, "damaged": is_damaged,
-            "keys": has_keys,
+            "keys": has_keys, "settings": settings.has_settings,
+            "settings_missing": settings.missing,
         }));
     }
     let directory = run.args.folder.display();
@@ -282,13 +262,12 @@ fn print_summary(run: &Run, backup: &Backup, findings: &Findings) -> Outcome {
     match is_damaged {
         true => print(&format!(
             "{}the gateway's log has the same damage; everything else can be restored\n\
-             {keys_text}",
+             {parts_text}",
             findings.text()
         )),
         false => print_folded(&format!(
             "all checksums are valid. To restore it: weir restore {directory} --data NEW\n\
-             {keys_text}weir.toml and the files that it names are not in the backup: copy them \
-             separately\n"
+             {parts_text}"
         )),
     }
 }

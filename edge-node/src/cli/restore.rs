@@ -1,14 +1,18 @@
 //! `weir restore`: creates a data directory from a backup.
 
+mod settings;
+
 use super::args::backup::RestoreArgs;
 use super::log::LogFile;
 use super::log::check::Findings;
-use super::output::{Progress, print, print_json, print_notice_folded};
+use super::output::{Progress, plain_lines, print, print_folded, print_json, print_notice_folded};
 use super::password::passphrase;
 use super::{Failure, Outcome};
+use crate::config::kept::Secrets;
 use crate::storage;
-use crate::storage::backup::Backup;
 use crate::storage::backup::keys::{self, Keys, SealedKeys};
+use crate::storage::backup::settings::SealedSecrets;
+use crate::storage::backup::{Backup, Manifest};
 use std::fs;
 use weir_admin::text::moment::format_time;
 use weir_admin::text::units::format_bytes;
@@ -26,7 +30,10 @@ pub fn command(args: &RestoreArgs) -> Outcome {
             manifest.node, manifest.gateways
         )));
     }
-    let keys = open_keys(args)?;
+    let Opened { keys, secrets } = open_sealed(args)?;
+    let plan = settings::plan(args, manifest, secrets).map_err(|why| {
+        format!("{why}\nNothing was written. To restore the rest, add --without-settings")
+    })?;
     let mut progress = Progress::new("restored", manifest.bytes());
     let restored = storage::restore::restore(&backup, &args.data, &mut |it| progress.add(it))?;
     drop(progress);
@@ -50,6 +57,7 @@ pub fn command(args: &RestoreArgs) -> Outcome {
     if manifest.ca.as_deref() != Some("") {
         keys::mark_had_ca(&args.data)?;
     }
+    plan.iter().try_for_each(settings::Settings::write)?;
     restored.finish(node)?;
     let warning = ca_warning(manifest.ca.as_deref(), keys.as_ref().map(|(_, ca)| ca.as_str()));
     if let Some(warning) = warning {
@@ -63,16 +71,26 @@ pub fn command(args: &RestoreArgs) -> Outcome {
         return print_json(&serde_json::json!({
             "node": node, "made_ms": manifest.made_ms, "bytes": manifest.bytes(),
             "damaged": findings.is_damaged(), "keys": keys.is_some(),
-            "ca_missing": warning.is_some(),
+            "ca_missing": warning.is_some(), "settings": plan.is_ok(),
+            "settings_missing": settings::missing(&plan),
         }));
     }
     if findings.is_damaged() {
         print(&findings.text())?;
     }
+    print_summary(args, manifest, keys.is_some())?;
+    print_folded(&plain_lines(&settings::describe(args, &plan)))
+}
+
+fn print_summary(args: &RestoreArgs, manifest: &Manifest, has_keys: bool) -> Outcome {
+    let node = args.node.unwrap_or(manifest.node);
+    let config = args.config.as_ref().map(|file| format!(" --config {}", file.display()));
+    let config = config.unwrap_or_default();
     let set = if node == 1 { String::new() } else { format!(" --set node.id={node}") };
-    let with = if keys.is_some() { ", with its keys" } else { "" };
+    let with = if has_keys { ", with its keys" } else { "" };
     print(&format!(
-        "restored gateway {node} as of {}, {}{with}. To start it:\n  weir serve --data {}{set}\n\
+        "restored gateway {node} as of {}, {}{with}. To start it:\n  weir serve --data \
+         {}{config}{set}\n\
          Open transactions will be aborted. Consumers and mirrors will be notified that later \
          records are lost.\n",
         format_time(manifest.made_ms.max(0) as u64),
@@ -81,19 +99,32 @@ pub fn command(args: &RestoreArgs) -> Outcome {
     ))
 }
 
-/// Decrypts the backup's keys, if it has any. Also returns the fingerprint of their CA.
-fn open_keys(args: &RestoreArgs) -> Result<Option<(Keys, String)>, Failure> {
+/// The decrypted parts of a backup.
+#[derive(Default)]
+struct Opened {
+    /// With the fingerprint of their CA.
+    keys: Option<(Keys, String)>,
+    secrets: Option<Secrets>,
+}
+
+fn open_sealed(args: &RestoreArgs) -> Result<Opened, Failure> {
     if args.without_keys {
-        return Ok(None);
+        return Ok(Opened::default());
     }
     let open = || -> Result<_, Failure> {
-        let Some(sealed) = SealedKeys::read(&args.folder)? else { return Ok(None) };
-        let keys = sealed.open(&passphrase(args.passphrase_file.as_deref())?)?;
-        Ok(Some((keys, sealed.ca)))
+        let keys = SealedKeys::read(&args.folder)?;
+        let secrets = if args.without_settings { None } else { SealedSecrets::read(&args.folder)? };
+        if keys.is_none() && secrets.is_none() {
+            return Ok(Opened::default());
+        }
+        let passphrase = passphrase(args.passphrase_file.as_deref())?;
+        let keys = keys.map(|sealed| sealed.open(&passphrase).map(|keys| (keys, sealed.ca)));
+        let secrets = secrets.map(|sealed| sealed.open(&passphrase));
+        Ok(Opened { keys: keys.transpose()?, secrets: secrets.transpose()? })
     };
     open().map_err(|failure| {
         let why = failure.message();
-        format!("{why}. Nothing was written. To restore only the log, add --without-keys").into()
+        format!("{why}. Nothing was written. To restore the rest, add --without-keys").into()
     })
 }
 

@@ -3,7 +3,7 @@
 //! sections that need a restart are listed. Certificate, password and ACL files need no reload:
 //! they are read again when they change. A reload also ends safe mode.
 
-use crate::config::Config;
+use crate::config::{Config, Sources};
 use crate::gateway::crashes::Crashes;
 use crate::gateway::fleet::Fleet;
 use crate::gateway::observer::Observer;
@@ -46,6 +46,10 @@ impl Running {
 
     pub fn config(&self) -> Arc<Config> {
         lock(&self.config).clone()
+    }
+
+    pub fn sources(&self) -> Sources {
+        self.layers.sources()
     }
 
     pub(super) fn observer(&self) -> &Observer {
@@ -132,6 +136,11 @@ impl Running {
         }
         self.guard.set_host_names(&wanted.http.host_names);
         let (now, later) = (changed(&used, &config), changed(&config, &wanted));
+        config.adopt_settings(&wanted, &|key| match key.split('.').next() {
+            Some("mirror" | "uplink" | "fleet" | "sink" | "connect") => true,
+            Some("mqtt") => !later.contains(&"[mqtt]"),
+            _ => key == "http.host_names",
+        });
         let config = Arc::new(config);
         *lock(&self.config) = config.clone();
         self.observer.on_reloaded(&config);

@@ -3,6 +3,8 @@
 //! ```text
 //! backup.json             the gateway that was backed up, and the list of slots; written last
 //! keys.json               the generated keys, if they were requested: see `keys`
+//! settings.json           the settings without their secrets: see `settings`
+//! secrets.json            those secrets, if the keys were requested
 //! slots/SEG_SEQ-BYTES     the valid contents of a slot
 //! slots/SEG_SEQ-BYTES.N   the same, if the previous backup had other contents under that name
 //! ```
@@ -18,9 +20,12 @@
 //! has no sparse files.
 
 pub mod keys;
+pub mod settings;
 
-use crate::storage::{self, read_up_to};
+use crate::storage::state_files::{read_file, write_file};
+use crate::storage::{self, PRIVATE_FILE, read_up_to};
 use bytes::Bytes;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -239,4 +244,20 @@ impl Backup {
         read_up_to(file, &mut bytes, at % slot_bytes).ok()?;
         Some(bytes.into())
     }
+}
+
+/// Reads a JSON file of a backup, if it exists. Its `version` may be at most `version_max`.
+fn read_versioned<T: DeserializeOwned>(path: &Path, version_max: u64) -> Result<Option<T>, String> {
+    let Some(bytes) = read_file(path)? else { return Ok(None) };
+    let value = serde_json::from_slice::<serde_json::Value>(&bytes).unwrap_or_default();
+    if value["version"].as_u64().is_some_and(|version| version > version_max) {
+        return Err(format!("{} was written by a newer weir", path.display()));
+    }
+    let parsed = serde_json::from_slice(&bytes);
+    parsed.map(Some).map_err(|error| format!("{} is damaged: {error}", path.display()))
+}
+
+fn write_json(path: &Path, value: &impl Serialize) -> Result<(), String> {
+    let text = serde_json::to_string(value).map_err(|error| error.to_string())? + "\n";
+    write_file(path, text, PRIVATE_FILE)
 }

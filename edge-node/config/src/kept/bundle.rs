@@ -1,6 +1,8 @@
 //! Settings together with the files and variables that they refer to, for another gateway or a
 //! backup. A bundle contains secrets.
 
+pub mod saved;
+
 use super::units::{self, Units};
 use super::{DATA, FILES};
 use crate::tree::{self, Kind};

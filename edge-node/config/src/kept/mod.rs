@@ -5,6 +5,7 @@
 //! settings.toml   settings as in weir.toml, in which `${data}` stands for the data directory, and:
 //!                   kept.version         1
 //!                   kept.replaces."KEY"  the checksum of the gateway's own value at the time
+//!                   kept.restored        true from a restore until the first start
 //! settings/       copies of the files that they refer to
 //! ```
 //!
@@ -21,6 +22,7 @@ mod bundle;
 mod tests;
 mod units;
 
+pub use bundle::saved::{Saved, Secrets};
 pub use bundle::{Bundle, is_file_key};
 
 use super::tree::{self, Kind, Table};
@@ -82,6 +84,7 @@ impl Scope {
 struct Kept {
     values: Units,
     replaces: BTreeMap<String, String>,
+    is_restored: bool,
 }
 
 /// Selects settings by their keys. A mirror, a sink or a source is one setting, such as
@@ -134,7 +137,8 @@ impl Sources {
         // A mistaken edit must not cost the gateway its place in the site.
         superseded.retain(|key| !["node", "cluster", "peer"].iter().any(|it| is_within(key, it)));
         superseded.iter().for_each(|key| kept.remove(key));
-        if superseded.is_empty() { Ok(()) } else { kept.write(&self.data()?) }
+        let was_restored = std::mem::take(&mut kept.is_restored);
+        if superseded.is_empty() && !was_restored { Ok(()) } else { kept.write(&self.data()?) }
     }
 
     /// Reads `settings.toml`. A directory that this user may not enter counts as one without it.
@@ -181,7 +185,8 @@ impl Sources {
                 replaces.insert(key, checksum.kind.text().unwrap_or_default());
             }
         }
-        Ok(Kept { values, replaces })
+        let is_restored = values.remove("kept.restored").is_some();
+        Ok(Kept { values, replaces, is_restored })
     }
 
     fn adopt(&self, bundle: &Bundle, keys: Keys<'_>) -> Result<Kept, String> {
@@ -226,6 +231,7 @@ impl Kept {
         let has_changed = |key: &&String| {
             let checksum = own.get(*key).map(|it| Bundle::checksum_of(key, &it.kind));
             checksum.is_some() && checksum.as_ref() != self.replaces.get(*key)
+                || self.is_restored && bundle::saved::is_outdated(key, own)
         };
         self.keys().filter(has_changed).cloned().collect()
     }
@@ -234,6 +240,9 @@ impl Kept {
         let literals = self.values.iter().map(|(key, it)| (key.clone(), units::literal(&it.kind)));
         let settings = units::to_toml(&literals.collect());
         let mut text = format!("{HEADING}{settings}\nkept.version = {VERSION}\n");
+        if self.is_restored {
+            text += "kept.restored = true\n";
+        }
         for (key, checksum) in &self.replaces {
             text += &format!("kept.replaces.{} = \"{checksum}\"\n", units::quoted(key));
         }

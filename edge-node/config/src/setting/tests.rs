@@ -124,4 +124,6 @@ fn secrets_are_hidden_but_can_be_compared() {
     }
     let (text, key) = url("${file:/etc/weir/chat-url}");
     assert_eq!(setting(&text, key).value, "${file:/etc/weir/chat-url}");
+    let (text, key) = sink("header.a = 'Bearer ${TOKEN}'", "sink.s.header.a");
+    assert_eq!(setting(&text, key).value, "Bearer ${TOKEN}");
 }

@@ -11,14 +11,14 @@ use std::path::PathBuf;
   weir backup gw1 --http gw1.local:8080
 
 The gateway keeps running during the backup. A repeated backup to the same
-directory copies only new data. A backup includes users and ACLs, but not
-weir.toml. Without --keys, a restored gateway generates a new CA, which its
-TLS devices do not trust.")]
+directory copies only new data. A backup includes users, ACLs and settings.
+Without --keys, it lacks the passwords, tokens and private keys of the settings,
+and a restored gateway generates a new CA, which its TLS devices do not trust.")]
 pub struct BackupArgs {
     /// The backup directory; use a separate one for each gateway
     #[arg(value_name = "DIR")]
     pub folder: PathBuf,
-    /// Include the generated CA and keys, encrypted with a passphrase
+    /// Include the secrets of the settings and the generated keys, encrypted with a passphrase
     #[arg(long)]
     pub keys: bool,
     /// Read the passphrase from this file instead of prompting for it
@@ -29,8 +29,9 @@ pub struct BackupArgs {
 }
 
 #[derive(Args, Debug)]
-#[command(after_help = "Example:
-  weir restore /media/stick/gw1 --data /var/lib/weir
+#[command(after_help = "Examples:
+  weir restore /media/stick/gw1 --data weir-data
+  weir restore /media/stick/gw1 -d /var/lib/weir -c /etc/weir/weir.toml
 
 The gateway that was backed up must no longer be running. To enlarge the log,
 raise flash.bytes before you start the restored gateway.")]
@@ -41,6 +42,9 @@ pub struct RestoreArgs {
     /// The data directory to create
     #[arg(long, short, value_name = "NEW")]
     pub data: PathBuf,
+    /// The file that the gateway will start with. The backup's settings replace its present values
+    #[arg(long, short, value_name = "FILE")]
+    pub config: Option<PathBuf>,
     /// A new node id for the gateway [default: its previous id]
     #[arg(long, value_name = "ID", value_parser = clap::value_parser!(i32).range(0..))]
     pub node: Option<i32>,
@@ -51,9 +55,12 @@ pub struct RestoreArgs {
     /// Read the passphrase of the backup's keys from this file instead of prompting for it
     #[arg(long, value_name = "FILE")]
     pub passphrase_file: Option<PathBuf>,
-    /// Do not restore the backup's keys, for example because the passphrase is lost
+    /// Do not restore the backup's keys and secrets, for example because the passphrase is lost
     #[arg(long, conflicts_with = "passphrase_file")]
     pub without_keys: bool,
+    /// Do not restore the backup's settings, for example to inspect a copy that must not send
+    #[arg(long)]
+    pub without_settings: bool,
     /// Print JSON
     #[arg(long)]
     pub json: bool,

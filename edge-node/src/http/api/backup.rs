@@ -1,11 +1,12 @@
-//! Serves the flash log and the generated keys to `weir backup`. The log holds everything else,
-//! including password hashes.
+//! Serves the flash log, the settings and the generated keys to `weir backup`. The log holds
+//! everything else, including password hashes.
 
 use crate::driver::Handle;
 use crate::http::dispatch::Call;
 use crate::http::response::{Reply, Response, error, json};
 use crate::storage::backup::Manifest;
 use crate::storage::backup::keys::{Keys, fingerprint};
+use crate::storage::backup::settings::Export;
 use crate::storage::{length, read_up_to};
 use crate::tls;
 use log::info;
@@ -26,8 +27,37 @@ pub async fn manifest(call: Call) -> Reply {
     Ok(json(&Manifest { ca: Some(ca.unwrap_or_default()), ..parts.node.query(manifest).await }))
 }
 
+/// Returns the settings without their secrets.
+pub async fn settings(call: Call) -> Reply {
+    let sources = call.state().parts.running.sources();
+    let settings = unblock(move || sources.save()).await.map_err(|why| error(500, &why))?;
+    Ok(json(&Export { settings, secrets: None }))
+}
+
+/// Returns the settings and their secrets, which the client encrypts like the keys.
+pub async fn secrets(call: Call) -> Reply {
+    let recipient = recipient(&call)?;
+    let sources = call.state().parts.running.sources();
+    let export = unblock(move || {
+        let mut settings = sources.save()?;
+        Ok(Export { secrets: Some(sources.save_secrets(&mut settings)?), settings })
+    });
+    let export = export.await.map_err(|why: String| error(500, &why))?;
+    info!("sent the secrets of the settings to {recipient} for a backup");
+    Ok(json(&export))
+}
+
 /// Returns the generated keys. The client encrypts them, so the passphrase never leaves it.
 pub async fn keys(call: Call) -> Reply {
+    let recipient = recipient(&call)?;
+    let data = call.state().parts.running.config().node.data.clone();
+    let keys = unblock(move || Keys::read(&data)).await.map_err(|why| error(500, &why))?;
+    info!("tls: sent the generated keys to {recipient} for a backup");
+    Ok(json(&keys))
+}
+
+/// Describes the client, if it may receive secrets.
+fn recipient(call: &Call) -> Result<String, Response> {
     if !call.access.is_private {
         let message = "keys are sent only over TLS, or to the gateway itself: use https:// and \
                        the port of http.listen_tls";
@@ -40,11 +70,7 @@ pub async fn keys(call: Call) -> Reply {
                        administrator with `weir user add NAME`, and log in with --user";
         return Err(error(403, message));
     }
-    let data = call.state().parts.running.config().node.data.clone();
-    let keys = unblock(move || Keys::read(&data)).await.map_err(|why| error(500, &why))?;
-    let (user, address) = (user.unwrap_or("an anonymous client"), client_info.ends.client.ip());
-    info!("tls: sent the generated keys to {user} at {address} for a backup");
-    Ok(json(&keys))
+    Ok(format!("{} at {}", user.unwrap_or("an anonymous client"), client_info.ends.client.ip()))
 }
 
 /// Returns `bytes` bytes from position `at` of a slot, if it still holds the segment `seg_seq`.

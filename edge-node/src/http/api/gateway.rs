@@ -1,5 +1,5 @@
-//! The state of this gateway: health, status, alarms, history, metrics, devices, mirrors, queries
-//! and sinks.
+//! The state of this gateway: health, status, alarms, history, metrics, devices, mirrors, queries,
+//! sinks and settings.
 
 use crate::http::dispatch::Call;
 use crate::http::response::{Reply, Response, done, done_with, error, json, text};
@@ -108,6 +108,10 @@ async fn set_paused(call: &Call, is_paused: bool) -> Reply {
         Timer::after(Duration::from_millis(50)).await;
     }
     Ok(done())
+}
+
+pub async fn settings(call: Call) -> Reply {
+    Ok(json(&call.state().parts.running.config().report()))
 }
 
 /// Reloads the configuration, as SIGHUP does.

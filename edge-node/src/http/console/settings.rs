@@ -1,9 +1,11 @@
-//! The settings page: reloads `weir.toml` and changes the site-wide topic defaults.
+//! The settings page: lists and reloads the settings, and changes the site-wide topic defaults.
 
+use super::parts::wide_table;
 use super::topic::change_config;
 use super::{Context, Part, Parts};
+use crate::config::report::Row;
 use crate::http::status::Snapshot;
-use maud::html;
+use maud::{Markup, html};
 use weir_admin::configs;
 
 pub async fn page(context: &mut Context<'_>) -> Parts {
@@ -14,8 +16,7 @@ pub async fn page(context: &mut Context<'_>) -> Parts {
             h2 { "Configuration of this gateway" }
             p {
                 "Reloads " code { "weir.toml" } ", like " code { "systemctl reload weir" } ", and "
-                "lists any changes that need a restart. Changing " code { "[mqtt]" } " disconnects "
-                "all devices; they resume their sessions when they reconnect."
+                "lists any changes that need a restart."
             }
             form method="post" action="settings?do=reload" { button { "Reload" } }
         }
@@ -24,5 +25,45 @@ pub async fn page(context: &mut Context<'_>) -> Parts {
             p { "Changes apply immediately to every topic that does not override them." }
             (change_config("settings?do=alter", &defaults))
         }
+        section {
+            h2 { "Settings in force" }
+            @if context.access.is_administrator() {
+                (list(&context.state.parts.running.config().report().settings))
+            } @else {
+                p { "Only administrators see the settings. Log in as an administrator." }
+            }
+        }
     })])
+}
+
+fn list(settings: &[Row]) -> Markup {
+    let rows = html! {
+        @for Row { key, in_force, after_restart } in settings {
+            tr {
+                td { (key) }
+                td.text {
+                    @if in_force.source == "default" {
+                        (in_force.value_text())
+                    } @else {
+                        strong { (in_force.value_text()) }
+                    }
+                    @if let Some(next) = after_restart {
+                        p.warning {
+                            "After a restart: " (next.value_text()) " (" (next.source_text()) ")"
+                        }
+                    }
+                }
+                td.text { (in_force.source_text()) }
+            }
+        }
+    };
+    let pending = settings.iter().filter(|row| row.after_restart.is_some());
+    let pending: Vec<&str> = pending.map(|row| &*row.key).collect();
+    html! {
+        @if !pending.is_empty() {
+            p.warning { "Restart the gateway to apply " (pending.join(", ")) "." }
+        }
+        p.soft { "Secrets are shown as ***, and a key that is not set as -." }
+        (wide_table("Settings", &["Setting", "Value", "Source"], rows))
+    }
 }

@@ -11,6 +11,7 @@
 //! Why a file of its own: earlier releases can still restore the log, and a later backup without
 //! the passphrase leaves the keys in place.
 
+use super::{read_versioned, write_json};
 use crate::storage::state_files::{read_file, write_file};
 use crate::storage::{PRIVATE_FILE, advice, create_directory};
 use base64ct::{Base64, Encoding};
@@ -108,19 +109,11 @@ impl Keys {
 impl SealedKeys {
     /// Reads the keys of a backup, if it has any.
     pub fn read(backup: &Path) -> Result<Option<SealedKeys>, String> {
-        let path = backup.join(SEALED_FILE);
-        let Some(bytes) = read_file(&path)? else { return Ok(None) };
-        let value = serde_json::from_slice::<serde_json::Value>(&bytes).unwrap_or_default();
-        if value["version"].as_u64().is_some_and(|version| version > VERSION) {
-            return Err(format!("{} was written by a newer weir", path.display()));
-        }
-        let keys = serde_json::from_slice(&bytes);
-        keys.map(Some).map_err(|error| format!("{} is damaged: {error}", path.display()))
+        read_versioned(&backup.join(SEALED_FILE), VERSION)
     }
 
     pub fn write(&self, backup: &Path) -> Result<(), String> {
-        let text = serde_json::to_string(self).map_err(|error| error.to_string())? + "\n";
-        write_file(&backup.join(SEALED_FILE), text, PRIVATE_FILE)
+        write_json(&backup.join(SEALED_FILE), self)
     }
 
     pub fn open(&self, passphrase: &str) -> Result<Keys, String> {
