@@ -121,9 +121,8 @@ fn records_that_reuse_offsets_after_a_restore_are_sent_with_new_ids() {
         wait_for("the commit", LIMIT, || committed(&client).pop().filter(|it| it.offset == 10));
     gateway.kill();
     std::fs::remove_dir_all(&data).unwrap();
-    gateway
-        .weir(&["restore", backup.to_str().unwrap(), "--data", data.to_str().unwrap()])
-        .success();
+    let restore = ["restore", backup.to_str().unwrap(), "--data", data.to_str().unwrap()];
+    gateway.weir(&[&restore[..], &["--without-settings"]].concat()).success();
     gateway.reconfigure(|_| String::new());
     gateway.start();
     write_numbers(&client, "t", 0, 10..20);
