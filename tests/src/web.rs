@@ -14,7 +14,11 @@ pub struct Receiver {
 
 impl Receiver {
     pub fn start() -> Receiver {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        Receiver::at("127.0.0.1")
+    }
+
+    pub fn at(host: &str) -> Receiver {
+        let listener = TcpListener::bind((host, 0)).unwrap();
         let url = format!("http://{}/in", listener.local_addr().unwrap());
         let lines = Arc::new(AtomicU64::new(0));
         let shared = lines.clone();

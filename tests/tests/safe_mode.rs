@@ -4,9 +4,10 @@
 use std::os::unix::process::ExitStatusExt;
 use std::time::Duration;
 use weir_tests::mqtt::{Mqtt, PUBACK, packet};
+use weir_tests::network::End;
 use weir_tests::tools::{command, run, signal};
 use weir_tests::web::{self, Receiver};
-use weir_tests::{Gateway, free_port, release_binary, wait_for};
+use weir_tests::{Gateway, Site, free_port, release_binary, wait_for};
 
 const LIMIT: Duration = Duration::from_secs(60);
 
@@ -73,6 +74,75 @@ fn safe_mode_keeps_readings_flowing_and_pauses_the_rest_until_a_reload() {
     assert!(gateway.stop().success());
     gateway.start();
     assert_eq!(reason(&gateway), None);
+}
+
+/// Waits until exactly this gateway runs the query and the sink, or until all show them as paused.
+fn await_runner(site: &mut Site, runner: Option<usize>) {
+    let is_shown = |site: &mut Site, number| {
+        let status = site.gateway(number).status();
+        let (query, sink) = (&status["queries"][0], &status["sinks"][0]);
+        match runner.map(|runner| runner == number) {
+            None => query["state"] == "paused" && sink["state"] == "paused",
+            Some(is_here) => {
+                let state = if is_here { "sending" } else { "standby" };
+                query["state"] == "running"
+                    && query["runs_here"] == is_here
+                    && sink["state"] == state
+            }
+        }
+    };
+    wait_for(&format!("the work to move to {runner:?}"), LIMIT, || {
+        (1..=3).all(|number| is_shown(site, number)).then_some(())
+    });
+}
+
+#[test]
+fn queries_and_sinks_move_off_gateways_in_safe_mode_and_back() {
+    let mut site = Site::new("safe-site", 3);
+    let receiver = Receiver::at(&site.network.address(End::Clients));
+    let sink = receiver.sink("hook", "copies");
+    for number in 1..=3 {
+        site.gateway(number).reconfigure(|text| format!("{text}{sink}"));
+    }
+    site.start_all();
+    let produce = |gateway: &Gateway| gateway.weir(&["produce", "t", "--value", "1"]).success();
+    site.create("t", 1, 3, 2);
+    produce(site.gateway(2));
+    site.gateway(2).weir(&["sql", "CREATE STREAM copies AS SELECT key, value FROM t"]).success();
+    let break_down = |site: &mut Site, number| {
+        (0..3).for_each(|_| crash(site.gateway(number), "ABRT"));
+        site.make_whole(&[("t", 3)]);
+    };
+    let await_sent = |count| {
+        wait_for("the sink", LIMIT, || (receiver.records() >= count).then_some(()));
+    };
+
+    break_down(&mut site, 1);
+    await_runner(&mut site, Some(2));
+    let before = receiver.records();
+    produce(site.gateway(1));
+    await_sent(before.max(1) + 1);
+
+    // As after a query that crashes whichever gateway runs it.
+    break_down(&mut site, 2);
+    break_down(&mut site, 3);
+    await_runner(&mut site, None);
+    let before = receiver.records();
+    produce(site.gateway(3));
+    reload(site.gateway(3));
+    await_runner(&mut site, Some(3));
+    await_sent(before + 1);
+
+    let sent_by = |gateway: &Gateway| gateway.status()["sinks"][0]["records_sent"].as_u64();
+    wait_for("the backlog", LIMIT, || {
+        (site.gateway(3).status()["sinks"][0]["lag"] == 0).then_some(())
+    });
+    reload(site.gateway(1));
+    await_runner(&mut site, Some(1));
+    produce(site.gateway(2));
+    wait_for("the first gateway", LIMIT, || (sent_by(site.gateway(1)) > Some(0)).then_some(()));
+    assert_eq!(records(site.gateway(1), "copies"), 4);
+    assert_eq!(sent_by(site.gateway(1)), Some(1), "the hand-over repeats nothing");
 }
 
 #[test]

@@ -95,7 +95,7 @@ pub use proxy::Proxy;
 pub use records::{Batch, Batches, OwnedRecord, record_timestamp};
 pub use secret::Secret;
 pub use selection::{StartAt, TopicFilter, matches_pattern};
-pub use standby::{Role, Standby};
+pub use standby::{Job, Notice, Role, Roster, Standby, Turn};
 pub use state_topic::{Reach, StateTopic};
 pub use stream::Stream;
 pub use transaction::{PartitionError, Transaction, TransactionalId};

@@ -1,6 +1,6 @@
 //! The connection to the node in the same process.
 
-use crate::{FollowerKind, TrueTime};
+use crate::{FollowerKind, Roster, TrueTime};
 use async_channel::{Receiver, Sender};
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -75,6 +75,10 @@ pub trait LocalNode: Send + Sync {
 
     fn safe_mode(&self) -> SafeMode {
         SafeMode::default()
+    }
+
+    fn roster(&self) -> Roster {
+        Roster::default()
     }
 
     fn true_time(&self) -> TrueTime {

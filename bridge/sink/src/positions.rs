@@ -121,9 +121,14 @@ impl Positions {
 
     /// Forgets the partitions, because another gateway sends them.
     pub fn release(&self) {
+        self.forget();
+        self.has_started.set(true);
+    }
+
+    /// Makes the next [`Positions::follow`] start from the group's offsets.
+    pub fn forget(&self) {
         self.partitions.borrow_mut().clear();
         self.forget_lag();
-        self.has_started.set(true);
         self.refreshed_at.set(None);
     }
 

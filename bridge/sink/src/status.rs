@@ -41,7 +41,7 @@ pub enum SinkState {
     Starting,
     Sending,
     Retrying,
-    /// The gateway is in safe mode.
+    /// Safe mode leaves no gateway to run the sink.
     Paused,
     /// Another gateway of the site runs the sinks.
     Standby,

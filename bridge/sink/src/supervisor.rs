@@ -1,7 +1,7 @@
 //! Runs the sinks: follows the cluster, commits positions, and reports them to retention.
 //!
-//! The first serving gateway of a site sends. Nothing fences the previous sender after a failover:
-//! if both run for a moment, records are repeated but none is skipped.
+//! The first serving gateway of a site that is not in safe mode sends. Nothing fences a previous
+//! sender that is cut off: if both run for a moment, records are repeated but none is skipped.
 
 use std::time::Duration;
 use weir_protocol::client_ids::SINK_CLIENT_ID;
@@ -12,7 +12,7 @@ use weir_protocol::holds::{Holds, RouteHolds};
 use super::sender::Sender;
 use super::{Context, Settings, Sink, SinkState, endpoint};
 use weir_client::{
-    Bootstrap, Client, FollowerKind, Result, Role, Standby, Topic, hold_from, join_all,
+    Bootstrap, Client, FollowerKind, Job, Result, Standby, Topic, Turn, hold_from, join_all,
 };
 use weir_net::runtime::{self, lock};
 
@@ -60,6 +60,7 @@ pub(super) async fn run(context: &Context, sinks: &[Sink], stopped: async_channe
         }
     };
     future::or(close, runtime::sleep(COMMIT_GRACE)).await;
+    context.node.roster().release(Job::Sinks);
 }
 
 pub(super) fn connect(context: &Context) -> Client {
@@ -74,7 +75,6 @@ pub(super) fn connect(context: &Context) -> Client {
 async fn send(context: &Context, sink: &Sink) {
     loop {
         let send = async {
-            context.node.safe_mode().ended().await;
             if sink.is_active.get() {
                 let client = connect(context);
                 Sender::new(sink, context, &client).run().await;
@@ -109,35 +109,47 @@ async fn supervise(context: &Context, sinks: &[Sink], client: &Client) {
 
 /// Updates every sink once, and returns the number of partitions in the site.
 async fn pass(context: &Context, sinks: &[Sink], client: &Client, is_due: bool) -> Result<usize> {
-    let role = STANDBY.check(client).await;
-    let Role { is_first, mut cluster } = role.inspect_err(|_| sinks.iter().for_each(forget_lag))?;
+    let checked = STANDBY.turn(client, Job::Sinks).await;
+    let (turn, mut cluster) = checked.inspect_err(|_| sinks.iter().for_each(forget_lag))?;
     cluster.topics.retain(|topic| !topic.error_code.is_error());
     *context.cluster_id.borrow_mut() = cluster.cluster_id.clone().unwrap_or_default();
     let topics = &cluster.topics;
     let updates = sinks.iter().map(async |sink| {
         let reads = |topic: &&Topic| sink.settings.reads(&sink.filter, &topic.name);
         let topics: Vec<&Topic> = topics.iter().filter(reads).collect();
-        let updated = match is_first {
-            true => lead(sink, client, &topics, is_due).await,
-            false => stand_by(sink, client, &topics, is_due).await,
+        let updated = match turn {
+            Turn::Here | Turn::Paused { is_first: true } => {
+                lead(sink, client, &topics, turn, is_due).await
+            }
+            _ => stand_by(sink, client, &topics, turn, is_due).await,
         };
         // After an error the offsets are older ones, which hold more than necessary.
         (hold(&sink.settings, &topics, &sink.positions.stored_offsets()), updated)
     });
     let (routes, updates): (Vec<_>, Vec<_>) = join_all(updates).await.into_iter().unzip();
+    if turn != Turn::Here {
+        context.node.roster().release(Job::Sinks);
+    }
     client.hold(FollowerKind::Sinks, topics, routes.into_iter().flatten().collect());
     updates.into_iter().collect::<Result<()>>()?;
     Ok(topics.iter().map(|topic| topic.partitions.len()).sum())
 }
 
-async fn lead(sink: &Sink, client: &Client, topics: &[&Topic], is_due: bool) -> Result<()> {
+/// While no gateway can send, the first one still keeps the positions and measures the lag.
+async fn lead(
+    sink: &Sink,
+    client: &Client,
+    topics: &[&Topic],
+    turn: Turn,
+    is_due: bool,
+) -> Result<()> {
     let (settings, positions) = (&sink.settings, &sink.positions);
     positions.load(client, settings).await.inspect_err(|_| forget_lag(sink))?;
     if positions.follow(client, settings, topics).await {
         log::info!("sink {}: resuming at the offsets that its group was reset to", settings.name);
         sink.restart_sender();
     }
-    if !sink.is_active.replace(true) {
+    if turn == Turn::Here && !sink.is_active.replace(true) {
         let target = endpoint::target(settings);
         log::info!("sink {}: sending {} to {target}", settings.name, settings.topics.join(", "));
         sink.update(|status| status.target = target);
@@ -145,7 +157,7 @@ async fn lead(sink: &Sink, client: &Client, topics: &[&Topic], is_due: bool) -> 
     }
     let committed = positions.commit(client, settings, is_due).await;
     positions.update_bounds(client, topics).await;
-    sink.update(|status| match client.safe_mode().message() {
+    sink.update(|status| match pause(client, turn) {
         Some(message) => (status.state, status.error) = (SinkState::Paused, Some(message)),
         None if status.state == SinkState::Retrying => {}
         None => (status.state, status.error) = (SinkState::Sending, None),
@@ -159,22 +171,50 @@ async fn lead(sink: &Sink, client: &Client, topics: &[&Topic], is_due: bool) -> 
     committed
 }
 
+/// Returns the reason why safe mode leaves no gateway to run the sinks.
+fn pause(client: &Client, turn: Turn) -> Option<String> {
+    match turn {
+        Turn::Paused { .. } => {
+            Some(client.safe_mode().message().unwrap_or_else(|| "paused in safe mode".into()))
+        }
+        Turn::Overdue { gateway, is_stand_in: true } => Some(format!(
+            "the first gateway is in safe mode, and gateway {gateway} has not taken over; give it \
+             the same sinks"
+        )),
+        _ => None,
+    }
+}
+
 fn forget_lag(sink: &Sink) {
     sink.positions.forget_lag();
     sink.report_lag();
 }
 
 /// Also watches the commits, because the gateway that should send may not have this sink.
-async fn stand_by(sink: &Sink, client: &Client, topics: &[&Topic], is_due: bool) -> Result<()> {
+async fn stand_by(
+    sink: &Sink,
+    client: &Client,
+    topics: &[&Topic],
+    turn: Turn,
+    is_due: bool,
+) -> Result<()> {
     let (settings, positions) = (&sink.settings, &sink.positions);
     let mut closed = Ok(());
     if sink.is_active.replace(false) {
-        log::info!("sink {}: another gateway has taken over", settings.name);
+        log::info!("sink {}: another gateway takes over", settings.name);
         sink.restart_sender();
         closed = positions.close(client, settings).await;
     }
-    positions.release();
-    sink.report_state(SinkState::Standby);
+    if turn == (Turn::Starting { is_here: true }) {
+        positions.forget();
+        sink.report_state(SinkState::Starting);
+    } else {
+        positions.release();
+        sink.report_state(SinkState::Standby);
+    }
+    if let Some(reason) = pause(client, turn) {
+        sink.update(|status| (status.state, status.error) = (SinkState::Paused, Some(reason)));
+    }
     sink.report_lag();
     lock(&sink.report).unmatched_since = None;
     positions.load(client, settings).await?;

@@ -16,7 +16,7 @@ use super::status::{QueryState, QueryStatus};
 use super::store::{Followed, Reach};
 use super::worker::Worker;
 use weir_client::LocalNode;
-use weir_client::{Bootstrap, Client};
+use weir_client::{Bootstrap, Client, Job};
 use weir_net::auth::Authority;
 use weir_net::budget::Pool;
 use weir_net::runtime::lock;
@@ -101,6 +101,11 @@ impl Shared {
 
     pub fn is_standalone(&self) -> bool {
         self.node.is_standalone()
+    }
+
+    /// Lets another gateway run the queries.
+    pub fn release(&self) {
+        self.node.roster().release(Job::Queries);
     }
 
     pub fn state_bytes_max(&self) -> usize {

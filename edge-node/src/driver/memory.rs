@@ -15,7 +15,9 @@ use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Poll, Waker};
-use weir_client::{FollowerKind, LocalNode, MemoryConnection, Outlooks, SiteView, TrueTime};
+use weir_client::{
+    FollowerKind, LocalNode, MemoryConnection, Outlooks, Roster, SiteView, TrueTime,
+};
 use weir_core::node::Input;
 use weir_net::SafeMode;
 use weir_net::budget::Budget;
@@ -35,6 +37,7 @@ pub struct Port {
     pub(super) read_only: Arc<AtomicBool>,
     pub(super) site: Arc<Mutex<SiteView>>,
     pub(super) time: TrueTime,
+    pub(super) roster: Roster,
     budget: Budget,
     safe_mode: SafeMode,
 }
@@ -57,15 +60,25 @@ pub enum To {
 impl Port {
     pub fn new(node: NodeId, is_standalone: bool) -> (Port, Receiver<(Opened, To)>) {
         let (opened, opens) = async_channel::unbounded();
-        let (holds, read_only, site, time, budget, safe_mode) = Default::default();
-        (
-            Port { node, is_standalone, opened, holds, read_only, site, time, budget, safe_mode },
-            opens,
-        )
+        let (holds, read_only, site, time, roster, budget, safe_mode) = Default::default();
+        let port = Port {
+            node,
+            is_standalone,
+            opened,
+            holds,
+            read_only,
+            site,
+            time,
+            roster,
+            budget,
+            safe_mode,
+        };
+        (port, opens)
     }
 
     /// Returns a port that hands out the process's memory budget and its safe mode.
     pub fn for_bridge(&self, budget: Budget, safe_mode: SafeMode) -> Port {
+        self.roster.follow(safe_mode.clone());
         Port { budget, safe_mode, ..self.clone() }
     }
 
@@ -116,6 +129,10 @@ impl LocalNode for Port {
 
     fn safe_mode(&self) -> SafeMode {
         self.safe_mode.clone()
+    }
+
+    fn roster(&self) -> Roster {
+        self.roster.clone()
     }
 
     fn true_time(&self) -> TrueTime {

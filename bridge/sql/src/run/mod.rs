@@ -10,11 +10,13 @@
 //! | `entry`, `session`, `runner` | run all persistent queries in one transaction, on one thread |
 //! | `handover` | carries positions over to the definition that replaces a query |
 //! | `backlog`, `holds` | measure the lag of queries that are not running; hold back retention |
+//! | `elsewhere` | corrects the status of queries that another gateway should run |
 //! | `space`, `orphans` | keep queries from filling the log, and clean up after dropped ones |
 
 mod backlog;
 pub mod clock;
 mod cursor;
+mod elsewhere;
 mod entry;
 mod handover;
 pub mod holds;
@@ -32,7 +34,7 @@ mod writer;
 
 pub use inputs::wait_for_records;
 pub use outbox::Outbox;
-pub use runner::run;
+pub use runner::{run, whose_turn};
 pub use start::locate;
 pub use task::{Output, Task, Turn, meter};
 pub use writer::new_topics;

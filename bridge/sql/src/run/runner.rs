@@ -1,5 +1,5 @@
-//! The query thread: one session after another on the first serving gateway of a site, and only
-//! the status on the others, in safe mode and on a read-only card.
+//! The query thread: one session after another on the first serving gateway of a site that is not
+//! in safe mode, and only the status on the others and on a read-only card.
 //!
 //! While a gateway is cut off from its site, two may both consider themselves first. They then
 //! fence each other, which is slow but creates no duplicates.
@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use futures_lite::FutureExt;
 
 use super::backlog::Survey;
+use super::elsewhere::Elsewhere;
 use super::entry::Halt;
 use super::holds;
 use super::outbox::Failure;
@@ -17,7 +18,7 @@ use crate::catalog::{self, Definition, Entries, TOPIC};
 use crate::shared::{READ_ONLY, Shared};
 use crate::status::QueryState;
 use crate::store::{Reach, is_fenced};
-use weir_client::{Client, Standby};
+use weir_client::{Client, Job, Standby, Turn};
 use weir_net::Backoff;
 use weir_net::runtime::sleep;
 
@@ -44,6 +45,7 @@ struct Runner<'s> {
     /// The topics that could not be written recently, and when.
     refused: Vec<(String, Instant)>,
     backoff: Backoff,
+    elsewhere: Elsewhere,
 }
 
 /// Runs until the gateway stops or the site has no queries.
@@ -56,10 +58,13 @@ pub async fn run(shared: &Shared) {
         failed: None,
         refused: Vec::new(),
         backoff: Backoff::new(PAUSE_MIN, PAUSE_MAX),
+        elsewhere: Elsewhere::default(),
     };
     let work = async {
         while !shared.is_stopping() {
-            match runner.turn().await {
+            let outcome = runner.turn().await;
+            shared.release();
+            match outcome {
                 Ok(true) => {}
                 Ok(false) => return,
                 Err(failure) => runner.recover(failure).await,
@@ -71,11 +76,13 @@ pub async fn run(shared: &Shared) {
         sleep(STOP_WITHIN).await;
     };
     Box::pin(work).or(deadline).or(Box::pin(holds::keep(shared))).await;
+    shared.release();
     shared.set_status(Vec::new());
 }
 
-pub async fn is_first(client: &Client) -> weir_client::Result<bool> {
-    Ok(STANDBY.check(client).await?.is_first)
+/// Finds out who runs the queries. Unless it is in safe mode, only the query thread may call this.
+pub async fn whose_turn(client: &Client) -> weir_client::Result<Turn> {
+    Ok(STANDBY.turn(client, Job::Queries).await?.0)
 }
 
 impl Runner<'_> {
@@ -83,41 +90,45 @@ impl Runner<'_> {
     async fn turn(&mut self) -> Result<bool, Failure> {
         let definitions = self.shared.definitions().read(&self.client, Reach::Visible).await?;
         let has_queries = catalog::queries(&definitions).next().is_some();
-        let is_first = is_first(&self.client).await?;
-        let hindrance = match self.client.safe_mode().message() {
-            Some(message) => Some((QueryState::Paused, Some(message))),
-            None => {
-                self.client.is_read_only().then(|| (QueryState::Waiting, Some(READ_ONLY.into())))
-            }
-        };
-        if is_first && hindrance.is_none() {
+        let turn = whose_turn(&self.client).await?;
+        if turn == Turn::Here && !self.client.is_read_only() {
             if !self.has_run {
-                self.report(&definitions, Some((QueryState::Starting, None))).await?;
+                self.report(&definitions, turn).await?;
                 self.has_run = true;
             }
             // Without queries, the session only removes what the last one has left behind.
             return self.session().await.map(|()| has_queries);
         }
         (self.halts, self.has_run) = (Vec::new(), false);
-        self.report(&definitions, hindrance.filter(|_| is_first)).await?;
+        self.report(&definitions, turn).await?;
         STANDBY.wait().or(self.shared.signalled()).await;
         Ok(has_queries)
     }
 
-    /// Publishes the status as of the last commit. The gateway that is to run the queries knows
-    /// their state better, and passes it as `own`.
+    /// Publishes the status as of the last commit. The state is corrected unless another gateway
+    /// is known to run the queries.
     async fn report(
-        &self,
+        &mut self,
         definitions: &Entries<Definition>,
-        own: Option<(QueryState, Option<String>)>,
+        turn: Turn,
     ) -> Result<(), Failure> {
+        let own = match turn {
+            Turn::Here if self.client.is_read_only() => {
+                Some((QueryState::Waiting, Some(READ_ONLY.into())))
+            }
+            Turn::Here | Turn::Starting { is_here: true } => Some((QueryState::Starting, None)),
+            Turn::Paused { .. } => {
+                self.client.safe_mode().message().map(|it| (QueryState::Paused, Some(it)))
+            }
+            _ => None,
+        };
         let progress = self.shared.progress().read(&self.client, Reach::Visible).await?;
         let (mut statuses, mut survey) = (Vec::new(), Survey::default());
         for (definition, query) in catalog::queries(definitions) {
             let Some(progress) = query.progress(&progress) else { continue };
             let mut status = self.shared.status_of(definition, &progress);
             if let Some(own) = &own {
-                status.runs_here = true;
+                status.runs_here = turn != Turn::Paused { is_first: false };
                 (status.state, status.error) =
                     if query.is_paused { (QueryState::Paused, None) } else { own.clone() };
             }
@@ -133,6 +144,7 @@ impl Runner<'_> {
             }
             statuses.push((query.id, status));
         }
+        self.elsewhere.correct(&mut statuses, turn, Instant::now());
         self.shared.set_status(statuses);
         Ok(())
     }

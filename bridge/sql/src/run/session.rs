@@ -21,7 +21,7 @@ use super::entry::{Entry, Halt};
 use super::inputs::wait_for_records;
 use super::orphans;
 use super::outbox::{Failure, Outbox, Sender};
-use super::runner::is_first;
+use super::runner::whose_turn;
 use super::space::Space;
 use super::task::Turn;
 use crate::catalog::{self, Definition, Entries, Progress, RESULTS_WRITER, STATE, TOPIC};
@@ -37,7 +37,7 @@ use weir_net::runtime::sleep_until;
 const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The interval at which a query without results saves its position.
-const SAVE_INTERVAL: Duration = Duration::from_secs(30);
+pub(super) const SAVE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The least time between two rounds that have both reached the end of their inputs.
 const ROUND_INTERVAL: Duration = Duration::from_millis(100);
@@ -283,7 +283,9 @@ impl<'s> Session<'s> {
             return Err(End::Over);
         }
         let has_queries = catalog::queries(&definitions).next().is_some();
-        let is_over = self.shared.is_stopping() || !has_queries || !is_first(&self.client).await?;
+        let is_over = self.shared.is_stopping()
+            || !has_queries
+            || whose_turn(&self.client).await? != weir_client::Turn::Here;
         let is_edited = |it: &Entry| {
             it.is_working() && current(it).is_some_and(|new| new.1.revision != it.query().revision)
         };

@@ -10,11 +10,12 @@ use crate::access::Owner;
 use crate::catalog::{self, Definition, Entries, Progress, Query, RESULTS_WRITER};
 use crate::error::{Error, Result};
 use crate::plan::raised_alarms;
+use crate::run::whose_turn;
 use crate::source::{Kind, Source};
 use crate::sql::ast::Name;
 use crate::status::QueryState;
 use crate::store::{Changes, Reach};
-use weir_client::TransactionalId;
+use weir_client::{TransactionalId, Turn};
 use weir_net::auth::User;
 use weir_net::runtime::sleep;
 
@@ -113,10 +114,13 @@ impl Context {
         self.shared.definitions().change(&self.client, &decide).await?;
         self.shared.signal();
         let has_paused = |_: &Query, at: &Progress| at.state == QueryState::Paused;
-        // In safe mode, no session may be there to commit.
+        let mut site_pause = self.client.safe_mode().message();
+        if site_pause.is_some() && !matches!(whose_turn(&self.client).await?, Turn::Paused { .. }) {
+            site_pause = None;
+        }
+        // While safe mode pauses all queries, no session is there to commit.
         if is_paused
-            && (self.client.safe_mode().is_on()
-                || !self.have_committed(&queries, &has_paused).await?)
+            && (site_pause.is_some() || !self.have_committed(&queries, &has_paused).await?)
         {
             self.fence().await?;
         }
@@ -125,7 +129,7 @@ impl Context {
             (None, 1) => "1 query".into(),
             (None, count) => format!("{count} queries"),
         };
-        Ok(match (is_paused, self.client.safe_mode().message()) {
+        Ok(match (is_paused, site_pause) {
             (true, _) => format!("Paused {what}."),
             (false, None) => format!("Resumed {what}."),
             (false, Some(reason)) => format!("Resumed {what}, but all queries are {reason}."),

@@ -368,6 +368,7 @@ impl Peers {
         self.inbox.push(Input::PeerUp { node, hello: Box::new(hello) });
         let receive = async |message, bytes| {
             if message == Message::Ping {
+                self.port.roster.on_ping(node.0, link.report().notice());
                 return self.publish_time();
             }
             self.waiting_bytes.set(self.waiting_bytes.get() + bytes);
@@ -376,7 +377,7 @@ impl Peers {
                 yield_now().await;
             }
         };
-        let why = link.run(channel, &self.budget, || self.report(), receive);
+        let why = link.run(channel, &self.budget, || self.report(node), receive);
         let why = smol::future::or(why, self.await_direct(&link)).await;
         info!("peer: the connection to gateway {} has ended: {why}", node.0);
         self.end(&link);
@@ -389,6 +390,7 @@ impl Peers {
         let mut links = self.links.borrow_mut();
         if links.get(&node).is_some_and(|held| Rc::ptr_eq(held, link)) {
             links.remove(&node);
+            self.port.roster.on_disconnected(node.0);
             self.endings.borrow_mut().remove(&node);
             self.inbox.push(Input::PeerDown { node });
             if let Some(known) = self.known.borrow().get(&node) {

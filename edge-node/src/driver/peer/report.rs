@@ -1,5 +1,5 @@
-//! The contents of a ping: a gateway's clock and its connections. Earlier releases send empty
-//! pings, and ignore these.
+//! The contents of a ping: a gateway's clock, its connections and its jobs. Earlier releases send
+//! empty pings, and ignore these.
 //!
 //! | bytes | content |
 //! |---|---|
@@ -8,6 +8,7 @@
 //! | 8 | the median of the clocks that it knows |
 //! | 1 | their number |
 //! | 8 for each connected gateway | that gateway's id, and that of its relay or else -1 |
+//! | 8 | -1 and a [`Notice`], which release 0.4 ignores as a connection to no gateway |
 //! | 1, only while it tries an update | 1 |
 //!
 //! The site's clock is the median of the gateways' clocks. Of two in the middle it is the later
@@ -18,11 +19,15 @@
 use super::Peers;
 use std::collections::VecDeque;
 use std::time::Instant;
+use weir_client::Notice;
 use weir_net::runtime::{lock, wall_ms};
 use weir_protocol::small::SmallMap;
 use weir_protocol::types::NodeId;
 
 const FORMAT: u8 = 1;
+
+/// Marks the notice among the connections.
+const NOTICE: i32 = -1;
 
 /// Earlier releases tell of no trial, and may send no ping while their link is busy.
 const TRIALS_VERSION: u16 = 11;
@@ -44,6 +49,7 @@ pub struct Report {
     links: Vec<(NodeId, Option<NodeId>)>,
     /// Whether a ping has shown that it is not trying an update.
     is_settled: bool,
+    notice: Option<Notice>,
 }
 
 impl Report {
@@ -65,7 +71,13 @@ impl Report {
         let ids: Vec<_> = links.as_chunks().0.iter().map(|id| i32::from_be_bytes(*id)).collect();
         let link =
             |[node, relay]: &[i32; 2]| (NodeId(*node), (*relay >= 0).then_some(NodeId(*relay)));
-        self.links = ids.as_chunks().0.iter().map(link).collect();
+        let pairs = ids.as_chunks().0.iter();
+        self.notice = pairs.clone().find(|[id, _]| *id == NOTICE).map(|[_, it]| Notice(*it as u32));
+        self.links = pairs.filter(|[id, _]| *id != NOTICE).map(link).collect();
+    }
+
+    pub fn notice(&self) -> Option<Notice> {
+        self.notice
     }
 
     /// Its clock, according to the ping that was delayed least.
@@ -84,8 +96,8 @@ impl Report {
 }
 
 impl Peers {
-    /// Returns the contents of this gateway's next ping.
-    pub(super) fn report(&self) -> Vec<u8> {
+    /// Returns the contents of this gateway's next ping to a peer.
+    pub(super) fn report(&self, to: NodeId) -> Vec<u8> {
         let (own_ms, clocks) = (wall_ms(), self.clocks.borrow());
         let (count, median_ms, _) = clocks.median(Instant::now(), own_ms);
         let mut ping = ping(own_ms, own_ms.saturating_add(median_ms), count);
@@ -93,6 +105,8 @@ impl Peers {
             ping.extend(node.0.to_be_bytes());
             ping.extend(link.relay(self.settings.node).map_or(-1, |relay| relay.0).to_be_bytes());
         }
+        ping.extend(NOTICE.to_be_bytes());
+        ping.extend(self.port.roster.notice_for(to.0).0.to_be_bytes());
         ping.extend(self.is_on_trial.get().then_some(1));
         ping
     }
@@ -210,6 +224,17 @@ mod tests {
             report.update(&ping(clock_ms, clock_ms, 1), now);
             assert_eq!(report.clock_ms(now), Some(clock_ms + second.min(59) as i64));
         }
+    }
+
+    #[test]
+    fn a_notice_stands_between_the_connections_and_the_trial() {
+        let (mut report, link) = (Report::default(), [0, 0, 0, 2, 255, 255, 255, 255]);
+        let notice = [255, 255, 255, 255, 0, 0, 1, 2];
+        report.update(&[&ping(0, 0, 1)[..], &link, &notice, &[1]].concat(), Instant::now());
+        assert_eq!((report.notice(), report.is_settled), (Some(Notice(0x102)), false));
+        assert_eq!(report.links, [(NodeId(2), None)]);
+        report.update(&[&ping(0, 0, 1)[..], &link].concat(), Instant::now());
+        assert_eq!(report.notice(), None);
     }
 
     const RIGHT_MS: i64 = 1_800_000_000_000;

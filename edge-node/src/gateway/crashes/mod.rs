@@ -64,7 +64,7 @@ impl Crashes {
         self.safe_mode.reason().map(|reason| {
             format!(
                 "the gateway is in safe mode, because {reason}. It takes and mirrors readings, but \
-                 queries, sinks and the schema registry are paused. Reload it to resume them"
+                 queries, sinks and the schema registry are paused on it. Reload it to resume them"
             )
         })
     }

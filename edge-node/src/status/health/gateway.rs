@@ -57,7 +57,7 @@ impl Findings {
         let Some(safe_mode) = &status.safe_mode else { return };
         let summary = format!(
             "The gateway is in safe mode, because {}; queries, sinks and the schema registry are \
-             paused.",
+             paused on it.",
             safe_mode.reason
         );
         let advice = "It still takes and mirrors readings. Look for the cause in the journal, then \

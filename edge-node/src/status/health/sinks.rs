@@ -41,7 +41,8 @@ impl Findings {
             state => {
                 let advice = match (state, sink.backlog) {
                     (SinkState::Standby, _) => {
-                        "Check it on the gateway with the lowest id, which runs the sinks."
+                        "Check it on the gateway that runs the sinks: the first one that is not in \
+                         safe mode."
                     }
                     (_, None) => "Check that its topics and __consumer_offsets have leaders.",
                     _ => "Check that its server responds, and that no transaction is left open.",
