@@ -6,6 +6,7 @@ use crate::driver::{Driver, End, Handle, Limits, Progress};
 use crate::gateway::bridge::Bridge;
 use crate::gateway::crashes::Crashes;
 use crate::gateway::fleet::Fleet;
+use crate::gateway::listeners::Listeners;
 use crate::gateway::listening::Listening;
 use crate::gateway::logins;
 use crate::gateway::node::Node;
@@ -136,8 +137,19 @@ async fn run(
     spawn_local(&executor, reload::watch(running.clone())).detach();
     let auth = http::AuthConfig { authority, tls_port: listening.http_tls.map(|at| at.port()) };
     let log = Arc::new(store.reader()?);
-    let parts =
-        http::Parts { node, bridge: bridge.clone(), observer, running, guard, auth, port, log };
+    let parts = http::Parts {
+        node,
+        bridge: bridge.clone(),
+        observer,
+        running,
+        guard,
+        auth,
+        port,
+        log,
+        listeners: Listeners::new(config, &listening)?,
+        status_requests: driver.status_requests(),
+    };
+    driver.answer_options_with(parts.listeners.kafka_response());
     http::start_registry([(schemas, None), (schemas_tls, acceptor.clone())], parts.clone())?;
     http::start([(console, None), (console_tls, acceptor.clone())], parts.clone())?;
     let accept = [Some((kafka, None)), kafka_tls.map(|listener| (listener, acceptor))];

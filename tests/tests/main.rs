@@ -60,6 +60,7 @@ mod mqtt_figures;
 mod mqtt_reload;
 mod mqtt_sources;
 mod mqtt_statements;
+mod one_address;
 mod package;
 mod packing;
 mod permissions;

@@ -28,9 +28,10 @@ const SECTIONS: [&str; 16] = [
 ];
 
 /// Variables that have the prefix of settings but are not settings.
-const OTHERS: [&str; 7] = [
+const OTHERS: [&str; 8] = [
     "WEIR_LOG",
     "WEIR_CONFIG",
+    "WEIR_GATEWAY",
     "WEIR_BOOTSTRAP",
     "WEIR_HTTP",
     "WEIR_USER",

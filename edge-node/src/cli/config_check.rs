@@ -58,6 +58,6 @@ fn running_gateway(args: &CheckArgs, listen: Option<&Address>) -> HttpTarget {
         true => format!("localhost:{}", it.port),
         false => it.to_string(),
     });
-    let http = args.http.clone().or_else(|| std::env::var("WEIR_HTTP").ok()).or(configured);
+    let http = args.http.clone().or(configured.filter(|_| !args.login.names_gateway()));
     HttpTarget { http, login: args.login.clone(), json: false }
 }

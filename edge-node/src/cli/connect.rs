@@ -2,6 +2,7 @@
 //! to their errors.
 
 use super::args::KafkaTarget;
+use super::locate::Protocol;
 use super::{Failure, Outcome};
 use crate::config::{Address, Style};
 use crate::gateway::signals::stop_signals;
@@ -23,10 +24,13 @@ const CUT_OFF: &str = "the gateway is cut off from its site: the controller is u
                        gateway. `weir status` shows its state";
 
 impl KafkaTarget {
-    pub fn bootstrap(&self) -> Vec<String> {
-        let text = self.bootstrap.clone().or_else(|| std::env::var("WEIR_BOOTSTRAP").ok());
+    pub fn bootstrap(&self) -> Result<Vec<String>, Failure> {
+        let text = match &self.bootstrap {
+            Some(text) => Some(text.clone()),
+            None => self.login.locate(Protocol::Kafka)?,
+        };
         let text = text.as_deref().unwrap_or("127.0.0.1:9092");
-        text.split(',').map(|address| address.trim().to_string()).collect()
+        Ok(text.split(',').map(|address| address.trim().to_string()).collect())
     }
 
     pub fn client(&self) -> Result<Client, Failure> {
@@ -38,19 +42,13 @@ impl KafkaTarget {
 
     /// Returns the address, TLS and login settings for a client with this client id.
     pub fn settings(&self, name: &str) -> Result<Settings, Failure> {
-        let texts = self.bootstrap();
-        let is_secure = |text: &String| {
-            let scheme = text.split_once("://").map_or("", |(scheme, _)| scheme);
-            SECURE.contains(&scheme.to_ascii_lowercase().as_str())
-        };
-        let tls = self.login.tls(texts.iter().any(is_secure));
-        let port = if tls.is_some() { 9094 } else { 9092 };
-        let schemes = &["plaintext", "sasl_plaintext", "tcp", SECURE[0], SECURE[1], SECURE[2]];
-        let kafka = Style { schemes, port: Some(port), allows_wildcard: false };
+        let texts = self.bootstrap()?;
+        let tls = self.login.tls(texts.iter().any(|text| is_secure(text)));
         let mut bootstrap = Vec::new();
         for text in &texts {
             let invalid = |why| format!("--bootstrap {text}: write it as HOST:PORT: {why}");
-            let address = Address::read(text, kafka).map_err(invalid).map_err(Failure::Usage)?;
+            let address =
+                kafka_address(text, tls.is_some()).map_err(invalid).map_err(Failure::Usage)?;
             bootstrap.push(address.to_string());
         }
         let mut settings = Settings::new(Bootstrap::Tcp(bootstrap), name);
@@ -68,7 +66,10 @@ impl KafkaTarget {
         // The user's address may have a scheme and may lack a port.
         let is_named = |address: &str| {
             let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-            self.bootstrap().iter().any(|named| named.ends_with(address) || named.ends_with(host))
+            self.bootstrap()
+                .iter()
+                .flatten()
+                .any(|named| named.ends_with(address) || named.ends_with(host))
         };
         address.is_some_and(|address| !is_named(address))
     }
@@ -159,6 +160,18 @@ impl KafkaTarget {
         };
         Some(advice.into())
     }
+}
+
+/// Whether a Kafka address has a scheme that means TLS.
+pub(super) fn is_secure(text: &str) -> bool {
+    let scheme = text.split_once("://").map_or("", |(scheme, _)| scheme);
+    SECURE.contains(&scheme.to_ascii_lowercase().as_str())
+}
+
+pub(super) fn kafka_address(text: &str, is_tls: bool) -> Result<Address, String> {
+    let schemes = &["plaintext", "sasl_plaintext", "tcp", SECURE[0], SECURE[1], SECURE[2]];
+    let port = Some(Protocol::Kafka.default_port(is_tls));
+    Address::read(text, Style { schemes, port, allows_wildcard: false })
 }
 
 /// Rewrites the advice in a TLS or login error. The Kafka client words it for mirrors and names

@@ -2,6 +2,7 @@
 
 use super::Failure;
 use super::args::HttpTarget;
+use super::locate::Protocol;
 use super::output::plain;
 use crate::config::Address;
 use serde::de::DeserializeOwned;
@@ -95,7 +96,10 @@ impl HttpTarget {
     }
 
     pub fn url(&self) -> Result<Url, Failure> {
-        let text = self.http.clone().or_else(|| std::env::var("WEIR_HTTP").ok());
+        let text = match &self.http {
+            Some(text) => Some(text.clone()),
+            None => self.login.locate(Protocol::Http)?,
+        };
         let text = text.as_deref().unwrap_or("127.0.0.1:8080");
         parse_url(text, self.login.tls(false).is_some()).map_err(|why| {
             let shown = text.rsplit('@').next().unwrap_or(text);
@@ -112,7 +116,7 @@ pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
 }
 
 /// Parses the value of `--http`. `--ca` turns TLS on, whatever the scheme says.
-fn parse_url(text: &str, has_ca: bool) -> Result<Url, String> {
+pub(super) fn parse_url(text: &str, has_ca: bool) -> Result<Url, String> {
     let text = text.trim();
     let (scheme, rest) = text.split_once("://").unwrap_or(("http", text));
     let scheme = if has_ca && scheme.eq_ignore_ascii_case("http") { "https" } else { scheme };
@@ -120,7 +124,7 @@ fn parse_url(text: &str, has_ca: bool) -> Result<Url, String> {
     if url.login().is_some() {
         return Err("use --user instead of a login in the URL".into());
     }
-    let port = if url.is_https() { 8443 } else { 8080 };
+    let port = Protocol::Http.default_port(url.is_https());
     Ok(if text.contains("://") { url.preferring_port(port) } else { url.or_port(port) })
 }
 

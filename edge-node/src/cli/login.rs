@@ -15,7 +15,7 @@ use weir_protocol::auth::scram::Mechanism;
 impl Login {
     /// No user and no CA, regardless of the environment.
     pub fn none() -> Login {
-        Login { user: Some(String::new()), ca: Some(PathBuf::new()) }
+        Login { gateway: None, user: Some(String::new()), ca: Some(PathBuf::new()) }
     }
 
     pub fn user(&self) -> Option<String> {

@@ -22,6 +22,7 @@ mod group;
 mod help_tests;
 mod http;
 mod last;
+mod locate;
 mod log;
 mod logger;
 mod login;
@@ -89,7 +90,7 @@ impl From<weir_admin::Error> for Failure {
 
 /// Parses the command line. Exits the process if it is invalid.
 pub fn parse() -> Cli {
-    let matches = with_negative_numbers(Cli::command()).get_matches();
+    let matches = with_any_address(with_negative_numbers(Cli::command())).get_matches();
     checked(&matches).unwrap_or_else(|error| error.exit())
 }
 
@@ -108,6 +109,18 @@ fn checked(matches: &clap::ArgMatches) -> Result<Cli, clap::Error> {
 /// Treats a negative number as a value, not as an unknown option, in every command.
 fn with_negative_numbers(command: clap::Command) -> clap::Command {
     command.allow_negative_numbers(true).mut_subcommands(with_negative_numbers)
+}
+
+/// Makes a command that has only one of `--bootstrap` and `--http` take the other as `--gateway`.
+fn with_any_address(command: clap::Command) -> clap::Command {
+    let lacks = |name: &&str| command.get_arguments().all(|it| it.get_long() != Some(name));
+    let aliases: Vec<&str> = ["bootstrap", "http"].into_iter().filter(lacks).collect();
+    let short = command.get_arguments().all(|it| it.get_short() != Some('b')).then_some('b');
+    let extend = |arg: clap::Arg| match arg.get_long() == Some("gateway") && !arg.is_global_set() {
+        true => arg.aliases(aliases.clone()).short_aliases(short),
+        false => arg,
+    };
+    command.mut_args(extend).mut_subcommands(with_any_address)
 }
 
 /// Runs a command. The exit code is 0 for success, 1 for failure and 2 for invalid usage.
@@ -129,9 +142,15 @@ fn dispatch(cli: &mut Cli) -> Outcome {
         Command::Topic(topic) => topic::command(topic),
         Command::Group(group) => group::command(group),
         Command::Produce(args) => produce::command(args),
-        Command::Consume(args) => consume::command(args),
+        Command::Consume(args) => {
+            args.decoding.name_gateway(&mut args.target);
+            consume::command(args)
+        }
         Command::Replay(args) => replay::command(args),
-        Command::Last(args) => last::command(args),
+        Command::Last(args) => {
+            args.decoding.name_gateway(&mut args.target);
+            last::command(args)
+        }
         Command::Device(command) => device::command(command),
         Command::Sql(args) => sql::command(args),
         Command::Status(args) if args.ready => status::check(&args.target, "/readyz", "ready\n"),
@@ -192,7 +211,7 @@ mod tests {
     use super::*;
 
     fn parsed(line: &str) -> Result<Command, clap::Error> {
-        let matches = with_negative_numbers(Cli::command());
+        let matches = with_any_address(with_negative_numbers(Cli::command()));
         let matches = matches.try_get_matches_from(line.split(' '))?;
         Ok(checked(&matches)?.command.unwrap())
     }
@@ -203,6 +222,21 @@ mod tests {
             assert!(parsed(line).is_ok(), "{line}");
         }
         assert!(parsed("weir --data x topic list").is_err());
+    }
+
+    #[test]
+    fn every_command_that_connects_takes_every_kind_of_address() {
+        fn check(command: &clap::Command) {
+            let names = command.get_arguments().flat_map(|it| {
+                it.get_long().into_iter().chain(it.get_all_aliases().unwrap_or_default())
+            });
+            let count = names.filter(|it| ["gateway", "bootstrap", "http"].contains(it)).count();
+            assert!(matches!(count, 0 | 3) || command.get_name() == "fleet", "{command}");
+            command.get_subcommands().for_each(check);
+        }
+        let command = with_any_address(Cli::command());
+        check(&command);
+        command.debug_assert();
     }
 
     #[test]

@@ -53,7 +53,8 @@ fn change_password(name: &str, data: Option<&Path>, target: &KafkaTarget) -> Out
 fn remove(names: &[String], target: &KafkaTarget) -> Outcome {
     let client = target.client()?;
     let caller = target.login.user().filter(|user| names.contains(user)).map(|name| {
-        let anonymous = KafkaTarget { login: Login::none(), ..target.clone() };
+        let login = Login { user: Some(String::new()), ..target.login.clone() };
+        let anonymous = KafkaTarget { login, ..target.clone() };
         anonymous.client().map(|anonymous| Caller { name, anonymous })
     });
     let removed = target.run(users::remove(&client, names, caller.transpose()?))?;

@@ -186,6 +186,16 @@ impl Driver {
         listener::accept(listener, max, executor, self.handle.shared.clone())
     }
 
+    /// Sets the HTTP response of the Kafka listeners: see [`crate::gateway::listeners`].
+    pub fn answer_options_with(&self, response: String) {
+        self.handle.shared.options_response.replace(response.into());
+    }
+
+    pub fn status_requests(&self) -> peer::StatusRequests {
+        let peers = self.handle.peers.as_ref();
+        peers.map_or_else(|| async_channel::bounded(1).1, |peers| peers.status_requests())
+    }
+
     /// Runs the node until it has stopped, or has failed to open the log.
     pub async fn run(self) -> End {
         let mut inputs = Vec::new();

@@ -47,6 +47,8 @@ pub struct Shared {
     pub(super) seconds: Cell<u32>,
     conn_last: Cell<u64>,
     pub(super) serving: Cell<bool>,
+    /// The response to an HTTP `OPTIONS` request.
+    pub(super) options_response: RefCell<bytes::Bytes>,
 }
 
 /// The destination of a connection's responses.
@@ -68,6 +70,7 @@ impl Shared {
             budget,
             authority,
             routes: RefCell::default(),
+            options_response: RefCell::default(),
             scratch: RefCell::new(vec![0; SCRATCH_BYTES].into_boxed_slice()),
             sockets: Cell::new(0),
             unsent_bytes: Cell::new(0),

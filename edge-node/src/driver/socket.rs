@@ -5,6 +5,7 @@
 //! | new | it has logged in, or no login is required | open |
 //! | new | 10 s pass, or a request exceeds 16 KiB | closed |
 //! | open | the node closes it | closing: stops reading, writes the remaining output |
+//! | new, open | an HTTP `OPTIONS` request | closing, with the gateway's listeners as output |
 //! | open | end of stream, error, bad frame size | closed |
 //! | closing | everything is written, error | closed |
 //!
@@ -258,7 +259,7 @@ impl Socket {
                     self.moved_at.set(shared.seconds.get());
                     self.open(shared);
                     if let Err(bad) = self.take(&scratch[..read], shared, reader) {
-                        return Poll::Ready(End::BadSize(bad));
+                        return self.on_bad_size(bad, shared);
                     }
                     // After a short read, the next one would probably block.
                     read < room
@@ -271,6 +272,20 @@ impl Socket {
                 return Poll::Ready(End::Io(error));
             }
         }
+    }
+
+    /// Answers a command that asks for the [listeners](crate::gateway::listeners), and ends any
+    /// other connection.
+    fn on_bad_size(&self, bad: BadSize, shared: &Shared) -> Poll<End> {
+        if bad.claimed != *b"OPTI" || !self.in_flight.borrow().is_empty() {
+            return Poll::Ready(End::BadSize(bad));
+        }
+        let response = shared.options_response.borrow().clone();
+        self.unsent_bytes.set(self.unsent_bytes.get() + response.len());
+        shared.replied(response.len());
+        self.outgoing.borrow_mut().extend(Some(response).filter(|it| !it.is_empty()));
+        self.close();
+        Poll::Pending
     }
 
     /// Waits until the connection may read, and returns how many bytes.

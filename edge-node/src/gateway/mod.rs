@@ -4,6 +4,7 @@
 pub mod bridge;
 pub mod crashes;
 pub mod fleet;
+pub mod listeners;
 pub mod listening;
 pub mod logins;
 pub mod node;

@@ -40,6 +40,7 @@ mod tally;
 pub use api::backup::CHUNK_BYTES;
 pub use login::AuthConfig;
 
+use crate::driver::peer::StatusRequests;
 use crate::gateway::bridge::Bridge;
 use crate::gateway::node::Node;
 use crate::gateway::observer::Observer;
@@ -82,6 +83,8 @@ pub struct Parts {
     pub port: Arc<dyn LocalNode>,
     /// The flash log, for backups.
     pub log: Arc<File>,
+    pub listeners: crate::gateway::listeners::Listeners,
+    pub status_requests: StatusRequests,
 }
 
 /// A listener with an acceptor uses TLS.
@@ -145,6 +148,9 @@ impl Service {
 
 /// Serves the API, the console and the metrics until the process ends.
 pub fn start(listeners: Listeners, parts: Parts) -> Result<(), String> {
+    if listeners.iter().all(|(listener, _)| listener.is_none()) {
+        parts.status_requests.close();
+    }
     start_service(None, listeners, parts)
 }
 
@@ -203,7 +209,13 @@ fn start_service(
         }
         smol::block_on(executor.run(async {
             match server.service {
-                Service::Console(_) => status::maintain(&state).await,
+                Service::Console(_) => {
+                    smol::future::zip(
+                        status::maintain(&state),
+                        api::site_status::answer_peers(&state),
+                    )
+                    .await;
+                }
                 _ => std::future::pending().await,
             }
         }));

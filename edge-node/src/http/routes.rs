@@ -6,7 +6,7 @@
 
 use super::api::{
     backup, cluster, connectors, devices, gateway, groups, history, mirror, problems, records,
-    replay, schemas, sql, topics, users,
+    replay, schemas, site_status, sql, topics, users,
 };
 use super::dispatch::Call;
 use super::request::decode_name;
@@ -74,6 +74,7 @@ static ROUTES: &[Route] = routes! {
     Any  "/healthz"                             Public         gateway::health;
     Any  "/readyz"                              Local          gateway::readiness;
     Get  "/metrics"                             Status         gateway::metrics;
+    Any  "/api/v1/listeners"                    Public         gateway::listeners;
     Get  "/api/v1/status"                       Status         gateway::status;
     Post "/api/v1/problems/acknowledge"         Administrator  problems::acknowledge;
     Get  "/api/v1/alarms"                       Status         gateway::alarms;
@@ -118,6 +119,7 @@ static ROUTES: &[Route] = routes! {
     Get  "/api/v1/site"                         Status         cluster::status;
     Post "/api/v1/site/alter"                   Administrator  topics::alter_defaults;
     Post "/api/v1/site/reload"                  Administrator  gateway::reload;
+    Get  "/api/v1/gateways/{name}/status"       Status         site_status::get;
     Post "/api/v1/gateways/{name}/drain"        Administrator  cluster::drain;
     Post "/api/v1/gateways/{name}/resume"       Administrator  cluster::resume;
     Post "/api/v1/gateways/{name}/remove"       Administrator  cluster::remove;

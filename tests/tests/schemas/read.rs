@@ -119,10 +119,8 @@ fn a_guessed_id_does_not_reveal_a_schema() {
     weir("chief", "user add ann").success();
     weir("chief", "acl add ann read --topic own").success();
     weir("chief", "acl add chief read --topic other").success();
-    let without = weir("ann", "consume own -e");
-    assert!(without.stderr.contains("--http"), "{}", without.stderr);
-    assert!(!without.success().contains("celsius"));
     let mut seen = vec![weir("ann", &format!("consume own -e --http {http}")).success()];
+    seen.push(weir("ann", "consume own -e").success());
     for path in ["api/v1/topics/own/records", "api/v1/last", "readings", "topic?name=own"] {
         let mut curl = command(&format!("curl -s --noproxy * http://{http}/{path} -u"));
         seen.push(run(curl.arg("ann:correct horse")).success());

@@ -1,16 +1,17 @@
 //! The arguments of `weir demo`.
 
 use super::Login;
-use clap::Args;
+use clap::{ArgGroup, Args};
 use std::path::PathBuf;
 
 #[derive(Args, Debug)]
+#[command(group = ArgGroup::new("running").args(["gateway", "bootstrap"]).requires("mqtt"))]
 #[command(after_help = "\
 The demo starts simulated sensors, a gateway and a centre in a temporary directory. It cuts the \
 link, kills the gateway, restores both, and checks each reading at the centre. It then keeps \
 running, so that you can explore the console.
 
-With --bootstrap and --mqtt, it only publishes to a running gateway and reads the readings back.
+With --gateway and --mqtt, it only publishes to a running gateway and reads the readings back.
 
 The exit code is 0 only if every acknowledged reading was read. The centre must also have no \
 duplicates.
@@ -30,10 +31,10 @@ pub struct DemoArgs {
     #[arg(long)]
     pub rate: Option<f64>,
     /// Kafka address of a running gateway
-    #[arg(long, short, value_name = "HOST:PORT", requires = "mqtt")]
+    #[arg(long, short, value_name = "HOST:PORT")]
     pub bootstrap: Option<String>,
     /// MQTT address of a running gateway
-    #[arg(long, value_name = "HOST:PORT", requires = "bootstrap")]
+    #[arg(long, value_name = "HOST:PORT", requires = "running")]
     pub mqtt: Option<String>,
     /// HTTP address of a running gateway, for flash statistics
     #[arg(long, value_name = "HOST:PORT")]

@@ -29,6 +29,9 @@ pub struct Centre {
     /// Brokers of the central cluster [env: WEIR_BOOTSTRAP] [default: 127.0.0.1:9092]
     #[arg(long, short, global = true, value_name = "HOST:PORT")]
     pub bootstrap: Option<String>,
+    /// A centre that runs Weir: a host, a host with either port, or a URL [env: WEIR_GATEWAY]
+    #[arg(long, global = true, value_name = "ADDRESS", conflicts_with = "bootstrap")]
+    pub gateway: Option<String>,
     /// Log in as this user; prompts for the password unless WEIR_PASSWORD_FILE is set [env:
     /// WEIR_USER]
     #[arg(long, global = true, value_name = "NAME")]

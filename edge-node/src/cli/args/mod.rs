@@ -42,7 +42,8 @@ pub use topics::{Group, Topic};
   weir consume sensors --from-beginning    print the stored readings
 
 Environment:
-  WEIR_BOOTSTRAP, WEIR_HTTP      the gateway's Kafka and HTTP addresses
+  WEIR_GATEWAY                   the gateway: a host, HOST:PORT or a URL
+  WEIR_BOOTSTRAP, WEIR_HTTP      its Kafka and HTTP addresses, one by one
   WEIR_USER, WEIR_PASSWORD_FILE  the user to log in as, and its password
   WEIR_CA                        the CA certificate to trust for TLS
   WEIR_LOG                       log levels, such as info,weir_core::log=debug
@@ -90,7 +91,7 @@ pub enum Command {
     /// Show the status of one or more gateways
     Status(StatusArgs),
     /// Show the status of a gateway and refresh it continuously
-    #[command(after_help = "Example: weir top --http gw1.local:8080 --interval 5")]
+    #[command(after_help = "Example: weir top --gateway gw1.local --interval 5")]
     Top(TopArgs),
     /// Acknowledge past losses, so that the status stops warning of them
     Acknowledge(AcknowledgeArgs),
@@ -144,9 +145,13 @@ pub struct ServeArgs {
     pub set: Vec<String>,
 }
 
-/// The login and TLS options.
+/// The options with which a command reaches a gateway, whichever protocol it uses.
 #[derive(Args, Clone, Debug, Default)]
 pub struct Login {
+    /// The gateway: a host, a host with its Kafka or HTTP port, or a URL [env: WEIR_GATEWAY]
+    /// [default: this machine]
+    #[arg(long, value_name = "ADDRESS")]
+    pub gateway: Option<String>,
     /// Log in as this user; prompts for the password unless WEIR_PASSWORD_FILE is set [env:
     /// WEIR_USER]
     #[arg(long, value_name = "NAME")]
@@ -159,7 +164,7 @@ pub struct Login {
 /// The options of commands that use the Kafka protocol.
 #[derive(Args, Clone, Debug)]
 pub struct KafkaTarget {
-    /// The gateway or any Kafka broker [env: WEIR_BOOTSTRAP] [default: 127.0.0.1:9092]
+    /// Kafka address of the gateway, or any Kafka broker [env: WEIR_BOOTSTRAP]
     #[arg(long, short, value_name = "HOST:PORT")]
     pub bootstrap: Option<String>,
     #[command(flatten)]
@@ -172,7 +177,7 @@ pub struct KafkaTarget {
 /// The options of commands that use a gateway's HTTP API.
 #[derive(Args, Clone, Debug)]
 pub struct HttpTarget {
-    /// HTTP address or URL of the gateway [env: WEIR_HTTP] [default: 127.0.0.1:8080]
+    /// HTTP address or URL of the gateway [env: WEIR_HTTP]
     #[arg(long, value_name = "HOST:PORT")]
     pub http: Option<String>,
     #[command(flatten)]
@@ -190,7 +195,7 @@ pub struct HttpTarget {
 
 The exit code is 1 if any gateway does not respond.")]
 pub struct StatusArgs {
-    /// HTTP addresses of gateways, each as HOST or HOST:PORT
+    /// Gateways, each as a host, a host with its Kafka or HTTP port, or a URL
     #[arg(value_name = "HOST")]
     pub gateways: Vec<String>,
     /// Show all gateways of the site

@@ -6,6 +6,7 @@ use super::group::{self, Group};
 use super::sensor::{Model, Sensor};
 use super::view;
 use super::world::{Addresses, Phase, Shared, World, failed, interrupted, until};
+use crate::cli::locate::Protocol as Listener;
 use crate::cli::mqtt::{Broker, Protocol};
 use crate::cli::{DemoArgs, Failure, Outcome};
 use futures_lite::FutureExt;
@@ -28,7 +29,9 @@ pub async fn run(
     world: &Shared,
     executor: &LocalExecutor<'static>,
 ) -> Outcome {
-    let (http, login) = (args.http.clone(), args.login.clone());
+    let login = args.login.clone();
+    let located = || login.gateway.as_ref().and_then(|_| login.locate(Listener::Http).ok()?);
+    let http = args.http.clone().or_else(located);
     let gateway = Addresses { kafka: kafka.into(), mqtt: mqtt.into(), http, login };
     let broker = Broker::new(mqtt, &gateway.login, Protocol::CleanV3)?;
     let client = gateway.client("weir-demo")?;

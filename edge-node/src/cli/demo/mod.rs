@@ -41,6 +41,10 @@ pub fn command(args: &DemoArgs) -> Outcome {
     if rate.is_nan() {
         return Err(Failure::Usage("--rate must be a number".into()));
     }
+    let kafka = match args.login.gateway {
+        Some(_) => args.login.locate(super::locate::Protocol::Kafka)?,
+        None => args.bootstrap.clone(),
+    };
     crate::serve::raise_file_limit();
     let period = Duration::from_secs_f64(1.0 / rate.clamp(0.001, 10_000.0));
     let world = World::new(args.sensors as usize, period);
@@ -48,7 +52,7 @@ pub fn command(args: &DemoArgs) -> Outcome {
     let signals = watch_signals(world.clone());
     let signals = signals.map_err(|error| format!("cannot handle signals: {error}"))?;
     let _signals = spawn_local(&executor, signals);
-    let demo = match (&args.bootstrap, &args.mqtt) {
+    let demo = match (&kafka, &args.mqtt) {
         (Some(kafka), Some(mqtt)) => load::run(args, kafka, mqtt, &world, &executor).boxed_local(),
         _ => story::run(args, &world, &executor).boxed_local(),
     };

@@ -32,7 +32,7 @@ pub fn command(centre: &Centre, args: &AclsArgs) -> Outcome {
             Some(Route { bootstrap: route.bootstrap, ..login })
         }
         (Some(login), _) => Some(login),
-        (None, _) if centre.bootstrap.is_some() => None,
+        (None, _) if centre.bootstrap.is_some() || centre.gateway.is_some() => None,
         (None, route) => route.map(without_identity),
     };
     let brokers = centre.bootstrap.as_deref().and_then(|all| all.split(',').next());

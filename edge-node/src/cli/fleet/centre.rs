@@ -29,8 +29,10 @@ impl Centre {
     pub fn client_like(&self, route: Option<Route>) -> Result<Client, Failure> {
         let route = route.unwrap_or_default();
         let own = (!route.bootstrap.is_empty()).then(|| route.bootstrap.join(","));
+        let own = own.filter(|_| self.gateway.is_none());
         // The environment does not override a file.
         let login = Login {
+            gateway: self.gateway.clone(),
             user: self.user.clone().or(route.sasl.as_ref().map(|_| String::new())),
             ca: self.ca.clone().or(route.tls.as_ref().map(|_| Default::default())),
         };

@@ -2,9 +2,11 @@
 
 use super::read;
 use super::report::known;
-use crate::cli::args::{HttpTarget, StatusArgs};
+use crate::cli::args::{HttpTarget, Login, StatusArgs};
+use crate::cli::locate::Protocol;
 use crate::cli::output::{Table, plain, print_folded, print_json};
 use crate::cli::{Failure, Outcome};
+use crate::gateway::listeners::Listeners;
 use crate::status::{Status, health, log_free_bytes, mirror_backlog};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -16,7 +18,7 @@ use weir_mirror::Direction;
 pub fn command(args: &StatusArgs) -> Outcome {
     let (names, responses) = match args.site {
         true => query_site(&args.target)?,
-        false => (args.gateways.clone(), query_all(&args.target, &args.gateways)),
+        false => (args.gateways.clone(), query_named(&args.target, &args.gateways)),
     };
     let failed = if args.target.json {
         let rows = names.iter().zip(&responses).map(|(name, response)| match response {
@@ -56,24 +58,46 @@ struct Gateway {
     fenced: bool,
 }
 
+/// A status that one gateway has passed on from another.
+#[derive(Deserialize)]
+struct Relayed {
+    listeners: Listeners,
+    status: Value,
+}
+
 /// Returns a name and a response for each gateway of the site, except for witnesses.
 ///
-/// The site does not know the HTTP addresses of its gateways, so each is tried at its advertised
-/// host with the target's port. Another gateway may be listening there.
+/// The target passes on the status of each. One that is cut off or has an earlier release is tried
+/// directly, at its advertised host. Another gateway may be listening there.
 fn query_site(target: &HttpTarget) -> Result<(Vec<String>, Vec<Response>), Failure> {
     let (site, url): (SiteGateways, _) = (target.get("/api/v1/site")?, target.url()?);
-    let address = |gateway: &Gateway| {
-        let (host, _) = gateway.address.rsplit_once(':').filter(|(host, _)| !host.is_empty())?;
-        Some(format!("{host}:{}", url.port()))
-    };
-    let (gateways, addresses): (Vec<&Gateway>, Vec<String>) =
-        site.gateways.iter().filter_map(|gateway| Some((gateway, address(gateway)?))).unzip();
-    let scheme = if url.is_https() { "https" } else { "http" };
-    let urls: Vec<String> = addresses.iter().map(|it| format!("{scheme}://{it}")).collect();
-    // The target may listen only at the address that it was given.
-    let own = target.status().ok();
-    let rows = gateways.into_iter().zip(addresses).zip(query_all(target, &urls));
-    Ok(rows.map(|((gateway, at), response)| site.row(gateway, at, response, own.as_ref())).unzip())
+    let gateways: Vec<&Gateway> = site.gateways.iter().filter(|it| !it.host().is_empty()).collect();
+    let is_tls = url.is_https();
+    let rows = in_parallel(&gateways, |gateway| {
+        let (host, path) = (gateway.host(), format!("/api/v1/gateways/{}/status", gateway.node));
+        if let Ok(Relayed { listeners, status }) = target.get(&path) {
+            let http = [is_tls, !is_tls].map(|is_tls| listeners.addresses(Protocol::Http, is_tls));
+            let port = http.concat().first().map_or(url.port(), |address| address.port);
+            return (format!("{host}:{port}"), Ok(status));
+        }
+        let port = target.login.http_port_at(&gateway.address, is_tls).unwrap_or(url.port());
+        let (scheme, address) = (if is_tls { "https" } else { "http" }, format!("{host}:{port}"));
+        let direct = HttpTarget { http: Some(format!("{scheme}://{address}")), ..target.clone() };
+        // The target may listen only at the address that it was given.
+        site.row(gateway, address, query(&direct), target.status().ok().as_ref())
+    });
+    let (mut names, responses): (Vec<String>, _) = rows.into_iter().unzip();
+    // Gateways whose plain listeners are on loopback all advertise the same host.
+    if names.iter().enumerate().any(|(index, name)| names[..index].contains(name)) {
+        names = gateways.iter().map(|gateway| format!("node-{}", gateway.node)).collect();
+    }
+    Ok((names, responses))
+}
+
+impl Gateway {
+    fn host(&self) -> &str {
+        self.address.rsplit_once(':').map_or("", |(host, _)| host)
+    }
 }
 
 impl SiteGateways {
@@ -89,10 +113,10 @@ impl SiteGateways {
         match (response, own.filter(|own| self.is_status_of(gateway, own))) {
             (Ok(status), _) if self.is_status_of(gateway, &status) => (address, Ok(status)),
             (_, Some(own)) => (name, Ok(own.clone())),
-            (Err(error), None) => (address, Err(error)),
-            (Ok(_), None) if gateway.fenced => {
+            (_, None) if gateway.fenced => {
                 (name, Err("no status: the site reports this gateway as offline".into()))
             }
+            (Err(error), None) => (address, Err(error)),
             (Ok(_), None) => {
                 let advice = "pass its HTTP address to weir status";
                 (name, Err(format!("no status: another gateway responds at {address}; {advice}")))
@@ -107,17 +131,22 @@ impl SiteGateways {
     }
 }
 
-/// Queries the gateways in parallel, so that the timeouts of offline ones do not add up.
-fn query_all(target: &HttpTarget, names: &[String]) -> Vec<Response> {
-    let query_one = |name: &String| {
-        let target = HttpTarget { http: Some(name.clone()), ..target.clone() };
-        target.status().map_err(|failure| failure.message().to_string())
-    };
+fn query_named(target: &HttpTarget, names: &[String]) -> Vec<Response> {
+    in_parallel(names, |name| {
+        let login = Login { gateway: Some(name.clone()), ..target.login.clone() };
+        query(&HttpTarget { http: None, login, ..target.clone() })
+    })
+}
+
+fn query(target: &HttpTarget) -> Response {
+    target.status().map_err(|failure| failure.message().to_string())
+}
+
+/// Gives each gateway a thread, so that the timeouts of offline ones do not add up.
+fn in_parallel<G: Sync, R: Send>(gateways: &[G], query: impl Fn(&G) -> R + Sync) -> Vec<R> {
     thread::scope(|scope| {
-        let threads: Vec<_> =
-            names.iter().map(|name| scope.spawn(move || query_one(name))).collect();
-        let joined = threads.into_iter().map(|thread| thread.join());
-        joined.map(|result| result.unwrap_or_else(|_| Err("the request failed".into()))).collect()
+        let threads: Vec<_> = gateways.iter().map(|it| scope.spawn(|| query(it))).collect();
+        threads.into_iter().map(|thread| thread.join().expect("a query does not panic")).collect()
     })
 }
 
@@ -178,6 +207,7 @@ mod tests {
         assert_eq!(row(false, Err("refused".into()), first()), "gw:8080 refused");
         assert_eq!(row(false, Err("refused".into()), status(3, "ours")), "node-3 3");
         assert!(row(true, Ok(first()), first()).ends_with("as offline"));
+        assert!(row(true, Err("refused".into()), first()).ends_with("as offline"));
         for other in [first(), status(3, "theirs")] {
             assert!(row(false, Ok(other), first()).starts_with("node-3 no status: another"));
         }

@@ -14,7 +14,7 @@ use super::channel::{Channel, invalid};
 use super::greet::within;
 use super::{Peers, relay};
 use crate::driver::memory::Opened;
-use async_channel::Receiver;
+use async_channel::{Receiver, Sender};
 use async_net::TcpStream;
 use bytes::Bytes;
 use log::debug;
@@ -37,7 +37,18 @@ const SILENCE_MAX: Duration = Duration::from_secs(600);
 /// The size up to which queued frames are combined into one write.
 const BATCH_BYTES: usize = 256 << 10;
 
+/// A first frame that asks for the gateway's status, which is returned as one frame of JSON. No
+/// Kafka request starts like this, so release 0.4 closes the connection.
+pub const STATUS_REQUEST: &[u8] = b"\xff\xffstatus";
+
+/// Those requests, each as the channel for its response.
+pub type StatusRequests = Receiver<Sender<Bytes>>;
+
 impl Peers {
+    pub fn status_requests(&self) -> StatusRequests {
+        self.status_requests.1.clone()
+    }
+
     /// Connects an internal client to another gateway, whose Kafka listener is at `kafka`. If that
     /// fails, the client sees a closed connection.
     pub async fn connect(self: Rc<Self>, to: NodeId, kafka: String, client: Opened) {
@@ -46,9 +57,7 @@ impl Peers {
         // Discard unsent data however this process ends. Otherwise the kernel would keep
         // retransmitting for minutes, and a late request would be mistaken for a new one.
         let _ = set_socket_linger(channel.socket(), Some(Duration::ZERO));
-        let write = write(&channel, &client.requests, |request| {
-            vec![Bytes::copy_from_slice(&(request.len() as u32).to_be_bytes()), request]
-        });
+        let write = write(&channel, &client.requests, with_size);
         let read = async {
             loop {
                 let reply = Frame(vec![read_frame(&channel).await?]);
@@ -101,6 +110,9 @@ impl Peers {
             };
             return ended(from, or(link_ended, relayed).await);
         }
+        if first.get(4..) == Some(STATUS_REQUEST) {
+            return ended(from, or(link_ended, self.send_status(&channel)).await);
+        }
         let client = self.port.connect();
         let write = write(&channel, &client.replies, |reply| reply.0);
         let read = async {
@@ -111,6 +123,12 @@ impl Peers {
             }
         };
         ended(from, or(link_ended, or(write, read)).await);
+    }
+
+    async fn send_status(&self, channel: &Channel) -> io::Result<Infallible> {
+        let (reply, replies) = async_channel::bounded(1);
+        self.status_requests.0.try_send(reply).map_err(|_| ErrorKind::ResourceBusy)?;
+        write(channel, &replies, with_size).await
     }
 
     /// Fails when the current or next peer connection with a gateway ends.
@@ -125,6 +143,10 @@ impl Peers {
             Err(io::Error::other("the peer connection has ended"))
         }
     }
+}
+
+fn with_size(body: Bytes) -> Vec<Bytes> {
+    vec![Bytes::copy_from_slice(&(body.len() as u32).to_be_bytes()), body]
 }
 
 fn ended(node: NodeId, end: io::Result<Infallible>) {

@@ -35,6 +35,7 @@ use super::memory::Port;
 use async_channel::{Receiver, Sender};
 use async_net::TcpStream;
 use channel::Channel;
+pub use clients::{STATUS_REQUEST, StatusRequests};
 use futures_lite::future::yield_now;
 use greet::Greeted;
 use link::Link;
@@ -129,6 +130,7 @@ pub struct Peers {
     clocks: RefCell<report::Clocks>,
     /// For each gateway, a channel that closes when its connection ends.
     endings: RefCell<SmallMap<NodeId, Ending>>,
+    status_requests: (Sender<Sender<bytes::Bytes>>, StatusRequests),
     handshakes: Cell<usize>,
     /// The number of incoming handshakes that have failed.
     failed_handshakes: Cell<usize>,
@@ -172,6 +174,7 @@ impl Peers {
             known: RefCell::default(),
             clocks: RefCell::default(),
             endings: RefCell::default(),
+            status_requests: async_channel::bounded(BROKERS_MAX),
             handshakes: Cell::new(0),
             failed_handshakes: Cell::new(0),
             waiting_bytes: Cell::new(0),

@@ -61,7 +61,7 @@ pub async fn cancel_reassignment(call: Call) -> Reply {
     done_unless(&partitions::failures(&results))
 }
 
-fn node_id(text: &str) -> Result<i32, Response> {
+pub(super) fn node_id(text: &str) -> Result<i32, Response> {
     text.parse().map_err(|_| error(400, &format!("{text:?} is not a gateway's node id")))
 }
 

@@ -36,6 +36,10 @@ pub async fn readiness(call: Call) -> Reply {
     }
 }
 
+pub async fn listeners(call: Call) -> Reply {
+    Ok(json(&call.state().parts.listeners))
+}
+
 pub async fn metrics(call: Call) -> Reply {
     let mut status = Status::collect(call.state()).await;
     call.state().ages.mark_caught_up(&mut status.node);
