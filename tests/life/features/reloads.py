@@ -22,7 +22,7 @@ IDLE_RULE = {"filter": "idle/{line}", "topic": "idle-{line}"}
 IDLE_DOWNLINK = {"topic": "idle-*", "to": "idle/{key}"}
 
 
-@action(3, needs="subscribers")
+@action(4, needs="subscribers")
 def reload_under_traffic(life):
     """It counts as no fault, so nothing may be lost or repeated, and no will may be published."""
     life.check()
