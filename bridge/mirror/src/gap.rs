@@ -9,7 +9,7 @@
 //! The value of a marker for thinned records also has the fields of [`Thinned`]. A named site
 //! adds `weir.site`, and in a shared topic the key is `<site>/weir.gap`.
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use weir_net::runtime::wall_ms;
 use weir_net::text::{Replacement, replace_controls};
 use weir_protocol::batch::Builder;
@@ -31,6 +31,26 @@ pub(super) struct Gap {
     /// Exclusive.
     pub to: i64,
     pub reason: String,
+}
+
+/// The kind of reason for a gap, which decides what an operator can do about it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum GapCause {
+    /// Retention, a full log or a client deleted the records.
+    Deleted,
+    Restored,
+    /// The source's log has gone back without a restore.
+    Truncated,
+    Damaged,
+    Recreated,
+    /// The records had been mirrored from this site before.
+    Returned,
+    /// The target rejected the records, or they could not be unpacked.
+    Rejected,
+    /// A cause of a newer release.
+    #[serde(other)]
+    Unknown,
 }
 
 /// The extra fields of a marker for records that were skipped on purpose (see [`super::thin`]).
@@ -57,6 +77,22 @@ impl Gap {
     pub const RECREATED: &str = "the source topic was deleted and created again";
     /// Skipped on purpose; the source may still have the records.
     pub const THINNED: &str = "thinned: replaced by the rows of a table";
+    /// The records have looped back.
+    pub const RETURNED: &str = "its weir.cluster header says that it was mirrored before";
+
+    /// `None` if nothing is lost.
+    pub fn cause(&self) -> Option<GapCause> {
+        Some(match self.reason.as_str() {
+            Gap::THINNED => return None,
+            Gap::TRIMMED => GapCause::Deleted,
+            Gap::RESTORED => GapCause::Restored,
+            Gap::TRUNCATED => GapCause::Truncated,
+            Gap::DAMAGED => GapCause::Damaged,
+            Gap::RECREATED => GapCause::Recreated,
+            Gap::RETURNED => GapCause::Returned,
+            _ => GapCause::Rejected,
+        })
+    }
 
     /// A marker between two topics or histories. Its range is empty, because the number of unsent
     /// records is no longer known.

@@ -85,7 +85,7 @@ mod tests;
 mod usage;
 
 pub use acls::{Right, rights, site_rights, site_rights_warning};
-pub use gap::GAP;
+pub use gap::{GAP, GapCause};
 pub use inbound::check_downward;
 pub use memory::memory_bytes;
 pub use origin::{

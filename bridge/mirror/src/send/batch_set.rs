@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use crate::gap::GapCause;
 use crate::memory::Permit;
 use crate::progress::{Key, Lane};
 use crate::send::rebatch::TargetBatch;
@@ -44,9 +45,9 @@ impl PartitionBatches {
         (records, gaps)
     }
 
-    /// Counts the markers for a restore before a source position.
-    pub fn restores(&self, position: i64) -> u64 {
-        self.batches.iter().filter(|batch| batch.is_restore && batch.last < position).count() as u64
+    /// The causes of the gap markers before a source position.
+    pub fn causes(&self, position: i64) -> impl Iterator<Item = GapCause> {
+        self.batches.iter().filter(move |batch| batch.last < position).filter_map(|it| it.cause)
     }
 
     /// The offsets that were thinned, if their marker has arrived.

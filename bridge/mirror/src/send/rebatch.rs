@@ -19,7 +19,7 @@ use weir_protocol::types::Offset;
 use self::loops::LoopAction;
 pub(crate) use self::room::{Room, Stop};
 use crate::encoded::SchemaIds;
-use crate::gap::{Gap, Thinned};
+use crate::gap::{Gap, GapCause, Thinned};
 use crate::origin::{HEADER_TIMESTAMP, Origin};
 
 /// Maximum uncompressed size of a batch that is unpacked. A larger one passes through.
@@ -124,8 +124,8 @@ pub(crate) struct TargetBatch {
     pub is_marker: bool,
     /// Whether the marker is for records that were thinned, not lost.
     pub is_thinned: bool,
-    /// Whether the marker is for a restore.
-    pub is_restore: bool,
+    /// The cause of the marker's gap, unless it is for thinned records.
+    pub cause: Option<GapCause>,
 }
 
 impl TargetBatch {
@@ -140,7 +140,7 @@ impl TargetBatch {
             passed: false,
             is_marker: false,
             is_thinned: false,
-            is_restore: false,
+            cause: None,
         }
     }
 
@@ -254,8 +254,8 @@ impl Rebatcher {
         gap.write(&mut builder, &self.origin, thinned);
         let (header, section) = builder.into_section();
         let batch = TargetBatch::new(header, Codec::None, section.into(), (gap.from, position - 1));
-        let (is_thinned, is_restore) = (thinned.is_some(), gap.reason == Gap::RESTORED);
-        self.add(TargetBatch { is_marker: true, is_thinned, is_restore, ..batch });
+        let is_thinned = thinned.is_some();
+        self.add(TargetBatch { is_marker: true, is_thinned, cause: gap.cause(), ..batch });
     }
 
     fn add(&mut self, batch: TargetBatch) {
@@ -422,7 +422,7 @@ impl Rebatcher {
             Some(gap) if gap.to == offset => gap.to += 1,
             _ => {
                 self.close();
-                let reason = loops::RETURNED.into();
+                let reason = Gap::RETURNED.into();
                 self.returned = Some(Gap { from: offset, to: offset + 1, reason });
             }
         }

@@ -13,6 +13,7 @@ use weir_client::{Fetched, Meter};
 use weir_net::runtime::{self, lock};
 
 use crate::encoded::SchemaIds;
+use crate::gap::GapCause;
 use crate::progress::Progress;
 use crate::settings::Direction;
 
@@ -67,6 +68,8 @@ pub struct RouteStatus {
     pub gaps: u64,
     /// The part of `gaps` that marks the restore of a backup which had all that the target has.
     pub restore_gaps: u64,
+    /// The distinct causes of the other gaps of an upward route.
+    pub gap_causes: Vec<GapCause>,
     /// Source offsets skipped since startup because the target has a table's rows for them. This
     /// includes transaction markers.
     pub thinned: u64,

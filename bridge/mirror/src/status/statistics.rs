@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use weir_net::runtime;
 
 use crate::context::RouteContext;
+use crate::gap::GapCause;
 use crate::send::batch_set::BatchSet;
 use crate::send::writer::Writer;
 use crate::status::RouteHandle;
@@ -74,8 +75,13 @@ pub(crate) fn count_delivered(
             }
             status.records += records;
             status.gaps += gaps;
-            status.restore_gaps +=
-                if route.has_lost_history() { 0 } else { part.restores(reached) };
+            for cause in part.causes(reached) {
+                if cause == GapCause::Restored && !route.has_lost_history() {
+                    status.restore_gaps += 1;
+                } else if !status.gap_causes.contains(&cause) {
+                    status.gap_causes.push(cause);
+                }
+            }
             status.loops += if reached >= part.next { part.loops } else { 0 };
             let mut rows = status.partitions.iter_mut();
             let row = rows.find(|row| *row.topic == **topic && row.partition == *partition);

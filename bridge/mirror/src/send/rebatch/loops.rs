@@ -31,9 +31,6 @@ use crate::progress::BACKFILL_SUFFIX;
 /// Precedes the origin headers of a record that a downward route has copied.
 pub(crate) const HEADER_COPIED_TO: &str = "weir.copied_to";
 
-/// The reason in the gap marker.
-pub(super) const RETURNED: &str = "its weir.cluster header says that it was mirrored before";
-
 /// Allows a reading, the command derived from it and the reply to that to share their headers.
 const VISITS_MAX: usize = 3;
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use weir_admin::text::units::{format_age, format_bytes, format_seconds};
 use weir_client::STUCK_AFTER;
 use weir_mirror::fleet;
-use weir_mirror::{Direction, MonthStatus, RouteStatus, State};
+use weir_mirror::{Direction, GapCause, MonthStatus, RouteStatus, State};
 
 /// Unsent records that will be deleted sooner than this are a warning, and then critical.
 const LOSS_WARNING_SECONDS: u64 = 3 * 86_400;
@@ -156,8 +156,9 @@ impl Findings {
         }
         let gaps = Tally::SinceStart(route.gaps.saturating_sub(route.restore_gaps));
         if route.direction == Direction::Up {
-            let advice = "The markers list the offsets. Raise retention.ms or flash.bytes.";
-            self.loss("MIRROR GAPS", gaps, advice, |gaps| {
+            let mut advice: String = route.gap_causes.iter().map(|it| gap_advice(*it)).collect();
+            advice += "The markers at the centre give the offsets and reasons.";
+            self.loss("MIRROR GAPS", gaps, &advice, |gaps| {
                 let markers = count(gaps, "gap marker");
                 format!("Mirror {name} has written {markers} for records it never sent.")
             });
@@ -250,6 +251,32 @@ impl Findings {
             _ => return,
         };
         self.warning("NOT REPORTING", summary, advice);
+    }
+}
+
+/// Explains a cause of gap markers, in sentences that end with a space.
+fn gap_advice(cause: GapCause) -> &'static str {
+    match cause {
+        GapCause::Deleted => {
+            "Records were deleted before being sent. Unless a client did that, raise retention.ms \
+             or flash.bytes. "
+        }
+        GapCause::Restored => {
+            "The gateway was restored from a backup, so later records that had not been sent are \
+             lost. Acknowledge this. "
+        }
+        GapCause::Truncated => {
+            "The log has lost its newest records, of which the centre keeps those that were sent. \
+             Check the card. "
+        }
+        GapCause::Damaged => "Records were lost to damage. Check the card. ",
+        GapCause::Recreated => "A topic was deleted and created again. Acknowledge this. ",
+        GapCause::Returned => "Records have looped back. Check the topics of all mirrors. ",
+        GapCause::Rejected => {
+            "The centre has rejected records, or they could not be unpacked. Compare the topics' \
+             max.message.bytes and cleanup.policy. "
+        }
+        GapCause::Unknown => "",
     }
 }
 

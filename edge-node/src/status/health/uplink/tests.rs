@@ -58,3 +58,24 @@ fn a_pattern_without_a_topic_is_reported_unless_the_topic_may_be_yet_to_come() {
         assert_eq!(warnings(route, topics) == ["MIRROR NO TOPIC"], is_reported, "{patterns:?}");
     }
 }
+
+#[test]
+fn the_advice_for_gaps_follows_their_causes() {
+    for (causes, expected) in [
+        (json!(["deleted"]), "retention.ms"),
+        (json!(["restored"]), "restored from a backup"),
+        (json!(["damaged"]), "damage"),
+        (json!(["truncated"]), "Check the card"),
+        (json!(["recreated"]), "created again"),
+        (json!(["returned", "rejected"]), "max.message.bytes"),
+        (json!(["of_a_newer_release"]), "The markers"),
+        (json!([]), "The markers"),
+    ] {
+        let route = json!({ "name": "m", "gaps": 1, "gap_causes": causes });
+        let status = Status::from_json(json!({ "mirror": { "routes": [route] } })).unwrap();
+        let problems = health::mirror_problems(&status);
+        let advice = &problems.iter().find(|it| it.label == "MIRROR GAPS").unwrap().advice;
+        assert!(advice.contains(expected), "{advice}");
+        assert_eq!(advice.contains("retention.ms"), expected == "retention.ms", "{advice}");
+    }
+}
