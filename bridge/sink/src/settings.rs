@@ -90,6 +90,8 @@ impl Settings {
             return Err(format!("name \"{name}\" is already used by another sink"));
         }
         self.filter()?;
+        TopicFilter::memory_bytes(&mut others.iter().chain([self]).flat_map(|sink| &sink.topics))
+            .map_err(|why| format!("topics of this and the earlier sinks {why}"))?;
         if self.reads_own_rejects(others) {
             let topic = self.rejected_topic();
             return Err(format!("topics would send the records of {topic} back to this sink"));

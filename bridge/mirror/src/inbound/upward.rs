@@ -60,8 +60,10 @@ impl Upward {
     }
 }
 
-/// Checks a downward route, on its own and against the routes before it in the configuration.
+/// Checks a downward route, on its own and against the routes before it in the configuration. A
+/// route of either direction must also fit the memory that those leave for patterns.
 pub fn check_downward(route: &Route, earlier: &[Route]) -> Result<(), String> {
+    check_patterns(route, earlier)?;
     if route.direction != Direction::Down {
         return Ok(());
     }
@@ -84,6 +86,15 @@ pub fn check_downward(route: &Route, earlier: &[Route]) -> Result<(), String> {
         return Ok(());
     };
     Err(format!("mirror {}: {why}", route.name))
+}
+
+fn check_patterns(route: &Route, earlier: &[Route]) -> Result<(), String> {
+    let bytes =
+        TopicFilter::memory_bytes(&mut earlier.iter().chain([route]).flat_map(|it| &it.topics));
+    let name = &route.name;
+    bytes
+        .map(drop)
+        .map_err(|why| format!("mirror {name}: topics of this and the earlier mirrors {why}"))
 }
 
 fn copies_the_same(route: &Route, other: &Route) -> bool {

@@ -1,7 +1,12 @@
 //! Selects the topics that a mirror or a sink reads, and the position at which it starts.
 
+mod pattern;
+#[cfg(test)]
+mod tests;
+
 use crate::reserved::{SCHEMAS, is_of_fleet, is_reserved};
-use regex_lite::Regex;
+use pattern::{PATTERNS_BYTES_MAX, Pattern, PatternError};
+use std::sync::Arc;
 
 /// The first offset to read in a partition that has no saved position.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -13,16 +18,33 @@ pub enum StartAt {
 
 /// The compiled topic patterns of a mirror or a sink.
 #[derive(Clone, Debug, Default)]
-pub struct TopicFilter(Vec<Regex>);
+pub struct TopicFilter(Vec<Arc<Pattern>>);
 
 impl TopicFilter {
-    /// Compiles the patterns. An error names the one that is not a valid regular expression.
+    /// Compiles the patterns. An error names the one that is not a valid regular expression, or
+    /// that exceeds their memory.
     pub fn new(patterns: &[String]) -> Result<TopicFilter, String> {
-        let compile = |pattern: &String| {
-            Regex::new(&format!("^(?:{pattern})$"))
-                .map_err(|e| format!("{pattern:?} is not a valid regular expression: {e}"))
+        let mut free_bytes = PATTERNS_BYTES_MAX;
+        let compile = |text: &String| {
+            let pattern = Pattern::new(text, free_bytes).map_err(|error| error.message(text))?;
+            free_bytes -= pattern.bytes();
+            Ok(pattern)
         };
         patterns.iter().map(compile).collect::<Result<_, _>>().map(TopicFilter)
+    }
+
+    /// The memory that the valid patterns of several filters take together. Fails if it exceeds
+    /// their limit.
+    pub fn memory_bytes(patterns: &mut dyn Iterator<Item = &String>) -> Result<usize, String> {
+        let mut bytes = 0;
+        for text in patterns {
+            match Pattern::new(text, PATTERNS_BYTES_MAX - bytes) {
+                Ok(pattern) => bytes += pattern.bytes(),
+                Err(PatternError::Invalid(_)) => {}
+                Err(error) => return Err(error.message(text)),
+            }
+        }
+        Ok(bytes)
     }
 
     /// Whether a topic is selected. Internal topics never are, because they are meaningful only in
@@ -30,12 +52,11 @@ impl TopicFilter {
     /// exactly.
     pub fn matches(&self, topic: &str) -> bool {
         if is_reserved(topic) {
-            let exact = format!("^(?:{SCHEMAS})$");
-            return topic == SCHEMAS && self.0.iter().any(|pattern| pattern.as_str() == exact);
+            return topic == SCHEMAS && self.0.iter().any(|pattern| pattern.text() == SCHEMAS);
         }
         // The topics of a fleet hold no readings, so a wildcard does not select them.
-        let is_named = |pattern: &Regex| pattern.as_str().replace('\\', "").contains(topic);
-        self.0.iter().any(|it| it.is_match(topic) && (!is_of_fleet(topic) || is_named(it)))
+        let is_named = |pattern: &Pattern| pattern.text().replace('\\', "").contains(topic);
+        self.0.iter().any(|it| it.matches(topic) && (!is_of_fleet(topic) || is_named(it)))
     }
 }
 
