@@ -8,7 +8,7 @@ use crate::gateway::crashes::Crashes;
 use crate::gateway::fleet::Fleet;
 use crate::gateway::listeners::Listeners;
 use crate::gateway::listening::Listening;
-use crate::gateway::logins;
+use crate::gateway::logins::{self, Logins};
 use crate::gateway::node::Node;
 use crate::gateway::observer::Observer;
 use crate::gateway::origin::OriginGuard;
@@ -115,23 +115,23 @@ async fn run(
     executor: Rc<LocalExecutor<'static>>,
 ) -> Result<Next, String> {
     let mut listening = Listening::of(&sockets);
-    let files = logins::open(config)?;
-    let (settings, flushes) = settings(config, &store, &sockets, files.local())?;
+    let logins = Logins::open(config, &store)?;
+    let (settings, flushes) = settings(config, &store, &sockets, logins.files().local())?;
     let Sockets { acceptor, kafka, kafka_tls, console, console_tls, schemas, schemas_tls, peers } =
         sockets;
-    let (log_path, authority) = (store.log_path(), logins::authority(&files)?);
+    let (log_path, authority) = (store.log_path(), logins::authority(logins.files())?);
     let (limits, log_file) = (limits(config, &store, layers), (&*log_path, file, store.extent));
     let (driver, handle, progress) =
         Driver::new(settings, limits, log_file, peers, authority.clone(), executor.clone())
             .map_err(|error| format!("cannot start a thread: {error}"))?;
-    logins::watch(&files, &driver)?;
+    logins.watch(&driver)?;
     let access_file = driver.keep_access_copy(&config.node.data);
     let port = bridge_port(&driver, crashes);
     let (guard, rights, tls) = (OriginGuard::new(config), authority.clone(), acceptor.clone());
     let bridge = Bridge::start(config, &store, guard.websocket(), port.clone(), rights, tls)?;
     bridge.with_mqtt(|mqtt| listening.add_mqtt(mqtt));
     let node = Node::new(handle.clone(), &executor);
-    let observer = Observer::new(node.clone(), bridge.clone(), config);
+    let observer = Observer::new(node.clone(), bridge.clone(), logins.clone(), config);
     let fleet = Fleet::new(config, observer.clone());
     let running = Running::new(config, layers, &observer, &fleet, &guard, crashes);
     spawn_local(&executor, reload::watch(running.clone())).detach();
@@ -169,7 +169,7 @@ async fn run(
         bridge.serve().and_then(|()| logins::watch_resets(config, parts.port.clone()))?;
         let queries = config.node.roles.broker.then(|| bridge.queries().clone().watch());
         accepting.extend(queries.map(|watch| spawn_local(&executor, watch)));
-        listening.print(config, &store, &flushes, crashes.notice());
+        listening.print((config, &logins), &store, &flushes, crashes.notice());
         let _ = sd_notify::notify(&[NotifyState::Ready]);
         crashes.notify_serving();
         handle.set_serving(true);

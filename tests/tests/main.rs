@@ -84,6 +84,7 @@ mod site_sessions;
 mod site_splits;
 mod site_tools;
 mod sparkplug;
+mod stays_closed;
 mod store_and_forward;
 mod text_files;
 mod tls;

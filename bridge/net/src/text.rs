@@ -7,6 +7,7 @@
 use std::borrow::Cow;
 use std::fs::File;
 use std::io::Read;
+use std::ops::RangeInclusive;
 use std::path::Path;
 
 pub const UTF8_MARK: &[u8] = b"\xef\xbb\xbf";
@@ -19,21 +20,27 @@ pub fn read(path: &Path, bytes_max: u64) -> Result<String, String> {
 /// Like [`read`], but `-` is standard input.
 pub fn read_input(path: &Path, bytes_max: u64) -> Result<String, String> {
     match path == Path::new("-") {
-        true => clean(&read_all(&mut std::io::stdin(), bytes_max)?),
+        true => clean(&read_all(&mut std::io::stdin(), 0..=bytes_max)?),
         false => read(path, bytes_max),
     }
 }
 
 /// Reads a file without decoding it. An error does not name the file.
 pub fn read_bytes(path: &Path, bytes_max: u64) -> Result<Vec<u8>, String> {
-    read_all(&mut File::open(path).map_err(|error| error.to_string())?, bytes_max)
+    let mut file = File::open(path).map_err(|error| error.to_string())?;
+    let expected = file.metadata().map_or(0, |file| file.len());
+    read_all(&mut file, expected..=bytes_max)
 }
 
-fn read_all(input: &mut dyn Read, bytes_max: u64) -> Result<Vec<u8>, String> {
-    let mut bytes = Vec::new();
-    input.take(bytes_max + 1).read_to_end(&mut bytes).map_err(|error| error.to_string())?;
-    if bytes.len() as u64 <= bytes_max {
-        return Ok(bytes);
+/// `length` is the range from the expected length to the greatest that is accepted.
+fn read_all(input: &mut dyn Read, length: RangeInclusive<u64>) -> Result<Vec<u8>, String> {
+    let bytes_max = *length.end();
+    if !length.is_empty() {
+        let mut bytes = Vec::with_capacity(*length.start() as usize);
+        input.take(bytes_max + 1).read_to_end(&mut bytes).map_err(|error| error.to_string())?;
+        if bytes.len() as u64 <= bytes_max {
+            return Ok(bytes);
+        }
     }
     Err(match bytes_max % (1 << 20) {
         0 => format!("it is larger than {} MiB: is it the right file?", bytes_max >> 20),

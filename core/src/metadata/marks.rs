@@ -13,11 +13,13 @@
 //! | [`STRAIN`] | a gateway | `slow`, or `full` and the size of its log in bytes |
 //! | [`SHORT`] | a gateway | `partition number:shortness` for its replicas with a short history |
 //! | [`RETIRED`] | a gateway | the stores of the site that it has replaced, in hexadecimal |
+//! | [`CLOSED`] | a gateway | `allow` or `deny` if it required logins as the controller |
 
 use super::{Broker, Image, Record, Topic};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use weir_protocol::auth::{Local, Permission};
 use weir_protocol::types::NodeId;
 
 pub const PLACED: &str = "weir.placed";
@@ -27,9 +29,10 @@ pub const VOTES: &str = "weir.votes";
 pub const STRAIN: &str = "weir.strain";
 pub const SHORT: &str = "weir.short";
 pub const RETIRED: &str = "weir.retired";
+pub const CLOSED: &str = "weir.closed";
 
 /// The marks of gateways.
-pub const ALL: [&str; 6] = [HEALS, LEAVING, VOTES, STRAIN, SHORT, RETIRED];
+pub const ALL: [&str; 7] = [HEALS, LEAVING, VOTES, STRAIN, SHORT, RETIRED, CLOSED];
 
 /// The reason why a gateway should lead no partitions. Less is better.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -99,6 +102,24 @@ impl Image {
     /// gateways before its upgrade does not.
     pub fn heals_by_default(&self) -> bool {
         self.brokers.len() <= 1 || self.brokers().any(|it| it.configs.contains_key(HEALS))
+    }
+
+    /// The record that brings [`CLOSED`] in line with a gateway's settings, unless it is. Backups
+    /// carry the mark, so that a restored gateway without its configuration stays closed.
+    pub fn mark_closed(&self, node: NodeId, local: &Local) -> Option<Record> {
+        let value = local.closed_default().map(|default| match default {
+            Permission::Allow => "allow",
+            Permission::Deny => "deny",
+        });
+        let marked = self.broker(node)?.configs.get(CLOSED).map(String::as_str);
+        (marked != value).then(|| record(node, CLOSED, value))
+    }
+
+    /// The strictest [`Local::closed_default`] that any gateway has left as a mark.
+    pub fn closed_default(&self) -> Option<Permission> {
+        let marks = || self.brokers().filter_map(|broker| broker.configs.get(CLOSED));
+        let allows = marks().all(|mark| mark == "allow");
+        marks().next().map(|_| if allows { Permission::Allow } else { Permission::Deny })
     }
 
     /// The stores of a former site that `weir cluster recover` has replaced.

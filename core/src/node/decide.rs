@@ -88,7 +88,12 @@ impl Node {
             }
             Change::Record(record) => (Vec::from([record]), OnApplied::Nothing),
             Change::FromGateway(requester, controller_request) => {
-                self.decide_gateway_request(now, requester, controller_request)
+                let (mut records, then) =
+                    self.decide_gateway_request(now, requester, controller_request);
+                // Its own registration and first heartbeat pass here before a gateway serves.
+                let own = &self.settings;
+                records.extend(self.image.mark_closed(own.node, &own.local_access));
+                (records, then)
             }
             Change::Admin(caller, request) => self.decide_request(now, caller, *request),
         }

@@ -75,7 +75,18 @@ fn print_rows(acls: &[Acl]) -> Outcome {
 }
 
 fn list(only: Option<&str>, target: &KafkaTarget) -> Outcome {
-    let Acls { site, file } = target.run(acls::list(&target.client()?))?;
+    let client = target.client()?;
+    let listed = match only {
+        Some(user) => target.run(acls::list_for(&client, user))?,
+        None => target.run(acls::list(&client))?,
+    };
+    if listed.is_partial() {
+        print_notice_folded(
+            "auth.acl_file is too long to be listed in full. `weir acl list USER` lists all lines \
+             of one user.\n",
+        );
+    }
+    let Acls { site, file } = listed;
     let rules = file.into_iter().filter(|acl| !user(acl).is_empty());
     let mut acls: Vec<Acl> = site.into_iter().chain(rules).collect();
     if let Some(principal) = only.map(principal) {

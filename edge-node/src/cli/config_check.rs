@@ -20,6 +20,9 @@ pub fn command(args: &CheckArgs) -> Outcome {
     let loaded = sources(&args.serve).and_then(|it| weir_rollout::load_with_kept_layer(&it));
     let (config, order) = loaded.map_err(Failure::Usage)?;
     let footprint = config.footprint();
+    if let Some(error) = footprint.file_errors().iter().find(|error| error.is_too_large) {
+        return Err(Failure::Usage(error.message.clone()));
+    }
     if let Some(shortfall) = footprint.shortfall() {
         let table = footprint.table();
         let message = format!("the configuration does not fit the memory: {shortfall}\n{table}");
@@ -39,7 +42,10 @@ pub fn command(args: &CheckArgs) -> Outcome {
         text += &format!("it {}\n", footprint.summary());
     }
     let warnings = config.mirrors.iter().filter_map(site_rights_warning);
-    for warning in warnings.chain(config.schema_id_warnings()) {
+    // Only the gateway's user may be able to read them, or they may be on another machine.
+    let files = footprint.file_errors().iter();
+    let files = files.map(|error| format!("{}; its memory is not counted", error.message));
+    for warning in warnings.chain(config.schema_id_warnings()).chain(files) {
         text += &format!("warning: {warning}\n");
     }
     if !config.mirrors.is_empty() {

@@ -1,6 +1,7 @@
 //! Prints the addresses of a gateway that has started, and a command to try.
 
 use crate::config::Config;
+use crate::gateway::logins::Logins;
 use crate::gateway::site;
 use crate::gateway::sockets::Sockets;
 use crate::storage::Store;
@@ -51,7 +52,13 @@ impl Listening {
         self.websocket_tls = mqtt.address(Transport::WebSocketTls);
     }
 
-    pub fn print(&self, config: &Config, store: &Store, flushes: &str, notice: Option<String>) {
+    pub fn print(
+        &self,
+        (config, logins): (&Config, &Logins),
+        store: &Store,
+        flushes: &str,
+        notice: Option<String>,
+    ) {
         let mut text = format!("weir {}, node {} is ready\n", env!("WEIR_VERSION"), config.node.id);
         if let Some(fleet) = &config.fleet {
             text += &format!("  site   {}\n", fleet.name);
@@ -80,16 +87,12 @@ impl Listening {
             text +=
                 &format!("  CA     {}: TLS clients must trust this certificate\n", ca.display());
         }
-        let log = match store.start {
-            Start::Format { slot_bytes, slots, .. } => {
-                format!("new log of {}", format_bytes(u64::from(slot_bytes) * u64::from(slots)))
-            }
-            Start::Recover => format!("existing log of {}", format_bytes(store.bytes)),
-        };
+        let age = if matches!(store.start, Start::Recover) { "existing" } else { "new" };
+        let log = format!("{age} log of {}", format_bytes(store.capacity()));
         let (data, device_kind) = (config.node.data.display(), store.medium.kind.name());
         text += &format!("  data   {data}: {log} on {device_kind}\n         {flushes}\n");
         if config.node.roles.broker {
-            let is_closed = config.auth.anonymous == Some(false);
+            let is_closed = config.auth.anonymous == Some(false) || logins.is_inherited();
             text += &self.examples(&config.mqtt.default_topic, is_closed);
         }
         if let Some(notice) = notice {
@@ -97,12 +100,14 @@ impl Listening {
         }
         // A closed standard output is no reason to exit.
         let _ = io::stdout().write_all(text.as_bytes());
-        self.warn(config);
+        if config.auth.anonymous.is_none() && !logins.is_inherited() {
+            self.warn();
+        }
     }
 
     /// Warns about listeners that the network can reach without authentication. They stay open,
     /// because an upgrade must not lock out clients.
-    fn warn(&self, config: &Config) {
+    fn warn(&self) {
         let all = [
             ("Kafka", &[self.kafka, self.kafka_tls][..]),
             ("MQTT", &[self.mqtt, self.mqtt_tls, self.websocket, self.websocket_tls]),
@@ -112,7 +117,7 @@ impl Listening {
         let is_open = |at: &SocketAddr| !at.ip().to_canonical().is_loopback();
         let open = all.into_iter().filter(|(_, at)| at.iter().flatten().any(is_open));
         let open: Vec<&str> = open.map(|(what, _)| what).collect();
-        if config.auth.anonymous.is_none() && !open.is_empty() {
+        if !open.is_empty() {
             warn!(
                 "anyone on the network can use {}, because authentication is not configured. To \
                  require it, create a user (weir user add --help) and set [auth] anonymous = \

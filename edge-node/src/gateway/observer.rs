@@ -4,6 +4,7 @@
 //! observer therefore needs no timer of its own.
 
 use super::bridge::Bridge;
+use super::logins::Logins;
 use super::node::Node;
 use crate::config::Config;
 use crate::driver::Handle;
@@ -26,6 +27,7 @@ use weir_protocol::local::Standing;
 pub struct Observer {
     node: Node,
     bridge: Arc<Bridge>,
+    logins: Logins,
     started: Instant,
     expiries: Expiries,
     fleet: fleet::Handle,
@@ -34,15 +36,17 @@ pub struct Observer {
     readiness: Mutex<Readiness>,
     started_alone: AtomicBool,
     memory_shortfall: Mutex<Option<String>>,
+    reload_error: Mutex<Option<String>>,
     /// Held while a status is collected. The ledger would take an older counter for a reset.
     turn: smol::lock::Mutex<()>,
 }
 
 impl Observer {
-    pub fn new(node: Node, bridge: Arc<Bridge>, config: &Config) -> Arc<Observer> {
+    pub fn new(node: Node, bridge: Arc<Bridge>, logins: Logins, config: &Config) -> Arc<Observer> {
         Arc::new(Observer {
             node,
             bridge,
+            logins,
             started: Instant::now(),
             expiries: Expiries::default(),
             fleet: fleet::Handle::default(),
@@ -51,12 +55,18 @@ impl Observer {
             readiness: Mutex::default(),
             started_alone: AtomicBool::new(false),
             memory_shortfall: Mutex::new(config.footprint().shortfall()),
+            reload_error: Mutex::default(),
             turn: smol::lock::Mutex::new(()),
         })
     }
 
     pub fn on_reloaded(&self, config: &Config) {
         *lock(&self.memory_shortfall) = config.footprint().shortfall();
+    }
+
+    /// Notes why the last reload has failed, or that it has not.
+    pub fn set_reload_error(&self, error: Option<String>) {
+        *lock(&self.reload_error) = error;
     }
 
     pub fn alarms(&self) -> &Arc<AlarmLog> {
@@ -145,6 +155,11 @@ impl Observer {
     async fn collect(&self, config: &Config) -> Status {
         let started_alone = self.started_alone.load(Ordering::Relaxed);
         let of_node = self.node.query(node_status).await;
+        if self.logins.files().take_reloaded() {
+            *lock(&self.memory_shortfall) = config.footprint().shortfall();
+        }
+        let mut refused = self.logins.refusals(config);
+        refused.extend(lock(&self.reload_error).clone());
         let mirror = self.bridge.mirrors().snapshot();
         let mirrored = mirror.routes.iter().flat_map(|route| route.schema_ids.iter());
         let schemas = self.bridge.registry().map(|registry| registry.status(mirrored));
@@ -163,8 +178,18 @@ impl Observer {
             safe_mode: self.bridge.safe_mode_status(),
             memory_budget: self.bridge.budget_status(),
             memory_shortfall: lock(&self.memory_shortfall).clone(),
+            refused_files: refused.iter().map(|why| without_quotations(why)).collect(),
+            logins_inherited: self.logins.is_inherited(),
             ..of_node
         }
+    }
+}
+
+/// Ends an error before it quotes a file, which may hold secrets. The status reaches the centre.
+fn without_quotations(error: &str) -> String {
+    match error.split_once(['"', '`', '\n']) {
+        Some((start, _)) => format!("{} …", start.trim_end()),
+        None => error.into(),
     }
 }
 

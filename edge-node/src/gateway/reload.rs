@@ -80,6 +80,7 @@ impl Running {
             running.wake_agent().and(reloaded)
         });
         let result = result.await;
+        self.observer.set_reload_error(result.as_ref().err().cloned());
         // A counter that regained its old value before the next sample would hide a new loss.
         self.observer.status(&self.config()).await;
         match &result {

@@ -78,6 +78,10 @@ pub struct Status {
     pub memory_budget: Option<MemoryBudget>,
     /// The reason why the configuration does not fit the memory, as a clause; `None` if it fits.
     pub memory_shortfall: Option<String>,
+    /// The reason for each file whose previous version has stayed in force.
+    pub refused_files: Vec<String>,
+    /// Whether logins are required only because they were before the configuration was lost.
+    pub logins_inherited: bool,
     #[serde(skip)]
     pub unknown: UnknownStates,
 }

@@ -8,6 +8,7 @@
 //! alarms.json    see `status::alarms`
 //! losses.json    see `status::losses`
 //! tls, had-ca    see `backup::keys`
+//! closed         see `gateway::logins`
 //! runs           see `gateway::crashes`
 //! identity.toml, life.toml    see `state_files`
 //! ```

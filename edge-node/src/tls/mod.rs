@@ -34,6 +34,7 @@ use std::thread::{self, Thread};
 use std::time::Duration;
 use weir_net::runtime::lock;
 use weir_net::tls::{Acceptor, ClientVerifier, Clock, files, provider};
+use weir_protocol::limits::Memory;
 
 /// The interval at which the files are polled. The machine's addresses are polled less often.
 const POLL_EVERY: Duration = Duration::from_secs(1);
@@ -155,6 +156,7 @@ impl Source {
 
     fn load(&self) -> Result<Arc<ServerConfig>, String> {
         let tls = &self.settings;
+        tls.memory_bytes(Memory::new(machine::memory::available()))?;
         let (preferred, rsa) = match &tls.certificate {
             Some(certificate) => {
                 let mut identity = files::identity(certificate, tls.key.as_deref())?;

@@ -7,6 +7,7 @@
 
 mod kafka;
 mod mqtt;
+mod settings;
 mod together;
 
 use std::io::{Read, Write};

@@ -221,7 +221,7 @@ impl Access {
         let (peer, client_id) = (&connection.peer, &connection.client_id);
         let client = Client { principal: &peer.principal, host: &peer.host() };
         let decision = self.rights.decide_mqtt(&client, client_id, MqttAction::Receive, topic);
-        matches!(decision, Decision::Acl(_) | Decision::Line(_)) && !decision.is_allowed()
+        matches!(decision, Decision::Acl(_) | Decision::Line(..)) && !decision.is_allowed()
     }
 
     /// Whether a client that is no longer connected may publish its will: to its rule's Kafka
@@ -283,7 +283,7 @@ fn identify((owner, address): Sender) -> (Principal, String) {
 }
 
 fn is_implicit_denial(decision: Decision) -> bool {
-    !decision.is_allowed() && !matches!(decision, Decision::Acl(_) | Decision::Line(_))
+    !decision.is_allowed() && !matches!(decision, Decision::Acl(_) | Decision::Line(..))
 }
 
 impl Viewer {
@@ -312,7 +312,7 @@ impl Viewer {
         let (rights, client) = (&self.access.rights, self.client());
         let decision = rights.decide_mqtt(&client, "", MqttAction::Receive, topic);
         let Some(birth) = birth_of(topic) else { return decision.is_allowed() };
-        (decision.is_allowed() || !matches!(decision, Decision::Acl(_) | Decision::Line(_)))
+        (decision.is_allowed() || !matches!(decision, Decision::Acl(_) | Decision::Line(..)))
             && rights.allows_mqtt(&client, "", MqttAction::Receive, birth)
     }
 

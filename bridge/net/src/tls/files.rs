@@ -130,10 +130,14 @@ fn read(path: &Path) -> Result<String, String> {
         };
         format!("cannot read {shown}: {error}{hint}")
     };
-    let mut bytes = Vec::new();
     let file = File::open(path).map_err(fail)?;
-    file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(fail)?;
-    if bytes.len() as u64 > FILE_BYTES_MAX {
+    let mut bytes = Vec::new();
+    let length = file.metadata().map_err(fail)?.len();
+    if length <= FILE_BYTES_MAX {
+        bytes.reserve_exact(length as usize);
+        file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(fail)?;
+    }
+    if length.max(bytes.len() as u64) > FILE_BYTES_MAX {
         return Err(format!("{shown} is too large to be a certificate or key file"));
     }
     // DER and PKCS#12 both begin with a sequence.
@@ -145,9 +149,13 @@ fn read(path: &Path) -> Result<String, String> {
     }
     // Text between the sections may be in any code page.
     let text = text::decode(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes));
-    let text = text.replace('\r', "\n").replace("BEGIN X509 CERT", "BEGIN CERT");
-    let text = text.replace("END X509 CERT", "END CERT");
-    Ok(text.lines().map(str::trim).collect::<Vec<_>>().join("\n"))
+    let mut trimmed = String::with_capacity(text.len() + 1);
+    for line in text.split(['\r', '\n']).map(str::trim) {
+        trimmed +=
+            &line.replace("BEGIN X509 CERT", "BEGIN CERT").replace("END X509 CERT", "END CERT");
+        trimmed.push('\n');
+    }
+    Ok(trimmed)
 }
 
 /// Parses all sections of type `T`.

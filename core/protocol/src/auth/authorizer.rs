@@ -1,7 +1,7 @@
 //! The authorizer: joins the site's ACLs ([`Access`]) with the gateway's own configuration
 //! ([`Local`]).
 
-use super::mqtt::{self, Device, MqttRules};
+use super::mqtt::{self, Candidate, Device};
 use super::scram::{Credential, Exchange, Failed, Mechanism};
 use super::{
     Access, Acl, CLUSTER, Decision, Local, MqttAction, Operation, Permission, Principal,
@@ -221,7 +221,8 @@ impl Authorizer {
     ) -> Decision<'_> {
         let device = Device { client, client_id };
         let decided = self.before_mqtt_rules(client);
-        let decided = decided.or_else(|| mqtt::decide(self.mqtt_rules(), &device, action, topic));
+        let rules = || self.mqtt_rules(&device, Some(topic));
+        let decided = decided.or_else(|| mqtt::decide(rules(), &device, action, topic));
         decided.unwrap_or_else(|| self.after_mqtt_rules(client, topic))
     }
 
@@ -230,7 +231,8 @@ impl Authorizer {
     pub fn allows_subscription(&self, client: &Client, client_id: &str, filter: &str) -> bool {
         let device = Device { client, client_id };
         let decided = self.before_mqtt_rules(client);
-        let decided = decided.or_else(|| mqtt::decide_filter(self.mqtt_rules(), &device, filter));
+        let rules = || self.mqtt_rules(&device, Some(filter).filter(|it| !it.contains(['+', '#'])));
+        let decided = decided.or_else(|| mqtt::decide_filter(rules(), &device, filter));
         decided.unwrap_or_else(|| self.after_mqtt_rules(client, filter)).is_allowed()
     }
 
@@ -293,8 +295,12 @@ impl Authorizer {
         }
     }
 
-    fn mqtt_rules(&self) -> impl Iterator<Item = &MqttRules> {
-        self.local.mqtt.iter().map(|file| file.index()).chain([self.access.acls.mqtt()])
+    /// The rules for a device that may match a topic; without a topic, all of them.
+    fn mqtt_rules(&self, device: &Device, topic: Option<&str>) -> Vec<Candidate<'_>> {
+        let file = self.local.mqtt.as_ref();
+        let mut rules = file.map(|file| file.candidates(device, topic)).unwrap_or_default();
+        rules.extend(self.access.acls.mqtt().candidates(device, topic));
+        rules
     }
 
     /// The ACLs of a resource that name a client.

@@ -7,8 +7,8 @@ use super::{Acl, MqttRule, Permission};
 pub enum Decision<'a> {
     /// This ACL allows or denies it, or makes the client an administrator.
     Acl(&'a Acl),
-    /// This line of `auth.acl_file` allows or denies it.
-    Line(&'a MqttRule),
+    /// This line of `auth.acl_file` allows or denies it, for the user with this name or `*`.
+    Line(&'a MqttRule, &'a str),
     /// Allowed: the client is a gateway of the site.
     Gateway,
     /// Allowed: the site has no administrator yet.
@@ -33,7 +33,7 @@ impl Decision<'_> {
     pub fn is_allowed(self) -> bool {
         match self {
             Decision::Acl(acl) => acl.permission == Permission::Allow,
-            Decision::Line(rule) => rule.permission == Permission::Allow,
+            Decision::Line(rule, _) => rule.permission == Permission::Allow,
             Decision::Gateway | Decision::NoAdministrator | Decision::DefaultAllow => true,
             Decision::DefaultDeny
             | Decision::NotInFile

@@ -1,11 +1,9 @@
 //! The part of authorization that one gateway's configuration decides.
 
-use super::mqtt::MqttRules;
 use super::scram::Credential;
-use super::{MqttRule, Permission};
+use super::{AclFile, MqttRule, Permission};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 /// A resource type that only Weir has. DescribeAcls for it returns [`Local::settings`] for the
@@ -30,14 +28,6 @@ pub struct Local {
     /// Whether the gateway runs a schema registry. Its topic is then for administrators only,
     /// because it holds the schemas of all topics. Otherwise another registry may be using it.
     pub has_registry: bool,
-}
-
-/// The contents of `auth.acl_file`.
-#[derive(Clone, Debug, PartialEq)]
-pub struct AclFile {
-    rules: Arc<[MqttRule]>,
-    index: MqttRules,
-    users: Arc<BTreeSet<String>>,
 }
 
 /// The mapping in `[mqtt]` from MQTT topics to Kafka topics and back. The node does not interpret
@@ -68,6 +58,16 @@ impl Default for Local {
 }
 
 impl Local {
+    /// The permission that a gateway which requires logins keeps as `auth.default` if it loses its
+    /// configuration. `None` if it admits anonymous clients.
+    pub fn closed_default(&self) -> Option<Permission> {
+        (!self.anonymous).then_some(if self.mqtt.is_some() {
+            Permission::Deny
+        } else {
+            self.default
+        })
+    }
+
     /// The keys and values that [`Local::from_settings`] needs to decide about one user.
     pub fn settings(&self, user: &str) -> Vec<(&'static str, String)> {
         let mut settings = Vec::from([
@@ -115,24 +115,5 @@ impl Local {
             has_registry: all("schemas").next().is_some(),
             ..Local::default()
         }
-    }
-}
-
-impl AclFile {
-    /// `users` are the names that `user` lines have, or had in an earlier version of the file.
-    pub fn new(rules: Vec<MqttRule>, users: BTreeSet<String>) -> AclFile {
-        AclFile { index: MqttRules::of_file(&rules), rules: rules.into(), users: Arc::new(users) }
-    }
-
-    pub fn rules(&self) -> &[MqttRule] {
-        &self.rules
-    }
-
-    pub fn has_user(&self, name: &str) -> bool {
-        self.users.contains(name)
-    }
-
-    pub(super) fn index(&self) -> &MqttRules {
-        &self.index
     }
 }

@@ -25,6 +25,7 @@
 //! ACL that names no user, so older releases also honour it.
 
 mod acl;
+mod acl_file;
 mod acls;
 mod authorizer;
 mod decision;
@@ -41,12 +42,13 @@ pub mod testing;
 mod tests;
 
 pub use acl::{Acl, Operation, PLACEHOLDER, PatternType, Permission, ResourceType};
+pub use acl_file::{AclFile, AclFileBuilder};
 pub use acls::Acls;
 pub use authorizer::is_loopback;
 pub use authorizer::{ANY_HOST, Authorizer, Client};
 pub use decision::Decision;
 pub use failures::{LoginThrottle, network};
-pub use local::{AclFile, LOCAL_SETTINGS, Local, Mapping};
+pub use local::{LOCAL_SETTINGS, Local, Mapping};
 pub use mqtt::{MqttAction, MqttRule, covers, matches};
 
 use alloc::collections::BTreeMap;
@@ -57,6 +59,9 @@ use scram::Credential;
 
 /// Fills the host field when rules from a gateway's `auth.acl_file` are listed as ACLs.
 pub const ACL_FILE: &str = "auth.acl_file";
+
+/// Fills the name of the last ACL in such a list if the file is too long to be listed in full.
+pub const MORE_LINES: &str = "(the file has more lines: run weir acl list USER)";
 
 /// The name of Kafka's only resource of the type "cluster".
 pub const CLUSTER: &str = "kafka-cluster";

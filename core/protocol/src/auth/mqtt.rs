@@ -4,6 +4,7 @@ use super::sorted::SortedSet;
 use super::{
     ACL_FILE, Acl, Client, Decision, Operation, PatternType, Permission, Principal, ResourceType,
 };
+use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -35,7 +36,11 @@ pub struct MqttRule {
 impl MqttRule {
     /// Converts the rule to an ACL for listing, with [`ACL_FILE`] as its host.
     pub fn to_acl(&self) -> Acl {
-        let name = self.principal.as_ref().map_or("*", Principal::name);
+        self.to_acl_for(self.principal.as_ref().map_or("*", Principal::name))
+    }
+
+    /// Like [`MqttRule::to_acl`], for a line that several users share.
+    pub fn to_acl_for(&self, name: &str) -> Acl {
         Acl {
             resource: ResourceType::MqttTopic,
             pattern: PatternType::Literal,
@@ -138,8 +143,18 @@ struct Rule {
     acl: Option<Arc<Acl>>,
 }
 
+/// A rule that applies to a device, if its action and filter match.
+#[derive(Clone, Copy)]
+pub(super) struct Candidate<'a> {
+    pub rule: &'a MqttRule,
+    /// `None` for a line of the file.
+    pub acl: Option<&'a Acl>,
+    /// The device's name in the file, for a `topic` line.
+    pub user: Option<&'a str>,
+}
+
 impl MqttRules {
-    pub fn of_file(lines: &[MqttRule]) -> MqttRules {
+    pub fn of_patterns(lines: &BTreeSet<MqttRule>) -> MqttRules {
         let rules = lines.iter().map(|rule| Rule { rule: rule.clone(), acl: None });
         let mut index = MqttRules::default();
         // A file closes every topic, so its rules are never looked up under `Scope::Any`.
@@ -167,8 +182,8 @@ impl MqttRules {
     }
 
     /// The rules for a device that may match a topic; without a topic, all of them.
-    fn candidates(&self, device: &Device, topic: Option<&str>) -> Vec<&Rule> {
-        let mut found = Vec::new();
+    pub fn candidates(&self, device: &Device, topic: Option<&str>) -> Vec<Candidate<'_>> {
+        let mut found: Vec<&Rule> = Vec::new();
         for scope in &device.scopes() {
             // A name with `/` fills several levels, where a shape has only one.
             match topic.filter(|_| !device.has_in_names(&['/'])) {
@@ -180,33 +195,14 @@ impl MqttRules {
                 None => found.extend(self.from(scope, "").map(|entry| &*entry.rule)),
             }
         }
-        found
+        let found = found.into_iter();
+        found.map(|it| Candidate { rule: &it.rule, acl: it.acl.as_deref(), user: None }).collect()
     }
 
-    /// The shapes that match a topic and may have rules. Walks the sorted shapes like a tree.
     fn shapes(&self, scope: &Scope, topic: &str) -> Vec<String> {
-        let (mut shapes, mut branches) = (Vec::new(), Vec::from([(String::new(), topic)]));
-        while let Some((start, rest)) = branches.pop() {
-            let next = self.from(scope, &start).next();
-            if !next.is_some_and(|entry| entry.shape.starts_with(&start)) {
-                continue;
-            }
-            // A leading wildcard does not match a topic that starts with `$` (MQTT-4.7.2-1).
-            let has_wildcards = !start.is_empty() || !topic.starts_with('$');
-            if has_wildcards {
-                shapes.push(format!("{start}#"));
-            }
-            let split = rest.split_once('/');
-            let level = split.map_or(rest, |(level, _)| level);
-            let wildcard = (has_wildcards && level != "+").then_some("+");
-            for level in [level].into_iter().chain(wildcard) {
-                match split {
-                    Some((_, rest)) => branches.push((format!("{start}{level}/"), rest)),
-                    None => shapes.extend([format!("{start}{level}"), format!("{start}{level}/#")]),
-                }
-            }
-        }
-        shapes
+        shapes(topic, |start| {
+            self.from(scope, start).next().is_some_and(|entry| entry.shape.starts_with(start))
+        })
     }
 
     fn of_shape<'a>(&'a self, scope: &Scope, shape: &str) -> impl Iterator<Item = &'a Rule> {
@@ -220,28 +216,51 @@ impl MqttRules {
     }
 }
 
+/// The shapes that match a topic and may have rules. Walks sorted shapes like a tree.
+pub(super) fn shapes(topic: &str, has_prefix: impl Fn(&str) -> bool) -> Vec<String> {
+    let mut shapes = Vec::new();
+    let mut branches = Vec::from([(String::new(), topic)]);
+    while let Some((start, rest)) = branches.pop() {
+        if !has_prefix(&start) {
+            continue;
+        }
+        // A leading wildcard does not match a topic that starts with `$` (MQTT-4.7.2-1).
+        let has_wildcards = !start.is_empty() || !topic.starts_with('$');
+        if has_wildcards {
+            shapes.push(format!("{start}#"));
+        }
+        let split = rest.split_once('/');
+        let level = split.map_or(rest, |(level, _)| level);
+        let wildcard = (has_wildcards && level != "+").then_some("+");
+        for level in [level].into_iter().chain(wildcard) {
+            match split {
+                Some((_, rest)) => branches.push((format!("{start}{level}/"), rest)),
+                None => shapes.extend([format!("{start}{level}"), format!("{start}{level}/#")]),
+            }
+        }
+    }
+    shapes
+}
+
 /// The rule that decides whether a device may use a topic, if any applies.
 pub(super) fn decide<'a>(
-    indexes: impl Iterator<Item = &'a MqttRules>,
+    rules: Vec<Candidate<'a>>,
     device: &Device,
     action: MqttAction,
     topic: &str,
 ) -> Option<Decision<'a>> {
-    let rules = indexes.flat_map(|index| index.candidates(device, Some(topic)));
-    strongest(rules.filter(|rule| {
+    strongest(rules.into_iter().filter(|rule| {
         rule.filter_for(device, action).is_some_and(|filter| matches(&filter, topic))
     }))
 }
 
 /// The rule that denies a device all topics of a filter, or allows it some of them.
 pub(super) fn decide_filter<'a>(
-    indexes: impl Iterator<Item = &'a MqttRules>,
+    rules: Vec<Candidate<'a>>,
     device: &Device,
     filter: &str,
 ) -> Option<Decision<'a>> {
-    let topic = Some(filter).filter(|filter| !filter.contains(['+', '#']));
-    let rules = indexes.flat_map(|index| index.candidates(device, topic));
-    strongest(rules.filter(|rule| {
+    strongest(rules.into_iter().filter(|rule| {
         rule.filter_for(device, MqttAction::Receive).is_some_and(|own| match rule.rule.permission {
             Permission::Deny => covers(&own, filter),
             Permission::Allow => overlap(&own, filter),
@@ -250,14 +269,14 @@ pub(super) fn decide_filter<'a>(
 }
 
 /// Denials win, except that Mosquitto tries a user's `topic` lines before any `pattern` line.
-fn strongest<'a>(rules: impl Iterator<Item = &'a Rule>) -> Option<Decision<'a>> {
+fn strongest<'a>(rules: impl Iterator<Item = Candidate<'a>>) -> Option<Decision<'a>> {
     let found = rules.min_by_key(|rule| match rule.rule.permission {
         Permission::Deny if !rule.is_pattern_line() => 0,
         Permission::Allow if rule.acl.is_none() && !rule.is_pattern_line() => 1,
         Permission::Deny => 2,
         Permission::Allow => 3,
     })?;
-    Some(found.acl.as_deref().map_or(Decision::Line(&found.rule), Decision::Acl))
+    Some(found.acl.map_or(Decision::Line(found.rule, found.user.unwrap_or("*")), Decision::Acl))
 }
 
 impl Rule {
@@ -276,9 +295,11 @@ impl Rule {
         let rule = Arc::new(self);
         [own, Scope::Any].map(|scope| Entry { scope, shape: shape.clone(), rule: rule.clone() })
     }
+}
 
+impl Candidate<'_> {
     fn is_pattern_line(&self) -> bool {
-        self.acl.is_none() && self.rule.principal.is_none()
+        self.acl.is_none() && self.user.is_none()
     }
 
     /// The rule's filter for a device; `None` if the rule does not apply to it.
@@ -288,12 +309,12 @@ impl Rule {
     /// and substitutes names with `/` as they are (`src/security_default.c` of 2.0). An ACL of the
     /// site grants nothing by a name with `/` either, but its denials hold for such a name.
     fn filter_for(&self, device: &Device, action: MqttAction) -> Option<String> {
-        let Rule { rule, acl } = self;
+        let Candidate { rule, acl, .. } = *self;
         let has_action = match action {
             MqttAction::Publish => rule.publish,
             MqttAction::Receive => rule.receive,
         };
-        if !has_action || acl.as_ref().is_some_and(|acl| !device.client.is_named_by(acl)) {
+        if !has_action || acl.is_some_and(|acl| !device.client.is_named_by(acl)) {
             return None;
         }
         let is_allow = rule.permission == Permission::Allow;

@@ -126,6 +126,21 @@ impl Memory {
         self.bytes / 8
     }
 
+    /// Bytes for the password file, and as many for the ACL file, including their reloads.
+    pub fn auth_file_bytes(self) -> usize {
+        self.bytes / 4
+    }
+
+    /// Bytes for a list of the ACL file's lines, in which each user has a copy of its roles.
+    pub fn listed_acls_bytes(self) -> usize {
+        self.bytes / 32
+    }
+
+    /// Bytes for the listeners' certificates and revocation lists, including their reloads.
+    pub fn tls_files_bytes(self) -> usize {
+        self.bytes / 2
+    }
+
     /// The size of the process above which only the broker gets more memory. The rest is what its
     /// requests and responses take when they all reach their limits at once.
     pub fn granting_bytes_max(self) -> usize {

@@ -20,8 +20,8 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use weir_protocol::auth::{
-    Access, Acl, Acls, CLUSTER, LOCAL_SETTINGS, Local, MqttRule, Operation, PatternType,
-    Permission, Principal, ResourceType,
+    Access, Acl, AclFile, Acls, CLUSTER, LOCAL_SETTINGS, Local, MORE_LINES, MqttRule, Operation,
+    PatternType, Permission, Principal, ResourceType,
 };
 use weir_protocol::error::ErrorCode;
 use weir_protocol::limits::{ACL_BYTES_MAX, ACLS_MAX};
@@ -303,6 +303,19 @@ impl<'a> Filter<'a> {
         candidates.filter(|acl| self.matches(acl)).collect()
     }
 
+    /// The matching lines of an ACL file. Those of one principal are always complete.
+    fn find_in_file(&self, file: &AclFile) -> Vec<Acl> {
+        let (mut acls, is_complete) = match self.principal {
+            _ if self.resource != Some(ResourceType::MqttTopic) => return Vec::new(),
+            Some(principal) => (file.acls_of(principal.strip_prefix("User:").unwrap_or("")), true),
+            None => file.acls(),
+        };
+        acls.push(no_rule());
+        acls.extend((!is_complete).then(|| Acl { name: MORE_LINES.into(), ..no_rule() }));
+        acls.retain(|acl| self.matches(acl));
+        acls
+    }
+
     fn matches(&self, acl: &Acl) -> bool {
         let is_of_type = match self.resource {
             Some(resource) => resource == acl.resource,
@@ -356,11 +369,9 @@ impl Node {
             Ok(filter) => {
                 let acls = filter.find(&self.image.access().acls);
                 acls.into_iter().for_each(|acl| describe(&mut response.resources, acl));
-                let file = self.rights.local().mqtt.iter().flat_map(|file| {
-                    let rules = file.rules().iter().map(MqttRule::to_acl);
-                    rules.chain([no_rule()]).filter(|acl| filter.matches(acl))
-                });
-                file.for_each(|acl| describe(&mut response.resources, &acl));
+                let file = self.rights.local().mqtt.as_ref();
+                let lines = file.map(|file| filter.find_in_file(file)).unwrap_or_default();
+                lines.into_iter().for_each(|acl| describe(&mut response.resources, &acl));
             }
             Err(rejection) => {
                 (response.error_code, response.error_message) = error_fields(Err(rejection))

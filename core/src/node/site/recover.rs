@@ -15,6 +15,7 @@ use alloc::vec::Vec;
 use serde::Serialize;
 use weir_log::OpenError;
 use weir_log::inspect::Perform;
+use weir_protocol::auth::Permission;
 use weir_protocol::restore::RESTORE_POINT;
 use weir_protocol::types::NodeId;
 
@@ -35,6 +36,9 @@ pub struct Survey {
     /// Whether the gateway has been part of a site, and has stored topics there.
     pub is_broker: bool,
     pub topics: Vec<(String, Copy)>,
+    /// See [`Image::closed_default`].
+    #[serde(skip)]
+    pub closed_default: Option<Permission>,
 }
 
 /// Reads what a gateway's log has of its site.
@@ -54,6 +58,7 @@ pub fn survey(medium_bytes: u64, node: NodeId, perform: Perform<'_>) -> Result<S
         others: image.brokers().map(|it| it.node.0).filter(|it| *it != node.0).collect(),
         is_broker: image.broker(node).is_some_and(|own| own.holds_partitions),
         topics: topics.collect(),
+        closed_default: image.closed_default(),
     })
 }
 

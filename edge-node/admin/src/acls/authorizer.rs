@@ -1,6 +1,6 @@
 //! Builds a copy of a gateway's authorizer, and uses it to explain the effect of removing ACLs.
 
-use super::wire::{list, settings};
+use super::wire::{list_for, settings};
 use super::{Acls, kind, option};
 use crate::Result;
 use crate::users::is_site_user;
@@ -18,7 +18,7 @@ pub(super) const ANY_USER: &str = "\0";
 /// Builds the authorizer of the gateway that responds. The copy is exact only for `user`, because
 /// it has neither passwords nor the other users.
 pub async fn authorizer(client: &Client, user: &str) -> Result<Authorizer> {
-    let Acls { site, file } = list(client).await?;
+    let Acls { site, file } = list_for(client, user).await?;
     let rules = (!file.is_empty()).then(|| file.iter().map(MqttRule::of_acl).collect());
     let local = Local::from_settings(&settings(client, user).await?, rules);
     let mut access = Access { acls: site.into_iter().collect(), ..Access::default() };

@@ -101,7 +101,7 @@ impl Check {
             return Verdict { allowed: false, why: "only the gateway publishes there".into() };
         }
         let decision = rights.decide_mqtt(client, &self.client_id, action, topic);
-        let is_explicit = matches!(decision, Decision::Acl(_) | Decision::Line(_));
+        let is_explicit = matches!(decision, Decision::Acl(_) | Decision::Line(..));
         // Unless it is explicitly denied, a Sparkplug certificate is authorized as its birth.
         if let Some(birth) = birth_of(topic).filter(|_| decision.is_allowed() || !is_explicit) {
             return self.decide_mqtt(rights, topics, client, action, birth);
@@ -141,7 +141,7 @@ impl Verdict {
     fn of(decision: Decision) -> Verdict {
         let why = match decision {
             Decision::Acl(acl) => summary(acl),
-            Decision::Line(rule) => summary(&rule.to_acl()),
+            Decision::Line(rule, user) => summary(&rule.to_acl_for(user)),
             Decision::Gateway => "gateways have full access".into(),
             Decision::NoAdministrator => {
                 "there is no administrator yet, so ACLs are not enforced".into()

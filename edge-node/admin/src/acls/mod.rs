@@ -11,16 +11,23 @@ pub(super) use authorizer::is_last_administrator;
 pub use check::{Check, check};
 pub use selection::{Resources, Selection, add, remove};
 pub use stored::exposures;
-pub use wire::list;
 pub(super) use wire::{administrator, create, delete};
+pub use wire::{list, list_for};
 
 use serde::Serialize;
-use weir_protocol::auth::{Acl, Operation, PLACEHOLDER, PatternType, ResourceType};
+use weir_protocol::auth::{Acl, MORE_LINES, Operation, PLACEHOLDER, PatternType, ResourceType};
 
 pub struct Acls {
     pub site: Vec<Acl>,
     /// The rules of the gateway's own `auth.acl_file`, expressed as ACLs.
     pub file: Vec<Acl>,
+}
+
+impl Acls {
+    /// Whether the gateway has left out lines of its file, because they would not fit its memory.
+    pub fn is_partial(&self) -> bool {
+        self.file.iter().any(|acl| acl.name == MORE_LINES && user(acl).is_empty())
+    }
 }
 
 /// The result of a permission check.

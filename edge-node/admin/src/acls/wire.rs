@@ -16,15 +16,31 @@ use weir_protocol::wire::acls::{
 
 /// The wildcard in an ACL filter.
 const ANY: i8 = 1;
+const MQTT: i8 = ResourceType::MqttTopic as i8;
 
 /// Returns all ACLs, sorted by principal. This takes several requests: the wildcard does not match
 /// MQTT topics, which Kafka does not know, and placeholders must be requested by their principal.
+/// A long ACL file is cut short: see [`Acls::is_partial`].
 pub async fn list(client: &Client) -> Result<Acls> {
+    let placeholder = Some(PLACEHOLDER);
+    describe(client, &[(ANY, None), (ANY, placeholder), (MQTT, None), (MQTT, placeholder)]).await
+}
+
+/// Like [`list`], with all lines of the ACL file that apply to one user.
+pub async fn list_for(client: &Client, user: &str) -> Result<Acls> {
+    let mut acls = list(client).await?;
+    if acls.is_partial() {
+        let own = super::principal(user);
+        let filters = [(MQTT, Some(&*own)), (MQTT, Some("User:*")), (MQTT, Some("User:"))];
+        acls.file = describe(client, &filters).await?.file;
+    }
+    Ok(acls)
+}
+
+/// Returns the ACLs that match any of these resource types and principals.
+async fn describe(client: &Client, filters: &[(i8, Option<&str>)]) -> Result<Acls> {
     let mut acls = Vec::new();
-    let (mqtt, placeholder) = (ResourceType::MqttTopic as i8, Some(PLACEHOLDER));
-    for (resource_type, principal) in
-        [(ANY, None), (ANY, placeholder), (mqtt, None), (mqtt, placeholder)]
-    {
+    for &(resource_type, principal) in filters {
         let request = DescribeAclsRequest {
             principal_filter: principal.map(String::from),
             resource_type_filter: resource_type,

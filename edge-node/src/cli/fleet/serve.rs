@@ -7,10 +7,12 @@ use crate::cli::{Failure, Outcome};
 use crate::config::{self, Address, Style};
 use crate::gateway::origin::OriginGuard;
 use crate::gateway::{logins, sockets};
+use crate::machine::memory;
 use crate::{http, tls};
 use log::warn;
 use weir_net::auth::files::{Files, Settings};
 use weir_protocol::auth::Permission;
+use weir_protocol::limits::Memory;
 
 const LISTEN: Style =
     Style { schemes: &["http", "https"], port: Some(8090), allows_wildcard: true };
@@ -34,6 +36,7 @@ pub fn command(centre: &Centre, args: &ServeArgs) -> Outcome {
         password_file,
         acl_file: None,
         directory: None,
+        memory: Memory::new(memory::available()),
     })?;
     files.watch(drop).map_err(|error| format!("cannot start a thread: {error}"))?;
 

@@ -2,7 +2,7 @@
 //! certificates.
 
 use super::{Findings, UPGRADE, count};
-use crate::status::{Kind, Status};
+use crate::status::{Kind, Status, excerpt};
 use crate::tls::Expiry;
 use weir_admin::text::units::{format_bytes, format_seconds};
 use weir_core::node::Phase;
@@ -21,6 +21,7 @@ impl Findings {
         self.about(Kind::Gateway, "").phase(status);
         self.safe_mode(status);
         self.memory(status);
+        self.settings(status);
         self.clock(status);
         self.system_cas(status);
         for expiry in &status.certificates {
@@ -82,6 +83,23 @@ impl Findings {
             let advice = "No record is skipped. Run fewer queries or sinks, or give the gateway \
                           more memory.";
             self.warning("MEMORY SHORT", summary, advice);
+        }
+    }
+
+    fn settings(&mut self, status: &Status) {
+        if status.logins_inherited {
+            let summary = "The gateway still requires logins, although its configuration does not \
+                           say so and is probably missing.";
+            let advice = "Start it with its weir.toml (--config). Otherwise set auth.anonymous to \
+                          false, or to true to admit anonymous clients.";
+            self.warning("LOGINS KEPT", summary, advice);
+        }
+        if !status.refused_files.is_empty() {
+            let reasons: Vec<String> =
+                status.refused_files.iter().map(|it| excerpt(it, 500)).collect();
+            let summary = format!("A file was refused: {}.", reasons.join("; "));
+            let advice = "The previous version stays in force. The journal has the details.";
+            self.warning("FILE REFUSED", summary, advice);
         }
     }
 

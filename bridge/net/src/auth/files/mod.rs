@@ -3,23 +3,28 @@
 //! | file | at startup | later |
 //! |---|---|---|
 //! | valid | applied | applied at the next check |
-//! | invalid | the last valid version applies; without one, startup fails | the same |
+//! | invalid or too large | the last valid version applies; without one, startup fails | the same |
 //!
 //! Some hash formats do not work for every client: Kafka's Java client requires 4,096 iterations,
 //! and SCRAM cannot use `$6$` or Argon2. So when a user first logs in with the plain password, as
 //! MQTT devices do, both SCRAM credentials are derived from it and stored.
 
 mod acl;
+mod contents;
+mod last_valid;
 mod passwords;
 mod stored;
 #[cfg(test)]
 mod tests;
 
+pub use contents::{FileError, FileKind};
+
 use super::Authority;
 use super::salt::credentials;
 use super::secret::Secret;
 use crate::runtime::lock;
-use crate::text;
+use contents::Entries;
+use last_valid::LastValid;
 use log::{error, info, warn};
 use passwords::Account;
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,12 +37,11 @@ use std::time::{Duration, Instant};
 use stored::{Renewed, Stored, hash_of};
 use weir_protocol::auth::scram::{Credential, ITERATIONS_MIN};
 use weir_protocol::auth::{AclFile, Local, Mapping, Permission};
+use weir_protocol::limits::Memory;
 
 /// A change is detected at one poll and loaded at the next. By then, a program that writes the file
 /// in place, as `mosquitto_passwd` does, has finished.
 const POLL_EVERY: Duration = Duration::from_millis(300);
-/// Enough for 80,000 lines written by `mosquitto_passwd`.
-const FILE_BYTES_MAX: u64 = 16 << 20;
 /// Derived credentials are written in batches, because 10,000 devices may log in together.
 const WRITE_EVERY: Duration = Duration::from_secs(10);
 /// The most users that are remembered after their `user` line was removed from the ACL file.
@@ -55,6 +59,7 @@ pub struct Settings {
     pub acl_file: Option<PathBuf>,
     /// The data directory. Without one, nothing is stored.
     pub directory: Option<PathBuf>,
+    pub memory: Memory,
 }
 
 /// The loaded password file and ACL file.
@@ -75,6 +80,10 @@ struct State {
     /// The files to poll, until [`Files::watch`] moves them to its thread.
     watched: Vec<Watched>,
     stored: Stored,
+    /// The reasons why files are not in force as they are on disk.
+    refusals: Vec<(FileKind, String)>,
+    /// Whether a file has been applied since the last call of [`Files::take_reloaded`].
+    is_reloaded: bool,
     /// When `stored` was last written, and whether it has changed since.
     written_at: Option<Instant>,
     is_dirty: bool,
@@ -86,10 +95,7 @@ impl Files {
     /// Reads the files. The error is a message for the operator.
     pub fn open(settings: Settings) -> Result<Arc<Files>, String> {
         let mut stored = settings.directory.as_deref().map(Stored::read).unwrap_or_default();
-        let paths: Vec<&PathBuf> =
-            settings.password_file.iter().chain(&settings.acl_file).collect();
-        let count = stored.contents.len();
-        stored.contents.retain(|name, _| paths.iter().any(|path| name_of(path) == *name));
+        let mut older = std::mem::take(&mut stored.contents);
         let forgets_users = settings.acl_file.is_none() && !stored.acl_users.is_empty();
         if forgets_users {
             stored.acl_users.clear();
@@ -98,21 +104,29 @@ impl Files {
             users: BTreeMap::new(),
             mqtt: None,
             mapping: Mapping::default(),
-            watched: paths.into_iter().map(|path| Watched::new(path)).collect(),
-            is_dirty: stored.contents.len() < count || forgets_users,
+            watched: Vec::new(),
+            is_dirty: !older.is_empty() || forgets_users,
             stored,
+            refusals: Vec::new(),
+            is_reloaded: false,
             written_at: None,
             is_new: false,
         };
         let files = Files { settings, state: Mutex::new(state), listener: Mutex::default() };
-        for path in [&files.settings.password_file, &files.settings.acl_file].into_iter().flatten()
-        {
-            let Err(why) = files.take(path) else { continue };
-            let last = files.state().stored.contents.get(&name_of(path)).cloned();
-            if last.is_none_or(|bytes| files.parse(path, &bytes).is_err()) {
-                return Err(why);
+        let Settings { password_file, acl_file, .. } = &files.settings;
+        let kinds = [(FileKind::Passwords, password_file), (FileKind::Acl, acl_file)];
+        // Copies from an older release move first, because even a failed start rewrites `logins`.
+        for (kind, path) in kinds {
+            let Some(path) = path else {
+                files.last_valid(kind).iter().for_each(LastValid::remove);
+                continue;
+            };
+            if let Some(file) = older.remove(&path.to_string_lossy().into_owned()) {
+                files.keep(kind, path, &file);
             }
-            error!("{why}: the last valid version stays in force until the file is corrected");
+        }
+        for (kind, path) in kinds {
+            path.iter().try_for_each(|path| files.start(kind, path))?;
         }
         files.write();
         Ok(Arc::new(files))
@@ -157,7 +171,7 @@ impl Files {
             while let Some(files) = files.upgrade() {
                 for file in &mut watched {
                     if file.has_changed() {
-                        match files.take(&file.path) {
+                        match files.take(file.kind, &file.path) {
                             Ok(()) => info!("{} was reloaded", file.path.display()),
                             Err(why) => error!("{why}: the previous version stays in force"),
                         }
@@ -170,6 +184,16 @@ impl Files {
             }
         };
         std::thread::Builder::new().name("weir-logins".into()).spawn(poll).map(drop)
+    }
+
+    /// The reason for each file whose previous version has stayed in force.
+    pub fn refusals(&self) -> Vec<String> {
+        self.state().refusals.iter().map(|(_, why)| why.clone()).collect()
+    }
+
+    /// Whether [`FileKind::memory_bytes`] may have changed since the last call.
+    pub fn take_reloaded(&self) -> bool {
+        std::mem::take(&mut self.state().is_reloaded)
     }
 
     /// Returns a user's secret from the password file.
@@ -209,41 +233,76 @@ impl Files {
         }
     }
 
-    /// Reads a file, and applies it if it is valid.
-    fn take(&self, path: &Path) -> Result<(), String> {
-        let bytes = text::read_bytes(path, FILE_BYTES_MAX);
-        let bytes = bytes.map_err(|why| format!("cannot read {}: {why}", path.display()))?;
-        self.parse(path, &bytes)?;
-        let mut state = self.state();
-        let name = name_of(path);
-        if state.stored.contents.get(&name) != Some(&bytes) {
-            state.stored.contents.insert(name, bytes);
-            state.is_dirty = true;
+    /// Applies a file at startup, or else its last valid version.
+    fn start(&self, kind: FileKind, path: &Path) -> Result<(), String> {
+        self.state().watched.push(Watched::new(kind, path));
+        let Err(why) = self.take(kind, path) else { return Ok(()) };
+        // That version has fitted before, so an upgrade or a smaller board does not stop it now.
+        let bytes_max = self.settings.memory.granting_bytes_max();
+        let last = self.last_valid(kind).and_then(|copy| copy.read(path));
+        if last.is_none_or(|file| self.apply(kind, path, &file, bytes_max).is_err()) {
+            return Err(why);
         }
+        error!("{why}: the last valid version stays in force until the file is corrected");
         Ok(())
     }
 
-    fn parse(&self, path: &Path, bytes: &[u8]) -> Result<(), String> {
-        let name = path.display();
-        // A comment in a code page must not invalidate the file. The parsers report names in one.
-        let text = text::clean_lossy(bytes).map_err(|why| format!("{name}: {why}"))?;
-        let remarks = if self.settings.password_file.as_deref() == Some(path) {
-            let (users, problems) = passwords::read(&text);
-            let mut state = self.state();
-            state.stored.renewed.retain(|name, _| users.contains_key(name));
-            state.users = users;
-            problems
-        } else {
-            let refused = |errors: Vec<String>| format!("{name}: {}", errors.join("; "));
-            let acl::Contents { rules, users, mut remarks } = acl::read(&text).map_err(refused)?;
-            let mut state = self.state();
-            remarks.extend(state.remember_acl_users(users));
-            state.mqtt = Some(AclFile::new(rules, state.stored.acl_users.clone()));
-            remarks
-        };
-        self.state().is_new = true;
-        remarks.iter().for_each(|remark| warn!("{name}: {remark}"));
+    /// Reads a file, and applies it if it is valid and fits the memory.
+    fn take(&self, kind: FileKind, path: &Path) -> Result<(), String> {
+        let taken = contents::read(path).and_then(|file| {
+            self.apply(kind, path, &file, self.settings.memory.auth_file_bytes())?;
+            self.keep(kind, path, &file);
+            Ok(())
+        });
+        let taken = taken.map_err(|error| error.message);
+        let mut state = self.state();
+        state.refusals.retain(|(refused, _)| *refused != kind);
+        state.refusals.extend(taken.clone().err().map(|why| (kind, why)));
+        taken
+    }
+
+    fn apply(
+        &self,
+        kind: FileKind,
+        path: &Path,
+        file: &[u8],
+        bytes_max: usize,
+    ) -> Result<(), FileError> {
+        let contents::Contents { entries, mut remarks, bytes } =
+            kind.parse(path, file, bytes_max)?;
+        match entries {
+            Entries::Users(users) => {
+                let mut state = self.state();
+                state.stored.renewed.retain(|name, _| users.contains_key(name));
+                state.users = users;
+            }
+            Entries::Rules(mut rules) => {
+                let mut state = self.state();
+                remarks.extend(state.remember_acl_users(rules.users().map(String::from).collect()));
+                state.stored.acl_users.iter().for_each(|name| rules.start_user(name));
+                // Logins wait for the lock.
+                drop(state);
+                let rules = rules.finish(self.settings.memory.listed_acls_bytes());
+                self.state().mqtt = Some(rules);
+            }
+        }
+        contents::note_in_force(path, bytes);
+        remarks.iter().for_each(|remark| warn!("{}: {remark}", path.display()));
+        let mut state = self.state();
+        state.is_new = true;
+        state.is_reloaded = true;
         Ok(())
+    }
+
+    /// Stores a file as the last valid version.
+    fn keep(&self, kind: FileKind, path: &Path, file: &[u8]) {
+        if let Some(Err(error)) = self.last_valid(kind).map(|copy| copy.write(path, file)) {
+            warn!("cannot store a copy of {} in the data directory: {error}", path.display());
+        }
+    }
+
+    fn last_valid(&self, kind: FileKind) -> Option<LastValid> {
+        Some(LastValid::new(self.settings.directory.as_deref()?, kind))
     }
 
     /// Writes the stored state if it has changed, at most once per [`WRITE_EVERY`].
@@ -326,12 +385,9 @@ impl State {
     }
 }
 
-fn name_of(path: &Path) -> String {
-    path.to_string_lossy().into_owned()
-}
-
 /// A file that is polled for changes.
 struct Watched {
+    kind: FileKind,
     path: PathBuf,
     loaded: FileStamp,
     seen: FileStamp,
@@ -341,9 +397,9 @@ struct Watched {
 type FileStamp = Option<[i64; 6]>;
 
 impl Watched {
-    fn new(path: &Path) -> Watched {
+    fn new(kind: FileKind, path: &Path) -> Watched {
         let stamp = stamp_of(path);
-        Watched { path: path.to_path_buf(), loaded: stamp, seen: stamp }
+        Watched { kind, path: path.to_path_buf(), loaded: stamp, seen: stamp }
     }
 
     /// Whether the file differs from the loaded version, and is unchanged since the previous poll.

@@ -1,6 +1,5 @@
-//! The last valid version of the password and ACL files, stored as `logins` in the data directory
-//! and readable only by the gateway. It lets the gateway start when a file has become invalid, and
-//! avoids hashing each password again.
+//! Derived credentials and the ACL file's users, stored as `logins` in the data directory and
+//! readable only by the gateway. It avoids hashing each password again.
 //!
 //! ```text
 //! 32 bytes  SHA-256 of the rest
@@ -25,7 +24,8 @@ const NAME: &str = "logins";
 
 #[derive(Debug, Default, Deserialize, PartialEq, Serialize)]
 pub struct Stored {
-    /// The last valid contents of each file, by path.
+    /// The last valid contents of each file, by path, as releases up to 0.4 store them. They move
+    /// to [`super::last_valid`] at startup.
     pub contents: SmallMap<String, Vec<u8>>,
     /// Derived credentials, by user.
     pub renewed: BTreeMap<String, Renewed>,
@@ -57,17 +57,21 @@ impl Stored {
         Stored { acl_users: postcard::from_bytes(rest).unwrap_or_default(), ..stored }
     }
 
-    /// Writes the file atomically and durably: a power cut leaves the old or the new contents.
     pub fn write(&self, directory: &Path) -> io::Result<()> {
         let body = postcard::to_allocvec(&(self, &self.acl_users)).map_err(io::Error::other)?;
-        let new = directory.join("logins.new");
-        // A file left by a power cut may have been made readable since.
-        let _ = fs::remove_file(&new);
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new)?;
-        file.write_all(&hash_of(&body))?;
-        file.write_all(&body)?;
-        file.sync_all()?;
-        fs::rename(&new, directory.join(NAME))?;
-        File::open(directory)?.sync_all()
+        replace(&directory.join(NAME), &[&hash_of(&body), &body])
     }
+}
+
+/// Writes a private file atomically and durably: a power cut leaves the old or the new contents.
+pub fn replace(path: &Path, parts: &[&[u8]]) -> io::Result<()> {
+    let mut new = path.as_os_str().to_owned();
+    new.push(".new");
+    // A file left by a power cut may have been made readable since.
+    let _ = fs::remove_file(&new);
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new)?;
+    parts.iter().try_for_each(|part| file.write_all(part))?;
+    file.sync_all()?;
+    fs::rename(&new, path)?;
+    File::open(path.with_file_name("."))?.sync_all()
 }

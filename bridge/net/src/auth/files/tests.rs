@@ -5,6 +5,8 @@
 
 use super::super::Authority;
 use super::*;
+use crate::text;
+use contents::ParseError;
 use std::sync::mpsc;
 use weir_protocol::auth::scram::Mechanism;
 use weir_protocol::auth::{Authorizer, Client, MqttAction, Principal};
@@ -51,6 +53,7 @@ impl Directory {
             password_file,
             acl_file,
             directory,
+            memory: Memory::SMALLEST,
         })
     }
 }
@@ -73,6 +76,32 @@ fn iterations(files: &Files, user: &str) -> Vec<(Mechanism, u32)> {
     let local = files.local();
     let credentials = local.users.get(user).into_iter().flatten();
     credentials.map(|one| (one.mechanism, one.iterations)).collect()
+}
+
+/// The authorizer of an open gateway with this ACL file, and the remarks on the file.
+fn rights(text: &str) -> (Authorizer, Vec<String>) {
+    let contents = acl::read(text.as_bytes(), usize::MAX).unwrap();
+    let Entries::Rules(rules) = contents.entries else { panic!("an ACL file has rules") };
+    let local = Local { mqtt: Some(rules.finish(usize::MAX)), ..Local::default() };
+    (Authorizer::new(Arc::default(), Arc::new(local)), contents.remarks)
+}
+
+fn errors(text: &str) -> Vec<String> {
+    let Err(ParseError::Invalid(errors)) = acl::read(text.as_bytes(), usize::MAX) else {
+        panic!("{text} is valid");
+    };
+    errors
+}
+
+/// Whether a user may publish to a topic, and receive it. The empty name is anonymous.
+fn may(rights: &Authorizer, user: &str, topic: &str) -> (bool, bool) {
+    let principal = match user {
+        "" => Principal::Anonymous,
+        user => Principal::User(user.into()),
+    };
+    let client = Client { principal: &principal, host: "" };
+    let may = |action| rights.allows_mqtt(&client, "client", action, topic);
+    (may(MqttAction::Publish), may(MqttAction::Receive))
 }
 
 #[test]
@@ -141,7 +170,11 @@ fn an_invalid_line_is_reported_and_affects_only_its_user() {
         "ida:$argon2id$v=19$m=4194304,t=1,p=1$AAAAAAAAAAAAAAAA$AAAAAAAAAAAAAAAA",
         "no colon",
     ];
-    let (users, problems) = passwords::read(&lines.join("\n"));
+    let contents = passwords::read(lines.join("\n").as_bytes(), usize::MAX).unwrap();
+    let contents::Contents { entries: Entries::Users(users), remarks: problems, .. } = contents
+    else {
+        panic!()
+    };
     assert_eq!(users.keys().collect::<Vec<_>>(), ["bob"]);
     let told = [
         "line 2: eve cannot log in: the password is not hashed: run `mosquitto_passwd -U FILE`",
@@ -163,12 +196,9 @@ fn rules_are_read_as_mosquitto_reads_them() {
     let text = "topic read public/#\r\n\r\n  # comment\r\nuser ann b\r\ntopic plant/1\r\n\
                 topic deny plant/1/secret\r\ntopic\twrite  with space\r\ntopic read own/%u\r\n\
                 pattern readwrite devices/%u/+\r\nuser bob\r\npattern write ids/%c\r\n";
-    let acl::Contents { rules, users, remarks } = acl::read(text).unwrap();
+    let (rights, remarks) = rights(text);
     assert_eq!(remarks.len(), 1, "{remarks:?}");
     assert!(remarks[0].starts_with("line 8 has no effect"), "{remarks:?}");
-    let local =
-        Local { anonymous: true, mqtt: Some(AclFile::new(rules, users)), ..Local::default() };
-    let rights = Authorizer::new(Arc::default(), Arc::new(local));
     for (user, publishes, receives, topic) in [
         ("", false, true, "public/a"),
         ("ann b", false, false, "public/a"),
@@ -181,16 +211,9 @@ fn rules_are_read_as_mosquitto_reads_them() {
         ("bob", true, false, "ids/client"),
         ("", true, false, "ids/client"),
     ] {
-        let principal = match user {
-            "" => Principal::Anonymous,
-            user => Principal::User(user.into()),
-        };
-        let client = Client { principal: &principal, host: "" };
-        let may = |action| rights.allows_mqtt(&client, "client", action, topic);
-        let found = (may(MqttAction::Publish), may(MqttAction::Receive));
-        assert_eq!(found, (publishes, receives), "{user} {topic}");
+        assert_eq!(may(&rights, user, topic), (publishes, receives), "{user} {topic}");
     }
-    let errors = acl::read("topic\nuser\ntopic write a/#/b\ntopic reed x\nusr x\n").unwrap_err();
+    let errors = errors("topic\nuser\ntopic write a/#/b\ntopic reed x\nusr x\n");
     let told = [
         "\"\" is not a valid MQTT",
         "a name is missing",
@@ -213,12 +236,13 @@ fn the_last_valid_version_applies_until_the_file_is_fixed() {
     let files = directory.write("acl", "topic read x").open().unwrap();
     let (on_change, told) = mpsc::channel();
     files.watch(move |local| on_change.send(local).unwrap()).unwrap();
-    let rules = |local: Arc<Local>| local.mqtt.as_ref().unwrap().rules().len();
+    let rules = |local: Arc<Local>| local.mqtt.as_ref().unwrap().acls().0.len();
     let next = || rules(told.recv_timeout(Duration::from_secs(30)).unwrap());
     assert_eq!(next(), 1);
     directory.write("acl", "topic reed x\ntopic read y\ntopic read z");
-    assert!(files.take(&directory.0.join("acl")).is_err());
+    assert!(files.take(FileKind::Acl, &directory.0.join("acl")).is_err());
     assert_eq!(rules(files.local()), 1);
+    assert!(files.refusals()[0].contains(expected));
     // A restart meanwhile also finds the file invalid.
     assert_eq!(rules(directory.open().unwrap().local()), 1);
     directory.write("acl", "topic read x\ntopic read y");
@@ -238,4 +262,112 @@ fn a_user_whose_lines_are_removed_stays_confined_to_the_file() {
     drop(directory.open().unwrap());
     directory.write("acl", "user bob\ntopic read x");
     assert!(!has_ann());
+}
+
+#[test]
+fn a_role_gives_its_lines_to_the_users_that_use_it_and_to_no_others() {
+    let (rights, _) = rights(
+        "topic read public\nrole pump\ntopic write plant/#\ntopic deny plant/secret\n\
+         role viewer\ntopic read plant/+\n\
+         user ann\nuse pump\nuse viewer\ntopic deny-write plant/2\nuser bob\nuse viewer\n\
+         user pump\ntopic read own\n",
+    );
+    for (user, topic, expected) in [
+        ("ann", "plant/1", (true, true)),
+        ("ann", "plant/2", (false, true)),
+        ("ann", "plant/secret", (false, false)),
+        ("bob", "plant/secret", (false, true)),
+        ("bob", "own", (false, false)),
+        ("pump", "plant/1", (false, false)),
+        ("", "plant/1", (false, false)),
+        ("", "public", (false, true)),
+    ] {
+        assert_eq!(may(&rights, user, topic), expected, "{user} {topic}");
+    }
+    let file = rights.local().mqtt.as_ref().unwrap();
+    assert_eq!(["ann", "bob", "viewer"].map(|user| file.acls_of(user).len()), [4, 1, 0]);
+    let errors = errors("user ann\nuse pump\nrole pump\nuse pump\n");
+    assert!(errors[0].starts_with("line 2: there is no \"role pump\""), "{errors:?}");
+    assert!(errors[1].starts_with("line 4: a role cannot use"), "{errors:?}");
+}
+
+#[test]
+fn lines_that_users_share_take_little_memory() {
+    let lines: String = (0..80).map(|n| format!("topic write plant/line{n}/#\n")).collect();
+    let users = |lines: &str| -> String {
+        (0..1_000).map(|n| format!("user device-{n}\n{lines}topic read own/{n}\n")).collect()
+    };
+    let bytes = |text: String| acl::read(text.as_bytes(), usize::MAX).unwrap().bytes;
+    assert!(bytes(format!("role device\n{lines}{}", users("use device\n"))) < 1 << 20);
+    assert!(bytes(users(&lines)) < 2 << 20);
+}
+
+#[test]
+fn a_file_that_does_not_fit_is_refused_and_the_previous_one_stays() {
+    let hash = PASSWORDS.lines().nth(2).unwrap().strip_prefix("bob").unwrap();
+    let users: String = (0..12_000).map(|n| format!("d{n}{hash}\n")).collect();
+    let patterns: String = (0..40_000).map(|n| format!("pattern read {n}/%u\n")).collect();
+    for (name, kind, small, large) in [
+        ("passwords", FileKind::Passwords, PASSWORDS, users),
+        ("acl", FileKind::Acl, "user ann\ntopic read x", patterns),
+    ] {
+        let directory = Directory::new(&format!("large-{name}"));
+        let path = directory.0.join(name);
+        let error = directory.write(name, &large).open().err().unwrap();
+        assert!(error.contains("does not fit the memory: it may take 32 MiB"), "{error}");
+        assert!(kind.memory_bytes(&path, Memory::SMALLEST).unwrap_err().is_too_large);
+        assert!(kind.memory_bytes(&path, Memory::default()).unwrap() > 32 << 20);
+
+        let files = directory.write(name, small).open().unwrap();
+        let before = files.local();
+        directory.write(name, &large);
+        assert!(files.take(kind, &path).is_err());
+        for files in [&files, &directory.open().unwrap()] {
+            assert_eq!((files.local(), files.refusals()), (before.clone(), vec![error.clone()]));
+        }
+        directory.write(name, small);
+        files.take(kind, &path).unwrap();
+        assert!(files.refusals().is_empty());
+    }
+}
+
+#[test]
+fn the_wrong_file_gets_a_short_error() {
+    assert_eq!(errors(&"x\n".repeat(10_000)).len(), 101);
+    let error = Directory::new("wrong").write("acl", "x".repeat(200_000)).open().err().unwrap();
+    assert!(error.ends_with("line 1 is too long: is it the right file?"), "{error}");
+}
+
+#[test]
+fn the_last_valid_version_of_an_older_release_is_taken_over() {
+    let directory = Directory::new("older");
+    let mut stored = Stored::default();
+    let path = directory.0.join("acl").to_string_lossy().into_owned();
+    stored.contents.insert(path, b"user ann\ntopic read x".into());
+    stored.write(&directory.0).unwrap();
+    directory.write("acl", "invalid");
+    for _ in 0..2 {
+        let local = directory.open().unwrap().local();
+        assert_eq!(local.mqtt.as_ref().unwrap().acls_of("ann").len(), 1);
+        assert!(Stored::read(&directory.0).contents.is_empty());
+    }
+}
+
+#[test]
+fn a_copy_of_version_1_is_read_only_if_it_is_intact_and_of_the_same_path() {
+    let directory = Directory::new("copy");
+    let original = Path::new("/etc/weir/weir.acl");
+    let copy = LastValid::new(&directory.0, FileKind::Acl);
+    let stored = include_bytes!("version-1.acl");
+    directory.write("logins.acl", stored);
+    assert_eq!(copy.read(original).unwrap(), b"topic read x\n");
+    assert_eq!(copy.read(Path::new("/etc/weir/other.acl")), None);
+    for at in 0..stored.len() {
+        let mut flipped = *stored;
+        flipped[at] ^= 1;
+        directory.write("logins.acl", flipped);
+        assert_eq!(copy.read(original), None);
+    }
+    copy.write(original, b"topic read x\n").unwrap();
+    assert_eq!(fs::read(directory.0.join("logins.acl")).unwrap(), stored);
 }

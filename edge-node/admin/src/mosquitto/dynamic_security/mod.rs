@@ -4,12 +4,14 @@
 //! `plugins/dynamic-security` of Mosquitto 2.0 and 2.1.
 
 mod permissions;
+mod sharing;
 mod topics;
 
 use super::conf::{Conf, Line};
 use super::toml::Document;
 use permissions::Permissions;
 use serde::Deserialize;
+use sharing::SharedLines;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use weir_net::auth::files::check_hash;
@@ -118,24 +120,31 @@ impl DynamicSecurity {
     }
 
     pub fn acl_file(&self, document: &mut Document) -> String {
-        let (mut text, mut notes) = (String::new(), Notes::default());
-        // The lines for anonymous clients come before the first `user` line.
-        for client in [None].into_iter().chain(self.clients.iter().map(Some)) {
-            let name = client.map_or("anonymous clients", |client| &client.username);
-            match client {
-                Some(client) if client.disabled || !fits_line(name) => {
-                    notes.add("no permissions are imported".into(), name);
-                    continue;
-                }
-                Some(_) => text += &format!("\nuser {name}\n"),
-                None => {}
+        let mut shared = SharedLines::default();
+        let mut notes = Notes::default();
+        let (anonymous, differences) = Permissions::of(self, None).convert();
+        differences.into_iter().for_each(|note| notes.add(note, "anonymous clients"));
+        let mut previous = None;
+        for client in &self.clients {
+            let name = &client.username;
+            if client.disabled || !fits_line(name) {
+                notes.add("no permissions are imported".into(), name);
+                continue;
             }
-            let (lines, differences) = Permissions::of(self, client).convert();
-            text += &lines;
-            differences.into_iter().for_each(|note| notes.add(note, name));
+            let roles = self.roles_of(Some(client));
+            let names: Vec<&str> = roles.iter().map(|role| role.rolename.as_str()).collect();
+            // Without placeholders, the same roles give the same lines.
+            let is_same = roles.iter().flat_map(|it| &it.acls).all(|it| !it.topic.contains('%'));
+            previous.take_if(|(before, _)| !is_same || *before != names);
+            let (_, (lines, differences)) = previous.get_or_insert_with(|| {
+                (names.clone(), Permissions::of(self, Some(client)).convert())
+            });
+            differences.iter().for_each(|note| notes.add(note.clone(), name));
+            shared.add(name, names, lines);
         }
         notes.report(document);
-        text
+        // The lines for anonymous clients come before the first `role` or `user` line.
+        anonymous + &shared.text()
     }
 
     /// The roles of a client, or of anonymous clients, in the order in which they are checked.
