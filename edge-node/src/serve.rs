@@ -6,7 +6,7 @@ use crate::driver::{Driver, End, Handle, Limits, Progress};
 use crate::gateway::bridge::Bridge;
 use crate::gateway::crashes::Crashes;
 use crate::gateway::fleet::Fleet;
-use crate::gateway::listeners::Listeners;
+use crate::gateway::listeners::Contact;
 use crate::gateway::listening::Listening;
 use crate::gateway::logins::{self, Logins};
 use crate::gateway::node::Node;
@@ -16,7 +16,7 @@ use crate::gateway::reload::{self, Running};
 use crate::gateway::signals::{stop_signals, survive_file_size_limit};
 use crate::gateway::site;
 use crate::gateway::sockets::{Sockets, advertise, advertise_tls, bind};
-use crate::http;
+use crate::http::{self, Parts};
 use crate::machine::gauge::Gauge;
 use crate::machine::memory;
 use crate::storage::{self, Store, flush_cap};
@@ -137,23 +137,12 @@ async fn run(
     spawn_local(&executor, reload::watch(running.clone())).detach();
     let auth = http::AuthConfig { authority, tls_port: listening.http_tls.map(|at| at.port()) };
     let log = Arc::new(store.reader()?);
-    let parts = http::Parts {
-        node,
-        bridge: bridge.clone(),
-        observer,
-        running,
-        guard,
-        auth,
-        port,
-        log,
-        listeners: Listeners::new(config, &listening)?,
-        status_requests: driver.status_requests(),
-    };
-    driver.answer_options_with(parts.listeners.kafka_response());
+    let contact = Contact::open(config, &listening, &driver)?;
+    let parts =
+        Parts { node, bridge: bridge.clone(), observer, running, guard, auth, port, log, contact };
     http::start_registry([(schemas, None), (schemas_tls, acceptor.clone())], parts.clone())?;
     http::start([(console, None), (console_tls, acceptor.clone())], parts.clone())?;
-    let accept = [Some((kafka, None)), kafka_tls.map(|listener| (listener, acceptor))];
-    let accept = accept.into_iter().flatten().map(|it| driver.listen(it)).collect::<Vec<_>>();
+    let accept = driver.listen([Some((kafka, None)), kafka_tls.map(|it| (it, acceptor))]);
     let node = executor.spawn(driver.run());
     let signals = watch_stop_signals(&executor)?;
 

@@ -17,7 +17,8 @@ fn weir(line: &str) -> Output {
 fn add_tls(gateway: &Gateway) -> [String; 2] {
     let [kafka, http] = [free_port(), free_port()].map(|port| format!("{}:{port}", gateway.host));
     let tables = format!(
-        "[auth]\nanonymous = false\n[kafka]\nlisten_tls = {kafka:?}\n[http]\nlisten_tls = {http:?}\n"
+        "[auth]\nanonymous = false\n[kafka]\nlisten_tls = {kafka:?}\n\
+         [http]\nlisten_tls = {http:?}\n"
     );
     gateway.reconfigure(|text| format!("{text}{tables}"));
     [kafka, http]

@@ -269,16 +269,15 @@ impl Search<'_> {
         }
         let ([name, option, _, table], gateway) = (self.wanted.words(), at.server());
         let key = format!("{table}.listen{}", if needs_tls { "_tls" } else { "" });
-        Err(tls_failure.unwrap_or_else(|| {
-            Failure::Failed(match listeners.addresses(self.wanted, needs_tls).last() {
-                None => format!("this command needs {name}, but the gateway at {gateway} has no {key}"),
-                Some(bound) => format!(
-                    "this command needs {name}, but the gateway at {gateway} does not respond at its \
-                     {key}, {bound}. Open that listener to this machine, or give the address that \
-                     reaches it with {option}"
-                ),
-            })
-        }))
+        let cause = match listeners.addresses(self.wanted, needs_tls).last() {
+            None => format!("has no {key}: add it to its settings"),
+            Some(bound) => format!(
+                "does not respond at its {key}, {bound}. Open that listener to this machine, or \
+                 give the address that reaches it with {option}"
+            ),
+        };
+        let message = format!("this command needs {name}, but the gateway at {gateway} {cause}");
+        Err(tls_failure.unwrap_or(Failure::Failed(message)))
     }
 
     fn unreachable(&self, url: &Url, error: &Error) -> Failure {

@@ -177,16 +177,18 @@ impl Driver {
         file
     }
 
-    /// Serves Kafka clients on `listener` until dropped, over TLS if there is an acceptor.
+    /// Serves Kafka clients on each listener until its future is dropped, over TLS if there is an
+    /// acceptor.
     pub fn listen(
         &self,
-        listener: (Endpoint, Option<Arc<Acceptor>>),
-    ) -> impl Future<Output = ()> + use<> {
-        let (max, executor) = (self.limits.connections_max, self.executor.clone());
-        listener::accept(listener, max, executor, self.handle.shared.clone())
+        listeners: [Option<(Endpoint, Option<Arc<Acceptor>>)>; 2],
+    ) -> Vec<impl Future<Output = ()> + use<>> {
+        let (max, shared) = (self.limits.connections_max, &self.handle.shared);
+        let accept = |it| listener::accept(it, max, self.executor.clone(), shared.clone());
+        listeners.into_iter().flatten().map(accept).collect()
     }
 
-    /// Sets the HTTP response of the Kafka listeners: see [`crate::gateway::listeners`].
+    /// Sets the response of the Kafka listeners to an HTTP `OPTIONS` request.
     pub fn answer_options_with(&self, response: String) {
         self.handle.shared.options_response.replace(response.into());
     }

@@ -274,8 +274,7 @@ impl Socket {
         }
     }
 
-    /// Answers a command that asks for the [listeners](crate::gateway::listeners), and ends any
-    /// other connection.
+    /// Answers a command that asks for the gateway's listeners, and ends any other connection.
     fn on_bad_size(&self, bad: BadSize, shared: &Shared) -> Poll<End> {
         if bad.claimed != *b"OPTI" || !self.in_flight.borrow().is_empty() {
             return Poll::Ready(End::BadSize(bad));

@@ -5,6 +5,8 @@
 //! can use either.
 
 use crate::config::{Address, Config};
+use crate::driver::Driver;
+use crate::driver::peer::StatusRequests;
 use crate::gateway::listening::Listening;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
@@ -32,8 +34,24 @@ pub struct Listeners {
     http_tls: Vec<String>,
 }
 
+/// The means by which a command finds this gateway, directly or through another one.
+#[derive(Clone)]
+pub struct Contact {
+    pub listeners: Listeners,
+    pub requests: StatusRequests,
+}
+
+impl Contact {
+    /// Also makes the Kafka listeners respond.
+    pub fn open(config: &Config, bound: &Listening, driver: &Driver) -> Result<Contact, String> {
+        let listeners = Listeners::new(config, bound)?;
+        driver.answer_options_with(listeners.kafka_response());
+        Ok(Contact { listeners, requests: driver.status_requests() })
+    }
+}
+
 impl Listeners {
-    pub fn new(config: &Config, bound: &Listening) -> Result<Listeners, String> {
+    fn new(config: &Config, bound: &Listening) -> Result<Listeners, String> {
         let addresses = |advertised: &Option<Address>, bound: Option<SocketAddr>| {
             let Some(bound) = bound else { return Vec::new() };
             advertised.iter().map(Address::to_string).chain([bound.to_string()]).collect()
@@ -60,7 +78,7 @@ impl Listeners {
     }
 
     /// Returns the complete HTTP response of a Kafka listener.
-    pub fn kafka_response(&self) -> String {
+    fn kafka_response(&self) -> String {
         let listeners = Listeners { protocol: Protocol::Kafka, ..self.clone() };
         let body = serde_json::to_string(&listeners).expect("the listeners are plain data");
         format!(

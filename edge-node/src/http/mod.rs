@@ -40,8 +40,8 @@ mod tally;
 pub use api::backup::CHUNK_BYTES;
 pub use login::AuthConfig;
 
-use crate::driver::peer::StatusRequests;
 use crate::gateway::bridge::Bridge;
+use crate::gateway::listeners::Contact;
 use crate::gateway::node::Node;
 use crate::gateway::observer::Observer;
 use crate::gateway::origin::OriginGuard;
@@ -83,8 +83,7 @@ pub struct Parts {
     pub port: Arc<dyn LocalNode>,
     /// The flash log, for backups.
     pub log: Arc<File>,
-    pub listeners: crate::gateway::listeners::Listeners,
-    pub status_requests: StatusRequests,
+    pub contact: Contact,
 }
 
 /// A listener with an acceptor uses TLS.
@@ -149,7 +148,7 @@ impl Service {
 /// Serves the API, the console and the metrics until the process ends.
 pub fn start(listeners: Listeners, parts: Parts) -> Result<(), String> {
     if listeners.iter().all(|(listener, _)| listener.is_none()) {
-        parts.status_requests.close();
+        parts.contact.requests.close();
     }
     start_service(None, listeners, parts)
 }

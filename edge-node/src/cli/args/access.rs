@@ -46,7 +46,8 @@ Examples:
         name: String,
         /// Reset a forgotten password without a login, through the data directory of a running
         /// gateway; run as root or as the gateway's user
-        #[arg(long, value_name = "DIR", conflicts_with_all = ["gateway", "bootstrap", "user", "ca"])]
+        #[arg(long, value_name = "DIR")]
+        #[arg(conflicts_with_all = ["gateway", "bootstrap", "user", "ca"])]
         data: Option<PathBuf>,
         #[command(flatten)]
         target: KafkaTarget,

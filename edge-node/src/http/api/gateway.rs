@@ -37,7 +37,7 @@ pub async fn readiness(call: Call) -> Reply {
 }
 
 pub async fn listeners(call: Call) -> Reply {
-    Ok(json(&call.state().parts.listeners))
+    Ok(json(&call.state().parts.contact.listeners))
 }
 
 pub async fn metrics(call: Call) -> Reply {

@@ -4,6 +4,7 @@
 //! their certificates and no second login.
 
 use crate::driver::peer::STATUS_REQUEST;
+use crate::gateway::listeners::Listeners;
 use crate::http::State;
 use crate::http::dispatch::Call;
 use crate::http::response::{Reply, Response, error};
@@ -38,7 +39,7 @@ pub async fn get(call: Call) -> Reply {
 
 /// Answers the requests of the other gateways.
 pub async fn answer_peers(state: &State) {
-    while let Ok(reply) = state.parts.status_requests.recv().await {
+    while let Ok(reply) = state.parts.contact.requests.recv().await {
         if !reply.is_closed() {
             let _ = reply.try_send(describe(state).await.into());
         }
@@ -48,11 +49,11 @@ pub async fn answer_peers(state: &State) {
 async fn describe(state: &State) -> Vec<u8> {
     #[derive(Serialize)]
     struct Description<'a> {
-        listeners: &'a crate::gateway::listeners::Listeners,
+        listeners: &'a Listeners,
         status: Status,
     }
     let mut status = Status::collect(state).await;
     status.problems = Some(health::reported(&status));
-    let description = Description { listeners: &state.parts.listeners, status };
+    let description = Description { listeners: &state.parts.contact.listeners, status };
     serde_json::to_vec(&description).unwrap_or_default()
 }
