@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use std::process::Command;
 use weir_tests::site::WHOLE;
 use weir_tests::tools::{run_with_input, signal};
-use weir_tests::{Gateway, release_binary, wait_for};
+use weir_tests::{Gateway, free_port, release_binary, wait_for};
 
 const STATION: &str = r#"kafka.idle_max = "60m"
 [[sink]]
@@ -39,7 +39,10 @@ fn a_gateway_shows_what_is_in_force_and_what_waits_for_a_restart() {
         assert_eq!((&row["value"], &row["source"]), (&value, &json!(source)), "{key}");
     }
 
-    gateway.reconfigure(|text| format!("flash.scrub_days = 3\n{text}gzip = true\n"));
+    gateway.reconfigure(|text| {
+        let mqtt = format!("topics_max = 7, listen_tls = '127.0.0.1:{}'", free_port());
+        format!("flash.scrub_days = 3\nmqtt = {{ {mqtt} }}\n{text}gzip = true\n")
+    });
     assert_eq!(row(&gateway, &[], "sink.chat.gzip")["value"], "false");
     signal(gateway.pid(), "HUP");
     wait_for("the reload", WHOLE, || {
@@ -47,11 +50,13 @@ fn a_gateway_shows_what_is_in_force_and_what_waits_for_a_restart() {
     });
     let scrub = row(&gateway, &[], "flash.scrub_days");
     assert_eq!((&scrub["value"], &scrub["after_restart"]["value"]), (&json!("7"), &json!("3")));
+    assert_eq!(row(&gateway, &[], "mqtt.topics_max")["value"], "7");
+    assert_eq!(row(&gateway, &[], "mqtt.listen_tls")["value"], "off");
     let table = gateway.weir(&["config", "show"]).success();
     let (_, page) = gateway.http("/settings").unwrap();
     for text in [table, page] {
         assert!(text.contains("the gateway to apply flash.scrub_days"), "{text}");
-        assert!(text.contains("weir.toml:2") && text.contains("WEIR_NODE_RACK"), "{text}");
+        assert!(text.contains("weir.toml:3") && text.contains("WEIR_NODE_RACK"), "{text}");
         assert!(!text.contains("hush"), "{text}");
     }
     gateway.restart();
@@ -65,6 +70,17 @@ fn a_gateway_shows_what_is_in_force_and_what_waits_for_a_restart() {
         gateway.weir(&["config", "show"]).code.filter(|code| *code == 1)
     });
     assert!(!gateway.http("/settings").unwrap().1.contains("sink.chat"));
+}
+
+#[test]
+fn logins_that_outlast_a_lost_file_are_shown_as_required() {
+    let gateway = Gateway::new("settings-remembered").config("auth.anonymous = false");
+    let mut gateway = gateway.set("flash.bytes=64MiB");
+    gateway.start();
+    std::fs::remove_file(gateway.folder().join("weir.toml")).unwrap();
+    gateway.restart();
+    let row = row(&gateway, &[], "auth.anonymous");
+    assert_eq!((&row["value"], &row["source"]), (&json!("false"), &json!("remembered")));
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use super::{Config, Setting};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
+use weir_protocol::auth::Local;
 use weir_protocol::small::OrderBy;
 
 #[derive(Deserialize, Serialize)]
@@ -47,6 +48,25 @@ impl Config {
         settings.extend(added.map(|it| row(&Setting::new(it.key.clone(), None), Some(it))));
         settings.order_by_key(|row| row.key.split('.').next().map(String::from));
         Report { settings }
+    }
+}
+
+impl Report {
+    /// Replaces the defaults of `[auth]` with what a running gateway enforces. They differ if it
+    /// has required logins before and has lost that setting.
+    pub fn with_access(mut self, local: &Local) -> Report {
+        for Row { key, in_force, .. } in &mut self.settings {
+            let enforced = match &**key {
+                "auth.anonymous" => local.anonymous.to_string(),
+                "auth.default" => local.default.name().to_lowercase(),
+                _ => continue,
+            };
+            if in_force.value.as_ref() != Some(&enforced) {
+                *in_force =
+                    Entry { value: Some(enforced), source: "remembered".into(), place: None };
+            }
+        }
+        self
     }
 }
 

@@ -49,9 +49,9 @@ fn show(args: &ShowArgs) -> Outcome {
 
 /// Returns the settings that a gateway would start with.
 fn read(args: &ShowArgs) -> Result<Report, Failure> {
-    if args.target.http.is_some() {
-        let message = "--http shows a running gateway, whereas --config, --data and --set show \
-                       what a gateway would start with: use one or the other";
+    if args.target.http.is_some() || args.target.login.gateway.is_some() {
+        let message = "--gateway and --http show a running gateway, whereas a file, --data and \
+                       --set show what one would start with: use one or the other";
         return Err(Failure::Usage(message.into()));
     }
     // Some defaults depend on the memory.

@@ -3,6 +3,7 @@
 //! sections that need a restart are listed. Certificate, password and ACL files need no reload:
 //! they are read again when they change. A reload also ends safe mode.
 
+use crate::config::kept::Scope;
 use crate::config::{Config, Sources};
 use crate::gateway::crashes::Crashes;
 use crate::gateway::fleet::Fleet;
@@ -139,7 +140,8 @@ impl Running {
         let (now, later) = (changed(&used, &config), changed(&config, &wanted));
         config.adopt_settings(&wanted, &|key| match key.split('.').next() {
             Some("mirror" | "uplink" | "fleet" | "sink" | "connect") => true,
-            Some("mqtt") => !later.contains(&"[mqtt]"),
+            Some("mqtt") if Scope::of(key, false) == Scope::Listener => !later.contains(&"[mqtt]"),
+            Some("mqtt") => failed.is_none(),
             _ => key == "http.host_names",
         });
         let config = Arc::new(config);

@@ -115,7 +115,8 @@ async fn set_paused(call: &Call, is_paused: bool) -> Reply {
 }
 
 pub async fn settings(call: Call) -> Reply {
-    Ok(json(&call.state().parts.running.config().report()))
+    let parts = &call.state().parts;
+    Ok(json(&parts.running.config().report().with_access(parts.auth.authority.rights().local())))
 }
 
 /// Reloads the configuration, as SIGHUP does.

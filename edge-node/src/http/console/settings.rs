@@ -4,6 +4,7 @@ use super::parts::wide_table;
 use super::topic::change_config;
 use super::{Context, Part, Parts};
 use crate::config::report::Row;
+use crate::http::State;
 use crate::http::status::Snapshot;
 use maud::{Markup, html};
 use weir_admin::configs;
@@ -28,7 +29,7 @@ pub async fn page(context: &mut Context<'_>) -> Parts {
         section {
             h2 { "Settings in force" }
             @if context.access.is_administrator() {
-                (list(&context.state.parts.running.config().report().settings))
+                (list(context.state))
             } @else {
                 p { "Only administrators see the settings. Log in as an administrator." }
             }
@@ -36,7 +37,9 @@ pub async fn page(context: &mut Context<'_>) -> Parts {
     })])
 }
 
-fn list(settings: &[Row]) -> Markup {
+fn list(state: &State) -> Markup {
+    let rights = state.parts.auth.authority.rights();
+    let settings = &state.parts.running.config().report().with_access(rights.local()).settings;
     let rows = html! {
         @for Row { key, in_force, after_restart } in settings {
             tr {
