@@ -189,7 +189,8 @@ fn in_unit(number: u64, units: &[(&str, u64)]) -> Option<String> {
 }
 
 pub(super) fn spell_list(items: &[String]) -> String {
-    if items.is_empty() { String::new() } else { format!("{items:?}") }
+    let quoted: Vec<String> = items.iter().map(|text| format!("{text:?}")).collect();
+    if items.is_empty() { String::new() } else { format!("[{}]", quoted.join(", ")) }
 }
 
 /// Spells a list whose order has no meaning.
