@@ -75,6 +75,9 @@ enum Next {
 fn serve_once(config: &Config, layers: &Arc<Layers>) -> Result<Next, String> {
     raise_file_limit();
     survive_file_size_limit().map_err(|error| format!("cannot handle signals: {error}"))?;
+    if site::prepare_store(config, layers)? {
+        return Ok(Next::Restart);
+    }
     let (store, file) = Store::open(&config.node.data, config.node.id, &config.flash)?;
     let crashes = Crashes::open(&config.node.data);
     config.log_warnings();
@@ -135,6 +138,7 @@ async fn run(
     let fleet = Fleet::new(config, observer.clone());
     let running = Running::new(config, layers, &observer, &fleet, &guard, crashes);
     spawn_local(&executor, reload::watch(running.clone())).detach();
+    spawn_local(&executor, site::agree(running.clone(), handle.clone())).detach();
     let auth = http::AuthConfig { authority, tls_port: listening.http_tls.map(|at| at.port()) };
     let log = Arc::new(store.reader()?);
     let contact = Contact::open(config, &listening, &driver)?;
@@ -155,9 +159,7 @@ async fn run(
     if started.await? {
         crashes.opened_log(|| handle.status());
         accepting.extend(accept.into_iter().map(|accept| spawn_local(&executor, accept)));
-        bridge.serve().and_then(|()| logins::watch_resets(config, parts.port.clone()))?;
-        let queries = config.node.roles.broker.then(|| bridge.queries().clone().watch());
-        accepting.extend(queries.map(|watch| spawn_local(&executor, watch)));
+        accepting.extend(serve_bridge(config, &parts, &executor)?);
         listening.print((config, &logins), &store, &flushes, crashes.notice());
         let _ = sd_notify::notify(&[NotifyState::Ready]);
         crashes.notify_serving();
@@ -176,6 +178,18 @@ async fn run(
     access_file.write(&handle).await;
     drop(stop);
     ended(store, &handle, end).map(|()| next.get().unwrap_or(Next::Exit))
+}
+
+/// Lets devices connect, and returns the task that looks for queries.
+fn serve_bridge(
+    config: &Config,
+    parts: &http::Parts,
+    executor: &LocalExecutor<'static>,
+) -> Result<Option<Task<()>>, String> {
+    parts.bridge.serve()?;
+    logins::watch_resets(config, parts.port.clone())?;
+    let queries = config.node.roles.broker.then(|| parts.bridge.queries().clone().watch());
+    Ok(queries.map(|watch| spawn_local(executor, watch)))
 }
 
 /// Creates the process's one memory budget, and a port that hands it out.
@@ -215,7 +229,8 @@ fn limits(config: &Config, store: &Store, layers: &Layers) -> Limits {
     }
 }
 
-/// Waits until all clients may be served. Returns false if the driver ends before that.
+/// Waits until all clients may be served. Returns false if the driver ends before that, or if the
+/// gateway restarts to join a site.
 async fn started(
     store: &mut Store,
     handle: &Handle,
@@ -237,8 +252,16 @@ async fn started(
             store.started()?;
         }
         match (progress, handle.peers()) {
-            (Progress::Ready, _) => return store.serving(&handle.status().log).map(|()| true),
-            (Progress::Open, Some(peers)) => peers.join(),
+            (Progress::Ready, _) => {
+                store.serving(&handle.status().log)?;
+                return Ok(!site::join_as_configured(&parts.running).await);
+            }
+            (Progress::Open, Some(peers)) => {
+                if !handle.inspect(|node| node.has_cluster()) {
+                    peers.set_new();
+                }
+                peers.join();
+            }
             (Progress::Open, None) => {}
         }
     }

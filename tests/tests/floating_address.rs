@@ -70,10 +70,9 @@ struct Scripts(PathBuf);
 impl Plant {
     fn start(mut site: Site) -> Plant {
         let address = site.network.address(End::Gateway(50));
-        let page = fs::read_to_string(root().join("edge-node/docs/sites.md")).unwrap();
-        let (_, manual) = page.split_once("\n## One address for devices\n").unwrap();
-        let scripts = Scripts::new(block(manual, "bash"));
-        let manual = manual
+        let page = fs::read_to_string(root().join("edge-node/docs/floating-address.md")).unwrap();
+        let scripts = Scripts::new(block(&page, "bash"));
+        let manual = page
             .replace("192.168.1.50", &address)
             .replace("/etc/keepalived", &scripts.0.to_string_lossy());
         let start = |number| {

@@ -35,6 +35,7 @@ mod flushes;
 mod headers;
 mod import;
 mod java_tools;
+mod joining;
 mod kafka_bytes;
 mod kafka_clients;
 mod kgo;

@@ -1,7 +1,7 @@
 //! Keeps downward routes from writing while the gateway's MQTT broker starts.
 //!
 //! A new downlink starts at the end of its topics, so it would never send a command that was
-//! mirrored before it had noted those ends. The broker and the mirror are started and restarted
+//! mirrored before it had noted those ends. The broker and the mirror start and take new settings
 //! independently, on threads of their own, so the gateway passes one gate to both.
 
 use std::sync::Arc;

@@ -62,7 +62,8 @@ pub use replication::{ReplicaRole, ReplicaStatus};
 pub use settings::{Settings, TlsAddress, Unguarded};
 pub use shrinking::Shrunk;
 pub use site::{
-    AccessCopy, AccessState, Copy, History, Release, SiteStatus, Survey, recover, renumber, survey,
+    AccessCopy, AccessState, Copy, History, Release, SiteStatus, Survey, is_unused, recover,
+    renumber, survey,
 };
 pub use status::{
     ApiStatus, ConnectionStatus, GroupStatus, OffsetStatus, PartitionStatus, Phase, Status,

@@ -3,6 +3,7 @@
 use super::address::{Address, KAFKA, LISTEN, Style};
 use super::section::Section;
 use super::setting::spell_set;
+use super::setting::without_text;
 use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -29,7 +30,10 @@ impl fmt::Display for Roles {
 #[derive(Clone, Debug)]
 pub struct Cluster {
     /// The peer address of each voter, by id. A standalone gateway lists only itself, or no voters.
-    pub voters: SmallMap<i32, Address>,
+    /// A voter without an address makes it known when it joins.
+    pub voters: SmallMap<i32, Option<Address>>,
+    /// The token of an invitation that this gateway is to redeem.
+    pub join: Option<String>,
     /// The secret that all gateways of a cluster share. Without it, the gateway has no peer
     /// connections.
     pub secret_file: Option<PathBuf>,
@@ -43,6 +47,13 @@ pub struct Peer {
     /// The address advertised to other gateways. Defaults to this gateway's entry in
     /// `cluster.voters`, or else the listener's address.
     pub advertise: Option<Address>,
+}
+
+impl Cluster {
+    /// The configured address at which the other gateways reach the one with this id.
+    pub fn advertised(&self, id: i32) -> Option<&Address> {
+        self.peer.advertise.as_ref().or(self.voters.get(&id).and_then(Option::as_ref))
+    }
 }
 
 /// The valid numbers of voters. Two are no better than one, since the failure of either stops both.
@@ -98,13 +109,15 @@ pub fn cluster(
         section.fail("a witness cannot run on its own: it needs voters and a secret_file");
     }
     let healing = healing(&mut section);
+    let join = section.non_empty("join");
+    section.hide("join", without_text);
     section.finish();
     let default = Address { host: "0.0.0.0".into(), port: 9093 };
     let listen = peer.address_or("listen", LISTEN, default);
     let advertise = peer.address("advertise", Style { port: Some(listen.port), ..KAFKA });
     peer.finish();
     let peer = Peer { listen, advertise };
-    (roles, Cluster { voters, secret_file, peer, healing })
+    (roles, Cluster { voters, join, secret_file, peer, healing })
 }
 
 fn healing(section: &mut Section) -> Healing {
@@ -119,17 +132,11 @@ fn healing(section: &mut Section) -> Healing {
     }
 }
 
-fn voters(section: &mut Section) -> SmallMap<i32, Address> {
+fn voters(section: &mut Section) -> SmallMap<i32, Option<Address>> {
     let mut voters = SmallMap::new();
     let texts = section.strings("voters").unwrap_or_default();
     for text in texts.iter().flat_map(|text| text.split(',')) {
-        let parsed = text.split_once('@').ok_or(String::new()).and_then(|(id, address)| {
-            let id = id.trim().parse::<i32>().ok().filter(|id| *id >= 0);
-            let id = id.ok_or_else(|| format!(": {id:?} is not a valid node id"))?;
-            let address = Address::read(address, Style { port: Some(9093), ..KAFKA });
-            Ok((id, address.map_err(|why| format!(": {why}"))?))
-        });
-        let (id, address) = match parsed {
+        let (id, address) = match voter(text) {
             Ok(voter) => voter,
             Err(why) => {
                 section.fail(&format!("voters must be {VOTER}, not \"{text}\"{why}"));
@@ -140,6 +147,9 @@ fn voters(section: &mut Section) -> SmallMap<i32, Address> {
             section.fail(&format!("voters lists gateway {id} twice"));
         }
     }
+    if !voters.is_empty() && voters.values().all(Option::is_none) {
+        section.fail(&format!("voters needs at least one address: write {VOTER}"));
+    }
     if !VOTERS.contains(&voters.len()) {
         section.fail(&format!(
             "voters must list 1, 3 or 5 gateways, not {}, so that a majority survives a failure. \
@@ -147,7 +157,20 @@ fn voters(section: &mut Section) -> SmallMap<i32, Address> {
             voters.len()
         ));
     }
-    let listed: Vec<String> = voters.iter().map(|(id, at)| format!("{id}@{at}")).collect();
+    let spell = |(id, at): (&i32, &Option<Address>)| match at {
+        Some(at) => format!("{id}@{at}"),
+        None => id.to_string(),
+    };
+    let listed: Vec<String> = voters.iter().map(spell).collect();
     section.show("voters", &spell_set(&listed));
     voters
+}
+
+/// The error continues a sentence.
+fn voter(text: &str) -> Result<(i32, Option<Address>), String> {
+    let (id, address) = text.split_once('@').map_or((text, None), |it| (it.0, Some(it.1)));
+    let invalid = || address.map_or(String::new(), |_| format!(": {id:?} is not a valid node id"));
+    let id = id.trim().parse::<i32>().ok().filter(|id| *id >= 0).ok_or_else(invalid)?;
+    let address = address.map(|it| Address::read(it, Style { port: Some(9093), ..KAFKA }));
+    Ok((id, address.transpose().map_err(|why| format!(": {why}"))?))
 }

@@ -101,12 +101,15 @@ impl Setting {
         self.value == other.value && self.secret == other.secret
     }
 
-    /// Returns a digest of a value that is partly hidden, for comparison with another gateway's.
-    /// `key` must be secret, or else a weak password could be guessed from the digest.
-    pub fn fingerprint(&self, key: &[u8]) -> Option<String> {
-        let secret = self.secret.as_ref()?.as_bytes();
-        let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), secret);
-        Some(tag.as_ref().iter().take(8).map(|byte| format!("{byte:02x}")).collect())
+    /// Returns a digest of the complete value, for comparison with another gateway's. It leaves out
+    /// the names of variables and files, which each gateway may choose. `key` must be secret, or
+    /// else a weak password could be guessed from the digest.
+    pub fn fingerprint(&self, key: &[u8]) -> String {
+        let mut parts = self.secret.as_deref().unwrap_or(&self.value).split("${");
+        let first = parts.next().unwrap_or_default().to_string();
+        let text = parts.fold(first, |text, it| text + it.split_once('}').map_or(it, |it| it.1));
+        let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), text.as_bytes());
+        weir_net::text::hex(&tag.as_ref()[..8])
     }
 
     /// Replaces the value with its public part.

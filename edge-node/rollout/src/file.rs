@@ -35,10 +35,22 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
 }
 
 pub fn save(path: &Path, state: &impl Serialize) -> Result<()> {
-    let json = serde_json::to_vec(&File { version: VERSION, state });
-    write(path, &json.expect("the state is plain data"))
+    write(path, &encode(state))
+}
+
+/// Like [`save`], for the owner's eyes only.
+pub fn save_secret(path: &Path, state: &impl Serialize) -> Result<()> {
+    replace(path, encode(state), 0o600).map_err(|error| cannot_write(path, &error))
+}
+
+fn encode(state: &impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(&File { version: VERSION, state }).expect("the state is plain data")
+}
+
+fn cannot_write(path: &Path, error: &std::io::Error) -> String {
+    format!("cannot write {}: {error}", path.display())
 }
 
 pub fn write(path: &Path, bytes: &[u8]) -> Result<()> {
-    replace(path, bytes, 0o640).map_err(|error| format!("cannot write {}: {error}", path.display()))
+    replace(path, bytes, 0o640).map_err(|error| cannot_write(path, &error))
 }

@@ -192,9 +192,20 @@ impl Layers {
         self.on_top_of(own)
     }
 
-    /// The gateway's own settings, as of the last start or reload.
+    /// The gateway's own settings as of the last start or reload.
     pub fn sources(&self) -> Sources {
         lock(&self.sources).clone()
+    }
+
+    /// The gateway's own settings as a restart would read them. Fails if they are invalid.
+    pub fn fresh_sources(&self) -> Result<Sources> {
+        let sources = (self.read)()?;
+        sources.load().map(|_| sources)
+    }
+
+    /// Drops the orders that the gateway had before it joined another site.
+    pub fn forget_orders(&self) -> Result<()> {
+        if self.path.exists() { self.store(Stored::default()) } else { Ok(()) }
     }
 
     pub fn trials(&self) -> &Arc<Trials> {
@@ -247,9 +258,8 @@ impl Layers {
 
     /// Fails if the gateway's own file has been edited so that a restart would fail.
     pub(crate) fn check_restart(&self) -> Result<()> {
-        let loaded = (self.read)().and_then(|sources| sources.load());
         // The reason may quote the file, which is not for the centre.
-        loaded
+        self.fresh_sources()
             .map(drop)
             .or(Err("the gateway's own file is invalid, so it could not restart".into()))
     }
@@ -311,9 +321,13 @@ impl Layers {
     /// Stops the gateway and starts it again. Never returns.
     pub(crate) async fn restart(self: &Arc<Self>) {
         info!("orders: restarting the gateway");
+        self.request_restart();
+        std::future::pending().await
+    }
+
+    pub fn request_restart(self: &Arc<Self>) {
         self.set_guard(now() + STOP_WITHIN).unwrap_or_else(|why| warn!("orders: {why}"));
         self.restart.0.close();
-        std::future::pending().await
     }
 
     pub(crate) fn end_guard(&self) {

@@ -12,7 +12,7 @@
 #![deny(clippy::print_stderr, clippy::print_stdout)]
 
 mod agent;
-mod file;
+pub mod file;
 mod layers;
 pub mod operator;
 mod order;

@@ -21,6 +21,9 @@ pub fn command(command: &Cluster) -> Outcome {
     match command {
         Cluster::Status { raise_level: true, yes, target } => raise_level(*yes, target),
         Cluster::Status { target, .. } => status(target),
+        Cluster::Invite(args) => super::site::invite(args),
+        Cluster::Join(args) => super::site::join(args),
+        Cluster::Sync(args) => super::site::sync(args),
         Cluster::Drain { node, cancel: true, target, .. } => {
             target.run(cluster::set_draining(&target.client()?, *node, false))?;
             print_gateway(target, "in service again", *node, "")

@@ -130,6 +130,13 @@ pub(super) fn parse_url(text: &str, has_ca: bool) -> Result<Url, String> {
 
 const TLS_HINT: &str = ". If this port uses TLS, add --ca FILE or use --http https://HOST:PORT";
 
+const UNTRUSTED_HINT: &str = ". Specify the certificate of its CA with --ca FILE";
+
+/// Whether a gateway has responded with a certificate that this command does not trust.
+pub(super) fn is_untrusted(failure: &Failure) -> bool {
+    matches!(failure, Failure::Failed(message) if message.ends_with(UNTRUSTED_HINT))
+}
+
 fn unreachable(url: &Url, error: &Error) -> Failure {
     let hint = match error.kind() {
         ErrorKind::Refused => {
@@ -138,7 +145,7 @@ fn unreachable(url: &Url, error: &Error) -> Failure {
         ErrorKind::NotHttp if !url.is_https() => TLS_HINT,
         ErrorKind::NotHttp => ". Is this the port of http.listen_tls?",
         ErrorKind::NotTls => ". With --ca or https://, --http needs the port of http.listen_tls",
-        ErrorKind::Untrusted => ". Specify the certificate of its CA with --ca FILE",
+        ErrorKind::Untrusted => UNTRUSTED_HINT,
         ErrorKind::Redirect => ". Pass the gateway's new address to --http",
         _ => "",
     };

@@ -36,6 +36,7 @@ mod replay;
 mod restore;
 mod schema;
 mod scratch;
+mod site;
 mod sql;
 mod status;
 mod topic;
@@ -160,6 +161,7 @@ fn dispatch(cli: &mut Cli) -> Outcome {
             status::gateways::command(args)
         }
         Command::Status(args) => status::status(&args.target, cli.verbose > 0),
+        Command::Reload(target) => site::reload(target),
         Command::Acknowledge(args) => status::acknowledge(args),
         Command::Top(args) => status::top(args, cli.verbose > 0),
         Command::Config(command) => config::command(command),

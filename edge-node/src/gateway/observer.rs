@@ -6,6 +6,7 @@
 use super::bridge::Bridge;
 use super::logins::Logins;
 use super::node::Node;
+use super::site::Dealings;
 use crate::config::Config;
 use crate::driver::Handle;
 use crate::status::alarms::AlarmLog;
@@ -18,7 +19,7 @@ use log::info;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use weir_mirror::fleet;
 use weir_net::runtime::lock;
 use weir_net::tls::client::SYSTEM_CA;
@@ -31,6 +32,7 @@ pub struct Observer {
     started: Instant,
     expiries: Expiries,
     fleet: fleet::Handle,
+    site: Dealings,
     alarms: Arc<AlarmLog>,
     losses: Arc<LossLog>,
     readiness: Mutex<Readiness>,
@@ -50,6 +52,7 @@ impl Observer {
             started: Instant::now(),
             expiries: Expiries::default(),
             fleet: fleet::Handle::default(),
+            site: Dealings::default(),
             alarms: AlarmLog::open(&config.node.data),
             losses: LossLog::open(&config.node.data),
             readiness: Mutex::default(),
@@ -67,6 +70,33 @@ impl Observer {
     /// Notes why the last reload has failed, or that it has not.
     pub fn set_reload_error(&self, error: Option<String>) {
         *lock(&self.reload_error) = error;
+    }
+
+    /// Whether logins are required only because they were before the configuration was lost.
+    pub fn has_inherited_logins(&self) -> bool {
+        self.logins.is_inherited()
+    }
+
+    /// Rejects settings from the site that need more memory than this gateway has.
+    pub fn check_memory(&self, config: &Config) -> Result<(), String> {
+        match config.footprint().shortfall().filter(|_| lock(&self.memory_shortfall).is_none()) {
+            Some(why) => {
+                Err(format!("the site's settings do not fit this gateway's memory: {why}"))
+            }
+            None => Ok(()),
+        }
+    }
+
+    pub fn node(&self) -> &Node {
+        &self.node
+    }
+
+    pub fn site(&self) -> &Dealings {
+        &self.site
+    }
+
+    pub fn uptime(&self) -> Duration {
+        self.started.elapsed()
     }
 
     pub fn alarms(&self) -> &Arc<AlarmLog> {
@@ -166,7 +196,7 @@ impl Observer {
         Status {
             version: env!("CARGO_PKG_VERSION").into(),
             started_alone: started_alone && !of_node.serving,
-            uptime_seconds: self.started.elapsed().as_secs(),
+            uptime_seconds: self.uptime().as_secs(),
             mqtt: self.bridge.with_mqtt(weir_mqtt::Mqtt::status),
             mirror,
             queries: self.bridge.queries().status(),
@@ -180,6 +210,8 @@ impl Observer {
             memory_shortfall: lock(&self.memory_shortfall).clone(),
             refused_files: refused.iter().map(|why| without_quotations(why)).collect(),
             logins_inherited: self.logins.is_inherited(),
+            differences: self.site.differences(),
+            join_error: self.site.join_error(),
             ..of_node
         }
     }
@@ -205,6 +237,8 @@ fn node_status(handle: &Handle) -> Status {
     // The node reports only the loss of a controller that it has reached since its start.
     status.node.controller_reachable &= handle.site().standing != Standing::CutOff;
     if let Some(peers) = handle.peers() {
+        status.refusals = peers.refusals();
+        status.site_gateways = peers.members().len() + 1;
         for (node, relay) in peers.relayed() {
             status.relayed_links.push(RelayedLink { node: node.0, relay: relay.0 });
         }

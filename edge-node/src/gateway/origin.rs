@@ -57,7 +57,8 @@ impl OriginGuard {
         let kafka = &config.kafka;
         let addresses =
             [&config.http.listen, &kafka.advertise, &kafka.advertise_tls, &peer.advertise];
-        let addresses = addresses.into_iter().flatten().chain(config.cluster.voters.values());
+        let addresses =
+            addresses.into_iter().flatten().chain(config.cluster.voters.values().flatten());
         let schemas = config.schemas.iter().flat_map(|it| [&it.listen, &it.listen_tls]);
         let addresses = addresses.chain(schemas.flatten());
         names.extend(addresses.map(|address| address.host.clone()));

@@ -1,20 +1,27 @@
-//! Reloads the configuration while the gateway runs, on SIGHUP (`systemctl reload weir`) or from
-//! the console, with the same messages. Changes are applied immediately where possible, and
+//! Reloads the configuration while the gateway runs, on `weir reload`, on SIGHUP or from the
+//! console, with the same messages. Changes are applied immediately where possible, and
 //! sections that need a restart are listed. Certificate, password and ACL files need no reload:
 //! they are read again when they change. A reload also ends safe mode.
 
 use crate::config::kept::Scope;
-use crate::config::{Config, Sources};
+use crate::config::{Config, Origin, Sources};
 use crate::gateway::crashes::Crashes;
 use crate::gateway::fleet::Fleet;
 use crate::gateway::observer::Observer;
 use crate::gateway::origin::OriginGuard;
 use crate::gateway::signals::hangups;
 use log::{error, info, warn};
+use serde::{Deserialize, Serialize};
 use smol::io::AsyncReadExt;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use weir_net::runtime::{lock, unblock};
+use std::time::Duration;
+use weir_admin::text::abridged;
+use weir_net::runtime::{lock, sleep, spawn, unblock};
 use weir_rollout::{Agent, Layers};
+
+const RESTART_DELAY: Duration = Duration::from_millis(500);
 
 /// The configuration that is in use.
 pub struct Running {
@@ -27,6 +34,19 @@ pub struct Running {
     crashes: Arc<Crashes>,
     /// Held during a reload.
     reload_lock: Mutex<()>,
+    is_restarting: AtomicBool,
+}
+
+/// The result of a reload, with the keys of the settings. The JSON keys are a published interface.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Reloaded {
+    pub summary: String,
+    pub changed: Vec<String>,
+    /// These take effect at the next start.
+    pub pending: Vec<String>,
+    /// The gateway's own values for these have no effect, because an order sets them.
+    pub overridden: Vec<String>,
 }
 
 impl Running {
@@ -38,11 +58,17 @@ impl Running {
         guard: &Arc<OriginGuard>,
         crashes: &Arc<Crashes>,
     ) -> Arc<Running> {
-        let (config, reload_lock) = (Mutex::new(Arc::new(config.clone())), Mutex::default());
-        let (observer, fleet) = (observer.clone(), fleet.clone());
-        let (guard, crashes) = (guard.clone(), crashes.clone());
-        let (layers, agent) = (layers.clone(), Agent::default());
-        Arc::new(Running { config, layers, agent, observer, fleet, guard, crashes, reload_lock })
+        Arc::new(Running {
+            config: Mutex::new(Arc::new(config.clone())),
+            layers: layers.clone(),
+            agent: Agent::default(),
+            observer: observer.clone(),
+            fleet: fleet.clone(),
+            guard: guard.clone(),
+            crashes: crashes.clone(),
+            reload_lock: Mutex::default(),
+            is_restarting: AtomicBool::new(false),
+        })
     }
 
     pub fn config(&self) -> Arc<Config> {
@@ -51,6 +77,26 @@ impl Running {
 
     pub fn sources(&self) -> Sources {
         self.layers.sources()
+    }
+
+    pub(super) fn layers(&self) -> &Layers {
+        &self.layers
+    }
+
+    /// Restarts the gateway, once the response to the request for that has had time to leave.
+    pub(super) fn restart(&self, purpose: &str) {
+        info!("restarting the gateway {purpose}");
+        self.is_restarting.store(true, Ordering::Relaxed);
+        let layers = self.layers.clone();
+        let restart = async move {
+            sleep(RESTART_DELAY).await;
+            layers.request_restart();
+        };
+        spawn(restart).detach();
+    }
+
+    pub fn is_restarting(&self) -> bool {
+        self.is_restarting.load(Ordering::Relaxed)
     }
 
     pub(super) fn observer(&self) -> &Observer {
@@ -71,7 +117,7 @@ impl Running {
 
     /// Reloads the configuration, and returns a message about the changes or the error. Waits for
     /// replaced mirrors to stop.
-    pub async fn read_again(self: &Arc<Self>) -> Result<String, String> {
+    pub async fn read_again(self: &Arc<Self>) -> Result<Reloaded, String> {
         // Parts that restart forget their counters, so their losses are recorded first.
         self.observer.status(&self.config()).await;
         let running = self.clone();
@@ -86,13 +132,15 @@ impl Running {
         self.observer.status(&self.config()).await;
         match &result {
             Err(message) => error!("{message}"),
-            Ok(message) if message.contains("restart") => warn!("{message}"),
-            Ok(message) => info!("{message}"),
+            Ok(done) if done.pending.is_empty() && done.overridden.is_empty() => {
+                info!("{}", done.summary)
+            }
+            Ok(done) => warn!("{}", done.summary),
         }
         result
     }
 
-    fn reload(&self) -> Result<String, String> {
+    fn reload(&self) -> Result<Reloaded, String> {
         let wrong = |why| format!("the configuration is invalid, and a restart would fail: {why}");
         let (used, wanted) = (self.config(), self.layers.reload().map_err(wrong)?);
         if used.has_file_settings && !wanted.has_file_settings {
@@ -101,14 +149,22 @@ impl Running {
                            restart the gateway to use the defaults";
             return Err(message.into());
         }
+        let own = self.sources().load()?;
+        let is_set = |key: &String| {
+            own.settings().iter().any(|it| it.key == *key && it.origin != Origin::Default)
+        };
+        let overridden = changed_keys(&own, &wanted).into_iter().filter(is_set).collect::<Vec<_>>();
         let [now, later] = self.apply(wanted)?;
-        let message = message(&now, &later);
-        Ok(match self.crashes.resume() {
-            true => {
-                format!("{message}. Safe mode has ended: queries, sinks and the registry resume")
-            }
-            false => message,
-        })
+        let mut summary = message(&now, &later);
+        if !overridden.is_empty() {
+            summary += &format!(". An order from the centre overrides {}", abridged(&overridden));
+        }
+        if self.crashes.resume() {
+            summary += ". Safe mode has ended: queries, sinks and the registry resume";
+        }
+        let config = self.config();
+        let pending = config.pending_settings().iter().map(|it| it.key.clone()).collect();
+        Ok(Reloaded { summary, changed: changed_keys(&used, &config), pending, overridden })
     }
 
     /// Returns the sections that have changed, and those that need a restart.
@@ -140,6 +196,7 @@ impl Running {
         let (now, later) = (changed(&used, &config), changed(&config, &wanted));
         config.adopt_settings(&wanted, &|key| match key.split('.').next() {
             Some("mirror" | "uplink" | "fleet" | "sink" | "connect") => true,
+            // The first TLS listener waits for a restart, and the other listeners with it.
             Some("mqtt") if Scope::of(key, false) == Scope::Listener => !later.contains(&"[mqtt]"),
             Some("mqtt") => failed.is_none(),
             _ => key == "http.host_names",
@@ -179,6 +236,21 @@ fn message(now: &[&str], later: &[&str]) -> String {
         true => "the configuration was reloaded: nothing has changed".into(),
         false => format!("the configuration has changed: {}", parts.join("; ")),
     }
+}
+
+/// The keys whose values differ, apart from the defaults of a mirror, a rule or the like that only
+/// one of the configurations has.
+fn changed_keys(one: &Config, other: &Config) -> Vec<String> {
+    let mut before: BTreeMap<_, _> = one.settings().iter().map(|it| (&it.key, it)).collect();
+    let mut changed = Vec::new();
+    for new in other.settings() {
+        let old = before.remove(&new.key);
+        if old.map_or(new.origin != Origin::Default, |old| !old.has_same_value(new)) {
+            changed.push(new.key.clone());
+        }
+    }
+    let removed = before.into_values().filter(|it| it.origin != Origin::Default);
+    changed.into_iter().chain(removed.map(|it| it.key.clone())).collect()
 }
 
 fn differ(one: &dyn std::fmt::Debug, other: &dyn std::fmt::Debug) -> bool {
@@ -228,6 +300,8 @@ mod tests {
         assert_eq!(changed(&config(&[]), &other), ["[mqtt]", "[flash]"]);
         let other = config(&["http.host_names=[\"gw.example\"]"]);
         assert_eq!(changed(&config(&[]), &other), ["http.host_names"]);
+        let other = config(&["mqtt.rule.0.filter=a", "mqtt.rule.0.topic=a", "flash.scrub_days=7"]);
+        assert_eq!(changed_keys(&other, &config(&[])), ["mqtt.rule.1.filter", "mqtt.rule.1.topic"]);
     }
 
     #[test]

@@ -6,7 +6,7 @@
 
 use super::api::{
     backup, cluster, connectors, devices, gateway, groups, history, mirror, problems, records,
-    replay, schemas, site_status, sql, topics, users,
+    replay, schemas, site, site_status, sql, topics, users,
 };
 use super::dispatch::Call;
 use super::request::decode_name;
@@ -119,6 +119,10 @@ static ROUTES: &[Route] = routes! {
     Get  "/api/v1/site"                         Status         cluster::status;
     Post "/api/v1/site/alter"                   Administrator  topics::alter_defaults;
     Post "/api/v1/site/reload"                  Administrator  gateway::reload;
+    Post "/api/v1/site/invite"                  Administrator  site::invite;
+    Post "/api/v1/site/join"                    Administrator  site::join;
+    Get  "/api/v1/site/differences"             Administrator  site::differences;
+    Post "/api/v1/gateways/{name}/sync"         Administrator  site::sync;
     Get  "/api/v1/gateways/{name}/status"       Status         site_status::get;
     Post "/api/v1/gateways/{name}/drain"        Administrator  cluster::drain;
     Post "/api/v1/gateways/{name}/resume"       Administrator  cluster::resume;

@@ -57,6 +57,13 @@ pub struct Status {
     pub relayed_links: Vec<RelayedLink>,
     /// One for each connected gateway of the site.
     pub clock_offsets: Vec<ClockOffset>,
+    /// The gateways that have joined the site, including this one; 0 without a site.
+    pub site_gateways: usize,
+    /// The reasons why this gateway and others refuse each other's connections.
+    pub refusals: Vec<String>,
+    /// The reason why the token in `cluster.join` has not been redeemed.
+    pub join_error: Option<String>,
+    pub differences: Vec<Difference>,
     /// Age of each topic's newest record, by topic name. Topics with an unknown age are omitted.
     pub newest_record_ms: SmallMap<String, u64>,
     /// Time until records expire early for lack of space; `None` unless the log is filling up.
@@ -92,6 +99,16 @@ pub struct Status {
 pub struct RelayedLink {
     pub node: i32,
     pub relay: i32,
+}
+
+/// A setting that another gateway of the site does not share. A value is empty if it is not set.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Difference {
+    pub node: i32,
+    pub key: String,
+    pub here: String,
+    pub there: String,
 }
 
 /// The wall clock of another gateway, compared with this one's.

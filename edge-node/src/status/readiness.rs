@@ -61,8 +61,11 @@ impl Readiness {
         let silence = self.mqtt_silent.map(|(since, latest)| (latest - since).as_secs());
         // One probe may fail on a busy machine.
         status.mqtt_silent_seconds = silence.filter(|seconds| *seconds > 0);
-        self.is_in_site =
-            status.accepts_clients && status.node.controller_reachable && status.cut().is_none();
+        let is_shut_out = status.site_gateways == 1 && !status.refusals.is_empty();
+        self.is_in_site = status.accepts_clients
+            && status.node.controller_reachable
+            && status.cut().is_none()
+            && !is_shut_out;
         let verdict = self.judge(status, now);
         (status.serving, self.verdict) = (verdict.is_ok(), Some((verdict, now)));
     }

@@ -9,6 +9,9 @@
 //! losses.json    see `status::losses`
 //! tls, had-ca    see `backup::keys`
 //! closed         see `gateway::logins`
+//! used           see `erase`
+//! invitations.json, joining.json    see `gateway::site`
+//! settings.toml, settings           see `config::kept`
 //! runs           see `gateway::crashes`
 //! identity.toml, life.toml    see `state_files`
 //! ```
@@ -18,6 +21,7 @@
 pub mod backup;
 mod device;
 mod device_kind;
+mod erase;
 mod format;
 mod grow;
 mod messages;
@@ -27,6 +31,7 @@ mod state_files;
 
 pub use device::{is_read_only, length, read_up_to};
 pub use device_kind::{DeviceKind, Medium, disk_of};
+pub use erase::Closed;
 pub use format::{Formatting, format};
 pub use messages::explain_open_error;
 pub use size::{card_budget, check_free_space, flush_cap, free_bytes};

@@ -130,7 +130,7 @@ impl Source {
         let advertised = [&kafka.advertise, &kafka.advertise_tls, &cluster.peer.advertise];
         let addresses = listeners.into_iter().chain(advertised).flatten();
         let addresses = addresses.chain(config.schemas.iter().flat_map(|it| &it.listen_tls));
-        let addresses = addresses.chain(cluster.voters.get(&config.node.id));
+        let addresses = addresses.chain(cluster.voters.get(&config.node.id).into_iter().flatten());
         let addresses = addresses.chain(cluster.secret_file.as_ref().map(|_| &cluster.peer.listen));
         let mut names: Vec<String> = addresses.map(|address| address.host.clone()).collect();
         for listen in [&config.mqtt.listen_tls, &config.mqtt.websocket_tls] {

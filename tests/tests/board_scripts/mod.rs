@@ -108,6 +108,17 @@ fn a_card_without_a_site_name_keeps_its_topics_and_joins_no_fleet() {
 }
 
 #[test]
+fn a_token_in_gateway_conf_is_passed_on_and_never_shown() {
+    let card = Card::new("join");
+    card.save("gateway.conf", "hostname=gw2\r\njoin = \"weir-0.4.0_a-b_c\"\r\n");
+    assert_eq!(card.setup("check_settings configure"), "");
+    let variables = card.read("run/gateway/weir.env");
+    assert!(variables.contains("\nWEIR_CLUSTER_JOIN=weir-0.4.0_a-b_c\n"), "{variables}");
+    card.save("gateway.conf", "join=weir-0.4.0_a-b c\n");
+    assert_has(&card.setup("check_settings"), &["join is invalid: use the token"]);
+}
+
+#[test]
 fn a_site_with_a_login_at_the_centre_is_configured_from_the_first_partition() {
     let card = Card::new("site");
     let conf = "hostname=gw1\nnode_id=1\nvoters=1@gw1:9093, 2@gw2:9093,3@gw3.local:9093\n\

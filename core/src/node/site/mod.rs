@@ -33,6 +33,7 @@ mod status;
 mod stored_image;
 mod successor;
 mod timers;
+mod unused;
 
 use super::changes::Change;
 use super::{Node, Output};
@@ -63,6 +64,7 @@ pub use recover::{Copy, Survey, recover, survey};
 pub use renumber::renumber;
 pub use rollback::History;
 pub use status::SiteStatus;
+pub use unused::is_unused;
 
 /// The metadata log is replaced by a snapshot once it is this many times the snapshot's size, but
 /// never while it is below the floor. Replaying such a short log at startup is too cheap to justify

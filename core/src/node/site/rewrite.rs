@@ -60,6 +60,10 @@ impl Stored {
         &self.image
     }
 
+    pub fn log(&self) -> &Log {
+        &self.log
+    }
+
     pub fn directory(&self) -> Directory {
         Directory(self.log.store())
     }

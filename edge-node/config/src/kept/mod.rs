@@ -41,7 +41,7 @@ const DATA: &str = "${data}";
 const VERSION: &str = "1";
 
 const HEADING: &str = "# Settings from this gateway's site, or from a backup. Each holds until you \
-                       change that key in\n# weir.toml. `weir config show` lists what is in force.\n";
+                       change that key in\n# weir.toml. See `weir config show`.\n";
 
 /// These describe one gateway or its board. All other settings are the same throughout a site.
 const LOCAL: &str = "node peer cluster.voters cluster.secret_file cluster.join flash.path \

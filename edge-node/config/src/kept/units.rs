@@ -139,7 +139,6 @@ pub fn literal(kind: &Kind) -> String {
                 |(key, it): (&String, &Value)| format!("{} = {}", as_key(key), literal(&it.kind));
             format!("{{ {} }}", table.iter().map(pair).collect::<Vec<_>>().join(", "))
         }
-        Kind::Float(number) => format!("{number:?}"),
         other => other.text().unwrap_or_else(|| quoted("")),
     }
 }

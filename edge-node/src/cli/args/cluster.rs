@@ -1,8 +1,10 @@
 //! Arguments of `weir cluster`.
 
-use super::KafkaTarget;
+use super::fleet::duration;
+use super::{HttpTarget, KafkaTarget};
 use clap::{ArgGroup, Args, Subcommand};
 use std::path::PathBuf;
+use std::time::Duration;
 
 #[derive(Debug, Subcommand)]
 #[command(after_help = "Examples:
@@ -26,6 +28,22 @@ ten minutes after the last gateway is upgraded, and can never be lowered.")]
         #[command(flatten)]
         target: KafkaTarget,
     },
+    /// Print a token with which one more gateway can join this one's site
+    #[command(after_help = "Examples:
+  weir cluster invite --tls
+  weir cluster invite --witness
+  weir cluster invite --replace 3
+
+The first invitation restarts this gateway.")]
+    Invite(InviteArgs),
+    /// Join the site of the gateway that has printed a token
+    #[command(after_help = "Example: weir cluster join TOKEN
+
+The gateway restarts with its id, and the site's secret, CA and settings.")]
+    Join(JoinArgs),
+    /// List the settings in which other gateways differ, and give them this one's
+    #[command(after_help = "Example: weir cluster sync --yes")]
+    Sync(SyncArgs),
     /// Move all leadership off a gateway before maintenance, and wait for it to finish
     #[command(after_help = "Examples:
   weir cluster drain 2
@@ -160,4 +178,46 @@ pub struct NodeArgs {
     pub node: i32,
     #[command(flatten)]
     pub target: KafkaTarget,
+}
+
+#[derive(Debug, Args)]
+pub struct InviteArgs {
+    /// Also open MQTT, Kafka and HTTP to the network over TLS, on ports 8883, 9094 and 8443
+    #[arg(long)]
+    pub tls: bool,
+    /// The new gateway votes, but stores no topics
+    #[arg(long)]
+    pub witness: bool,
+    /// The new gateway takes the id of one that is lost
+    #[arg(long, value_name = "NODE")]
+    pub replace: Option<i32>,
+    /// This gateway's name or address for the others [default: found automatically]
+    #[arg(long, value_name = "HOST")]
+    pub advertise: Option<String>,
+    /// How long the token is valid, up to 30d
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = duration)]
+    pub valid_for: Duration,
+    #[command(flatten)]
+    pub target: HttpTarget,
+}
+
+#[derive(Debug, Args)]
+pub struct JoinArgs {
+    /// The output of `weir cluster invite`
+    #[arg(required = true)]
+    pub token: Vec<String>,
+    /// Delete the readings, topics and users that this gateway has
+    #[arg(long)]
+    pub erase: bool,
+    #[command(flatten)]
+    pub target: HttpTarget,
+}
+
+#[derive(Debug, Args)]
+pub struct SyncArgs {
+    /// Do not ask for confirmation
+    #[arg(long, short)]
+    pub yes: bool,
+    #[command(flatten)]
+    pub target: HttpTarget,
 }

@@ -267,6 +267,6 @@ pub struct OrderArgs {
     pub dry_run: bool,
 }
 
-fn duration(text: &str) -> Result<Duration, &'static str> {
+pub(super) fn duration(text: &str) -> Result<Duration, &'static str> {
     parse_duration(text).ok_or("expected a duration such as 30min or 2h")
 }

@@ -93,6 +93,9 @@ pub enum Command {
     /// Show the status of a gateway and refresh it continuously
     #[command(after_help = "Example: weir top --gateway gw1.local --interval 5")]
     Top(TopArgs),
+    /// Apply a changed configuration, and list what needs a restart or is overridden by an order
+    #[command(after_help = "Example: weir reload")]
+    Reload(HttpTarget),
     /// Acknowledge past losses, so that the status stops warning of them
     Acknowledge(AcknowledgeArgs),
     /// Manage a site of gateways: status, maintenance, leaders, replicas, quorum

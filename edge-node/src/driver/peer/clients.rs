@@ -12,7 +12,7 @@
 
 use super::channel::{Channel, invalid};
 use super::greet::within;
-use super::{Peers, relay};
+use super::{Peers, Requester, relay};
 use crate::driver::memory::Opened;
 use async_channel::{Receiver, Sender};
 use async_net::TcpStream;
@@ -67,7 +67,7 @@ impl Peers {
         ended(to, or(link_ended, or(write, read)).await);
     }
 
-    async fn open_kafka(&self, to: NodeId, kafka: &str) -> Option<Channel> {
+    pub(super) async fn open_kafka(&self, to: NodeId, kafka: &str) -> Option<Channel> {
         let version = self.links.borrow().get(&to).map(|link| link.hello.version);
         if version.is_some_and(|version| version < TLS_VERSION) {
             let connected = within(self.settings.times.step_max, TcpStream::connect(kafka)).await;
@@ -112,6 +112,10 @@ impl Peers {
         }
         if first.get(4..) == Some(STATUS_REQUEST) {
             return ended(from, or(link_ended, self.send_status(&channel)).await);
+        }
+        if let Some(message) = Peers::request_in(&first) {
+            let responded = self.respond(&channel, Requester::Peer(from), message).await;
+            return responded.unwrap_or_else(|error| ended(from, Err(error)));
         }
         let client = self.port.connect();
         let write = write(&channel, &client.replies, |reply| reply.0);

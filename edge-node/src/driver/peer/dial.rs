@@ -59,8 +59,8 @@ impl Peers {
                         backoff.reset();
                     }
                 }
-                Err(why) => {
-                    self.warn_once(format!("gateway {} at {address}", node.0), why.to_string())
+                Err(failed) => {
+                    self.note_failure(format!("gateway {} at {address}", node.0), &failed);
                 }
             }
             Timer::after(backoff.next_delay()).await;
@@ -116,6 +116,6 @@ impl Peers {
     /// Whether this gateway is responsible for dialing `node`.
     fn dials(&self, node: NodeId) -> bool {
         let me = self.settings.node;
-        me < node || !self.settings.voters.contains_key(&me)
+        me < node || self.settings.voters.get(&me).is_none_or(Option::is_none)
     }
 }

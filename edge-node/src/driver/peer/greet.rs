@@ -34,6 +34,8 @@ pub struct Greeted {
 pub enum Failed {
     /// The peer closed the connection at the start of TLS, as older releases do.
     NoTls,
+    /// One side has refused the other, for this reason.
+    Refused(String),
     /// An error message.
     Other(String),
 }
@@ -45,7 +47,7 @@ impl fmt::Display for Failed {
                 "it closed the connection at the start of the TLS handshake: is it running an \
                  older release?",
             ),
-            Failed::Other(why) => f.write_str(why),
+            Failed::Refused(why) | Failed::Other(why) => f.write_str(why),
         }
     }
 }
@@ -62,7 +64,7 @@ pub async fn dial(
     keys: Option<&Keys>,
     step_max: Duration,
 ) -> Result<Greeted, Failed> {
-    stream.set_nodelay(true).map_err(|error| Failed::Other(broken(error)))?;
+    stream.set_nodelay(true).map_err(broken)?;
     let channel = match keys {
         None => Channel::plain(stream),
         Some(keys) => {
@@ -71,13 +73,13 @@ pub async fn dial(
                 ErrorKind::ConnectionReset | ErrorKind::UnexpectedEof | ErrorKind::BrokenPipe => {
                     Failed::NoTls
                 }
-                _ => Failed::Other(broken(error)),
+                _ => broken(error),
             })?;
             handshake.bind(binding);
             channel
         }
     };
-    greet(channel, handshake, Some(first), step_max).await.map_err(Failed::Other)
+    greet(channel, handshake, Some(first), step_max).await
 }
 
 /// Authenticates an incoming connection. `handshake` is told whether the connection uses TLS.
@@ -86,19 +88,24 @@ pub async fn listen(
     handshake: impl FnOnce(bool) -> Result<Handshake, String>,
     keys: &Keys,
     step_max: Duration,
-) -> Result<Greeted, String> {
+) -> Result<Greeted, Failed> {
     stream.set_nodelay(true).map_err(broken)?;
-    let mut first = [0];
-    let peeked = within(step_max, stream.peek(&mut first)).await;
-    peeked.map_err(broken)?;
-    if first != [TLS_HANDSHAKE] {
-        return greet(Channel::plain(stream), handshake(false)?, None, step_max).await;
+    if first_byte(&stream, step_max).await? != TLS_HANDSHAKE {
+        let handshake = handshake(false).map_err(Failed::Other)?;
+        return greet(Channel::plain(stream), handshake, None, step_max).await;
     }
     let opened = within(step_max, Channel::encrypted(stream, keys.listen())).await;
     let (channel, binding) = opened.map_err(broken)?;
-    let mut handshake = handshake(true)?;
+    let mut handshake = handshake(true).map_err(Failed::Other)?;
     handshake.bind(binding);
     greet(channel, handshake, None, step_max).await
+}
+
+/// Waits for the first byte of a connection, and leaves it unread.
+pub async fn first_byte(stream: &TcpStream, step_max: Duration) -> Result<u8, Failed> {
+    let mut first = [0];
+    within(step_max, stream.peek(&mut first)).await.map_err(broken)?;
+    Ok(first[0])
 }
 
 async fn greet(
@@ -106,7 +113,7 @@ async fn greet(
     mut handshake: Handshake,
     first: Option<Frame>,
     step_max: Duration,
-) -> Result<Greeted, String> {
+) -> Result<Greeted, Failed> {
     let write = async |frame: Option<Frame>| match frame {
         Some(frame) => within(step_max, channel.write(frame)).await.map_err(broken),
         None => Ok(()),
@@ -125,14 +132,14 @@ async fn greet(
             Step::Refused { send, why } => {
                 // The rejection is sent on a best-effort basis.
                 let _ = write(send).await;
-                return Err(why);
+                return Err(Failed::Refused(why));
             }
         }
     }
 }
 
-fn broken(error: io::Error) -> String {
-    format!("the connection failed during the handshake: {error}")
+fn broken(error: io::Error) -> Failed {
+    Failed::Other(format!("the connection failed during the handshake: {error}"))
 }
 
 /// Turns a timeout into an I/O error.

@@ -3,7 +3,7 @@
 //! | the side that dials | why |
 //! |---|---|
 //! | the gateway with the lower id | one of the two must |
-//! | a gateway that is not in its own `cluster.voters` | the other side may not know it yet |
+//! | a gateway without an address in its own `cluster.voters` | the other may not know it yet |
 //!
 //! If both dial, the connection from the lower id is kept. A restarted peer is recognized by its
 //! incarnation: its new connection replaces the old one, which is dead even if it still looks open.
@@ -21,8 +21,10 @@ mod clients;
 mod dial;
 mod greet;
 mod link;
+mod refusals;
 mod relay;
 mod report;
+mod requests;
 mod tls;
 
 #[cfg(test)]
@@ -40,6 +42,7 @@ use futures_lite::future::yield_now;
 use greet::Greeted;
 use link::Link;
 use log::{debug, info, warn};
+pub use requests::{Request, Requester, knock};
 use smol::LocalExecutor;
 use std::cell::{Cell, RefCell};
 use std::net::IpAddr;
@@ -73,8 +76,8 @@ pub struct Settings {
     /// The contents of `cluster.secret_file`.
     pub secret: Vec<u8>,
     pub keys: Keys,
-    /// The `host:port` of each node in `cluster.voters`.
-    pub voters: SmallMap<NodeId, String>,
+    /// The `host:port` of each node in `cluster.voters`, if it is listed with one.
+    pub voters: SmallMap<NodeId, Option<String>>,
     pub listener: Endpoint,
     pub times: Times,
 }
@@ -138,6 +141,9 @@ pub struct Peers {
     waiting_bytes: Cell<usize>,
     /// The warnings already logged. A peer's entries are removed when it connects.
     logged: RefCell<SmallSet<String>>,
+    refusals: RefCell<refusals::Refusals>,
+    is_new: Cell<bool>,
+    requests: (Sender<Request>, Receiver<Request>),
 }
 
 type Ending = (Sender<()>, Receiver<()>);
@@ -179,6 +185,9 @@ impl Peers {
             failed_handshakes: Cell::new(0),
             waiting_bytes: Cell::new(0),
             logged: RefCell::default(),
+            refusals: RefCell::default(),
+            is_new: Cell::new(false),
+            requests: async_channel::bounded(1),
         })
     }
 
@@ -195,8 +204,10 @@ impl Peers {
         let voters = &self.settings.voters;
         let mut hello = Hello::new(self.settings.node, site.directory, site.incarnation, [0; 32]);
         hello.version_min = hello.version_min.max(site.level);
-        hello.cluster = site.cluster;
-        hello.voters = voters.iter().map(|(node, address)| (*node, address.clone())).collect();
+        hello.cluster = site.cluster.or(self.hello.borrow().as_ref().and_then(|it| it.cluster));
+        let listed =
+            |(node, at): (&NodeId, &Option<String>)| (*node, at.clone().unwrap_or_default());
+        hello.voters = voters.iter().map(listed).collect();
         hello.clock_ms = self.hello.borrow().as_ref().and_then(|hello| hello.clock_ms);
         self.hello.replace(Some(hello));
         self.addresses.replace(site.addresses);
@@ -252,7 +263,21 @@ impl Peers {
     pub fn voters(&self) -> (Vec<NodeId>, Vec<NodeId>) {
         let links = self.links.borrow();
         let met = |node: &NodeId| *node == self.settings.node || links.contains_key(node);
-        self.settings.voters.keys().partition(|node| met(node))
+        // A voter that is listed without an address may never have joined.
+        let exists = |(node, address): &(&NodeId, &Option<String>)| {
+            address.is_some() || met(node) || self.addresses.borrow().contains_key(node)
+        };
+        self.settings.voters.iter().filter(exists).map(|it| *it.0).partition(met)
+    }
+
+    /// The other gateways in the site's metadata, with their peer addresses.
+    pub fn members(&self) -> Vec<(NodeId, String)> {
+        self.addresses.borrow().iter().map(|(node, address)| (*node, address.clone())).collect()
+    }
+
+    /// The secret in the form that all gateways of the site agree on.
+    pub fn site_secret(&self) -> Vec<u8> {
+        tidied_secret(&self.settings.secret).unwrap_or_else(|| self.secret(1).into())
     }
 
     /// Whether the cluster has been formed, as far as this gateway knows.
@@ -263,7 +288,8 @@ impl Peers {
     /// Starts dialing new peers, and disconnects gateways that have left the site.
     fn update_members(self: &Rc<Self>) {
         let mut wanted: SmallMap<NodeId, Vec<String>> = SmallMap::new();
-        for (node, address) in self.addresses.borrow().iter().chain(&self.settings.voters) {
+        let listed = self.settings.voters.iter().filter_map(|it| Some((it.0, it.1.as_ref()?)));
+        for (node, address) in self.addresses.borrow().iter().chain(listed) {
             let addresses = wanted.entry(*node).or_default();
             if *node != self.settings.node && !addresses.contains(address) {
                 addresses.push(address.clone());
@@ -316,16 +342,24 @@ impl Peers {
             Ok(handshake.with_connected(directories.collect()))
         };
         let Settings { keys, times, .. } = &self.settings;
-        let greeted = greet::listen(stream, handshake, keys, times.step_max).await;
+        let greeted = match greet::first_byte(&stream, times.step_max).await {
+            Ok(requests::KNOCK) => {
+                let served = self.receive_stranger(stream, address).await;
+                self.handshakes.set(self.handshakes.get() - 1);
+                return served.unwrap_or_else(|error| debug!("peer: {address}: {error}"));
+            }
+            Ok(_) => greet::listen(stream, handshake, keys, times.step_max).await,
+            Err(failed) => Err(failed),
+        };
         self.handshakes.set(self.handshakes.get() - 1);
         match greeted {
             Ok(Greeted { channel, peer, purpose: Purpose::Kafka }) => {
                 self.serve(channel, peer.node).await;
             }
             Ok(Greeted { channel, peer, .. }) => self.run(channel, peer, false, None).await,
-            Err(why) => {
+            Err(failed) => {
                 self.failed_handshakes.set(self.failed_handshakes.get() + 1);
-                self.warn_once(format!("a connection from {address}"), why);
+                self.note_failure(format!("a connection from {address}"), &failed);
             }
         }
     }
@@ -342,6 +376,9 @@ impl Peers {
     /// Runs a connection until it ends, unless an existing one takes precedence.
     async fn run(&self, channel: Channel, hello: Hello, dialed: bool, relay: Option<NodeId>) {
         let node = hello.node;
+        if let Err(failed) = self.choose_cluster(&hello) {
+            return self.note_failure(format!("gateway {}", node.0), &failed);
+        }
         let by_lower = dialed == (self.settings.node < node);
         let held = self.links.borrow().get(&node).cloned();
         match held {

@@ -66,7 +66,11 @@ impl Plan {
             secret: self.secret.into(),
             keys: Keys::new().unwrap(),
             // The real addresses come from the site.
-            voters: self.voters.iter().map(|id| (NodeId(*id), "127.0.0.1:1".into())).collect(),
+            voters: self
+                .voters
+                .iter()
+                .map(|id| (NodeId(*id), Some("127.0.0.1:1".into())))
+                .collect(),
             listener,
             times: self.times,
         };

@@ -232,7 +232,7 @@ enum Duty {
 
 impl ReportedSite {
     fn new(client: Client, config: &Config, is_standalone: bool) -> ReportedSite {
-        let count = config.cluster.voters.len().max(1) as u32;
+        let count = config.cluster.voters.values().flatten().count().max(1) as u32;
         ReportedSite {
             client,
             is_standalone,

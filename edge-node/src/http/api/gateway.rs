@@ -25,6 +25,7 @@ pub async fn readiness(call: Call) -> Reply {
     let (parts, query) = (&call.state().parts, &call.head.query);
     let needs_site = query.flag("site") || query.all("site").any(str::is_empty);
     match parts.observer.readiness(&parts.running.config()).await {
+        Some(Ok(())) if parts.running.is_restarting() => Err(error(503, "restarting")),
         Some(Ok(())) if needs_site && !parts.observer.is_in_site() => {
             Err(error(503, "cut off from its site, or still merging: see `weir status`"))
         }
@@ -122,6 +123,6 @@ pub async fn settings(call: Call) -> Reply {
 /// Reloads the configuration, as SIGHUP does.
 pub async fn reload(call: Call) -> Reply {
     let reloaded = call.state().parts.running.read_again().await;
-    let summary = reloaded.map_err(|message| error(409, &message))?;
-    Ok(done_with(&[summary]))
+    let reloaded = reloaded.map_err(|message| error(409, &message))?;
+    Ok(if call.parameters.flag("keys") { json(&reloaded) } else { done_with(&[reloaded.summary]) })
 }

@@ -45,7 +45,7 @@ impl Findings {
                 return self.critical("NOT SERVING", summary, advice);
             }
             (None, Phase::Opening | Phase::Replaying) => {
-                "It is starting. In a site, it waits for a majority of the voters."
+                "It is starting. A site needs a majority of its voters, and a new one all of them."
             }
             (None, Phase::Stopping | Phase::Stopped) => "It is shutting down.",
             (None, Phase::Refused) => "Its storage is unusable; the journal has the reason.",

@@ -12,7 +12,7 @@ impl Findings {
         let Some(site) = node.redundancy.as_ref().filter(|_| node.controller_reachable) else {
             return;
         };
-        self.about(Kind::Site, "").tolerance(site, node.heals);
+        self.about(Kind::Site, "").tolerance(site, status);
         if site.single_copies > 0 {
             let partitions = count(site.single_copies as u64, "partition");
             let summary = format!("Records are acknowledged with one copy in {partitions}.");
@@ -33,7 +33,7 @@ impl Findings {
         self.gateways(site);
     }
 
-    fn tolerance(&mut self, site: &Redundancy, heals: bool) {
+    fn tolerance(&mut self, site: &Redundancy, status: &Status) {
         if site.may_fail > 0 {
             return;
         }
@@ -52,7 +52,12 @@ impl Findings {
                 "They were placed that way. weir cluster reassign TOPIC --auto adds replicas.";
             return self.notice("NO REDUNDANCY", summary, advice);
         }
-        let advice = match heals {
+        if (1..=2).contains(&status.site_gateways) {
+            let advice = "Add a gateway or a witness with weir cluster invite, or accept the risk \
+                          with weir acknowledge.";
+            return self.episode("NO REDUNDANCY", status.site_gateways as u64, summary, advice);
+        }
+        let advice = match status.node.heals {
             true => "It heals by itself once three gateways are running.",
             false => "Set cluster.auto_heal = true on all gateways, and keep three running.",
         };

@@ -1,15 +1,16 @@
 //! The health rules for the network between gateways: cuts, broken links and clocks that disagree.
 
-use super::{Findings, count};
-use crate::status::{ClockOffset, Kind, RelayedLink, Status};
+use super::{Findings, clause, count};
+use crate::status::{ClockOffset, Difference, Kind, RelayedLink, Status, excerpt};
 use std::time::Duration;
 use weir_admin::text::units::{format_age, format_seconds};
 use weir_mqtt::CutStatus;
+use weir_protocol::checksum::crc32c;
 
 /// Clocks that are further apart are reported. NTP keeps them within milliseconds.
 const CLOCK_OFFSET_MS_MAX: u64 = 5_000;
-/// The number of blocked topics that a summary names.
-const TOPICS_NAMED_MAX: usize = 5;
+/// The number of blocked topics, or of settings, that a summary names.
+const NAMED_MAX: usize = 5;
 
 impl Findings {
     pub(super) fn site(&mut self, status: &Status) {
@@ -18,6 +19,7 @@ impl Findings {
             self.cut(cut);
         }
         self.clocks(status);
+        self.joining(status);
         for RelayedLink { node, relay } in &status.relayed_links {
             let summary = format!(
                 "The link between gateways {} and {node} is broken, and gateway {relay} relays it.",
@@ -26,6 +28,49 @@ impl Findings {
             let advice = "Clients are not affected. Check the network between the two.";
             self.about(Kind::Site, &node.to_string()).warning("LINK BROKEN", summary, advice);
         }
+        status.differences.chunk_by(|one, other| one.node == other.node).for_each(|all| {
+            self.differences(status.node.node, all);
+        });
+    }
+
+    fn joining(&mut self, status: &Status) {
+        if !status.refusals.is_empty() {
+            let summary = format!("Gateways refuse each other: {}.", status.refusals.join("; "));
+            let advice = "Correct that, or let weir cluster invite and join set up the site.";
+            self.warning("CANNOT JOIN", summary, advice);
+        }
+        if let Some(why) = &status.join_error {
+            let summary = format!("The gateway has not joined its site: {}.", clause(why));
+            self.warning(
+                "NOT JOINED",
+                summary,
+                "The token is in cluster.join, or in gateway.conf.",
+            );
+        }
+    }
+
+    /// Reports the differences from one other gateway.
+    fn differences(&mut self, own: i32, all: &[Difference]) {
+        let node = all[0].node;
+        let shown =
+            |value: &str| if value.is_empty() { "not set".into() } else { excerpt(value, 200) };
+        let describe = |Difference { key, here, there, .. }: &Difference| {
+            format!(
+                "{key} is {} on gateway {own}, and {} on gateway {node}",
+                shown(here),
+                shown(there)
+            )
+        };
+        let described: Vec<String> = all.iter().map(describe).collect();
+        let episode = crc32c(described.concat().as_bytes()).max(1);
+        let (named, others) = described.split_at(described.len().min(NAMED_MAX));
+        let more =
+            if others.is_empty() { String::new() } else { format!("; {} more", others.len()) };
+        let summary = format!("The site's settings differ: {}{more}.", named.join("; "));
+        let advice = "Run weir cluster sync on the gateway whose settings are right. Only the \
+                      gateway with the lowest id runs mirrors, sinks, sources and downlinks.";
+        self.about(Kind::Site, &node.to_string());
+        self.episode("SETTINGS DIFFER", episode.into(), summary, advice);
     }
 
     fn cut(&mut self, cut: &CutStatus) {
@@ -48,7 +93,7 @@ impl Findings {
             self.warning("MERGING", summary, "Keep this card until that is done.");
         } else {
             let (named, others) =
-                cut.blocked_topics.split_at(cut.blocked_topics.len().min(TOPICS_NAMED_MAX));
+                cut.blocked_topics.split_at(cut.blocked_topics.len().min(NAMED_MAX));
             let more = if others.is_empty() { "" } else { " and others" };
             let summary = format!(
                 "The gateway holds {records} that no other gateway has, and cannot merge into \

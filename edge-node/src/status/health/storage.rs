@@ -215,7 +215,8 @@ impl Findings {
             let advice = "Check its power and network, or run weir cluster remove.";
             self.warning("GATEWAY OFFLINE", summary, advice);
         }
-        if node.lacks_voters {
+        // Two gateways have one voter by design, and NO REDUNDANCY says what that means.
+        if node.lacks_voters && status.site_gateways != 2 {
             let summary = "Only one gateway votes, so the site stops if that one fails.";
             self.warning(
                 "ONE VOTER",

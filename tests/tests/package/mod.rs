@@ -1,5 +1,7 @@
 //! The Debian package, built from the arm64 binary and installed in an arm64 Debian system.
 
+mod site;
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixDatagram;

@@ -1,5 +1,19 @@
-//! Starts a gateway of a site: reads the secret, listens for peers, and logs which ones it waits
-//! for.
+//! A gateway's place in its site: how it starts there, invites others, joins, and compares its
+//! settings with theirs.
+
+mod agreement;
+mod compare;
+mod dealings;
+mod invitations;
+mod inviter;
+mod joiner;
+mod token;
+mod transfer;
+
+pub use agreement::{agree, bring_into_line};
+pub use dealings::{Comparison, Dealings};
+pub use inviter::{Invited, Others, Terms, invite};
+pub use joiner::{Joined, join, join_as_configured, prepare_store};
 
 use crate::config::{Address, Config, Roles};
 use crate::driver::Handle;
@@ -45,7 +59,9 @@ pub fn peers(config: &Config) -> Result<Option<Settings>, String> {
         node: NodeId(config.node.id),
         secret,
         keys: Keys::new()?,
-        voters: voters.map(|(id, address)| (NodeId(*id), address.to_string())).collect(),
+        voters: voters
+            .map(|(id, address)| (NodeId(*id), address.as_ref().map(Address::to_string)))
+            .collect(),
         listener,
         times: Times::default(),
     }))
@@ -54,8 +70,7 @@ pub fn peers(config: &Config) -> Result<Option<Settings>, String> {
 /// Returns the address that is advertised to other gateways.
 pub fn peer_address(config: &Config, listener: Option<&Endpoint>) -> Address {
     let peer = &config.cluster.peer;
-    let configured = peer.advertise.as_ref().or(config.cluster.voters.get(&config.node.id));
-    match (configured, listener) {
+    match (config.cluster.advertised(config.node.id), listener) {
         (Some(address), _) => address.clone(),
         (None, Some(listener)) => advertise("gateways", "peer", &peer.listen, listener),
         (None, None) => peer.listen.clone(),
@@ -120,11 +135,14 @@ pub async fn wait(handle: &Handle) -> Infallible {
         Timer::after(WARN_EVERY).await;
         let Some(message) = waiting_message(handle) else { return std::future::pending().await };
         warn!("{message}");
-        let _ = sd_notify::notify(&[
-            NotifyState::Status(&message),
-            NotifyState::ExtendTimeoutUsec(TIMEOUT_EXTENSION.as_micros() as u32),
-        ]);
+        extend_start(&message);
     }
+}
+
+/// Tells systemd why the start takes long.
+fn extend_start(why: &str) {
+    let extension = NotifyState::ExtendTimeoutUsec(TIMEOUT_EXTENSION.as_micros() as u32);
+    let _ = sd_notify::notify(&[NotifyState::Status(why), extension]);
 }
 
 /// Tells systemd that the gateway has started without its site, and periodically logs what it still
@@ -147,7 +165,7 @@ fn waiting_message(handle: &Handle) -> Option<String> {
     };
     let (met, missing) = peers.voters();
     let all: Vec<NodeId> = met.iter().chain(&missing).copied().collect();
-    let needed = match peers.is_formed() || handle.site().standing == Standing::CutOff {
+    let needed = match peers.is_formed() || handle.inspect(|node| node.has_cluster()) {
         true => "a majority of the voters must be connected",
         false => "a new cluster forms when all voters are connected",
     };
