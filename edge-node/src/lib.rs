@@ -7,19 +7,19 @@
 #![deny(clippy::print_stderr, clippy::print_stdout)]
 
 mod cli;
-mod driver;
 mod gateway;
 mod http;
 #[cfg(test)]
 mod noise;
 mod serve;
 mod status;
-mod storage;
 mod tls;
 
 use std::process::ExitCode;
 use weir_config as config;
+use weir_driver as driver;
 use weir_machine as machine;
+use weir_storage as storage;
 
 /// Runs the command named on the command line.
 pub fn main() -> ExitCode {

@@ -9,7 +9,7 @@ const CRATE_LINES_MAX: usize = 32_000;
 
 /// Each crate's directory, its name after `weir-`, and the crates that it may depend on. It may
 /// also use their dependencies.
-const CRATES: [(&str, &str, &[&str]); 18] = [
+const CRATES: [(&str, &str, &[&str]); 20] = [
     ("core/protocol", "protocol", &[]),
     ("core/log", "log", &["protocol"]),
     ("core/quorum", "quorum", &["protocol"]),
@@ -26,7 +26,9 @@ const CRATES: [(&str, &str, &[&str]); 18] = [
     ("edge-node/machine", "machine", &["net"]),
     ("edge-node/config", "config", &["core", "admin", "machine"]),
     ("edge-node/rollout", "rollout", &["config"]),
-    ("edge-node", "edge-node", &["rollout"]),
+    ("edge-node/storage", "storage", &["config"]),
+    ("edge-node/driver", "driver", &["storage", "rollout"]),
+    ("edge-node", "edge-node", &["driver"]),
     ("edge-node/bin", "bin", &["edge-node"]),
 ];
 

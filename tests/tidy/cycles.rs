@@ -34,7 +34,7 @@ const MQTT: Layered = Layered {
         &["cut", "lazy_box", "slab"],
         &["ingest"],
         &["clock", "devices", "packet", "safeguard", "status"],
-        &["history", "rules", "websocket"],
+        &["history", "rules"],
         &["connection", "encoding", "waiting"],
         &["commands", "delivery"],
         &["notices", "session", "source"],

@@ -10,12 +10,12 @@ type Layers = &'static [&'static str];
 
 const PROTOCOL: Layers = &["*", "wire batch auth"];
 const CORE: Layers = &["peer coordinator", "metadata group share txn", "replica", "node"];
-const NET: Layers = &["*", "runtime", "budget", "filter", "tls", "auth", "listen", "http"];
+const NET: Layers =
+    &["*", "runtime", "budget", "filter", "tls", "auth", "listen", "http", "websocket"];
 const CLIENT: Layers = &["reserved", "compress", "headers", "*", "centre"];
 const MIRROR: Layers = &["*", "fleet"];
 const ADMIN: Layers = &["text", "*"];
-const EDGE_NODE: Layers =
-    &["storage", "driver", "tls", "status", "gateway", "http", "serve", "cli"];
+const EDGE_NODE: Layers = &["tls", "status", "gateway", "http", "serve", "cli"];
 
 /// The first names of the paths that follow `prefix`, including those in a `{..}` group.
 fn names_after(code: &str, prefix: &str) -> Vec<String> {

@@ -59,7 +59,6 @@ mod status;
 mod thread;
 mod topics;
 mod waiting;
-mod websocket;
 mod wiring;
 
 pub use net::devices::Devices;
@@ -72,7 +71,7 @@ pub use status::{
     ClientStatus, CutStatus, Histogram, Missed, RefusedClient, SourceStatus, Status, SubjectStatus,
     SubscriberLag, Waiting,
 };
-pub use websocket::{OriginCheck, OriginHeaders};
+pub use weir_net::websocket::{OriginCheck, OriginHeaders};
 pub use wiring::Wiring;
 
 use async_channel::Sender;

@@ -16,7 +16,6 @@ use crate::running::Running;
 use crate::session;
 use crate::source::{self, Sources};
 use crate::status::Counters;
-use crate::websocket::OriginCheck;
 use async_channel::Receiver;
 use futures_lite::future;
 use smol::LocalExecutor;
@@ -27,6 +26,7 @@ use weir_client::{Bootstrap, Client, DownlinksStarting, ErrorKind, LocalNode, Se
 use weir_net::auth::Authority;
 use weir_net::runtime;
 use weir_net::tls::Acceptor;
+use weir_net::websocket::OriginCheck;
 use weir_protocol::client_ids::MQTT_CLIENT_ID;
 use weir_schema::Registry;
 

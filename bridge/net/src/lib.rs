@@ -11,6 +11,7 @@ pub mod runtime;
 mod safe_mode;
 pub mod text;
 pub mod tls;
+pub mod websocket;
 
 pub use backoff::Backoff;
 pub use filter::filter_is_valid;

@@ -1,13 +1,13 @@
 //! The transport of one connection: its non-blocking socket, the TLS and WebSocket layers on top,
 //! and the output that the socket has not accepted yet.
 
-use crate::websocket::{Closed, Frames};
 use rustix::buffer::spare_capacity;
 use std::io::{self, ErrorKind, IoSlice, Read};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::task::Poll;
 use weir_net::tls::MaybeTls;
+use weir_net::websocket::{Closed, Frames};
 use weir_protocol::auth::Principal;
 
 /// A payload of this size would not share a write with other packets anyway.

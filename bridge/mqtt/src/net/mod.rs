@@ -52,7 +52,6 @@ use self::reactor::{Reactor, Ready, TRANSPORTS};
 use self::receive_buffers::ReceiveBuffers;
 use self::signal::Signal;
 use super::hub::Action;
-use super::websocket::OriginCheck;
 use crate::cut::tasks::alone;
 use crate::ingest::LOCAL;
 use crate::slab::Key;
@@ -65,6 +64,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use weir_net::runtime;
 use weir_net::tls::Acceptor;
+use weir_net::websocket::OriginCheck;
 
 /// Minimum time between two ticks.
 const TICK_GAP: Duration = Duration::from_millis(100);

@@ -3,8 +3,8 @@
 use super::Net;
 use crate::packet::MqttError;
 use crate::slab::Key;
-use crate::websocket::handshake;
 use std::io::ErrorKind;
+use weir_net::websocket::handshake;
 
 impl Net {
     /// Appends the available bytes to the upgrade request, and responds once it is complete.

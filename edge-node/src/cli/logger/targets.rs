@@ -20,6 +20,7 @@ const MOVED: &[(&str, &str)] = &[
     ("weir_core::node::site::controller_requests", "weir_core::node::site::asks"),
     ("weir_core::node::site::enforced_access", "weir_core::node::site::known_access"),
     ("weir_core::node::site::quorum_store", "weir_core::node::site::ledger"),
+    ("weir_driver", "weir::driver"),
     ("weir_log", "weir_core::log"),
     ("weir_log::maintenance", "weir_core::log::upkeep"),
     ("weir_log::maintenance::defrag", "weir_core::log::upkeep::gather"),
@@ -52,6 +53,7 @@ const MOVED: &[(&str, &str)] = &[
     ("weir_schema", "weir_bridge::schema"),
     ("weir_sink", "weir_bridge::sink"),
     ("weir_sql", "weir_bridge::query"),
+    ("weir_storage", "weir::storage"),
 ];
 
 /// Returns the target under which a module logs.
@@ -97,7 +99,9 @@ mod tests {
             let directory = match name.strip_prefix("weir_") {
                 None => "edge-node".to_string(),
                 Some("core") => "core".to_string(),
-                Some(name @ ("admin" | "config" | "machine")) => format!("edge-node/{name}"),
+                Some(name @ ("admin" | "config" | "driver" | "machine" | "storage")) => {
+                    format!("edge-node/{name}")
+                }
                 Some(name @ ("log" | "protocol" | "quorum")) => format!("core/{name}"),
                 Some(name) => format!("bridge/{name}"),
             };

@@ -21,7 +21,9 @@ pub const CHUNK_BYTES: u32 = 1 << 20;
 pub async fn manifest(call: Call) -> Reply {
     let parts = &call.state().parts;
     let (now, medium_bytes) = (Moment::now().0, length(&parts.log).unwrap_or(u64::MAX));
-    let manifest = move |node: &Handle| node.inspect(|node| Manifest::of(node, now, medium_bytes));
+    let manifest = move |node: &Handle| {
+        node.inspect(|node| Manifest::of(node, env!("WEIR_VERSION"), now, medium_bytes))
+    };
     let config = parts.running.config();
     let ca = unblock(move || tls::own_ca(&config).and_then(|ca| fingerprint(&ca))).await;
     Ok(json(&Manifest { ca: Some(ca.unwrap_or_default()), ..parts.node.query(manifest).await }))

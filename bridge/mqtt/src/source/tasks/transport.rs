@@ -3,7 +3,6 @@
 //! TLS and WebSocket run in a task behind a socket pair, so the hub always sees a plain socket.
 
 use crate::source::Source;
-use crate::websocket::client as websocket;
 use futures_lite::{AsyncRead, AsyncWrite, future};
 use futures_rustls::TlsConnector;
 use rustix::net::sockopt;
@@ -18,6 +17,7 @@ use weir_client::Proxy;
 use weir_net::runtime::socket::Socket;
 use weir_net::runtime::{self, tcp::Dialer};
 use weir_net::tls::client::{advice, server_name};
+use weir_net::websocket::client as websocket;
 
 /// Timeout for each of name resolution, connecting, the proxy's response and the handshakes.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);

@@ -12,8 +12,8 @@
 //! the passphrase leaves the keys in place.
 
 use super::{read_versioned, write_json};
-use crate::storage::state_files::{read_file, write_file};
-use crate::storage::{PRIVATE_FILE, advice, create_directory};
+use crate::state_files::{read_file, write_file};
+use crate::{PRIVATE_FILE, advice, create_directory};
 use base64ct::{Base64, Encoding};
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};

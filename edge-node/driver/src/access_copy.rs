@@ -1,8 +1,7 @@
 //! `access.copy` in the data directory: a second copy of the users and ACLs, used at startup if the
 //! metadata in the log is damaged. [`AccessCopy`] defines the format.
 
-use crate::driver::Handle;
-use crate::storage::{PRIVATE_FILE, replace};
+use crate::Handle;
 use log::warn;
 use smol::Timer;
 use smol::lock::Mutex;
@@ -13,6 +12,7 @@ use std::time::Duration;
 use weir_core::node::{AccessCopy, Node};
 use weir_net::auth::Authority;
 use weir_net::runtime::unblock;
+use weir_storage::{PRIVATE_FILE, replace};
 
 /// The pause after a write, per byte written. A script that adds thousands of ACLs thus writes at
 /// most 100 KB a second to the flash.

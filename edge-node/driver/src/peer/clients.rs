@@ -13,7 +13,7 @@
 use super::channel::{Channel, invalid};
 use super::greet::within;
 use super::{Peers, Requester, relay};
-use crate::driver::memory::Opened;
+use crate::memory::Opened;
 use async_channel::{Receiver, Sender};
 use async_net::TcpStream;
 use bytes::Bytes;

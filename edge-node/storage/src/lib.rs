@@ -39,7 +39,6 @@ pub use state_files::{
     StoredCounters, is_restored, mark_restored, replace, store_name, sync_directory_of,
 };
 
-use crate::config;
 use log::warn;
 use messages::advice;
 use rustix::fs::{FlockOperation, flock};
@@ -48,6 +47,7 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
+use weir_config as config;
 use weir_core::node::History;
 use weir_log::inspect::{Geometry, geometry};
 use weir_log::{OpenError, Start, Stats};

@@ -7,13 +7,13 @@
 //!
 //! Why not reserve the entire log up front: a user who only tries weir would lose 8 GiB of disk.
 
-use crate::storage::Extent;
-use crate::storage::free_bytes;
 use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
 use rustix::io::Errno;
 use std::fs::File;
 use std::io::ErrorKind;
 use std::sync::Arc;
+use weir_storage::Extent;
+use weir_storage::free_bytes;
 
 /// Slots that are reserved ahead.
 const SLOTS_AHEAD: u64 = 12;

@@ -2,19 +2,19 @@
 
 use super::Frames;
 use super::handshake::accept_key;
+use crate::auth::random_salt;
+use crate::runtime::tunnel::{read_head, status};
 use base64ct::{Base64, Encoding};
 use futures_lite::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, future};
 use smol::Async;
 use smol::lock::Mutex;
 use std::io;
 use std::os::unix::net::UnixStream;
-use weir_net::auth::random_salt;
-use weir_net::runtime::tunnel::{read_head, status};
 
 const CHUNK_BYTES: usize = 8 << 10;
 
 /// Turns a new connection into a WebSocket for MQTT.
-pub(crate) async fn upgrade(
+pub async fn upgrade(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     host: &str,
     path: &str,
@@ -41,7 +41,7 @@ pub(crate) async fn upgrade(
 }
 
 /// Copies between a WebSocket and a plain socket until either ends.
-pub(crate) async fn relay(
+pub async fn relay(
     mut reader: impl AsyncRead + Unpin,
     writer: impl AsyncWrite + Unpin,
     plain: &Async<UnixStream>,

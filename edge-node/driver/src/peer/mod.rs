@@ -368,7 +368,7 @@ impl Peers {
         if self.is_withdrawn.get() {
             return Err(WITHDRAWN.into());
         }
-        let nonce = crate::storage::random()?;
+        let nonce = weir_storage::random()?;
         let hello = self.hello.borrow().clone().ok_or("this gateway is not ready yet")?;
         Ok(Hello { nonce, ..hello })
     }

@@ -15,7 +15,7 @@
 use super::Shared;
 use super::budget::{Allowance, Demand};
 use super::frames::{BadSize, FrameReader, SIZE_BYTES};
-use crate::driver::stream::{CHUNKS_MAX, Stream, advance};
+use crate::stream::{CHUNKS_MAX, Stream, advance};
 use bytes::Bytes;
 use log::{debug, info, warn};
 use std::cell::{Cell, RefCell};

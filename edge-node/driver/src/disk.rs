@@ -16,9 +16,6 @@ use super::inbox::Inbox;
 use super::page_cache::{DirtyWrites, UnreadWrites, start_writeback};
 use super::reserve::{Reserve, is_full};
 use super::time_slice;
-use crate::machine::spawn_thread;
-use crate::storage::Extent;
-use crate::storage::read_up_to;
 use async_channel::{Receiver, Sender};
 use log::{debug, error, info};
 use rustix::fs::{Advice, StatVfsMountFlags, fadvise, fstatvfs};
@@ -35,8 +32,11 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 use weir_core::node::Input;
 use weir_log::{Io, IoResult};
+use weir_machine::spawn_thread;
 use weir_net::runtime::lock;
 use weir_protocol::types::OpId;
+use weir_storage::Extent;
+use weir_storage::read_up_to;
 
 /// Two readers, so that a read from a slow card does not delay one from the page cache.
 const READERS: usize = 2;

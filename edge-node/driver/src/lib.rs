@@ -15,6 +15,9 @@ mod holds;
 mod inbox;
 mod listener;
 mod memory;
+#[cfg(test)]
+#[path = "../../src/noise.rs"]
+mod noise;
 mod page_cache;
 pub mod peer;
 mod reserve;
@@ -23,11 +26,10 @@ mod socket;
 pub mod stream;
 mod time_slice;
 
-use crate::storage::{Extent, is_read_only};
 pub use clock::is_clock_synchronized;
 pub use memory::Port;
+use weir_storage::{Extent, is_read_only};
 
-use crate::config::Address;
 use access_copy::AccessFile;
 use async_channel::{Receiver, Sender};
 use budget::Budget;
@@ -50,6 +52,7 @@ use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 use weir_client::SiteView;
+use weir_config::Address;
 use weir_core::node::{Input, Node, Output, Settings, Status};
 use weir_log::{OpenError, Startup};
 use weir_net::auth::Authority;

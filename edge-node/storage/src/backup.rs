@@ -22,8 +22,8 @@
 pub mod keys;
 pub mod settings;
 
-use crate::storage::state_files::{read_file, write_file};
-use crate::storage::{self, PRIVATE_FILE, read_up_to};
+use crate::state_files::{read_file, write_file};
+use crate::{self as storage, PRIVATE_FILE, read_up_to};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -91,12 +91,12 @@ impl Use {
 }
 
 impl Manifest {
-    pub fn of(node: &Node, made_ms: i64, medium_bytes: u64) -> Manifest {
+    pub fn of(node: &Node, release: &str, made_ms: i64, medium_bytes: u64) -> Manifest {
         let (log, status) = (node.log(), node.log().stats());
         let uses = log.slot_uses().into_iter();
         Manifest {
             version: VERSION_WITHOUT_VARIANTS,
-            weir: env!("WEIR_VERSION").into(),
+            weir: release.into(),
             made_ms,
             node: node.id().0,
             gateways: node.gateways(),

@@ -6,7 +6,7 @@
 //! No `close_notify` is sent: every frame carries its size, so truncation is detected anyway.
 
 use super::tls;
-use crate::driver::stream::{CHUNKS_MAX, advance};
+use crate::stream::{CHUNKS_MAX, advance};
 use bytes::Bytes;
 use rustls::Connection;
 use smol::Async;

@@ -2,7 +2,7 @@
 
 use super::socket::Socket;
 use super::{Route, Shared};
-use crate::driver::stream::Stream;
+use crate::stream::Stream;
 use log::debug;
 use smol::LocalExecutor;
 use std::rc::Rc;

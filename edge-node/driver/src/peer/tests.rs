@@ -4,7 +4,7 @@ mod encrypted;
 
 use super::link::{QUEUE_BYTES_MAX, read_frame};
 use super::*;
-use crate::driver::memory::{Opened, To};
+use crate::memory::{Opened, To};
 use async_net::TcpListener;
 use bytes::Bytes;
 use smol::Timer;

@@ -1,11 +1,11 @@
 //! Chooses the size of a new log, and the flush rate limit for its device.
 
 use super::{advice, directory_of, random};
-use crate::config::{self, Flushes};
-use crate::storage::Medium;
+use crate::Medium;
 use rustix::fs::{StatVfs, statvfs};
 use std::path::Path;
 use weir_admin::text::units::format_bytes;
+use weir_config::{self as config, Flushes};
 use weir_log::{Card, CardBudget, FlushCap, Start, YEAR_SECONDS};
 
 /// The slots of the smallest log: an open slot and its successor for each busy lane, the reserve,
@@ -164,7 +164,7 @@ pub fn flush_cap(
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::config::Flash;
+    use weir_config::Flash;
 
     #[test]
     fn a_file_system_that_reports_no_size_is_not_full() {

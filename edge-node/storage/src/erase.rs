@@ -2,10 +2,10 @@
 
 use super::state_files::{identity, write_file};
 use super::{Formatting, advice, claim, device, format, open_lock, read, take_lock};
-use crate::config::Config;
 use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::path::PathBuf;
+use weir_config::Config;
 use weir_core::node::is_unused;
 use weir_log::inspect::{Geometry, geometry, read_only};
 use weir_protocol::types::NodeId;

@@ -4,11 +4,11 @@
 //! After the HTTP upgrade ([`handshake`]), the socket is served like any other, with [`Frames`]
 //! applied to its input and output. Compression is not supported.
 
-pub(crate) mod client;
+pub mod client;
 mod frames;
-pub(super) mod handshake;
+pub mod handshake;
 
-pub(crate) use frames::{Closed, Frames};
+pub use frames::{Closed, Frames};
 
 /// The headers that identify the origin of an upgrade request. Absent ones are empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

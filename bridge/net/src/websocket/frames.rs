@@ -36,7 +36,7 @@ const CONTROL_BYTES_MAX: u8 = 125;
 
 /// The framing state of one connection, in both directions.
 #[derive(Debug, Default)]
-pub(crate) struct Frames {
+pub struct Frames {
     /// The bytes of the next frame's header that have arrived.
     head: [u8; 14],
     head_len: u8,
@@ -56,7 +56,7 @@ pub(crate) struct Frames {
 
 /// The reason why no more input is accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Closed {
+pub struct Closed {
     pub code: u16,
     /// The client's protocol violation, or `None` if it closed normally.
     pub fault: Option<&'static str>,

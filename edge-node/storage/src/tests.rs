@@ -2,9 +2,9 @@
 
 use super::device_kind::DeviceKind;
 use super::*;
-use crate::config::{Flash, Flushes};
 use std::os::unix::fs::FileExt;
 use std::time::Duration;
+use weir_config::{Flash, Flushes};
 use weir_log::inspect;
 use weir_log::{Card, FlushCap, Io, YEAR_SECONDS};
 

@@ -17,13 +17,13 @@
 //! | `sealed` | Base64 of the JSON of [`Secrets`], encrypted by [`sealed`] |
 
 use super::{read_versioned, write_json};
-use crate::config::kept::{Saved, Secrets};
-use crate::storage::advice;
+use crate::advice;
 use base64ct::{Base64, Encoding};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::Path;
+use weir_config::kept::{Saved, Secrets};
 use weir_net::auth::sealed;
 
 const SETTINGS_FILE: &str = "settings.json";

@@ -5,7 +5,7 @@ use super::{
     PRIVATE_FILE, advice, check_free_space, create_directory, new_name, open_lock, state_files,
     take_lock,
 };
-use crate::storage::backup::Backup;
+use crate::backup::Backup;
 use rustix::fs::{FallocateFlags, fallocate};
 use std::fs::{self, File};
 use std::io::{self, Read};

@@ -19,14 +19,14 @@ const SUFFIX: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 
 /// The response to an upgrade request.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct UpgradeResponse {
+pub struct UpgradeResponse {
     pub bytes: Vec<u8>,
     /// Whether the upgrade is accepted, so that both sides now send frames.
     pub is_accepted: bool,
 }
 
 /// Responds to an upgrade request. Returns `None` while it is incomplete.
-pub(crate) fn respond(request: &[u8], origin_check: &OriginCheck) -> Option<UpgradeResponse> {
+pub fn respond(request: &[u8], origin_check: &OriginCheck) -> Option<UpgradeResponse> {
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut parsed = httparse::Request::new(&mut headers);
     Some(match parsed.parse(request) {

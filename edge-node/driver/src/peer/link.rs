@@ -14,7 +14,7 @@
 use super::Times;
 use super::channel::{Channel, invalid};
 use super::report::Report;
-use crate::driver::budget::Budget;
+use crate::budget::Budget;
 use bytes::Bytes;
 use smol::Timer;
 use std::cell::{Cell, Ref, RefCell};
