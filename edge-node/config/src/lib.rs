@@ -227,7 +227,9 @@ pub fn load_login(path: &Path) -> Result<Route, String> {
 /// Returns the file's name and text.
 fn read_file(path: &Path) -> Result<(String, String), String> {
     let name = path.display().to_string();
-    let text = text::read(path, 16 << 20).map_err(|why| format!("cannot read {name}: {why}"))?;
+    // Parsing takes many times the size of the text.
+    let bytes_max = (weir_machine::memory::available() / 64).clamp(1 << 20, 16 << 20);
+    let text = text::read(path, bytes_max).map_err(|why| format!("cannot read {name}: {why}"))?;
     Ok((name, text))
 }
 
