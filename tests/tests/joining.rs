@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 use std::fs;
+use weir_tests::loopback::Loop;
 use weir_tests::mqtt::{Mqtt, PUBACK};
 use weir_tests::site::WHOLE;
 use weir_tests::tools::{Background, command};
@@ -146,6 +147,53 @@ fn a_token_in_the_settings_waits_for_its_inviter_and_is_used_once() {
     wait_for("it has joined", WHOLE, || has_joined(status(&card)?).then_some(()));
     card.restart();
     assert!(has_joined(card.status()) && problem(&card, "NOT JOINED").is_none());
+}
+
+#[test]
+fn a_log_on_a_raw_partition_is_made_anew_for_the_id_that_the_site_gives() {
+    let mut card = new("raw", "node.id = 4711");
+    let Some(partition) = Loop::new(card.folder(), 128 << 20) else { return };
+    let device = partition.device.to_str().unwrap();
+    card.weir(&["log", "format", device, "--node", "4711", "--bytes", "64MiB"]).success();
+    card = card.set(&format!("flash.path={device}"));
+    card.start();
+    let size = card.status()["log"]["slots"].clone();
+    publish(&card, "own", "given up");
+
+    let port = free_port();
+    let first = started("for-raw", &format!("mqtt.websocket = \"0.0.0.0:{port}\""));
+    let token = invite(&first, &[]);
+    let refusal = card.weir(&["cluster", "join", &token, "--erase"]);
+    assert!(refusal.code == Some(1) && refusal.stderr.contains("mqtt.websocket"), "{refusal:?}");
+    assert_has(&card, "sensors", "given up");
+
+    card.reconfigure(|text| format!("{text}\nmqtt.websocket = \"off\""));
+    card.weir(&["cluster", "join", &token, "--erase"]).success();
+    publish(&card, "own", "in the site");
+    card.restart();
+    assert_has(&first, "sensors", "in the site");
+    assert_eq!((&card.status()["node"], &card.status()["log"]["slots"]), (&2.into(), &size));
+    card.stop();
+}
+
+#[test]
+fn a_new_gateway_between_two_clusters_joins_only_one() {
+    let mut site = Site::new("joining-two-clusters", 3);
+    for number in [1, 2] {
+        let gateway = site.gateway(number);
+        let in_site = gateway.reconfigure(|_| format!("node.id = {number}"));
+        gateway.start();
+        gateway.weir(&["topic", "create", &format!("of-{number}")]).success();
+        gateway.stop();
+        gateway.reconfigure(|_| in_site.clone());
+        gateway.start();
+    }
+    site.gateway(3).start();
+    wait_for("a cause", WHOLE, || problem(site.gateway(3), "CANNOT JOIN"));
+    let sizes = [1, 2, 3].map(|number| site.gateway(number).status()["site_gateways"].clone());
+    assert!(sizes == [2, 1, 2] || sizes == [1, 2, 2], "{sizes:?}");
+    let topics = site.gateway(3).weir(&["topic", "list"]).success();
+    assert_eq!([topics.contains("of-1"), topics.contains("of-2")], [sizes[0] == 2, sizes[1] == 2]);
 }
 
 #[test]

@@ -364,6 +364,7 @@ fn a_card_of_another_cluster_is_refused_in_a_sentence_on_both_sides() {
         lines.join("\n")
     });
     site.gateway(3).start();
+    site.gateway(3).weir(&["topic", "create", "own"]).success();
     site.kill(3);
     site.gateway(3).reconfigure(|_| config.clone());
     site.gateway(3).launch();

@@ -239,7 +239,7 @@ fn roles_follow_from_the_voters_unless_set() {
     assert_eq!(site(4, "").node.roles, Roles { broker: true, voter: false });
     let witness = site(3, "roles = [\"voter\"]");
     assert_eq!(witness.node.roles, Roles { broker: false, voter: true });
-    assert_eq!(witness.cluster.voters[&2].to_string(), "b:9093");
+    assert_eq!(witness.cluster.voters[&2].as_ref().unwrap().to_string(), "b:9093");
     assert_eq!(witness.cluster.peer.listen.to_string(), "0.0.0.0:9093");
 }
 

@@ -27,17 +27,17 @@ const FILES: [&str; 9] = [
 ];
 
 /// A data directory that is locked, but not open.
-pub struct Closed {
+pub struct Unopened {
     directory: PathBuf,
     log: PathBuf,
     _lock: File,
 }
 
-impl Closed {
-    pub fn lock(config: &Config) -> Result<Closed, String> {
+impl Unopened {
+    pub fn lock(config: &Config) -> Result<Unopened, String> {
         let directory = config.node.data.clone();
         let log = config.flash.path.clone().unwrap_or_else(|| directory.join("flash.log"));
-        Ok(Closed { _lock: take_lock(&directory, open_lock(&directory))?, directory, log })
+        Ok(Unopened { _lock: take_lock(&directory, open_lock(&directory))?, directory, log })
     }
 
     /// The id of the directory's log, which no other gateway has.

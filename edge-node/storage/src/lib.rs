@@ -31,7 +31,7 @@ mod state_files;
 
 pub use device::{is_read_only, length, read_up_to};
 pub use device_kind::{DeviceKind, Medium, disk_of};
-pub use erase::Closed;
+pub use erase::Unopened;
 pub use format::{Formatting, format};
 pub use messages::explain_open_error;
 pub use size::{card_budget, check_free_space, flush_cap, free_bytes};

@@ -6,7 +6,7 @@ use crate::metadata::{Image, Record, Topic, marks};
 use weir_log::inspect::Perform;
 use weir_log::{Log, OpenError};
 use weir_protocol::local::GATEWAYS_TOPIC;
-use weir_protocol::types::{NodeId, SCHEMAS, is_reserved};
+use weir_protocol::types::{NodeId, PartitionNumber, SCHEMAS, is_reserved};
 
 /// The topics that a gateway writes to without any client.
 const HOUSEKEEPING: [&str; 2] = ["__mirrors", GATEWAYS_TOPIC];
@@ -30,11 +30,14 @@ pub fn is_unused(medium_bytes: u64, node: NodeId, perform: Perform<'_>) -> Resul
 }
 
 fn is_empty(image: &Image, log: &Log, node: NodeId) -> bool {
-    let is_untouched = |topic: &Topic| {
-        let mut views = topic.partitions.iter().filter_map(|number| log.partition(*number));
-        let is_gateways = is_reserved(&topic.name) || topic.name == SCHEMAS;
-        HOUSEKEEPING.contains(&&*topic.name)
-            || (is_gateways || topic.is_placeholder()) && views.all(|it| it.log_end.0 == 0)
+    let is_gateways =
+        |it: &Topic| is_reserved(&it.name) || it.name == SCHEMAS || it.is_placeholder();
+    // The log decides, since damaged metadata may lack a topic whose records are there.
+    let has_records = |number: PartitionNumber| {
+        let mut housekeeping = image.topics().filter(|it| HOUSEKEEPING.contains(&&*it.name));
+        log.partition(number).is_some_and(|it| it.log_end.0 > 0)
+            && !number.is_reserved()
+            && !housekeeping.any(|it| it.partitions.contains(&number))
     };
     let is_from_client = |record: &Record| match record {
         Record::BrokerConfig { name, .. } => ![marks::HEALS, marks::CLOSED].contains(&&**name),
@@ -46,6 +49,7 @@ fn is_empty(image: &Image, log: &Log, node: NodeId) -> bool {
         _ => false,
     };
     image.brokers().map(|it| it.node).eq([node])
-        && image.topics().all(is_untouched)
+        && image.topics().all(is_gateways)
+        && !log.partitions().any(|(number, _)| has_records(number))
         && !image.snapshot().iter().any(is_from_client)
 }

@@ -208,14 +208,6 @@ impl Sources {
     }
 }
 
-impl Bundle {
-    /// Makes these the settings of a data directory, except where the gateway has its own.
-    pub fn install(&self, data: &Path) -> Result<(), String> {
-        let flags = [format!("node.data={}", data.display())];
-        Sources::read(None, std::iter::empty(), &flags)?.keep(self, &|_| true)
-    }
-}
-
 impl Kept {
     fn keys(&self) -> impl Iterator<Item = &String> {
         self.values.keys().chain(self.replaces.keys())

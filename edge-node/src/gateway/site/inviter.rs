@@ -246,7 +246,8 @@ fn welcome(
     let mut transfer = export(running, &is_sent)?;
     let settings = &mut transfer.settings;
     settings.retain(|key, value| {
-        scope(key) != Scope::Listener || key == "http.host_names" || is_wildcard(value)
+        let suits_any_machine = listener(value).is_some_and(|it| it.is_wildcard());
+        scope(key) != Scope::Listener || key == "http.host_names" || suits_any_machine
     });
     settings.set("node.id", &node.to_string());
     if invitation.is_for_witness {
@@ -272,9 +273,8 @@ fn welcome(
     Ok(transfer)
 }
 
-/// Whether a listener, as TOML, is on all addresses, and so suits any machine.
-fn is_wildcard(literal: &str) -> bool {
-    let text = literal.trim_matches('"').rsplit("://").next().unwrap_or_default();
-    let style = Style { schemes: &[], port: None, allows_wildcard: true };
-    Address::read(text, style).is_ok_and(|it| it.is_wildcard())
+/// The address in a listener's value, which may be quoted or have a scheme.
+pub(super) fn listener(value: &str) -> Option<Address> {
+    let text = value.trim_matches('"').rsplit("://").next()?;
+    Address::read(text, Style { schemes: &[], port: None, allows_wildcard: true }).ok()
 }

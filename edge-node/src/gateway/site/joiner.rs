@@ -8,15 +8,15 @@
 //! | the log is erased, and the site's settings are kept | both are repeated |
 //! | the file is deleted, and the gateway restarts with them | it has joined |
 
-use super::inviter::own_names;
+use super::inviter::{listener, own_names};
 use super::token::{Application, Sender, Token, Transfer};
 use super::transfer::ISSUER;
 use crate::config::kept::Scope;
-use crate::config::{Config, Sources};
+use crate::config::{Address, Config, Sources};
 use crate::driver::peer::knock;
 use crate::gateway::reload::Running;
 use crate::gateway::sockets::bind;
-use crate::storage::{Closed, sync_directory_of};
+use crate::storage::{Unopened, sync_directory_of};
 use log::{error, info, warn};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -103,7 +103,7 @@ async fn apply(config: &Config, token: &Token) -> Result<Transfer, NotJoined> {
     let mut failures = Vec::new();
     for address in &token.addresses {
         let application = Application {
-            store: Closed::store(config)?,
+            store: Unopened::store(config)?,
             reached: address.clone(),
             advertise: advertise.map(ToString::to_string),
             names: own_names(),
@@ -132,12 +132,25 @@ fn commit(running: &Running, transfer: Transfer, erases: bool) -> Result<Joined,
     let config = sources.load_keeping(&transfer.settings, &adopted(&sources)?);
     let config = config.map_err(|why| format!("the site's settings do not work here: {why}"))?;
     running.observer().check_memory(&config)?;
+    try_new_listeners(&running.config(), &config)?;
     let node = config.node.id;
     let joining = Joining { transfer: Some(transfer), node, may_erase: erases, log_bytes: None };
     file::save_secret(&config.node.data.join(FILE), &joining)?;
     running.restart(&format!("to join a site as gateway {node}"));
     let address = config.cluster.peer.advertise.map(|it| it.to_string()).unwrap_or_default();
     Ok(Joined { node, address })
+}
+
+/// A gateway that cannot bind a listener does not start, and by then it would have been emptied.
+fn try_new_listeners(now: &Config, joined: &Config) -> Result<(), String> {
+    let listeners = |config: &Config| -> Vec<(String, Address)> {
+        let all =
+            config.settings().iter().filter(|it| Scope::of(&it.key, false) == Scope::Listener);
+        all.filter_map(|it| Some((it.key.clone(), listener(&it.value)?))).collect()
+    };
+    let in_use: Vec<u16> = listeners(now).iter().map(|it| it.1.port).collect();
+    let mut new = listeners(joined).into_iter().filter(|it| !in_use.contains(&it.1.port));
+    new.try_for_each(|(key, address)| bind("the site's clients", &key, &address).map(drop))
 }
 
 /// Selects the settings that the site replaces. A gateway's own listeners and certificate stay.
@@ -180,7 +193,7 @@ pub fn prepare_store(config: &Config, layers: &Layers) -> Result<bool, String> {
     let has_site = voters.any(|(id, address)| *id != config.node.id && address.is_some());
     let is_joining = path.exists();
     // The gateway reports a directory that is locked or cannot be written when it opens it.
-    let store = (is_joining || has_site).then(|| Closed::lock(config).ok());
+    let store = (is_joining || has_site).then(|| Unopened::lock(config).ok());
     let Some(store) = store.flatten() else { return Ok(false) };
     let mut joining: Joining = file::load(&path);
     if joining.transfer.is_none() {
