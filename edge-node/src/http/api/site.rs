@@ -7,14 +7,14 @@ use serde_json::json;
 use std::time::Duration;
 use weir_net::runtime::unblock;
 
-const VALID_SECONDS: u64 = 3_600;
 const VALID_SECONDS_MAX: u64 = 30 * 86_400;
 
 pub async fn invite(call: Call) -> Reply {
     check_privacy(&call)?;
-    let seconds = call.parameters.number("valid_seconds")?.unwrap_or(VALID_SECONDS);
+    // It has no default, because a request that is sent by mistake would restart the gateway.
+    let seconds = call.parameters.number("valid_seconds")?.unwrap_or(0);
     if !(1..=VALID_SECONDS_MAX).contains(&seconds) {
-        return Err(error(400, "a token can be valid for 1 second to 30 days"));
+        return Err(error(400, "valid_seconds is required: a token is valid for 1 s to 30 days"));
     }
     let terms = Terms {
         valid_for: Duration::from_secs(seconds),
