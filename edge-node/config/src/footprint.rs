@@ -138,7 +138,9 @@ fn files(config: &Config, memory: Memory) -> Vec<Result<Part, FileError>> {
         (FileKind::Acl, &auth.acl_file, "MQTT permissions", "the size of auth.acl_file"),
     ] {
         let part = |bytes| Part { bytes: bytes as u64, name: name.into(), key };
-        parts.extend(path.iter().map(|path| kind.memory_bytes(path, memory).map(part)));
+        // Opening a pipe can block for ever, and an order is checked before its guard runs.
+        let path = path.iter().filter(|path| path.is_file() || !path.exists());
+        parts.extend(path.map(|path| kind.memory_bytes(path, memory).map(part)));
     }
     if config.uses_tls() {
         let key = "the size of tls.crl or tls.client_ca";

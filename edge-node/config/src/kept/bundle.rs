@@ -166,7 +166,10 @@ fn is_in_name(c: char) -> bool {
 /// Reads a file, or joins the certificates of a directory, which have names such as `5ed36f99.0`.
 fn read(path: &Path) -> Result<Vec<u8>, String> {
     let read = |path: &Path| {
-        let content = text::read_bytes(path, FILE_BYTES_MAX);
+        let content = match path.exists() && !path.is_file() {
+            true => Err("it is not a regular file".into()),
+            false => text::read_bytes(path, FILE_BYTES_MAX),
+        };
         content.map_err(|why| format!("cannot read {}: {why}", path.display()))
     };
     let Ok(entries) = fs::read_dir(path) else { return read(path) };

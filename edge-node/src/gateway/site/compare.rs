@@ -13,8 +13,9 @@ use crate::tls::generated_ca;
 use ring::hmac;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
 use std::io::Read;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use weir_net::text::hex;
 
 /// The files whose contents decide who may connect or give orders.
@@ -126,7 +127,7 @@ fn item_of(key: &str) -> Option<&str> {
 /// Leaves out carriage returns, which an editor on Windows adds.
 fn digest(path: &str, secret: &[u8]) -> Option<String> {
     let mut context = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, secret));
-    let mut file = std::fs::File::open(path).ok()?;
+    let mut file = Path::new(path).is_file().then(|| File::open(path))?.ok()?;
     let mut block = vec![0; 16 << 10];
     loop {
         match file.read(&mut block).ok()? {
