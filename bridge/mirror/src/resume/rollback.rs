@@ -112,6 +112,10 @@ impl Rollback {
                 _ => TopicRecord { source_id: topic.id, ..TopicRecord::default() },
             };
             Fork::enter(forks, &mut record);
+            // An edit before the next session must not take these positions to another topic.
+            if record.is_confirmed() && record.placement.topic.is_empty() {
+                record.placement.topic = route.target_name(&topic.name);
+            }
             route.store().set_topic(&topic.name, record);
         }
         if self.forks().any(|fork| fork.is_loss && fork.is_target_ahead) {

@@ -159,7 +159,9 @@ impl Evidence<'_> {
                 let at = saved.placement.partition(partition);
                 let ranges = saved.backfilled.partitions.get(&partition);
                 let has_known_holes = ranges.is_some_and(|it| !it.skipped.is_empty());
-                if !has_known_holes && self.may_have_overtaken(findings, at)? {
+                // After a restore, the last record may also be that of a recreated topic.
+                let is_in_doubt = self.fork.is_some() || self.may_have_overtaken(findings, at)?;
+                if is_in_doubt && !has_known_holes {
                     let after = Confirmed { partition: at, target_next: from, position };
                     return self.follow(findings, resume, after, until);
                 }

@@ -89,6 +89,8 @@ pub(super) struct Life {
     is_target_recreated: bool,
     has_lost_positions: bool,
     was_shared: bool,
+    /// The log start offsets when the route got its name, unless it has been edited again.
+    starts_at_rename: Vec<usize>,
     /// The row of the manual's promises that allows records to arrive twice.
     exception: Option<&'static str>,
     _world: World,
@@ -122,6 +124,7 @@ impl Life {
             deleted: Deleted::default(),
             is_target_recreated: false,
             has_lost_positions: false,
+            starts_at_rename: Vec::new(),
             exception: None,
             _world: world,
         };
@@ -172,8 +175,17 @@ impl Life {
             Event::CopyCardBack => self.restore(false),
             Event::BackUpCentre => self.centre_backup = Some(image_of(self.centre.0)),
             Event::RestoreCentre => self.restore_centre(),
-            Event::Rename => self.edit(|it| it.name = other(&*it.name, ["r", "s"]).into()),
+            Event::Rename => {
+                self.edit(|it| it.name = other(&*it.name, ["r", "s"]).into());
+                self.starts_at_rename = self.source.iter().map(|it| it.start).collect();
+            }
             Event::ChangePrefix => {
+                // With another name and another prefix it is a new mirror, if the centre has not
+                // linked it to the old one meanwhile. That starts at the oldest record.
+                if !self.is_streaming() {
+                    let starts = self.source.iter_mut().zip(&self.starts_at_rename);
+                    starts.for_each(|(it, start)| it.unmarked = 0..it.unmarked.end.max(*start));
+                }
                 self.edit(|it| it.prefix = other(&*it.prefix, ["m.", "n."]).into());
             }
             Event::ChangeOrder => {
@@ -240,7 +252,9 @@ impl Life {
     fn create_target(&self, lane: Lane) {
         let (name, limit) = (self.target(lane), MESSAGE_BYTES_MAX.to_string());
         if block_on(self.centre.1.find_topic(&name)).unwrap().is_none() {
-            let topic = NewTopic::new(&name, 2, &[("max.message.bytes", &limit)]);
+            let live = block_on(self.centre.1.find_topic(&self.target(Lane::Live))).unwrap();
+            let partitions = live.map_or(2, |it| it.partitions.len().max(2) as i32);
+            let topic = NewTopic::new(&name, partitions, &[("max.message.bytes", &limit)]);
             block_on(self.centre.1.create_topic(&topic)).unwrap();
         }
     }
@@ -250,6 +264,10 @@ impl Life {
         let topics = ["m", "n"].map(|prefix| Lane::Backfill.topic(&format!("{prefix}.{TOPIC}")));
         let now = topics.iter().flat_map(|it| Arrived::read(&self.centre.1, it).numbers());
         now.chain(self.deleted.records.numbers()).collect()
+    }
+
+    fn is_streaming(&self) -> bool {
+        self.process.as_ref().unwrap().handle.snapshot().routes[0].state == State::Streaming
     }
 
     fn start_mirror(&mut self) {
@@ -270,6 +288,7 @@ impl Life {
 
     fn edit(&mut self, change: impl FnOnce(&mut Route)) {
         self.process.take().unwrap().stop();
+        self.starts_at_rename.clear();
         change(&mut self.route);
         self.start_mirror();
     }

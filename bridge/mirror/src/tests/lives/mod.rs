@@ -116,11 +116,13 @@ fn a_restored_centre_or_card_costs_no_record_in_combination_with_other_faults() 
     let reopened_transaction = [1544];
     let moved = [679, 758, 905, 930, 1075, 3710, 4465];
     let renamed = [546, 628, 1278, 1306, 1382, 1431, 1506, 1614, 4042, 5069, 5461];
+    let edited_twice = [6013, 6558];
+    let recreated_source = [6401];
     let trimmed = [1934, 5257];
     let overtaken = [3226, 3652, 4224, 5192, 5198];
     let deleted_target = [4625, 4743];
     let all = [&reopened_transaction[..], &moved, &renamed, &trimmed, &overtaken, &deleted_target];
-    for seed in all.concat() {
+    for seed in [&all.concat()[..], &edited_twice, &recreated_source].concat() {
         let (setting, events) = draw(seed);
         run(seed, setting, &events).unwrap_or_else(|failure| panic!("SIM_SEED={seed}: {failure}"));
     }
