@@ -1,9 +1,11 @@
 //! Corrects the saved position by the target's records, when its group has no position to go by.
 
+use std::ops::Range;
+
 use super::{Decided, Evidence, Findings, Probe, Resend, Resume};
 use crate::gap::Gap;
 use crate::placement::Confirmed;
-use crate::progress::Lane;
+use crate::progress::{Lane, Progress};
 use crate::store::PartitionProgress;
 
 /// The offsets at the end of a target partition that are searched for a first transaction. Earlier
@@ -58,6 +60,10 @@ impl Evidence<'_> {
             let position = kept.max(intact).min(position);
             resume.progress.position = position;
             resume.target_next = last.target_next;
+            if last.other_identity.is_some() && resume.progress.backlog.is_empty() {
+                let start = Confirmed { partition, target_next: 0, position: intact };
+                resume.progress.backlog = self.unknown_backlog(findings, start, position)?;
+            }
             if partition != saved_partition || position == intact && !confirmed.is_empty() {
                 let remains = Confirmed { partition, target_next: last.target_next, position };
                 confirmed.extend(Some(remains).filter(|_| position > intact));
@@ -110,6 +116,21 @@ impl Evidence<'_> {
     fn may_have_overtaken(&self, findings: &Findings, partition: i32) -> Decided<bool> {
         let end = Probe::TargetEndIfAny(Lane::Backfill, partition);
         Ok(self.is_live_first || findings.get(end)?.is_some())
+    }
+
+    /// The offsets up to `until` that a lost history has overtaken, and that the target lacks.
+    fn unknown_backlog(
+        &self,
+        findings: &Findings,
+        after: Confirmed,
+        until: i64,
+    ) -> Decided<Vec<Range<i64>>> {
+        if until <= after.position || !self.may_have_overtaken(findings, after.partition)? {
+            return Ok(Vec::new());
+        }
+        let mut followed = Resume { progress: Progress::at(after.position), ..Resume::default() };
+        self.follow(findings, &mut followed, after, until)?;
+        Ok(followed.progress.backlog)
     }
 
     /// Moves the position along the site's records in both lanes, up to `until`. The offsets that

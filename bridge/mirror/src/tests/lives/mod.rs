@@ -119,7 +119,7 @@ fn a_restored_centre_or_card_costs_no_record_in_combination_with_other_faults() 
     let edited_twice = [6013, 6558];
     let recreated_source = [6401];
     let trimmed = [1934, 5257];
-    let overtaken = [3226, 3652, 4224, 5192, 5198];
+    let overtaken = [3226, 3652, 4224, 5192, 5198, 6600];
     let deleted_target = [4625, 4743];
     let all = [&reopened_transaction[..], &moved, &renamed, &trimmed, &overtaken, &deleted_target];
     for seed in [&all.concat()[..], &edited_twice, &recreated_source].concat() {
