@@ -84,6 +84,9 @@ fn bad_records_are_reported_and_spoil_nothing() {
     await_orders(&gateway, "the genuine order", |it| it["config"] == last.0);
     assert_eq!(priority(&gateway), 2);
     operator.await_shown("a", "ORDER REJECTED: Rejected orders: 6");
+    gateway.reconfigure(|text| format!("{text}priority = 7\n"));
+    check(gateway.weir(&["reload"]), 0, &["overridden: mirror.central.priority"]);
+    assert_eq!(priority(&gateway), 2);
 
     let spare = operator.make_key("spare");
     let with_spare = || operator.fleet("apply -c toml --key spare --yes --site forged-a");
