@@ -7,7 +7,7 @@ use std::path::PathBuf;
 #[derive(Debug, Subcommand)]
 #[command(after_help = "Examples:
   weir config show
-  weir config check /etc/weir/weir.toml
+  weir config check --config /etc/weir/weir.toml
   weir config import /etc/mosquitto/mosquitto.conf")]
 pub enum Config {
     /// List every setting with its value and its source
