@@ -60,7 +60,7 @@ pub(super) async fn run_tcp(
             let _ = why.set(rejection);
         }
     }
-    outgoing.close();
+    fail_queued(&outgoing);
 }
 
 pub(super) async fn run_memory(
@@ -83,7 +83,14 @@ pub(super) async fn run_memory(
         Ok(())
     };
     let _ = write.or(read).or(stopped).await;
+    fail_queued(&outgoing);
+}
+
+/// Refuses further requests, and fails those that were not sent yet. A closed channel keeps its
+/// contents, so their callers would otherwise wait for the timeout.
+fn fail_queued(outgoing: &Receiver<Outgoing>) {
     outgoing.close();
+    while outgoing.try_recv().is_ok() {}
 }
 
 /// Registers the next request as pending, and returns its frame.
