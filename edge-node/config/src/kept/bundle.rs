@@ -72,9 +72,7 @@ impl Bundle {
             if is_file_key(key) && !text.is_empty() {
                 let copy = self.copy(key, read(Path::new(text.trim_matches('"'))));
                 *text = copy.unwrap_or_else(|| text.clone());
-            } else if key.starts_with("sink.")
-                && (key.ends_with(".url") || key.contains(".header."))
-            {
+            } else if has_references(key) {
                 *text = self.copy_references(key, text);
             }
         });
@@ -153,6 +151,11 @@ pub fn is_file_key(key: &str) -> bool {
     (name.ends_with("_file") || FILE_KEYS.split(' ').any(|it| it == name))
         && !is_free_text.contains(&true)
         && !key.contains(".header.")
+}
+
+/// Whether a sink expands `${NAME}` and `${file:PATH}` in this key.
+fn has_references(key: &str) -> bool {
+    key.starts_with("sink.") && (key.ends_with(".url") || key.contains(".header."))
 }
 
 pub(super) fn refers_to(text: &str, name: &str) -> bool {

@@ -105,24 +105,21 @@ impl Sources {
 
     /// Returns the configuration that [`Sources::keep`] would result in.
     pub fn load_keeping(&self, bundle: &Bundle, keys: Keys<'_>) -> Result<Config, String> {
-        let kept = self.adopt(bundle, keys)?;
-        Sources { kept: Some(kept.to_toml()), ..self.clone() }.load()
+        self.load_with_kept(&self.adopt(bundle, keys)?)
     }
 
     /// Makes the selected settings those of a bundle, from the next start or reload on. Changes
     /// nothing if the result is invalid.
     pub fn keep(&self, bundle: &Bundle, keys: Keys<'_>) -> Result<(), String> {
-        self.load_keeping(bundle, keys)?;
         let kept = self.adopt(bundle, keys)?;
+        self.load_with_kept(&kept)?;
         let directory = self.data()?.join(FILES);
         for (name, content) in bundle.files()? {
             let is_selected = |(key, value): (&String, &tree::Value)| {
                 keys(key) && bundle::refers_to(&units::literal(&value.kind), name)
             };
             if kept.values.iter().any(is_selected) {
-                let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(&directory);
-                let made = made.and_then(|()| sync_directory_of(&directory));
-                made.map_err(|error| format!("cannot create {}: {error}", directory.display()))?;
+                create_private(&directory)?;
                 write(&directory.join(name), &content)?;
             }
         }
@@ -164,6 +161,10 @@ impl Sources {
             units::set(values, &key, Some(value));
         }
         Ok(())
+    }
+
+    fn load_with_kept(&self, kept: &Kept) -> Result<Config, String> {
+        Sources { kept: Some(kept.to_toml()), ..self.clone() }.load()
     }
 
     fn data(&self) -> Result<PathBuf, String> {
@@ -253,6 +254,12 @@ impl Kept {
         }
         Ok(())
     }
+}
+
+fn create_private(directory: &Path) -> Result<(), String> {
+    let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(directory);
+    let made = made.and_then(|()| sync_directory_of(directory));
+    made.map_err(|error| format!("cannot create {}: {error}", directory.display()))
 }
 
 fn write(path: &Path, content: &[u8]) -> Result<(), String> {

@@ -151,7 +151,6 @@ pub async fn bring_into_line(running: &Arc<Running>, node: i32) -> Result<bool, 
     if !config.node.roles.broker {
         return Err("a witness lacks most of the site's settings: use another gateway".into());
     }
-    let is_shared = |key: &str| Scope::of(key, false) == Scope::Site;
     if let Some(pending) = config.pending_settings().iter().find(|it| is_shared(&it.key)) {
         return Err(format!("restart this gateway first: its new {} waits for that", pending.key));
     }
@@ -190,8 +189,7 @@ async fn adopt(
     };
     unblock(keep).await?;
     running.read_again().await?;
-    let is_pending = |key: &str| Scope::of(key, false) == Scope::Site;
-    let restarts = running.config().pending_settings().iter().any(|it| is_pending(&it.key));
+    let restarts = running.config().pending_settings().iter().any(|it| is_shared(&it.key));
     if restarts {
         running.restart("to apply the settings of its site");
     }
@@ -201,7 +199,11 @@ async fn adopt(
 /// Whether a unit of the kept settings contains one of the keys.
 fn contains(unit: &str, keys: &[String]) -> bool {
     let unit = if unit.starts_with(ISSUER) { ISSUER } else { unit };
-    Scope::of(unit, false) == Scope::Site && keys.iter().any(|key| is_within(key, unit))
+    is_shared(unit) && keys.iter().any(|key| is_within(key, unit))
+}
+
+fn is_shared(key: &str) -> bool {
+    Scope::of(key, false) == Scope::Site
 }
 
 fn encode(value: &impl Serialize) -> Vec<u8> {

@@ -7,16 +7,14 @@
 #[allow(clippy::unwrap_used)]
 mod tests;
 
-use super::{Bundle, is_file_key, is_in_name, read};
+use super::{Bundle, has_references, is_file_key, is_in_name, read};
 use crate::kept::units::{self, Units};
-use crate::kept::{DATA, FILE, FILES, Kept};
+use crate::kept::{DATA, FILE, FILES, Kept, create_private};
 use crate::layer::NAMED_LISTS;
 use crate::tree::Kind;
 use crate::{Config, Origin, Setting, Sources};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::fs::DirBuilder;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use weir_mirror::fleet::orders::is_within;
 use weir_protocol::checksum::crc32c;
@@ -116,9 +114,7 @@ impl Sources {
         self.keep(&saved.bundle, &keys)?;
         Kept { is_restored: true, ..self.adopt(&saved.bundle, &keys)? }.write(&self.data()?)?;
         // The operator may have to put secrets there.
-        let directory = self.data()?.join(FILES);
-        let made = DirBuilder::new().recursive(true).mode(0o700).create(&directory);
-        made.map_err(|error| format!("cannot create {}: {error}", directory.display()))
+        create_private(&self.data()?.join(FILES))
     }
 
     /// A setting that lacks its secret does not replace the gateway's own.
@@ -215,8 +211,7 @@ impl Saved {
         let mut hidden: Vec<&Setting> = config.settings().iter().filter(is_hidden).collect();
         let mut places = Vec::new();
         units::edit_texts(&unit, &mut kind, &mut |key, text| {
-            let is_expanded =
-                key.starts_with("sink.") && (key.ends_with(".url") || key.contains(".header."));
+            let is_expanded = has_references(key);
             let setting = hidden.iter().position(|it| it.key.eq_ignore_ascii_case(key));
             let found = match setting {
                 Some(at) if is_expanded => {
