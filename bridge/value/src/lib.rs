@@ -11,6 +11,7 @@ pub mod json;
 mod node;
 mod number;
 mod payload;
+pub mod sensor;
 #[cfg(test)]
 mod tests;
 mod time;

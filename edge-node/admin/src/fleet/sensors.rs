@@ -13,12 +13,12 @@
 //! A sensor is saved whenever it changes its state, so that it can be missed after a restart, when
 //! retention has long deleted its readings. Candidates are not saved.
 
-use crate::readings::{is_control_topic, is_reading};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeSet, HashMap};
 use weir_mirror::fleet::Sensors;
 use weir_mirror::fleet::record::SILENT_NAMES_MAX;
 use weir_protocol::limit_reached;
+use weir_value::sensor::{is_control_topic, is_reading};
 
 /// With both limits reached, the table takes 4 MB.
 const SENSORS_MAX: usize = 10_000;

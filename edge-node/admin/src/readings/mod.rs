@@ -10,7 +10,6 @@
 mod cadence;
 mod cursor;
 mod follow;
-mod role;
 mod summary;
 mod table;
 mod text;
@@ -18,7 +17,6 @@ mod topics;
 mod view;
 
 pub use follow::{Coverage, Readings};
-pub use role::{is_control_topic, is_reading};
 pub use summary::{Field, Summary, printable};
 pub use table::Limits;
 pub use topics::{Topics, query_outputs};

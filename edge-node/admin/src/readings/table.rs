@@ -1,7 +1,6 @@
 //! The table of sensors: one entry for each name in each Kafka topic, in tree order.
 
 use super::cadence::Cadence;
-use super::role::{is_control_topic, is_reading};
 use super::text::{Dictionary, Text};
 use super::{HEADER_MQTT_TOPIC, with_site};
 use crate::records::{can_spare, grow_cache, is_needed_back};
@@ -12,6 +11,7 @@ use std::num::NonZeroU32;
 use weir_mirror::{GAP, HEADER_CLUSTER, HEADER_SITE, HEADER_TIMESTAMP, HEADER_TOPIC};
 use weir_net::budget::{Budget, Pool, Reservation};
 use weir_protocol::batch::Record;
+use weir_value::sensor::{is_control_topic, is_reading};
 
 /// The memory of an entry apart from its text, including the index and the allocator's share.
 const ENTRY_BYTES: usize = 150;
