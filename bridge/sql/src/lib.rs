@@ -18,6 +18,7 @@
 //! reads all partitions of a query, so grouping or joining on any column needs no repartitioning.
 
 mod access;
+mod alarms;
 mod catalog;
 mod condition;
 mod coverage;
@@ -41,6 +42,7 @@ mod tests;
 mod value;
 mod worker;
 
+pub use alarms::{Alarm, Alarms};
 pub use condition::Condition;
 pub use coverage::Coverages;
 pub use error::{Error, ErrorKind, Position, Result};
@@ -141,6 +143,11 @@ impl Queries {
         let mut statuses: Vec<_> = self.shared.statuses().into_iter().map(|(_, it)| it).collect();
         statuses.order_by(|a, b| a.name.cmp(&b.name));
         statuses
+    }
+
+    /// Lists the site's raised alarms, without a request or a lock that is held for long.
+    pub fn alarms(&self) -> Alarms {
+        Alarms::default()
     }
 
     /// Lists the site's streams and tables, except those of a newer release.
