@@ -1,4 +1,4 @@
-//! Recognizes the MQTT messages that are not readings, and therefore do not count as sensors.
+//! Decides which records are the readings of a sensor, for the console, the status and SQL.
 //!
 //! A record does not say whether it is a will, so this follows the conventions of common devices:
 //!
@@ -6,13 +6,37 @@
 //! - Home Assistant, "MQTT Discovery": `PREFIX/COMPONENT/[NODE/]OBJECT/config`
 //! - Tasmota: `tele/DEVICE/LWT` and `INFO1`, `cmnd/...`, and the responses in `stat/...`
 //! - Homie's attributes, which start with `$`, and Sparkplug's births, deaths and commands
-//! - ESPHome: `esphome/discover/NODE` and `.../command`; Shelly: `announce` and `online`
+//! - ESPHome: `esphome/discover/NODE` and `.../command`
+//! - Shelly, "MQTT": `announce`, `online`, `rpc`, `command/COMPONENT`, and the status of services
 
 /// The topics that Zigbee2MQTT publishes below `BASE/bridge`. A real bridge may have sensors, too.
 const OF_BRIDGE: &str = "state info devices groups definitions extensions converters config \
                          health logging log event request response";
-const LAST_LEVELS: &str = "LWT lwt availability config set get command INFO1 INFO2 INFO3";
+const LAST_LEVELS: &str = "LWT lwt availability config set get command cmd INFO1 INFO2 INFO3";
 const OF_SPARKPLUG: &str = "NBIRTH NDEATH DBIRTH DDEATH NCMD DCMD STATE";
+const OF_SHELLY_STATUS: &str = "sys wifi eth ble cloud mqtt ws";
+
+/// The meaning of a record for the sensor that it names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    Reading,
+    /// A setting, a command or a will. It neither makes a sensor nor shows that one is alive.
+    Control,
+    /// The sensor is gone for good, unless a later reading follows.
+    Retirement,
+}
+
+/// Classifies a record. `name` is its MQTT topic, or else its key. For a record whose payload was
+/// too large to be stored (`mqtt.left_out_bytes`), pass an empty payload that is not retained.
+pub fn role_of(name: &str, payload: Option<&[u8]>, is_retained: bool) -> Role {
+    match payload {
+        _ if is_control_topic(name) => Role::Control,
+        None => Role::Retirement,
+        Some([]) if is_retained => Role::Retirement,
+        Some(payload) if is_presence(payload) => Role::Control,
+        Some(_) => Role::Reading,
+    }
+}
 
 /// Whether a name is that of a setting, a command or a will. The name may start with a site's.
 pub fn is_control_topic(name: &str) -> bool {
@@ -26,7 +50,8 @@ pub fn is_control_topic(name: &str) -> bool {
         ("set" | "get", [_]) => at > 1,
         ("tasmota", ["discovery", ..]) | ("esphome", ["discover" | "ping", ..]) => true,
         ("$fw" | "$stats" | "$implementation" | "$broadcast", _) => at > 0,
-        (first, [.., "announce" | "online"]) if is_shelly(first) => true,
+        (first, [.., "announce" | "online"] | ["rpc"] | ["command", _]) if is_shelly(first) => true,
+        (first, ["status", service]) if is_shelly(first) => is_in(OF_SHELLY_STATUS, service),
         ("bridge", [next, ..]) => {
             at > 0 && (levels[at - 1].starts_with("zigbee2mqtt") || is_in(OF_BRIDGE, next))
         }
@@ -70,14 +95,24 @@ mod tests {
                        z2m/bridge/devices zigbee2mqtt/lamp/set/state homie/a/$state \
                        spBv1.0/plant/NDEATH/edge tasmota/discovery/A4CF12/sensors \
                        homie/a/$fw/name esphome/discover/porch porch/light/lamp/command \
-                       shellies/announce shellies/trv/online shellyplus1-a8/online";
+                       shellies/announce shellies/trv/online shellyplus1-a8/online pump/cmd \
+                       shellyplus1-a8/rpc shellyplus1-a8/command/switch:0 shelly1/status/sys";
         let readings = "tele/plug/SENSOR tele/plug/STATE zigbee2mqtt/lamp city/bridge/strain \
                         bridge/state config spBv1.0/plant/DDATA/edge/pump pump/stat/mean / \
                         homeassistant/sensor/hall/state homie/a/tank/level pumps/online \
-                        shellies/plug/relay/0/power north/$aws/rules/level";
+                        shellies/plug/relay/0/power north/$aws/rules/level \
+                        shellyplus1-a8/events/rpc shellyplus1-a8/status/switch:0";
         control.split(' ').for_each(|name| assert!(is_control_topic(name), "{name}"));
         readings.split(' ').for_each(|name| assert!(!is_control_topic(name), "{name}"));
         assert!(is_presence(b"Offline") && is_presence(br#"{"state": "online"}"#));
         assert!(!is_presence(b"") && !is_presence(br#"{"state":"online","t":21}"#));
+    }
+
+    #[test]
+    fn a_deletion_retires_a_sensor_but_a_will_does_not() {
+        let role = |payload: &str, is_retained| role_of("a", Some(payload.as_bytes()), is_retained);
+        assert_eq!([role("1", true), role("", false)], [Role::Reading; 2]);
+        assert_eq!([role("", true), role_of("a", None, false)], [Role::Retirement; 2]);
+        assert_eq!([role("offline", true), role_of("a/LWT", None, true)], [Role::Control; 2]);
     }
 }
