@@ -44,6 +44,9 @@ const OF_ORIGINAL: [(&str, &str); 3] = [
     ("__value_schema_id", "mqtt.original.value_schema_id"),
 ];
 
+/// The size of a payload that was too large to be stored. The value is then empty.
+pub const LEFT_OUT: &str = "mqtt.left_out_bytes";
+
 /// The reason why a message is in a dead-letter topic.
 pub const DEAD_LETTER_REASON: &str = "mqtt.dead_letter_reason";
 

@@ -23,6 +23,7 @@ use weir_protocol::types::TopicId;
 use super::access::{Access, Owner};
 use super::error::{Error, ErrorKind, Result};
 use super::plan::{self, Mode, Plan};
+use super::run::FieldUse;
 use super::source::{Format, Source};
 use super::sql::ast::Statement;
 use super::sql::{self, Piece};
@@ -122,6 +123,9 @@ pub struct Progress {
     /// them up to date drops this field.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_first_table: bool,
+    /// The fields on which its alarm depends.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub fields: Vec<FieldUse>,
 }
 
 /// The steady clock by which a query measures arrivals, as of its last commit.

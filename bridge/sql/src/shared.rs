@@ -12,6 +12,7 @@ use super::access::{Access, Owner};
 use super::catalog::{self, DEFINITIONS, Definition, Entries, PROGRESS, Progress};
 use super::limits::CATALOG_SHARE;
 use super::permits::Permits;
+use super::run::FieldUse;
 use super::status::{QueryState, QueryStatus};
 use super::store::{Followed, Reach};
 use super::worker::Worker;
@@ -207,6 +208,10 @@ impl Shared {
             state_bytes: progress.state_bytes,
             state_bytes_max: self.state_bytes_max as u64,
             counters: progress.counters,
+            missing_field: FieldUse::first_gone(&progress.fields).map(|name| {
+                let is_public = self.access(&definition.owner).is_public(&definition.source.topic);
+                if is_public { name.into() } else { String::new() }
+            }),
             ..QueryStatus::default()
         }
     }

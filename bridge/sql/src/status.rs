@@ -23,6 +23,10 @@ pub struct QueryStatus {
     pub lag: Option<u64>,
     /// The time for which it has not moved although it should have, once that is long.
     pub stuck_seconds: Option<u64>,
+    /// A field that its alarm needs, and that the readings no longer have. It is empty unless
+    /// anyone may read the results.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub missing_field: Option<String>,
     pub state_bytes: u64,
     pub state_bytes_max: u64,
     #[serde(flatten)]

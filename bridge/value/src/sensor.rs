@@ -17,8 +17,9 @@ const OF_SPARKPLUG: &str = "NBIRTH NDEATH DBIRTH DDEATH NCMD DCMD STATE";
 const OF_SHELLY_STATUS: &str = "sys wifi eth ble cloud mqtt ws";
 
 /// The meaning of a record for the sensor that it names.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Role {
+    #[default]
     Reading,
     /// A setting, a command or a will. It neither makes a sensor nor shows that one is alive.
     Control,

@@ -8,6 +8,7 @@ mod front;
 mod front_api;
 mod lifecycle;
 mod manual;
+mod neighbours;
 mod operator;
 mod oracle;
 mod routes;

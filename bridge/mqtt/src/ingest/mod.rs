@@ -60,9 +60,6 @@ const REQUEST_BYTES: usize = 2 << 20;
 
 const PRODUCE_VERSION: i16 = 11;
 
-/// Record header that holds the original size of a value that was dropped as too large.
-pub(crate) const LEFT_OUT: &str = "mqtt.left_out_bytes";
-
 /// A record to append to a batch.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Record<'a> {

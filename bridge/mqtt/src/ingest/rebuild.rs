@@ -1,8 +1,8 @@
 //! Rewrites batches before they are sent again.
 
-use super::LEFT_OUT;
 use super::sealed::Sealed;
 use std::ops::Range;
+use weir_client::headers::LEFT_OUT;
 use weir_client::headers::{ORIGINAL, TOPIC, is_metadata};
 use weir_protocol::batch::{self, Builder, Codec, HEADER_BYTES, Header, ProducerStamp, Record};
 

@@ -2,10 +2,11 @@
 
 use crate::delivery::Message;
 use crate::encoding::Header;
-use crate::ingest::{LEFT_OUT, Record};
+use crate::ingest::Record;
 use crate::packet::{Incoming, Properties, Publish, Value, property};
 use std::borrow::Cow;
 use weir_client::headers;
+use weir_client::headers::LEFT_OUT;
 
 /// Passes a message on as if a client had published it with the retain flag.
 pub(crate) fn with_publish<T>(message: &Message, then: impl FnOnce(&Incoming) -> T) -> T {

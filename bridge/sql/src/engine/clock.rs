@@ -9,10 +9,11 @@
 //! closed, first due, passed, passed at                    8 bytes each
 //! for each sensor, the least recent first:
 //!   time, arrival, timestamp, start of its late readings  8 bytes each
-//!   id (4 bytes), standing (2 bytes), late readings (2 bytes)
+//!   id (4 bytes), 1 if merged (1 byte), standing (1 byte), late readings (2 bytes)
 //! ```
 
 use super::state::NEVER;
+use weir_value::sensor::Role;
 
 /// The most recent sensors that a clock remembers. One right clock among them is enough.
 const SENSORS_MAX: usize = 8;
@@ -50,6 +51,10 @@ pub struct Sighting {
     /// A hash of its input and its record key.
     pub sensor: u32,
     pub standing: Standing,
+    /// Whether it is from a cut. It can then be older than its key's last row, with no clock wrong.
+    pub is_merged: bool,
+    /// Only found out for an alarm.
+    pub role: Role,
     /// The record's timestamp.
     pub stamp: i64,
     /// When it arrived, by the query's steady clock. It is only an upper bound unless `is_dated`.
@@ -70,6 +75,7 @@ struct Sensor {
     late: u16,
     id: u32,
     standing: Standing,
+    is_merged: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -110,7 +116,7 @@ impl Clock {
         (clock.closed, clock.first_due) = (number(closed), number(first_due));
         clock.passed = (number(passed), number(at));
         for &[time, at, stamp, late_since, rest] in sensors.as_chunks().0.iter().take(SENSORS_MAX) {
-            let [a, b, c, d, _, standing, high, low] = rest;
+            let [a, b, c, d, merged, standing, high, low] = rest;
             clock.sensors[clock.count] = Sensor {
                 time: number(time),
                 at: number(at),
@@ -119,6 +125,7 @@ impl Clock {
                 late: u16::from_be_bytes([high, low]),
                 id: u32::from_be_bytes([a, b, c, d]),
                 standing: [Ahead, Off, Plausible, Punctual, Exact][usize::from(standing.min(4))],
+                is_merged: merged != 0,
             };
             clock.count += 1;
         }
@@ -136,7 +143,7 @@ impl Clock {
         let &[closed, first_due, _, _, ref sensors @ ..] = bytes.as_chunks().0 else { return None };
         let sensors: &[[[u8; 8]; 5]; SENSORS_MAX] = sensors.as_chunks().0.try_into().ok()?;
         let [last_time, last_at, _, _, last] = sensors[SENSORS_MAX - 1];
-        let is_alike = last[5] == new.standing as u8
+        let is_alike = last[4..6] == [new.is_merged.into(), new.standing as u8]
             && time.abs_diff(number(last_time)) < SAMPLE_MS
             && new.at.abs_diff(number(last_at)) < SAMPLE_MS
             && late_from >= number(first_due).max(number(closed) + 1)
@@ -252,6 +259,11 @@ impl Clock {
         self.sensors().iter().all(|it| it.standing == Standing::Exact)
     }
 
+    /// Whether the last reading of any sensor was from a cut.
+    pub fn has_merged(&self) -> bool {
+        self.sensors().iter().any(|it| it.is_merged)
+    }
+
     pub fn last_arrival(&self) -> i64 {
         self.sensors().last().map_or(0, |it| it.at)
     }
@@ -297,13 +309,14 @@ impl Clock {
 
 impl Sensor {
     fn new(new: &Sighting, time: i64) -> Sensor {
-        let Sighting { sensor: id, standing, stamp, at, .. } = *new;
-        Sensor { time, at, stamp, late_since: 0, late: 0, id, standing }
+        let Sighting { sensor: id, standing, stamp, at, is_merged, .. } = *new;
+        Sensor { time, at, stamp, late_since: 0, late: 0, id, standing, is_merged }
     }
 
     /// The last 8 bytes of its stored form.
     fn rest(&self) -> i64 {
-        i64::from(self.id) << 32 | (self.standing as i64) << 16 | i64::from(self.late)
+        let flags = i64::from(self.is_merged) << 8 | self.standing as i64;
+        i64::from(self.id) << 32 | flags << 16 | i64::from(self.late)
     }
 
     fn reaches(&self, time: i64, patience: Patience) -> i64 {

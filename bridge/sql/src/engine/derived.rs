@@ -67,6 +67,12 @@ impl Steps<'_> {
         if is_pending && !self.passes(row) {
             return self.after_filter(false, time, row);
         }
+        if self.plan.expects_merges
+            && let Some(lag) = derived.lags.first()
+            && self.is_overtaken(&self.entry_of(lag, row))
+        {
+            return;
+        }
         self.with_lags(&derived.lags, row, &|steps, row| {
             steps.after_filter(!derived.filter_has_lag || steps.passes(row), time, row);
         });
@@ -89,11 +95,17 @@ impl Steps<'_> {
         self.fate = self.fate.max(before);
     }
 
+    fn entry_of(&self, lag: &Lag, row: &[Value<'_>]) -> Vec<u8> {
+        let (meter, mut key) = (self.meter, lag.prefix.clone());
+        let row = Row::new(row, meter);
+        lag.partition.iter().for_each(|it| put(&mut key, &it.eval(row).normalized(), meter));
+        key
+    }
+
     /// Fills the slot of a `LAG`, and returns its next entry if that differs.
     fn recall(&self, lag: &Lag, row: &mut [Value<'_>]) -> Option<(Vec<u8>, Vec<u8>)> {
-        let (meter, mut key, mut entry) = (self.meter, lag.prefix.clone(), Vec::new());
+        let (meter, key, mut entry) = (self.meter, self.entry_of(lag, row), Vec::new());
         let current = Row::new(row, meter);
-        lag.partition.iter().for_each(|it| put(&mut key, &it.eval(current).normalized(), meter));
         let stored = self.state.get(&key).unwrap_or_default();
         (meter.spend(stored.len()) && meter.hold(stored.len())).then_some(())?;
         let mut reader = Reader(stored);

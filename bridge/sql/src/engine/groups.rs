@@ -70,8 +70,9 @@ impl Steps<'_> {
     ) {
         let (meter, empty) =
             (self.meter, (self.state.next_generation(due) ^ i64::MIN).to_be_bytes());
+        let is_merged = self.sighting.is_merged;
         self.state.update(key, due, meter, &mut |old, new| {
-            add(grouping, old.or(Some(&empty)), (time, row), meter, new);
+            add(grouping, old.or(Some(&empty)), (time, row), (meter, is_merged), new);
             let before = old.map_or(0, |old| key.len() + old.len());
             let growth = (key.len() + new.len()).saturating_sub(before);
             meter.check_growth(growth.saturating_mul(hops));
@@ -98,8 +99,19 @@ impl Steps<'_> {
         let may_retract = self.plan.emits_deletes && grouping.having.is_some();
         let (before, meter) = (may_retract.then(|| self.copy_of(key)).flatten(), self.meter);
         let due = if grouping.emits_changes { NEVER } else { END };
-        self.state
-            .update(key, due, meter, &mut |old, new| add(grouping, old, (time, row), meter, new));
+        // A total that a merged reading changes is still the newest one.
+        let (is_merged, mut latest) = (self.sighting.is_merged, time);
+        self.state.update(key, due, meter, &mut |old, new| {
+            add(grouping, old, (time, row), (meter, is_merged), new);
+            if is_merged {
+                latest = time.max(Reader(new).integer());
+            }
+            new[..8].copy_from_slice(&(latest ^ i64::MIN).to_be_bytes());
+        });
+        let time = latest;
+        if is_merged {
+            self.sighting.stamp = self.sighting.stamp.max(time);
+        }
         if !self.emit_change(grouping, key, time)
             && let Some(before) = before
             && let Some((row, _)) = result(self.plan, grouping, (key, &before), meter)
@@ -134,8 +146,9 @@ impl Steps<'_> {
         }
         key.truncate(group_len);
         put_integer(&mut key, end);
+        let is_merged = self.sighting.is_merged;
         self.state.update(&key, end + gap + grace + 1, meter, &mut |_, new| {
-            add(grouping, merged.as_deref(), (time, row), meter, new);
+            add(grouping, merged.as_deref(), (time, row), (meter, is_merged), new);
             new[..8].copy_from_slice(&(start ^ i64::MIN).to_be_bytes());
         });
         parts.iter().filter(|part| part[..] != key[..]).for_each(|part| self.remove(part));
@@ -200,7 +213,7 @@ fn add(
     grouping: &Grouping,
     old: Option<&[u8]>,
     (time, row): (i64, &[Value<'_>]),
-    meter: &Meter,
+    (meter, is_merged): (&Meter, bool),
     new: &mut Vec<u8>,
 ) {
     let mut old = Reader(old.unwrap_or_default());
@@ -208,7 +221,9 @@ fn add(
     for (aggregate, argument, _) in &grouping.aggregates {
         let row = Row::new(row, meter);
         let one = aggregate.of(argument.eval(row), time, row);
-        write(*aggregate, &aggregate.merge(read(*aggregate, &mut old), one), new, meter);
+        let by =
+            if is_merged && *aggregate == Aggregate::Latest { Aggregate::Last } else { *aggregate };
+        write(*aggregate, &by.merge(read(*aggregate, &mut old), one), new, meter);
     }
 }
 

@@ -19,14 +19,19 @@ impl Steps<'_> {
     pub(super) fn store_row(&mut self, arrival: Arrival, row: &[Value<'_>]) {
         let input = &self.plan.inputs[arrival.input];
         let Some(key) = table_key(arrival.input, &row[input.key]) else { return };
+        if self.is_older_than(Some(&key), arrival.time) {
+            return;
+        }
         // The rows that a SELECT reads are released before any window closes.
         let due = if input.is_lookup { NEVER } else { i64::MIN };
         let (row, meter) = ((arrival.time, row), self.meter);
         self.state.update(&key, due, meter, &mut |_, out| pack(input, row, meter, out));
     }
 
-    pub(super) fn delete_row(&mut self, input: usize, row: &[Value<'_>]) {
-        if let Some(key) = table_key(input, &row[self.plan.inputs[input].key]) {
+    pub(super) fn delete_row(&mut self, arrival: Arrival, row: &[Value<'_>]) {
+        if let Some(key) = table_key(arrival.input, &row[self.plan.inputs[arrival.input].key])
+            && !self.is_older_than(Some(&key), arrival.time)
+        {
             self.state.remove(&key);
         }
     }

@@ -69,9 +69,11 @@ pub fn migrate(change: &Change<'_>, state: &mut State, meter: &Meter) {
 
 fn is_kept(change: &Change<'_>, key: &[u8]) -> bool {
     match key {
+        [CLOCK, entry @ ..] if entry.starts_with(b"P") => is_kept(change, entry),
         [CLOCK, step, ..] => is_kept(change, &[*step]),
         [b'A', ..] => change.keeps_alarms,
         [b'C', ..] => change.compared.is_some(),
+        [b'F'] => change.aggregates.is_some() || change.keeps_pairs,
         [b'G' | b'S' | b'W', ..] => change.aggregates.is_some(),
         [b'H' | b'Z', ..] => change.keeps_timers,
         [b'I' | b'L', ..] => change.new.joins_tables() && change.inputs[0].is_some(),

@@ -7,7 +7,8 @@
 //! |---|---|---|---|
 //! | `A` | result key | none: its alarm is raised | |
 //! | `C` | result key | time, compared columns | |
-//! | `G` | group | 0, accumulators | at the end of a `SELECT` |
+//! | `F` | | the time up to which forgotten clocks had closed | |
+//! | `G` | group | its latest time or 0, accumulators | at the end of a `SELECT` |
 //! | `H` | result key | start of the condition, row | when it has held for long enough |
 //! | `I` | input, a key that is looked up, key of an `L` entry | none | |
 //! | `J` | side, join key, time, partition, offset | 1 if matched, columns | when it expires |
@@ -27,6 +28,7 @@ mod codec;
 mod derived;
 mod groups;
 mod joins;
+mod merged;
 mod migrate;
 mod sensors;
 mod state;
@@ -57,6 +59,8 @@ pub struct Emitted<'r> {
     pub columns: Option<&'r [Value<'r>]>,
     /// The stored value, if the query passes it on unchanged.
     pub unchanged: Option<&'r Value<'r>>,
+    /// Whether a reading from a cut has caused it.
+    pub is_merged: bool,
 }
 
 /// The circumstances in which a row arrives.
@@ -133,7 +137,7 @@ impl<'s> Steps<'s> {
         if self.plan.joins_tables() {
             self.change_table(arrival, row, false);
         } else if self.plan.inputs[arrival.input].is_lookup || self.plan.reads_latest {
-            self.delete_row(arrival.input, row);
+            self.delete_row(arrival, row);
         } else if self.plan.grouping.is_none() {
             self.retract(arrival.time, row);
         }
@@ -183,9 +187,14 @@ impl<'s> Steps<'s> {
         let columns: Vec<Value<'_>> =
             expressions.map(|expr| expr.eval(Row::new(row, meter))).collect();
         let key = key_of(plan, row, meter);
-        if plan.dead_band.is_none_or(|band| self.has_changed(band, (time, &key), &columns)) {
+        let is_due = plan.dead_band.is_none_or(|band| {
+            !self.is_overtaken(&codec::key(b'C', &key, meter))
+                && self.has_changed(band, (time, &key), &columns)
+        });
+        if is_due {
+            let is_merged = self.sighting.is_merged;
             let unchanged = plan.unchanged.map(|slot| &row[slot]);
-            self.emit(Emitted { time, key: &key, columns: Some(&columns), unchanged });
+            self.emit(Emitted { time, key: &key, columns: Some(&columns), unchanged, is_merged });
             if plan.dead_band.is_some() {
                 self.remember((time, &key), &columns);
             }
@@ -198,7 +207,8 @@ impl<'s> Steps<'s> {
         if self.plan.emits_deletes {
             let key = key_of(self.plan, row, self.meter);
             self.remove(&codec::key(b'C', &key, self.meter));
-            self.emit(Emitted { time, key: &key, columns: None, unchanged: None });
+            let is_merged = self.sighting.is_merged;
+            self.emit(Emitted { time, key: &key, columns: None, unchanged: None, is_merged });
         }
     }
 

@@ -60,6 +60,9 @@ impl Steps<'_> {
     pub(super) fn change_table(&mut self, arrival: Arrival, row: &mut [Value<'_>], exists: bool) {
         let (Arrival { input, time, .. }, meter) = (arrival, self.meter);
         let key = table_key(input, &row[self.plan.inputs[input].key]);
+        if self.is_older_than(key.as_deref(), time) {
+            return;
+        }
         let is_news = exists || key.is_some_and(|key| self.state.get(&key).is_some());
         self.store_change(arrival, row, exists);
         match input {
@@ -85,12 +88,14 @@ impl Steps<'_> {
     fn store_change(&mut self, arrival: Arrival, row: &mut [Value<'_>], exists: bool) {
         match arrival.input {
             0 => {
-                if let Some(key) = table_key(0, &row[self.plan.inputs[0].key]) {
+                if let Some(key) = table_key(0, &row[self.plan.inputs[0].key])
+                    && !self.is_older_than(Some(&key), arrival.time)
+                {
                     self.store_linked(&key, exists.then_some(arrival.time), row);
                 }
             }
             _ if exists => self.store_row(arrival, row),
-            input => self.delete_row(input, row),
+            _ => self.delete_row(arrival, row),
         }
     }
 

@@ -6,11 +6,13 @@
 //!
 //! | a reading that would be late | is |
 //! |---|---|
+//! | merged after a cut | set aside, since the row of its window has been written |
 //! | stamped by the gateway, or right by its clock | taken: the key's clock was wrong |
 //! | still far behind after a minute of late ones | taken: the sensor's clock was set back |
 //! | any other | set aside |
 
 use super::clock::{Clock, Patience, SLACK_MS, Sighting, Standing, UNKNOWN};
+use super::merged::CUT_MS_MAX;
 use super::state::{NEVER, clock_of};
 use super::{END, Fate, Steps};
 use crate::value::Value;
@@ -56,6 +58,9 @@ impl Steps<'_> {
             self.fate = Fate::Future;
             return None;
         }
+        if new.is_merged && clock.closed() == i64::MIN {
+            clock.note_closed(self.forgotten());
+        }
         let mut last = clock.last(&new);
         if let Some((last_time, gap)) = last.filter(|_| is_alone && is_strict) {
             let idle = if self.plan.clock_runs { (gap - SLACK_MS).max(0) } else { 0 };
@@ -75,7 +80,10 @@ impl Steps<'_> {
         let mut seen = if is_strict { clock.closed().max(own) } else { clock.closed() };
         if self.is_released {
             seen = i64::MIN;
-        } else if late_from <= seen && self.start_over(key, &mut clock, (time, late_from), seen) {
+        } else if late_from <= seen
+            && !new.is_merged
+            && self.start_over(key, &mut clock, (time, late_from), seen)
+        {
             (own, seen) = (i64::MIN, clock.closed());
         }
         if time > own && (late_from > seen || is_alone) {
@@ -158,9 +166,9 @@ impl Steps<'_> {
         let ((mut clock, _), patience) = (self.clock(&key), self.patience(&key));
         let Some((due, entry)) = self.state.first_of(&key) else {
             let expiry = clock.last_arrival() + patience.span * REMEMBERED_SPANS;
-            match expiry > timer && self.may_remember(&clock) {
+            match expiry > timer && self.may_remember(&key, &clock) {
                 true => self.state.set_timer(&key, expiry),
-                false => self.remove(&key),
+                false => self.forget(&key, &clock),
             }
             return true;
         };
@@ -174,7 +182,7 @@ impl Steps<'_> {
             self.close_early((due, &joined), due, due);
             return true;
         } else {
-            self.sighting.at = timer;
+            (self.sighting.at, self.sighting.is_merged) = (timer, clock.has_merged());
             self.close(&entry, due);
             clock.note_closed(due);
         }
@@ -199,15 +207,18 @@ impl Steps<'_> {
     fn close_early(&mut self, (due, entry): (i64, &[u8]), time: i64, now: i64) {
         let clock = clock_of(entry).map(|key| (self.clock(&key), key));
         self.sighting.at = clock.as_ref().map_or(0, |((clock, _), _)| clock.last_arrival());
+        self.sighting.is_merged = clock.as_ref().is_some_and(|((clock, _), _)| clock.has_merged());
         match entry[0] {
             b'H' | b'Z' if due > now => _ = self.state.remove(entry),
             _ => self.close(entry, due),
         }
         if let Some(((mut clock, timer), key)) = clock {
             clock.note_closed(due);
-            match self.state.first_of(&key).is_some() || time < END && self.may_remember(&clock) {
+            match self.state.first_of(&key).is_some()
+                || time < END && self.may_remember(&key, &clock)
+            {
                 true => self.store(&key, &clock, timer),
-                false => self.remove(&key),
+                false => self.forget(&key, &clock),
             }
         }
     }
@@ -241,7 +252,9 @@ impl Steps<'_> {
             let first = self.state.first_of(key);
             clock.note_first_due(first.as_ref().map_or(NEVER, |(due, _)| *due));
             let Some((due, entry)) = first.filter(|(due, _)| is_over(clock, *due)) else { break };
+            let own = std::mem::replace(&mut self.sighting.is_merged, clock.has_merged());
             self.close(&entry, due);
+            self.sighting.is_merged = own;
             clock.note_closed(due);
         }
     }
@@ -250,9 +263,14 @@ impl Steps<'_> {
     pub(super) fn close(&mut self, key: &[u8], due: i64) {
         let Some(value) = self.state.remove(key) else { return };
         let (before, mark) = ((self.sighting, self.is_released, self.fate), self.meter.mark());
-        let at = self.sighting.at;
-        self.sighting =
-            Sighting { sensor: ONLY, stamp: due.clamp(0, END / 2), at, ..Sighting::default() };
+        let Sighting { at, is_merged, .. } = self.sighting;
+        self.sighting = Sighting {
+            sensor: ONLY,
+            stamp: due.clamp(0, END / 2),
+            at,
+            is_merged,
+            ..Sighting::default()
+        };
         self.is_released = true;
         let mut row = vec![Value::Null; self.plan.slots.len()];
         match key[0] {
@@ -269,26 +287,28 @@ impl Steps<'_> {
         clock[1] != b'J' && self.plan.pairing.as_ref().is_some_and(|it| it.is_outer != [false; 2])
     }
 
-    fn may_remember(&self, clock: &Clock) -> bool {
-        !clock.is_exact() && self.state.clock_bytes() < self.meter.state_bytes_max() / 4
+    fn may_remember(&self, key: &[u8], clock: &Clock) -> bool {
+        (!clock.is_exact() || self.plan.expects_merges && !b"HZ".contains(&key[1]))
+            && self.state.clock_bytes() < self.meter.state_bytes_max() / 4
     }
 
     fn patience(&self, key: &[u8]) -> Patience {
         let span = match key.get(1) {
             Some(b'J') => self.plan.pairing.as_ref().map(|pairing| pairing.span()),
             Some(b'W' | b'S') => self.plan.window().map(|window| window.span()),
+            Some(b'C' | b'P') => Some(CUT_MS_MAX / REMEMBERED_SPANS),
             _ => self.plan.alarm.as_ref().map(|alarm| alarm.duration() + alarm.delay),
         };
         Patience { span: span.unwrap_or(0), awaits_all: key.get(1) == Some(&b'J') }
     }
 
     /// Returns a clock and its timer.
-    fn clock(&self, key: &[u8]) -> (Clock, i64) {
+    pub(super) fn clock(&self, key: &[u8]) -> (Clock, i64) {
         let (timer, bytes) = self.state.entry(key).unwrap_or((NEVER, &[]));
         (Clock::read(bytes), timer)
     }
 
-    fn store(&mut self, key: &[u8], clock: &Clock, timer: i64) {
+    pub(super) fn store(&mut self, key: &[u8], clock: &Clock, timer: i64) {
         self.state.update(key, timer, self.meter, &mut |_, out| clock.write(out));
     }
 }

@@ -83,7 +83,7 @@ impl Aggregate {
         let (value, count) = match self {
             _ if value.is_null() => (value, 0),
             Aggregate::Count => (Value::Null, 1),
-            Aggregate::First | Aggregate::Last => (value, time),
+            Aggregate::First | Aggregate::Last | Aggregate::Latest => (value, time),
             _ => (value, 1),
         };
         Accumulator { value, count, squares: 0.0 }

@@ -9,12 +9,14 @@ use crate::eval::{TimeFormat, Zone};
 use crate::source::{Format, Source};
 use crate::value::{Type, Value};
 use weir_client::headers;
+use weir_value::sensor::{Role, role_of};
 use weir_value::{Node, Payload, Search, json};
 
 /// A query with more columns than this allocates to find them.
 const FEW_READS: usize = 8;
 
 /// A record of an input topic, as it is stored.
+#[derive(Clone, Copy)]
 pub struct Record<'a> {
     pub partition: i32,
     pub offset: i64,
@@ -64,6 +66,29 @@ pub enum Origin {
     Computed,
 }
 
+impl<'a> Record<'a> {
+    /// The value of the last header with a name.
+    pub fn header(&self, name: &str) -> Option<&'a [u8]> {
+        self.headers.iter_bytes().filter(|it| it.0 == name.as_bytes()).last()?.1
+    }
+
+    pub fn has_header(&self, name: &str) -> bool {
+        self.headers.iter_bytes().any(|it| it.0 == name.as_bytes())
+    }
+
+    /// Its meaning for the sensor that it names.
+    pub fn role(&self) -> Role {
+        let name = String::from_utf8_lossy(self.header(headers::TOPIC).or(self.key).unwrap_or(b""));
+        match self.value {
+            None | Some([]) if self.has_header(headers::LEFT_OUT) => {
+                role_of(&name, Some(b""), false)
+            }
+            Some([]) => role_of(&name, self.value, self.has_header(headers::RETAIN)),
+            value => role_of(&name, value, false),
+        }
+    }
+}
+
 impl TimeRule {
     /// Takes the properties `TIMESTAMP_FORMAT` and `TIME_ZONE`, which have been checked.
     pub fn new(format: Option<&str>, zone: Option<&str>) -> TimeRule {
@@ -99,7 +124,6 @@ pub fn decode<'a>(
     texts: &'a [Option<String>; 2],
     row: &mut [Value<'a>],
 ) -> Result<(), String> {
-    let header = |wanted: &str| record.headers.iter().filter(|(name, _)| *name == wanted).last()?.1;
     let of_bytes = |bytes: Option<&'a [u8]>| bytes.map_or(Value::Null, Value::of_bytes);
     let mut needs_value = source.format != Format::Auto;
     for Read { origin, slot, kind, .. } in reads {
@@ -115,8 +139,8 @@ pub fn decode<'a>(
             Origin::Timestamp => Value::Int(record.timestamp),
             Origin::Partition => Value::Int(record.partition.into()),
             Origin::Offset => Value::Int(record.offset),
-            Origin::Header(name) => of_bytes(header(name)),
-            Origin::MqttTopic => of_bytes(header(headers::TOPIC).or(record.key)),
+            Origin::Header(name) => of_bytes(record.header(name)),
+            Origin::MqttTopic => of_bytes(record.header(headers::TOPIC).or(record.key)),
             _ => continue,
         };
     }

@@ -7,6 +7,7 @@
 //! `EXPLODE` and `LAG` come after `WHERE`, unless that uses them.
 
 mod arguments;
+mod bearing;
 mod bind;
 mod change;
 mod columns;
@@ -18,11 +19,12 @@ mod scope;
 mod select;
 mod times;
 
+pub use bearing::Bearing;
 pub use bind::REWRITTEN;
 pub use change::{Change, Effect, Mapping, raised_alarms};
 pub use derived::{Derived, Lag};
 pub use explain::explain;
-pub use remarks::Remarks;
+pub use remarks::{Probe, Remarks};
 pub use select::{plan, plan_source};
 pub use times::{ComputedTime, require_time};
 
@@ -82,6 +84,8 @@ pub struct Plan {
     pub sets_grace: bool,
     /// Whether a key's time advances while no records arrive.
     pub clock_runs: bool,
+    /// Whether old readings can follow newer ones, because a gateway of the site merges a cut.
+    pub expects_merges: bool,
     /// An estimate of its own memory.
     pub bytes: usize,
 }

@@ -6,7 +6,7 @@ use std::cmp::Ordering;
 
 use super::explain::show;
 use super::{Plan, Role};
-use crate::eval::{CENTURY_MS, Expr, Function, Operator, Row, Step, follow};
+use crate::eval::{Aggregate, CENTURY_MS, Expr, Function, Operator, Row, Step, follow};
 use crate::format::Origin;
 use crate::meter::Meter;
 use crate::sql::ast::Trigger;
@@ -22,7 +22,8 @@ pub struct Remarks {
     probes: Vec<Probe>,
 }
 
-struct Probe {
+/// A part of a record that a query needs.
+pub struct Probe {
     name: String,
     input: usize,
     expr: Expr,
@@ -83,6 +84,38 @@ impl Remarks {
                 .note("ON CHANGE compares no keys or times, so only a key's first row is emitted");
         }
         remarks
+    }
+
+    /// Returns the parts of the first input's records without which no alarm is raised.
+    pub fn of_alarm(plan: &Plan) -> Vec<Probe> {
+        let mut remarks = Remarks::default();
+        if let Some(Trigger::Alarm { raise, .. }) = plan.alarm.as_ref().map(|it| &it.trigger) {
+            remarks.visit_required(plan, raise, Need::Any);
+            for (aggregate, argument, slot) in plan.grouping.iter().flat_map(|it| &it.aggregates) {
+                if *aggregate != Aggregate::Count && !raise.reads_only(&|it| it != *slot) {
+                    let need = if aggregate.takes_numbers() { Need::Number } else { Need::Any };
+                    remarks.visit_required(plan, argument, need);
+                }
+            }
+        }
+        remarks.probes.retain(|probe| probe.input == 0);
+        remarks.probes
+    }
+
+    /// Leaves out the conditions that provide for a missing value.
+    fn visit_required(&mut self, plan: &Plan, expr: &Expr, need: Need) {
+        fn expects_null(expr: &Expr) -> bool {
+            use Function::{Case, Coalesce, IsNull, Switch};
+            matches!(expr, Expr::Call(Case | Coalesce | IsNull | Switch, _))
+                || expr.operands().into_iter().any(expects_null)
+        }
+        match expr {
+            Expr::Call(Function::And | Function::Or | Function::Not, all) => {
+                all.iter().for_each(|it| self.visit_required(plan, it, need));
+            }
+            _ if expects_null(expr) => {}
+            _ => self.visit(plan, expr, need),
+        }
     }
 
     /// Whether records could add a note.
@@ -172,7 +205,11 @@ impl Remarks {
 }
 
 impl Probe {
-    fn is_met(&mut self, row: &[Value<'_>], meter: &Meter) -> bool {
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    pub fn is_met(&mut self, row: &[Value<'_>], meter: &Meter) -> bool {
         self.has_seen_record = true;
         let value = self.expr.eval(Row::new(row, meter));
         let mut fits = |value: Value<'_>| {

@@ -87,6 +87,7 @@ fn plan_clauses(select: &Select, sources: Vec<Source>, mode: Mode, format: Forma
         result_time,
         derived,
         clock_runs: true,
+        expects_merges: true,
         mode,
         slots,
         inputs,

@@ -15,6 +15,7 @@ use crate::catalog::SavedClock;
 use crate::engine::{PUNCTUAL_MS, Sighting, Standing};
 use crate::limits::TIME_MS_MAX;
 use weir_net::runtime::wall_ms;
+use weir_value::sensor::Role;
 
 /// The time that a record may take from its timestamp until a query can fetch it.
 pub const TRANSIT_MS: i64 = 2_000;
@@ -58,6 +59,8 @@ pub struct Receipt {
     pub stamp: i64,
     /// Whether a gateway has set that timestamp.
     pub is_stamped: bool,
+    /// Whether it is a reading from a cut, or the result of one.
+    pub is_merged: bool,
     /// `None` if the record cannot have arrived at its timestamp.
     pub arrival: Option<i64>,
     /// Everything that was stored before this has been read.
@@ -135,7 +138,7 @@ impl Clock {
 
     /// Describes a reading's arrival. `own_time` is the time in its payload, if it has one.
     pub fn sight(&self, sensor: u32, receipt: Receipt, own_time: Option<i64>) -> Sighting {
-        let Receipt { is_stamped, arrival, .. } = receipt;
+        let Receipt { is_stamped, is_merged, arrival, .. } = receipt;
         let stamp = receipt.stamp.clamp(0, TIME_MS_MAX);
         // A producer may have copied the payload's time, which then proves nothing.
         let is_witnessed =
@@ -153,6 +156,8 @@ impl Clock {
         Sighting {
             sensor,
             standing,
+            is_merged,
+            role: Role::Reading,
             stamp,
             at: self.at(arrival.unwrap_or(self.moment.uptime)),
             is_dated: arrival.is_some(),

@@ -139,6 +139,12 @@ impl Cursor {
         self.arrivals.was_stamped
     }
 
+    /// Whether the next record is from a cut. A client could have written that header too.
+    pub fn is_merged(&self) -> bool {
+        self.open.as_ref().is_some_and(|(header, _)| !header.is_external())
+            && self.record().0.has_header(headers::MERGED)
+    }
+
     pub fn resume_at(&mut self, horizon: i64) {
         self.arrivals.horizon = horizon;
     }

@@ -154,7 +154,8 @@ impl Inputs {
         let needs_frontier = needs_frontier && arrival.flatten().is_some();
         let frontier = needs_frontier.then(|| self.streams().map(|it| it.frontier(now)).min());
         let frontier = frontier.flatten().unwrap_or(LONG_AGO);
-        Receipt { stamp, is_stamped, arrival: arrival.flatten(), frontier }
+        let is_merged = self.cursors[index].is_merged();
+        Receipt { stamp, is_stamped, is_merged, arrival: arrival.flatten(), frontier }
     }
 
     /// The time that all partitions with unread records have reached.

@@ -36,5 +36,5 @@ pub use inputs::wait_for_records;
 pub use outbox::Outbox;
 pub use runner::{run, whose_turn};
 pub use start::locate;
-pub use task::{Output, Task, Turn, meter};
+pub use task::{FieldUse, Output, Task, Turn, meter};
 pub use writer::new_topics;

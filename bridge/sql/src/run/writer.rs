@@ -1,7 +1,8 @@
 //! Turns the results of a persistent query, and the records that it sets aside, into records.
 //!
 //! The node trusts the `mqtt.*` and `weir.*` headers in batches from the in-memory connection. So
-//! results have no headers, and those of a record that is set aside are renamed.
+//! results have no headers but an empty [`MERGED`], and those of a record that is set aside are
+//! renamed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -23,6 +24,7 @@ use crate::shared::Shared;
 use crate::source::{Format, Kind, Source};
 use crate::store::{self, Reach};
 use crate::value::Value;
+use weir_client::headers::MERGED;
 use weir_client::{Client, ErrorKind, NewTopic};
 use weir_net::runtime::wall_ms;
 use weir_schema::format::split_id;
@@ -233,10 +235,11 @@ impl Output for Writer {
         };
         let key = emitted.key.key_bytes();
         let bytes = key.as_deref().map_or(0, <[u8]>::len) + value.map_or(0, <[u8]>::len);
+        let mark: &[Header<'_>] = if emitted.is_merged { &[(MERGED, Some(b""))] } else { &[] };
         let is_taken = fits
             && bytes <= bytes_max
             && meter.keep(memory_of(bytes + RECORD_OVERHEAD))
-            && self.results.push(emitted.time, (key.as_deref(), value), &[]);
+            && self.results.push(emitted.time, (key.as_deref(), value), mark);
         if self.value.capacity() > VALUE_BYTES_MAX {
             self.value = Vec::new();
         }

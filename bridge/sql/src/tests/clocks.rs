@@ -34,7 +34,13 @@ fn readings(rng: &mut Rng) -> Vec<Reading> {
 }
 
 fn publish(query: &mut Query, at: i64, stamp: i64, (time, key, value): (Option<i64>, &str, u64)) {
-    let receipt = Receipt { stamp, is_stamped: true, arrival: Some(at), frontier: at + TRANSIT_MS };
+    let receipt = Receipt {
+        stamp,
+        is_stamped: true,
+        is_merged: false,
+        arrival: Some(at),
+        frontier: at + TRANSIT_MS,
+    };
     query.until(at).receive(0, (receipt, time), key, Some(value.to_string().as_bytes()));
 }
 
@@ -46,6 +52,7 @@ fn run(sql: &str, readings: &[Reading], is_behind: bool) -> Vec<String> {
     }
     query.is_behind = false;
     query.until(NOW + 3 * 86_400_000).results.sort();
+    query.state.remove(b"F");
     assert!(query.state.bytes() == 0 || sql.contains("WITH CLEAR"), "{sql}");
     query.results
 }

@@ -9,6 +9,7 @@ mod expressions;
 mod formats;
 mod fuzz;
 mod limits;
+mod merges;
 mod sensors;
 mod statements;
 mod steps;
@@ -102,7 +103,8 @@ impl Query {
     ) -> &mut Query {
         let stamp = seconds * 1_000;
         let arrival = (stamp >= self.time && !self.plan.inputs[input].is_lookup).then_some(stamp);
-        let receipt = Receipt { stamp, is_stamped: false, arrival, frontier: LONG_AGO };
+        let receipt =
+            Receipt { stamp, is_stamped: false, is_merged: false, arrival, frontier: LONG_AGO };
         self.receive(input, (receipt, None), key, value)
     }
 

@@ -10,6 +10,7 @@ impl Findings {
             self.about(Kind::Query, &query.name).query(query);
             self.missed("QUERY MISSED", Tally::Stored(query.counters.missed));
             self.query_losses(query);
+            self.missing_field(query);
         }
     }
 
@@ -49,9 +50,23 @@ impl Findings {
         }
     }
 
+    fn missing_field(&mut self, query: &QueryStatus) {
+        let field = match query.missing_field.as_deref() {
+            None => return,
+            Some("") => "a field".into(),
+            Some(name) => format!("the field {name}"),
+        };
+        let summary =
+            format!("Alarm {} needs {field}, which the readings no longer have.", query.name);
+        let advice = "It cannot be raised. Compare `weir last` with the query, and replace that \
+                      if the device has changed. Use COALESCE for a field that is optional.";
+        self.warning("FIELD MISSING", summary, advice);
+    }
+
     fn query_losses(&mut self, query: &QueryStatus) {
         let (name, Counters { late, unreadable, .. }) = (&query.name, query.counters);
-        let advice = "Check the clocks of the senders, or create it with a longer GRACE PERIOD.";
+        let advice = "A gateway was cut off from the site, or a sender's clock is wrong. Its topic \
+                      NAME.rejected lists them, and a longer GRACE PERIOD waits for them.";
         self.loss("QUERY LATE", Tally::Stored(late), advice, |lost| {
             format!("Query {name} has left out {}.", count(lost, "late record"))
         });
@@ -85,6 +100,8 @@ mod tests {
         assert_eq!(warnings(paused.clone()), ["QUERY PAUSED"]);
         assert_eq!(warnings(QueryStatus { lag: Some(0), ..paused.clone() }), [""; 0]);
         assert_eq!(warnings(QueryStatus { error: Some("safe mode".into()), ..paused }), [""; 0]);
+        let blind = QueryStatus { missing_field: Some(String::new()), ..running.clone() };
+        assert_eq!(warnings(blind), ["FIELD MISSING"]);
         let counters = Counters { missed: 1, late: 2, unreadable: 3, ..Counters::default() };
         let losses = ["QUERY MISSED", "QUERY LATE", "QUERY UNREADABLE"];
         assert_eq!(warnings(QueryStatus { counters, ..running }), losses);

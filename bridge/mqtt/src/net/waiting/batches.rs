@@ -1,11 +1,12 @@
 //! Builds and commits the records that waiting messages become.
 
 use crate::encoding::{self, Encoder, Form, Header, Verdict, WAITING};
-use crate::ingest::{LEFT_OUT, TopicSpec, topics};
+use crate::ingest::{TopicSpec, topics};
 use crate::net::context::Context;
 use crate::waiting::{Destination, PROGRESS};
 use std::collections::BTreeMap;
 use std::time::Duration;
+use weir_client::headers::LEFT_OUT;
 use weir_client::{Client, Error, OwnedRecord, ProduceTimes, ToPartition, Transaction};
 use weir_client::{headers, partition_of_key};
 use weir_net::runtime;

@@ -27,7 +27,7 @@ use super::handover::Handover;
 use super::outbox::Outbox;
 use super::pace::Pace;
 use super::space::{self, Flow};
-use super::task::{Output, Task, Turn};
+use super::task::{FieldUse, Output, Task, Turn};
 use super::writer::Writer;
 use crate::access::Access;
 use crate::catalog::{Definition, PROGRESS, Progress, Query, STATE};
@@ -176,7 +176,10 @@ impl Entry {
 
     fn has_news(&self) -> bool {
         let losses = |it: Counters| [it.late, it.unreadable, it.missed].map(|count| count > 0);
-        let has_news = |it: &Running| losses(it.task.counters()) != losses(self.committed.counters);
+        let has_news = |it: &Running| {
+            losses(it.task.counters()) != losses(self.committed.counters)
+                || it.task.missing_field() != FieldUse::first_gone(&self.committed.fields)
+        };
         self.running.as_ref().is_some_and(has_news)
             || self.has_handed_over()
             || self.state().0 != self.committed.state && self.state().0 != QueryState::Starting

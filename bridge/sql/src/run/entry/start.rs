@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::{Entry, Halt, Running};
 use crate::catalog::Progress;
 use crate::meter::Overrun;
+use crate::plan::Plan;
 use crate::run::handover::rewind;
 use crate::run::task::{self, Task};
 use crate::run::writer::Writer;
@@ -37,7 +38,9 @@ impl Entry {
         let planned =
             definition.at(&self.committed).and_then(|(it, basis)| Ok((it.plan(basis)?, basis)));
         let (plan, basis) = match planned {
-            Ok((plan, basis)) => (Rc::new(plan), basis),
+            Ok((plan, basis)) => {
+                (Rc::new(Plan { expects_merges: !shared.is_standalone(), ..plan }), basis)
+            }
             Err(error) => {
                 self.stop(QueryState::Failed, Some(error.message));
                 return false;

@@ -4,8 +4,11 @@
 //! in between. State and positions agree whenever neither is running, until `work` fails.
 
 mod edit;
+mod fields;
 mod records;
 mod time;
+
+pub use fields::FieldUse;
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -107,6 +110,7 @@ struct Processor {
     schemas: Schemas,
     clock: Clock,
     counters: Counters,
+    fields: fields::Fields,
     since_ms: Option<i64>,
     /// For each input, whether anything is read from its values.
     needs_value: Vec<bool>,
@@ -161,6 +165,7 @@ impl Task {
                 schemas: Schemas::new(registry, access),
                 clock,
                 counters: progress.counters,
+                fields: fields::Fields::new(&plan, &progress.fields),
                 since_ms,
                 needs_value: needs_value.collect(),
                 plan,
@@ -198,6 +203,11 @@ impl Task {
         self.processor.counters
     }
 
+    /// The field of its alarm that the readings no longer have.
+    pub fn missing_field(&self) -> Option<&str> {
+        FieldUse::first_gone(self.processor.fields.uses())
+    }
+
     /// Writes its positions and counters into the progress that is about to be committed.
     pub fn save(&mut self, progress: &mut Progress) {
         let Processor { state, clock, counters, plan, .. } = &self.processor;
@@ -206,6 +216,7 @@ impl Task {
             self.inputs.streams().for_each(|cursor| cursor.close_windows(oldest));
         }
         (progress.inputs, progress.counters) = (self.inputs.positions(), *counters);
+        progress.fields = self.processor.fields.uses().cloned().collect();
         progress.state_bytes = state.counted_bytes() as u64;
         progress.clock = Some(clock.save(self.inputs.horizon()));
     }

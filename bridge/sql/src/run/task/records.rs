@@ -3,17 +3,21 @@
 use std::borrow::Cow;
 
 use super::{Output, Processor, RecordOutcome};
-use crate::engine::{Arrival, Emitted, Fate, Steps};
+use crate::engine::{Arrival, Emitted, Fate, Sighting, Steps};
 use crate::format::{Record, decode};
 use crate::limits::{STORED_BYTES_MAX, TIME_MS_MAX};
 use crate::meter::{Doubt, Meter};
-use crate::plan::Mode;
+use crate::plan::{Bearing, Input, Mode};
 use crate::run::clock::Receipt;
 use crate::run::schemas::Fault;
 use crate::source::Format;
 use crate::status::Counters;
 use crate::value::Value;
+use weir_client::headers;
 use weir_protocol::checksum::crc32c_append;
+use weir_schema::format::split_id;
+use weir_value::Payload;
+use weir_value::sensor::Role;
 
 /// The memory for values, and for state, that is reserved before a query with state takes a step.
 /// Waiting is simple until then, whereas a shortage halfway means returning to the last commit.
@@ -21,17 +25,57 @@ const HEADROOM_BYTES: usize = 4 << 10;
 const HEADROOM_BYTES_MAX: usize = 2 << 20;
 
 impl Processor {
-    /// The error says why the record is unreadable.
+    /// The error says why the record is unreadable, if the query needs it.
     pub(super) fn take(
         &mut self,
-        (input, receipt, is_history): (usize, Receipt, bool),
+        source @ (input, ..): (usize, Receipt, bool),
         record: &Record<'_>,
+        output: &mut dyn Output,
+    ) -> Result<RecordOutcome, Cow<'static, str>> {
+        let reason = match self.take_row(source, [record; 2], output) {
+            Err(reason) if self.meter.overrun().is_none() => reason,
+            outcome => return outcome,
+        };
+        let envelope = Record { value: None, ..*record };
+        match self.bearing(input, [record, &envelope]) {
+            Bearing::Lost => Err(reason),
+            Bearing::Arrival => self.take_row(source, [record, &envelope], output),
+            Bearing::None => {
+                self.counters.records_in += u64::from(!self.is_reloading);
+                Ok(RecordOutcome::Read(None, false))
+            }
+        }
+    }
+
+    fn bearing(&self, input: usize, [record, envelope]: [&Record<'_>; 2]) -> Bearing {
+        let Input { source, reads, .. } = &self.plan.inputs[input];
+        let mut row = vec![Value::Null; self.plan.slots.len()];
+        // A key that names a schema has not been decoded here.
+        let has_plain_key = !record.key.is_some_and(|key| key.starts_with(&[0]));
+        if !has_plain_key || decode((source, reads), envelope, &[None, None], &mut row).is_err() {
+            return Bearing::Lost;
+        }
+        // A value that names a missing schema may well have the columns.
+        let is_binary =
+            |value: &[u8]| Payload::text_of(value).is_none() && split_id(value).is_none();
+        let is_foreign = matches!(self.plan.mode, Mode::Stream | Mode::Table)
+            && record.has_header(headers::TOPIC)
+            && (record.role() != Role::Reading
+                || source.format == Format::Auto && record.value.is_some_and(is_binary));
+        self.plan.bearing(input, &row, is_foreign, &self.meter)
+    }
+
+    /// Takes a record, whose columns are read from `readable`.
+    fn take_row(
+        &mut self,
+        (input, receipt, is_history): (usize, Receipt, bool),
+        [record, readable]: [&Record<'_>; 2],
         output: &mut dyn Output,
     ) -> Result<RecordOutcome, Cow<'static, str>> {
         let plan = self.plan.clone();
         let may_have_schema =
             self.needs_value[input] && plan.inputs[input].source.format != Format::Bytes;
-        let texts = match self.schemas.texts(record, may_have_schema, &self.meter) {
+        let texts = match self.schemas.texts(readable, may_have_schema, &self.meter) {
             Ok(texts) if plan.inputs[input].source.is_untyped => {
                 texts.map(|text| Some(weir_value::json::plain(text?).into()))
             }
@@ -41,13 +85,13 @@ impl Processor {
         };
         let (source, mut row) = (&plan.inputs[input], vec![Value::Null; plan.slots.len()]);
         let len = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
-        let bytes = texts[1].as_ref().map_or(len(record.value), String::len) + len(record.key);
+        let bytes = texts[1].as_ref().map_or(len(readable.value), String::len) + len(record.key);
         // Decoding copies text that has escapes.
         if self.needs_value[input] && !self.meter.expect_values(bytes) {
             return Ok(RecordOutcome::Pending);
         }
-        decode((&source.source, &source.reads), record, &texts, &mut row)?;
-        let is_large = len(record.value) + len(record.key) > STORED_BYTES_MAX / 8;
+        decode((&source.source, &source.reads), readable, &texts, &mut row)?;
+        let is_large = len(readable.value) + len(record.key) > STORED_BYTES_MAX / 8;
         let used = if is_large { row.iter().map(Value::bytes_count).sum() } else { bytes };
         if is_large && plan.has_state() && used > STORED_BYTES_MAX {
             return Err("its columns are too large to keep".into());
@@ -55,11 +99,11 @@ impl Processor {
         self.meter.spend(plan.slots.len());
         self.meter.hold(row.iter().map(Value::owned_bytes).sum());
         source.compute_time(&mut row, record.timestamp, &self.meter);
-        if record.value.is_some() && !output.inspect(input, &row, &self.meter) {
+        if readable.value.is_some() && !output.inspect(input, &row, &self.meter) {
             return Ok(RecordOutcome::Read(None, true));
         }
         let has_time = plan.is_timed() && !source.is_lookup && record.value.is_some();
-        let time = match source.time.filter(|_| record.value.is_some()) {
+        let time = match source.time.filter(|_| readable.value.is_some()) {
             Some(slot) => row[slot].as_time(),
             None => Some(record.timestamp),
         };
@@ -78,11 +122,16 @@ impl Processor {
         if !source.is_lookup && (has_own_time || !receipt.is_stamped) {
             self.clock.note_own_time();
         }
-        let sighting = (has_time || plan.joins_tables()).then(|| {
+        let mut sighting = Sighting { is_merged: receipt.is_merged, ..Sighting::default() };
+        if plan.has_state() {
             let sensor = crc32c_append(!(input as u32), record.key.unwrap_or_default());
-            self.clock.sight(sensor, receipt, source.time.map(|_| time))
-        });
-        let (sighting, &Record { partition, offset, .. }) = (sighting.unwrap_or_default(), record);
+            sighting = self.clock.sight(sensor, receipt, source.time.map(|_| time));
+        }
+        if plan.alarm.is_some() && input == 0 {
+            sighting.role = record.role();
+            self.fields.inspect(&plan, &row, &sighting, &self.meter);
+        }
+        let &Record { partition, offset, .. } = record;
         let arrival = Arrival { input, time, sighting, partition, offset };
         let is_taken = self.apply(arrival, record, &mut row, output);
         Ok(RecordOutcome::Read(has_time.then_some(time), is_taken))
