@@ -52,8 +52,7 @@ fn run(sql: &str, readings: &[Reading], is_behind: bool) -> Vec<String> {
     }
     query.is_behind = false;
     query.until(NOW + 3 * 86_400_000).results.sort();
-    query.state.remove(b"F");
-    assert!(query.state.bytes() == 0 || sql.contains("WITH CLEAR"), "{sql}");
+    assert!(query.bytes_of_keys() == 0 || sql.contains("WITH CLEAR"), "{sql}");
     query.results
 }
 

@@ -154,6 +154,15 @@ impl Query {
         self.until(0)
     }
 
+    /// The size of the state without the one entry that all keys share.
+    fn bytes_of_keys(&self) -> usize {
+        let (mut state, meter) = (State::default(), Meter::for_steps(0));
+        for (key, (due, value)) in self.saved.iter().filter(|(key, _)| key[..] != *b"F") {
+            state.load(key, Some((*due, value)), &meter);
+        }
+        state.bytes()
+    }
+
     fn finish(&mut self) -> &mut Query {
         self.until(END)
     }

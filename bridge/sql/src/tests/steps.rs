@@ -15,7 +15,7 @@ fn a_window_closes_after_its_grace_period_and_later_records_are_late() {
         .check(&[r#"a {"min":0,"avg":2.0,"first":0,"count":3,"WINDOWSTART":0,"WINDOWEND":60000}"#]);
     query.add(59, "a", "5").check(&["late"]);
     assert_eq!(query.finish().results.len(), 2);
-    assert_eq!(query.state.bytes(), 0);
+    assert_eq!(query.bytes_of_keys(), 0);
 }
 
 #[test]
@@ -105,7 +105,7 @@ fn an_outer_join_emits_an_unmatched_row_once_no_partner_can_arrive() {
     query.check(&[r#"x {"l":1,"r":3}"#]).until(19_000).check(&[]);
     query.until(19_001).check(&[r#"y {"l":2,"r":null}"#]).add(14, "x", "5").check(&["late"]);
     query.until(86_400_000).check(&[r#"x {"l":null,"r":4}"#]);
-    assert_eq!(query.state.bytes(), 0);
+    assert_eq!(query.bytes_of_keys(), 0);
 }
 
 #[test]
