@@ -9,9 +9,9 @@ use super::node::Node;
 use super::site::Dealings;
 use crate::config::Config;
 use crate::driver::Handle;
-use crate::status::alarms::AlarmLog;
 use crate::status::health::{self, Problem};
 use crate::status::losses::LossLog;
+use crate::status::problem_log::ProblemLog;
 use crate::status::readiness::{Readiness, Verdict};
 use crate::status::{ClockOffset, RelayedLink, Status, excerpt};
 use crate::tls::{Expiries, system_ca_age_seconds};
@@ -33,7 +33,7 @@ pub struct Observer {
     expiries: Expiries,
     fleet: fleet::Handle,
     site: Dealings,
-    alarms: Arc<AlarmLog>,
+    problem_log: Arc<ProblemLog>,
     losses: Arc<LossLog>,
     readiness: Mutex<Readiness>,
     started_alone: AtomicBool,
@@ -53,7 +53,7 @@ impl Observer {
             expiries: Expiries::default(),
             fleet: fleet::Handle::default(),
             site: Dealings::default(),
-            alarms: AlarmLog::open(&config.node.data),
+            problem_log: ProblemLog::open(&config.node.data),
             losses: LossLog::open(&config.node.data),
             readiness: Mutex::default(),
             started_alone: AtomicBool::new(false),
@@ -99,8 +99,8 @@ impl Observer {
         self.started.elapsed()
     }
 
-    pub fn alarms(&self) -> &Arc<AlarmLog> {
-        &self.alarms
+    pub fn problem_log(&self) -> &Arc<ProblemLog> {
+        &self.problem_log
     }
 
     pub fn bridge(&self) -> &Bridge {
@@ -165,10 +165,10 @@ impl Observer {
         self.losses.save().await
     }
 
-    /// Saves the losses and the alarms. Call this when the gateway stops.
+    /// Saves the losses and the problems. Call this when the gateway stops.
     pub async fn close(&self) {
         self.losses.save().await;
-        self.alarms.close().await;
+        self.problem_log.close().await;
     }
 
     async fn probe_mqtt(&self, config: &Config) {

@@ -11,7 +11,7 @@ use weir_net::runtime::LocalBoxed;
 use weir_rollout::Host;
 use weir_sql::{Queries, QueryStatus};
 
-/// The alarms, and the partitions of each mirror, that diagnostics list.
+/// The past problems, and the partitions of each mirror, that diagnostics list.
 const ROWS_MAX: usize = 32;
 
 impl Running {
@@ -77,16 +77,16 @@ impl Host for Running {
             let mut status = self.status().await;
             let problems = summary::problems(&status);
             status.mirror.routes.iter_mut().for_each(|it| it.partitions.truncate(ROWS_MAX));
-            let mut alarms = self.observer().alarms().list().alarms;
-            alarms.truncate(ROWS_MAX);
-            alarms.iter_mut().for_each(|alarm| alarm.summary.clear());
+            let mut episodes = self.observer().problem_log().list().episodes;
+            episodes.truncate(ROWS_MAX);
+            episodes.iter_mut().for_each(|episode| episode.summary.clear());
             let queries = status.queries.iter().map(|it| QueryStatus { error: None, ..it.clone() });
             json!({
                 "version": env!("WEIR_VERSION"),
                 "condition": status.condition(),
                 "uptime_seconds": status.uptime_seconds,
                 "problems": problems,
-                "alarms": alarms,
+                "alarms": episodes,
                 "process": Process::current(status.uptime_seconds),
                 "memory_budget": status.memory_budget,
                 "safe_mode": status.safe_mode,

@@ -190,6 +190,7 @@ static ROUTES: &[Route] = routes! {
     Get  "/mirrors"                             Status         forms::page;
     Post "/mirrors"                             Administrator  forms::submit;
     Get  "/alarms"                              Status         forms::page;
+    Get  "/problems"                            Status         forms::page;
     Get  "/connectors"                          Status         forms::page;
     Post "/connectors"                          Administrator  forms::submit;
     Get  "/site"                                Status         forms::page;

@@ -1,11 +1,11 @@
 //! Collects the gateway's status, caches it for the console's pages, and samples it every ten
-//! seconds for the history and the alarms.
+//! seconds for the charts and the history of problems.
 
 pub use crate::status::Status;
 
 use super::{State, ages};
-use crate::status::alarms::Alarms;
 use crate::status::history::{self, Sample};
+use crate::status::problem_log::Episodes;
 use crate::status::rates::Rates;
 use crate::status::{Kind, Process, growth};
 use smol::lock::Semaphore;
@@ -92,19 +92,19 @@ impl SnapshotCache {
     }
 }
 
-/// The current and past alarms.
-pub async fn alarms(state: &State) -> Alarms {
+/// The current and past problems.
+pub async fn episodes(state: &State) -> Episodes {
     collect(state).await;
-    state.parts.observer.alarms().list()
+    state.parts.observer.problem_log().list()
 }
 
-/// Records the history and the alarms forever, and frees the console's unused caches.
+/// Records the history and the problems forever, and frees the console's unused caches.
 pub async fn maintain(state: &State) {
     let mut sampler = Sampler::default();
     loop {
         let tick = state.trends.borrow().tick();
         sampler.sample(state, tick).await;
-        state.parts.observer.alarms().save_if_due().await;
+        state.parts.observer.problem_log().save_if_due().await;
         state.snapshots.tidy();
         state.readings.tidy();
         state.histories.tidy();
@@ -162,12 +162,12 @@ async fn complete_lags(state: &State, status: &mut Status, timeout: Duration) {
     }
 }
 
-/// Collects the part of the status that is in memory, and updates the alarms with it.
+/// Collects the part of the status that is in memory, and updates the problem log with it.
 async fn collect(state: &State) -> Status {
     let parts = &state.parts;
     let mut status = parts.observer.status(&parts.running.config()).await;
     status.log_full_in_seconds = state.growth.full_in_seconds(&status.node.log);
-    parts.observer.alarms().observe(&status);
+    parts.observer.problem_log().observe(&status);
     status
 }
 

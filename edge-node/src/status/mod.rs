@@ -3,13 +3,13 @@
 //! The gateway serializes [`Status`] at `/api/v1/status` and the CLI deserializes it, so the two
 //! may be different releases. The JSON keys are a published interface.
 
-pub mod alarms;
 mod clock;
 pub mod growth;
 pub mod health;
 pub mod history;
 pub mod losses;
 mod parse;
+pub mod problem_log;
 mod process;
 pub mod rates;
 pub mod readiness;

@@ -5,7 +5,7 @@
 //! flash.log      the log, unless flash.path is set
 //! flash.log.new  a log whose formatting was interrupted; formatted again at the next start
 //! access.copy    see `driver::access_copy`
-//! alarms.json    see `status::alarms`
+//! alarms.json    see `status::problem_log`
 //! losses.json    see `status::losses`
 //! tls, had-ca    see `backup::keys`
 //! closed         see `gateway::logins`

@@ -42,7 +42,7 @@ def watch(page):
         expect(node(page, name)).to_contain_text(MOVING)
     expect(node(page, "central")).to_contain_text("MIRROR DOWN")
     expect(node(page, "climate")).not_to_contain_text("Warning")
-    expect(page.get_by_role("region", name="Alarms")).to_contain_text("still active")
+    expect(page.get_by_role("region", name="History of problems")).to_contain_text("still active")
     expect(page.locator("#history canvas")).to_have_count(3)
     page.set_viewport_size({"width": 1280, "height": 800})
     distances = page.evaluate(LOOSE_ENDS)

@@ -1,4 +1,4 @@
-//! The overview's flow diagram, the history of lag and backlog, and the list of alarms.
+//! The overview's flow diagram, the history of lag and backlog, and the history of problems.
 
 use super::browser;
 use serde_json::Value;
@@ -51,14 +51,14 @@ fn find(list: &Value, kind: &str, name: &str) -> Option<Value> {
     list.as_array()?.iter().find(|it| it["kind"] == kind && it["name"] == name).cloned()
 }
 
-fn sink_alarm(gateway: &Gateway) -> Value {
+fn sink_problem(gateway: &Gateway) -> Value {
     find(&get(gateway, "/api/v1/alarms")["alarms"], "sink", "hook").unwrap()
 }
 
 #[test]
-fn history_and_alarms_are_recorded_unwatched_and_alarms_survive_a_restart() {
+fn history_and_problems_are_recorded_unwatched_and_problems_survive_a_restart() {
     weir_tests::network::use_private_loopback();
-    let mut gateway = Gateway::new("console-alarms").config(SINK);
+    let mut gateway = Gateway::new("console-problems").config(SINK);
     gateway.start();
     (0..3).for_each(|_| publish(&gateway, "plant/temp", "21.5"));
     let consume = ["consume", "sensors", "--group", "panel", "--from-beginning", "--count", "1"];
@@ -66,7 +66,7 @@ fn history_and_alarms_are_recorded_unwatched_and_alarms_survive_a_restart() {
 
     // Neither the file nor the history makes the gateway collect its status.
     let file = gateway.data().join("alarms.json");
-    wait_for("the alarm is saved", WHOLE, || {
+    wait_for("the problem is saved", WHOLE, || {
         fs::read_to_string(&file).ok()?.contains("SINK DOWN").then_some(())
     });
     let lag = wait_for("lag and backlog are sampled", WHOLE, || {
@@ -84,21 +84,21 @@ fn history_and_alarms_are_recorded_unwatched_and_alarms_survive_a_restart() {
     for page in ["/groups", "/groups?name=panel&span=day", "/mirrors?name=hook"] {
         assert!(gateway.http(page).unwrap().1.contains("data-chart"), "{page}");
     }
-    assert_eq!(sink_alarm(&gateway)["end_ms"], Value::Null);
+    assert_eq!(sink_problem(&gateway)["end_ms"], Value::Null);
 
     gateway.reconfigure(|_| String::new());
     gateway.kill();
     gateway.start();
-    let first = sink_alarm(&gateway);
+    let first = sink_problem(&gateway);
     assert!(first["interrupted"] == true && first["end_ms"].is_i64(), "{first}");
 
     let reload = |config: &str, is_active: bool| {
         gateway.reconfigure(|_| config.into());
         let address = format!("http://127.0.0.1:{}/api/v1/site/reload", gateway.http_port);
         run(command("curl -sSf -X POST").arg(address)).success();
-        wait_for("the alarm follows the sink", WHOLE, || {
-            let alarm = sink_alarm(&gateway);
-            (alarm["end_ms"].is_null() == is_active).then_some(alarm)
+        wait_for("the problem follows the sink", WHOLE, || {
+            let problem = sink_problem(&gateway);
+            (problem["end_ms"].is_null() == is_active).then_some(problem)
         })
     };
     reload(SINK, true);
@@ -108,7 +108,7 @@ fn history_and_alarms_are_recorded_unwatched_and_alarms_survive_a_restart() {
     assert!(merged["count"].as_u64() >= Some(2) && merged["interrupted"] == false, "{merged}");
     assert!(gateway.stop().success());
     gateway.start();
-    assert_eq!(sink_alarm(&gateway)["duration_ms"], merged["duration_ms"]);
+    assert_eq!(sink_problem(&gateway)["duration_ms"], merged["duration_ms"]);
     let listed = gateway.weir(&["status", "--alarms"]).success();
     assert_eq!(listed.matches("SINK DOWN: Sink hook").count(), 2, "{listed}");
     assert!(listed.contains(" times)") && listed.contains("until the gateway stopped"), "{listed}");
@@ -117,7 +117,7 @@ fn history_and_alarms_are_recorded_unwatched_and_alarms_survive_a_restart() {
     fs::write(&file, "{\"version\":1,\"alarms\":[{\0").unwrap();
     gateway.start();
     assert!(!gateway.weir(&["status", "--alarms", "--json"]).success().contains("hook"));
-    assert!(gateway.log().contains("The list of alarms starts again"));
+    assert!(gateway.log().contains("The history of problems starts again"));
 }
 
 #[test]
@@ -139,7 +139,7 @@ fn the_flow_shows_rates_and_leads_to_the_trouble() {
     let mut script = browser::script("flow", &gateway);
     script.arg(gateway.mqtt_port.to_string());
     if weir_tests::long() {
-        script.args(["alarms", "groups?span=day", "mirrors?name=central"]);
+        script.args(["problems", "groups?span=day", "mirrors?name=central"]);
     }
     run_for(&mut script, Duration::from_secs(600)).success();
 }

@@ -55,7 +55,7 @@ pub async fn status(call: Call) -> Reply {
 }
 
 pub async fn alarms(call: Call) -> Reply {
-    Ok(json(&status::alarms(call.state()).await))
+    Ok(json(&status::episodes(call.state()).await))
 }
 
 pub async fn history(call: Call) -> Reply {

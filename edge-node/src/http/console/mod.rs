@@ -4,7 +4,6 @@
 //! Pages only render: their data comes from `admin` and `status`. `maud` escapes all text from
 //! outside. Links are relative, so the console works under any path of a reverse proxy.
 
-mod alarms;
 mod chart;
 mod connectors;
 mod devices;
@@ -16,6 +15,7 @@ mod mirrors;
 mod navigation;
 mod overview;
 mod parts;
+mod problems;
 mod queries;
 mod readings;
 mod record;
@@ -130,7 +130,7 @@ async fn content(path: &str, mut context: Context<'_>) -> Option<Parts> {
         "/queries" => queries::page(context).await,
         "/groups" => groups::page(context).await,
         "/mirrors" => mirrors::page(context).await,
-        "/alarms" => alarms::page(context).await,
+        "/alarms" | "/problems" => problems::page(context).await,
         "/connectors" => connectors::page(context).await,
         "/site" => site::page(context).await,
         "/users" => users::page(context).await,

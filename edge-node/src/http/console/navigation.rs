@@ -7,7 +7,7 @@ use crate::status::Status;
 use maud::{Markup, html};
 
 /// The address and title of each page, and its description under "More".
-const PAGES: [(&str, &str, &str); 13] = [
+const PAGES: [(&str, &str, &str); 14] = [
     ("./", "Overview", ""),
     ("readings", "Readings", ""),
     ("devices", "Devices", ""),
@@ -17,6 +17,7 @@ const PAGES: [(&str, &str, &str); 13] = [
     ("groups", "Groups", "Kafka consumers and their lag"),
     ("mirrors", "Mirrors", "Forward to Kafka or over HTTP"),
     ("alarms", "Alarms", ""),
+    ("problems", "Problems", ""),
     ("connectors", "Connectors", "Manage Kafka Connect"),
     ("site", "Site", "Replicate across gateways"),
     ("users", "Users", "Logins and permissions"),

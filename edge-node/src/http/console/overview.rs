@@ -1,11 +1,11 @@
 //! The overview page: the gateway's problems with their remedies, its silent sensors, the flow of
-//! its records, its history and alarms, and its current activity.
+//! its records, its charts and past problems, and its current activity.
 
 pub mod trends;
 
 use super::parts::{facts, rate};
 use super::readings::brief;
-use super::{Context, Part, Parts, alarms, flow};
+use super::{Context, Part, Parts, flow, problems};
 use crate::http::status::Snapshot;
 use crate::status::health::{self, Problem, Severity};
 use crate::status::rates::{Counter, Rates};
@@ -18,7 +18,7 @@ use weir_admin::text::units::{format_age, format_bytes, format_count, format_sec
 const DAY_SECONDS: u64 = 86_400;
 const PROBLEMS_MAX: usize = 8;
 const SUMMARY_CHARACTERS_MAX: usize = 400;
-const ALARMS_MAX: usize = 5;
+const EPISODES_MAX: usize = 5;
 
 pub async fn page(context: &mut Context<'_>) -> Parts {
     let (silent, sensors) = brief::silent(context).await;
@@ -43,7 +43,7 @@ pub async fn page(context: &mut Context<'_>) -> Parts {
             }
         }),
         Part::Live(trends.section("./", &[trends.backlog(), trends.lag(), trends.written()])),
-        Part::Live(alarms::section(&state.parts.observer.alarms().list(), ALARMS_MAX)),
+        Part::Live(problems::section(&state.parts.observer.problem_log().list(), EPISODES_MAX)),
         Part::Live(html! {
             h2.unseen { "This gateway" }
             div.cards {

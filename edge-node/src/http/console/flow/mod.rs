@@ -9,7 +9,7 @@ mod layout;
 #[cfg(test)]
 mod tests;
 
-use super::alarms::badge;
+use super::problems::badge;
 use crate::status::health::{Problem, Severity};
 use crate::status::rates::Rates;
 use crate::status::{Status, excerpt};

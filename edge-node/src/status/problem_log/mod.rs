@@ -1,8 +1,8 @@
-//! The list of alarms: when each warning or critical problem of the health rules started and ended.
+//! The history of problems: an episode for each time that a warning or a critical problem lasted.
 //!
-//! The list is kept in `alarms.json` in the data directory, in the form of [`Alarms`]. A file is
+//! The list is kept in `alarms.json` in the data directory, in the form of [`Episodes`]. A file is
 //! used rather than a topic because the log may be the part that is full or broken. It is written
-//! only after a change, at a limited rate, and a gateway that never has an alarm never creates it.
+//! only after a change, at a limited rate, and a gateway that never has a problem never creates it.
 
 #[cfg(test)]
 mod tests;
@@ -24,20 +24,21 @@ const VERSION: u32 = 1;
 /// More than the longest list needs.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// The JSON keys of this and of [`Alarm`] are a published interface.
+/// The JSON keys of this and of [`Episode`] are a published interface.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Alarms {
+pub struct Episodes {
     pub version: u32,
-    /// The time from which on alarms are known, in milliseconds since 1970.
+    /// The time from which on episodes are known, in milliseconds since 1970.
     pub since_ms: i64,
-    /// The active alarms and then the others, each newest first.
-    pub alarms: Vec<Alarm>,
+    /// The active episodes and then the others, each newest first.
+    #[serde(rename = "alarms")]
+    pub episodes: Vec<Episode>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Alarm {
+pub struct Episode {
     pub label: String,
     /// Whether the problem was critical at any time.
     pub critical: bool,
@@ -46,42 +47,46 @@ pub struct Alarm {
     /// The latest description at the highest severity.
     pub summary: String,
     pub start_ms: i64,
-    /// `None` while the alarm is active.
+    /// `None` while the episode is active.
     pub end_ms: Option<i64>,
     pub duration_ms: u64,
-    /// The number of occurrences merged into this alarm.
+    /// The number of occurrences merged into this episode.
     pub count: u32,
-    /// Whether the gateway stopped during the alarm. `end_ms` is then when it was last recorded.
+    /// Whether the gateway stopped during the episode. `end_ms` is then when it was last recorded.
     pub interrupted: bool,
 }
 
-/// The alarms of this gateway, shared by its threads.
-pub struct AlarmLog {
+/// The episodes of this gateway, shared by its threads.
+pub struct ProblemLog {
     path: PathBuf,
     state: Mutex<(Clock, Tracker)>,
     /// Held while the file is written.
     writing: Mutex<()>,
 }
 
-impl AlarmLog {
-    /// Loads the alarms of earlier runs from a data directory.
-    pub fn open(directory: &Path) -> Arc<AlarmLog> {
+impl ProblemLog {
+    /// Loads the episodes of earlier runs from a data directory.
+    pub fn open(directory: &Path) -> Arc<ProblemLog> {
         let (path, clock) = (directory.join("alarms.json"), Clock::default());
         let earlier = read(&path).unwrap_or_else(|error| {
-            warn!("cannot read {}: {error}. The list of alarms starts again", path.display());
+            warn!("cannot read {}: {error}. The history of problems starts again", path.display());
             None
         });
         let tracker = Tracker::new(earlier, clock.now());
-        Arc::new(AlarmLog { path, state: Mutex::new((clock, tracker)), writing: Mutex::default() })
+        Arc::new(ProblemLog {
+            path,
+            state: Mutex::new((clock, tracker)),
+            writing: Mutex::default(),
+        })
     }
 
-    /// Starts and ends alarms according to a status that was just collected.
+    /// Starts and ends episodes according to a status that was just collected.
     pub fn observe(&self, status: &Status) {
         let (clock, tracker) = &mut *lock(&self.state);
         tracker.observe(status, clock.now());
     }
 
-    pub fn list(&self) -> Alarms {
+    pub fn list(&self) -> Episodes {
         let (clock, tracker) = &mut *lock(&self.state);
         tracker.list(clock.now())
     }
@@ -111,11 +116,11 @@ impl AlarmLog {
     fn write(&self) {
         let _writing = self.writing.lock();
         let changes = lock(&self.state).1.changes();
-        let json = serde_json::to_vec(&self.list()).expect("alarms are plain data");
+        let json = serde_json::to_vec(&self.list()).expect("episodes are plain data");
         match replace(&self.path, json, PRIVATE_FILE) {
             Ok(()) => lock(&self.state).1.saved(changes),
             Err(error) => warn!(
-                "cannot write {}: {error}. Recent alarms may be missing after a restart",
+                "cannot write {}: {error}. Recent problems may be missing after a restart",
                 self.path.display()
             ),
         }
@@ -123,16 +128,16 @@ impl AlarmLog {
 }
 
 /// Returns `None` if there is no file.
-fn read(path: &Path) -> std::io::Result<Option<Alarms>> {
+fn read(path: &Path) -> std::io::Result<Option<Episodes>> {
     let file = match std::fs::File::open(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         file => file?,
     };
     let mut json = Vec::new();
     file.take(FILE_BYTES_MAX).read_to_end(&mut json)?;
-    let alarms: Alarms = serde_json::from_slice(&json)?;
-    match alarms.version {
-        VERSION => Ok(Some(alarms)),
+    let episodes: Episodes = serde_json::from_slice(&json)?;
+    match episodes.version {
+        VERSION => Ok(Some(episodes)),
         other => Err(std::io::Error::other(format!("this release does not know format {other}"))),
     }
 }

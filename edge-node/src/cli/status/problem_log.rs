@@ -1,10 +1,10 @@
-//! `weir status --alarms`: the current and past alarms of a gateway.
+//! `weir status --alarms`: the current and past problems of a gateway.
 
 use crate::cli::Outcome;
 use crate::cli::args::HttpTarget;
 use crate::cli::output::{print_folded, print_json};
-use crate::status::alarms::{Alarm, Alarms};
 use crate::status::excerpt;
+use crate::status::problem_log::{Episode, Episodes};
 use std::time::Duration;
 use weir_admin::text::moment::format_time;
 use weir_admin::text::units::format_age;
@@ -16,24 +16,24 @@ pub fn command(target: &HttpTarget) -> Outcome {
     if target.json {
         return print_json(&target.get::<serde_json::Value>(PATH)?);
     }
-    let Alarms { since_ms, alarms, .. } = target.get(PATH)?;
-    let heading = if alarms.is_empty() { "No alarms" } else { "Alarms" };
-    let entries: String = alarms.iter().map(entry).collect();
+    let Episodes { since_ms, episodes, .. } = target.get(PATH)?;
+    let heading = if episodes.is_empty() { "No problems" } else { "Problems" };
+    let entries: String = episodes.iter().map(entry).collect();
     print_folded(&format!("{heading} since {} UTC\n{entries}", date(since_ms)))
 }
 
-fn entry(alarm: &Alarm) -> String {
-    let (start, duration) = (date(alarm.start_ms), Duration::from_millis(alarm.duration_ms));
-    let (end, duration) = (alarm.end_ms.map_or("now".into(), date), format_age(duration));
-    let mut notes = if alarm.critical { ", critical".to_string() } else { String::new() };
-    if alarm.count > 1 {
-        notes += &format!(", {} times", alarm.count);
+fn entry(episode: &Episode) -> String {
+    let (start, duration) = (date(episode.start_ms), Duration::from_millis(episode.duration_ms));
+    let (end, duration) = (episode.end_ms.map_or("now".into(), date), format_age(duration));
+    let mut notes = if episode.critical { ", critical".to_string() } else { String::new() };
+    if episode.count > 1 {
+        notes += &format!(", {} times", episode.count);
     }
-    if alarm.interrupted {
+    if episode.interrupted {
         notes += ", until the gateway stopped";
     }
     let line = |text: &str| excerpt(text, LINE_CHARACTERS_MAX);
-    let (label, summary) = (line(&alarm.label), line(&alarm.summary));
+    let (label, summary) = (line(&episode.label), line(&episode.summary));
     format!("\n{start} to {end} ({duration}{notes})\n{label}: {summary}\n")
 }
 

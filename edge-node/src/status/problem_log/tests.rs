@@ -1,8 +1,8 @@
-//! Tests of the alarms: flapping, clock steps, restarts and limits.
+//! Tests of the episodes: flapping, clock steps, restarts and limits.
 
 #![allow(clippy::unwrap_used)]
 
-use super::tracker::ALARMS_MAX;
+use super::tracker::EPISODES_MAX;
 use super::*;
 use crate::status::clock::Now;
 use serde_json::{Value, json};
@@ -33,30 +33,30 @@ fn tracked(states: &[(i64, &str)]) -> Tracker {
     tracker
 }
 
-/// The start, end and count of each alarm, with times in seconds since `STARTED_MS`.
-fn spans(alarms: &Alarms) -> Vec<(i64, Option<i64>, u32)> {
+/// The start, end and count of each episode, with times in seconds since `STARTED_MS`.
+fn spans(episodes: &Episodes) -> Vec<(i64, Option<i64>, u32)> {
     let seconds = |ms: i64| (ms - STARTED_MS) / 1_000;
-    alarms
-        .alarms
+    episodes
+        .episodes
         .iter()
         .map(|it| (seconds(it.start_ms), it.end_ms.map(seconds), it.count))
         .collect()
 }
 
 #[test]
-fn retries_and_flapping_are_one_alarm() {
+fn retries_and_flapping_are_one_episode() {
     let (down, up) = ("backing_off", "streaming");
     let retries = [(0, "connecting"), (10, down), (20, "reconnecting"), (900, down), (910, up)];
     let flaps = [(1_000, down), (1_010, up), (2_000, down)];
-    let alarms = tracked(&[&retries[..], &flaps].concat()).list(at(2_000));
-    assert_eq!(spans(&alarms), [(2_000, None, 1), (10, Some(1_010), 2)]);
-    let Alarm { label, kind, name, duration_ms, summary, .. } = &alarms.alarms[1];
+    let episodes = tracked(&[&retries[..], &flaps].concat()).list(at(2_000));
+    assert_eq!(spans(&episodes), [(2_000, None, 1), (10, Some(1_010), 2)]);
+    let Episode { label, kind, name, duration_ms, summary, .. } = &episodes.episodes[1];
     assert_eq!((&**label, *kind, &**name), ("MIRROR DOWN", Kind::Mirror, "central"));
-    assert!(*duration_ms == 1_000_000 && !summary.contains('\u{1b}'), "{alarms:?}");
+    assert!(*duration_ms == 1_000_000 && !summary.contains('\u{1b}'), "{episodes:?}");
 }
 
 #[test]
-fn starting_and_stopping_are_no_alarms_but_a_long_start_is() {
+fn starting_and_stopping_are_no_episodes_but_a_long_start_is() {
     let (mut tracker, starting) = (tracked(&[]), json!({ "phase": "replaying" }));
     let not_serving = Status::from_json(starting).expect("it parses");
     tracker.observe(&not_serving, at(10));
@@ -74,26 +74,26 @@ fn a_clock_step_moves_the_dates_of_this_run_only() {
     tracker.observe(&mirror("backing_off"), wrong);
     let corrected = Now { started_ms: STARTED_MS + 600_000, elapsed_ms: 25_000 };
     tracker.observe(&mirror("streaming"), corrected);
-    let alarms = tracker.list(corrected);
-    assert_eq!(spans(&alarms), [(605, Some(625), 1), (10, Some(50), 1)]);
-    assert!(!alarms.alarms[0].interrupted && alarms.alarms[1].interrupted);
-    assert_eq!(alarms.since_ms, STARTED_MS);
+    let episodes = tracker.list(corrected);
+    assert_eq!(spans(&episodes), [(605, Some(625), 1), (10, Some(50), 1)]);
+    assert!(!episodes.episodes[0].interrupted && episodes.episodes[1].interrupted);
+    assert_eq!(episodes.since_ms, STARTED_MS);
 }
 
 #[test]
-fn the_list_is_bounded_and_has_room_for_a_critical_alarm() {
+fn the_list_is_bounded_and_has_room_for_a_critical_episode() {
     let mut tracker = tracked(&[(10, "backing_off"), (20, "streaming")]);
     let failed = |number: usize| json!({ "name": number.to_string(), "state": "failed" });
-    let queries: Vec<Value> = (0..2 * ALARMS_MAX).map(failed).collect();
+    let queries: Vec<Value> = (0..2 * EPISODES_MAX).map(failed).collect();
     tracker.observe(&status(json!({ "queries": queries })), at(30));
     assert_eq!(tracker.list(at(30)).since_ms, STARTED_MS + 20_000);
     tracker.observe(&status(json!({ "queries": queries, "log": { "disk_full": true } })), at(40));
-    let alarms = tracker.list(at(40)).alarms;
-    assert_eq!((alarms.len(), &*alarms[0].label), (ALARMS_MAX, "DISK FULL"));
+    let episodes = tracker.list(at(40)).episodes;
+    assert_eq!((episodes.len(), &*episodes[0].label), (EPISODES_MAX, "DISK FULL"));
 }
 
 #[test]
-fn writes_are_rare_however_often_an_alarm_changes() {
+fn writes_are_rare_however_often_an_episode_changes() {
     let writes_in_a_day = |states: [&str; 2]| {
         let (mut tracker, statuses, mut writes) = (tracked(&[]), states.map(mirror), 0);
         for tick in 0..8_640 {
@@ -112,9 +112,9 @@ fn writes_are_rare_however_often_an_alarm_changes() {
 
 #[test]
 fn a_file_of_format_1_is_read_completely() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/status/alarms/version-1.json");
-    let alarms = super::read(path.as_ref()).unwrap().unwrap();
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/status/problem_log/version-1.json");
+    let episodes = super::read(path.as_ref()).unwrap().unwrap();
     let written: Value = serde_json::from_str(include_str!("version-1.json")).unwrap();
-    assert_eq!(serde_json::to_value(&alarms).unwrap(), written);
-    assert_eq!(alarms.alarms.len(), 2);
+    assert_eq!(serde_json::to_value(&episodes).unwrap(), written);
+    assert_eq!(episodes.episodes.len(), 2);
 }
