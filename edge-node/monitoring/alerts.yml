@@ -249,6 +249,14 @@ groups:
         annotations:
           summary: "Query {{ $labels.query }} on {{ $labels.instance }} cannot read some records"
           description: "They are in the topic {{ $labels.query }}.rejected or that of LATE INTO, with the reason in the header weir.query.reason."
+      # Every gateway of a site lists its alarms. This fires for the one that runs the query, and for one that serves alone.
+      - alert: WeirAlarmRaised
+        expr: "weir_alarm_since_timestamp_seconds and on (job, instance) (weir_query_state == 1 or weir_mqtt_cut == 1)"
+        labels:
+          severity: warning
+        annotations:
+          summary: "Query {{ $labels.query }} on {{ $labels.instance }} has raised an alarm for {{ $labels.sensor }}"
+          description: "It has been raised since {{ $value | humanizeTimestamp }}. weir status shows the value."
       - alert: WeirSinkFailing
         expr: "weir_sink_retrying == 1"
         for: 15m

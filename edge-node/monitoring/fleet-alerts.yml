@@ -122,6 +122,13 @@ groups:
         annotations:
           summary: "{{ $value }} sensors at {{ $labels.site }} are silent"
           description: "Run weir fleet show {{ $labels.site }}."
+      - alert: WeirSiteAlarmRaised
+        expr: "weir_fleet_site_alarm_since_timestamp_seconds"
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.site }} has raised the alarm {{ $labels.query }} {{ $labels.sensor }}"
+          description: "It has been raised since {{ $value | humanizeTimestamp }}. Run weir fleet show {{ $labels.site }}."
       - alert: WeirSiteCertificateExpires
         expr: "weir_fleet_site_problem{kind=\"certificate\"} == 1"
         for: 1h

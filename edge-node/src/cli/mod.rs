@@ -156,7 +156,7 @@ fn dispatch(cli: &mut Cli) -> Outcome {
         Command::Sql(args) => sql::command(args),
         Command::Status(args) if args.ready => status::check(&args.target, "/readyz", "ready\n"),
         Command::Status(args) if args.alive => status::check(&args.target, "/healthz", "alive\n"),
-        Command::Status(args) if args.alarms => status::problem_log::command(&args.target),
+        Command::Status(args) if args.alarms => status::alarms::command(&args.target),
         Command::Status(args) if args.site || !args.gateways.is_empty() => {
             status::gateways::command(args)
         }

@@ -200,6 +200,7 @@ impl Observer {
             mqtt: self.bridge.with_mqtt(weir_mqtt::Mqtt::status),
             mirror,
             queries: self.bridge.queries().status(),
+            raised_alarms: self.bridge.queries().alarms(),
             sinks: self.bridge.sinks().status(),
             schemas,
             fleet: config.fleet.as_ref().map(|settings| self.fleet.snapshot(settings)),

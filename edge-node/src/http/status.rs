@@ -5,7 +5,6 @@ pub use crate::status::Status;
 
 use super::{State, ages};
 use crate::status::history::{self, Sample};
-use crate::status::problem_log::Episodes;
 use crate::status::rates::Rates;
 use crate::status::{Kind, Process, growth};
 use smol::lock::Semaphore;
@@ -92,12 +91,6 @@ impl SnapshotCache {
     }
 }
 
-/// The current and past problems.
-pub async fn episodes(state: &State) -> Episodes {
-    collect(state).await;
-    state.parts.observer.problem_log().list()
-}
-
 /// Records the history and the problems forever, and frees the console's unused caches.
 pub async fn maintain(state: &State) {
     let mut sampler = Sampler::default();
@@ -163,7 +156,7 @@ async fn complete_lags(state: &State, status: &mut Status, timeout: Duration) {
 }
 
 /// Collects the part of the status that is in memory, and updates the problem log with it.
-async fn collect(state: &State) -> Status {
+pub async fn collect(state: &State) -> Status {
     let parts = &state.parts;
     let mut status = parts.observer.status(&parts.running.config()).await;
     status.log_full_in_seconds = state.growth.full_in_seconds(&status.node.log);

@@ -11,6 +11,7 @@ pub mod losses;
 mod parse;
 pub mod problem_log;
 mod process;
+pub mod raised_alarms;
 pub mod rates;
 pub mod readiness;
 #[cfg(test)]
@@ -71,6 +72,10 @@ pub struct Status {
     pub mqtt: Option<weir_mqtt::Status>,
     pub mirror: weir_mirror::Status,
     pub queries: Vec<weir_sql::QueryStatus>,
+    /// The site's alarms. See [`raised_alarms`] before passing them on.
+    pub raised_alarms: weir_sql::Alarms,
+    /// Whether `raised_alarms` covers only the queries whose results the client may read.
+    pub raised_alarms_restricted: bool,
     pub sinks: Vec<weir_sink::SinkStatus>,
     /// `None` if the schema registry is off.
     pub schemas: Option<weir_schema::Status>,

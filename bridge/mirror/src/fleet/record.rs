@@ -52,6 +52,8 @@ pub const TEXT_BYTES_MAX: usize = 63;
 pub const PROBLEMS_MAX: usize = 8;
 pub const SUMMARY_BYTES_MAX: usize = 160;
 pub const SILENT_NAMES_MAX: usize = 3;
+/// A report lists the newest alarms and counts the others. Each takes about 110 bytes.
+pub const ALARMS_MAX: usize = 5;
 /// The longest time to the next report: until the next billing month, when the data budget is
 /// spent.
 pub const NEXT_SECONDS_MAX: u64 = 32 * 86_400;
@@ -116,6 +118,12 @@ pub struct Report {
     /// The first few silent sensors.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub silent_names: Vec<String>,
+    /// The number of raised alarms. Absent if it is unknown, as in the reports of older releases.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub alarms_raised: Option<u32>,
+    /// The newest of them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub alarms: Vec<Alarm>,
     /// The certificate that expires first.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub certificate: Option<Certificate>,
@@ -132,6 +140,27 @@ pub struct Report {
     /// Absent unless the site takes orders.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub orders: Option<Box<Orders>>,
+}
+
+/// An alarm that a query has raised. It has no sensor and no value if the centre may not know them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Alarm {
+    pub query: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub sensor: String,
+    /// For display, such as `temperature=-9.5`.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub value: String,
+    /// By the site's clock, in milliseconds since 1970.
+    pub since_ms: i64,
+}
+
+impl Alarm {
+    /// The query and the sensor, which stay the same when an alarm is raised again.
+    pub fn name(&self) -> (&str, &str) {
+        (&self.query, &self.sensor)
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -201,6 +230,13 @@ impl Report {
         self.silent_names.truncate(SILENT_NAMES_MAX);
         self.silent_names.shrink_to_fit();
         self.silent_names.iter_mut().for_each(short);
+        self.alarms.truncate(ALARMS_MAX);
+        self.alarms.shrink_to_fit();
+        for Alarm { query, sensor, value, .. } in &mut self.alarms {
+            [query, value].into_iter().for_each(short);
+            // The end of a long topic is what tells sensors apart.
+            *sensor = clipped(sensor, SUMMARY_BYTES_MAX);
+        }
         self.certificate.iter_mut().for_each(|certificate| short(&mut certificate.name));
         let omitted = self.problems.len().saturating_sub(PROBLEMS_MAX);
         self.problems_omitted = self.problems_omitted.saturating_add(omitted as u32);
@@ -248,8 +284,13 @@ impl SiteKey {
     pub fn sign(&self, mut report: Report) -> Signed {
         report.format = FORMAT;
         report.limit();
-        let value = serde_json::to_vec(&report).expect("a report has only string keys");
-        self.sign_value(&report.site, value)
+        loop {
+            let value = serde_json::to_vec(&report).expect("a report has only string keys");
+            // Readers of every release reject a larger value, so alarms get the space that is left.
+            if value.len() <= VALUE_BYTES_MAX || report.alarms.pop().is_none() {
+                return self.sign_value(&report.site, value);
+            }
+        }
     }
 
     /// Signs any value as it is.

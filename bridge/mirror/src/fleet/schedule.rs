@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use weir_net::Backoff;
 
-use super::record::{Problem, Report, Severity};
+use super::record::{Alarm, Problem, Report, Severity};
 
 /// Number of changes that are reported immediately after a quiet period.
 const BURST: u32 = 10;
@@ -13,6 +13,11 @@ const BURST: u32 = 10;
 /// next report. New trouble does not wait, or the centre would show the site as ok. So a problem
 /// that flaps all month adds at most one report per interval.
 const INTERVALS_PER_CHANGE: u32 = 3;
+
+/// An alarm is new unless it was raised within this many intervals. New alarms have an allowance of
+/// their own, which nothing that flaps can use up: a burst, and then one report per interval.
+const ALARM_INTERVALS: u32 = 3;
+const RECENT_ALARMS_MAX: usize = 64;
 
 /// A backlog of this age triggers a report. No mirror lingers that long.
 const BEHIND_SECONDS: u64 = 15 * 60;
@@ -37,6 +42,10 @@ pub(super) struct Schedule {
     refilled: Instant,
     /// The troubles in all attempts since the last one that was due or within the limit.
     troubles: Vec<String>,
+    /// The alarms of recent attempts, each with the time at which it was last seen.
+    recent_alarms: Vec<(Alarm, Instant)>,
+    /// The time at which the full burst for new alarms is available again.
+    alarms_refilled: Instant,
     failures: u32,
 }
 
@@ -44,7 +53,16 @@ impl Schedule {
     /// The first report is due immediately.
     pub fn new(interval: Duration, now: Instant) -> Schedule {
         let (condition, troubles) = Default::default();
-        Schedule { interval, due: now, condition, refilled: now, troubles, failures: 0 }
+        Schedule {
+            interval,
+            due: now,
+            condition,
+            refilled: now,
+            troubles,
+            recent_alarms: Vec::new(),
+            alarms_refilled: now,
+            failures: 0,
+        }
     }
 
     pub fn due(&self) -> Instant {
@@ -59,6 +77,7 @@ impl Schedule {
     /// Returns whether to send this report, and if so counts it as an attempt.
     pub fn admit(&mut self, report: &Report, now: Instant) -> bool {
         let (condition, mut troubles) = (condition(report), troubles(report));
+        let has_new_alarm = self.has_new_alarm(report, now);
         if now < self.due {
             if condition == self.condition {
                 return false;
@@ -69,14 +88,36 @@ impl Schedule {
             if refilled > exhausted && !report.over_budget {
                 troubles.retain(|trouble| !self.troubles.contains(trouble));
                 if troubles.is_empty() {
-                    return false;
+                    let refilled = self.alarms_refilled.max(now) + self.interval;
+                    if !has_new_alarm || refilled > now + self.interval * BURST {
+                        return false;
+                    }
+                    self.alarms_refilled = refilled;
                 }
                 troubles.append(&mut self.troubles);
             }
             self.refilled = refilled.min(exhausted);
         }
         (self.condition, self.troubles, self.due) = (condition, troubles, now + self.interval);
+        for alarm in &report.alarms {
+            self.recent_alarms.retain(|(recent, _)| recent.name() != alarm.name());
+            self.recent_alarms.push((alarm.clone(), now));
+        }
+        self.recent_alarms.drain(..self.recent_alarms.len().saturating_sub(RECENT_ALARMS_MAX));
         true
+    }
+
+    /// Also notes which of the recent alarms are still raised, and forgets old ones.
+    fn has_new_alarm(&mut self, report: &Report, now: Instant) -> bool {
+        self.recent_alarms.retain(|(_, seen)| now < *seen + self.interval * ALARM_INTERVALS);
+        let mut has_new = false;
+        for alarm in &report.alarms {
+            match self.recent_alarms.iter_mut().find(|(it, _)| it.name() == alarm.name()) {
+                Some((_, seen)) => *seen = now,
+                None => has_new = true,
+            }
+        }
+        has_new
     }
 
     /// Makes a report due now.
@@ -111,13 +152,14 @@ fn condition(report: &Report) -> String {
     let is_behind = report.backlog_seconds > Some(BEHIND_SECONDS);
     let Report { gateways_up, gateways, sensors_silent, over_budget, .. } = report;
     let orders = report.orders.as_ref().map(|it| (it.unknown, &it.rejected));
+    let alarms = (report.alarms_raised, report.alarms.iter().map(Alarm::name).collect::<Vec<_>>());
     format!(
         "{:?}",
-        (problems, is_behind, gateways_up, gateways, sensors_silent, over_budget, orders)
+        (problems, is_behind, gateways_up, gateways, sensors_silent, over_budget, orders, alarms)
     )
 }
 
-/// Names each problem for which the centre shows the site as not ok.
+/// Names each problem for which the centre shows the site as not ok, and alarms as one.
 fn troubles(report: &Report) -> Vec<String> {
     let name = |(at, problem): (usize, &Problem)| {
         let repeats = report.problems[..at].iter().filter(|it| it.label == problem.label).count();
@@ -129,6 +171,7 @@ fn troubles(report: &Report) -> Vec<String> {
         ("behind", report.backlog_seconds > Some(BEHIND_SECONDS)),
         ("gateways", report.gateways_up < report.gateways),
         ("sensors", report.sensors_silent > 0),
+        ("alarms", report.alarms_raised > Some(0)),
     ];
     let others = others.into_iter().filter(|(_, holds)| *holds).map(|(name, _)| name.into());
     problems.map(name).chain(others).collect()
@@ -195,6 +238,37 @@ mod tests {
         assert!(admit(100, vec![problem.clone()]));
         assert!(admit(101, vec![problem.clone(), problem.clone()]), "a second sink");
         assert!(!admit(102, vec![problem]));
+    }
+
+    /// The seconds of one day at which a report is sent, given the sensors that are in alarm.
+    fn day_of_alarms(raised: impl Fn(u64) -> Vec<u64>) -> Vec<u64> {
+        let start = Instant::now();
+        let mut schedule = Schedule::new(INTERVAL, start);
+        let is_sent = |second: &u64| {
+            let alarm = |sensor: u64| Alarm { sensor: sensor.to_string(), ..Alarm::default() };
+            let alarms: Vec<Alarm> = raised(*second).into_iter().map(alarm).collect();
+            let alarms_raised = Some(alarms.len() as u32);
+            let report = Report { alarms_raised, alarms, ..Report::default() };
+            schedule.admit(&report, start + Duration::from_secs(*second))
+        };
+        (0..86_400).step_by(2).filter(is_sent).collect()
+    }
+
+    #[test]
+    fn flapping_alarms_cause_no_flood_and_do_not_delay_a_new_one() {
+        let sent = day_of_alarms(|second| {
+            let flapping = (1..4).filter(|sensor| second / (sensor * 14) % 2 == 1);
+            // This one is raised twice, hours apart.
+            flapping.chain((second % 40_000 >= 39_002).then_some(9)).collect()
+        });
+        assert!(sent.len() <= 288 * 2 + 2 * BURST as usize, "{}", sent.len());
+        assert!(sent.contains(&39_002) && sent.contains(&79_002));
+    }
+
+    #[test]
+    fn an_endless_series_of_new_alarms_at_most_triples_the_reports() {
+        let sent = day_of_alarms(|second| Vec::from_iter((second % 4 == 0).then_some(second)));
+        assert!(sent.len() <= 288 * 3 + 2 * BURST as usize, "{}", sent.len());
     }
 
     #[test]

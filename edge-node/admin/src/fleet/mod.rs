@@ -6,6 +6,7 @@
 //! | `table` | keeps the latest reports of each site in bounded memory |
 //! | `clock` | finds the centre's time, against which silence is measured |
 //! | `site` | the rules that turn a site's reports into problems |
+//! | `alarms` | the alarms that a site's queries have raised |
 //! | `orders` | describes what a site runs and what it last tried |
 //! | `overview` | all sites, worst first; filters and the summary |
 //! | `watch` | follows the topic for `weir fleet serve` |
@@ -14,6 +15,7 @@
 //! Nothing is stored outside the topic, and no consumer group is used.
 
 pub mod acls;
+mod alarms;
 mod clock;
 mod manage;
 pub mod orders;

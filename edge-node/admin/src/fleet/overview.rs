@@ -55,6 +55,8 @@ pub struct Listing<'a> {
 pub struct Summary {
     pub sites: usize,
     pub ok: usize,
+    /// The alarms that are known to be raised at these sites.
+    pub alarms: usize,
     /// The number of sites by their worst problem.
     #[serde(serialize_with = "serialize_states")]
     states: [usize; Kind::NAMES.len()],
@@ -89,6 +91,8 @@ impl Overview {
             self.sites.iter().filter(|it| filter.selects(it)).collect();
         let mut summary = Summary { sites: sites.len(), ..Summary::default() };
         for site in &sites {
+            summary.alarms =
+                summary.alarms.saturating_add(site.alarms_raised.unwrap_or(0) as usize);
             match site.problems.first() {
                 Some(worst) => summary.states[worst.kind as usize] += 1,
                 None => summary.ok += 1,
@@ -158,7 +162,7 @@ impl Summary {
     }
 }
 
-/// For example, "40 sites: 2 silent, 1 behind, 37 ok".
+/// For example, "40 sites: 2 silent, 1 behind, 37 ok; 1 alarm raised".
 impl std::fmt::Display for Summary {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&counted(self.sites, "site"))?;
@@ -166,6 +170,9 @@ impl std::fmt::Display for Summary {
         for (at, (state, count)) in counts.enumerate() {
             let separator = if at == 0 { ":" } else { "," };
             write!(f, "{separator} {} {state}", format_count(count as u64))?;
+        }
+        if self.alarms > 0 {
+            write!(f, "; {} raised", counted(self.alarms, "alarm"))?;
         }
         Ok(())
     }
@@ -201,7 +208,7 @@ fn release(site: &FleetSite) -> Option<[u32; 3]> {
     Some([numbers.next()??, numbers.next()??, numbers.next()??])
 }
 
-/// Orders by the kinds of problems, then by the size of the worst one, then by name.
+/// Orders by the kinds of problems, then by the size of the worst one, then by alarms and name.
 fn by_urgency(a: &FleetSite, b: &FleetSite) -> Ordering {
     let key = |site: &FleetSite| {
         let bit = |kind: Kind| 1_u32 << (31 - kind as u32);
@@ -214,7 +221,7 @@ fn by_urgency(a: &FleetSite, b: &FleetSite) -> Ordering {
             Some(Kind::Wear) => report.and_then(|it| it.card_days).map(|left| u64::MAX - left),
             _ => None,
         };
-        Reverse((kinds, size))
+        Reverse((kinds, size, site.has_alarms()))
     };
     key(a).cmp(&key(b)).then_with(|| a.name.cmp(&b.name))
 }

@@ -6,7 +6,7 @@ use crate::text::{counted, lossy};
 use serde::{Serialize, Serializer};
 use std::rc::Rc;
 use weir_mirror::fleet::orders::Orders;
-use weir_mirror::fleet::record::{Invalid, Report, Severity, check_name};
+use weir_mirror::fleet::record::{Alarm, Invalid, Report, Severity, check_name};
 use weir_net::text::{Replacement, replace_controls};
 
 /// A report may be late by its own interval, but by no less and no more than this.
@@ -100,6 +100,10 @@ pub struct FleetSite {
     pub expected: bool,
     /// Worst first.
     pub problems: Vec<Problem>,
+    /// The number of raised alarms; `None` if it is unknown.
+    pub alarms_raised: Option<u32>,
+    /// The newest of them.
+    pub alarms: Vec<Alarm>,
     /// When the centre received the report.
     pub reported_ms: Option<i64>,
     pub age_seconds: Option<u64>,
@@ -161,6 +165,7 @@ impl FleetSite {
         // After an upgrade, the last report in the old format says nothing about the present.
         if let (Some((current, report)), false) = (valid, site.has(Kind::Newer)) {
             site.check_silence(current, report, now_ms);
+            site.collect_alarms(report, received, now_ms);
             site.check_backlog(report);
             site.check_clock(current, report, now_ms);
             site.check_health(report, now_ms);
@@ -217,6 +222,7 @@ impl FleetSite {
         add("clock", clock.or(Some(source.into())));
         let sensors = format!("{}, {} silent", report.sensors, report.sensors_silent);
         add("sensors", Some(if report.sensors_unknown { "unknown".into() } else { sensors }));
+        add("alarms", Some(self.alarms_fact()));
         let certificate = report.certificate.as_ref();
         add("certificate", certificate.map(|it| format!("{}, {}", it.name, time(it.expires_ms))));
         // An untrusted clock does not affect the state if the centre has measured the skew.
@@ -400,7 +406,7 @@ impl FleetSite {
     }
 }
 
-fn is_overdue(at_ms: i64, report: &Report, now_ms: i64) -> bool {
+pub(super) fn is_overdue(at_ms: i64, report: &Report, now_ms: i64) -> bool {
     let grace = report.next_seconds.clamp(GRACE_SECONDS_MIN, GRACE_SECONDS_MAX);
     now_ms > at_ms.saturating_add_unsigned((report.next_seconds + grace) * 1_000)
 }
@@ -457,7 +463,7 @@ fn skew(ms: i64) -> String {
     format!("{sign}{}", seconds(ms.unsigned_abs() / 1_000))
 }
 
-fn time(ms: i64) -> String {
+pub(super) fn time(ms: i64) -> String {
     let text = format_time(ms.max(0) as u64).replace('T', " ");
     format!("{} UTC", text.split('.').next().unwrap_or_default())
 }

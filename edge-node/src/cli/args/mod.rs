@@ -210,7 +210,7 @@ pub struct StatusArgs {
     /// Only check that the gateway responds; use this one to decide on a restart
     #[arg(long, conflicts_with_all = ["gateways", "site", "json", "ready", "alarms"])]
     pub alive: bool,
-    /// List the gateway's current and past problems
+    /// List the raised alarms, and the gateway's current and past problems
     #[arg(long, visible_alias = "problems", conflicts_with_all = ["gateways", "site", "ready"])]
     pub alarms: bool,
     #[command(flatten)]

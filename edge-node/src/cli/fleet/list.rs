@@ -9,12 +9,12 @@ use weir_admin::fleet::{self, Filter, FleetSite, Listing};
 use weir_admin::text::counted;
 use weir_admin::text::moment::format_time;
 
-const HEADS: [&str; 11] = [
-    "SITE", "STATE", "SEEN", "BEHIND", "LOSS IN", "CARD", "CLOCK", "VERSION", "RUNS", "TRIED",
-    "DATA",
+const HEADS: [&str; 12] = [
+    "SITE", "STATE", "ALARMS", "SEEN", "BEHIND", "LOSS IN", "CARD", "CLOCK", "VERSION", "RUNS",
+    "TRIED", "DATA",
 ];
-/// The others appear only if a site takes orders.
-const BASIC_HEADS: usize = 8;
+/// The last columns appear only if a site takes orders, and `ALARMS` only if one has an alarm.
+const ORDER_HEADS: usize = 3;
 /// Names of up to this length always share a line with their figures.
 const NAME_COLUMNS: usize = 28;
 
@@ -52,11 +52,12 @@ fn write_text(out: &mut dyn Write, listing: &Listing) -> io::Result<()> {
         write_table(out, &listing.sites)?;
     }
     for site in &listing.sites {
-        for problem in &site.problems {
-            out.write_all(paragraph(&format!("{}: {}", site.name, problem.message)).as_bytes())?;
+        let problems = site.problems.iter().map(|problem| problem.message.clone());
+        for message in problems.chain(site.alarm_lines()) {
+            out.write_all(paragraph(&format!("{}: {message}", site.name)).as_bytes())?;
         }
     }
-    if listing.sites.iter().any(|site| !site.problems.is_empty()) {
+    if listing.sites.iter().any(|site| !site.problems.is_empty() || site.has_alarms()) {
         writeln!(out)?;
     }
     for remark in listing.problems.iter().chain(listing.notes) {
@@ -68,26 +69,30 @@ fn write_text(out: &mut dyn Write, listing: &Listing) -> io::Result<()> {
 /// Fits the table to the terminal: a name that is too long gets a line of its own, and columns are
 /// omitted from the right.
 fn write_table(out: &mut dyn Write, sites: &[&FleetSite]) -> io::Result<()> {
+    let has_alarms = sites.iter().any(|site| site.has_alarms());
     let cells = |site: &FleetSite| {
         let orders = fleet::orders::cells(site.report.as_deref());
-        [site.state.to_string()].into_iter().chain(site.statistics()).chain(orders)
+        let alarms = has_alarms.then(|| site.alarms_cell());
+        [site.state.to_string()].into_iter().chain(alarms).chain(site.statistics()).chain(orders)
     };
+    let heads: Vec<&str> = HEADS.into_iter().filter(|it| has_alarms || *it != "ALARMS").collect();
     let has_orders = sites.iter().any(|site| site.orders().is_some());
-    let wanted = if has_orders { HEADS.len() } else { BASIC_HEADS };
-    let mut widths = HEADS.map(str::len);
+    let basic = heads.len() - ORDER_HEADS;
+    let wanted = if has_orders { heads.len() } else { basic };
+    let mut widths: Vec<usize> = heads.iter().map(|head| head.len()).collect();
     for site in sites {
         for (width, cell) in widths[1..].iter_mut().zip(cells(site)) {
             *width = cell.chars().count().max(*width);
         }
     }
     let rest = |count: usize| widths[1..count].iter().map(|width| width + 2).sum::<usize>();
-    let extra = if screen().is_none() { rest(wanted) - rest(BASIC_HEADS) } else { 0 };
+    let extra = if screen().is_none() { rest(wanted) - rest(basic) } else { 0 };
     let available = columns() + extra;
     let name_max = available.saturating_sub(rest(wanted)).max(NAME_COLUMNS);
     let fits = |site: &&&FleetSite| site.name.len() <= name_max;
     let name_width = sites.iter().filter(fits).map(|it| it.name.len()).fold(widths[0], usize::max);
     let count = (2..=wanted).rfind(|count| name_width + rest(*count) <= available);
-    let heads = &HEADS[..count.unwrap_or(2)];
+    let heads = &heads[..count.unwrap_or(2)];
     let mut table = Table::new(heads);
     for site in sites {
         let name = if fits(&site) { site.name.clone() } else { String::new() };
@@ -126,6 +131,7 @@ fn detail(site: &FleetSite) -> String {
     for problem in &site.problems {
         text += &paragraph(&format!("{}: {}", problem.kind.name().to_uppercase(), problem.message));
     }
+    text.extend(site.alarm_lines().iter().map(|line| paragraph(line)));
     text.push('\n');
     for (name, value) in site.facts() {
         let value = folded(&squeezed(&value), columns().saturating_sub(15).max(20));

@@ -1,7 +1,7 @@
-//! `weir status` for several gateways: one table row each, followed by their problems.
+//! `weir status` for several gateways: one table row each, then their problems and alarms.
 
-use super::read;
 use super::report::known;
+use super::{alarms, read};
 use crate::cli::args::{HttpTarget, Login, StatusArgs};
 use crate::cli::locate::Protocol;
 use crate::cli::output::{Table, plain, print_folded, print_json};
@@ -10,9 +10,12 @@ use crate::gateway::listeners::Listeners;
 use crate::status::{Status, health, log_free_bytes, mirror_backlog};
 use serde::Deserialize;
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::thread;
 use weir_admin::text::units::{format_bytes, format_count, format_seconds};
 use weir_mirror::Direction;
+
+const ALARMS_MAX: usize = 5;
 
 /// Fails if any gateway does not respond. A gateway's problems do not affect the exit code.
 pub fn command(args: &StatusArgs) -> Outcome {
@@ -153,12 +156,22 @@ fn in_parallel<G: Sync, R: Send>(gateways: &[G], query: impl Fn(&G) -> R + Sync)
 fn table(names: &[String], responses: &[Result<Status, String>]) -> String {
     let mut table = Table::new(&["GATEWAY", "NODE", "UP", "FREE", "DEVICES", "UNSENT"]);
     let mut notes = String::new();
+    // The gateways of a site have the same alarms, unless one serves alone.
+    let mut listed = BTreeSet::new();
     for (name, response) in names.iter().zip(responses) {
         let mut note = |text: &str| notes += &(plain(&format!("{name}: {text}")) + "\n");
         let cells = match response {
             Ok(status) => {
                 for problem in health::reported(status) {
                     note(&format!("{}: {}", problem.label, problem.summary));
+                }
+                let visible = status.visible_alarms(&|_| true);
+                let doubt = visible.doubt().filter(|_| !status.queries.is_empty());
+                let lines = alarms::lines(&visible, ALARMS_MAX).into_iter();
+                for line in lines.chain(doubt.map(String::from)) {
+                    if listed.insert((&status.node.cluster_id, line.clone())) {
+                        note(&line);
+                    }
                 }
                 cells(status)
             }

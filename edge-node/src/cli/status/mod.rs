@@ -1,8 +1,8 @@
 //! `weir status`, `weir top`, `weir acknowledge` and `weir mirror status`, which use a gateway's
 //! status over HTTP.
 
+pub mod alarms;
 pub mod gateways;
-pub mod problem_log;
 mod report;
 
 use super::args::{AcknowledgeArgs, HttpTarget, TopArgs};

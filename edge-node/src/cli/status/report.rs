@@ -1,5 +1,6 @@
 //! Renders a gateway's status as text for the terminal.
 
+use super::alarms;
 use crate::cli::output::{Table, plain};
 use crate::status::health::{self, Problem};
 use crate::status::{
@@ -20,6 +21,7 @@ use weir_sql::Counters;
 
 /// Beyond this many years, something other than wear ends a card's life.
 const LIFETIME_YEARS_MAX: f64 = 100.0;
+const ALARMS_MAX: usize = 10;
 
 pub struct Report<'a> {
     pub status: &'a Status,
@@ -71,7 +73,7 @@ impl Lines {
 }
 
 impl Report<'_> {
-    /// The output of `weir status`. Problems come first, because `weir top` cuts off the end.
+    /// The output of `weir status`. Problems and alarms come first: `weir top` cuts off the end.
     pub fn overview(&self) -> String {
         let status = self.status;
         let mut out = Lines::default();
@@ -89,6 +91,8 @@ impl Report<'_> {
         ));
         let problems = health::reported(status);
         out.problems(&problems);
+        let visible = status.visible_alarms(&|_| true);
+        alarms::lines(&visible, ALARMS_MAX).into_iter().for_each(|line| out.push(line));
         status.fleet.iter().for_each(|fleet| out.push(site(fleet)));
         flash(&mut out, status);
         if self.verbose {
@@ -105,6 +109,9 @@ impl Report<'_> {
         self.topics(&mut out);
         groups(&mut out, status);
         queries(&mut out, status);
+        if let Some(remark) = alarms::remark(&visible).filter(|_| !status.queries.is_empty()) {
+            out.push(remark.into());
+        }
         mirrors(&mut out, status, &problems);
         sinks(&mut out, status);
         out.0

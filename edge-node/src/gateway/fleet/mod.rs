@@ -3,6 +3,7 @@
 //! It has a thread of its own, so that it works without the HTTP server and while the mirrors are
 //! busy. A gateway that has no name or no mirror starts none.
 
+mod alarms;
 mod peers;
 mod sensors;
 pub(super) mod summary;
@@ -159,7 +160,9 @@ async fn run(config: &Config, observer: &Observer, end: Receiver<End>) {
     let mut site = ReportedSite::new(client(), config, port.is_standalone());
     // `None` while another gateway reports.
     let counts = RefCell::new(None::<Counts>);
-    let (mut watcher, mut peers) = (Watcher::new(client(), config, route), Peers::new(client()));
+    let public = alarms::public_topics(config, route);
+    let mut watcher = Watcher::new(client(), public.clone());
+    let mut peers = Peers::new(client());
     let reports = async {
         let (growth, mut sampled) = (Growth::default(), None);
         loop {
@@ -191,7 +194,8 @@ async fn run(config: &Config, observer: &Observer, end: Receiver<End>) {
                     let others =
                         if gateways.0 > 1 { peers.read(&site.others).await } else { Vec::new() };
                     let sensors = counts.borrow_mut().get_or_insert_default().reconcile(&status);
-                    let report = summary::report(&mut status, gateways, sensors, others);
+                    let mut report = summary::report(&mut status, gateways, sensors, others);
+                    alarms::add(&mut report, &status, &public);
                     reporter.report(Observation { report, mirrors: status.mirror }).await
                 }
             };
@@ -225,7 +229,7 @@ struct ReportedSite {
 
 enum Duty {
     StandBy,
-    /// This gateway reports, but does not know its backlog and its sensors yet.
+    /// This gateway reports, but does not know its backlog, sensors and alarms yet.
     WarmUp,
     Report,
 }
@@ -264,7 +268,8 @@ impl ReportedSite {
             self.responsible_since.get_or_insert_with(Instant::now).elapsed() < WARM_UP_MAX;
         let mut states = status.mirror.routes.iter().map(|route| &route.state);
         let is_starting = states.any(|state| matches!(state, State::Connecting | State::Standby));
-        if is_new && (is_starting || !has_sensors) { Duty::WarmUp } else { Duty::Report }
+        let is_informed = has_sensors && status.raised_alarms.is_known;
+        if is_new && (is_starting || !is_informed) { Duty::WarmUp } else { Duty::Report }
     }
 
     async fn gateways(&mut self, status: &Status) -> (u32, u32) {

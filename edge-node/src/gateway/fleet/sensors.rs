@@ -5,7 +5,6 @@
 //! its longest recent pause. `fleet.sensor_timeout` sets a fixed time instead, and then one reading
 //! that is not retained is enough. Discovery, status and command topics never count.
 
-use crate::config::Config;
 use crate::gateway::observer::Observer;
 use crate::status::{Kind, Status, health};
 use smol::Timer;
@@ -18,8 +17,8 @@ use weir_admin::readings::{Topics, name_of};
 use weir_admin::records::{Offsets, offsets_at, partitions_of};
 use weir_admin::text::moment::Moment;
 use weir_client::{Client, FetchFrom, LATEST, OwnedRecord, TopicFilter};
+use weir_mirror::HEADER_CLUSTER;
 use weir_mirror::fleet::{Saved, Sensors, Settings};
-use weir_mirror::{Direction, HEADER_CLUSTER, Route};
 
 const PASS_INTERVAL: Duration = Duration::from_secs(10);
 /// A pass reads at most this many of the newest records, shared among the partitions.
@@ -69,13 +68,7 @@ pub struct Watcher {
 }
 
 impl Watcher {
-    /// `reporting` is the route that the site reports through.
-    pub fn new(client: Client, config: &Config, reporting: &Route) -> Watcher {
-        let is_to_centre = |route: &&Route| {
-            route.direction == Direction::Up
-                && route.bootstrap.iter().any(|it| reporting.bootstrap.contains(it))
-        };
-        let public = config.mirrors.iter().filter(is_to_centre).flat_map(Route::filter).collect();
+    pub fn new(client: Client, public: Vec<TopicFilter>) -> Watcher {
         let (table, positions) = Default::default();
         Watcher { client: client.budgeted(), public, table, positions, rested: Instant::now() }
     }

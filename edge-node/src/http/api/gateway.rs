@@ -6,6 +6,7 @@ use crate::http::response::{Reply, Response, done, done_with, error, json, text}
 use crate::http::status::{self, Status};
 use crate::status::health;
 use crate::status::history::Span;
+use crate::status::raised_alarms::AlarmsAndProblems;
 use serde_json::json;
 use smol::Timer;
 use std::time::{Duration, Instant};
@@ -43,6 +44,7 @@ pub async fn listeners(call: Call) -> Reply {
 
 pub async fn metrics(call: Call) -> Reply {
     let mut status = Status::collect(call.state()).await;
+    status.restrict_alarms(&|topic| call.access.may_read(topic));
     call.state().ages.mark_caught_up(&mut status.node);
     let metrics = crate::http::metrics::render(&status);
     Ok(Response::new(200, "text/plain; version=0.0.4; charset=utf-8", metrics.into_bytes()))
@@ -51,11 +53,15 @@ pub async fn metrics(call: Call) -> Reply {
 pub async fn status(call: Call) -> Reply {
     let mut status = Status::collect(call.state()).await;
     status.problems = Some(health::reported(&status));
+    status.restrict_alarms(&|topic| call.access.may_read(topic));
     Ok(json(&status))
 }
 
 pub async fn alarms(call: Call) -> Reply {
-    Ok(json(&status::episodes(call.state()).await))
+    let status = status::collect(call.state()).await;
+    let visible = status.visible_alarms(&|topic| call.access.may_read(topic));
+    let problems = call.state().parts.observer.problem_log().list();
+    Ok(json(&AlarmsAndProblems { visible, problems }))
 }
 
 pub async fn history(call: Call) -> Reply {

@@ -7,14 +7,17 @@ use crate::driver::peer::STATUS_REQUEST;
 use crate::gateway::listeners::Listeners;
 use crate::http::State;
 use crate::http::dispatch::Call;
-use crate::http::response::{Reply, Response, error};
+use crate::http::response::{Reply, error, json};
 use crate::http::status::Status;
 use crate::status::health;
+use crate::status::raised_alarms::VisibleAlarms;
 use bytes::Bytes;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use std::time::Duration;
 use weir_net::runtime::within;
 use weir_protocol::types::NodeId;
+use weir_sql::{Alarms, QueryStatus};
 
 /// Shorter than the time for which a command waits.
 const TIMEOUT: Duration = Duration::from_secs(6);
@@ -34,7 +37,20 @@ pub async fn get(call: Call) -> Reply {
             error(502, &format!("gateway {} sends no status: {causes}", node.0))
         })?
     };
-    Ok(Response::new(200, "application/json", body))
+    let restricted = restrict_alarms(&body, &|topic| call.access.may_read(topic));
+    let unreadable = || error(502, &format!("the status of gateway {} is unreadable", node.0));
+    Ok(json(&restricted.ok_or_else(unreadable)?))
+}
+
+/// Removes the alarms that the client may not see, and keeps the fields of a newer release.
+fn restrict_alarms(description: &[u8], may_read: &dyn Fn(&str) -> bool) -> Option<Value> {
+    let mut description: Value = serde_json::from_slice(description).ok()?;
+    let status = description.get_mut("status")?;
+    let queries = Vec::<QueryStatus>::deserialize(&status["queries"]).unwrap_or_default();
+    let alarms = Alarms::deserialize(&status["raised_alarms"]).unwrap_or_default();
+    let mut visible = serde_json::to_value(VisibleAlarms::of(alarms, &queries, may_read)).ok()?;
+    status.as_object_mut()?.extend(std::mem::take(visible.as_object_mut()?));
+    Some(description)
 }
 
 /// Answers the requests of the other gateways.

@@ -7,6 +7,7 @@ use crate::http::response::Response;
 use maud::{DOCTYPE, Markup, html};
 use std::rc::Rc;
 use weir_admin::fleet::{Filter, FleetSite, Listing, Overview, orders};
+use weir_admin::text::counted;
 use weir_admin::text::units::format_count;
 use weir_client::escaped;
 
@@ -72,10 +73,17 @@ fn content(known: &Known, path: &str, query: &Query) -> (u16, [Markup; 3]) {
     };
     let all = overview.list(&Filter::default());
     let state = match all.summary.sites - all.summary.ok {
+        0 if all.ok && all.summary.alarms > 0 => html! {},
         0 if all.ok => html! { span.state { "all is well" } },
         0 => html! { span.state.warn { "needs attention" } },
         1 => html! { span.state.bad { "1 site needs attention" } },
         count => html! { span.state.bad { (format_count(count as u64)) " sites need attention" } },
+    };
+    let state = html! {
+        (state)
+        @if all.summary.alarms > 0 {
+            " " span.state.bad { (counted(all.summary.alarms, "alarm")) " raised" }
+        }
     };
     if path == "/" {
         let mut filter = crate::http::fleet::filter(query);
@@ -117,7 +125,9 @@ fn list(listing: &Listing, query: &Query) -> Markup {
     let mut heads =
         vec!["Site", "State", "#Seen", "#Behind", "#Loss in", "#Card", "#Clock", "Version"];
     heads.extend(["#Runs", "#Tried", "#Data"].into_iter().filter(|_| has_orders));
-    heads.push("Problems");
+    let has_alarms = listing.sites.iter().any(|site| site.has_alarms());
+    heads.extend(has_alarms.then_some("#Alarms"));
+    heads.push(if has_alarms { "Problems and alarms" } else { "Problems" });
     let pages = listing.sites.len().div_ceil(SITES_PER_PAGE).max(1);
     let page = query.number::<usize>("page").ok().flatten().unwrap_or(1).clamp(1, pages);
     let link = |page: usize| {
@@ -133,7 +143,8 @@ fn list(listing: &Listing, query: &Query) -> Markup {
         section {
             h2 { (listing.summary) }
             @if !listing.sites.is_empty() {
-                (table("Sites", &heads, html! { @for site in sites { (row(site, has_orders)) } }))
+                @let rows = html! { @for site in sites { (row(site, has_orders, has_alarms)) } };
+                (table("Sites", &heads, rows))
             }
             @if pages > 1 {
                 p {
@@ -146,7 +157,7 @@ fn list(listing: &Listing, query: &Query) -> Markup {
     }
 }
 
-fn row(site: &FleetSite, has_orders: bool) -> Markup {
+fn row(site: &FleetSite, has_orders: bool, has_alarms: bool) -> Markup {
     let [figures @ .., version] = site.statistics();
     html! {
         tr {
@@ -157,7 +168,11 @@ fn row(site: &FleetSite, has_orders: bool) -> Markup {
             @if has_orders {
                 @for cell in orders::cells(site.report.as_deref()) { td.n { (cell) } }
             }
-            td.problems { @for problem in &site.problems { div { (problem.message) } } }
+            @if has_alarms { td.n { (site.alarms_cell()) } }
+            td.problems {
+                @for problem in &site.problems { div { (problem.message) } }
+                @for line in site.alarm_lines() { div.error { (line) } }
+            }
         }
     }
 }
@@ -181,6 +196,12 @@ fn detail(site: &FleetSite) -> Markup {
         h2 { (site.name) " " (badge(site)) }
         @for problem in &site.problems {
             section.problem.bad[problem.kind.is_urgent()] { p.text { (problem.message) } }
+        }
+        @if site.has_alarms() {
+            section.problem.bad {
+                h3 { "Raised alarms" }
+                @for line in site.alarm_lines() { p.text { (line) } }
+            }
         }
         div.cards.wide {
             section { h3 { "Latest report" } (facts(&site.facts())) }

@@ -4,6 +4,7 @@
 //! Pages only render: their data comes from `admin` and `status`. `maud` escapes all text from
 //! outside. Links are relative, so the console works under any path of a reverse proxy.
 
+mod alarms;
 mod chart;
 mod connectors;
 mod devices;
@@ -130,7 +131,8 @@ async fn content(path: &str, mut context: Context<'_>) -> Option<Parts> {
         "/queries" => queries::page(context).await,
         "/groups" => groups::page(context).await,
         "/mirrors" => mirrors::page(context).await,
-        "/alarms" | "/problems" => problems::page(context).await,
+        "/alarms" => alarms::page(context).await,
+        "/problems" => problems::page(context).await,
         "/connectors" => connectors::page(context).await,
         "/site" => site::page(context).await,
         "/users" => users::page(context).await,
@@ -295,11 +297,15 @@ fn condition(snapshot: &Snapshot, access: &Access) -> Markup {
         Phase::Serving | Phase::Fenced | Phase::Refused => "state bad",
         _ => "state warn",
     };
+    let alarms = status.visible_alarms(&|topic| access.may_read(topic)).headline();
     html! {
         @if let Some(site) = status.site() { strong #site { (site) } " " }
         span class=(class) { (status.condition()) }
         @if access.may_see_status() && !health::is_healthy(&health::problems(status)) {
             " " a.state.warn href="./" { "see problems" }
+        }
+        @if let Some(alarms) = alarms.filter(|_| access.may_see_status()) {
+            " " a.state.bad href="alarms" { (alarms) }
         }
         " " span.soft {
             "node " (status.node.node) ", up "

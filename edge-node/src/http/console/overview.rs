@@ -1,13 +1,14 @@
-//! The overview page: the gateway's problems with their remedies, its silent sensors, the flow of
-//! its records, its charts and past problems, and its current activity.
+//! The overview page: the gateway's problems with their remedies, raised alarms, silent sensors,
+//! the flow of its records, its charts and past problems, and its current activity.
 
 pub mod trends;
 
 use super::parts::{facts, rate};
 use super::readings::brief;
-use super::{Context, Part, Parts, flow, problems};
+use super::{Context, Part, Parts, alarms, flow, problems};
 use crate::http::status::Snapshot;
 use crate::status::health::{self, Problem, Severity};
+use crate::status::raised_alarms::VisibleAlarms;
 use crate::status::rates::{Counter, Rates};
 use crate::status::{Status, excerpt, last_flush, log_bytes, log_free_bytes};
 use maud::{Markup, html};
@@ -18,6 +19,7 @@ use weir_admin::text::units::{format_age, format_bytes, format_count, format_sec
 const DAY_SECONDS: u64 = 86_400;
 const PROBLEMS_MAX: usize = 8;
 const SUMMARY_CHARACTERS_MAX: usize = 400;
+const ALARMS_MAX: usize = 5;
 const EPISODES_MAX: usize = 5;
 
 pub async fn page(context: &mut Context<'_>) -> Parts {
@@ -27,8 +29,14 @@ pub async fn page(context: &mut Context<'_>) -> Parts {
         (&snapshot.status, state.snapshots.rates(), state.parts.running.config());
     let problems = health::problems(status);
     let trends = Trends::new(context, status, trends::BRIEF);
+    let visible = status.visible_alarms(&|topic| context.access.may_read(topic));
     Ok(vec![
-        Part::Live(health(status, &problems, silent, context.access.is_administrator())),
+        Part::Live(html! {
+            h2 { (headline(status, &problems, &visible, silent)) }
+            (alarms::brief(&visible, ALARMS_MAX))
+            @if let Some(doubt) = visible.doubt() { p.soft { (doubt) } }
+            (health(&problems, context.access.is_administrator()))
+        }),
         Part::Live(sensors),
         Part::Live(html! {
             section {
@@ -56,10 +64,9 @@ pub async fn page(context: &mut Context<'_>) -> Parts {
     ])
 }
 
-fn health(status: &Status, problems: &[Problem], silent: usize, is_administrator: bool) -> Markup {
+fn health(problems: &[Problem], is_administrator: bool) -> Markup {
     let losses = problems.iter().filter(|it| it.is_acknowledgeable && is_administrator).count();
     html! {
-        h2 { (headline(status, problems, silent)) }
         @for problem in problems.iter().take(PROBLEMS_MAX) {
             @let Problem { severity, summary, advice, .. } = problem;
             @let summary = excerpt(summary, SUMMARY_CHARACTERS_MAX);
@@ -92,7 +99,12 @@ fn acknowledge(label: &str, name: &str, text: &str) -> Markup {
     }
 }
 
-fn headline(status: &Status, problems: &[Problem], silent: usize) -> String {
+fn headline(
+    status: &Status,
+    problems: &[Problem],
+    alarms: &VisibleAlarms,
+    silent: usize,
+) -> String {
     if !health::is_healthy(problems) {
         return "This gateway needs attention.".into();
     }
@@ -100,10 +112,18 @@ fn headline(status: &Status, problems: &[Problem], silent: usize) -> String {
         let age = Duration::from_millis(route.oldest_waiting_ms.filter(|ms| *ms >= 1_000)?);
         Some(format!(" Mirror {} is {} behind.", route.name, format_age(age)))
     });
-    let verdict = match silent as u64 {
-        0 => "All is well.".into(),
-        1 => "The gateway is healthy, but 1 sensor is silent.".into(),
-        count => format!("The gateway is healthy, but {} sensors are silent.", format_count(count)),
+    let silence = match silent as u64 {
+        0 => None,
+        1 => Some("1 sensor is silent".into()),
+        count => Some(format!("{} sensors are silent", format_count(count))),
+    };
+    let mut findings: Vec<String> = alarms.headline().into_iter().chain(silence).collect();
+    if findings.is_empty() && !status.queries.is_empty() && alarms.doubt().is_some() {
+        findings.push("alarms may be raised".into());
+    }
+    let verdict = match findings.is_empty() {
+        true => "All is well.".into(),
+        false => format!("The gateway is healthy, but {}.", findings.join(" and ")),
     };
     format!("{verdict}{}", behind.collect::<String>())
 }
@@ -189,12 +209,26 @@ mod tests {
     use serde_json::json;
 
     #[test]
+    fn all_is_not_well_while_an_alarm_is_or_may_be_raised() {
+        let status = crate::status::raised_alarms::tests::alarmed();
+        let check = |may_read: bool, silent: usize, finding: &str| {
+            let headline = headline(&status, &[], &status.visible_alarms(&|_| may_read), silent);
+            assert_eq!(headline, format!("The gateway is healthy, but {finding}."));
+        };
+        check(true, 0, "2 alarms are raised");
+        check(true, 1, "2 alarms are raised and 1 sensor is silent");
+        check(false, 0, "alarms may be raised");
+    }
+
+    #[test]
     fn a_problem_is_shown_with_its_remedy_and_as_text() {
         let render = |json| {
             let status = Status::from_json(json).expect("it parses");
-            health(&status, &health::problems(&status), 0, true).into_string()
+            let problems = health::problems(&status);
+            let headline = headline(&status, &problems, &VisibleAlarms::default(), 0);
+            headline + &health(&problems, true).into_string()
         };
-        assert_eq!(render(json!({ "phase": "serving" })), "<h2>All is well.</h2>");
+        assert_eq!(render(json!({ "phase": "serving" })), "All is well.");
         let sources = [json!({ "name": "plant", "error": "<script>" })];
         let log = json!({ "pressure": "refusing" });
         let page =

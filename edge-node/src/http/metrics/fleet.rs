@@ -5,12 +5,12 @@
 use super::Page;
 use std::fmt::Display;
 use weir_admin::fleet::{Filter, FleetSite, Kind, Overview};
-use weir_mirror::fleet::record::Report;
+use weir_mirror::fleet::record::{Alarm, Report};
 
 /// A metric's name and help text, and its value for a site.
 type Gauge = (&'static str, &'static str, fn(&FleetSite) -> Option<f64>);
 
-const GAUGES: [Gauge; 13] = [
+const GAUGES: [Gauge; 14] = [
     ("weir_fleet_site_ok", "1 if the site has no problem.", |site| flag(site.problems.is_empty())),
     ("weir_fleet_site_silent", "1 if the site's report is overdue.", |site| {
         flag(site.has(Kind::Silent))
@@ -49,6 +49,9 @@ const GAUGES: [Gauge; 13] = [
     ("weir_fleet_site_sensors_silent", "Sensors that have stopped publishing.", |site| {
         Some(report(site).filter(|it| !it.sensors_unknown)?.sensors_silent.into())
     }),
+    ("weir_fleet_site_alarms_raised", "Alarms that the site's queries have raised.", |site| {
+        Some(site.alarms_raised?.into())
+    }),
     (
         "weir_fleet_site_certificate_expiry_timestamp_seconds",
         "When the site's first certificate expires.",
@@ -82,7 +85,25 @@ pub fn render(overview: Option<&Overview>) -> String {
         let samples = sites.iter().filter_map(|site| Some((&site.name, value(site)?)));
         page.gauge(name, help).by("site", samples);
     }
+    alarms(&mut page, sites);
     page.0
+}
+
+/// A report lists only a few alarms, which bounds the series.
+fn alarms(page: &mut Page, sites: &[&FleetSite]) {
+    let name = "weir_fleet_site_alarm_since_timestamp_seconds";
+    let mut since = page.gauge(name, "When an alarm was raised.");
+    for site in sites {
+        for (at, alarm) in site.alarms.iter().enumerate() {
+            // Sensors that are not named have the same labels, which would fail the whole scrape.
+            if site.alarms[..at].iter().all(|it| it.name() != alarm.name()) {
+                let Alarm { query, sensor, since_ms, .. } = alarm;
+                let labels: [(&str, &dyn Display); 3] =
+                    [("site", &site.name), ("query", query), ("sensor", sensor)];
+                since.with(&labels, since_ms / 1_000);
+            }
+        }
+    }
 }
 
 fn info(page: &mut Page, sites: &[&FleetSite]) {

@@ -31,6 +31,7 @@ pub fn render(status: &Status) -> String {
     health::mqtt_losses(&mut page, status);
     bridge::mirror(&mut page, status);
     queries::queries(&mut page, status);
+    queries::alarms(&mut page, status);
     queries::sinks(&mut page, status);
     site::cuts(&mut page, status);
     site::reports(&mut page, status);

@@ -1,10 +1,15 @@
 //! Metrics for queries and sinks. Only the gateway that runs them has samples, so that the figures
-//! of a site can be added up and an alert fires once.
+//! of a site can be added up and an alert fires once. Every gateway has those of the alarms.
 
 use super::{Page, kind};
 use crate::status::Status;
+use crate::status::raised_alarms::numbers;
 use weir_sink::{SinkState, SinkStatus};
-use weir_sql::{QueryState, QueryStatus};
+use weir_sql::{Alarm, QueryState, QueryStatus};
+
+/// Devices choose their own names, so only the newest alarms get series.
+const ALARMS_MAX: usize = 50;
+const VALUES_MAX: usize = 3;
 
 pub fn queries(page: &mut Page, status: &Status) {
     use QueryState::{Denied, Failed, Paused, Running, Starting, Waiting};
@@ -31,6 +36,32 @@ pub fn queries(page: &mut Page, status: &Status) {
     each("weir_query_unreadable_total", help, |it| it.counters.unreadable);
     let help = "Offsets deleted before a query read them.";
     each("weir_query_missed_total", help, |it| it.counters.missed);
+}
+
+/// The status must have only the alarms that the client may see.
+pub fn alarms(page: &mut Page, status: &Status) {
+    let alarms = &status.raised_alarms;
+    let is_complete = alarms.is_known && !status.raised_alarms_restricted;
+    page.gauge("weir_alarms_raised", "Alarms that the site's queries have raised.")
+        .if_known(is_complete.then_some(alarms.raised_count));
+    // Different keys can have the same text, and a duplicate would fail the whole scrape.
+    let mut newest: Vec<&Alarm> = Vec::new();
+    for alarm in alarms.raised.iter().take(ALARMS_MAX) {
+        if !newest.iter().any(|it| it.query == alarm.query && it.sensor == alarm.sensor) {
+            newest.push(alarm);
+        }
+    }
+    let mut since = page.gauge("weir_alarm_since_timestamp_seconds", "When an alarm was raised.");
+    for Alarm { query, sensor, since_ms, .. } in &newest {
+        since.with(&[("query", query), ("sensor", sensor)], since_ms / 1_000);
+    }
+    let mut values = page.gauge("weir_alarm_value", "A number in the result that raised an alarm.");
+    for alarm in newest {
+        for (column, value) in numbers(alarm).into_iter().take(VALUES_MAX) {
+            let Alarm { query, sensor, .. } = alarm;
+            values.with(&[("query", query), ("sensor", sensor), ("column", &column)], value);
+        }
+    }
 }
 
 pub fn sinks(page: &mut Page, status: &Status) {

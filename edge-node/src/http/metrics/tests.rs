@@ -137,3 +137,28 @@ fn a_figure_that_this_gateway_cannot_know_has_no_sample() {
     assert_eq!([true, false].map(|it| samples(it, "weir_partitions_")), [2, 0]);
     assert_eq!(samples(true, "weir_flash_flush_seconds_last"), 0);
 }
+
+#[test]
+fn alarms_have_a_bounded_number_of_series_and_no_count_unless_it_is_known() {
+    let mut status = crate::status::raised_alarms::tests::alarmed();
+    let page = render(&status);
+    for line in [
+        "weir_healthy 1",
+        "weir_alarms_raised 2",
+        r#"weir_alarm_since_timestamp_seconds{query="warm",sensor="walk-in"} 1800000000"#,
+        r#"weir_alarm_value{query="warm",sensor="walk-in",column="temperature"} -9.5"#,
+    ] {
+        assert!(page.lines().any(|rendered| rendered == line), "{line}: {page}");
+    }
+    let samples = |status: &Status| {
+        render(status).lines().filter(|line| line.starts_with("weir_alarm")).count()
+    };
+    let warm = status.raised_alarms.raised[0].clone();
+    let numbered = |number: u32| weir_sql::Alarm { sensor: number.to_string(), ..warm.clone() };
+    status.raised_alarms.raised = [7, 7].map(numbered).into();
+    assert_eq!(samples(&status), 1 + 2);
+    status.raised_alarms.raised = (0..1_000).map(numbered).collect();
+    assert_eq!(samples(&status), 1 + 2 * 50);
+    status.restrict_alarms(&|_| false);
+    assert_eq!([samples(&status), samples(&Status::default())], [0, 0]);
+}

@@ -105,3 +105,21 @@ fn a_figure_that_is_not_known_is_not_shown_as_zero() {
     }
     assert!(!text.contains("resident") && !text.contains("last flush"), "{text}");
 }
+
+#[test]
+fn raised_alarms_come_early_and_unknown_ones_are_not_shown_as_none() {
+    let render = |status: &Status| Report { status, earlier: None, verbose: false }.overview();
+    let mut status = crate::status::raised_alarms::tests::alarmed();
+    let text = render(&status);
+    let line = "ALARM warm: walk-in, temperature=-9.5, since 2027-01-15 08:00:00 UTC";
+    assert_eq!(text.lines().nth(1), Some(line));
+    assert!(!text.contains('\u{1b}') && !text.contains("No alarm"), "{text}");
+    let alarms = &mut status.raised_alarms;
+    alarms.raised = vec![alarms.raised[0].clone(); 50];
+    alarms.raised_count = 70;
+    assert!(render(&status).contains("and 60 older alarms; see weir status --alarms"));
+    status.raised_alarms = weir_sql::Alarms::default();
+    assert!(render(&status).contains("cannot tell"));
+    status.raised_alarms.is_known = true;
+    assert!(render(&status).contains("No alarm is raised."));
+}
