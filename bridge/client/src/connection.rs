@@ -375,7 +375,8 @@ impl Connection {
         if let Some(rejection) = self.rejection.get() {
             return rejection.clone();
         }
-        let hint = match self.sasl().is_none() && !self.has_responded.load(Ordering::Relaxed) {
+        let is_anonymous = self.is_tcp && self.sasl().is_none();
+        let hint = match is_anonymous && !self.has_responded.load(Ordering::Relaxed) {
             true => " before the first answer; the broker may require a login",
             false => "",
         };

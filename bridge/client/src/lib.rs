@@ -8,6 +8,7 @@
 //! RecordCursor   the batches and records of one fetch          for readers that track offsets
 //! Follower       a reader's lag, stalls and holds              for mirrors, sinks and others
 //! StateTopic     a compacted topic that stores a component's state
+//! Replica        this gateway's copy of a partition            for a gateway without its site
 //! Standby        the choice of the gateway that runs a job
 //! ```
 //!
@@ -15,6 +16,7 @@
 //! arrives, never to a size that the broker merely announces.
 
 mod admin;
+mod alone;
 mod assignor;
 mod aws;
 mod aws_keys;
@@ -52,6 +54,7 @@ mod open_batch;
 mod produce;
 mod proxy;
 mod records;
+mod replicas;
 pub mod reserved;
 mod routing;
 mod scan;
@@ -71,6 +74,7 @@ mod true_time;
 mod versions;
 
 pub use admin::NewTopic;
+pub use alone::{AlarmLink, LocalResult, OpenCut};
 pub use aws::{Aws, region_of};
 pub use bucket::Bucket;
 pub use consumer::{Consumer, ConsumerSettings, Polled, prepare_rejoin};
@@ -93,6 +97,7 @@ pub use open_batch::{OpenBatch, RecordBatch, RecordRef, decode_records, open_sec
 pub use produce::{Acks, ProduceTimes, Produced, ToPartition, patience};
 pub use proxy::Proxy;
 pub use records::{Batch, Batches, OwnedRecord, record_timestamp};
+pub use replicas::{Replica, fetch_own, request_own};
 pub use secret::Secret;
 pub use selection::{StartAt, TopicFilter, matches_pattern};
 pub use standby::{Job, Notice, Role, Roster, Standby, Turn};

@@ -3,7 +3,7 @@
 use super::signal::Signal;
 use crate::clock::Clock;
 use crate::cut::Offsets;
-use crate::cut::tasks::local_store::{LocalStore, headers};
+use crate::cut::tasks::local_store::LocalStore;
 use crate::delivery::LOG;
 use crate::hub::Hub;
 use async_channel::{Receiver, Sender};
@@ -179,9 +179,9 @@ impl Context {
         if is_before_cut
             && fetched.records.is_empty()
             && let Some(last) = &*self.last_entries.borrow()
-            && headers(last).any(|batch| (offset..starts.log).contains(&batch.last_offset().0))
+            && last.headers().any(|batch| (offset..starts.log).contains(&batch.last_offset().0))
         {
-            let log_start_offset = headers(last).next().map_or(0, |batch| batch.base_offset.0);
+            let log_start_offset = last.headers().next().map_or(0, |batch| batch.base_offset.0);
             fetched = Fetched { log_start_offset, ..last.clone() };
         }
         Ok(RecordCursor::new(fetched, offset))

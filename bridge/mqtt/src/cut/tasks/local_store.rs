@@ -6,17 +6,15 @@ use crate::delivery::{LOG, RETAINED, each_record};
 use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
-use weir_client::{Batch, Batches, without_size};
-use weir_client::{Error, ErrorKind, FetchFrom, Fetched, LocalNode, OwnedRecord, RecordCursor};
+use weir_client::{Error, FetchFrom, Fetched, LocalNode, OwnedRecord, RecordCursor};
+use weir_client::{fetch_own, request_own};
 use weir_protocol::batch::{Builder, Header};
-use weir_protocol::local::{self, CLIENT_ID, STATE, TOPIC};
-use weir_protocol::wire::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use weir_protocol::local::{self, STATE, TOPIC};
 use weir_protocol::wire::metadata::MetadataRequest;
 use weir_protocol::wire::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use weir_protocol::wire::topics::{
     DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
 };
-use weir_protocol::wire::{Request, decode_response, encode_request};
 
 pub(super) const READ_BYTES: i32 = 256 << 10;
 
@@ -54,7 +52,7 @@ impl LocalStore {
         let partition_data = vec![PartitionProduceData { index: STATE, records }];
         let topic = TopicProduceData { name: TOPIC.into(), partition_data, ..Default::default() };
         let request = ProduceRequest { acks: -1, topic_data: vec![topic], ..Default::default() };
-        let response = self.request(&request, 11).await?;
+        let response = request_own(&*self.0, &request, 11).await?;
         for stored in response.responses.iter().flat_map(|topic| &topic.partition_responses) {
             Error::check(stored.error_code, || "writing to the local store".into())?;
             self.trim(&[(STATE, stored.base_offset)]).await?;
@@ -74,7 +72,7 @@ impl LocalStore {
             |&(partition_index, offset)| DeleteRecordsPartition { partition_index, offset };
         let partitions = offsets.iter().map(partition).collect();
         let topics = vec![DeleteRecordsTopic { name: TOPIC.into(), partitions }];
-        self.request(&DeleteRecordsRequest { topics, timeout_ms: 0 }, 2).await.map(drop)
+        request_own(&*self.0, &DeleteRecordsRequest { topics, timeout_ms: 0 }, 2).await.map(drop)
     }
 
     /// The end of a local partition.
@@ -108,7 +106,7 @@ impl LocalStore {
         let found =
             self.fetch((&from.topic, from.partition), from.offset, Duration::ZERO, max_bytes).await;
         let mut fetched = found.unwrap_or_else(|_| Fetched::new(from.topic, Default::default()));
-        let earlier = headers(&fetched).take_while(|batch| batch.last_offset().0 < start);
+        let earlier = fetched.headers().take_while(|batch| batch.last_offset().0 < start);
         let bytes = earlier.map(|batch| batch.batch_bytes as usize).sum();
         fetched.records.truncate(bytes);
         if fetched.records.is_empty() {
@@ -140,44 +138,22 @@ impl LocalStore {
     pub async fn last_batch(&self, topic: &str, partition: i32) -> (Option<Header>, i64) {
         let fetch = |offset| self.fetch((topic, partition), offset, Duration::ZERO, 1);
         let end = fetch(i64::MAX).await.map_or(0, |fetched| fetched.high_watermark);
-        (fetch(end - 1).await.ok().and_then(|fetched| headers(&fetched).last()), end)
+        (fetch(end - 1).await.ok().and_then(|fetched| fetched.headers().last()), end)
     }
 
     /// The names of the site's topics, as far as this gateway knows them.
     pub async fn topics(&self) -> Result<Vec<String>, Error> {
-        let response = self.request(&MetadataRequest::default(), 12).await?;
+        let response = request_own(&*self.0, &MetadataRequest::default(), 12).await?;
         Ok(response.topics.into_iter().filter_map(|topic| topic.name).collect())
     }
 
     async fn fetch(
         &self,
-        (topic, partition): (&str, i32),
-        fetch_offset: i64,
+        partition: (&str, i32),
+        offset: i64,
         wait: Duration,
         max_bytes: i32,
     ) -> Result<Fetched, Error> {
-        let partitions = vec![FetchPartition { partition, fetch_offset, ..Default::default() }];
-        let topics = vec![FetchTopic { topic: topic.into(), partitions, ..Default::default() }];
-        let max_wait_ms = wait.as_millis() as i32;
-        let request = FetchRequest { max_wait_ms, max_bytes, topics, ..Default::default() };
-        let response = self.request(&request, 12).await?;
-        let found = response.responses.into_iter().flat_map(|topic| topic.partitions).next();
-        Ok(Fetched::new(topic.into(), found.unwrap_or_default()))
+        fetch_own(&*self.0, partition, offset, wait, max_bytes).await
     }
-
-    /// Each request has a connection of its own, so that none waits behind another.
-    async fn request<R: Request>(&self, request: &R, version: i16) -> Result<R::Response, Error> {
-        let failed = || Error::new(ErrorKind::Network, "the local store is not available");
-        let connection = self.0.connect();
-        let frame = without_size(encode_request(request, version, 0, Some(CLIENT_ID)));
-        connection.requests.send(frame).await.map_err(|_| failed())?;
-        let frame = without_size(connection.replies.recv().await.map_err(|_| failed())?);
-        Ok(decode_response::<R>(&frame, version).map_err(|_| failed())?.1)
-    }
-}
-
-pub(crate) fn headers(fetched: &Fetched) -> impl Iterator<Item = Header> + use<> {
-    Batches::new(fetched).map_while(|batch| match batch.ok()? {
-        Batch::Data(header, _) | Batch::Skipped(header) => Some(header),
-    })
 }
