@@ -133,6 +133,7 @@ async fn run(
     let (guard, rights, tls) = (OriginGuard::new(config), authority.clone(), acceptor.clone());
     let bridge = Bridge::start(config, &store, guard.websocket(), port.clone(), rights, tls)?;
     bridge.with_mqtt(|mqtt| listening.add_mqtt(mqtt));
+    let _alarms = bridge.watch_cuts().map(|watch| spawn_local(&executor, watch));
     let node = Node::new(handle.clone(), &executor);
     let observer = Observer::new(node.clone(), bridge.clone(), logins.clone(), config);
     let fleet = Fleet::new(config, observer.clone());

@@ -61,6 +61,7 @@ mod topics;
 mod waiting;
 mod wiring;
 
+pub use cut::tasks::alarms::destination_of;
 pub use net::devices::Devices;
 pub use net::reactor::Transport;
 pub use packet::sparkplug::birth_of;
@@ -86,7 +87,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 use thread::{Setup, run};
-use weir_client::{DownlinkGate, LocalNode};
+use weir_client::{AlarmLink, DownlinkGate, LocalNode};
 use weir_net::auth::Authority;
 use weir_net::runtime::{lock, within};
 use weir_net::tls::Acceptor;
@@ -188,6 +189,11 @@ impl Mqtt {
 
     pub fn reloader(&self) -> Arc<Reloader> {
         self.reloader.clone()
+    }
+
+    /// The link to the alarms that run while this gateway serves alone.
+    pub fn alarms(&self) -> AlarmLink {
+        self.counters.alarms().clone()
     }
 
     pub fn status(&self) -> Status {

@@ -65,6 +65,8 @@ pub(crate) enum Safeguard {
     Expiry,
     /// A message of a cut that no member takes reaches its shared subscription with the merge.
     Untaken,
+    /// The site does not repeat a command that an alarm has sent to the client during a cut.
+    HeardAlone,
 }
 
 #[cfg(test)]

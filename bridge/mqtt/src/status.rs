@@ -4,6 +4,7 @@ use crate::ingest::QUEUED_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
+use weir_client::AlarmLink;
 use weir_net::runtime::lock;
 
 /// Number of histogram buckets. They double from 64 microseconds, and the last is unbounded.
@@ -236,6 +237,7 @@ pub(crate) struct Counters {
     status: Mutex<Status>,
     /// The numbers of the configured sources, in their order.
     shown_sources: Mutex<Vec<usize>>,
+    alarms: AlarmLink,
 }
 
 impl Histogram {
@@ -255,7 +257,12 @@ impl Counters {
         let queued_bytes_max = QUEUED_BYTES_MAX as u64;
         let shown_sources = Mutex::new((0..sources.len()).collect());
         let status = Mutex::new(Status { sources, durable, queued_bytes_max, ..Status::default() });
-        Counters { status, shown_sources }
+        Counters { status, shown_sources, alarms: AlarmLink::default() }
+    }
+
+    /// Shows the current cut to the alarms that run during it.
+    pub fn alarms(&self) -> &AlarmLink {
+        &self.alarms
     }
 
     pub fn lock(&self) -> MutexGuard<'_, Status> {

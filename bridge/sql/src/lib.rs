@@ -58,8 +58,9 @@ use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
 
+use run::alone::DestinationOf;
 use shared::Shared;
-use weir_client::{FollowerKind, LocalNode, hold_from};
+use weir_client::{AlarmLink, FollowerKind, LocalNode, hold_from};
 use weir_net::auth::{Authority, User};
 use weir_net::runtime::{LocalBoxed, lock, within};
 use weir_protocol::small::OrderBy;
@@ -128,6 +129,15 @@ impl Queries {
                 within(pause, self.created.1.recv()).await;
             }
         })
+    }
+
+    /// Runs the site's alarms whenever this gateway serves alone. Run it from the start.
+    pub fn watch_cuts(
+        self,
+        link: AlarmLink,
+        destination_of: DestinationOf,
+    ) -> LocalBoxed<'static, ()> {
+        Box::pin(run::alone::watch(self.shared, link, destination_of))
     }
 
     /// Commits what is pending and ends the thread. Blocks.

@@ -104,6 +104,10 @@ impl Shared {
         self.node.is_standalone()
     }
 
+    pub fn node(&self) -> &Arc<dyn LocalNode> {
+        &self.node
+    }
+
     /// Lets another gateway run the queries.
     pub fn release(&self) {
         self.node.roster().release(Job::Queries);

@@ -68,15 +68,7 @@ impl<T: DeserializeOwned> Followed<T> {
             (known, offset, entries) if known == id => (offset, entries),
             _ => Default::default(),
         };
-        let mut apply = |record: OwnedRecord| {
-            let key = String::from_utf8_lossy(&record.key.unwrap_or_default()).into_owned();
-            let entries = Arc::make_mut(&mut entries);
-            let Some(value) = record.value else { return drop(entries.remove(&key)) };
-            let is_known = serde_json::from_slice(&value)
-                .is_ok_and(|it: Versioned| (VERSION..=REVISED_VERSION).contains(&it.version));
-            let entry = if is_known { serde_json::from_slice(&value).ok() } else { None };
-            entries.insert(key, entry.map(Arc::new));
-        };
+        let mut apply = |record| apply(&mut entries, record);
         if id != TopicId::NONE {
             let read = read(client, (self.partition, offset), reach, &mut apply).await;
             // The log was truncated, so the next read starts over.
@@ -125,6 +117,17 @@ impl Followed<Definition> {
         self.read(client, Reach::Complete).await?;
         Ok(())
     }
+}
+
+/// Applies a record of the definitions or of the progress.
+pub fn apply<T: DeserializeOwned>(entries: &mut Entries<T>, record: OwnedRecord) {
+    let key = String::from_utf8_lossy(&record.key.unwrap_or_default()).into_owned();
+    let entries = Arc::make_mut(entries);
+    let Some(value) = record.value else { return drop(entries.remove(&key)) };
+    let is_known = serde_json::from_slice(&value)
+        .is_ok_and(|it: Versioned| (VERSION..=REVISED_VERSION).contains(&it.version));
+    let entry = if is_known { serde_json::from_slice(&value).ok() } else { None };
+    entries.insert(key, entry.map(Arc::new));
 }
 
 /// Whether another producer has taken the transactional id.

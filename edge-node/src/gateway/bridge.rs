@@ -17,7 +17,7 @@ use weir_mirror::Route;
 use weir_mqtt::Mqtt;
 use weir_mqtt::settings;
 use weir_net::auth::Authority;
-use weir_net::runtime::{lock, unblock};
+use weir_net::runtime::{LocalBoxed, lock, unblock};
 use weir_net::tls::Acceptor;
 use weir_protocol::limits::Memory;
 use weir_schema::Registry;
@@ -120,6 +120,12 @@ impl Bridge {
 
     pub fn queries(&self) -> &Queries {
         &self.queries
+    }
+
+    /// Returns the task that runs the alarms whenever the gateway serves alone.
+    pub fn watch_cuts(&self) -> Option<LocalBoxed<'static, ()>> {
+        let link = self.with_mqtt(Mqtt::alarms).filter(|_| !self.port.is_standalone())?;
+        Some(self.queries.clone().watch_cuts(link, weir_mqtt::destination_of))
     }
 
     pub fn sinks(&self) -> &Sinks {

@@ -156,8 +156,10 @@ impl Commands {
         }
         let needs_event = message.tag().is_some() || to.qos == 2 && !to.is_persistent;
         let is_stored = offset < turn.log_durable
-            && (!needs_event || self.journal.announce((offset, &message), to));
-        if !is_stored && !turn.is_unwritable && !self.journal.is_paused() {
+            && (!needs_event
+                || self.journal.announce((offset, &message), to)
+                || self.journal.is_paused());
+        if !is_stored && !turn.is_unwritable {
             return Clearance::Wait;
         }
         self.journal.release((offset, &message), to.name);

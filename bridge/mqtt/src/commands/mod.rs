@@ -6,17 +6,19 @@
 //! ```text
 //! clearance   whether a command may be sent now     journal  what has become of each command
 //! redelivery  commands for clients that return      forward  from a record to an entry
-//! tasks       the I/O, and the feeds of downlinks
+//! tasks       the I/O, and the feeds of downlinks   heard    commands that were sent in a cut
 //! ```
 
 pub(crate) mod clearance;
 mod forward;
+pub(crate) mod heard;
 pub(crate) mod journal;
 pub(crate) mod redelivery;
 pub(crate) mod tasks;
 
 use crate::slab::Key;
 use clearance::Clearances;
+use heard::HeardAlone;
 use journal::Journal;
 use redelivery::Redelivery;
 use weir_client::TrueTime;
@@ -27,12 +29,13 @@ pub(crate) struct Commands {
     journal: Journal,
     clearances: Clearances,
     redelivery: Redelivery,
+    heard: HeardAlone,
 }
 
 impl Commands {
     pub fn new(node: NodeId, time: TrueTime) -> Commands {
-        let redelivery = Redelivery::default();
-        Commands { journal: Journal::new(node.0), clearances: Clearances::new(time), redelivery }
+        let clearances = Clearances::new(time);
+        Commands { journal: Journal::new(node.0), clearances, ..Commands::default() }
     }
 
     pub fn journal(&mut self) -> &mut Journal {
@@ -41,6 +44,10 @@ impl Commands {
 
     pub fn clearances(&mut self) -> &mut Clearances {
         &mut self.clearances
+    }
+
+    pub fn heard(&mut self) -> &mut HeardAlone {
+        &mut self.heard
     }
 
     pub fn subscriber_removed(&mut self, key: Key) {

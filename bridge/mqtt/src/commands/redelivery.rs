@@ -104,6 +104,8 @@ impl Commands {
     pub fn is_redelivered(&self, entry: (i64, &Message), client: &str, is_clean: bool) -> bool {
         let Redelivery { returning, returns_all, .. } = self.redelivery;
         let is_wanted = is_clean && (returns_all || returning.is_none()) || entry.1.tag().is_some();
-        is_wanted && (self.journal.may_redeliver(entry, client) || !Safeguard::Journal.holds())
+        is_wanted
+            && !self.heard.has(entry.1, client, || 0)
+            && (self.journal.may_redeliver(entry, client) || !Safeguard::Journal.holds())
     }
 }

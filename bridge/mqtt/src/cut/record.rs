@@ -96,8 +96,12 @@ impl<'a> Mark<'a> {
     }
 
     pub fn has_receiver(&self, name: &str) -> bool {
-        let is_it = |text| u64::from_str_radix(text, 16) == Ok(hash(&[name.as_bytes()]));
-        !self.receivers.is_empty() && self.receivers.split('.').any(is_it)
+        Mark::receivers(self.receivers).any(|it| it == hash(&[name.as_bytes()]))
+    }
+
+    /// The hashes that [`Mark::add_receiver`] has written.
+    pub fn receivers(text: &str) -> impl Iterator<Item = u64> {
+        text.split('.').filter_map(|it| u64::from_str_radix(it, 16).ok())
     }
 }
 

@@ -18,13 +18,17 @@ use super::subscriber::Subscriber;
 use super::window::{Sent, State};
 use super::{Delivery, Outputs, Retained, Safeguard, SubscriberRecord};
 use crate::clock::Clock;
+use crate::commands::journal::recipient_of;
 use crate::cut::{Cut, Mark};
 use crate::slab::Key;
 use std::ops::Range;
-use weir_protocol::small::SmallSet;
+use weir_protocol::small::{SmallMap, SmallSet};
 
 /// The origin of a message that exists only in memory and in its session's record.
 const NOWHERE: Origin = Origin { source: Source::Log, offset: -1 };
+
+/// The number of connected clients that the entry of a command lists.
+const CONNECTED_MAX: usize = 1_000;
 
 /// The site's partitions, as they are when a cut is merged.
 #[derive(Debug)]
@@ -104,6 +108,41 @@ impl Delivery {
         }
     }
 
+    /// Adds the connected subscribers of a topic to the receivers of a mark.
+    pub fn add_connected(&mut self, topic: &str, mark: &mut String) {
+        self.filters.matches(topic, &mut self.found);
+        let keys = self.found.chunk_by(|a, b| a.subscriber == b.subscriber);
+        let all = keys.filter_map(|all| self.subscribers.get(all[0].subscriber));
+        for subscriber in all.filter(|it| it.online.is_some()).take(CONNECTED_MAX) {
+            Mark::add_receiver(mark, &subscriber.client_id);
+        }
+    }
+
+    /// Lists the subscribers that the entry at a local offset was for, or its retained copy, each
+    /// with whether it has received it. One that has `moved` does not get its messages in flight.
+    pub fn receivers(
+        &mut self,
+        (topic, offset): (&str, i64),
+        is_retained: bool,
+        moved: &SmallSet<Key>,
+    ) -> SmallMap<u64, bool> {
+        let local = self.log.cut_start().unwrap_or(0)..self.log.end();
+        self.filters.matches(topic, &mut self.found);
+        let all = self.found.chunk_by(|a, b| a.subscriber == b.subscriber);
+        let receivers = all.filter_map(|all| {
+            let key = all[0].subscriber;
+            let subscriber = self.subscribers.get(key)?;
+            let is_missing = |sent: &Sent| match moved.contains(&key) {
+                true => sent.state != State::Released,
+                false => is_unsent(sent),
+            };
+            let has_heard = offset < first_unheard(subscriber, local.clone(), is_missing);
+            let is_for_it = is_retained || all.iter().any(|one| one.options.from <= offset);
+            is_for_it.then(|| (recipient_of(&subscriber.client_id), has_heard))
+        });
+        receivers.collect()
+    }
+
     /// Returns to the site's log. `heard` describes a subscriber that has received the local
     /// entries before a range, and perhaps those in it.
     pub fn join_site(&mut self, site: SiteLog, heard: &dyn Fn(Range<i64>) -> Heard) {
@@ -124,9 +163,6 @@ impl Delivery {
             self.lower_subscriptions(key, unread.start);
             self.change(key, |subscriber, _| {
                 let jobs = subscriber.queue.take_jobs();
-                let is_unsent = |sent: &Sent| {
-                    sent.state == State::ToResend && sent.copy.is_none() && sent.terms.qos < 2
-                };
                 let below = first_unheard(subscriber, local.clone(), is_unsent);
                 let unsure = below..std::mem::take(&mut subscriber.unsure_below);
                 subscriber.add_heard(Heard { until: unread.end, ..heard(unsure) }, local.start);
@@ -216,6 +252,11 @@ impl SubscriberRecord {
         }
         self.parked.retain(|(offset, ..)| *offset < end);
     }
+}
+
+/// Whether a message in flight is dropped at the merge.
+fn is_unsent(sent: &Sent) -> bool {
+    sent.state == State::ToResend && sent.copy.is_none() && sent.terms.qos < 2
 }
 
 /// The first offset in `local` that a subscriber has not received. Its messages in flight count as

@@ -112,7 +112,9 @@ impl Delivery {
         outputs: &mut Outputs,
     ) -> bool {
         let Some(subscriber) = self.subscribers.get_mut(key) else { return false };
-        if subscriber.excludes_new(arrival) {
+        if subscriber.excludes_new(arrival)
+            || subscriber.has_heard(&arrival.message, self.commands.heard())
+        {
             return false;
         }
         let offset = arrival.origin.offset;

@@ -6,6 +6,7 @@ use super::message::Message;
 use super::subscriber::Subscriber;
 use super::{Delivery, Safeguard};
 use crate::clock::Clock;
+use crate::commands::heard::HeardAlone;
 use crate::slab::Key;
 use std::time::{Duration, Instant};
 
@@ -22,6 +23,13 @@ impl Subscriber {
     pub fn excludes_new(&mut self, arrival: &Arrival) -> bool {
         self.exclusions.iter_mut().for_each(|it| it.note_entry(arrival));
         (self.exclusions.is_some() || arrival.mark.is_some()) && self.excludes(arrival)
+    }
+
+    /// Whether this is a command that it has had from an alarm during a cut.
+    #[inline]
+    pub fn has_heard(&self, message: &Message, heard: &HeardAlone) -> bool {
+        let matching = || self.subscriptions.matching(message.topic).map(|one| one.options.from);
+        heard.has(message, &self.client_id, || matching().min().unwrap_or(0))
     }
 
     /// Notes that a new subscription gets a retained message whose entry has not arrived.

@@ -24,6 +24,7 @@ use super::message::Audience;
 use super::queue::ITEM_BYTES;
 use super::stripes::{Done, Progress, Stripes};
 use super::withheld::Withheld;
+use crate::commands::heard::HeardAlone;
 use crate::slab::Key;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -377,7 +378,7 @@ impl Groups {
     }
 
     /// Offers the groups a message. Returns whether any still takes part.
-    pub(super) fn offer(&mut self, arrival: &mut Arrival) -> bool {
+    pub(super) fn offer(&mut self, arrival: &mut Arrival, heard: &HeardAlone) -> bool {
         let (message, offset) = (arrival.message, arrival.origin.offset);
         for (name, group) in &mut self.by_name {
             let has_capacity = group.has_capacity(HELD_BYTES_MAX);
@@ -388,6 +389,7 @@ impl Groups {
             }
             let is_for_another = matches!(message.audience, Audience::Group(it) if *it != **name);
             let is_done = arrival.mark.is_some_and(|mark| mark.has_receiver(name))
+                || heard.has(&message, name, || 0)
                 || group.passed.contains(&offset);
             if is_for_another || is_done || !is_match(&group.filter, message.topic) {
                 progress.left.remove(&offset);

@@ -99,7 +99,7 @@ impl Delivery {
 
     pub(super) fn offer(&mut self, pass: &mut Pass, arrival: &mut Arrival) {
         if pass.has_groups {
-            pass.has_groups = self.groups.offer(arrival);
+            pass.has_groups = self.groups.offer(arrival, self.commands.heard());
         }
         if pass.active_count == 0 || matches!(arrival.message.audience, Audience::Group(_)) {
             return;
@@ -200,7 +200,12 @@ impl Delivery {
                 let superseded = online.and_then(|online| online.superseded.get(message.topic));
                 let is_wanted = task.listed.binary_search_by(|listed| offset.cmp(listed)).is_ok()
                     && self.retained.is_newest(message.topic, offset)
-                    && superseded.is_none_or(|number| *number < task.number);
+                    && superseded.is_none_or(|number| *number < task.number)
+                    && !self.commands.heard().has_newer(
+                        message,
+                        &subscriber.client_id,
+                        clock.wall_ms,
+                    );
                 let live_from = task.live_from.filter(|_| is_wanted && last_entries.lacks(message));
                 // A copy of a record in a user's topic may get no entry.
                 let is_live =
@@ -259,6 +264,8 @@ impl Delivery {
             (backlog.offsets.contains(&offset), counts && backlog.uncounted.contains(&offset));
         let terms = terms_of(subscriber, matching, &arrival.message, |it| it.from <= offset);
         let terms = terms.filter(|terms| terms.qos > 0 || subscriber.was_online_at(offset));
+        let terms =
+            terms.filter(|_| !subscriber.has_heard(&arrival.message, self.commands.heard()));
         let Some(terms) = terms.filter(|_| is_waiting && !subscriber.excludes(arrival)) else {
             return true;
         };

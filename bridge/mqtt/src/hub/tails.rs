@@ -65,6 +65,9 @@ impl Hub {
                     let names = self.notices.groups().iter().cloned().collect();
                     self.delivery.groups_mut().set_stored(names);
                 }
+                for (node, receipts) in self.notices.take_receipts() {
+                    self.delivery.commands().heard().set(node, receipts);
+                }
                 self.delivery.set_trimmed(self.notices.trimmed_to());
             }
             Tail::Sessions(node) => {

@@ -14,17 +14,19 @@
 
 mod coverage;
 mod listeners;
+mod receipts;
 mod records;
 mod unreleased;
 
 pub(crate) use records::{Cursor, Position};
 pub(crate) use unreleased::{Announced, Merged, Unreleased, fingerprint};
 
+use super::commands::heard::Receipts;
 use super::delivery::filters::{FilterSet, is_match};
 use super::delivery::groups::shared_filter;
 use super::delivery::{Safeguard, each_record};
 use listeners::{Distinct, Listeners};
-use records::{GATEWAY, GROUP, Notice, UNRELEASED, decode, encode};
+use records::{COMMANDS, GATEWAY, GROUP, Notice, UNRELEASED, decode, encode};
 use std::collections::{BTreeSet, HashMap};
 use std::time::{Duration, Instant};
 use weir_client::Fetched;
@@ -66,6 +68,8 @@ pub(crate) struct Notices {
     groups: BTreeSet<String>,
     positions: HashMap<String, Position>,
     unreleased: Announced,
+    /// The lists that were read, until the hub takes them.
+    receipts: Vec<(NodeId, Receipts)>,
     /// The filters of all notices and groups.
     interest: FilterSet,
     /// Keys and values to write besides the notice.
@@ -125,6 +129,8 @@ impl Notices {
                 self.read_notice(node, record.value.and_then(Notice::decode), offset, now);
             } else if let Some(node) = node_after(UNRELEASED) {
                 self.unreleased.read(node, record.value.and_then(decode), now);
+            } else if let Some(node) = node_after(COMMANDS) {
+                self.receipts.extend(record.value.and_then(decode).map(|it| (node, it)));
             } else if let Some(name) = key.strip_prefix(GROUP) {
                 groups_changed |= match record.value {
                     Some(_) => self.groups.insert(name.into()),

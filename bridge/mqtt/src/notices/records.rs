@@ -6,6 +6,7 @@
 //! | `gateway/N` | the [`Notice`] of the gateway with node id N |
 //! | `group/NAME` | nothing more: the shared subscription NAME keeps its place |
 //! | `downlink/TOPIC`, `import/TOPIC` | the [`Position`] of a feed |
+//! | `commands/N` | the [`Receipts`](crate::commands::heard::Receipts) of gateway N's cuts |
 //! | `merge/N` | empty: gateway N waits for its turn to merge a cut, or has it |
 //! | `unreleased/N` | the [`Unreleased`](super::Unreleased) publishes of gateway N's merge |
 
@@ -14,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 const FORMAT: u8 = 1;
 
+pub(super) const COMMANDS: &str = "commands/";
 pub(super) const GATEWAY: &str = "gateway/";
 pub(super) const GROUP: &str = "group/";
 pub(super) const UNRELEASED: &str = "unreleased/";

@@ -4,8 +4,10 @@
 //! store     a publish: its record and its entry     headers   the headers of its records
 //! retained  its retained copy and its certificate   schemas   encoded records and dead letters
 //! unstored  messages that cannot be stored          manage    an administrator's messages
+//! alarms    commands of alarms during a cut
 //! ```
 
+mod alarms;
 mod headers;
 mod manage;
 mod retained;

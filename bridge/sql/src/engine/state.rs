@@ -154,6 +154,17 @@ impl State {
         }
     }
 
+    /// Forgets all silences, and stops the timers of windows and joins until their key's next row.
+    /// A condition that must hold for a time still does, since no row has said otherwise.
+    pub fn park_timers(&mut self) {
+        self.clear(b"Z");
+        self.clear(&[CLOCK, b'Z']);
+        let timers = self.schedule.timers.iter().filter(|(_, key)| key.get(1) != Some(&b'H'));
+        for key in timers.map(|(_, key)| key.clone()).collect::<Vec<_>>() {
+            self.set_timer(&key, NEVER);
+        }
+    }
+
     /// The generation of the newest window. Every window that has a row is of this or an earlier
     /// one, so the row is in the results once [`State::oldest_generation`] has passed it.
     pub fn generation(&self) -> i64 {

@@ -134,6 +134,10 @@ impl Inputs {
         self.cursors.iter_mut().for_each(|cursor| cursor.resume_at(horizon));
     }
 
+    pub fn set_feeds(&mut self, feeds: &[Option<Feed>]) {
+        self.topics.iter_mut().zip(feeds).for_each(|(topic, feed)| topic.feed = *feed);
+    }
+
     pub fn start_turn(&mut self, now: Moment) {
         self.now = now;
     }
@@ -253,7 +257,7 @@ impl Inputs {
         missed: &mut u64,
         patience: Duration,
     ) -> weir_client::Result<()> {
-        self.topics.iter_mut().zip(feeds).for_each(|(topic, feed)| topic.feed = *feed);
+        self.set_feeds(feeds);
         let mut outcome = self.refresh(client).await;
         self.has_moved = false;
         self.is_frugal = self.is_frugal && !self.cursors.iter().all(Cursor::is_at_end);

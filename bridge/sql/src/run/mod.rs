@@ -12,7 +12,9 @@
 //! | `backlog`, `holds` | measure the lag of queries that are not running; hold back retention |
 //! | `elsewhere` | corrects the status of queries that another gateway should run |
 //! | `space`, `orphans` | keep queries from filling the log, and clean up after dropped ones |
+//! | `alone` | runs the alarms on a gateway that is cut off from its site |
 
+pub mod alone;
 mod backlog;
 pub mod clock;
 mod cursor;

@@ -86,6 +86,10 @@ impl Schemas {
         self.waiting.as_ref().map(|(_, reason)| reason.as_str())
     }
 
+    pub fn is_looking_up(&self) -> bool {
+        self.pending.is_some()
+    }
+
     /// Returns the key and the value as JSON, each only if it names a schema.
     pub fn texts(
         &mut self,

@@ -11,7 +11,7 @@
 //! Each change between alone and in the site cancels the tasks of the previous state.
 
 use super::local_store::{LocalStore, READ_BYTES};
-use super::{current_cut, merge, update_cut, with_alone};
+use super::{alarms, current_cut, merge, update_cut, with_alone};
 use crate::commands::tasks::journal;
 use crate::cut::alone::Alone;
 use crate::cut::merge::{Delivered, LAST_ENTRIES};
@@ -20,7 +20,7 @@ use crate::delivery::{LOG, RETAINED, Safeguard};
 use crate::hub::Tail;
 use crate::hub::restore::Restored;
 use crate::ingest::topics::is_storage_error;
-use crate::mode::FROZEN_FROM;
+use crate::mode::{EntryLog, FROZEN_FROM};
 use crate::net::context::{Context, clock};
 use crate::net::{restore, takeover};
 use crate::packet::{MqttError, reason};
@@ -28,7 +28,7 @@ use crate::session;
 use futures_lite::future;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
-use weir_client::{Error, FetchFrom, LocalNode};
+use weir_client::{Error, FetchFrom, LocalNode, OpenCut};
 use weir_net::runtime;
 use weir_protocol::batch::Header;
 use weir_protocol::local::{self, Standing};
@@ -73,6 +73,9 @@ pub(crate) async fn cut_off(node: &dyn LocalNode, mut check: impl FnMut() -> boo
 
 /// Follows the gateway's connection with its site forever.
 pub(crate) async fn supervise(context: Rc<Context>) {
+    if context.peek().mode().entry_log() != EntryLog::Own {
+        context.spawn(alarms::run(context.clone()));
+    }
     loop {
         if context.peek().mode().alone().is_some() {
             future::or(rejoin(&context), report(&context)).await;
@@ -254,7 +257,7 @@ async fn read_tail(context: &Context, tail: Tail, end: i64) -> Result<(), Error>
     }
 }
 
-/// Stores the cut, lets the records follow, and indexes the local retained messages.
+/// Stores the cut, lets the records and the alarms follow, and indexes the local retained messages.
 async fn serve(context: Rc<Context>, is_new: bool) {
     let store = context.store();
     context.spawn_in_era(journal::run_alone(context.clone()));
@@ -272,6 +275,10 @@ async fn serve(context: Rc<Context>, is_new: bool) {
         context.hub().ingest().end_suspension(-1, 0);
     }
     context.hub().ingest().local_store_opened();
+    let open =
+        |Cut { id, starts, .. }| OpenCut { id, records_from: starts.records, is_resumed: !is_new };
+    let cut = current_cut(&context).ok().map(open);
+    context.peek().counters().alarms().set_cut(cut);
     future::zip(store_sessions(&context), follow_retained(&context)).await;
 }
 

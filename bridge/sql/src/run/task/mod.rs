@@ -6,6 +6,7 @@
 mod edit;
 mod fields;
 mod records;
+mod supplied;
 mod time;
 
 pub use fields::FieldUse;

@@ -1,10 +1,12 @@
 //! Merges the three parts of a cut's messages: their records, their retained copies, and their
 //! entries in the delivery log.
 
+use super::commands::Commands;
 use super::search::Search;
 use super::site::{self, read_local};
 use super::writer::Writer;
 use crate::cut::merge::{Conflicts, Duplicates, is_resent, topic_of};
+use crate::cut::tasks::alarms::is_from_alarm;
 use crate::cut::tasks::{current_cut, update_cut, with_alone};
 use crate::cut::{Correction, Cut, Mark, Offsets, hash};
 use crate::delivery::{
@@ -36,6 +38,7 @@ pub(super) struct Messages {
     conflicts: Conflicts,
     newest: Newest,
     search: Search,
+    commands: Commands,
     /// The site's log and retained messages, as far as they were read.
     site: SiteLog,
     /// The times of the site's retained messages since the cut began, by their keys' hashes.
@@ -76,6 +79,7 @@ impl Messages {
             conflicts: Conflicts::default(),
             newest: Newest::default(),
             search: Search::new(&cut, correction, log_from),
+            commands: Commands::new(context, log_from),
             site: SiteLog {
                 unread: log_from..log_from,
                 retained: Retained::default(),
@@ -91,7 +95,9 @@ impl Messages {
     pub async fn pass(&mut self, context: &Context, moved: &SmallSet<Key>) -> Result<i64, Error> {
         let ends = context.peek().indexed_ends();
         let before = self.next;
+        self.commands.set_moved(moved);
         self.find_duplicates(context, ends).await?;
+        self.commands.announce(context).await?;
         self.merge_records(context, ends.records).await?;
         self.merge_retained(context, ends.retained).await?;
         self.merge_entries(context, ends.log, moved).await?;
@@ -108,7 +114,8 @@ impl Messages {
         self.next.records - self.cut.starts.records
     }
 
-    pub fn finish(self) -> (SiteLog, Conflicts) {
+    pub fn finish(self, context: &Context) -> (SiteLog, Conflicts) {
+        self.commands.finish(context);
         (self.site, self.conflicts)
     }
 
@@ -120,7 +127,14 @@ impl Messages {
             search.read_records(context, next.records..ends.records, &unreleased, records).await?;
             search.open_topics(context, records, writer).await?;
         }
-        search.read_entries(context, next.log..ends.log, &unreleased, entries).await?;
+        let mut each = |batch: &_, record: &Record, offset| {
+            self.commands.note(context, (batch, record, offset));
+            search.note_entry((record, offset), &unreleased, entries);
+        };
+        let mut from = next.log;
+        while from < ends.log {
+            read_local(context, local::LOG, &mut from, ends.log, &mut each).await?;
+        }
         search.announce(context).await?;
         if next.records < ends.records {
             search.search_topics(context, records).await?;
@@ -189,6 +203,7 @@ impl Messages {
                 let is_older =
                     self.retained_ms.get(&hash(&[key])).is_some_and(|it| *it > timestamp);
                 if newest == record.value.map(|_| offset)
+                    && !is_from_alarm(record)
                     && !(is_older && Safeguard::Conflicts.holds())
                 {
                     let mark = Mark::text(self.cut.id, offset);
@@ -250,6 +265,11 @@ impl Messages {
         moved: &SmallSet<Key>,
     ) {
         let Some(message) = record.value.and_then(entry::decode) else { return };
+        if is_from_alarm(record) {
+            // Its receivers get no older command from the site.
+            self.conflicts.local(&message, offset, None, false);
+            return;
+        }
         let message = Message { time: self.correction.apply(message.time), ..message };
         let exchange = header_of(record, headers::EXCHANGE).and_then(parse_exchange);
         let twin = self.records.twin_of(record);

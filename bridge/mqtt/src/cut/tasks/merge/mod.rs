@@ -5,6 +5,7 @@
 //! site      reads the site's partitions         messages  records, retained messages and entries
 //! sessions  the site's copies of sessions       resends   finds merged publishes for the hub
 //! search    finds the messages that the site has already
+//! commands  lists the receivers of the commands that alarms have sent
 //! ```
 //!
 //! A pass reads what the site has stored since the cut began, and then appends the local records
@@ -14,6 +15,7 @@
 //! Every merged record carries a [mark](crate::cut::Mark), so an attempt that was interrupted, even
 //! by a power cut, is repeated without writing anything twice.
 
+mod commands;
 mod messages;
 mod resends;
 mod search;
@@ -91,11 +93,11 @@ async fn merge(
     let (producer, merger) = future::try_zip(new_producer(), new_producer()).await?;
     let time = context.store().0.site().time;
     let correction = with_alone(context, |it| it.correction(time, clock())).unwrap_or_default();
-    let mut messages = Messages::new(context, merger, correction).await?;
-    let mut sessions = Sessions::new(context, correction);
     // The notices are read again from their start.
     context.hub().notices().forget();
     tails::read_to_end(context, Tail::Notices).await?;
+    let mut messages = Messages::new(context, merger, correction).await?;
+    let mut sessions = Sessions::new(context, correction);
     let existing = all_topics(client).await;
     takeover::note_present(context).await;
     start::position_feeds(context, &existing, client.log_end(LOG, 0).await?).await;
@@ -128,7 +130,7 @@ async fn merge(
     };
     let count = messages.records_count();
     let cut = current_cut(context)?.id;
-    let (log, conflicts) = messages.finish();
+    let (log, conflicts) = messages.finish(context);
     for (number, found) in &mut topics {
         let end = match context.peek().ingest().name_of(*number) {
             LOG => log.unread.end,
@@ -141,6 +143,7 @@ async fn merge(
     let (sessions, own) = sessions.finish();
     let rejoin = Rejoin { producer, topics, log, sessions, own, time };
     context.hub().join_site(rejoin, &|unsure| conflicts.heard(cut, unsure));
+    context.peek().counters().alarms().set_cut(None);
     let seconds = runtime::elapsed(began).as_secs_f32();
     log::info!("mqtt: this gateway is back in its site: merged {count} records in {seconds:.1} s");
     start::follow_site(context, unfinished::Unfinished::default());

@@ -80,28 +80,21 @@ impl Search {
         Ok(())
     }
 
-    /// Notes the entries of publishes that are unreleased or were resent here.
-    pub async fn read_entries(
+    /// Notes a local entry, if its publish is unreleased or was resent here.
+    pub fn note_entry(
         &mut self,
-        context: &Context,
-        Range { start: mut next, end }: Range<i64>,
+        (record, offset): (&Record, i64),
         unreleased: &Exchanges,
         entries: &mut Duplicates,
-    ) -> Result<(), Error> {
-        let mut each = |_: &_, record: &Record, offset| {
-            let Some(identity) = header_of(record, headers::EXCHANGE) else { return };
-            let is_open = is_unreleased(record, unreleased);
-            if (is_open || is_resent(record))
-                && let Some(fingerprint) = entries.local_entry(record, offset)
-                && is_open
-            {
-                self.unreleased.publishes.push((fingerprint, hash(&[identity])));
-            }
-        };
-        while next < end {
-            read_local(context, local::LOG, &mut next, end, &mut each).await?;
+    ) {
+        let Some(identity) = header_of(record, headers::EXCHANGE) else { return };
+        let is_open = is_unreleased(record, unreleased);
+        if (is_open || is_resent(record))
+            && let Some(fingerprint) = entries.local_entry(record, offset)
+            && is_open
+        {
+            self.unreleased.publishes.push((fingerprint, hash(&[identity])));
         }
-        Ok(())
     }
 
     /// Opens the topics of the local records, and finds where their search begins.

@@ -87,7 +87,11 @@ async fn write(context: &Context, values: &[Option<&[u8]>]) -> Result<(), Error>
     produce(context, &key, values).await
 }
 
-async fn produce(context: &Context, key: &str, values: &[Option<&[u8]>]) -> Result<(), Error> {
+pub(super) async fn produce(
+    context: &Context,
+    key: &str,
+    values: &[Option<&[u8]>],
+) -> Result<(), Error> {
     let mut batch = Builder::new();
     values
         .iter()

@@ -1,0 +1,165 @@
+//! Corrects the devices after a merge, where the site's alarms have not followed this gateway's.
+//!
+//! The site never raises an alarm whose sensor has moved to another gateway and recovered there, so
+//! it never clears it either, and a horn that was switched on here would stay on. So the alarms
+//! here go on to read the site's newer readings of the sensors that they have heard.
+//!
+//! | for a key that was sent a result here | then |
+//! |---|---|
+//! | the site writes a result with that time or a later one | the site has taken it over |
+//! | a reading causes a result here, and the site passes it without one | that result is sent |
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use weir_protocol::batch::{Headers, Record};
+
+use super::chain::Chain;
+use super::{Run, TopicKey, load, topic_key};
+use crate::run::clock::LONG_AGO;
+use weir_client::headers::MERGED;
+use weir_client::{FetchFrom, LocalResult, OwnedRecord, Replica, Result, fetch_own};
+use weir_net::runtime::sleep;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The time after which the site's results are taken to be the last word.
+const SETTLED_AFTER: Duration = Duration::from_secs(3_600);
+
+/// The time that a result takes through the site's queries once the first has committed it.
+const COMMITTED_WITHIN: Duration = Duration::from_secs(5);
+
+/// The records at the end of a result topic that are searched for the site's results.
+const SEARCHED_MAX: i64 = 20_000;
+
+struct Correction {
+    result: LocalResult,
+    /// The positions that the site's queries must pass, and since when they have.
+    causes: Vec<FetchFrom>,
+    passed_at: Option<Instant>,
+}
+
+impl Run<'_> {
+    pub(super) async fn settle(&mut self, mut chain: Chain) {
+        let until = Instant::now() + SETTLED_AFTER;
+        let mut sources: Vec<_> = chain.sources().cloned().collect();
+        let mut outputs = self.outputs(&chain).await;
+        let (mut corrections, mut causes) = (BTreeMap::new(), Vec::new());
+        while !self.sent.is_empty() && Instant::now() < until {
+            sleep(CHECK_INTERVAL).await;
+            let step = async {
+                for source in &mut sources {
+                    self.read_site(&mut chain, source, &mut causes).await?;
+                }
+                let mut keep = |result: LocalResult| {
+                    if self.sent.contains_key(&topic_key(&result)) {
+                        let correction =
+                            Correction { result, causes: causes.clone(), passed_at: None };
+                        corrections.insert(topic_key(&correction.result), correction);
+                    }
+                };
+                chain.work(LONG_AGO, &mut keep).await?;
+                for output in &mut outputs {
+                    self.read_results(output).await?;
+                }
+                corrections.retain(|key, _| self.sent.contains_key(key));
+                self.correct(&chain, &mut corrections).await
+            };
+            step.await.unwrap_or_else(|error| log::debug!("query: {error}"));
+        }
+    }
+
+    /// The partitions of the results that were sent, each near its end.
+    async fn outputs(&self, chain: &Chain) -> Vec<FetchFrom> {
+        let topics = chain.stages().iter().map(|stage| &stage.definition().source.topic);
+        let mut outputs = Vec::new();
+        for topic in topics.filter(|topic| self.sent.keys().any(|(sent, _)| sent == *topic)) {
+            for partition in 0.. {
+                let node = &**self.shared.node();
+                let end = fetch_own(node, (topic, partition), i64::MAX, Duration::ZERO, 1).await;
+                let Ok(end) = end.map(|fetched| fetched.high_watermark) else { break };
+                outputs.push(FetchFrom::new(topic, partition, (end - SEARCHED_MAX).max(0)));
+            }
+        }
+        outputs
+    }
+
+    /// Queues the changes of tables, and the readings that are newer than those of the cut. Notes
+    /// in `causes` where the last of them ends.
+    async fn read_site(
+        &self,
+        chain: &mut Chain,
+        from: &mut FetchFrom,
+        causes: &mut Vec<FetchFrom>,
+    ) -> Result<()> {
+        let mut inputs = chain.stages().iter().flat_map(|stage| &stage.plan().inputs);
+        let is_table = inputs.any(|input| input.is_lookup && input.source.topic == from.topic);
+        let mut end = None;
+        let mut each = |record: OwnedRecord| {
+            let OwnedRecord { key, value, timestamp, .. } = &record;
+            let headers = record.headers.iter().filter(|_| !record.is_external);
+            let headers: Vec<_> = headers.map(|(name, it)| (&**name, it.as_deref())).collect();
+            let heard = self.heard.get(&(from.topic.clone(), key.as_deref().map(Vec::from)));
+            let is_newer = heard.map_or(is_table, |heard| timestamp > heard);
+            if is_newer && (is_table || headers.iter().all(|(name, _)| *name != MERGED)) {
+                let mut buffer = Vec::new();
+                let headers = Headers::encode(&headers, &mut buffer);
+                let (key, value) = (key.as_deref(), value.as_deref());
+                let data = Record { offset_delta: 0, timestamp_delta: 0, key, value, headers };
+                chain.push(&from.topic, *timestamp, &data);
+                end = Some(record.offset + 1);
+            }
+        };
+        from.offset =
+            Replica::open(self.shared.node(), from.clone()).await?.read(&mut each).await?;
+        if let Some(offset) = end {
+            causes.retain(|it| it.topic != from.topic || it.partition != from.partition);
+            causes.push(FetchFrom { offset, ..from.clone() });
+        }
+        Ok(())
+    }
+
+    /// Forgets the keys that the site has taken over.
+    async fn read_results(&mut self, from: &mut FetchFrom) -> Result<()> {
+        let replica = Replica::open(self.shared.node(), from.clone()).await?;
+        let mut each = |record: OwnedRecord| {
+            let key = (from.topic.clone(), record.key.map(Vec::from));
+            if self.sent.get(&key).is_some_and(|sent| record.timestamp >= *sent) {
+                self.sent.remove(&key);
+            }
+        };
+        from.offset = replica.read(&mut each).await?;
+        Ok(())
+    }
+
+    /// Sends the corrections whose causes the site has processed.
+    async fn correct(
+        &mut self,
+        chain: &Chain,
+        corrections: &mut BTreeMap<TopicKey, Correction>,
+    ) -> Result<()> {
+        if corrections.is_empty() {
+            return Ok(());
+        }
+        let all = load::progress(self.shared).await?;
+        let has_passed = |cause: &FetchFrom| {
+            let mut queries = chain.stages().iter().filter_map(|it| it.definition().query.as_ref());
+            queries.all(|query| {
+                let stored = query.stored_progress(&all).into_iter().flat_map(|it| &it.inputs);
+                let read = query.inputs.iter().zip(stored).filter(|it| it.0.topic == cause.topic);
+                let mut positions = read.map(|it| it.1.partitions.get(cause.partition as usize));
+                positions.all(|it| it.is_some_and(|position| position.offset >= cause.offset))
+            })
+        };
+        for correction in corrections.values_mut().filter(|it| it.causes.iter().all(has_passed)) {
+            correction.passed_at.get_or_insert_with(Instant::now);
+        }
+        let is_due =
+            |it: &Correction| it.passed_at.is_some_and(|at| at.elapsed() >= COMMITTED_WITHIN);
+        for (key, correction) in corrections.iter().filter(|(_, it)| is_due(it)) {
+            self.sent.remove(key);
+            self.link.send(correction.result.clone()).await;
+        }
+        Ok(())
+    }
+}
