@@ -152,10 +152,11 @@ async fn run(
     let signals = watch_stop_signals(&executor)?;
 
     let mut is_signalled = false;
-    let started = smol::future::or(started(&mut store, &handle, &parts, progress), async {
-        is_signalled = signals.recv().await.is_ok();
-        Ok(false)
-    });
+    let started =
+        smol::future::or(started(&mut store, &handle, (&parts, &fleet), progress), async {
+            is_signalled = signals.recv().await.is_ok();
+            Ok(false)
+        });
     let mut accepting = Vec::new();
     if started.await? {
         crashes.opened_log(|| handle.status());
@@ -235,7 +236,7 @@ fn limits(config: &Config, store: &Store, layers: &Layers) -> Limits {
 async fn started(
     store: &mut Store,
     handle: &Handle,
-    parts: &http::Parts,
+    (parts, fleet): (&http::Parts, &Fleet),
     progress: Receiver<Progress>,
 ) -> Result<bool, String> {
     let mut kept = false;
@@ -243,7 +244,9 @@ async fn started(
         let next = smol::future::or(async { Ok(progress.recv().await.ok()) }, async {
             // Only a wait for the site extends systemd's timeout. A wait for the disk does not.
             match kept {
-                true => wait_for_site(store, handle, parts).await.map(|never| match never {}),
+                true => {
+                    wait_for_site(store, handle, parts, fleet).await.map(|never| match never {})
+                }
                 false => std::future::pending().await,
             }
         });
@@ -274,6 +277,7 @@ async fn wait_for_site(
     store: &mut Store,
     handle: &Handle,
     parts: &http::Parts,
+    fleet: &Fleet,
 ) -> Result<Infallible, String> {
     let is_cut_off = async {
         // A witness has no devices.
@@ -285,6 +289,7 @@ async fn wait_for_site(
     smol::future::or(is_cut_off, async { match site::wait(handle).await {} }).await;
     parts.bridge.serve()?;
     parts.observer.set_started_alone(true);
+    fleet.start().unwrap_or_else(|error| warn!("{error}"));
     // The site may be away for days, and systemd's watchdog runs once it has been told READY.
     let upkeep = smol::future::zip(watchdog(), save_wear_counters(store, handle));
     Ok(smol::future::zip(site::wait_alone(handle), upkeep).await.0)

@@ -11,9 +11,10 @@
 
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use ring::rand::SystemRandom;
 use serde::{Deserialize, Serialize};
-use weir_client::{Bootstrap, Client, Settings, StateTopic};
+use weir_client::{Bootstrap, Client, FetchFrom, OwnedRecord, Replica, Settings, StateTopic};
 use weir_net::runtime;
 
 use crate::store::{self, TOPIC};
@@ -68,7 +69,10 @@ impl IdentityStore {
     pub async fn refresh(&mut self) -> Result<(), String> {
         // A value that cannot be decoded must be read again, so advance a copy.
         let mut topic = self.topic;
-        let latest = within_timeout(topic.latest(&self.client, self.key.as_bytes())).await?;
+        let latest = match within_timeout(topic.latest(&self.client, self.key.as_bytes())).await {
+            Err(why) if self.current.is_none() => Some(self.read_replica().await.ok_or(why)?),
+            latest => latest?,
+        };
         if let Some(value) = latest {
             let identity = value.strip_prefix(&[VERSION]).map(postcard::from_bytes);
             let identity = identity.and_then(Result::ok).ok_or("a newer release has written it")?;
@@ -107,6 +111,22 @@ impl IdentityStore {
                 Err(why) => log::debug!("fleet: cannot save the reporter's state: {why}"),
             }
         }
+    }
+
+    /// Finds the identity without the site, for a gateway that serves alone.
+    async fn read_replica(&self) -> Option<Bytes> {
+        let Bootstrap::Local(node) = &self.client.settings().bootstrap else { return None };
+        let mut latest = None;
+        let mut apply = |record: OwnedRecord| {
+            if record.key.as_deref() == Some(self.key.as_bytes()) {
+                latest = record.value;
+            }
+        };
+        let read = async {
+            Replica::open(node, FetchFrom::new(TOPIC, 0, 0)).await?.read(&mut apply).await
+        };
+        within_timeout(read).await.ok()?;
+        latest
     }
 
     async fn write(&self, identity: &Identity) -> Result<(), String> {

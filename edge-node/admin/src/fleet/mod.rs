@@ -16,6 +16,7 @@
 
 pub mod acls;
 mod alarms;
+mod alone;
 mod clock;
 mod manage;
 pub mod orders;

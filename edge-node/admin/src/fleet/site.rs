@@ -39,6 +39,7 @@ pub enum Kind {
     Conflict,
     Invalid,
     Newer,
+    Alone,
     Failing,
     Budget,
     Behind,
@@ -53,13 +54,14 @@ pub enum Kind {
 
 impl Kind {
     /// In the order of the variants.
-    pub const NAMES: [&str; 16] = [
+    pub const NAMES: [&str; 17] = [
         "silent",
         "missing",
         "stopped",
         "conflict",
         "invalid",
         "newer",
+        "alone",
         "failing",
         "budget",
         "behind",
@@ -168,6 +170,7 @@ impl FleetSite {
             site.collect_alarms(report, received, now_ms);
             site.check_backlog(report);
             site.check_clock(current, report, now_ms);
+            site.check_alone(received, now_ms);
             site.check_health(report, now_ms);
         }
         site

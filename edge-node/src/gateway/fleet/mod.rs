@@ -78,7 +78,7 @@ impl Fleet {
         Arc::new(Fleet { observer, phase })
     }
 
-    /// Starts reporting, now that the gateway serves.
+    /// Starts reporting, now that the gateway serves. Further calls do nothing.
     pub fn start(&self) -> Result<(), String> {
         let mut phase = lock(&self.phase);
         if let Phase::Waiting(config) = &*phase {
@@ -172,7 +172,7 @@ async fn run(config: &Config, observer: &Observer, end: Receiver<End>) {
                 growth.sample(&status.node.log);
             }
             status.log_full_in_seconds = growth.full_in_seconds(&status.node.log);
-            if !status.accepts_clients {
+            if !status.accepts_clients && !status.started_alone {
                 // The gateway is stopping, which the final report announces separately.
                 Timer::after(WARM_UP_STEP).await;
                 continue;

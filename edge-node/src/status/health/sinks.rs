@@ -12,8 +12,13 @@ const UNMATCHED_SECONDS_MIN: u64 = 30;
 
 impl Findings {
     pub(super) fn sinks(&mut self, status: &Status) {
+        let is_alone = status.mqtt.as_ref().is_some_and(|it| it.cut.is_some());
         for sink in &status.sinks {
-            self.about(Kind::Sink, &sink.name).sink_state(sink);
+            self.about(Kind::Sink, &sink.name);
+            // It may be running on the other side of the cut, which has a rule of its own.
+            if !is_alone || sink.stalled_seconds == 0 {
+                self.sink_state(sink);
+            }
             self.missed("SINK MISSED", Tally::SinceStart(sink.records_missed));
             self.sink_losses(sink);
         }
