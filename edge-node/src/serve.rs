@@ -150,6 +150,7 @@ async fn run(
     let accept = driver.listen([Some((kafka, None)), kafka_tls.map(|it| (it, acceptor))]);
     let node = executor.spawn(driver.run());
     let signals = watch_stop_signals(&executor)?;
+    parts.running.notifications().set(parts.running.config())?;
 
     let mut is_signalled = false;
     let started =
@@ -434,6 +435,7 @@ async fn stop(
     handle.set_serving(false);
     parts.observer.set_started_alone(false);
     drop(accepting);
+    parts.running.notifications().stop().await;
     fleet.stop().await;
     // The bridge's counters end with it, so its last losses are recorded first.
     parts.observer.status(&parts.running.config()).await;

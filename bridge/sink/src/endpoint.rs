@@ -46,6 +46,14 @@ pub(super) struct Endpoint<'a> {
     largest_body_bytes: usize,
 }
 
+/// A request that got a response.
+pub(super) struct Exchange {
+    response: Response,
+    redactor: Redactor,
+    /// The size of the request's body on the wire.
+    bytes: usize,
+}
+
 pub(super) enum Outcome {
     /// With the size of the body on the wire.
     Accepted(usize),
@@ -90,6 +98,17 @@ pub(super) enum Cause {
     Other,
 }
 
+impl Exchange {
+    pub fn body(&self) -> &[u8] {
+        &self.response.body
+    }
+
+    /// Returns the status, and the start of the response without secrets.
+    pub fn quote(&self) -> (u16, String) {
+        (self.response.status.as_u16(), self.redactor.excerpt(self.body(), RESPONSE_CHARS_MAX))
+    }
+}
+
 impl ErrorResponse {
     /// Prepares a part of the response for `NAME.rejected`.
     pub fn quote(&self, part: &[u8]) -> RejectedResponse {
@@ -125,12 +144,25 @@ impl<'a> Endpoint<'a> {
     }
 
     pub async fn send(&mut self, body: String, idempotency_key: Option<&str>) -> Outcome {
-        let outcome = self.try_send(body, idempotency_key).await;
-        outcome.unwrap_or_else(|message| Outcome::Failed(message.into()))
+        let key = idempotency_key.map(|key| ("idempotency-key", key.to_string()));
+        let exchange = self.exchange(body, key.as_slice()).await;
+        exchange.map_or_else(Outcome::Failed, |exchange| self.outcome(exchange))
     }
 
-    /// Reads the secrets for every request, so that a replaced file takes effect immediately.
-    async fn try_send(&mut self, body: String, key: Option<&str>) -> Result<Outcome, String> {
+    pub fn outcome(&self, Exchange { response, redactor, bytes }: Exchange) -> Outcome {
+        match self.is_success(&response) {
+            true => Outcome::Accepted(bytes),
+            false => classify(response, redactor),
+        }
+    }
+
+    /// Reads the secrets for every request, so that a replaced file takes effect immediately. The
+    /// configured headers replace those in `headers`.
+    pub async fn exchange(
+        &mut self,
+        body: String,
+        headers: &[(&'static str, String)],
+    ) -> Result<Exchange, Failure> {
         let (settings, mut redactor) = (self.settings, Redactor::default());
         let url = self.url(&mut redactor).map_err(|why| format!("url: {why}"))?;
         let body = match settings.gzip {
@@ -141,7 +173,7 @@ impl<'a> Endpoint<'a> {
         };
         let bytes = body.len();
         self.largest_body_bytes = self.largest_body_bytes.max(bytes);
-        let request = self.request(body, key, &mut redactor)?;
+        let request = self.request(body, headers, &mut redactor)?;
         let tunnel = settings.proxy.as_ref().map(|proxy| proxy.tunnel()).transpose();
         let dialer = Dialer::new(None, tunnel.map_err(|error| error.to_string())?);
         self.client.take_if(|client| *client.url() != url);
@@ -151,16 +183,17 @@ impl<'a> Endpoint<'a> {
         let timeout = settings.request_timeout;
         let limits = Limits { timeout, read_timeout: timeout, body_bytes_max: RESPONSE_BYTES_MAX };
         match client.send(&dialer, request, limits).await {
-            Ok(response) if self.is_success(&response) => Ok(Outcome::Accepted(bytes)),
-            Ok(response) => Ok(classify(response, redactor)),
-            Err(error) if error.kind() == ErrorKind::Untrusted => Err(format!("{error}: set ca")),
+            Ok(response) => Ok(Exchange { response, redactor, bytes }),
+            Err(error) if error.kind() == ErrorKind::Untrusted => {
+                Err(format!("{error}: set ca").into())
+            }
             Err(error) => {
                 let cause = match error.kind() {
                     ErrorKind::TimedOut => Cause::Timeout,
                     ErrorKind::Network | ErrorKind::NotHttp => Cause::Closed,
                     _ => Cause::Other,
                 };
-                Ok(Outcome::Failed(Failure { cause, ..error.to_string().into() }))
+                Err(Failure { cause, ..error.to_string().into() })
             }
         }
     }
@@ -188,7 +221,7 @@ impl<'a> Endpoint<'a> {
     fn request(
         &self,
         body: Bytes,
-        key: Option<&str>,
+        headers: &[(&'static str, String)],
         redactor: &mut Redactor,
     ) -> Result<Request, String> {
         let settings = self.settings;
@@ -197,8 +230,8 @@ impl<'a> Endpoint<'a> {
         if settings.gzip {
             request = request.header(header::CONTENT_ENCODING, "gzip");
         }
-        if let Some(key) = key {
-            request = request.header(HeaderName::from_static("idempotency-key"), key);
+        for (name, value) in headers {
+            request = request.header(HeaderName::from_static(name), value);
         }
         if let Some((user, password)) = &settings.login {
             let password = password.read().map_err(|why| format!("password_file {why}"))?;

@@ -10,13 +10,15 @@
 //! | `rejected`, `replay` | the topic `NAME.rejected`, and sending its records again |
 //! | `positions` | the offsets of the group `weir.sink.NAME` |
 //! | `supervisor` | decides which gateway sends, commits, and reports holds to retention |
+//! | `notify` | sinks that report alarms and problems to a person, instead of records |
 //!
-//! All sinks share one thread, which exists only if there is a sink. Each has its own connections,
-//! so a sink that waits delays no other.
+//! All sinks of records share one thread, which exists only if there is such a sink. Each has its
+//! own connections, so a sink that waits delays no other.
 
 mod batch;
 mod diagnosis;
 mod endpoint;
+pub mod notify;
 mod positions;
 mod reader;
 mod rejected;
@@ -40,6 +42,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use notify::Notifier;
 use positions::{History, Positions};
 use template::Template;
 use weir_client::{FollowerKind, LocalNode, TopicFilter};
@@ -115,23 +118,28 @@ impl Sinks {
         let mut thread = lock(&self.thread);
         self.node.hold(FollowerKind::Sinks, supervisor::initial_holds(settings));
         let before = self.status();
-        let (mut sinks, pause) = (Vec::new(), self.node.safe_mode().message());
+        let (mut sinks, mut reports) = (Vec::new(), Vec::new());
         for settings in settings {
+            let sends_records = settings.notify.is_none();
+            let pause = self.node.safe_mode().message().filter(|_| sends_records);
             let totals = before.iter().find(|status| status.name == settings.name).cloned();
             let status = SinkStatus {
                 name: settings.name.clone(),
                 topics: settings.topics.clone(),
                 target: endpoint::target(settings),
                 state: if pause.is_some() { SinkState::Paused } else { SinkState::Starting },
-                error: pause.clone(),
+                error: pause,
                 backlog: None,
                 ..totals.unwrap_or_default()
             };
-            let report = Report { status, moving_at: Some(runtime::now()), ..Report::default() };
-            let report = Arc::new(Mutex::new(report));
-            sinks.push((settings.clone(), settings.filter()?, settings.template()?, report));
+            let moving_at = sends_records.then(runtime::now);
+            let report = Arc::new(Mutex::new(Report { status, moving_at, ..Report::default() }));
+            reports.push(report.clone());
+            if sends_records {
+                sinks.push((settings.clone(), settings.filter()?, settings.template()?, report));
+            }
         }
-        *lock(&self.reports) = sinks.iter().map(|(.., report)| report.clone()).collect();
+        *lock(&self.reports) = reports;
         if sinks.is_empty() {
             return Ok(());
         }
@@ -158,6 +166,13 @@ impl Sinks {
                 log::error!("sinks: the thread panicked");
             }
         }
+    }
+
+    /// Makes a notifier, which its caller runs, report as the sink of its name.
+    pub fn attach(&self, notifier: Notifier) -> Notifier {
+        let reports = lock(&self.reports);
+        let report = reports.iter().find(|report| lock(report).status.name == notifier.name());
+        notifier.reporting_to(report.cloned().unwrap_or_default())
     }
 
     pub fn status(&self) -> Vec<SinkStatus> {
@@ -240,24 +255,36 @@ impl Sink {
     }
 
     fn report_failure(&self, message: String) {
-        let mut report = lock(&self.report);
-        if report.logged_at.is_none_or(|at| runtime::elapsed(at) >= LOG_INTERVAL) {
-            (report.logged_at, report.is_logged) = (Some(runtime::now()), true);
-            log::warn!("sink {}: {message}; retrying", self.settings.name);
-        }
-        report.failing_since.get_or_insert_with(runtime::now);
-        (report.status.state, report.status.error) = (SinkState::Retrying, Some(message));
+        lock(&self.report).fail(&self.settings.name, message);
     }
 
     fn report_success(&self) {
-        if std::mem::take(&mut lock(&self.report).is_logged) {
-            log::info!("sink {}: sending again", self.settings.name);
-        }
-        self.report_state(SinkState::Sending);
+        lock(&self.report).succeed(&self.settings.name);
     }
 
     fn report_state(&self, state: SinkState) {
-        let mut report = lock(&self.report);
-        (report.status.state, report.status.error, report.failing_since) = (state, None, None);
+        lock(&self.report).enter(state);
+    }
+}
+
+impl Report {
+    fn fail(&mut self, name: &str, message: String) {
+        if self.logged_at.is_none_or(|at| runtime::elapsed(at) >= LOG_INTERVAL) {
+            (self.logged_at, self.is_logged) = (Some(runtime::now()), true);
+            log::warn!("sink {name}: {message}; retrying");
+        }
+        self.failing_since.get_or_insert_with(runtime::now);
+        (self.status.state, self.status.error) = (SinkState::Retrying, Some(message));
+    }
+
+    fn succeed(&mut self, name: &str) {
+        if std::mem::take(&mut self.is_logged) {
+            log::info!("sink {name}: sending again");
+        }
+        self.enter(SinkState::Sending);
+    }
+
+    fn enter(&mut self, state: SinkState) {
+        (self.status.state, self.status.error, self.failing_since) = (state, None, None);
     }
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use http::{HeaderName, HeaderValue};
 
+use super::notify::Notify;
 use super::secret::SecretText;
 use super::template::{Database, Dialect, Format, Template};
 use weir_client::{Proxy, Secret};
@@ -22,6 +23,8 @@ pub struct Settings {
     pub name: String,
     /// Regular expressions that match whole topic names.
     pub topics: Vec<String>,
+    /// Present if the sink sends notifications instead of the records of topics.
+    pub notify: Option<Notify>,
     pub url: SecretText,
     /// Whether requests use PUT instead of POST.
     pub uses_put: bool,
@@ -51,6 +54,7 @@ impl Default for Settings {
         Settings {
             name: String::new(),
             topics: Vec::new(),
+            notify: None,
             url: SecretText::default(),
             uses_put: false,
             headers: Vec::new(),
@@ -89,7 +93,10 @@ impl Settings {
         if others.iter().any(|other| other.name == *name) {
             return Err(format!("name \"{name}\" is already used by another sink"));
         }
-        self.filter()?;
+        match &self.notify {
+            Some(notify) => self.check_record_keys().and_then(|()| notify.check())?,
+            None => drop(self.filter()?),
+        }
         TopicFilter::memory_bytes(&mut others.iter().chain([self]).flat_map(|sink| &sink.topics))
             .map_err(|why| format!("topics of this and the earlier sinks {why}"))?;
         if self.reads_own_rejects(others) {
@@ -113,6 +120,23 @@ impl Settings {
             return Err("format must be \"line\" for a database".into());
         }
         self.template().map(drop)
+    }
+
+    /// Rejects the keys that select and shape records, for a sink that sends notifications.
+    fn check_record_keys(&self) -> Result<(), String> {
+        let keys = [
+            ("topics", !self.topics.is_empty()),
+            ("database", self.database.is_some()),
+            ("body", self.body.is_some()),
+            ("format", self.format != Format::Json),
+        ];
+        match keys.iter().find(|(_, is_set)| *is_set) {
+            Some((key, _)) => Err(format!(
+                "{key} is for a sink that sends records, and notify sends alarms and problems: \
+                 remove one of them"
+            )),
+            None => Ok(()),
+        }
     }
 
     /// Whether rejected records would return to this sink, directly or through others.

@@ -30,7 +30,8 @@ const COMMIT_GRACE: Duration = Duration::from_secs(3);
 
 /// Returns the holds that apply until the first report: they cover no topic, so all are held.
 pub(super) fn initial_holds(sinks: &[Settings]) -> Holds {
-    let routes = sinks.iter().filter_map(|settings| hold(settings, &[], &|_, _| 0));
+    let sinks = sinks.iter().filter(|settings| settings.notify.is_none());
+    let routes = sinks.filter_map(|settings| hold(settings, &[], &|_, _| 0));
     Holds { routes: routes.collect(), ..Holds::default() }
 }
 

@@ -2,9 +2,10 @@
 
 use super::login;
 use super::section::Section;
-use super::setting::{without_path, without_text, without_token};
+use super::setting::{spell_set, without_path, without_text, without_token};
 use std::time::Duration;
 use weir_client::StartAt;
+use weir_sink::notify::{Form, Notify};
 use weir_sink::{Database, Format, SecretText, Settings};
 
 const SINKS_MAX: usize = 64;
@@ -22,6 +23,9 @@ const DATABASES: [(&str, Database); 5] = [
     ("victoriametrics", Database::VictoriaMetrics),
     ("questdb", Database::QuestDb),
 ];
+const FORMS: [(&str, Form); 4] =
+    [("ntfy", Form::Ntfy), ("slack", Form::Slack), ("teams", Form::Teams), ("json", Form::Json)];
+const EVENTS: [&str; 2] = ["alarms", "problems"];
 
 pub fn sinks(sections: Vec<Section>) -> Vec<Settings> {
     let mut sinks = Vec::new();
@@ -32,6 +36,7 @@ pub fn sinks(sections: Vec<Section>) -> Vec<Settings> {
         let starts = [("earliest", StartAt::Earliest), ("latest", StartAt::Latest)];
         sink.start = section.choice_or("start", &starts, sink.start);
         sink.retention_waits = section.boolean_or("retention_waits", sink.retention_waits);
+        sink.notify = notify(&mut section);
         request(&mut section, &mut sink);
         batches(&mut section, &mut sink);
         section.check(sink.check(&sinks));
@@ -42,6 +47,24 @@ pub fn sinks(sections: Vec<Section>) -> Vec<Settings> {
         sinks.push(sink);
     }
     sinks
+}
+
+fn notify(section: &mut Section) -> Option<Notify> {
+    let form = section.choice("notify", &FORMS);
+    let (events, time_zone) = (section.strings("events"), section.non_empty("time_zone"));
+    let Some(form) = form else {
+        if events.is_some() || time_zone.is_some() {
+            section.check(Err("events and time_zone apply only to a sink with notify".into()));
+        }
+        return None;
+    };
+    let events = events.unwrap_or_else(|| EVENTS.map(String::from).into());
+    section.show("events", &spell_set(&events));
+    if events.is_empty() || events.iter().any(|it| !EVENTS.contains(&it.as_str())) {
+        section.fail("events must list \"alarms\", \"problems\" or both");
+    }
+    let [sends_alarms, sends_problems] = EVENTS.map(|name| events.iter().any(|it| it == name));
+    Some(Notify { form, sends_alarms, sends_problems, time_zone })
 }
 
 fn request(section: &mut Section, sink: &mut Settings) {

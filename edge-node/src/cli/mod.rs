@@ -36,6 +36,7 @@ mod replay;
 mod restore;
 mod schema;
 mod scratch;
+mod sink;
 mod site;
 mod sql;
 mod status;
@@ -148,6 +149,7 @@ fn dispatch(cli: &mut Cli) -> Outcome {
             consume::command(args)
         }
         Command::Replay(args) => replay::command(args),
+        Command::Sink(command) => sink::command(command),
         Command::Last(args) => {
             args.decoding.name_gateway(&mut args.target);
             last::command(args)

@@ -8,6 +8,7 @@ pub mod listeners;
 pub mod listening;
 pub mod logins;
 pub mod node;
+pub mod notify;
 pub mod observer;
 mod orders;
 pub mod origin;

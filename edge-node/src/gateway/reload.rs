@@ -7,6 +7,7 @@ use crate::config::kept::Scope;
 use crate::config::{Config, Origin, Sources};
 use crate::gateway::crashes::Crashes;
 use crate::gateway::fleet::Fleet;
+use crate::gateway::notify::Notifications;
 use crate::gateway::observer::Observer;
 use crate::gateway::origin::OriginGuard;
 use crate::gateway::signals::hangups;
@@ -30,6 +31,7 @@ pub struct Running {
     agent: Agent,
     observer: Arc<Observer>,
     fleet: Arc<Fleet>,
+    notifications: Arc<Notifications>,
     guard: Arc<OriginGuard>,
     crashes: Arc<Crashes>,
     /// Held during a reload.
@@ -58,8 +60,10 @@ impl Running {
         guard: &Arc<OriginGuard>,
         crashes: &Arc<Crashes>,
     ) -> Arc<Running> {
+        let config = Arc::new(config.clone());
         Arc::new(Running {
-            config: Mutex::new(Arc::new(config.clone())),
+            notifications: Notifications::new(config.clone(), observer.clone()),
+            config: Mutex::new(config),
             layers: layers.clone(),
             agent: Agent::default(),
             observer: observer.clone(),
@@ -73,6 +77,10 @@ impl Running {
 
     pub fn config(&self) -> Arc<Config> {
         lock(&self.config).clone()
+    }
+
+    pub fn notifications(&self) -> Arc<Notifications> {
+        self.notifications.clone()
     }
 
     pub fn sources(&self) -> Sources {
@@ -204,6 +212,7 @@ impl Running {
         let config = Arc::new(config);
         *lock(&self.config) = config.clone();
         self.observer.on_reloaded(&config);
+        self.notifications.set(config.clone())?;
         if !now.is_empty() {
             self.fleet.set(config)?;
         }

@@ -32,6 +32,7 @@ const UPDATE_EVERY: Duration = Duration::from_secs(2);
 pub struct Settings {
     /// A client of the central cluster.
     pub client: Client,
+    pub watch: Rc<Watch>,
     pub guard: Arc<OriginGuard>,
     pub authority: Arc<Authority>,
     pub requires_login: bool,
@@ -39,21 +40,19 @@ pub struct Settings {
 
 pub(super) struct State {
     settings: Settings,
-    watch: Watch,
     event_streams: Tally,
 }
 
 /// Follows the status topic and serves it. Never returns.
 pub async fn serve(listener: (Endpoint, Option<Arc<Acceptor>>), settings: Settings) {
     let authority = settings.authority.clone();
-    let state =
-        Rc::new(State { settings, watch: Watch::default(), event_streams: Tally::default() });
+    let state = Rc::new(State { settings, event_streams: Tally::default() });
     let (connections, unread_bytes) = (Tally::default(), Tally::default());
     let service = Service::Fleet(state.clone());
     let server = Rc::new(Server { service, authority, connections, unread_bytes });
     let executor = Rc::new(LocalExecutor::new());
     spawn_local(&executor, super::serve(listener, server, executor.clone())).detach();
-    executor.run(state.watch.run(&state.settings.client)).await;
+    executor.run(state.settings.watch.run(&state.settings.client)).await;
 }
 
 pub(super) async fn respond(connection: &Rc<Connection>, state: &Rc<State>, parts: Parts) -> Reply {
@@ -65,7 +64,7 @@ pub(super) async fn respond(connection: &Rc<Connection>, state: &Rc<State>, part
     if head.method != Method::GET && head.method != Method::HEAD {
         return Err(error(405, "this server accepts only GET").with("Allow: GET, HEAD"));
     }
-    let overview = state.watch.overview();
+    let overview = state.settings.watch.overview();
     match &*head.path {
         "/healthz" => return Ok(text(200, "ok\n")),
         "/readyz" if overview.is_ok() => return Ok(text(200, "ready\n")),
@@ -139,6 +138,9 @@ fn events(connection: &Rc<Connection>, state: &Rc<State>, head: Head) -> Reply {
     Ok(events::follow(connection.clone(), state.event_streams.add(1), async move || {
         let path = head.path.strip_prefix("/events")?;
         authenticate(&client, &state.settings, &head).await.ok()?;
-        Some((console::fleet::parts(&state.watch.overview(), path, &head.query), UPDATE_EVERY))
+        Some((
+            console::fleet::parts(&state.settings.watch.overview(), path, &head.query),
+            UPDATE_EVERY,
+        ))
     }))
 }

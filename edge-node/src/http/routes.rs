@@ -108,6 +108,7 @@ static ROUTES: &[Route] = routes! {
     Post "/api/v1/sql"                          User           sql::run;
     Get  "/api/v1/queries"                      Status         gateway::queries;
     Get  "/api/v1/sinks"                        Status         gateway::sinks;
+    Post "/api/v1/sinks/{name}/test"            Administrator  gateway::test_sink;
 
     Get  "/api/v1/schemas"                      User           schemas::list;
     Get  "/api/v1/schemas/{name}/show"          User           schemas::show;

@@ -7,7 +7,7 @@ mod obstacles;
 mod payloads;
 mod positions;
 mod replay;
-mod server;
+pub mod server;
 mod trouble;
 
 use serde_json::Value;

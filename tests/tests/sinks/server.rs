@@ -95,6 +95,19 @@ impl Server {
         self.accepted().iter().flat_map(Request::numbers).collect()
     }
 
+    /// Waits for this many events in JSON notifications, and returns each one's name and subject,
+    /// and whether it is active.
+    pub fn wait_for_events(&self, count: usize) -> Vec<String> {
+        let describe = |event: &Value| {
+            format!("{} {} {}", event["name"], event["subject"], event["active"]).replace('"', "")
+        };
+        wait_for(&format!("{count} events"), LIMIT, || {
+            let messages: Vec<Value> = self.accepted().iter().flat_map(Request::records).collect();
+            let events = messages.iter().flat_map(|it| it["events"].as_array().unwrap());
+            Some(events.map(describe).collect::<Vec<_>>()).filter(|all| all.len() >= count)
+        })
+    }
+
     pub fn wait_for(&self, numbers: impl IntoIterator<Item = u64>) {
         let mut missing: BTreeSet<u64> = numbers.into_iter().collect();
         wait_for(&format!("the delivery of {missing:?}"), LIMIT, || {

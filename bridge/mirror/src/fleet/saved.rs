@@ -5,13 +5,14 @@
 //! sensor <name>      a sensor that the site has learned
 //! problems <node>    the problems of a gateway that does not report; a tombstone if it has none
 //! orders <name>      the orders of the site, and the progress of each gateway with them
+//! notified <sink>    the alarms and problems that a sink has reported for the site
 //! ```
 //!
 //! Earlier releases ignore keys that start with a word they do not know.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use weir_client::{Client, OwnedRecord, Result, StateTopic};
+use weir_client::{Client, NewTopic, OwnedRecord, Result, StateTopic};
 
 use crate::store::{self, TOPIC};
 
@@ -38,6 +39,18 @@ impl Saved {
 
     pub fn orders(client: Client) -> Saved {
         Saved { prefix: "orders ", ..Saved::sensors(client) }
+    }
+
+    pub fn notified(client: Client) -> Saved {
+        Saved { prefix: "notified ", ..Saved::sensors(client) }
+    }
+
+    /// Creates the topic, which a site without mirrors lacks.
+    pub async fn create(&self) -> Result<()> {
+        if self.client.find_topic(TOPIC).await?.is_none() {
+            self.client.ensure_topic(&NewTopic::compacted(TOPIC)).await?;
+        }
+        Ok(())
     }
 
     /// Passes on the records since the last call, by name. The value is `None` if it was deleted,

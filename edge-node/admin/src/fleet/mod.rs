@@ -29,7 +29,7 @@ mod watch;
 
 pub use manage::{Initialized, expect, expected, forget, init, parse_names};
 pub use overview::{Filter, Listing, Overview, has_label};
-pub use site::{FleetSite, Kind};
+pub use site::{FleetSite, Kind, Problem};
 pub use watch::Watch;
 
 use super::Result;

@@ -197,6 +197,9 @@ pub struct ServeArgs {
     /// The certificate's private key [default: in the certificate's file]
     #[arg(long, value_name = "FILE", requires = "tls_certificate")]
     pub tls_key: Option<PathBuf>,
+    /// Report silent sites through the sinks in this TOML file
+    #[arg(long, value_name = "FILE")]
+    pub notify: Option<PathBuf>,
 }
 
 #[derive(Args, Debug)]

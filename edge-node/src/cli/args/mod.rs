@@ -12,6 +12,7 @@ pub mod fleet;
 pub mod mirror;
 pub mod records;
 pub mod schema;
+pub mod sink;
 pub mod sql;
 pub mod topics;
 
@@ -81,6 +82,9 @@ pub enum Command {
     Consume(ConsumeArgs),
     /// Retry a sink's rejected records or an MQTT rule's dead letters
     Replay(records::ReplayArgs),
+    /// Test a sink that sends alarms and problems to a person
+    #[command(subcommand)]
+    Sink(sink::Sink),
     /// Show the latest value of every sensor, or find silent sensors
     Last(LastArgs),
     /// Inspect and disconnect MQTT devices, publish, and clear retained messages

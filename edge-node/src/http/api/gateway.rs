@@ -86,6 +86,12 @@ pub async fn sinks(call: Call) -> Reply {
     Ok(json(&call.state().parts.bridge.sinks().status()))
 }
 
+pub async fn test_sink(call: Call) -> Reply {
+    let config = call.state().parts.running.config();
+    let tested = Box::pin(crate::gateway::notify::test(&config, &call.name)).await;
+    Ok(json(&tested.map_err(|why| error(404, &why))?))
+}
+
 pub async fn pause_mirror(call: Call) -> Reply {
     set_paused(&call, true).await
 }

@@ -48,6 +48,30 @@ impl Server {
 }
 
 #[test]
+fn a_silent_site_is_reported_once_and_its_return_even_while_the_server_was_down() {
+    let (hub, phone) = (Hub::new("view-notify"), crate::sinks::server::Server::responding(200));
+    let file = hub.gateway.folder().join("notify.toml");
+    let sink = format!("[[sink]]\nname = 'phone'\nnotify = 'json'\nurl = '{}'\n", phone.url);
+    fs::write(&file, sink).unwrap();
+    let file = file.to_str().unwrap();
+    let hasty = |name| report(name, 1, json!({ "next_seconds": 1 }));
+    hub.send(&[hasty("dead"), hasty("back"), healthy("fine")]);
+    hub.gateway.weir(&["sink", "test", "phone", "--config", file]).success();
+    let server = Server::start(&hub, &["--notify", file]);
+    phone.wait_for_events(2);
+    wait_for("the server has saved its state", LIMIT, || {
+        let state = fs::read_to_string(file.replace(".toml", ".notified.json")).ok();
+        state.filter(|it| it.contains(r#""is_active":true"#))
+    });
+    drop(server);
+    hub.send(&[healthy("back")]);
+    let _server = Server::start(&hub, &["--notify", file]);
+    let events = ["silent back true", "silent dead true", "silent back false"];
+    assert_eq!(phone.wait_for_events(3), events);
+    assert_eq!(phone.accepted().len(), 3, "the test message, both silences, and the return");
+}
+
+#[test]
 fn the_server_follows_the_topic_and_says_when_it_has_lost_the_centre() {
     let mut hub = Hub::new("view-serve");
     let server = Server::start(&hub, &["--host-name", "fleet.example.com"]);
