@@ -82,6 +82,8 @@ pub const SESSION_EXCLUDES: &str = "mqtt.session_excludes";
 
 /// Marks a record that a gateway stored while it was cut off from its site, and merged later.
 pub const MERGED: &str = "mqtt.merged";
+/// Marks the result of an alarm that was over when it became known. Nothing may act on it.
+pub const PAST: &str = "weir.query.past";
 /// In a merged entry of the delivery log: the offset below which the merge had read that log.
 pub const MERGE_READ_TO: &str = "mqtt.merge_read_to";
 /// In the local store: the topic that a record belongs to.

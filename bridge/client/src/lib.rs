@@ -88,6 +88,7 @@ pub use frames::without_size;
 pub use gate::{DownlinkGate, DownlinksStarting};
 pub use group::{CommittedOffset, GroupTimeouts, Membership};
 pub use handling::{Handling, RequestKind};
+pub use local::{LOGGING_EPOCH, gateway_slot, site_epoch, slot_of_epoch};
 pub use local::{LocalNode, MemoryConnection, Outlooks, SiteView};
 pub use login::Sasl;
 pub use metadata::{Cluster, Partition, Topic};

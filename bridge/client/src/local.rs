@@ -13,6 +13,16 @@ use weir_protocol::local::Standing;
 use weir_protocol::types::NodeId;
 use weir_protocol::wire::Frame;
 
+/// A gateway of a site stores publishes with this producer epoch or a higher one. Gateways with an
+/// earlier release begin at 0, and write no entries for theirs.
+pub const LOGGING_EPOCH: i16 = 0x4000;
+
+/// The epochs above it are divided into slots, so that a batch of publishes shows which gateway has
+/// received them without taking any more bytes. A gateway that shares its slot, or has used up the
+/// epochs in it, is taken for another one. Only silence alarms depend on that.
+const SLOTS: i32 = 15;
+const EPOCHS_PER_SLOT: i16 = 512;
+
 /// A connection to the local node, or to a peer whose socket another thread serves. Requests have
 /// no size prefix; responses have one, as [`Frame`] describes. Dropping it closes the connection.
 #[derive(Debug)]
@@ -84,4 +94,20 @@ pub trait LocalNode: Send + Sync {
     fn true_time(&self) -> TrueTime {
         TrueTime::default()
     }
+}
+
+/// The slot of a gateway's producer epochs, from 1 to 15.
+pub fn gateway_slot(node: i32) -> u8 {
+    node.rem_euclid(SLOTS) as u8 + 1
+}
+
+/// The first epoch with which a gateway of a site stores publishes.
+pub fn site_epoch(node: NodeId) -> i16 {
+    LOGGING_EPOCH + i16::from(gateway_slot(node.0)) * EPOCHS_PER_SLOT
+}
+
+/// Reverses [`site_epoch`]. Returns 0 for the epoch of a single gateway or an earlier release.
+pub fn slot_of_epoch(epoch: i16) -> u8 {
+    let slot = epoch.saturating_sub(LOGGING_EPOCH) / EPOCHS_PER_SLOT;
+    if (1..=SLOTS).contains(&slot.into()) { slot as u8 } else { 0 }
 }

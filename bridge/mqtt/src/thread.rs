@@ -183,7 +183,8 @@ fn new_context(
 ) -> Rc<Context> {
     let mode = Mode::new(&*setup.local);
     let (producer_id, epoch) = producer.unwrap_or((-1, 0));
-    let mut ingest = Ingest::new(setup.local.node(), producer_id, mode.producer_epoch(epoch));
+    let node = setup.local.node();
+    let mut ingest = Ingest::new(node, producer_id, mode.producer_epoch(node, epoch));
     ingest.set_read_only(client.is_read_only(), runtime::now());
     if producer.is_none() {
         ingest.suspend(runtime::now());

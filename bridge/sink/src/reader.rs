@@ -94,8 +94,10 @@ impl<'a> Reader<'a> {
     /// Returns the next entry that has been fetched. A caller that holds records may not wait for
     /// memory. After an error, the remaining entries must be fetched again.
     pub async fn next(&mut self, may_wait: bool) -> Result<Option<Entry>> {
+        // A database keeps the history of alarms, whereas any other server may page a person.
+        let wants_past = self.sink.settings.database.is_some();
         loop {
-            let read = || self.open.as_mut()?.next(self.headers_max);
+            let read = || self.open.as_mut()?.next(self.headers_max, wants_past);
             if let Some(entry) = self.moves.pop_front().or_else(read) {
                 return Ok(Some(entry));
             }
@@ -348,7 +350,7 @@ impl Content {
 }
 
 impl CurrentBatch {
-    fn next(&mut self, headers_max: usize) -> Option<Entry> {
+    fn next(&mut self, headers_max: usize, wants_past: bool) -> Option<Entry> {
         let (from, end) = (self.partition.read.get().offset, self.header.last_offset().0 + 1);
         if from >= end {
             return None;
@@ -372,6 +374,13 @@ impl CurrentBatch {
             if record.offset >= from && record.data.headers.len() > headers_max {
                 break (record.offset + 1, Content::TooLarge);
             } else if record.offset >= from {
+                let is_past = |(name, _)| name == weir_client::headers::PAST;
+                if !wants_past
+                    && !self.header.is_external()
+                    && record.data.headers.iter().any(is_past)
+                {
+                    break (record.offset + 1, Content::Nothing);
+                }
                 break (record.offset + 1, Content::Record(open.owned(&record)));
             }
         };

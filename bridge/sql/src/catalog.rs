@@ -5,10 +5,14 @@
 //! |---|---|---|---|
 //! | 0 | the name | [`Definition`] as JSON | any gateway, in a transaction that fences the others |
 //! | 1 | the query's id in hex | [`Progress`] as JSON | the running gateway, with the results |
+//! | 1 | the same, and `.alarms` | a [`Progress`] with only the list of its alarms | the same |
 //! | 2 | the id (8 bytes), a key of the state | its due time (8 bytes), its value | the same |
 //!
 //! A query is planned anew from its SQL at every start, and its state depends on the order of the
 //! slots in that plan. A change to that order is a change of this format.
+//!
+//! Why the list of alarms is a record of its own: it changes far less often than the positions. An
+//! earlier release deletes it when it takes the queries over, so it is never out of date.
 //!
 //! Why not store positions as a consumer group's offsets: offsets expire after seven days, cannot
 //! hold a partition's time, and would cost two more requests in every transaction.
@@ -21,6 +25,8 @@ use weir_protocol::small::SmallMap;
 use weir_protocol::types::TopicId;
 
 use super::access::{Access, Owner};
+use super::alarms::Alarms;
+use super::engine::Outages;
 use super::error::{Error, ErrorKind, Result};
 use super::plan::{self, Mode, Plan};
 use super::run::FieldUse;
@@ -97,6 +103,12 @@ pub struct Start {
     pub inputs: Vec<InputPositions>,
     /// The time of `SINCE`.
     pub since_ms: Option<i64>,
+    /// Absent if an earlier release has created the query.
+    #[serde(default)]
+    pub created_ms: Option<i64>,
+    /// If its stored records are the results of alarms: the timestamps of those that were not over.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub current: Option<Vec<i64>>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -123,6 +135,14 @@ pub struct Progress {
     /// them up to date drops this field.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_first_table: bool,
+    /// Whether its alarm has yet to reach the time of its creation.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_in_history: bool,
+    #[serde(default, skip_serializing_if = "Outages::is_default")]
+    pub outages: Outages,
+    /// Only under [`Query::alarms_key`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub alarms: Option<Alarms>,
     /// The fields on which its alarm depends.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub fields: Vec<FieldUse>,
@@ -170,6 +190,15 @@ pub struct Position {
     pub reload_end: Option<i64>,
 }
 
+impl Start {
+    /// The most stored records of the first input that the query reads. Offsets also count the
+    /// markers of transactions, and records that were compacted.
+    pub fn history_count(&self) -> i64 {
+        let partitions = self.inputs.iter().take(1).flat_map(|input| &input.partitions);
+        partitions.map(|it| it.history_end - it.offset).sum()
+    }
+}
+
 impl InputPositions {
     /// The next offset to read, if these are positions in that topic and have the partition.
     pub fn offset(&self, topic: TopicId, index: i32) -> Option<i64> {
@@ -198,10 +227,16 @@ impl Definition {
         let of_query = |query: &Query| {
             query.inputs.iter().map(of_source).sum::<usize>()
                 + positions_bytes(&query.start.inputs)
+                + query.start.current.as_deref().map_or(0, size_of_val)
                 + query.earlier.iter().map(Definition::bytes).sum::<usize>()
         };
         let own = size_of::<Definition>() + self.sql.len() + of_source(&self.source);
         own + self.query.as_ref().map_or(0, of_query)
+    }
+
+    /// False if it certainly has no `WHEN`. This is much cheaper than planning it.
+    pub fn may_have_alarm(&self) -> bool {
+        self.sql.as_bytes().windows(4).any(|word| word.eq_ignore_ascii_case(b"when"))
     }
 
     /// Plans the query again from its SQL.
@@ -280,13 +315,23 @@ impl Progress {
 
     /// An estimate of its memory.
     pub fn bytes(&self) -> usize {
-        size_of::<Progress>() + positions_bytes(&self.inputs)
+        let alarms = self.alarms.iter().flat_map(|it| it.raised.iter().chain(&it.cleared));
+        let alarms = alarms.map(|it| 3 * STRING_OVERHEAD + it.sensor.len() + it.value.len());
+        size_of::<Progress>() + positions_bytes(&self.inputs) + alarms.sum::<usize>()
     }
 }
 
 impl Query {
     pub fn progress_key(&self) -> String {
         format!("{:016x}", self.id)
+    }
+
+    pub fn alarms_key(&self) -> String {
+        self.progress_key() + ".alarms"
+    }
+
+    pub fn stored_alarms<'p>(&self, all: &'p Entries<Progress>) -> Option<&'p Alarms> {
+        all.get(&self.alarms_key())?.as_ref()?.alarms.as_ref()
     }
 
     /// Returns the earlier definition to which some progress belongs, if it does to one.
@@ -315,6 +360,7 @@ impl Query {
                 version: VERSION,
                 revision: self.revision,
                 inputs: self.start.inputs.clone(),
+                is_in_history: true,
                 ..Progress::default()
             }),
         }

@@ -11,6 +11,7 @@
 //! | `run` | reads topics, and commits results, state and positions in one transaction |
 //! | `statement` | executes a statement with a user's permissions |
 //! | `permits`, `worker` | limit the `SELECT`s of each user, and give them a thread |
+//! | `alarms` | lists the raised alarms of all queries |
 //! | `condition` | tests single records for the console, exports and `weir consume` |
 //!
 //! Persistent queries share one thread and `SELECT`s another, each of which exists only while it
@@ -157,7 +158,7 @@ impl Queries {
 
     /// Lists the site's raised alarms, without a request or a lock that is held for long.
     pub fn alarms(&self) -> Alarms {
-        Alarms::default()
+        self.shared.alarms()
     }
 
     /// Lists the site's streams and tables, except those of a newer release.

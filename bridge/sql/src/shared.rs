@@ -9,6 +9,7 @@ use weir_protocol::client_ids::QUERY_CLIENT_ID;
 
 use super::Settings;
 use super::access::{Access, Owner};
+use super::alarms::{self, Alarms};
 use super::catalog::{self, DEFINITIONS, Definition, Entries, PROGRESS, Progress};
 use super::limits::CATALOG_SHARE;
 use super::permits::Permits;
@@ -20,7 +21,7 @@ use weir_client::LocalNode;
 use weir_client::{Bootstrap, Client, Job};
 use weir_net::auth::Authority;
 use weir_net::budget::Pool;
-use weir_net::runtime::lock;
+use weir_net::runtime::{lock, wall_ms};
 use weir_schema::Registry;
 
 /// The time for which a request is retried. It covers a change of leader.
@@ -47,6 +48,8 @@ pub struct Shared {
     progress: Followed<Progress>,
     /// By the query's id, and the time at which they were published.
     statuses: Mutex<(Vec<(u64, QueryStatus)>, Instant)>,
+    /// The alarms of the queries that run here, by id. They are newer than the stored lists.
+    alarms: Mutex<Vec<(u64, Arc<Alarms>)>>,
     permits: Permits,
     worker: Worker,
     /// Wakes the query thread.
@@ -74,6 +77,7 @@ impl Shared {
             definitions: Followed::new(DEFINITIONS, &budget, Definition::bytes),
             progress: Followed::new(PROGRESS, &budget, Progress::bytes),
             statuses: Mutex::new((Vec::new(), Instant::now())),
+            alarms: Mutex::default(),
             permits: Permits::new(state_bytes_max, budget.capacity(Pool::State) / CATALOG_SHARE),
             worker: Worker::default(),
             signal: async_channel::bounded(1),
@@ -175,6 +179,20 @@ impl Shared {
 
     pub fn set_status(&self, statuses: Vec<(u64, QueryStatus)>) {
         *lock(&self.statuses) = (statuses, Instant::now());
+    }
+
+    pub fn alarms(&self) -> Alarms {
+        let (own, definitions) = (lock(&self.alarms).clone(), self.definitions.last_read());
+        let mut all = alarms::merge(&definitions, &self.progress.last_read(), &own, wall_ms());
+        let has_queries = catalog::queries(&definitions).next().is_some();
+        all.is_known &= self.definitions.was_read() && (self.progress.was_read() || !has_queries);
+        all
+    }
+
+    /// Publishes the lists that [`Task::list_alarms`](super::run::Task::list_alarms) has filled.
+    /// The stored list applies to any other query.
+    pub fn set_alarms(&self, lists: Vec<(u64, Arc<Alarms>)>) {
+        *lock(&self.alarms) = lists;
     }
 
     /// Reports a fault that keeps all queries from running, or `only` the one with an id.

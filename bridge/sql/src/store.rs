@@ -1,5 +1,6 @@
 //! Reads the partitions of `__queries`, and changes the definitions in it.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -42,6 +43,7 @@ pub struct Followed<T> {
     /// The copy is loaded even while memory is short, since `DROP` needs it.
     memory: Mutex<Reservation>,
     bytes_of: fn(&T) -> usize,
+    was_read: AtomicBool,
 }
 
 /// New definitions by name. `None` removes one.
@@ -55,7 +57,11 @@ struct Versioned {
 impl<T: DeserializeOwned> Followed<T> {
     pub fn new(partition: i32, budget: &Budget, bytes_of: fn(&T) -> usize) -> Followed<T> {
         let memory = Mutex::new(budget.empty(Pool::State));
-        Followed { partition, copy: Mutex::default(), memory, bytes_of }
+        Followed { partition, copy: Mutex::default(), memory, bytes_of, was_read: false.into() }
+    }
+
+    pub fn was_read(&self) -> bool {
+        self.was_read.load(Ordering::Relaxed)
     }
 
     pub fn last_read(&self) -> Entries<T> {
@@ -85,6 +91,7 @@ impl<T: DeserializeOwned> Followed<T> {
             lock(&self.memory).force_resize(bytes);
             *copy = (id, offset, entries);
         }
+        self.was_read.store(true, Ordering::Relaxed);
         Ok(copy.2.clone())
     }
 }

@@ -4,6 +4,7 @@ mod databases;
 mod day;
 mod delivery;
 mod obstacles;
+mod past;
 mod payloads;
 mod positions;
 mod replay;

@@ -16,10 +16,7 @@ use crate::slab::Key;
 use std::time::Instant;
 use weir_client::LocalNode;
 use weir_protocol::batch::Record;
-
-/// A gateway of a site stores publishes with this producer epoch or a higher one. Gateways with an
-/// earlier release begin at 0, and write no entries for theirs.
-pub(crate) const LOGGING_EPOCH: i16 = 0x4000;
+use weir_protocol::types::NodeId;
 
 /// The gateway's relation to other gateways. Other code never asks which mode this is, but what to
 /// do:
@@ -309,7 +306,7 @@ impl Mode {
     }
 
     /// The epoch with which it stores publishes, given the one that the node has `granted`.
-    pub fn producer_epoch(&self, granted: i16) -> i16 {
-        if self.has_site() { LOGGING_EPOCH } else { granted }
+    pub fn producer_epoch(&self, node: NodeId, granted: i16) -> i16 {
+        if self.has_site() { weir_client::site_epoch(node) } else { granted }
     }
 }

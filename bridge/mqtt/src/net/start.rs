@@ -148,7 +148,8 @@ async fn wait_for_storage(context: &Context) -> (i64, i16) {
             && let Ok(producer) = context.client().init_producer_id(None).await
             && open_internal(context).await
         {
-            let epoch = context.peek().mode().producer_epoch(producer.producer_epoch);
+            let node = context.peek().ingest().node();
+            let epoch = context.peek().mode().producer_epoch(node, producer.producer_epoch);
             return (producer.producer_id, epoch);
         }
     }

@@ -71,7 +71,7 @@ fn is_kept(change: &Change<'_>, key: &[u8]) -> bool {
     match key {
         [CLOCK, entry @ ..] if entry.starts_with(b"P") => is_kept(change, entry),
         [CLOCK, step, ..] => is_kept(change, &[*step]),
-        [b'A', ..] => change.keeps_alarms,
+        [b'A' | b'U', ..] => change.keeps_alarms,
         [b'C', ..] => change.compared.is_some(),
         [b'F'] => change.aggregates.is_some() || change.keeps_pairs,
         [b'G' | b'S' | b'W', ..] => change.aggregates.is_some(),
@@ -117,6 +117,11 @@ impl Migration<'_> {
                 let since = self.held_since(&key, first, &row)?;
                 new_due += since - first;
                 write(since, &row);
+                out.extend_from_slice(reader.0);
+            }
+            b'U' => {
+                write(first, &rearrange(&mut reader, change.old.slots.len(), &change.slots));
+                out.extend_from_slice(reader.0);
             }
             b'J' | b'L' | b'T' => {
                 let input = input_of(change, &key)?;

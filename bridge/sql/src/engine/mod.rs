@@ -5,7 +5,7 @@
 //!
 //! | byte | rest of the key | value | due |
 //! |---|---|---|---|
-//! | `A` | result key | none: its alarm is raised | |
+//! | `A` | result key | an alarm that is [`raised`] | |
 //! | `C` | result key | time, compared columns | |
 //! | `F` | | the time up to which forgotten clocks had closed | |
 //! | `G` | group | its latest time or 0, accumulators | at the end of a `SELECT` |
@@ -18,11 +18,13 @@
 //! | `R` | | the next `L` entry to join again | |
 //! | `S` | group, end of the session | its start, accumulators | when it closes |
 //! | `T` | input, record key | time, columns | |
+//! | `U` | result key | time, row, since, flags: a change that [`alarms`] holds back | |
 //! | `W` | start of the window, group | generation, accumulators | when it closes |
-//! | `Z` | result key | time, row | when it counts as silent |
+//! | `Z` | result key | time, row, its gateway if known | when it counts as silent |
 //!
 //! Entries that are due at the same time fire in this order, which is that of the steps.
 
+mod alarms;
 mod clock;
 mod codec;
 mod derived;
@@ -30,13 +32,18 @@ mod groups;
 mod joins;
 mod merged;
 mod migrate;
+mod outages;
+mod raised;
 mod sensors;
 mod state;
 mod tables;
 mod time;
 
+pub use alarms::{Provenance, Tense};
 pub use clock::{SLACK_MS, Sighting, Standing};
 pub use migrate::{Closed, migrate};
+pub use outages::Outages;
+pub use raised::{Details, UNLISTED};
 pub use state::State;
 pub use tables::clear_table;
 pub use time::PUNCTUAL_MS;
@@ -47,6 +54,7 @@ use super::limits::{BURST_BYTES_MAX, TIME_MS_MAX};
 use super::meter::{Doubt, Meter};
 use super::plan::Plan;
 use super::value::Value;
+use weir_value::sensor::Role;
 
 /// The time that closes everything that is open.
 pub const END: i64 = state::NEVER - 1;
@@ -61,6 +69,8 @@ pub struct Emitted<'r> {
     pub unchanged: Option<&'r Value<'r>>,
     /// Whether a reading from a cut has caused it.
     pub is_merged: bool,
+    /// Whether it describes an alarm that is over, so that nothing may act on it.
+    pub is_past: bool,
 }
 
 /// The circumstances in which a row arrives.
@@ -93,6 +103,7 @@ pub struct Steps<'s> {
     meter: &'s Meter,
     emit: &'s mut dyn FnMut(Emitted<'_>),
     sighting: Sighting,
+    provenance: Provenance,
     /// Whether the current row comes from an entry that has closed, and not from a record.
     is_released: bool,
     fate: Fate,
@@ -111,14 +122,22 @@ impl<'s> Steps<'s> {
             meter,
             emit,
             sighting: Sighting::default(),
+            provenance: Provenance::default(),
             is_released: false,
             fate: Fate::Taken,
         }
     }
 
+    pub fn with(self, provenance: Provenance) -> Steps<'s> {
+        Steps { provenance, ..self }
+    }
+
     /// Takes a row whose slots of one input are filled.
     pub fn take(mut self, arrival: Arrival, row: &mut [Value<'_>]) -> Fate {
         self.sighting = arrival.sighting;
+        if self.sighting.role == Role::Retirement {
+            self.retire(arrival.time, row);
+        }
         if self.plan.joins_tables() {
             self.change_table(arrival, row, true);
         } else if self.plan.inputs[arrival.input].is_lookup || self.plan.reads_latest {
@@ -134,6 +153,9 @@ impl<'s> Steps<'s> {
     /// Takes a tombstone. Only the key of the row is filled.
     pub fn delete(mut self, arrival: Arrival, row: &mut [Value<'_>]) {
         self.sighting = arrival.sighting;
+        if arrival.input == 0 {
+            self.retire(arrival.time, row);
+        }
         if self.plan.joins_tables() {
             self.change_table(arrival, row, false);
         } else if self.plan.inputs[arrival.input].is_lookup || self.plan.reads_latest {
@@ -159,6 +181,7 @@ impl<'s> Steps<'s> {
 
     #[inline]
     fn after_filter(&mut self, passes: bool, time: i64, row: &mut [Value<'_>]) {
+        let passes = passes && self.counts(row);
         match &self.plan.grouping {
             Some(grouping) if passes => self.group(grouping, time, row),
             None if passes => self.after_grouping(time, row),
@@ -187,15 +210,19 @@ impl<'s> Steps<'s> {
         let columns: Vec<Value<'_>> =
             expressions.map(|expr| expr.eval(Row::new(row, meter))).collect();
         let key = key_of(plan, row, meter);
-        let is_due = plan.dead_band.is_none_or(|band| {
+        // Nothing acts on a past row, so it must not hide the next one.
+        let is_past = self.provenance.tense == Tense::Past;
+        let dead_band = plan.dead_band.filter(|_| !is_past);
+        let is_due = dead_band.is_none_or(|band| {
             !self.is_overtaken(&codec::key(b'C', &key, meter))
                 && self.has_changed(band, (time, &key), &columns)
         });
         if is_due {
             let is_merged = self.sighting.is_merged;
             let unchanged = plan.unchanged.map(|slot| &row[slot]);
-            self.emit(Emitted { time, key: &key, columns: Some(&columns), unchanged, is_merged });
-            if plan.dead_band.is_some() {
+            let emitted = Some(&columns[..]);
+            self.emit(Emitted { time, key: &key, columns: emitted, unchanged, is_merged, is_past });
+            if dead_band.is_some() {
                 self.remember((time, &key), &columns);
             }
         }
@@ -208,7 +235,8 @@ impl<'s> Steps<'s> {
             let key = key_of(self.plan, row, self.meter);
             self.remove(&codec::key(b'C', &key, self.meter));
             let is_merged = self.sighting.is_merged;
-            self.emit(Emitted { time, key: &key, columns: None, unchanged: None, is_merged });
+            let (key, is_past) = (&key, self.provenance.tense == Tense::Past);
+            self.emit(Emitted { time, key, columns: None, unchanged: None, is_merged, is_past });
         }
     }
 

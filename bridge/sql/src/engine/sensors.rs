@@ -1,11 +1,11 @@
-//! Alarms with hysteresis, silent sensors and dead bands, each for one result key at a time.
+//! Dead bands, each for one result key at a time.
 
+use super::Steps;
 use super::codec::{self, Reader, put, put_integer};
-use super::state::{NEVER, clock_of};
-use super::{SLACK_MS, Steps, key_of};
-use crate::eval::{Row, since_1970};
-use crate::plan::{ALARM, Alarm, Output, Plan};
-use crate::sql::ast::{DeadBand, Trigger};
+use super::state::NEVER;
+use crate::eval::since_1970;
+use crate::plan::{Output, Plan};
+use crate::sql::ast::DeadBand;
 use crate::value::Value;
 use weir_value::Step;
 
@@ -20,120 +20,6 @@ const TIME_NAMES: [&str; 7] = ["t", "ts", "tst", "at", "dt", "date", "epoch"];
 const TIME_SUFFIXES: [&str; 6] = ["time", "stamp", "_ts", "_at", "_ms", "seen"];
 
 impl Steps<'_> {
-    pub(super) fn watch(&mut self, alarm: &Alarm, time: i64, row: &mut [Value<'_>]) {
-        let meter = self.meter;
-        let raised = codec::key(b'A', &key_of(self.plan, row, meter), meter);
-        if meter.overrun().is_some() {
-            return;
-        }
-        if let (Trigger::Alarm { raise, .. }, 1..) = (&alarm.trigger, alarm.hold) {
-            let waiting = [b"H", &raised[1..]].concat();
-            self.catch_up(&waiting);
-            if self.state.get(&raised).is_none() {
-                return self.hold(alarm, &waiting, raise.test(Row::new(row, meter)), (time, row));
-            }
-        }
-        match &alarm.trigger {
-            Trigger::Alarm { raise, .. } if self.state.get(&raised).is_none() => {
-                if raise.holds(Row::new(row, meter)) {
-                    self.report(true, time, row);
-                    self.state.put(&raised, NEVER, meter, &[]);
-                }
-            }
-            Trigger::Alarm { raise, clear } => {
-                let is_over = match clear {
-                    Some(clear) => clear.holds(Row::new(row, meter)),
-                    None => raise.test(Row::new(row, meter)) == Some(false),
-                };
-                if is_over {
-                    self.clear(alarm, &raised, time, row);
-                }
-            }
-            Trigger::Silence(duration) => {
-                let last = [b"Z", &raised[1..]].concat();
-                let (before, mut stamp) = (self.alarm_time(&last), self.sighting.stamp);
-                // The timer does not fire while the query is behind.
-                if before.is_some_and(|(_, gap)| gap > *duration) {
-                    self.close(&last, stamp);
-                }
-                self.clear(alarm, &raised, time, row);
-                // A producer's older record restarts the timer, but is not the key's last row.
-                let newer = before.filter(|it| it.0 > stamp && !self.sighting.is_dated);
-                stamp = newer.map_or(stamp, |(newer, _)| newer);
-                self.set_alarm_time(&last, stamp, stamp);
-                if newer.is_none() || self.state.get(&last).is_none() {
-                    self.keep_row(&last, stamp + duration + alarm.delay + 1, (time, row));
-                }
-            }
-        }
-    }
-
-    /// Raises the alarm that a timer would have raised before the current row arrived.
-    fn catch_up(&mut self, waiting: &[u8]) {
-        if let Some((due, (time, gap))) = self.state.due(waiting).zip(self.alarm_time(waiting))
-            && self.plan.clock_runs
-            && due <= time + gap - SLACK_MS
-        {
-            self.close(waiting, due);
-        }
-    }
-
-    /// Follows a condition that must hold for a time. A row that makes it `NULL` changes nothing.
-    fn hold(
-        &mut self,
-        alarm: &Alarm,
-        waiting: &[u8],
-        holds: Option<bool>,
-        (time, row): (i64, &[Value<'_>]),
-    ) {
-        let since = self.state.get(waiting).map(|value| Reader(value).integer());
-        if holds == Some(true) {
-            if since.is_none() || self.alarm_time(waiting).is_none_or(|(last, _)| time > last) {
-                self.set_alarm_time(waiting, time, self.sighting.stamp);
-            }
-            let since = since.unwrap_or(time);
-            self.keep_row(waiting, since + alarm.hold + alarm.delay, (since, row));
-            if time >= since + alarm.hold {
-                self.close(waiting, time);
-            }
-        } else if holds == Some(false) && since.is_some() {
-            self.remove(waiting);
-            self.remove(&clock_of(waiting).unwrap_or_default());
-        }
-    }
-
-    fn keep_row(&mut self, key: &[u8], due: i64, (time, row): (i64, &[Value<'_>])) {
-        let meter = self.meter;
-        self.state.update(key, due, meter, &mut |_, out| {
-            put_integer(out, time);
-            row.iter().for_each(|value| put(out, value, meter));
-        });
-    }
-
-    /// Raises the alarm of a key that has been silent, or whose condition has held, for its time.
-    pub(super) fn raise_waiting<'a>(&mut self, key: &[u8], value: &'a [u8], row: &mut [Value<'a>]) {
-        let Some(alarm) = &self.plan.alarm else { return };
-        let mut reader = Reader(value);
-        let time = reader.integer();
-        row.fill_with(|| reader.value());
-        self.report(true, time + alarm.duration(), row);
-        if alarm.emits_clear || alarm.hold > 0 {
-            self.state.put(&[b"A", &key[1..]].concat(), NEVER, self.meter, &[]);
-        }
-    }
-
-    fn clear(&mut self, alarm: &Alarm, raised: &[u8], time: i64, row: &mut [Value<'_>]) {
-        if alarm.emits_clear && self.state.get(raised).is_some() {
-            self.report(false, time, row);
-        }
-        self.remove(raised);
-    }
-
-    fn report(&mut self, is_raised: bool, time: i64, row: &mut [Value<'_>]) {
-        row[ALARM] = Value::Bool(is_raised);
-        self.project(time, row);
-    }
-
     /// Returns whether a result leaves the dead band.
     pub(super) fn has_changed(
         &self,

@@ -10,6 +10,8 @@ use std::ops::{Bound, Range};
 use std::rc::Rc;
 
 use super::codec::Reader;
+use super::outages::Outages;
+use super::raised::Raised;
 use crate::limits::ENTRY_BYTES_MAX;
 use crate::meter::{Meter, Overrun};
 
@@ -26,8 +28,8 @@ const UPDATE_STEPS: usize = 128;
 /// The largest buffer for values that is kept between turns.
 const NEXT_BYTES_MAX: usize = 4 << 10;
 
-/// The first bytes of the keys that steps search by range: those of joins and sessions.
-const ORDERED: [u8; 4] = *b"IJLS";
+/// The first bytes of the keys that steps search by range: joins, sessions and held changes.
+const ORDERED: [u8; 5] = *b"IJLSU";
 
 /// The first byte of a clock's key.
 pub const CLOCK: u8 = b'K';
@@ -45,6 +47,9 @@ pub struct State {
     entries: HashMap<Key, Entry>,
     ordered: BTreeSet<Key>,
     schedule: Schedule,
+    raised: Raised,
+    /// They are saved with the query's progress, not as entries.
+    outages: Outages,
     clock_bytes: usize,
     /// The generation of the newest window, and its due time.
     generation: (i64, i64),
@@ -144,6 +149,27 @@ impl State {
         clocks.filter(|key| self.get(key).is_none()).collect()
     }
 
+    pub fn raised(&self) -> &Raised {
+        &self.raised
+    }
+
+    pub fn raised_mut(&mut self) -> &mut Raised {
+        &mut self.raised
+    }
+
+    pub fn outages(&self) -> &Outages {
+        &self.outages
+    }
+
+    pub fn outages_mut(&mut self) -> &mut Outages {
+        &mut self.outages
+    }
+
+    /// Returns the key of a change of an alarm that is held back, if there is any.
+    pub fn first_held(&self) -> Option<&Key> {
+        self.ordered.last().filter(|key| key[0] == b'U')
+    }
+
     pub fn clock_bytes(&self) -> usize {
         self.clock_bytes
     }
@@ -234,6 +260,13 @@ impl State {
             let entry = Entry { value: self.next[..].into(), due, is_dirty: true, is_saved: false };
             return self.insert(key.into(), entry);
         };
+        if key[0] == b'A' {
+            // Its place in the index depends on its value.
+            let is_saved = entry.is_saved;
+            let entry = Entry { value: self.next[..].into(), due, is_dirty: true, is_saved };
+            self.detach(key);
+            return self.insert(key.into(), entry);
+        }
         entry.is_dirty = true;
         if entry.value.len() == self.next.len() {
             entry.value.copy_from_slice(&self.next);
@@ -316,6 +349,7 @@ impl State {
             _ => {}
         }
         self.schedule.change(&key, NEVER, entry.due);
+        self.raised.add(&key, &entry.value);
         if ORDERED.contains(&key[0]) {
             self.ordered.insert(key.clone());
         }
@@ -330,6 +364,7 @@ impl State {
             self.clock_bytes -= bytes;
         }
         self.schedule.change(&key, entry.due, NEVER);
+        self.raised.remove(&key, &entry.value);
         self.ordered.remove(&key);
         Some((key, entry))
     }

@@ -172,7 +172,7 @@ impl Steps<'_> {
             }
             return true;
         };
-        let wanted = clock.reaches(due, patience);
+        let wanted = clock.reaches(due, patience) + self.postponement(&entry, clock.last_arrival());
         if wanted > timer || !self.plan.clock_runs && due > latest.max(clock.latest()) {
             self.state.set_timer(&key, if wanted > timer { wanted } else { horizon + RECHECK_MS });
         } else if self.follows_outer_join(&key)
@@ -296,7 +296,7 @@ impl Steps<'_> {
         let span = match key.get(1) {
             Some(b'J') => self.plan.pairing.as_ref().map(|pairing| pairing.span()),
             Some(b'W' | b'S') => self.plan.window().map(|window| window.span()),
-            Some(b'C' | b'P') => Some(CUT_MS_MAX / REMEMBERED_SPANS),
+            Some(b'A' | b'C' | b'P') => Some(CUT_MS_MAX / REMEMBERED_SPANS),
             _ => self.plan.alarm.as_ref().map(|alarm| alarm.duration() + alarm.delay),
         };
         Patience { span: span.unwrap_or(0), awaits_all: key.get(1) == Some(&b'J') }

@@ -9,6 +9,7 @@ use crate::format::Origin;
 use crate::meter::Meter;
 use crate::sql::ast::Trigger;
 use crate::value::Value;
+use weir_value::sensor::is_control_topic;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bearing {
@@ -57,6 +58,13 @@ impl Plan {
         if is_foreign && !is_named && !is_copied { Bearing::None } else { Bearing::Lost }
     }
 
+    /// Whether `WHERE` asks for the topic of a will, a setting or a command: by its name, or by a
+    /// pattern such as `tele/%/LWT`.
+    pub fn names_topic(&self, row: &[Value<'_>], meter: &Meter) -> bool {
+        let row = Row::new(row, meter);
+        self.filter.as_ref().is_some_and(|filter| self.inputs[0].is_singled_out(filter, row))
+    }
+
     /// Whether `WHERE` leaves a row out, whatever its value is.
     pub fn excludes(&self, input: usize, row: &[Value<'_>], meter: &Meter) -> bool {
         let (source, row) = (&self.inputs[input], Row::new(row, meter));
@@ -92,6 +100,19 @@ impl Input {
             Expr::Call(And | Or, all) => all.iter().any(|it| self.is_named_by(it, row)),
             Expr::Call(In | Like, _) => picks(),
             _ => condition.as_equality().is_some() && picks(),
+        }
+    }
+
+    fn is_singled_out(&self, condition: &Expr, row: Row<'_>) -> bool {
+        match condition {
+            Expr::Call(Function::And | Function::Or, all) => {
+                all.iter().any(|it| self.is_singled_out(it, row))
+            }
+            Expr::Call(Function::Like, operands) => {
+                matches!(&operands[1], Expr::Constant(Value::Text(it)) if is_control_topic(it))
+                    && self.is_named_by(condition, row)
+            }
+            _ => self.is_named_by(condition, row),
         }
     }
 

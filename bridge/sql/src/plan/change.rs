@@ -190,9 +190,6 @@ impl<'p> Change<'p> {
             Some(new) if raised > 0 && old.emits_clear && !new.emits_clear => {
                 effects.push(Lost(format!("the rows that would clear {alarms}")));
             }
-            Some(new) if is_silence(old) && !old.emits_clear && new.emits_clear => {
-                effects.push(changed("Keys that are already silent get no row when they return."));
-            }
             Some(_) => {
                 effects.push(Kept("raised alarms"));
                 if raised > 0 && filters(self.old) != filters(self.new) {

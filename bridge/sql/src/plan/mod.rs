@@ -182,6 +182,10 @@ impl Plan {
         self.window().is_some() || self.pairing.is_some() || self.alarm.as_ref().is_some_and(waits)
     }
 
+    pub fn is_persistent(&self) -> bool {
+        matches!(self.mode, Mode::Stream | Mode::Table)
+    }
+
     /// Whether windows stay open for as long as there is memory.
     pub fn is_patient(&self) -> bool {
         self.mode == Mode::Bounded && !self.sets_grace

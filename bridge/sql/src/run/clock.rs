@@ -8,6 +8,7 @@
 //! Between two processes, the clock advances by the time that the wall clock has gained, if any.
 
 use std::hash::{BuildHasher, RandomState};
+use std::ops::Range;
 use std::sync::LazyLock;
 use std::time::Instant;
 
@@ -102,6 +103,11 @@ impl Clock {
             None => moment.wall - moment.uptime,
         };
         Clock { origin, moment, has_own_times: saved.is_some_and(|it| it.has_own_times) }
+    }
+
+    /// The time since an earlier process last saved the clock.
+    pub fn time_off(&self, saved: Option<SavedClock>) -> Option<Range<i64>> {
+        Some(saved.filter(|it| it.process != PROCESS.1)?.now..self.at(self.moment.uptime))
     }
 
     pub fn save(&self, horizon: i64) -> SavedClock {

@@ -8,7 +8,8 @@ use weir_protocol::bytes::SliceReader;
 use super::clock::{LONG_AGO, Moment};
 use crate::catalog::Position;
 use crate::format::Record;
-use weir_client::{Bounds, OpenBatch, Place, RecordCursor, headers, record_timestamp};
+use weir_client::{Bounds, OpenBatch, Place, RecordCursor};
+use weir_client::{headers, record_timestamp, slot_of_epoch};
 
 /// The most generations of open windows, and the most ranges of records in no window, that a
 /// position remembers. Further ones are merged.
@@ -143,6 +144,18 @@ impl Cursor {
     pub fn is_merged(&self) -> bool {
         self.open.as_ref().is_some_and(|(header, _)| !header.is_external())
             && self.record().0.has_header(headers::MERGED)
+    }
+
+    /// Whether the next record is a result that nothing may act on.
+    pub fn is_past(&self) -> bool {
+        self.open.as_ref().is_some_and(|(it, _)| it.is_transactional() && !it.is_external())
+            && self.record().0.has_header(headers::PAST)
+    }
+
+    /// The slot of the gateway that has received the next record over MQTT, or 0.
+    pub fn gateway(&self) -> u8 {
+        let own = self.open.as_ref().filter(|(it, _)| self.has_mqtt_headers && !it.is_external());
+        own.map_or(0, |(header, _)| slot_of_epoch(header.producer_epoch))
     }
 
     pub fn resume_at(&mut self, horizon: i64) {

@@ -113,6 +113,11 @@ impl Inputs {
         self.has_moved
     }
 
+    /// Whether queries write to an input.
+    pub fn is_fed(&self, input: usize) -> bool {
+        self.topics[input].feed.is_some()
+    }
+
     pub fn take_replaced(&mut self) -> Vec<usize> {
         std::mem::take(&mut self.replaced)
     }

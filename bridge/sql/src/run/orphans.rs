@@ -34,7 +34,8 @@ pub async fn remove(
     // A definition of a newer release may be that of any id.
     let may_be_used = |key: &String| {
         definitions.values().any(Option::is_none)
-            || catalog::queries(definitions).any(|(_, query)| query.progress_key() == *key)
+            || catalog::queries(definitions)
+                .any(|(_, query)| key.starts_with(&query.progress_key()))
     };
     let orphans: Vec<&String> = progress.keys().filter(|key| !may_be_used(key)).collect();
     let ids: Vec<_> = orphans.iter().filter_map(|key| u64::from_str_radix(key, 16).ok()).collect();

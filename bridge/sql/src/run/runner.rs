@@ -123,6 +123,7 @@ impl Runner<'_> {
             _ => None,
         };
         let progress = self.shared.progress().read(&self.client, Reach::Visible).await?;
+        self.shared.set_alarms(Vec::new());
         let (mut statuses, mut survey) = (Vec::new(), Survey::default());
         for (definition, query) in catalog::queries(definitions) {
             let Some(progress) = query.progress(&progress) else { continue };

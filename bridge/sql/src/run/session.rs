@@ -175,6 +175,7 @@ impl<'s> Session<'s> {
         }
         let statuses = self.entries.iter().map(|it| (it.query().id, it.status(self.shared)));
         self.shared.set_status(statuses.collect());
+        self.shared.set_alarms(self.entries.iter().filter_map(Entry::alarms).collect());
         if has_more {
             return Ok(self.shared.take_signal());
         }
@@ -296,6 +297,7 @@ impl<'s> Session<'s> {
         let pauses = |it: &Entry| it.is_running() && current(it).is_some_and(|it| it.1.is_paused);
         if is_over || self.entries.iter().any(|it| pauses(it) || it.has_handed_over()) {
             self.check_permissions()?;
+            self.entries.iter_mut().for_each(Entry::note_end);
             self.commit(true).await?;
         }
         if is_over {

@@ -48,5 +48,5 @@ pub async fn locate(
         }
         inputs.push(InputPositions { topic_id: topic.id, partitions });
     }
-    Ok(Start { inputs, since_ms })
+    Ok(Start { inputs, since_ms, ..Start::default() })
 }

@@ -1,8 +1,8 @@
 //! Turns the results of a persistent query, and the records that it sets aside, into records.
 //!
 //! The node trusts the `mqtt.*` and `weir.*` headers in batches from the in-memory connection. So
-//! results have no headers but an empty [`MERGED`], and those of a record that is set aside are
-//! renamed.
+//! results have no headers but an empty [`MERGED`] or [`PAST`], and those of a record that is set
+//! aside are renamed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -24,7 +24,7 @@ use crate::shared::Shared;
 use crate::source::{Format, Kind, Source};
 use crate::store::{self, Reach};
 use crate::value::Value;
-use weir_client::headers::MERGED;
+use weir_client::headers::{MERGED, PAST};
 use weir_client::{Client, ErrorKind, NewTopic};
 use weir_net::runtime::wall_ms;
 use weir_schema::format::split_id;
@@ -235,7 +235,8 @@ impl Output for Writer {
         };
         let key = emitted.key.key_bytes();
         let bytes = key.as_deref().map_or(0, <[u8]>::len) + value.map_or(0, <[u8]>::len);
-        let mark: &[Header<'_>] = if emitted.is_merged { &[(MERGED, Some(b""))] } else { &[] };
+        let marks: [Header<'_>; 2] = [(MERGED, Some(b"")), (PAST, Some(b""))];
+        let mark = &marks[usize::from(!emitted.is_merged)..1 + usize::from(emitted.is_past)];
         let is_taken = fits
             && bytes <= bytes_max
             && meter.keep(memory_of(bytes + RECORD_OVERHEAD))

@@ -16,6 +16,7 @@ use crate::store::{self, Changes};
 use crate::value::Type;
 use weir_client::NewTopic;
 use weir_net::budget::Pool;
+use weir_net::runtime::wall_ms;
 
 impl Context {
     pub(super) async fn create(&self, create: &Create, sql: &str) -> Result<String> {
@@ -33,7 +34,10 @@ impl Context {
         let notes = self.fit_topics(&new, create).await?;
         let was_there = self.create_topics(&new, &properties).await?;
         self.shared.definitions().change(&self.client, &decide).await?;
-        Ok(describe_creation(&new, was_there) + &notes + &self.remarks(&new).await)
+        Ok(describe_creation(&new, was_there)
+            + describe_past(&new, create)
+            + &notes
+            + &self.remarks(&new).await)
     }
 
     pub(super) fn catalog_bytes_max(&self) -> usize {
@@ -103,7 +107,11 @@ impl Context {
         let _memory = self.reserve(plan.bytes)?;
         // An edit must not repeat results, even for an input that is new.
         let since = if self.replaces(create) { Some(Since::Now) } else { select.since };
-        let start = locate(&self.client, &plan, since, None).await?;
+        let mut start = locate(&self.client, &plan, since, None).await?;
+        start.created_ms = Some(wall_ms());
+        if since.is_none() && plan.alarm.is_none() && start.history_count() > 0 {
+            start.current = self.current_results(&plan.inputs[0].source.topic).await?;
+        }
         let random = generate(&SystemRandom::new());
         let random =
             random.map_err(|_| Error::new(ErrorKind::Unavailable, "cannot read random numbers"))?;
@@ -284,15 +292,29 @@ fn describe_creation(new: &Definition, was_there: bool) -> String {
     let Some(query) = &new.query else {
         return format!("Declared the {kind} {name} on the {which} topic {topic}.");
     };
-    let partitions = query.start.inputs.iter().take(1).flat_map(|input| &input.partitions);
-    let start = match partitions.map(|it| it.history_end - it.offset).sum::<i64>() {
+    let start = match query.start.history_count() {
         0 => "the next record".into(),
         1 => "1 stored record".into(),
-        // Offsets also count the markers of transactions, and records that were compacted.
         count => format!("up to {count} stored records"),
     };
     format!(
         "Created the {kind} {name}. It starts with {start}, and writes to the {which} topic \
          {topic}."
     )
+}
+
+/// Says what acts on the results of the stored records.
+fn describe_past(new: &Definition, create: &Create) -> &'static str {
+    let start = new.query.as_ref().map(|query| &query.start).filter(|it| it.history_count() > 0);
+    let Some((start, select)) = start.zip(create.select.as_ref()) else { return "" };
+    match (select.when.is_some() || start.current.is_some(), start.since_ms.is_some()) {
+        (true, false) => {
+            " Alarms that are already over go to that topic, but not to downlinks or webhooks."
+        }
+        (true, true) => {
+            " With SINCE, downlinks and webhooks also get alarms that are already over."
+        }
+        (false, false) => " Downlinks and sinks get those results too: SINCE NOW leaves them out.",
+        (false, true) => "",
+    }
 }

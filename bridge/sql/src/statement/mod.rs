@@ -3,6 +3,7 @@
 //! Permissions are checked before anything is looked up, and suggestions come only from what the
 //! user may see, so that an error reveals no names.
 
+mod alarms;
 mod collector;
 mod create;
 pub mod insert;

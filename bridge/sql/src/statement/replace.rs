@@ -1,7 +1,5 @@
 //! `CREATE OR REPLACE` of an existing name: reports what it cannot keep, and stores the change.
 
-use std::collections::HashSet;
-use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 
 use super::create::admit;
@@ -9,17 +7,12 @@ use super::properties::{self, Properties};
 use super::revise::revise;
 use super::show::steps;
 use super::{Context, Rows, conflict, denied};
-use crate::catalog::{Definition, Entries, Progress, Query, STATE};
+use crate::catalog::{Definition, Entries, Progress, Query};
 use crate::error::{Error, ErrorKind, Result};
 use crate::plan::{Change, Effect};
 use crate::sql::ast::{Create, Name, Since};
-use crate::store::{self, Changes, Reach};
+use crate::store::{Changes, Reach};
 use crate::value::Value;
-use weir_client::OwnedRecord;
-use weir_net::budget::Pool;
-
-/// The hash of an alarm's key takes at most this part of the memory of its entry.
-const HASH_SHARE: usize = 8;
 
 impl Context {
     /// Whether the statement changes an existing definition.
@@ -89,24 +82,6 @@ impl Context {
         }
         self.check_topics(&new, create).await?.0.into_iter().for_each(|it| rows.add_note(it));
         Ok(rows)
-    }
-
-    /// Counts the alarms that a query had raised at its last commit.
-    pub(super) async fn count_alarms(&self, query: &Query, progress: &Progress) -> Result<usize> {
-        // DROP must work even while memory is short.
-        let mut memory = self.client.budget().empty(Pool::Work);
-        memory.force_resize(progress.state_bytes as usize / HASH_SHARE);
-        let prefix = [&query.id.to_be_bytes()[..], b"A"].concat();
-        let (mut raised, hasher) = (HashSet::new(), RandomState::new());
-        let mut note = |record: OwnedRecord| match record.key.filter(|it| it.starts_with(&prefix)) {
-            Some(key) if record.value.is_some() => _ = raised.insert(hasher.hash_one(key)),
-            Some(key) => _ = raised.remove(&hasher.hash_one(key)),
-            None => {}
-        };
-        if progress.state_bytes > 0 {
-            store::read(&self.client, (STATE, 0), Reach::Visible, &mut note).await?;
-        }
-        Ok(raised.len())
     }
 
     /// Returns the definition as it is written, and all that would be stored for it.

@@ -2,7 +2,7 @@
 
 use super::create::output_of;
 use crate::access::Access;
-use crate::catalog::{self, Definition, Entries, Query, REVISED_VERSION};
+use crate::catalog::{self, Definition, Entries, Query, REVISED_VERSION, Start};
 use crate::error::{Error, ErrorKind, Result};
 use crate::format::Origin;
 use crate::plan::Change;
@@ -78,7 +78,7 @@ fn succeed(old: &Definition, mut new: Definition) -> Result<Definition> {
             start.clone_from(kept);
         }
     }
-    query.start.since_ms = before.start.since_ms;
+    query.start = Start { inputs: query.start.inputs, ..before.start.clone() };
     let bare = Query { earlier: Vec::new(), ..before.clone() };
     let last = Definition { query: Some(bare), ..old.clone() };
     let query = Query {

@@ -84,7 +84,8 @@ fn timers_run_on_with_the_new_duration() {
     }
     let mut query = Query::new("SELECT key FROM t WHEN value > 0 FOR 60 s");
     query.add(1, "k", "5").replace("SELECT key FROM t WHEN value > 9 FOR 60 s");
-    assert_eq!(query.until(99_000).check(&[]).state.bytes(), 0);
+    // Only the time of the key's last reading remains.
+    assert!(query.until(99_000).check(&[]).saved.keys().all(|key| key.starts_with(b"KA")));
 }
 
 #[test]

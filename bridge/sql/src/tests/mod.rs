@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod alarms;
 mod clocks;
 mod edits;
 mod expressions;
@@ -18,8 +19,9 @@ mod tables;
 use std::collections::BTreeMap;
 
 use weir_protocol::batch::Headers;
+use weir_value::sensor::Role;
 
-use super::engine::{Arrival, END, Emitted, Fate, State, Steps};
+use super::engine::{Arrival, END, Emitted, Fate, Provenance, Sighting, State, Steps};
 use super::error::Result;
 use super::format::{Record, decode, encode};
 use super::meter::Meter;
@@ -41,6 +43,9 @@ struct Query {
     /// While it is behind, no timer fires.
     is_behind: bool,
     offset: i64,
+    /// These apply to the next records.
+    provenance: Provenance,
+    role: Role,
     /// Each result as "key value", and "late" or the reason for each record that was set aside.
     results: Vec<String>,
 }
@@ -85,6 +90,8 @@ impl Query {
             time: 0,
             is_behind: false,
             offset: 0,
+            provenance: Provenance::default(),
+            role: Role::Reading,
             results,
         }
     }
@@ -119,7 +126,7 @@ impl Query {
         self.time = receipt.arrival.unwrap_or(self.time);
         let sensor = weir_protocol::checksum::crc32c_append(!(input as u32), key.as_bytes());
         let clock = Clock::new(None, Moment { uptime: self.time, wall: self.time });
-        let sighting = clock.sight(sensor, receipt, own_time);
+        let sighting = Sighting { role: self.role, ..clock.sight(sensor, receipt, own_time) };
         let (time, offset, key) =
             (own_time.unwrap_or(receipt.stamp), self.offset, Some(key.as_bytes()));
         let record = Record {
@@ -136,6 +143,7 @@ impl Query {
         let mut emit = collect(&self.plan, &self.meter, &mut self.results);
         self.meter.start();
         let steps = Steps::new(&self.plan, &mut self.state, &self.meter, &mut emit);
+        let steps = steps.with(self.provenance);
         let set_aside =
             match decode((&source.source, &source.reads), &record, &[None, None], &mut row) {
                 Err(reason) => Some(reason),
@@ -173,6 +181,7 @@ impl Query {
         let mut may_fire = time == END || self.plan.mode != Mode::Bounded && !self.is_behind;
         while may_fire && self.meter.overrun().is_none() {
             let steps = Steps::new(&self.plan, &mut self.state, &self.meter, &mut emit);
+            let steps = steps.with(self.provenance);
             may_fire =
                 if time == END { steps.force(END, END) } else { steps.tick(self.time, self.time) };
         }
@@ -184,7 +193,9 @@ impl Query {
                 None => self.saved.remove(key),
             };
         });
+        let outages = self.state.outages().clone();
         self.state = State::default();
+        *self.state.outages_mut() = outages;
         for (key, (due, value)) in &self.saved {
             self.state.load(key, Some((*due, value)), &Meter::for_steps(0));
         }
@@ -209,9 +220,10 @@ fn collect(plan: &Plan, meter: &Meter, results: &mut Vec<String>) -> impl FnMut(
         }
         let key = emitted.key.key_bytes().unwrap_or_default();
         results.push(format!(
-            "{} {}",
+            "{} {}{}",
             String::from_utf8_lossy(&key),
-            String::from_utf8(value).unwrap()
+            String::from_utf8(value).unwrap(),
+            if emitted.is_past { " past" } else { "" }
         ));
     }
 }

@@ -10,7 +10,6 @@ use crate::delivery::groups::shared_filter;
 use crate::delivery::{Audience, Converter, LOG, Message, RETAINED, copied, scan};
 use crate::encoding::Payload;
 use crate::ingest::{TopicSpec, topics};
-use crate::mode::LOGGING_EPOCH;
 use crate::net::context::Context;
 use crate::notices::Cursor;
 use bytes::Bytes;
@@ -51,7 +50,8 @@ impl Purpose<'_> {
         match self {
             Purpose::Downlink => !Converter::is_publish(batch, record),
             Purpose::Import => {
-                batch.producer_epoch < LOGGING_EPOCH && Converter::is_publish(batch, record)
+                batch.producer_epoch < weir_client::LOGGING_EPOCH
+                    && Converter::is_publish(batch, record)
             }
             Purpose::Group(_) => true,
         }

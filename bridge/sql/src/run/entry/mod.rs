@@ -16,6 +16,7 @@
 //!
 //! A query that stops drops its task, and with it everything since its last commit.
 
+mod listing;
 mod start;
 
 use std::sync::Arc;
@@ -73,6 +74,7 @@ pub struct Entry {
     flow: Flow,
     is_out_of_space: bool,
     pace: Pace,
+    listing: Option<listing::Listing>,
 }
 
 struct Running {
@@ -108,6 +110,7 @@ impl Entry {
             flow: Flow::default(),
             is_out_of_space: false,
             pace: Pace::default(),
+            listing: None,
         }
     }
 
@@ -165,13 +168,17 @@ impl Entry {
     /// Whether it has results to commit, or a new state that other gateways should see. The first
     /// loss of each kind counts, too: its count must not return to 0 after an acknowledgement.
     pub fn is_urgent(&self) -> bool {
-        self.running.as_ref().is_some_and(Running::has_results) || self.has_news()
+        self.has_output() || self.has_news()
     }
 
     /// Like [`Entry::is_urgent`], except for results that can wait for a later commit.
     pub fn is_due(&self) -> bool {
-        let is_due = |it: &Running| it.has_results() && self.pace.allows(Instant::now());
-        self.running.as_ref().is_some_and(is_due) || self.has_news()
+        self.has_output() && self.pace.allows(Instant::now()) || self.has_news()
+    }
+
+    fn has_output(&self) -> bool {
+        self.running.as_ref().is_some_and(Running::has_results)
+            || self.listing.as_ref().is_some_and(listing::Listing::needs_commit)
     }
 
     fn has_news(&self) -> bool {
@@ -273,6 +280,7 @@ impl Entry {
         }
         let (attempt, at) = (self.query().attempt, Instant::now());
         self.running = None;
+        self.listing.iter_mut().for_each(listing::Listing::roll_back);
         self.halt = Some(Halt { state, error, attempt, at, needs: None, is_refused: false });
     }
 
@@ -324,7 +332,9 @@ impl Entry {
         let turn = running.task.work(&mut running.writer, state_bytes_max)?;
         self.flow.read += running.task.take_read_bytes();
         self.flow.written += (running.writer.pending_bytes() - pending) as u64;
-        if running.task.counters() != self.committed.counters {
+        self.listing.iter_mut().for_each(|listing| listing.update(&mut running.task));
+        let Running { task, .. } = &*running;
+        if task.counters() != self.committed.counters || task.has_outrun(&self.committed) {
             running.changed_at.get_or_insert_with(Instant::now);
         }
         running.note_turn(turn);
@@ -381,6 +391,9 @@ impl Entry {
             task.save(&mut self.committed);
             handover.iter().for_each(|handover| handover.apply(&mut self.committed));
             *changed_at = None;
+        }
+        if let Some((listing, query)) = self.listing.as_mut().zip(self.definition.query.as_ref()) {
+            fits &= listing.save(query, outbox);
         }
         self.committed.version = self.committed.least_version();
         let key = self.query().progress_key();

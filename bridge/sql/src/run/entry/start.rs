@@ -3,6 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use super::listing::Listing;
 use super::{Entry, Halt, Running};
 use crate::catalog::Progress;
 use crate::meter::Overrun;
@@ -76,7 +77,10 @@ impl Entry {
                     positions.for_each(|position| position.first = position.offset);
                 }
                 let schemas = (shared.registry(), access);
-                let task = Task::new((plan, meter), &self.committed, since_ms, schemas);
+                let mut task = Task::new((plan, meter), &self.committed, since_ms, schemas);
+                task.resume(&query.start, &self.committed);
+                let stored = shared.progress().last_read();
+                self.listing.get_or_insert_with(|| Listing::new((&definition, query), &stored));
                 let refusal = self.halt.take().filter(|halt| halt.is_refused);
                 self.running = Some(Running::new(task, writer, refusal.and_then(|it| it.error)));
             }

@@ -3,6 +3,7 @@
 //! [`Task::fill`] does the I/O and [`Task::work`] the rest, so that a caller can check permissions
 //! in between. State and positions agree whenever neither is running, until `work` fails.
 
+mod alarms;
 mod edit;
 mod fields;
 mod records;
@@ -20,7 +21,7 @@ use super::inputs::Inputs;
 use super::schemas::Schemas;
 use crate::access::Access;
 use crate::catalog::{InputPositions, Position, Progress};
-use crate::engine::{END, Emitted, State, Steps, clear_table};
+use crate::engine::{END, Emitted, Provenance, State, Steps, clear_table};
 use crate::format::Record;
 use crate::meter::{Meter, Overrun};
 use crate::plan::{Mode, Plan};
@@ -77,6 +78,7 @@ pub struct Task {
     read_bytes: u64,
     slice: Slice,
     timers: time::Timers,
+    past: alarms::Past,
 }
 
 /// The reason why a turn has ended.
@@ -108,6 +110,7 @@ struct Processor {
     has_lost_result: bool,
     /// Whether the current record only fills a table, and causes no result.
     is_reloading: bool,
+    provenance: Provenance,
     schemas: Schemas,
     clock: Clock,
     counters: Counters,
@@ -151,18 +154,27 @@ impl Task {
         // This entry is part of the memory that every query has.
         Steps::new(&plan, &mut state, &Meter::for_steps(usize::MAX), &mut |_| {}).open_total();
         let clock = Clock::new(progress.clock, Moment::now());
+        if plan.watches_silence() {
+            *state.outages_mut() = progress.outages.clone();
+            clock
+                .time_off(progress.clock)
+                .into_iter()
+                .for_each(|it| state.outages_mut().note_off(it));
+        }
         let mut inputs = Inputs::new(&plan, &progress.inputs);
         let horizon = progress.clock.and_then(|saved| saved.horizon);
         inputs.resume_at(horizon.map_or(LONG_AGO, |time| clock.uptime_at(time)));
         Task {
             inputs,
             timers: time::Timers::new(progress),
+            past: alarms::Past::default(),
             processor: Processor {
                 state,
                 meter,
                 is_applying: false,
                 has_lost_result: false,
                 is_reloading: false,
+                provenance: Provenance::default(),
                 schemas: Schemas::new(registry, access),
                 clock,
                 counters: progress.counters,
@@ -218,6 +230,8 @@ impl Task {
         }
         (progress.inputs, progress.counters) = (self.inputs.positions(), *counters);
         progress.fields = self.processor.fields.uses().cloned().collect();
+        progress.is_in_history = self.past.is_in_history();
+        progress.outages.clone_from(state.outages());
         progress.state_bytes = state.counted_bytes() as u64;
         progress.clock = Some(clock.save(self.inputs.horizon()));
     }
@@ -281,6 +295,7 @@ impl Task {
         patience: Duration,
     ) -> weir_client::Result<()> {
         self.processor.schemas.look_up().await;
+        self.check_site(client).await;
         let (start, missed) = (Instant::now(), &mut self.processor.counters.missed);
         let outcome = self.inputs.fill(client, feeds, missed, patience).await;
         let repeated = if std::mem::take(&mut self.has_released) { 3 } else { 1 };
@@ -370,6 +385,7 @@ impl Task {
         let is_shared = plan.pairing.is_some()
             || plan.grouping.as_ref().is_some_and(|it| it.window.is_some() && !it.is_per_key);
         let receipt = self.inputs.receipt(index, is_shared);
+        self.processor.provenance = self.provenance(index, receipt.is_merged);
         let (cursor, processor) = (self.inputs.cursor(index), &mut self.processor);
         let (position, counters) = (cursor.position(), processor.counters);
         processor.meter.start();

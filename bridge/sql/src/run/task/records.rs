@@ -17,7 +17,7 @@ use weir_client::headers;
 use weir_protocol::checksum::crc32c_append;
 use weir_schema::format::split_id;
 use weir_value::Payload;
-use weir_value::sensor::Role;
+use weir_value::sensor::{Role, is_control_topic};
 
 /// The memory for values, and for state, that is reserved before a query with state takes a step.
 /// Waiting is simple until then, whereas a shortage halfway means returning to the last commit.
@@ -129,6 +129,13 @@ impl Processor {
         }
         if plan.alarm.is_some() && input == 0 {
             sighting.role = record.role();
+            // The result of another query has kept only the key of its MQTT message.
+            if receipt.is_stamped
+                && !record.has_header(headers::TOPIC)
+                && is_control_topic(&String::from_utf8_lossy(record.key.unwrap_or_default()))
+            {
+                sighting.role = Role::Control;
+            }
             self.fields.inspect(&plan, &row, &sighting, &self.meter);
         }
         let &Record { partition, offset, .. } = record;
@@ -157,6 +164,7 @@ impl Processor {
         let mut emit =
             counting((&mut self.counters, &mut self.has_lost_result), &self.meter, output);
         let steps = Steps::new(&self.plan, &mut self.state, &self.meter, &mut emit);
+        let steps = steps.with(self.provenance);
         if record.value.is_none() {
             steps.delete(arrival, row);
             return false;
@@ -210,7 +218,7 @@ impl Processor {
     ) -> bool {
         let mut emit =
             counting((&mut self.counters, &mut self.has_lost_result), &self.meter, output);
-        step(Steps::new(&self.plan, &mut self.state, &self.meter, &mut emit))
+        step(Steps::new(&self.plan, &mut self.state, &self.meter, &mut emit).with(self.provenance))
     }
 }
 

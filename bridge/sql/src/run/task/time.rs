@@ -2,7 +2,7 @@
 
 use super::{Output, Processor, Task};
 use crate::catalog::Progress;
-use crate::engine::{END, SLACK_MS, Steps};
+use crate::engine::{END, Provenance, SLACK_MS, Steps};
 use crate::plan::{Alarm, Mode};
 use crate::run::clock::{Feed, LONG_AGO, TRANSIT_MS};
 use crate::sql::ast::Trigger;
@@ -49,6 +49,9 @@ impl Task {
     /// Closes the entries of keys that have stopped, or all of them at the end of a `SELECT`.
     /// Returns false if the turn must end first.
     pub(super) fn run_timers(&mut self, output: &mut dyn Output) -> bool {
+        if !self.before_timers(output) {
+            return false;
+        }
         let Processor { clock, state, plan, .. } = &self.processor;
         let (horizon, (_, latest)) = (self.inputs.horizon(), self.inputs.times());
         if plan.mode == Mode::Bounded {
@@ -68,6 +71,7 @@ impl Task {
         let until = clock.at(horizon - TRANSIT_MS);
         let is_done =
             state.next_timer() > until || self.repeat(output, &|it| it.tick(until, latest));
+        let is_done = is_done && self.after_timers(output);
         if is_done {
             self.timers.emitted = horizon;
         }
@@ -84,6 +88,7 @@ impl Task {
             && let time = time.min(it.clock.moment().wall)
             && it.state.next_due() <= time
         {
+            self.processor.provenance = Provenance { tense: self.past.tense(), gateway: 0 };
             return self.repeat(output, &|steps| steps.force(time, time));
         }
         !output.is_full()

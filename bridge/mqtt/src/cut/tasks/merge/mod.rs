@@ -32,7 +32,6 @@ use crate::cut::Offsets;
 use crate::delivery::{LOG, RETAINED};
 use crate::hub::{Rejoin, Tail};
 use crate::ingest::{TopicMetadata, TopicNumber, topics};
-use crate::mode::LOGGING_EPOCH;
 use crate::net::context::{Context, all_topics, clock};
 use crate::net::{start, tails, takeover};
 use futures_lite::future;
@@ -86,9 +85,10 @@ async fn merge(
 ) -> Result<(), Error> {
     let client = context.client();
     let began = runtime::now();
+    let epoch = weir_client::site_epoch(context.peek().ingest().node());
     let new_producer = async || {
         let granted = client.init_producer_id(None).await?;
-        Ok::<_, Error>((granted.producer_id, LOGGING_EPOCH))
+        Ok::<_, Error>((granted.producer_id, epoch))
     };
     let (producer, merger) = future::try_zip(new_producer(), new_producer()).await?;
     let time = context.store().0.site().time;
