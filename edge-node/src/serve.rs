@@ -135,7 +135,7 @@ async fn run(
     bridge.with_mqtt(|mqtt| listening.add_mqtt(mqtt));
     let _alarms = bridge.watch_cuts().map(|watch| spawn_local(&executor, watch));
     let node = Node::new(handle.clone(), &executor);
-    let observer = Observer::new(node.clone(), bridge.clone(), logins.clone(), config);
+    let observer = Observer::new(node.clone(), bridge.clone(), logins.clone(), &store, config);
     let fleet = Fleet::new(config, observer.clone());
     let running = Running::new(config, layers, &observer, &fleet, &guard, crashes);
     spawn_local(&executor, reload::watch(running.clone())).detach();

@@ -91,6 +91,9 @@ pub const LOCAL_TO: &str = "mqtt.local_to";
 /// In the local store: the shared subscriptions that have received a message.
 pub const LOCAL_GROUPS: &str = "mqtt.local_groups";
 
+/// On a record without a value: it retires a sensor, and is not for any device or sink.
+pub const RETIREMENT: &str = "weir.retirement";
+
 /// Returns the name of the header that stores a user property.
 pub fn of_property(name: &str) -> Cow<'_, str> {
     if is_reserved(name) { format!("{PROPERTY}{name}").into() } else { name.into() }

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use super::reader::Entry;
 use super::template::{Allowance, Input, Part};
 use super::{Context, Sink};
+use weir_client::headers::RETIREMENT;
 use weir_client::{OwnedRecord, headers};
 use weir_net::runtime::within;
 use weir_schema::format::{Schema, split_id};
@@ -54,6 +55,9 @@ impl<'a> Renderer<'a> {
         record: &OwnedRecord,
         bytes_max: usize,
     ) -> Result<Option<String>, RenderError> {
+        if record.value.is_none() && record.headers.iter().any(|(name, _)| name == RETIREMENT) {
+            return Ok(None);
+        }
         let text_max = bytes_max / COPIES;
         let key = self.decode(record.key.as_deref(), record, text_max).await?;
         let value = self.decode(record.value.as_deref(), record, text_max).await?;

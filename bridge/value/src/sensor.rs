@@ -63,11 +63,6 @@ pub fn is_control_topic(name: &str) -> bool {
         || (0..levels.len()).any(is_control)
 }
 
-/// Whether a payload is neither a will nor a deletion. A name without such a payload is no sensor.
-pub fn is_reading(payload: Option<&[u8]>, is_retained: bool) -> bool {
-    payload.is_some_and(|it| if it.is_empty() { !is_retained } else { !is_presence(it) })
-}
-
 /// Whether a payload is that of a will, or of the message that replaces it after a connect.
 fn is_presence(payload: &[u8]) -> bool {
     const WORDS: [&[u8]; 6] =

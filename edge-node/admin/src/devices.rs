@@ -79,6 +79,11 @@ impl<'a> Broker<'a> {
         self.devices.clear_retained(topic).await.map_err(|error| explain(error, topic))
     }
 
+    /// Deletes a topic's retained message, if it has one, without sending anything to subscribers.
+    pub async fn forget_retained(&self, topic: &str) -> Result<bool, Error> {
+        self.devices.forget_retained(topic).await.map_err(|error| explain(error, topic))
+    }
+
     /// Explains the failure of a change, with the host of the gateway that can make it.
     async fn locate(&self, result: Result<(), devices::Error>, id: &str) -> Result<(), Error> {
         let Err(devices::Error::Elsewhere(node)) = result else {

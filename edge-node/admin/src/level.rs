@@ -23,6 +23,19 @@ const EARLY_VERSIONS: [(i16, &str); 3] = [(2, "0.1"), (9, "0.2"), (10, "0.3")];
 /// The time allowed for each gateway, so that a silent one does not hold up the status.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
+/// Whether the client is connected to a gateway, rather than to another Kafka broker.
+pub async fn is_gateway(client: &Client) -> Result<bool> {
+    let features = client.request(Broker::Any, &features_request()).await?.supported_features;
+    Ok(features.iter().any(|it| it.name == FEATURE))
+}
+
+fn features_request() -> ApiVersionsRequest {
+    ApiVersionsRequest {
+        client_software_name: "weir".into(),
+        client_software_version: env!("CARGO_PKG_VERSION").into(),
+    }
+}
+
 /// The status of a site with its level.
 #[derive(Serialize)]
 pub struct SiteDescription {
@@ -147,11 +160,7 @@ impl Level {
 
     /// Adds what one gateway knows.
     async fn query(&mut self, client: &Client, node: i32) -> Result<()> {
-        let request = ApiVersionsRequest {
-            client_software_name: "weir".into(),
-            client_software_version: env!("CARGO_PKG_VERSION").into(),
-        };
-        let features = client.request(Broker::Node(node), &request).await?;
+        let features = client.request(Broker::Node(node), &features_request()).await?;
         let own = features.supported_features.iter().find(|it| it.name == FEATURE);
         let current = features.finalized_features.iter().find(|it| it.name == FEATURE);
         let Some((own, current)) = own.zip(current) else { return Ok(()) };

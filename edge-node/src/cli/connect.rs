@@ -19,9 +19,9 @@ use weir_protocol::wire::cluster::DescribeClusterRequest;
 const SECURE: [&str; 3] = ["ssl", "sasl_ssl", "tls"];
 /// The time allowed for finding out why a request has failed.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-const CUT_OFF: &str = "the gateway is cut off from its site: the controller is unreachable. Check \
-                       that a majority of the voters is running and can reach each other and this \
-                       gateway. `weir status` shows its state";
+pub const CUT_OFF: &str = "the gateway is cut off from its site: the controller is unreachable. \
+                           Check that a majority of the voters is running and can reach each \
+                           other and this gateway. `weir status` shows its state";
 
 impl KafkaTarget {
     pub fn bootstrap(&self) -> Result<Vec<String>, Failure> {

@@ -1,21 +1,25 @@
 //! `weir last`: shows the latest value of every sensor, or the sensors that have gone silent.
+//! `weir retire` removes one from them.
 
-use super::Outcome;
-use super::args::LastArgs;
-use super::output::{ProgressLine, Table, print, print_json, print_notice_folded};
+use super::args::{HttpTarget, KafkaTarget, LastArgs, RetireArgs};
+use super::connect::CUT_OFF;
+use super::http::READ_TIMEOUT;
+use super::output::{ProgressLine, Table, print, print_done, print_json, print_notice_folded};
+use super::{Failure, Outcome};
 use serde::Serialize;
 use smol::Timer;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 use weir_admin::readings::{
-    Coverage, Kinds, Limits, Reader, Readings, Search, Sensor, Summary, Topics, View, printable,
-    query_outputs,
+    Coverage, Kinds, Limits, Reader, Readings, Rule, SEARCH_TIME, Search, Sensor, Summary, Topics,
+    View, printable, query_outputs,
 };
 use weir_admin::records::Payload;
 use weir_admin::text::moment::Moment;
 use weir_admin::text::units::{format_age, format_count};
 use weir_admin::text::{counted, lossy};
 use weir_client::Client;
+use weir_net::http::{FORM, Method, Request, escaped};
 
 /// The maximum number of sensors held in memory.
 const SENSORS_MAX: usize = 1_000_000;
@@ -31,6 +35,9 @@ const CATCH_UP_TIME: Duration = Duration::from_secs(5);
 const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// The interval at which topics are listed again and progress is shown.
 const STEP: Duration = Duration::from_secs(1);
+
+/// Longer than the gateway takes to find a sensor, so that its explanation arrives.
+pub const RETIRE_TIMEOUT: Duration = SEARCH_TIME.saturating_add(READ_TIMEOUT.saturating_mul(2));
 
 /// A sensor in the output of `--json`.
 #[derive(Serialize)]
@@ -53,7 +60,9 @@ struct Reading<'a> {
 
 pub fn command(args: &LastArgs) -> Outcome {
     let client = args.target.client()?;
-    let mut readings = args.target.run(read(&client, args))?;
+    let is_gateway = args.target.run(weir_admin::level::is_gateway(&client))?;
+    let rule = is_gateway.then(|| rule_of(&args.target)).flatten().unwrap_or_default();
+    let mut readings = args.target.run(read(&client, args, rule)).map_err(explain)?;
     let kinds = match args.silent {
         Some(None) => Kinds::Silent,
         // Scripts look up any name in the JSON.
@@ -77,6 +86,32 @@ pub fn command(args: &LastArgs) -> Outcome {
         print_notice_folded(&format!("{topics} not shown; `weir last '#'` includes them\n"));
     }
     Ok(())
+}
+
+pub fn retire(RetireArgs { sensor, topic, target }: &RetireArgs) -> Outcome {
+    let topic = escaped(topic.as_deref().unwrap_or_default());
+    let body = format!("name={}&topic={topic}", escaped(sensor));
+    let request = Request::new(Method::POST, "/api/v1/sensors/retire").body(FORM, body);
+    target.body_of(request, RETIRE_TIMEOUT)?;
+    let name = if target.json { sensor.clone() } else { printable(sensor, usize::MAX) };
+    print_done("retired", &[name], target.json)
+}
+
+fn explain(failure: Failure) -> Failure {
+    match failure {
+        Failure::Failed(message) if message == CUT_OFF => Failure::Failed(format!(
+            "{message}. The readings that it receives meanwhile join their topics at the merge, \
+             so `weir last` cannot show them yet"
+        )),
+        other => other,
+    }
+}
+
+/// The gateway's own rule for silence, if its HTTP server can be reached and tells it.
+fn rule_of(target: &KafkaTarget) -> Option<Rule> {
+    let http = target.bootstrap().ok()?.iter().find_map(|it| target.login.http_address_at(it));
+    let target = HttpTarget { http: Some(http?), login: target.login.clone(), json: false };
+    target.get("/api/v1/sensors/silence").ok()
 }
 
 fn print_table(args: &LastArgs, view: &View<'_>, sensors: &[Sensor<'_>]) -> Outcome {
@@ -158,7 +193,7 @@ fn by_name<'a>(sensors: &[Sensor<'a>]) -> BTreeMap<String, Reading<'a>> {
     found
 }
 
-async fn read(client: &Client, args: &LastArgs) -> weir_admin::Result<Readings> {
+async fn read(client: &Client, args: &LastArgs, rule: Rule) -> weir_admin::Result<Readings> {
     for topic in &args.topic {
         weir_admin::topics::metadata(client, topic).await?;
     }
@@ -171,6 +206,9 @@ async fn read(client: &Client, args: &LastArgs) -> weir_admin::Result<Readings> 
     let decoder = args.decoding.decoder(client, &args.target);
     let since = args.since.map_or(Moment::now().0 - DAY_MS, |since| since.0);
     let mut readings = Readings::new(client, decoder, args.filters.clone(), limits).since(since);
+    if let Err(error) = readings.apply(rule).await {
+        log::debug!("cannot read the saved sensors: {error}");
+    }
     let mut progress = ProgressLine::new(STEP);
     read_until(&mut readings, topics, None, &mut progress).await?;
     if readings.is_full() {

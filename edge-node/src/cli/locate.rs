@@ -124,6 +124,18 @@ impl Login {
         Some(listeners.addresses(Protocol::Http, is_tls).first()?.port)
     }
 
+    /// Finds the HTTP address of the gateway at a Kafka address, without guessing.
+    pub(super) fn http_address_at(&self, kafka: &str) -> Option<String> {
+        let wants_tls = self.tls(is_secure(kafka)).is_some();
+        let Address { host, port } = kafka_address(kafka, wants_tls).ok()?;
+        let url = url_of(&host, port, wants_tls).ok()?;
+        let Probed::Gateway(listeners) = self.probe(&url) else { return None };
+        let named = &Named { text: kafka.into(), origin: "--bootstrap", protocol: None };
+        Search { named, login: self, wanted: Protocol::Http, wants_tls }
+            .choose(&url, &listeners)
+            .ok()
+    }
+
     fn named(&self, wanted: Protocol, variable: &dyn Fn(&str) -> Option<String>) -> Option<Named> {
         let of = |protocol: Protocol| {
             let [_, _, origin, _] = protocol.words();

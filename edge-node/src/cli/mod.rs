@@ -154,6 +154,7 @@ fn dispatch(cli: &mut Cli) -> Outcome {
             args.decoding.name_gateway(&mut args.target);
             last::command(args)
         }
+        Command::Retire(args) => last::retire(args),
         Command::Device(command) => device::command(command),
         Command::Sql(args) => sql::command(args),
         Command::Status(args) if args.ready => status::check(&args.target, "/readyz", "ready\n"),

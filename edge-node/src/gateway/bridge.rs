@@ -11,16 +11,20 @@ use log::error;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
+use weir_admin::records::Decoder;
+use weir_admin::schemas::Schemas;
 use weir_client::LocalNode;
 use weir_client::{Bootstrap, DownlinkGate, DownlinksStarting, FollowerKind};
 use weir_mirror::Route;
 use weir_mqtt::Mqtt;
 use weir_mqtt::settings;
 use weir_net::auth::Authority;
+use weir_net::budget::Budget;
 use weir_net::runtime::{LocalBoxed, lock, unblock};
 use weir_net::tls::Acceptor;
 use weir_protocol::limits::Memory;
 use weir_schema::Registry;
+use weir_schema::rest::Rights;
 use weir_sink::Sinks;
 use weir_sql::{Coverages, Queries};
 
@@ -111,6 +115,16 @@ impl Bridge {
     /// `None` unless `[schemas]` has a listener.
     pub fn registry(&self) -> Option<Registry> {
         self.registry.clone()
+    }
+
+    /// Decodes with the schemas that `rights` allow.
+    pub fn decoder(&self, budget: Budget, rights: &(impl Rights + Clone + 'static)) -> Decoder {
+        let Some(registry) = self.registry() else { return Decoder::default() };
+        let rights = rights.clone();
+        Decoder::within(budget, move |id| {
+            let (registry, rights) = (registry.clone(), rights.clone());
+            Box::pin(async move { Schemas::new(registry, &rights).parsed(id).await })
+        })
     }
 
     /// Holds back downward routes while the configuration changes.

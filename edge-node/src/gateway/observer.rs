@@ -11,15 +11,18 @@ use crate::config::Config;
 use crate::driver::Handle;
 use crate::status::health::{self, Problem};
 use crate::status::losses::LossLog;
+use crate::status::outages::Outages;
 use crate::status::problem_log::ProblemLog;
 use crate::status::readiness::{Readiness, Verdict};
 use crate::status::{ClockOffset, RelayedLink, Status, excerpt};
+use crate::storage::Store;
 use crate::tls::{Expiries, system_ca_age_seconds};
 use log::info;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
+use weir_admin::readings::Rule;
 use weir_mirror::fleet;
 use weir_net::runtime::lock;
 use weir_net::tls::client::SYSTEM_CA;
@@ -35,6 +38,7 @@ pub struct Observer {
     site: Dealings,
     problem_log: Arc<ProblemLog>,
     losses: Arc<LossLog>,
+    outages: Outages,
     readiness: Mutex<Readiness>,
     started_alone: AtomicBool,
     memory_shortfall: Mutex<Option<String>>,
@@ -44,7 +48,13 @@ pub struct Observer {
 }
 
 impl Observer {
-    pub fn new(node: Node, bridge: Arc<Bridge>, logins: Logins, config: &Config) -> Arc<Observer> {
+    pub fn new(
+        node: Node,
+        bridge: Arc<Bridge>,
+        logins: Logins,
+        store: &Store,
+        config: &Config,
+    ) -> Arc<Observer> {
         Arc::new(Observer {
             node,
             bridge,
@@ -55,6 +65,7 @@ impl Observer {
             site: Dealings::default(),
             problem_log: ProblemLog::open(&config.node.data),
             losses: LossLog::open(&config.node.data),
+            outages: Outages::open(&config.node.data, store),
             readiness: Mutex::default(),
             started_alone: AtomicBool::new(false),
             memory_shortfall: Mutex::new(config.footprint().shortfall()),
@@ -111,6 +122,14 @@ impl Observer {
         &self.fleet
     }
 
+    /// `reporting` holds the site's settings if it reports to a fleet.
+    pub fn silence_rule(&self, reporting: Option<&fleet::Settings>) -> Rule {
+        let timeout = reporting.and_then(|settings| settings.sensor_timeout);
+        let timeout_ms = timeout.map(|it| it.as_millis() as i64);
+        self.outages.update();
+        Rule { reports: reporting.is_some(), timeout_ms, outages: self.outages.list() }
+    }
+
     /// See [`Status::started_alone`].
     pub fn set_started_alone(&self, started_alone: bool) {
         self.started_alone.store(started_alone, Ordering::Relaxed);
@@ -120,6 +139,7 @@ impl Observer {
     /// statistics. Counting open files is slow on a busy gateway.
     pub async fn status(&self, config: &Config) -> Status {
         self.probe_mqtt(config).await;
+        self.outages.update();
         let _turn = self.turn.lock().await;
         let mut status = self.collect(config).await;
         status.accepts_clients = status.serving;

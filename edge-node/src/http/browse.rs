@@ -15,10 +15,11 @@ use smol::lock::Mutex;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 use weir_admin::readings::{
-    Coverage, Kinds, Limits, Reader, Readings, Search, Snapshot, Topics, View,
+    Coverage, Kinds, Limits, Reader, Readings, Rule, Search, Snapshot, Topics, View,
 };
 use weir_admin::records::PAGE_TIME;
 use weir_admin::text::moment::Moment;
+use weir_net::runtime::within;
 use weir_schema::Unrestricted;
 
 const SENSORS_MAX: usize = 100_000;
@@ -32,6 +33,8 @@ const DEVICE_DIVISOR: usize = 8;
 const VALUE_CHARS: usize = 200;
 /// The cache is dropped when it has not been used for this long.
 const CACHED_FOR: Duration = Duration::from_secs(300);
+/// The longest wait for the sensors that the site has saved. The log is read without them.
+const SAVED_TIMEOUT: Duration = Duration::from_secs(2);
 const CHUNK_BYTES: usize = 64 << 10;
 
 /// The tables of latest values with the time of their last use, oldest first. Each request brings
@@ -101,6 +104,16 @@ pub async fn readings<T>(
     Ok(show(&readings.view(&reader)))
 }
 
+pub fn rule(state: &State) -> Rule {
+    let config = state.parts.running.config();
+    state.parts.observer.silence_rule(config.reporting().map(|(settings, _)| settings))
+}
+
+/// The topics of query results, which are not readings.
+pub fn query_outputs(state: &State) -> Vec<String> {
+    state.parts.bridge.queries().status().into_iter().map(|query| query.output).collect()
+}
+
 /// Finds or adds the table of one device, or that of all sensors.
 fn table_of<'a>(
     state: &State,
@@ -135,9 +148,10 @@ async fn update(
     readings: &mut Readings,
     time: Duration,
 ) -> weir_admin::Result<BTreeSet<u32>> {
-    let queries = state.parts.bridge.queries().status().into_iter();
-    let outputs: Vec<String> = queries.map(|query| query.output).collect();
-    if let Err(error) = readings.read(Topics::Except(&outputs), time).await {
+    if let Some(Err(error)) = within(SAVED_TIMEOUT, Box::pin(readings.apply(rule(state)))).await {
+        log::debug!("cannot read the saved sensors: {error}");
+    }
+    if let Err(error) = readings.read(Topics::Except(&query_outputs(state)), time).await {
         // The error may name a topic that the client may not see.
         let general = "the log cannot be read at the moment".into();
         return Err(match error {

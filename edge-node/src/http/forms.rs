@@ -59,6 +59,15 @@ pub async fn acknowledge(call: Call) -> Reply {
     show_outcome(&call, reply, "./?done=acknowledge").await
 }
 
+/// The button of a sensor's page.
+pub async fn retire(call: Call) -> Reply {
+    let reply = match call.parameters.flag("confirm") {
+        true => dispatch::forward(&format!("{API_PREFIX}sensors/retire"), call.clone()).await,
+        false => Err(error(409, "nothing was changed, because it was not confirmed")),
+    };
+    show_outcome(&call, reply, "readings?done=retire").await
+}
+
 /// The forms of all other pages.
 pub async fn submit(call: Call) -> Reply {
     let default_kind = match call.head.path.trim_start_matches('/') {

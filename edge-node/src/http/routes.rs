@@ -6,7 +6,7 @@
 
 use super::api::{
     backup, cluster, connectors, devices, gateway, groups, history, mirror, problems, records,
-    replay, schemas, site, site_status, sql, topics, users,
+    replay, schemas, sensors, site, site_status, sql, topics, users,
 };
 use super::dispatch::Call;
 use super::request::decode_name;
@@ -94,6 +94,8 @@ static ROUTES: &[Route] = routes! {
     Get  "/api/v1/backup/{name}"                Administrator  backup::chunk;
 
     Get  "/api/v1/last"                         User           browse::last;
+    Get  "/api/v1/sensors/silence"              Status         sensors::silence;
+    Post "/api/v1/sensors/retire"               Administrator  sensors::retire;
     Get  "/api/v1/topics/{name}/records"        Reader         records::read;
     Get  "/api/v1/topics/{name}/history"        Reader         history::read;
     Post "/api/v1/topics/{name}/produce"        Administrator  records::produce;
@@ -171,6 +173,7 @@ static ROUTES: &[Route] = routes! {
     Post "/"                                    Administrator  forms::acknowledge;
     Get  "/readings"                            User           forms::page;
     Get  "/sensor"                              User           forms::page;
+    Post "/sensor"                              Administrator  forms::retire;
     Get  "/devices"                             Status         forms::page;
     Post "/devices"                             Administrator  forms::devices;
     Get  "/device"                              Status         forms::page;

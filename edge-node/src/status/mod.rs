@@ -8,6 +8,7 @@ pub mod growth;
 pub mod health;
 pub mod history;
 pub mod losses;
+pub mod outages;
 mod parse;
 pub mod problem_log;
 mod process;

@@ -14,11 +14,12 @@ use weir_protocol::types::NodeId;
 const USED: &str = "used";
 
 /// The files that describe the log. The identity goes first: without it, any log is accepted.
-const FILES: [&str; 9] = [
+const FILES: [&str; 10] = [
     "identity.toml",
     "access.copy",
     "alarms.json",
     "losses.json",
+    "outages.json",
     "invitations.json",
     "closed",
     "restored",

@@ -7,6 +7,7 @@
 //! access.copy    see `driver::access_copy`
 //! alarms.json    see `status::problem_log`
 //! losses.json    see `status::losses`
+//! outages.json   see `status::outages`
 //! tls, had-ca    see `backup::keys`
 //! closed         see `gateway::logins`
 //! used           see `erase`

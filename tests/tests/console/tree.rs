@@ -117,7 +117,7 @@ fn house(gateway: &Gateway) -> Past {
     let at_boots = [5 * DAY, 3 * DAY, 3 * DAY - HOUR, 2 * DAY];
     past.add("zigbee2mqtt/cellar", climate(1).as_bytes(), &series(10 * MINUTE, 4 * DAY), &[]);
     past.add("tele/freezer/SENSOR", PLUG.as_bytes(), &series(5 * MINUTE, 2 * HOUR), RETAINED);
-    past.add("garden/rain", b"0.4", &[3 * DAY], &[]);
+    past.add("garden/rain", b"0.4", &series(HOUR, 3 * DAY), &[]);
     past.add("meter/water", b"18342.117", &series(DAY, 30 * HOUR), &[]);
     past.add("tele/freezer/LWT", b"Offline", &series(MINUTE, 2 * HOUR), RETAINED);
     past.add("tele/washer/SENSOR", PLUG.as_bytes(), &series(HOUR, 0), &[]);
@@ -255,7 +255,7 @@ fn names_and_counts_come_only_from_topics_that_the_user_may_read() {
     for (topic, names) in [("open", &["hall/a", "hall/b"][..]), ("vault", &["hall/a", "hall/code"])]
     {
         let mut past = Past::of(&gateway, topic);
-        names.iter().for_each(|name| past.add(name, topic.as_bytes(), &[2 * DAY], &[]));
+        names.iter().for_each(|name| past.add(name, topic.as_bytes(), &series(HOUR, 2 * DAY), &[]));
         past.flush();
     }
     assert_eq!(listed(&gateway, "").len(), 4);
@@ -267,7 +267,7 @@ fn names_and_counts_come_only_from_topics_that_the_user_may_read() {
         run_with_input(weir.env("WEIR_PASSWORD_FILE", &password), b"correct horse\n").success();
     }
     assert_eq!(listed(&gateway, ""), ["open hall/a open", "open hall/b open"]);
-    assert_eq!(api(&gateway, "")["records"], 2);
+    assert_eq!(api(&gateway, "")["records"], 12);
     let page = page(&gateway, "");
     assert!(page.contains(">2 sensors<") && page.contains(">2 silent<"), "{page}");
     assert!(!page.contains("vault") && !page.contains("hall%2Fcode"), "{page}");

@@ -1,7 +1,7 @@
 //! Every consumer of payloads gives the same value for the same record.
 
 use super::server::Server;
-use super::{LIMIT, sink, start};
+use super::{LIMIT, sink, start, write};
 use serde_json::{Value, json};
 use weir_client::Acks;
 use weir_protocol::batch::Builder;
@@ -111,4 +111,16 @@ fn every_consumer_reads_the_same_number_from_a_record() {
     });
     let level = |line: &str| line.split_once("level=")?.1.split(' ').next()?.parse().ok();
     check("the sink", &mut lines.lines().map(level));
+}
+
+#[test]
+fn the_retirement_of_a_sensor_is_not_sent() {
+    let server = Server::responding(200);
+    let config = sink("s", "t", &server.url, "");
+    let (gateway, client) = start(Gateway::new("sinks-retirement").config(&config), 1);
+    write(&client, "t", 0, &[("plug", "0")]);
+    gateway.weir(&["retire", "plug"]).success();
+    write(&client, "t", 0, &[("attic", "1")]);
+    server.wait_for([1]);
+    assert_eq!(server.numbers(), [0, 1]);
 }

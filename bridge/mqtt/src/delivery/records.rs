@@ -53,7 +53,9 @@ impl Converter {
         let time = record_timestamp(batch, record.timestamp_delta);
         let message = if Converter::is_publish(batch, record) {
             Message::stored(record, time, &mut self.properties)
-        } else if !batch.is_external() && header_of(record, headers::PAST).is_some() {
+        } else if !batch.is_external() && header_of(record, headers::PAST).is_some()
+            || record.value.is_none() && header_of(record, headers::RETIREMENT).is_some()
+        {
             None
         } else if let Some(downlink) = self.downlinks.of(topic) {
             let headers: Vec<_> = record.headers.iter().collect();

@@ -60,6 +60,12 @@ impl Devices {
         self.request(async move |task| task.clear_retained(topic).await).await
     }
 
+    /// Deletes a retained message without sending anything. Returns whether there was one.
+    pub async fn forget_retained(&self, topic: &str) -> Result<bool, Error> {
+        let topic = topic.to_string();
+        self.request(async move |task| task.forget_retained(topic).await).await
+    }
+
     /// Runs a request on the MQTT thread, in a task of its own.
     async fn request<T: Send + 'static>(
         &self,

@@ -113,11 +113,19 @@ impl Task {
             return Err(Error::NotRetained);
         }
         if is_certificate(&topic) {
-            let receipt = self.context.hub().pipeline().clear_certificate(&topic, &self.viewer)?;
+            let receipt = self.context.hub().pipeline().delete_retained(&topic, &self.viewer)?;
             return self.stored(receipt).await;
         }
         let empty = NewMessage { topic, payload: Vec::new(), qos: 1, retain: true };
         self.publish(&empty).await.map(drop)
+    }
+
+    pub async fn forget_retained(&self, topic: String) -> Result<bool, Error> {
+        if self.sync().await && !self.context.peek().delivery().retained().has(&topic) {
+            return Ok(false);
+        }
+        let receipt = self.context.hub().pipeline().delete_retained(&topic, &self.viewer)?;
+        self.stored(receipt).await.map(|()| true)
     }
 
     pub async fn retained(&self, search: &RetainedSearch) -> Result<RetainedPage, Error> {

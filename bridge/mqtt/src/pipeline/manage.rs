@@ -66,10 +66,10 @@ impl Pipeline<'_> {
         Ok(Some((receipt, stored)))
     }
 
-    /// Clears the certificate of a Sparkplug birth, to whose topic no client may publish. Returns
-    /// the receipt.
-    pub fn clear_certificate(&mut self, topic: &str, viewer: &Viewer) -> Result<Key, Error> {
-        if !birth_of(topic).is_some_and(|birth| viewer.may_publish(birth, None)) {
+    /// Deletes a retained message without publishing, which no client may do to the certificate of
+    /// a Sparkplug birth. Returns the receipt.
+    pub fn delete_retained(&mut self, topic: &str, viewer: &Viewer) -> Result<Key, Error> {
+        if !viewer.may_publish(birth_of(topic).unwrap_or(topic), None) {
             return Err(Error::Denied);
         }
         if self.ingest.is_unwritable(self.ingest.retained()) {

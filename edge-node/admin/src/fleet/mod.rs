@@ -22,7 +22,6 @@ mod manage;
 pub mod orders;
 mod overview;
 mod reader;
-pub mod sensors;
 mod site;
 mod table;
 mod watch;

@@ -51,14 +51,17 @@ pub struct Field {
 struct Recency {
     is_plausible: bool,
     position: Position,
+    /// Whether the record was received during a cut, and appended later.
+    is_merged: bool,
 }
 
 impl Recency {
-    /// Within a partition, the order of arrival counts, because a clock can be set back. A record
-    /// from the future does not remain the latest forever.
+    /// Within a partition, the order of the log counts, because a clock can be set back. A merged
+    /// record is out of that order, and one from the future does not remain the latest forever.
     fn is_before(self, other: Recency) -> bool {
+        let appended = if self.position.offset < other.position.offset { other } else { self };
         match self.position.partition == other.position.partition {
-            true if self.is_plausible == other.is_plausible => {
+            true if self.is_plausible == other.is_plausible && !appended.is_merged => {
                 self.position.offset < other.position.offset
             }
             _ => self < other,
@@ -91,9 +94,10 @@ impl Findings {
             && self.request.before.is_none_or(|before| position < before)
     }
 
-    pub fn add(&mut self, position: Position, value: Option<&[u8]>, now: i64) {
+    pub fn add(&mut self, position: Position, value: Option<&[u8]>, is_merged: bool, now: i64) {
         let time = position.timestamp;
-        let recency = Recency { is_plausible: time <= now.saturating_add(DAY_MS), position };
+        let is_plausible = time <= now.saturating_add(DAY_MS);
+        let recency = Recency { is_plausible, position, is_merged };
         if let (Span::Last(span), true) = (self.request.span, recency.is_plausible) {
             self.narrow(Series::aligned_start(time.min(now), span));
         }
@@ -254,15 +258,31 @@ impl Row {
 mod tests {
     use super::*;
 
-    #[test]
-    fn the_last_reading_is_the_latest_after_a_clock_was_set_back() {
+    /// Adds records in this order, and returns the latest one's offset and the charted value.
+    fn latest(records: &[(i64, i64, &str, bool)]) -> Option<(i64, f64)> {
         let (topic, sensor, field, until, before) = Default::default();
         let request = Request { topic, sensor, field, span: Span::Since(0), until, before };
         let mut findings = Findings::new(&request);
-        for (timestamp, offset, value) in [(10, 1, b"4"), (20, 2, b"5"), (7_200_000, 0, b"8")] {
-            findings.add(Position { timestamp, partition: 0, offset }, Some(value), 30);
+        for &(timestamp, offset, value, is_merged) in records {
+            let position = Position { timestamp, partition: 0, offset };
+            findings.add(position, Some(value.as_bytes()), is_merged, 30);
         }
-        assert_eq!(findings.latest().map(|row| row.position.offset), Some(2));
-        assert_eq!(findings.charted().map(|field| field.number.value), Some(5.0));
+        Some((findings.latest()?.position.offset, findings.charted()?.number.value))
+    }
+
+    #[test]
+    fn the_last_reading_is_the_latest_after_a_clock_was_set_back() {
+        let records = [(10, 1, "4", false), (20, 2, "5", false), (7_200_000, 0, "8", false)];
+        assert_eq!(latest(&records), Some((2, 5.0)));
+    }
+
+    #[test]
+    fn a_merged_reading_is_the_latest_only_if_it_is_the_newest() {
+        for (time, expected) in [(15, (1, 12.0)), (25, (2, 95.0))] {
+            let mut records = [(10, 0, "10", false), (20, 1, "12", false), (time, 2, "95", true)];
+            assert_eq!(latest(&records), Some(expected));
+            records.reverse();
+            assert_eq!(latest(&records), Some(expected));
+        }
     }
 }

@@ -13,6 +13,7 @@ mod series;
 mod walk;
 
 pub use findings::{Findings, Row};
+pub(crate) use numbers::is_housekeeping;
 pub use numbers::{Number, WHOLE_VALUE};
 
 use super::records::{Decoder, Pace};
@@ -365,7 +366,7 @@ impl History {
             ids.contains(&id)
         });
         let json = decoded.as_ref().map(|decoded| decoded.json.as_bytes());
-        self.findings.add(position, json.or(record.value.as_deref()), now);
+        self.findings.add(position, json.or(record.value.as_deref()), record.is_merged, now);
         Ok(())
     }
 

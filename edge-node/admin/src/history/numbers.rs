@@ -64,23 +64,15 @@ pub fn for_each_number(root: Node<'_>, visit: &mut dyn FnMut(&str, Number)) {
 pub fn rank(path: &str) -> usize {
     const MEASUREMENTS: [&str; 8] =
         ["value", "temperature", "power", "pressure", "level", "contact", "occupancy", "state"];
-    const HOUSEKEEPING: [&str; 13] = [
-        "battery",
-        "battery_low",
-        "linkquality",
-        "rssi",
-        "voltage",
-        "last_seen",
-        "time",
-        "timestamp",
-        "ts",
-        "uptime",
-        "uptimesec",
-        "id",
-        "seq",
-    ];
     let name = path.rsplit('.').next().unwrap_or(path);
     let is_it = |word: &&str| word.eq_ignore_ascii_case(name);
-    let other = || MEASUREMENTS.len() + usize::from(HOUSEKEEPING.iter().any(is_it));
+    let other = || MEASUREMENTS.len() + usize::from(is_housekeeping(name));
     MEASUREMENTS.iter().position(is_it).unwrap_or_else(other)
+}
+
+/// Whether a field describes the device or the message, rather than the thing that is measured.
+pub fn is_housekeeping(name: &str) -> bool {
+    const NAMES: &str = "battery battery_low linkquality rssi voltage last_seen time timestamp ts \
+                         uptime uptimesec id seq";
+    NAMES.split(' ').any(|word| word.eq_ignore_ascii_case(name))
 }

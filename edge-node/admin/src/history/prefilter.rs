@@ -6,7 +6,7 @@
 use crate::readings::{name_in, narrow_to};
 use bytes::Bytes;
 use memchr::memmem::Finder;
-use weir_client::{Client, OpenBatch, RecordRef};
+use weir_client::{Client, OpenBatch, RecordRef, headers};
 use weir_mirror::HEADER_SITE;
 use weir_protocol::batch;
 use weir_protocol::bytes::SliceReader;
@@ -36,6 +36,7 @@ pub struct Match {
     pub offset: i64,
     pub timestamp: i64,
     pub value: Option<Bytes>,
+    pub is_merged: bool,
 }
 
 impl Prefilter {
@@ -105,7 +106,8 @@ impl Matches<'_> {
             let name = name_in(data.key, data.headers);
             if name.map_or(self.filter.is_topic, |name| name == self.filter.name) {
                 let value = data.value.map(|value| self.batch.section().slice_ref(value));
-                return Some(Some(Match { offset, timestamp, value }));
+                let is_merged = data.headers.iter().any(|(name, _)| name == headers::MERGED);
+                return Some(Some(Match { offset, timestamp, value, is_merged }));
             }
         }
     }

@@ -3,15 +3,22 @@
 //! The log is read in both directions, so the result does not depend on the order in which the
 //! timestamps are added.
 
+use super::sample::Sample;
+
 /// The number of recent readings that the rate is taken from.
 const RECENT: usize = 5;
 
-/// A sensor is silent after this many of its usual pauses, but not before the floor. A fleet's
-/// reports use the same figures.
-const SILENT_PAUSES: u64 = 3;
-const SILENT_SECONDS_MIN: u64 = 10 * 60;
-/// The limit for a sensor with too few readings to have a usual pause.
-const SILENT_SECONDS_UNKNOWN: u64 = 86_400;
+/// A sensor is silent after this many of its usual pauses, but not before the floor.
+pub const SILENT_PAUSES: i64 = 3;
+pub const SILENT_MS_MIN: i64 = 10 * 60_000;
+/// The floor for measurements at irregular times. A battery device that reports when its value
+/// changes also does so about once an hour.
+const SILENT_MS_IRREGULAR: i64 = SILENT_PAUSES * 3_600_000;
+/// Pauses may differ by this much on a busy network, however short they are.
+const JITTER_SECONDS: u32 = 10;
+/// A state that repeats faster is a heartbeat only if it has done so for this many slots.
+const HEARTBEAT_SECONDS_MIN: u32 = 30;
+const HEARTBEAT_SLOTS: u32 = 4;
 const READINGS_MIN: usize = 3;
 
 /// The slot lengths of [`Cadence::activity`], which cover about four hours and five days.
@@ -23,13 +30,16 @@ pub struct Cadence {
     seconds: [u32; RECENT],
     /// The number of records in each of those seconds.
     counts: [u16; RECENT],
+    /// The kind of the records in each of those seconds.
+    samples: [Sample; RECENT],
     /// Bit `n` is set if there is a record `n` slots before the latest. This shows the long pauses
     /// of a door contact or a solar inverter, which its last few readings do not.
     activity: [u64; 2],
 }
 
 impl Cadence {
-    pub fn add(&mut self, timestamp_ms: i64) {
+    /// Calls `sample` only if it is needed, which it is not for most old records.
+    pub fn add(&mut self, timestamp_ms: i64, sample: &dyn Fn() -> Sample) {
         let Ok(second @ 1..) = u32::try_from(timestamp_ms / 1_000) else { return };
         for (bits, length) in self.activity.iter_mut().zip(SLOT_SECONDS) {
             let (slot, latest) = (second / length, self.seconds[0] / length);
@@ -40,7 +50,10 @@ impl Cadence {
         if self.seconds[at] != second {
             self.seconds.copy_within(at..RECENT - 1, at + 1);
             self.counts.copy_within(at..RECENT - 1, at + 1);
-            (self.seconds[at], self.counts[at]) = (second, 0);
+            self.samples.copy_within(at..RECENT - 1, at + 1);
+            (self.seconds[at], self.counts[at], self.samples[at]) = (second, 0, sample());
+        } else if self.samples[at] != Sample::Measurement {
+            self.samples[at] = self.samples[at].with(sample());
         }
         self.counts[at] = self.counts[at].saturating_add(1);
     }
@@ -54,21 +67,29 @@ impl Cadence {
         Some((u64::from(*median) * 1_000 * count as u64 / records.max(1)).max(1))
     }
 
-    /// Whether a sensor that has been quiet for this long counts as silent.
-    pub fn is_overdue(&self, age_ms: u64) -> bool {
-        // The first comparison settles it for most sensors, and this runs for all in each update.
-        age_ms > SILENT_SECONDS_MIN * 1_000 && age_ms > self.silent_after_ms()
+    /// The time of the latest record, to the second.
+    pub fn latest_ms(&self) -> i64 {
+        i64::from(self.seconds[0]) * 1_000
     }
 
-    fn silent_after_ms(&self) -> u64 {
-        let (pauses, count) = self.pauses();
-        // The longest pause may have been an outage, so it counts only while there are few.
-        let mut usual = u64::from(pauses[usize::from(count >= READINGS_MIN)]);
+    /// The time after which the sensor is silent. `None` if its readings promise no further one:
+    /// there are too few, or it reports only changes.
+    pub fn limit_ms(&self) -> Option<i64> {
+        let floor_ms = match self.is_measurement() {
+            true if self.is_regular() => SILENT_MS_MIN,
+            true if self.is_established() && self.is_known() => SILENT_MS_IRREGULAR,
+            false if self.has_heartbeat() => SILENT_MS_MIN,
+            _ => return None,
+        };
+        let mut usual = self.usual_pauses()?.1;
         for (bits, length) in self.activity.into_iter().zip(SLOT_SECONDS) {
-            usual = usual.max(u64::from(second_longest_gap(bits) * length));
+            usual = usual.max(second_longest_gap(bits) * length);
         }
-        let floor = if self.is_known() { SILENT_SECONDS_MIN } else { SILENT_SECONDS_UNKNOWN };
-        (usual * SILENT_PAUSES).max(floor) * 1_000
+        Some((i64::from(usual) * 1_000 * SILENT_PAUSES).max(floor_ms))
+    }
+
+    pub fn has_repeated(&self) -> bool {
+        self.seconds[1] != 0
     }
 
     /// Whether there are enough readings to speak of a usual pause.
@@ -83,9 +104,34 @@ impl Cadence {
 
     /// Whether the recent pauses are of similar length, apart from one outage.
     pub fn is_regular(&self) -> bool {
+        let is_similar = |(shortest, longest): (u32, u32)| {
+            longest / 2 <= shortest || longest - shortest <= JITTER_SECONDS
+        };
+        self.usual_pauses().is_some_and(is_similar)
+    }
+
+    fn is_measurement(&self) -> bool {
+        let samples = &self.samples[..self.seconds.iter().filter(|second| **second != 0).count()];
+        let is_constant = |it: &Sample| matches!(it, Sample::Bits(_)) && *it == samples[0];
+        samples.contains(&Sample::Measurement) || samples.iter().all(is_constant)
+    }
+
+    /// Whether a state is sent by a timer: it repeats unchanged, and more evenly than people act.
+    fn has_heartbeat(&self) -> bool {
+        let Some((shortest, longest)) = self.usual_pauses() else { return false };
+        let is_lasting = self.activity[0].trailing_ones() >= HEARTBEAT_SLOTS;
+        self.seconds[RECENT - 1] != 0
+            && self.samples[0] != Sample::Event
+            && self.samples[0] == self.samples[1]
+            && longest - shortest <= shortest / 10 + 2
+            && (shortest >= HEARTBEAT_SECONDS_MIN || is_lasting)
+    }
+
+    /// The shortest and the longest recent pause, in seconds.
+    fn usual_pauses(&self) -> Option<(u32, u32)> {
         let (pauses, count) = self.pauses();
-        let longest = pauses[usize::from(count == RECENT - 1)];
-        self.is_known() && longest / 2 <= pauses[count - 1]
+        // The longest pause may have been an outage, so it counts only while there are few.
+        self.is_known().then(|| (pauses[count - 1], pauses[usize::from(count >= READINGS_MIN)]))
     }
 
     /// The seconds between the recent readings, longest first, and how many there are.
@@ -129,27 +175,28 @@ mod tests {
     fn of(times: impl IntoIterator<Item = i64>) -> Cadence {
         let times: Vec<i64> = times.into_iter().map(|ms| 1_800_000_000_000 + ms).collect();
         let (mut forwards, mut backwards) = (Cadence::default(), Cadence::default());
-        times.iter().for_each(|ms| forwards.add(*ms));
-        times.iter().rev().for_each(|ms| backwards.add(*ms));
+        times.iter().for_each(|ms| forwards.add(*ms, &|| Sample::Measurement));
+        times.iter().rev().for_each(|ms| backwards.add(*ms, &|| Sample::Measurement));
         assert_eq!(forwards, backwards);
         forwards
     }
 
     #[test]
     fn a_sensor_is_silent_after_three_of_its_pauses_or_ten_minutes() {
-        let limit = |step: i64, count| of((0..count).map(|n| n * step)).silent_after_ms() as i64;
-        assert_eq!(limit(100, 500), 10 * MINUTE);
-        assert_eq!(limit(5 * MINUTE, 500), 15 * MINUTE);
-        assert_eq!(limit(24 * HOUR, 3), 72 * HOUR);
-        assert_eq!((limit(MINUTE, 1), limit(MINUTE, 2)), (24 * HOUR, 24 * HOUR));
+        let limit = |step: i64, count| of((0..count).map(|n| n * step)).limit_ms();
+        assert_eq!(limit(100, 500), Some(10 * MINUTE));
+        assert_eq!(limit(5 * MINUTE, 500), Some(15 * MINUTE));
+        assert_eq!(limit(24 * HOUR, 3), Some(72 * HOUR));
+        assert_eq!((limit(MINUTE, 1), limit(MINUTE, 2)), (None, None));
+        assert_eq!(of([0, 1, 8, 10, 19].map(|it| it * MINUTE)).limit_ms(), Some(3 * HOUR));
     }
 
     #[test]
     fn one_outage_is_ignored_but_a_pause_every_night_is_not() {
         let outage = of([0, MINUTE, 2 * MINUTE, 48 * HOUR, 48 * HOUR + MINUTE]);
-        assert_eq!((outage.silent_after_ms(), outage.interval_ms()), (600_000, Some(60_000)));
+        assert_eq!((outage.limit_ms(), outage.interval_ms()), (Some(600_000), Some(60_000)));
         let daylight = (0..4 * 24 * 60).filter(|minute| minute / 60 % 24 < 10);
-        assert!(of(daylight.map(|minute| minute * MINUTE)).silent_after_ms() > 14 * HOUR as u64);
+        assert!(of(daylight.map(|minute| minute * MINUTE)).limit_ms() > Some(14 * HOUR));
     }
 
     #[test]

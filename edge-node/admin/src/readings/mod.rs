@@ -2,21 +2,31 @@
 //!
 //! A sensor is a name in a Kafka topic. [`Readings`] follows new records and reads older ones from
 //! the newest backwards, so current values appear immediately and a sensor that fell silent long
-//! ago appears eventually. Nothing is stored: the result depends only on the log and the time, so
-//! it is the same after a restart, on every gateway of a site, and in `weir last`.
+//! ago appears eventually. The result depends only on the log, the time and a [`Rule`], so it is
+//! the same after a restart, on every gateway of a site, in `weir last` and in the status.
 //!
 //! Discovery, status and command topics are *auxiliary*: they can be found, but are not sensors.
 
 mod cadence;
 mod cursor;
+mod entry;
 mod follow;
+mod retire;
+mod sample;
+mod saved;
+mod silence;
 mod summary;
 mod table;
+#[cfg(test)]
+mod tests;
 mod text;
 mod topics;
 mod view;
 
 pub use follow::{Coverage, Readings};
+pub use retire::{Retirement, SEARCH_TIME, unknown_sensor};
+pub use saved::{Change, Remembered};
+pub use silence::{Outage, Rule};
 pub use summary::{Field, Summary, printable};
 pub use table::Limits;
 pub use topics::{Topics, query_outputs};
@@ -75,17 +85,5 @@ fn with_site(name: &[u8], key: Option<&[u8]>, site: Option<&[u8]>) -> String {
     match site.filter(|site| original_key(site, key).is_some() && key != Some(name.as_bytes())) {
         Some(site) => format!("{}/{name}", lossy(site)),
         None => name,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_excerpt_ends_between_characters() {
-        assert_eq!(excerpt("🌡🌡🌡".as_bytes(), 2), "🌡🌡");
-        assert_eq!(excerpt("a🌡🌡🌡".as_bytes(), 2), "a🌡");
-        assert_eq!(excerpt(b"a\xffb", usize::MAX), "a\u{fffd}b");
     }
 }

@@ -1,26 +1,27 @@
 //! The table of sensors: one entry for each name in each Kafka topic, in tree order.
 
 use super::cadence::Cadence;
-use super::text::{Dictionary, Text};
-use super::{HEADER_MQTT_TOPIC, with_site};
+use super::entry::{CLOCK_STEP_MS, Entry, Flags, Marks, value_hash};
+use super::sample::Sample;
+use super::silence::Judge;
+use super::text::Dictionary;
+use super::with_site;
 use crate::records::{can_spare, grow_cache, is_needed_back};
 use std::cmp::Ordering;
 use std::collections::{BTreeSet, HashMap};
 use std::hash::{BuildHasher, RandomState};
 use std::num::NonZeroU32;
-use weir_mirror::{GAP, HEADER_CLUSTER, HEADER_SITE, HEADER_TIMESTAMP, HEADER_TOPIC};
+use std::ops::Range;
 use weir_net::budget::{Budget, Pool, Reservation};
 use weir_protocol::batch::Record;
-use weir_value::sensor::{is_control_topic, is_reading};
+use weir_value::sensor::{Role, is_control_topic};
 
 /// The memory of an entry apart from its text, including the index and the allocator's share.
-const ENTRY_BYTES: usize = 150;
+const ENTRY_BYTES: usize = 160;
 /// The table reserves its memory in steps of this size.
 const STEP_BYTES: usize = 256 << 10;
 /// A table that has lacked memory is built again once the budget can spare this much more.
 const REBUILD_BYTES: usize = 2 << 20;
-/// A record that is this much older than the one it replaces shows that a clock was set back.
-const CLOCK_STEP_MS: i64 = 60_000;
 
 /// Bounds the memory of the table.
 #[derive(Clone, Copy, Default)]
@@ -54,54 +55,8 @@ pub(super) struct Source {
     pub records: u64,
     /// Whether any sensors were omitted because of the limits.
     pub is_full: bool,
-}
-
-/// A sensor's latest record, and what was learned from its earlier ones.
-pub(super) struct Entry {
-    pub text: Text,
-    pub source: u32,
-    pub partition: i32,
-    pub offset: i64,
-    pub timestamp: i64,
-    /// The size of the complete value.
-    pub value_bytes: u32,
-    pub schema_id: Option<NonZeroU32>,
-    pub cadence: Cadence,
-    /// Entries of one name and one feed are the same sensor, which has moved between Kafka topics.
-    pub feed: u32,
-    value_hash: u16,
-    pub flags: Flags,
-}
-
-#[derive(Clone, Copy, Default)]
-pub(super) struct Flags {
-    pub is_mqtt: bool,
-    pub has_value: bool,
-    /// Whether the next entry in tree order has the same station and name.
-    pub has_twin: bool,
-    /// Whether the name is a key that a station has as an MQTT topic.
-    pub is_derived: bool,
-    is_control_topic: bool,
-    /// Whether the latest record is a will, a command or a deletion.
-    is_control_record: bool,
-    is_retained: bool,
-    has_changed: bool,
-    has_reading: bool,
-}
-
-/// The headers that matter here.
-#[derive(Default)]
-struct Marks<'a> {
-    mqtt_topic: Option<Option<&'a [u8]>>,
-    site: Option<&'a [u8]>,
-    cluster: Option<&'a [u8]>,
-    origin_topic: Option<&'a [u8]>,
-    timestamp: Option<i64>,
-    is_retained: bool,
-    is_left_out: bool,
-    is_from_centre: bool,
-    /// A mirror's gap marker, or a record that a query has set aside.
-    is_no_reading: bool,
+    /// Whether older records are left unread.
+    pub is_cut_short: bool,
 }
 
 #[derive(Default)]
@@ -124,6 +79,7 @@ pub(super) struct Table {
     pub schema_ids: BTreeSet<u32>,
     /// Whether keys were evicted in favour of MQTT topics.
     has_dropped_keys: bool,
+    pub judge: Judge,
 }
 
 impl Table {
@@ -169,6 +125,9 @@ impl Table {
         {
             (source.station, self.is_sorted) = (station.into(), false);
         }
+        if marks.mqtt_topic.is_some() && !arrival.is_external {
+            self.judge.note_activity(arrival.timestamp);
+        }
         let name = marks.mqtt_topic.unwrap_or(record.key);
         let name =
             name.map_or_else(|| source.name.clone(), |it| with_site(it, record.key, marks.site));
@@ -183,48 +142,96 @@ impl Table {
             return self.insert(key, &name, arrival, &marks);
         };
         let known = &mut self.entries[at];
-        known.flags.has_changed = known.flags.has_changed || known.value_hash != value_hash(record);
-        known.flags.has_reading = known.flags.has_reading || marks.has_reading(record);
-        if !known.is_replaced_by(arrival, now) {
-            if arrival.timestamp <= known.timestamp {
-                known.cadence.add(arrival.timestamp);
+        let differs = known.value_hash != value_hash(record) && !known.flags.is_recalled;
+        known.flags.has_changed |= differs;
+        if known.is_replaced_by(arrival, &marks, now) {
+            let was = known.flags;
+            let mut entry = self.entry(&name, was.is_control_topic, arrival, &marks);
+            let known = &mut self.entries[at];
+            (entry.flags.has_twin, entry.flags.is_derived) = (was.has_twin, was.is_derived);
+            if !was.is_recalled {
+                let Flags { has_reading, has_unretained, has_changed, .. } = was;
+                entry.flags = Flags { has_reading, has_unretained, has_changed, ..entry.flags };
+                if known.timestamp.saturating_sub(entry.timestamp) < CLOCK_STEP_MS {
+                    entry.cadence = known.cadence.clone();
+                }
             }
-            return;
+            self.bytes = self.bytes + entry.text.bytes() - known.text.bytes();
+            *known = entry;
         }
-        let mut entry = self.entry(&name, arrival, &marks);
-        let known = &mut self.entries[at];
-        if known.timestamp.saturating_sub(entry.timestamp) < CLOCK_STEP_MS {
-            entry.cadence = known.cadence.clone();
-        }
-        entry.cadence.add(entry.timestamp);
-        let Flags { is_mqtt, has_value, is_control_record, is_retained, .. } = entry.flags;
-        entry.flags = Flags { is_mqtt, has_value, is_control_record, is_retained, ..known.flags };
-        self.bytes = self.bytes + entry.text.bytes() - known.text.bytes();
-        *known = entry;
+        self.entries[at].learn(&name, arrival, &marks);
+    }
+
+    pub fn find(&self, source: u32, name: &str) -> Option<&Entry> {
+        let at = self.index.get(&self.hasher.hash_one((source, name.as_bytes())))?;
+        Some(&self.entries[*at as usize])
+    }
+
+    fn has_no_room(&mut self, name: &str) -> bool {
+        self.entries.len() >= self.limits.sensors
+            || self.bytes + name.len() > self.limits.bytes
+            || !self.reserve(name.len())
     }
 
     fn insert(&mut self, key: u64, name: &str, arrival: &Arrival<'_>, marks: &Marks<'_>) {
-        let (is_mqtt, limits) = (marks.mqtt_topic.is_some(), self.limits);
-        let is_full = |table: &mut Table| {
-            table.entries.len() >= limits.sensors
-                || table.bytes + name.len() > limits.bytes
-                || !table.reserve(name.len())
-        };
+        let is_mqtt = marks.mqtt_topic.is_some();
         // Keys that never repeat, such as order numbers, must not keep sensors out.
-        if is_full(self) && is_mqtt && !std::mem::replace(&mut self.has_dropped_keys, true) {
+        if self.has_no_room(name) && is_mqtt && !std::mem::replace(&mut self.has_dropped_keys, true)
+        {
             let is_kept = |entry: &Entry| entry.flags.is_mqtt || entry.cadence.is_known();
             for entry in self.entries.iter().filter(|entry| !is_kept(entry)) {
                 self.sources[entry.source as usize].is_full = true;
             }
             self.retain(&is_kept);
         }
-        if is_full(self) || self.has_dropped_keys && !is_mqtt {
+        if self.has_no_room(name) || self.has_dropped_keys && !is_mqtt {
             self.sources[arrival.source as usize].is_full = true;
             return;
         }
-        let mut entry = self.entry(name, arrival, marks);
-        entry.cadence.add(entry.timestamp);
-        entry.flags.is_control_topic = is_control_topic(name);
+        let mut entry = self.entry(name, is_control_topic(name), arrival, marks);
+        entry.learn(name, arrival, marks);
+        self.push(key, entry);
+    }
+
+    /// Adds a saved sensor unless it has an entry. `last` holds the time of its last reading.
+    pub fn insert_recalled(&mut self, source: u32, name: &str, last: Range<i64>) {
+        let key = self.hasher.hash_one((source, name.as_bytes()));
+        if self.index.contains_key(&key) || is_control_topic(name) {
+            return;
+        }
+        if self.has_no_room(name) {
+            self.sources[source as usize].is_full = true;
+            return;
+        }
+        let mut cadence = Cadence::default();
+        cadence.add(last.end, &|| Sample::Measurement);
+        let flags = Flags::default();
+        let entry = Entry {
+            text: self.dictionary.pack(name, &[], 0),
+            source,
+            partition: -1,
+            offset: -1,
+            timestamp: last.start,
+            value_bytes: 0,
+            schema_id: None,
+            cadence,
+            feed: 0,
+            value_hash: 0,
+            flags: Flags { is_recalled: true, has_reading: true, has_unretained: true, ..flags },
+        };
+        self.push(key, entry);
+    }
+
+    /// Drops the names that have not repeated, so that they do not keep sensors out for good.
+    pub fn drop_singles(&mut self) {
+        self.retain(&|entry| entry.cadence.has_repeated() || entry.flags.is_recalled);
+        self.has_dropped_keys = false;
+        for source in self.sources.iter_mut().filter(|source| source.is_full) {
+            (source.is_full, source.is_cut_short) = (false, true);
+        }
+    }
+
+    fn push(&mut self, key: u64, entry: Entry) {
         self.bytes += ENTRY_BYTES + entry.text.bytes();
         self.index.insert(key, self.entries.len() as u32);
         self.order.push(self.entries.len() as u32);
@@ -236,14 +243,20 @@ impl Table {
         self.is_sorted = false;
     }
 
-    fn entry(&mut self, name: &str, arrival: &Arrival<'_>, marks: &Marks<'_>) -> Entry {
+    fn entry(
+        &mut self,
+        name: &str,
+        is_control_topic: bool,
+        arrival: &Arrival<'_>,
+        marks: &Marks<'_>,
+    ) -> Entry {
         let (value, is_mqtt) = (arrival.record.value, marks.mqtt_topic.is_some());
         // The values of a full table may still grow, but not without bound.
         let bytes_max = if self.reserve(0) { self.limits.bytes } else { self.granted_bytes() };
         let has_room = self.bytes <= bytes_max + bytes_max / 8;
-        let kept = value.filter(|_| has_room).unwrap_or_default();
+        let kept = value.filter(|_| has_room && self.limits.value_chars > 0).unwrap_or_default();
         self.sources[arrival.source as usize].is_full |= !has_room;
-        let has_reading = marks.has_reading(arrival.record);
+        let role = if is_control_topic { Role::Control } else { marks.role(arrival.record) };
         let topic = &self.sources[arrival.source as usize].name;
         let feed = match marks.cluster.filter(|_| is_mqtt) {
             // The suffix after a dot changes with each restore.
@@ -266,9 +279,11 @@ impl Table {
             flags: Flags {
                 is_mqtt,
                 has_value: value.is_some(),
-                is_retained: marks.is_retained,
-                is_control_record: !has_reading || marks.is_from_centre && !is_mqtt,
-                has_reading,
+                is_control_topic,
+                is_reading: role == Role::Reading,
+                is_retired: role == Role::Retirement,
+                is_mirrored: marks.cluster.is_some(),
+                may_be_late: marks.may_be_late(arrival),
                 ..Flags::default()
             },
         }
@@ -348,74 +363,6 @@ impl Table {
     }
 }
 
-impl Entry {
-    pub fn is_auxiliary(&self) -> bool {
-        self.flags.is_control_topic || !self.flags.has_reading
-    }
-
-    /// Whether this is a setting, a command or a will, which is not expected to repeat.
-    pub fn is_setting(&self) -> bool {
-        let Flags { is_control_topic, is_control_record, is_retained, has_changed, .. } =
-            self.flags;
-        // A device repeats its retained settings whenever it happens to reconnect.
-        let repeats = || self.cadence.is_regular() || has_changed && self.cadence.is_established();
-        is_control_topic || is_control_record || is_retained && !repeats()
-    }
-
-    fn is_replaced_by(&self, arrival: &Arrival<'_>, now: i64) -> bool {
-        if self.partition != arrival.partition {
-            // A time in the future is wrong, and must not hide the readings that follow.
-            return match (self.timestamp > now, arrival.timestamp > now) {
-                (true, false) => arrival.timestamp > now - CLOCK_STEP_MS,
-                (false, true) => self.timestamp <= now - CLOCK_STEP_MS,
-                _ => arrival.timestamp >= self.timestamp,
-            };
-        }
-        // The log's order decides, unless a Kafka client has added an older reading afterwards.
-        let is_from_client = arrival.is_external || !self.flags.is_mqtt;
-        let is_backdated = |first: i64, second: i64| {
-            is_from_client && (0..first).contains(&second) && first <= now
-        };
-        match arrival.offset > self.offset {
-            true => !is_backdated(self.timestamp, arrival.timestamp),
-            false => is_backdated(arrival.timestamp, self.timestamp),
-        }
-    }
-}
-
-impl<'a> Marks<'a> {
-    fn of(record: &Record<'a>) -> Marks<'a> {
-        let mut marks = Marks::default();
-        // Each mirror appends its headers, so the last ones describe the topic as it is here.
-        for (name, value) in record.headers.iter() {
-            match name {
-                HEADER_MQTT_TOPIC => _ = marks.mqtt_topic.get_or_insert(value),
-                "mqtt.retain" => marks.is_retained = true,
-                "mqtt.left_out_bytes" => marks.is_left_out = true,
-                HEADER_SITE => marks.site = value,
-                HEADER_CLUSTER => marks.cluster = marks.cluster.or(value),
-                HEADER_TOPIC => marks.origin_topic = value,
-                HEADER_TIMESTAMP => {
-                    marks.timestamp = value.and_then(|it| str::from_utf8(it).ok()?.parse().ok());
-                }
-                "weir.copied_to" => marks.is_from_centre = true,
-                GAP | "weir.query.reason" => marks.is_no_reading = true,
-                _ => {}
-            }
-        }
-        marks
-    }
-
-    fn has_reading(&self, record: &Record<'_>) -> bool {
-        self.is_left_out || is_reading(record.value, self.is_retained)
-    }
-}
-
-fn value_hash(record: &Record<'_>) -> u16 {
-    let head = record.value.unwrap_or_default().iter().take(256);
-    head.fold(0, |hash: u16, byte| hash.wrapping_mul(31).wrapping_add(u16::from(*byte)))
-}
-
 fn without_backfill(topic: &str) -> &str {
     topic.strip_suffix(".backfill").unwrap_or(topic)
 }
@@ -457,7 +404,7 @@ mod tests {
         let (_, section) = batch.into_section();
         let record = batch::records(&section, 1).flatten().next().expect("it is valid");
         for offset in 0..60_000 {
-            let name = format!("{offset:0174}");
+            let name = format!("{offset:0164}");
             let record = &Record { key: Some(name.as_bytes()), ..record };
             let (source, partition, timestamp, is_external, schema_id) = Default::default();
             let arrival =

@@ -1,9 +1,11 @@
 //! The sensors as one reader sees them at one moment.
 
+use super::entry::Entry;
 use super::excerpt;
 use super::follow::Coverage;
+use super::silence::State;
 use super::summary::Summary;
-use super::table::{Entry, Table};
+use super::table::Table;
 use super::text::{Dictionary, Text};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -45,7 +47,7 @@ pub enum Kinds {
 
 /// The selected sensors in tree order: by station, then by name.
 pub struct View<'a> {
-    table: &'a Table,
+    pub(super) table: &'a Table,
     /// The index of each entry, and the number of silent sensors up to and including it.
     rows: Vec<(u32, u32)>,
     sensor_count: usize,
@@ -61,8 +63,8 @@ pub struct View<'a> {
 
 #[derive(Clone, Copy)]
 pub struct Sensor<'a> {
-    view: &'a View<'a>,
-    entry: &'a Entry,
+    pub(super) view: &'a View<'a>,
+    pub(super) entry: &'a Entry,
 }
 
 /// A copy of a view that shares its names and values, and stays as it is while it is being sent.
@@ -123,7 +125,10 @@ impl<'a> View<'a> {
                 if twins.len() > 1 && others.any(|other| supersedes(other, entry(at))) {
                     continue;
                 }
-                let is_silent = is_silent(entry(at), read_until);
+                let is_silent = match table.judge.state(entry(at), read_until) {
+                    State::Retired => continue,
+                    state => state == State::Silent,
+                };
                 let is_auxiliary = entry(at).is_auxiliary();
                 sensor_count += usize::from(!is_auxiliary);
                 auxiliary_count += usize::from(is_auxiliary);
@@ -221,6 +226,7 @@ impl<'a> View<'a> {
 /// Whether `entry` is only a copy or an earlier home of `other`, which has the same name.
 fn supersedes(other: &Entry, entry: &Entry) -> bool {
     match (other.flags.is_mqtt, entry.flags.is_mqtt) {
+        _ if entry.flags.is_recalled || other.flags.is_recalled => !other.flags.is_recalled,
         // The results of a query keep the sensor's key, but are not its readings.
         (true, false) => true,
         (false, true) => false,
@@ -229,11 +235,6 @@ fn supersedes(other: &Entry, entry: &Entry) -> bool {
                 && (other.timestamp, other.source) > (entry.timestamp, entry.source)
         }
     }
-}
-
-fn is_silent(entry: &Entry, now: i64) -> bool {
-    let age_ms = now.saturating_sub(entry.timestamp).max(0) as u64;
-    entry.timestamp >= 0 && entry.cadence.is_overdue(age_ms) && !entry.is_setting()
 }
 
 impl<'a> Sensor<'a> {
@@ -250,7 +251,7 @@ impl<'a> Sensor<'a> {
         &self.view.table.source(self.entry).name
     }
 
-    /// The partition and offset of the latest record.
+    /// The partition and offset of the latest record; -1 if only the saved sensor is left.
     pub fn position(&self) -> (i32, i64) {
         (self.entry.partition, self.entry.offset)
     }
@@ -260,14 +261,19 @@ impl<'a> Sensor<'a> {
         self.entry.timestamp
     }
 
+    /// The time of the last reading that is known.
+    pub(super) fn heard_ms(&self) -> i64 {
+        if self.entry.flags.is_recalled { self.entry.timestamp } else { self.entry.heard_ms() }
+    }
+
     /// The usual time between two readings, if it is known.
     pub fn interval_ms(&self) -> Option<u64> {
         self.entry.cadence.interval_ms().filter(|_| !self.is_setting())
     }
 
-    /// Whether the next reading is overdue by the sensor's own standard.
+    /// Whether the next reading is overdue.
     pub fn is_silent(&self) -> bool {
-        is_silent(self.entry, self.view.read_until)
+        self.view.table.judge.state(self.entry, self.view.read_until) == State::Silent
     }
 
     /// Whether this is a setting, a command or a will, which is never silent.
@@ -297,6 +303,7 @@ impl<'a> Sensor<'a> {
         match self.value() {
             _ if self.is_hidden() => Summary::Note(HIDDEN.into()),
             Some(head) => Summary::of(&head, self.entry.value_bytes as usize),
+            None if self.entry.flags.is_recalled => Summary::Note("no readings are left".into()),
             None => Summary::Note("no value".into()),
         }
     }

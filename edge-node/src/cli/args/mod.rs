@@ -23,7 +23,7 @@ use clap::{ArgAction, Args, Parser, Subcommand};
 use cluster::Cluster;
 pub use connector::Connector;
 pub use demo::DemoArgs;
-pub use records::{ConsumeArgs, LastArgs, ProduceArgs};
+pub use records::{ConsumeArgs, LastArgs, ProduceArgs, RetireArgs};
 use std::path::PathBuf;
 pub use topics::{Group, Topic};
 
@@ -87,6 +87,8 @@ pub enum Command {
     Sink(sink::Sink),
     /// Show the latest value of every sensor, or find silent sensors
     Last(LastArgs),
+    /// Retire a sensor that is gone for good, so that it is no longer missed
+    Retire(RetireArgs),
     /// Inspect and disconnect MQTT devices, publish, and clear retained messages
     #[command(subcommand)]
     Device(device::Device),
@@ -225,6 +227,7 @@ pub struct StatusArgs {
 #[command(after_help = "Examples:
   weir acknowledge --all                    every past loss of this gateway
   weir acknowledge 'SINK MISSED' historian  one problem of one sink
+  weir acknowledge 'SENSORS SILENT' tank/1  the same as weir retire tank/1
 
 The warning returns if more is lost.")]
 pub struct AcknowledgeArgs {

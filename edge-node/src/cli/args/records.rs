@@ -137,6 +137,21 @@ pub struct LastArgs {
     pub target: KafkaTarget,
 }
 
+#[derive(Args, Debug)]
+#[command(after_help = "Example: weir retire tele/old-plug/SENSOR
+
+Its readings are kept, and its retained message is deleted. Nothing is sent to
+any device. If it reports again, it is a sensor again.")]
+pub struct RetireArgs {
+    /// The sensor's name, as `weir last` shows it
+    pub sensor: String,
+    /// Its Kafka topic, if several have a sensor of that name
+    #[arg(long, short)]
+    pub topic: Option<String>,
+    #[command(flatten)]
+    pub target: super::HttpTarget,
+}
+
 fn filter(text: &str) -> Result<String, String> {
     // An empty filter matches records with an empty name.
     match text.is_empty() || filter_is_valid(text) {

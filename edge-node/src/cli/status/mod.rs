@@ -16,7 +16,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
-use weir_net::http::{Method, escaped};
+use weir_net::http::{Method, Request, escaped};
 
 /// Requests the status of a gateway.
 pub fn fetch(target: &HttpTarget) -> Result<Status, Failure> {
@@ -50,7 +50,7 @@ pub fn check(target: &HttpTarget, path: &str, verdict: &str) -> Outcome {
 pub fn acknowledge(AcknowledgeArgs { label, name, target, .. }: &AcknowledgeArgs) -> Outcome {
     let [label, name] = [label, name].map(|text| escaped(text.as_deref().unwrap_or_default()));
     let path = format!("/api/v1/problems/acknowledge?label={label}&name={name}");
-    let body = target.request(Method::POST, &path)?;
+    let body = target.body_of(Request::new(Method::POST, &path), super::last::RETIRE_TIMEOUT)?;
     if target.json {
         return print_json(&parse::<Value>(&body)?);
     }

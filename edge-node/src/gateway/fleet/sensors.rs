@@ -1,32 +1,39 @@
 //! Counts the site's sensors and finds the silent ones, by following its topics.
 //!
-//! Sensors are named as in `weir last`. A name counts as a sensor from its third reading on, which
-//! leaves out settings, commands and wills that are published once. It is silent after three times
-//! its longest recent pause. `fleet.sensor_timeout` sets a fixed time instead, and then one reading
-//! that is not retained is enough. Discovery, status and command topics never count.
+//! It reads them as the console and `weir last` do, and saves those that can fall silent.
 
 use crate::gateway::observer::Observer;
 use crate::status::{Kind, Status, health};
 use smol::Timer;
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::convert::Infallible;
-use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
-use weir_admin::fleet::sensors::{Reading, Table};
-use weir_admin::readings::{Topics, name_of};
-use weir_admin::records::{Offsets, offsets_at, partitions_of};
+use weir_admin::readings::{
+    Change, Coverage, Kinds, Limits, Reader, Readings, Search, Sensor, Topics, View, excerpt,
+};
 use weir_admin::text::moment::Moment;
-use weir_client::{Client, FetchFrom, LATEST, OwnedRecord, TopicFilter};
-use weir_mirror::HEADER_CLUSTER;
+use weir_client::{Client, TopicFilter};
 use weir_mirror::fleet::{Saved, Sensors, Settings};
+use weir_protocol::limit_reached;
+use weir_schema::Unrestricted;
 
 const PASS_INTERVAL: Duration = Duration::from_secs(10);
-/// A pass reads at most this many of the newest records, shared among the partitions.
-const PASS_RECORDS_MAX: i64 = 100_000;
+/// While records are waiting, a pass reads for this long and is followed by the shorter pause.
+const PASS_TIME: Duration = Duration::from_millis(500);
+const BUSY_INTERVAL: Duration = Duration::from_secs(1);
+/// About a week of 200 sensors that report every minute. A start must not read the whole card.
+const LOOK_BACK_RECORDS: u64 = 2_000_000;
+/// Auxiliary topics count too. The first 4 MiB need no share of the memory budget.
+const LIMITS: Limits = Limits { sensors: 20_000, bytes: 16 << 20, value_chars: 0 };
 
 /// After a burst of saves, there is one in each interval, so that flapping sensors spare the card.
 const SAVE_BURST: u32 = 10;
 const SAVE_INTERVAL: Duration = Duration::from_secs(300);
+
+/// The number of newly silent sensors that one pass names in the log.
+const LOGGED_MAX: usize = 20;
+const LOGGED_CHARS_MAX: usize = 200;
 
 #[derive(Clone, Debug, Default)]
 pub struct Counts {
@@ -59,18 +66,18 @@ pub struct Watcher {
     client: Client,
     /// The topics that are mirrored to the centre of the reports, which knows their sensors.
     public: Vec<TopicFilter>,
-    /// `None` until the saved sensors have been read.
-    table: Option<Table>,
-    /// The next offset of each partition; empty before the first pass.
-    positions: Offsets,
+    /// `None` while another gateway reports.
+    readings: Option<Readings>,
+    /// The silent sensors of the last pass.
+    silent: BTreeSet<String>,
     /// The time at which a full burst of saves is allowed again.
     rested: Instant,
 }
 
 impl Watcher {
     pub fn new(client: Client, public: Vec<TopicFilter>) -> Watcher {
-        let (table, positions) = Default::default();
-        Watcher { client: client.budgeted(), public, table, positions, rested: Instant::now() }
+        let (readings, silent) = Default::default();
+        Watcher { client: client.budgeted(), public, readings, silent, rested: Instant::now() }
     }
 
     /// Keeps `counts` up to date while it is `Some`.
@@ -82,144 +89,114 @@ impl Watcher {
     ) -> Infallible {
         loop {
             if counts.borrow().is_none() {
-                (self.table, self.positions) = Default::default();
+                (self.readings, self.silent) = Default::default();
                 Timer::after(Duration::from_millis(500)).await;
                 continue;
             }
-            self.retire(counts);
-            if let Err(error) = self.pass(settings, observer, counts).await {
-                log::debug!("fleet: cannot read the sensors' records: {error}");
-            }
-            if self.rested < Instant::now() + SAVE_INTERVAL * SAVE_BURST {
-                self.save().await;
-            }
-            Timer::after(PASS_INTERVAL.min(settings.interval)).await;
+            let is_busy = match self.read(settings, observer).await {
+                Ok(coverage) => {
+                    self.publish(observer, counts);
+                    self.save(counts, self.rested < Instant::now() + SAVE_INTERVAL * SAVE_BURST)
+                        .await;
+                    matches!(coverage, Coverage::Partial(_))
+                }
+                Err(error) => {
+                    log::debug!("fleet: cannot read the sensors' records: {error}");
+                    false
+                }
+            };
+            let interval = if is_busy { BUSY_INTERVAL } else { PASS_INTERVAL };
+            Timer::after(interval.min(settings.interval)).await;
         }
     }
 
     /// Saves the last changes.
     pub async fn close(&mut self, counts: &RefCell<Option<Counts>>) {
-        self.retire(counts);
-        self.save().await;
+        self.save(counts, true).await;
     }
 
-    async fn pass(
+    async fn read(
         &mut self,
         settings: &Settings,
         observer: &Observer,
-        counts: &RefCell<Option<Counts>>,
-    ) -> weir_admin::Result<()> {
-        if self.table.is_none() {
-            let mut table = Table::new(settings.sensor_timeout.map(|it| it.as_millis() as i64));
-            let mut saved = Saved::sensors(self.client.clone());
-            saved.read(&mut |name, sensor| table.restore(name, sensor)).await?;
-            // The first pass may be slow, and the site is not ok in the meantime.
-            if self.table.insert(table).count().silent > 0 {
-                self.publish(observer, counts);
-            }
+    ) -> weir_admin::Result<Coverage> {
+        let readings = self.readings.get_or_insert_with(|| {
+            let decoder = observer.bridge().decoder(self.client.budget(), &Unrestricted);
+            Readings::new(&self.client, decoder, Vec::new(), LIMITS).looking_back(LOOK_BACK_RECORDS)
+        });
+        if readings.is_full() && !readings.is_looking_back() {
+            limit_reached!(
+                "fleet: the site has more sensors than its status can watch, so some are not \
+                 counted. Keys that never repeat make room first"
+            );
+            readings.make_room();
         }
-        self.read(observer, Moment::now().0).await?;
-        self.publish(observer, counts);
-        Ok(())
-    }
-
-    fn publish(&self, observer: &Observer, counts: &RefCell<Option<Counts>>) {
-        if let (Some(table), Some(counts)) = (&self.table, &mut *counts.borrow_mut()) {
-            let is_public = |topic: &str| self.public.iter().any(|it| it.matches(topic));
-            counts.silent_names = table.silent_names(&is_public);
-            counts.sensors = Some(table.count());
-            observer.fleet().set_sensors(counts.sensors);
-        }
-    }
-
-    fn retire(&mut self, counts: &RefCell<Option<Counts>>) {
-        let acknowledged = counts.borrow().as_ref().and_then(|it| it.acknowledged);
-        if let Some((table, id)) = self.table.as_mut().zip(acknowledged) {
-            table.retire(id);
-        }
-    }
-
-    async fn save(&mut self) {
-        let Some(table) = self.table.as_mut().filter(|it| !it.unsaved().is_empty()) else { return };
-        self.rested = self.rested.max(Instant::now()) + SAVE_INTERVAL;
-        let written = Saved::sensors(self.client.clone()).write(&table.unsaved()).await;
-        match written {
-            Ok(()) => table.saved(),
-            Err(error) => {
-                log::debug!("fleet: cannot save the sensors: {error}");
-                table.not_saved();
-            }
-        }
-    }
-
-    /// Adds the new readings to the table, and advances it to `now`.
-    async fn read(&mut self, observer: &Observer, now: i64) -> weir_admin::Result<()> {
-        let (client, Some(table)) = (&self.client, &mut self.table) else { return Ok(()) };
+        readings.apply(observer.silence_rule(Some(settings))).await?;
         let queries = observer.bridge().queries().status().into_iter();
         let outputs: Vec<String> = queries.map(|query| query.output).collect();
-        let mut topics = weir_admin::topics::names(client).await?;
-        topics.retain(|topic| Topics::Except(&outputs).contains(topic));
-        let partitions = partitions_of(client, &topics, None).await?;
-        let ends = offsets_at(client, &partitions, LATEST).await?;
-        // A position beyond the end belongs to a topic that has been recreated.
-        self.positions.retain(|partition, at| ends.get(partition).is_some_and(|end| *at <= *end));
-        let new = partitions.into_iter().filter(|it| !self.positions.contains_key(it));
-        let new: Vec<_> = new.collect();
-        let starts = offsets_at(client, &new, now - table.window_ms()).await?;
-        let start = |partition| self.positions.get(partition).or(starts.get(partition)).copied();
-        let waiting = ends.iter().filter_map(|(it, end)| Some((it, start(it)?, *end)));
-        let waiting: Vec<_> = waiting.collect();
-        let share = fair_share(waiting.iter().map(|(_, start, end)| end - start).collect());
-        for (key, start, end) in waiting {
-            let mut has_skipped = end - start > share;
-            let offset = start.max(end - share);
-            let mut at = [FetchFrom { topic: key.0.clone(), partition: key.1, offset }];
-            while at[0].offset < end {
-                let before = at[0].offset;
-                let visit = |topic: &str, record: &OwnedRecord| {
-                    let at_ms = record.timestamp.clamp(0, now.max(0));
-                    if std::mem::take(&mut has_skipped) {
-                        table.skip_until(at_ms);
-                    }
-                    reading(topic, record, at_ms).into_iter().for_each(|it| table.add(it));
-                    ControlFlow::Continue(())
-                };
-                match client.scan(&mut at, visit).await {
-                    Ok(_) => {}
-                    Err(error) if error.is_memory() => return Err(error.into()),
-                    // A damaged batch must not hide the records after it in every later pass.
-                    Err(_) => {
-                        at[0].offset = end;
-                        table.skip_until(now);
-                    }
-                }
-                // The rest is in an open transaction, or has no leader.
-                if at[0].offset == before {
-                    break;
-                }
-            }
-            self.positions.insert(key.clone(), at[0].offset);
+        readings.read(Topics::Except(&outputs), PASS_TIME).await?;
+        Ok(readings.coverage())
+    }
+
+    fn publish(&mut self, observer: &Observer, counts: &RefCell<Option<Counts>>) {
+        let (Some(readings), Some(counts)) = (&mut self.readings, &mut *counts.borrow_mut()) else {
+            return;
+        };
+        let is_looking_back = readings.is_looking_back();
+        let view = sensors_of(readings);
+        let sensors = view.tally();
+        // The look back may be slow, and a site with silent sensors is not ok in the meantime.
+        let is_first_news = counts.sensors.is_none() && sensors.silent > 0;
+        if is_looking_back && !(is_first_news && view.is_silence_saved()) {
+            return;
         }
-        table.advance(now);
-        Ok(())
+        let is_public = |topic: &str| self.public.iter().any(|it| it.matches(topic));
+        (counts.sensors, counts.silent_names) = (Some(sensors), view.silent_names(&is_public));
+        observer.fleet().set_sensors(counts.sensors);
+        let describe = |sensor: Sensor<'_>| {
+            let name = excerpt(sensor.name().as_bytes(), LOGGED_CHARS_MAX);
+            format!("{name:?} in topic {}", sensor.topic())
+        };
+        let silent: BTreeSet<String> =
+            view.own_sensors().filter(Sensor::is_silent).map(describe).collect();
+        for sensor in silent.difference(&self.silent).take(LOGGED_MAX) {
+            log::warn!("fleet: sensor {sensor} is silent");
+        }
+        self.silent = silent;
+    }
+
+    /// Retires the silent sensors if they are still those that were acknowledged. Other changes are
+    /// saved only if that `is_due`.
+    async fn save(&mut self, counts: &RefCell<Option<Counts>>, is_due: bool) {
+        let Some(readings) = self.readings.as_mut().filter(|it| !it.is_looking_back()) else {
+            return;
+        };
+        let has_looked_back = readings.has_looked_back();
+        let view = sensors_of(readings);
+        let acknowledged = counts.borrow().as_ref().and_then(|it| it.acknowledged);
+        let is_acknowledged = acknowledged.is_some_and(|id| {
+            let Sensors { silent, silence_id, .. } = view.tally();
+            silent > 0 && silence_id == id
+        });
+        if !is_due && !is_acknowledged {
+            return;
+        }
+        let changes: Vec<Change> = view.changes(is_acknowledged);
+        // A sensor that seems to be gone may be in a partition without a leader.
+        let changes = changes.iter().filter(|(_, sensor)| has_looked_back || sensor.is_some());
+        let changes: Vec<_> = changes.map(|(name, it)| (name.as_str(), it.as_ref())).collect();
+        if changes.is_empty() {
+            return;
+        }
+        self.rested = self.rested.max(Instant::now()) + SAVE_INTERVAL;
+        if let Err(error) = Saved::sensors(self.client.clone()).write(&changes).await {
+            log::debug!("fleet: cannot save the sensors: {error}");
+        }
     }
 }
 
-fn reading<'a>(topic: &'a str, record: &'a OwnedRecord, at_ms: i64) -> Option<Reading<'a>> {
-    let has = |header: &str| record.headers.iter().any(|(name, _)| name == header);
-    // A mirrored record is a command from the centre, or a reading of another site.
-    record.value.as_deref().filter(|_| !has(HEADER_CLUSTER)).map(|value| {
-        let name = name_of(record).unwrap_or_else(|| topic.into());
-        Reading { name, topic, value, at_ms, is_retained: has("mqtt.retain") }
-    })
-}
-
-/// The most records that one partition may contribute to a pass, given how many wait in each.
-fn fair_share(waiting: Vec<i64>) -> i64 {
-    let total = |share: i64| waiting.iter().map(|records| share.min(*records)).sum::<i64>();
-    let mut share = PASS_RECORDS_MAX;
-    while share > 1 && total(share) > PASS_RECORDS_MAX {
-        share /= 2;
-    }
-    share
+fn sensors_of(readings: &mut Readings) -> View<'_> {
+    let (search, hidden_schemas) = (&Search::new("", Kinds::Sensors), BTreeSet::new());
+    let now = Moment::now().0;
+    readings.view(&Reader { may_read: &|_| true, may_receive: None, hidden_schemas, search, now })
 }

@@ -14,6 +14,7 @@ pub mod problems;
 pub mod records;
 pub mod replay;
 pub mod schemas;
+pub mod sensors;
 pub mod site;
 pub mod site_status;
 pub mod sql;

@@ -103,10 +103,5 @@ pub fn schemas<'a>(state: &State, rights: &'a dyn Rights) -> Option<Schemas<'a>>
 /// Decodes with the schemas that a client may read. Otherwise it could learn any schema by writing
 /// a record with that id.
 pub fn decoder(state: &State, rights: &(impl Rights + Clone + 'static)) -> Decoder {
-    let Some(registry) = state.parts.bridge.registry() else { return Decoder::default() };
-    let rights = rights.clone();
-    Decoder::within(state.client.budget(), move |id| {
-        let (registry, rights) = (registry.clone(), rights.clone());
-        Box::pin(async move { Schemas::new(registry, &rights).parsed(id).await })
-    })
+    state.parts.bridge.decoder(state.client.budget(), rights)
 }

@@ -164,6 +164,7 @@ fn done(verb: &str) -> &'static str {
         "delete" => "Deleted.",
         "disconnect" => "Disconnected. The device may connect again.",
         "clear" => "The retained message was cleared.",
+        "retire" => "The sensor was retired. It returns if it reports again.",
         "drop" => "Dropped.",
         "produce" => "The record was written.",
         "reset" => "The offsets were reset.",

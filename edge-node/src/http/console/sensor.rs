@@ -1,6 +1,7 @@
 //! The page of one sensor: its latest value, a chart of one field, and its records.
 
 use super::chart::{Line, Unit, chart};
+use super::devices::confirmation;
 use super::parts::{ago, field, table, time};
 use super::record::{brief, excerpt, link};
 use super::{Context, Part, Parts};
@@ -57,8 +58,10 @@ pub async fn page(context: &mut Context<'_>) -> Parts {
     let recent = large_chart.take().filter(|(at, _)| is_large && at.elapsed() < LARGE_CHART_PAUSE);
     let (drawn, history) = recent.unwrap_or_else(|| (Instant::now(), view.history()));
     *large_chart = is_large.then(|| (drawn, history.clone()));
+    let asks = access.is_administrator() && query.get("ask") == Some("retire");
     Ok(vec![
-        Part::Live(view.latest()),
+        Part::Still(html! { @if asks { (view.retirement()) } }),
+        Part::Live(view.latest(access.is_administrator() && !asks)),
         Part::Live(history),
         Part::Live(view.records(found.page())),
         Part::Still(view.range_form()),
@@ -71,10 +74,22 @@ impl View<'_> {
         self.findings.fields().iter().any(|field| field.name != WHOLE_VALUE)
     }
 
-    fn latest(&self) -> Markup {
+    fn retirement(&self) -> Markup {
+        let address = self.address(&[]);
+        confirmation(
+            "Retire this sensor?",
+            "It is no longer listed or missed, until it reports again. Its readings are kept, and \
+             its retained message is deleted. Nothing is sent to any device.",
+            ("Retire sensor", &address),
+            &address,
+        )
+    }
+
+    fn latest(&self, offers_retirement: bool) -> Markup {
         let Request { topic, sensor, .. } = self.request;
         let (findings, now) = (self.findings, Moment::now().0);
         let has_fields = self.has_fields();
+        let is_retired = findings.latest().is_some_and(|row| row.value.is_none());
         html! {
             section.sensor {
                 h2 { @if sensor.is_empty() { "(empty name)" } @else { (name(sensor)) } }
@@ -92,6 +107,7 @@ impl View<'_> {
                     }
                     p.soft {
                         @match (self.request.until, self.progress.is_complete) {
+                            _ if is_retired => "Retired",
                             (Some(_), _) => "Last reading in this range",
                             (None, true) => "Last reading",
                             (None, false) => "Last reading found so far",
@@ -103,6 +119,9 @@ impl View<'_> {
                     }
                 }
                 p.soft { "Kafka topic " a href={"topic?name=" (escaped(topic))} { (topic) } }
+                @if offers_retirement && !is_retired {
+                    p { a href={ (self.address(&[])) "&ask=retire" } { "Retire sensor…" } }
+                }
                 @if has_fields {
                     ul.chips aria-label="Fields to chart" {
                         @for field in findings.fields() {

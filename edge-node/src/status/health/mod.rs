@@ -30,6 +30,7 @@ pub const NOT_SAVED: &str =
     "The card did not accept the acknowledgement, so a restart may bring the warnings back.";
 pub const NOT_ACKNOWLEDGEABLE: &str =
     "this problem cannot be acknowledged: it ends when its cause does";
+pub const SENSORS_SILENT: &str = "SENSORS SILENT";
 const UPGRADE: &str = "The gateway runs a newer release; upgrade this command to see more.";
 
 /// A condition that an operator should know about. The texts may contain names and errors that

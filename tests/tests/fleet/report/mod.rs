@@ -5,6 +5,7 @@ mod config;
 mod identity;
 mod kafka;
 mod record;
+mod sensors;
 mod trouble;
 
 use crate::fleet::harness::{LIMIT, named};
@@ -208,9 +209,9 @@ fn silent_sensors_and_an_expired_certificate_are_reported_without_waiting_for_th
     readings(&gateway, "dead", true, &[62, 61, 60]);
     gateway.restart();
     let report = newest(&at, "change", "a silent sensor", |it| it.sensors_silent > 0).report;
-    assert_eq!((report.sensors, report.silent_names), (3, vec!["dead".into()]));
+    assert_eq!((report.sensors, report.silent_names), (5, vec!["dead".into()]));
     reload(&gateway, "[fleet]", "[fleet]\nsensor_timeout = \"30min\"");
-    let report = newest(&at, "change", "a fixed timeout", |it| it.sensors == 4).report;
+    let report = newest(&at, "change", "a fixed timeout", |it| it.sensors_silent == 3).report;
     assert_eq!(report.silent_names, ["command", "dead", "hourly"]);
 }
 

@@ -192,7 +192,7 @@ fn message_facts(message: &Message) -> Markup {
 }
 
 /// The second step of a change that cannot be undone.
-fn confirmation(
+pub(super) fn confirmation(
     question: &str,
     effect: &str,
     (button, action): (&str, &str),

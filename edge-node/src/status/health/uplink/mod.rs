@@ -46,10 +46,10 @@ impl Findings {
         if let Some(sensors) = fleet.sensors.filter(|sensors| sensors.silent > 0) {
             let silent = count(sensors.silent.into(), "sensor");
             let summary = format!("Readings have stopped from {silent} of {}.", sensors.all);
-            let advice = "The journal and weir fleet show name them. Repair them, or acknowledge \
-                          this to forget those that were removed.";
+            let advice = "weir last --silent names them. Repair them, or forget one that was \
+                          removed with weir retire.";
             let id = sensors.silence_id.into();
-            self.about(Kind::Sensor, "").episode("SENSORS SILENT", id, summary, advice);
+            self.about(Kind::Sensor, "").episode(super::SENSORS_SILENT, id, summary, advice);
         }
     }
 
