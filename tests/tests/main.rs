@@ -77,6 +77,7 @@ mod settings_shown;
 mod share_groups;
 mod sinks;
 mod site;
+mod site_alarms;
 mod site_closed;
 mod site_faults;
 mod site_mqtt;

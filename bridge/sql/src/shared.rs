@@ -50,6 +50,8 @@ pub struct Shared {
     statuses: Mutex<(Vec<(u64, QueryStatus)>, Instant)>,
     /// The alarms of the queries that run here, by id. They are newer than the stored lists.
     alarms: Mutex<Vec<(u64, Arc<Alarms>)>>,
+    /// The list that replaces the site's while this gateway serves alone.
+    alarms_alone: Mutex<Option<Alarms>>,
     permits: Permits,
     worker: Worker,
     /// Wakes the query thread.
@@ -78,6 +80,7 @@ impl Shared {
             progress: Followed::new(PROGRESS, &budget, Progress::bytes),
             statuses: Mutex::new((Vec::new(), Instant::now())),
             alarms: Mutex::default(),
+            alarms_alone: Mutex::default(),
             permits: Permits::new(state_bytes_max, budget.capacity(Pool::State) / CATALOG_SHARE),
             worker: Worker::default(),
             signal: async_channel::bounded(1),
@@ -181,7 +184,14 @@ impl Shared {
         *lock(&self.statuses) = (statuses, Instant::now());
     }
 
+    pub fn set_alarms_alone(&self, alarms: Option<Alarms>) {
+        *lock(&self.alarms_alone) = alarms;
+    }
+
     pub fn alarms(&self) -> Alarms {
+        if let Some(alone) = &*lock(&self.alarms_alone) {
+            return alone.clone();
+        }
         let (own, definitions) = (lock(&self.alarms).clone(), self.definitions.last_read());
         let mut all = alarms::merge(&definitions, &self.progress.last_read(), &own, wall_ms());
         let has_queries = catalog::queries(&definitions).next().is_some();

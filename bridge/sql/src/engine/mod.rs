@@ -25,6 +25,7 @@
 //! Entries that are due at the same time fire in this order, which is that of the steps.
 
 mod alarms;
+mod alone;
 mod clock;
 mod codec;
 mod derived;

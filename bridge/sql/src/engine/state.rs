@@ -180,12 +180,10 @@ impl State {
         }
     }
 
-    /// Forgets all silences, and stops the timers of windows and joins until their key's next row.
-    /// A condition that must hold for a time still does, since no row has said otherwise.
-    pub fn park_timers(&mut self) {
-        self.clear(b"Z");
-        self.clear(&[CLOCK, b'Z']);
-        let timers = self.schedule.timers.iter().filter(|(_, key)| key.get(1) != Some(&b'H'));
+    /// Stops the timers of windows and joins until their key's next row.
+    pub(super) fn park_timers(&mut self) {
+        let is_alarm = |key: &Key| matches!(key.get(1), Some(b'H' | b'Z'));
+        let timers = self.schedule.timers.iter().filter(|(_, key)| !is_alarm(key));
         for key in timers.map(|(_, key)| key.clone()).collect::<Vec<_>>() {
             self.set_timer(&key, NEVER);
         }

@@ -203,6 +203,18 @@ fn a_cut_postpones_only_the_silence_of_its_own_gateway() {
 }
 
 #[test]
+fn a_gateway_that_serves_alone_misses_only_its_own_sensors() {
+    let mut query = Query::new(SILENT);
+    for (gateway, key) in [(0, "unknown"), (2, "other"), (3, "own"), (2, "moved")] {
+        query.provenance = Provenance { gateway, ..Provenance::default() };
+        query.publish(0, key, "1");
+    }
+    Steps::new(&query.plan, &mut query.state, &query.meter, &mut |_| {}).hear_only(3);
+    query.publish(10, "moved", "1").at(500);
+    query.check(&[r#"own {"ALARM":true}"#, r#"moved {"ALARM":true}"#]);
+}
+
+#[test]
 fn the_list_and_the_state_stay_bounded() {
     let plan = Query::new("SELECT key, value AS n, 1 AS a FROM t WHEN SILENT FOR 1 s").plan;
     let (mut state, meter, long) = (State::default(), Meter::for_steps(0), "x".repeat(300));

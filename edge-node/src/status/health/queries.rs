@@ -6,8 +6,14 @@ use weir_sql::{Counters, QueryState, QueryStatus};
 
 impl Findings {
     pub(super) fn queries(&mut self, status: &Status) {
+        let is_alone =
+            status.mqtt.as_ref().and_then(|it| it.cut.as_ref()).is_some_and(|it| !it.merging);
         for query in &status.queries {
-            self.about(Kind::Query, &query.name).query(query);
+            self.about(Kind::Query, &query.name);
+            // The site may be running it, and this gateway runs its alarms. The cut has its own rule.
+            if !is_alone || query.state != QueryState::Waiting {
+                self.query(query);
+            }
             self.missed("QUERY MISSED", Tally::Stored(query.counters.missed));
             self.query_losses(query);
             self.missing_field(query);

@@ -167,6 +167,18 @@ mod tests {
     }
 
     #[test]
+    fn a_gateway_that_serves_alone_does_not_blame_sinks_and_queries_that_may_run_elsewhere() {
+        let count = |cut: Value| {
+            let sinks = json!([{ "state": "starting", "stalled_seconds": 99 }]);
+            let queries = json!([{ "state": "waiting" }]);
+            let status = json!({ "mqtt": { "cut": cut }, "sinks": sinks, "queries": queries });
+            let found = problems(&Status::from_json(status).expect("it parses"));
+            found.iter().filter(|it| matches!(it.kind, Kind::Sink | Kind::Query)).count()
+        };
+        assert_eq!([count(json!(null)), count(json!({}))], [2, 0]);
+    }
+
+    #[test]
     fn a_broken_link_names_both_ends_and_the_relay() {
         let status = json!({ "relayed_links": [{ "node": 3, "relay": 2 }] });
         check(status, &[("LINK BROKEN", "gateways 1 and 3 is broken, and gateway 2 relays")]);

@@ -6,14 +6,16 @@ use std::time::Duration;
 use futures_lite::future::yield_now;
 use weir_protocol::batch::{Builder, Record};
 
-use super::load;
+use super::load::{self, Loaded};
 use super::stage::{Stage, add_record, give_up};
+use crate::alarms::{self, Alarms};
+use crate::catalog::{Definition, Entries, Progress};
 use crate::plan::Input;
 use crate::run::clock::{Feed, LONG_AGO};
 use crate::run::task::Turn;
 use crate::shared::Shared;
-use weir_client::{FetchFrom, LocalNode, LocalResult, Result};
-use weir_net::runtime::sleep;
+use weir_client::{FetchFrom, LocalNode, LocalResult, OpenCut, Result, gateway_slot};
+use weir_net::runtime::{sleep, wall_ms};
 
 const STARVED_PAUSE: Duration = Duration::from_millis(100);
 
@@ -25,17 +27,38 @@ pub struct Chain {
     /// The partitions that they read, each with the end of its replica when they were loaded.
     sources: Vec<FetchFrom>,
     lacks_memory: bool,
+    has_lost_query: bool,
+    definitions: Entries<Definition>,
+    progress: Entries<Progress>,
 }
 
 impl Chain {
-    pub async fn load(shared: &Shared) -> Result<Chain> {
-        let (stages, lacks_memory) = load::stages(shared).await?;
+    pub async fn load(shared: &Shared, cut: OpenCut) -> Result<Chain> {
+        let Loaded { definitions, progress, stages, lacks_memory } = load::all(shared, cut).await?;
         let (node, state_bytes_max) = (shared.node().clone(), shared.state_bytes_max());
-        Ok(Chain { node, state_bytes_max, stages, sources: Vec::new(), lacks_memory })
+        let sources = Vec::new();
+        Ok(Chain {
+            node,
+            state_bytes_max,
+            stages,
+            sources,
+            lacks_memory,
+            has_lost_query: false,
+            definitions,
+            progress,
+        })
     }
 
     pub fn is_empty(&self) -> bool {
         self.stages.is_empty() && !self.lacks_memory
+    }
+
+    /// The site's alarms, with the changes that this gateway has made.
+    pub fn alarms(&self) -> Alarms {
+        let own: Vec<_> = self.stages.iter().map(Stage::alarms).collect();
+        let mut all = alarms::merge(&self.definitions, &self.progress, &own, wall_ms());
+        all.is_known &= !self.has_lost_query && !self.lacks_memory;
+        all
     }
 
     /// Whether a query is missing that may fit later.
@@ -61,7 +84,8 @@ impl Chain {
             }
         }
         self.work(LONG_AGO, send).await?;
-        self.stages.iter_mut().for_each(Stage::forget_other_sensors);
+        let gateway = gateway_slot(self.node.node().0);
+        self.stages.iter_mut().for_each(|stage| stage.hear_only(gateway));
         Ok(())
     }
 
@@ -97,6 +121,7 @@ impl Chain {
                     }
                     Err(overrun) => {
                         let stage = self.stages.remove(index);
+                        self.has_lost_query = true;
                         self.lacks_memory |= give_up(&stage.definition().source.name, overrun);
                     }
                 }

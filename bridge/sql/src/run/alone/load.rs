@@ -1,8 +1,11 @@
 //! Reads the site's queries from this gateway's replica of `__queries`, and chooses those to run.
 
+use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde::de::DeserializeOwned;
+use weir_protocol::local;
 
 use super::stage::Stage;
 use crate::catalog::{self, DEFINITIONS, Definition, Entries, PROGRESS, Progress, STATE, TOPIC};
@@ -11,7 +14,7 @@ use crate::shared::Shared;
 use crate::source::Format;
 use crate::status::QueryState;
 use crate::store;
-use weir_client::{FetchFrom, OwnedRecord, Replica, Result};
+use weir_client::{FetchFrom, OpenCut, OwnedRecord, Replica, Result, fetch_own};
 
 /// A query that may run.
 pub struct Planned {
@@ -21,6 +24,15 @@ pub struct Planned {
     pub progress: Progress,
     /// Whether it is an alarm, or reads the results of one.
     pub is_acting: bool,
+}
+
+pub struct Loaded {
+    pub definitions: Entries<Definition>,
+    pub progress: Entries<Progress>,
+    /// The alarms and the queries around them. Each comes after those that it reads.
+    pub stages: Vec<Stage>,
+    /// Whether any is missing for lack of memory.
+    pub lacks_memory: bool,
 }
 
 /// A gateway without a replica has those that it has last read from the site.
@@ -33,12 +45,15 @@ pub async fn progress(shared: &Shared) -> Result<Entries<Progress>> {
     entries(shared, PROGRESS).await
 }
 
-/// Starts the alarms and the queries around them from their last commit. Each comes after those
-/// that it reads. Also returns whether any is missing for lack of memory.
-pub async fn stages(shared: &Shared) -> Result<(Vec<Stage>, bool)> {
-    let (definitions, stored) = (definitions(shared).await, progress(shared).await?);
-    let has_replica = !entries::<Definition>(shared, DEFINITIONS).await?.is_empty();
-    let known = if has_replica { stored } else { shared.progress().last_read() };
+/// Starts the queries from their last commit.
+pub async fn all(shared: &Shared, cut: OpenCut) -> Result<Loaded> {
+    let stored = entries(shared, DEFINITIONS).await?;
+    let has_replica = !stored.is_empty();
+    let (definitions, known) = match has_replica {
+        true => (stored, progress(shared).await?),
+        false => (shared.definitions().last_read(), shared.progress().last_read()),
+    };
+    let served = if cut.is_resumed { served_ms(shared).await? } else { None };
     let planned = catalog::queries(&definitions).filter_map(|(definition, query)| {
         let mut progress = query.progress(&known).filter(|it| it.state != QueryState::Failed)?;
         let access = shared.access(&definition.owner);
@@ -52,6 +67,7 @@ pub async fn stages(shared: &Shared) -> Result<(Vec<Stage>, bool)> {
         for (input, _) in tables.filter(|_| !has_replica) {
             input.partitions.iter_mut().for_each(|position| position.offset = 0);
         }
+        served.iter().for_each(|served| note_served(&mut progress, served));
         let (definition, is_acting) = (definition.clone(), plan.alarm.is_some());
         Some(Planned { definition, plan, format: basis.format, progress, is_acting })
     });
@@ -74,7 +90,24 @@ pub async fn stages(shared: &Shared) -> Result<(Vec<Stage>, bool)> {
         let state = Replica::open(shared.node(), FetchFrom::new(TOPIC, STATE, 0)).await?;
         state.read(&mut load).await?;
     }
-    Ok((stages, lacks_memory))
+    Ok(Loaded { definitions, progress: known, stages, lacks_memory })
+}
+
+/// The times of the first and the last entry that the cut has from before this start.
+async fn served_ms(shared: &Shared) -> Result<Option<Range<i64>>> {
+    let log = (local::TOPIC, local::LOG);
+    let fetch = |offset| fetch_own(&**shared.node(), log, offset, Duration::ZERO, 1);
+    let first = fetch(0).await?;
+    let last = fetch(first.high_watermark - 1).await?.headers().last();
+    Ok(first.headers().next().zip(last).map(|(a, b)| a.base_timestamp..b.max_timestamp))
+}
+
+/// Keeps the time in which the gateway has served alone from counting as an outage, so that a
+/// silence that it has reported is found again, and is cleared when the sensor returns.
+fn note_served(progress: &mut Progress, served: &Range<i64>) {
+    let Some(clock) = progress.clock.as_mut().filter(|it| it.wall < served.end) else { return };
+    progress.outages.note_off(clock.now..clock.now + (served.start - clock.wall).max(0));
+    (clock.now, clock.wall) = (clock.now + served.end - clock.wall, served.end);
 }
 
 async fn entries<T: DeserializeOwned>(shared: &Shared, partition: i32) -> Result<Entries<T>> {

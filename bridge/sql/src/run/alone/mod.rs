@@ -111,6 +111,7 @@ impl<'a> Run<'a> {
         if let Some(chain) = chain.filter(|_| link.cut().is_none()) {
             self.settle(chain).or(link.changed(None)).await;
         }
+        self.shared.set_alarms_alone(None);
     }
 
     /// Runs the alarms, and never returns. They are loaded again after a fault that may pass.
@@ -124,7 +125,7 @@ impl<'a> Run<'a> {
             let pause = backoff.next_delay();
             *running = None;
             let attempt = async {
-                let chain = running.insert(Chain::load(self.shared).await?);
+                let chain = running.insert(Chain::load(self.shared, self.cut).await?);
                 if chain.is_empty() {
                     std::future::pending::<()>().await;
                 }
@@ -159,6 +160,7 @@ impl<'a> Run<'a> {
                 is_replaying = covered == LONG_AGO;
             }
             if !is_replaying {
+                self.shared.set_alarms_alone(Some(chain.alarms()));
                 let mut last: Vec<_> = std::mem::take(&mut last).into_values().collect();
                 last.retain(|it| self.sent.get(&topic_key(it)) != Some(&it.timestamp));
                 last.sort_by_key(|it| it.timestamp);

@@ -1,23 +1,26 @@
 //! Corrects the devices after a merge, where the site's alarms have not followed this gateway's.
 //!
-//! The site never raises an alarm whose sensor has moved to another gateway and recovered there, so
+//! The site does not act on an alarm that is over by the time that it reads the merged readings.
+//! It never raises an alarm whose sensor has moved to another gateway and recovered there, so
 //! it never clears it either, and a horn that was switched on here would stay on. So the alarms
 //! here go on to read the site's newer readings of the sensors that they have heard.
 //!
 //! | for a key that was sent a result here | then |
 //! |---|---|
 //! | the site writes a result with that time or a later one | the site has taken it over |
+//! | the site's last result is the same one, but marked as past | both agree |
 //! | a reading causes a result here, and the site passes it without one | that result is sent |
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use weir_protocol::batch::{Headers, Record};
 
 use super::chain::Chain;
 use super::{Run, TopicKey, load, topic_key};
+use crate::catalog::Progress;
 use crate::run::clock::LONG_AGO;
-use weir_client::headers::MERGED;
+use weir_client::headers::{MERGED, PAST};
 use weir_client::{FetchFrom, LocalResult, OwnedRecord, Replica, Result, fetch_own};
 use weir_net::runtime::sleep;
 
@@ -28,6 +31,10 @@ const SETTLED_AFTER: Duration = Duration::from_secs(3_600);
 
 /// The time that a result takes through the site's queries once the first has committed it.
 const COMMITTED_WITHIN: Duration = Duration::from_secs(5);
+
+/// The time for which this gateway's list of alarms stands in for the site's, which waits for the
+/// end of the merge before it raises any.
+const LISTED_FOR: Duration = Duration::from_secs(10);
 
 /// The records at the end of a result topic that are searched for the site's results.
 const SEARCHED_MAX: i64 = 20_000;
@@ -41,12 +48,15 @@ struct Correction {
 
 impl Run<'_> {
     pub(super) async fn settle(&mut self, mut chain: Chain) {
-        let until = Instant::now() + SETTLED_AFTER;
+        let merged_at = Instant::now();
         let mut sources: Vec<_> = chain.sources().cloned().collect();
         let mut outputs = self.outputs(&chain).await;
         let (mut corrections, mut causes) = (BTreeMap::new(), Vec::new());
-        while !self.sent.is_empty() && Instant::now() < until {
+        while !self.sent.is_empty() && merged_at.elapsed() < SETTLED_AFTER {
             sleep(CHECK_INTERVAL).await;
+            if merged_at.elapsed() >= LISTED_FOR {
+                self.shared.set_alarms_alone(None);
+            }
             let step = async {
                 for source in &mut sources {
                     self.read_site(&mut chain, source, &mut causes).await?;
@@ -119,16 +129,25 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Forgets the keys that the site has taken over.
+    /// Forgets the keys that the site has taken over, or on which it agrees.
     async fn read_results(&mut self, from: &mut FetchFrom) -> Result<()> {
         let replica = Replica::open(self.shared.node(), from.clone()).await?;
+        let mut agreed = BTreeSet::new();
         let mut each = |record: OwnedRecord| {
             let key = (from.topic.clone(), record.key.map(Vec::from));
-            if self.sent.get(&key).is_some_and(|sent| record.timestamp >= *sent) {
+            let Some(&sent) = self.sent.get(&key).filter(|it| record.timestamp >= **it) else {
+                return;
+            };
+            if record.is_external || record.headers.iter().all(|(name, _)| name != PAST) {
                 self.sent.remove(&key);
+            } else if record.timestamp == sent {
+                agreed.insert(key);
+            } else {
+                agreed.remove(&key);
             }
         };
         from.offset = replica.read(&mut each).await?;
+        self.sent.retain(|key, _| !agreed.contains(key));
         Ok(())
     }
 
@@ -145,7 +164,10 @@ impl Run<'_> {
         let has_passed = |cause: &FetchFrom| {
             let mut queries = chain.stages().iter().filter_map(|it| it.definition().query.as_ref());
             queries.all(|query| {
-                let stored = query.stored_progress(&all).into_iter().flat_map(|it| &it.inputs);
+                // It has been dropped.
+                let Some(Progress { inputs: stored, .. }) = query.stored_progress(&all) else {
+                    return false;
+                };
                 let read = query.inputs.iter().zip(stored).filter(|it| it.0.topic == cause.topic);
                 let mut positions = read.map(|it| it.1.partitions.get(cause.partition as usize));
                 positions.all(|it| it.is_some_and(|position| position.offset >= cause.offset))

@@ -11,6 +11,7 @@ use weir_protocol::types::Offset;
 
 use super::load::Planned;
 use crate::access::Access;
+use crate::alarms::Alarms;
 use crate::catalog::{Definition, Position};
 use crate::engine::Emitted;
 use crate::format::{Record, encode};
@@ -45,6 +46,7 @@ pub struct Stage {
     access: Access,
     task: Task,
     results: Results,
+    alarms: Arc<Alarms>,
     /// For each cursor, the replica that it reads while it catches up.
     replicas: Vec<Option<Replica>>,
     /// For each input, the batches that wait, and whether each holds results.
@@ -83,11 +85,14 @@ impl Stage {
             .map_err(|shortage| Overrun::Memory(Pool::State, shortage))?;
         meter.limit_state(shared.state_bytes_max());
         let access = shared.access(&definition.owner);
-        let since_ms = definition.query.as_ref().and_then(|query| query.start.since_ms);
+        let start = definition.query.as_ref().map(|it| it.start.clone()).unwrap_or_default();
         let schemas = (shared.registry(), access.clone());
         let topic = definition.source.topic.clone();
+        let mut task = Task::new((plan.clone(), meter), &progress, start.since_ms, schemas);
+        task.resume(&start, &progress);
         Ok(Stage {
-            task: Task::new((plan.clone(), meter), &progress, since_ms, schemas),
+            task,
+            alarms: Arc::default(),
             replicas: Vec::new(),
             inboxes: plan.inputs.iter().map(|_| VecDeque::new()).collect(),
             results: Results { plan, format, topic, pending: Vec::new(), bytes: 0 },
@@ -148,9 +153,13 @@ impl Stage {
         ends
     }
 
-    /// Stops the timers of sensors that may hang on other gateways.
-    pub fn forget_other_sensors(&mut self) {
-        self.task.state().park_timers();
+    pub fn hear_only(&mut self, gateway: u8) {
+        self.task.hear_only(gateway);
+    }
+
+    /// Its id and its alarms.
+    pub fn alarms(&self) -> (u64, Arc<Alarms>) {
+        (self.id(), self.alarms.clone())
     }
 
     /// Queues a record for the inputs that read its topic, and returns whether there is any.
@@ -233,6 +242,9 @@ impl Stage {
         self.results.bytes = 0;
         self.task.settle(&self.results);
         self.task.note_committed();
+        if self.task.has_alarm_news() {
+            self.task.list_alarms(Arc::make_mut(&mut self.alarms));
+        }
         // Nothing is saved, but the state keeps the removed keys until it is.
         self.task.state().save(&mut |_, _| {});
         let has_more = !self.replicas.is_empty()
@@ -268,6 +280,9 @@ fn response(batch: Option<(Builder, bool)>, offset: i64) -> Fetched {
 
 impl Output for Results {
     fn result(&mut self, emitted: &Emitted<'_>, meter: &Meter) -> bool {
+        if emitted.is_past {
+            return true;
+        }
         if self.bytes > BURST_BYTES_MAX {
             return meter.refuse(Overrun::Results);
         }

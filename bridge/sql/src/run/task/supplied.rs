@@ -4,6 +4,7 @@
 
 use super::Task;
 use crate::access::Access;
+use crate::engine::Steps;
 use crate::run::clock::Feed;
 use crate::run::cursor::Cursor;
 use crate::run::schemas::Schemas;
@@ -36,6 +37,12 @@ impl Task {
     pub async fn prepare(&mut self, feeds: &[Option<Feed>]) {
         self.inputs.set_feeds(feeds);
         self.processor.schemas.look_up().await;
+    }
+
+    /// Stops the timers of the sensors that the gateway with this slot has not heard last.
+    pub fn hear_only(&mut self, gateway: u8) {
+        let it = &mut self.processor;
+        Steps::new(&it.plan, &mut it.state, &it.meter, &mut |_| {}).hear_only(gateway);
     }
 
     pub fn awaits_schema(&self) -> bool {
