@@ -57,13 +57,16 @@ const CUT_OFF: MqttError = MqttError::new(
 pub(crate) async fn cut_off(node: &dyn LocalNode, mut check: impl FnMut() -> bool) {
     let mut due = None;
     let mut looked_at = runtime::now();
+    let mut earliest = looked_at;
     while !check() {
         let now = runtime::now();
+        // The node has its own thread, and may notice the end of its lease only at a later look.
+        if now > looked_at + FROZEN_FROM {
+            earliest = now + PATIENCE_AFTER_FREEZE;
+        }
         if node.site().standing != Standing::CutOff || node.is_read_only() {
             due = None;
-        } else if now > looked_at + FROZEN_FROM {
-            due = Some(now + PATIENCE_AFTER_FREEZE);
-        } else if now >= *due.get_or_insert(now + PATIENCE) {
+        } else if now >= earliest.max(*due.get_or_insert(now + PATIENCE)) {
             return;
         }
         looked_at = now;
