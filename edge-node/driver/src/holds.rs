@@ -13,6 +13,10 @@ use weir_protocol::types::{Offset, Time};
 const OUTLOOK_SHARE: u32 = 200;
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
+/// Until a follower has reported its positions, all records are held, and a log that has wrapped
+/// would look full of unsent ones. Outlooks wait this long for such a report.
+const FIRST_REPORT_WITHIN: Duration = Duration::from_secs(60);
+
 /// Time for which retention still waits for a mirror or sink that a reload has removed. The file
 /// may have been incomplete. A query or a downlink that is added again does not resume, so
 /// retention does not wait for those.
@@ -35,6 +39,17 @@ struct Contents {
     holds_all: bool,
     outlooks: Option<Outlooks>,
     next_outlook: Option<Instant>,
+    /// The time since which a follower holds all records for lack of positions.
+    incomplete_since: Option<Instant>,
+}
+
+impl Contents {
+    fn awaits_positions(&mut self, now: Instant) -> bool {
+        let lacks_positions = |it: &Holds| !it.routes.is_empty() && it.topics.is_empty();
+        let is_incomplete = self.reports.values().any(lacks_positions);
+        self.incomplete_since = is_incomplete.then(|| self.incomplete_since.unwrap_or(now));
+        self.incomplete_since.is_some_and(|since| now < since + FIRST_REPORT_WITHIN)
+    }
 }
 
 impl Mailbox {
@@ -84,7 +99,8 @@ impl Mailbox {
         let wants_outlooks = std::mem::take(&mut contents.wants_outlooks);
         node.handle(now, Input::Holds(holds));
         let at = Instant::now();
-        if wants_outlooks && contents.next_outlook.is_none_or(|next| next <= at) {
+        let is_due = wants_outlooks && contents.next_outlook.is_none_or(|next| next <= at);
+        if !contents.awaits_positions(at) && is_due {
             contents.outlooks = Some(Outlooks { at, routes: node.outlooks() });
             // A thread that was merely preempted must not stall the forecast for long.
             let pause = (at.elapsed() * OUTLOOK_SHARE).min(PAUSE_MAX);
@@ -133,6 +149,20 @@ mod tests {
     fn only_followers_with_holds_limit_the_covered_partitions() {
         let merged = merge([report("a", 3), Holds::default(), report("b", 2)].iter());
         assert_eq!((merged.routes.len(), merged.topics[&TopicId::NONE]), (2, 2));
+    }
+
+    #[test]
+    fn outlooks_wait_a_while_for_a_follower_that_still_holds_everything() {
+        let (mailbox, now) = (Mailbox::default(), Instant::now());
+        let awaits = |at| lock(&mailbox.0).awaits_positions(at);
+        mailbox.exchange(FollowerKind::Mirrors, report("a", 1));
+        mailbox.exchange(FollowerKind::Sinks, Holds::default());
+        assert!(!awaits(now));
+        let first = Holds { topics: BTreeMap::new(), ..report("b", 1) };
+        mailbox.exchange(FollowerKind::Queries, first);
+        assert!(awaits(now) && !awaits(now + FIRST_REPORT_WITHIN));
+        mailbox.exchange(FollowerKind::Queries, report("b", 1));
+        assert!(!awaits(now));
     }
 
     #[test]
