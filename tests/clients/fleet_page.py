@@ -22,7 +22,7 @@ def populate(producer):
     Site("ship-02").report(producer, card_days=40, labels={"region": "sea"})
     problem = {"severity": "critical", "label": SCRIPT, "summary": "w" * 300}
     Site(HOSTILE).report(producer, version=SCRIPT, labels={"x": SCRIPT}, problems=[problem], sensors_silent=1,
-                         silent_names=[SCRIPT])
+                         silent_names=[SCRIPT], alarms_raised=2, alarms=[{"query": SCRIPT, "sensor": "s" * 300, "value": SCRIPT}])
     producer.produce(TOPIC, b"{}", SCRIPT.encode())
     producer.produce(TOPIC, b"{}", b"greenhouse-3")
     flush(producer)

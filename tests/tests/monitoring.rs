@@ -81,6 +81,8 @@ fn the_dashboard_shows_a_gateway_and_the_alerts_say_what_is_wrong_with_it() {
     run(&mut command(&publish)).success();
     gateway.weir(&["consume", "sensors", "--group", "g", "--from-beginning", "-n", "1"]).success();
     gateway.weir(&["sql", "CREATE STREAM copied AS SELECT * FROM sensors"]).success();
+    gateway.weir(&["sql", "CREATE STREAM hot AS SELECT * FROM sensors WHEN value > 30"]).success();
+    run(&mut command(&publish.replace("21.5", "35"))).success();
     gateway.weir(&["topic", "create", "removed"]).success();
     gateway.weir(&["sql", "CREATE STREAM orphan AS SELECT * FROM removed"]).success();
     gateway.weir(&["topic", "delete", "removed"]).success();
@@ -97,7 +99,13 @@ fn the_dashboard_shows_a_gateway_and_the_alerts_say_what_is_wrong_with_it() {
         .map(String::from)
         .collect();
     let prometheus = Prometheus::start(&gateway, &eager.join("\n"));
-    let names = ["WeirMirrorStands", "WeirMqttSourceAway", "WeirQueryWaiting", "WeirSinkFailing"];
+    let names = [
+        "WeirAlarmRaised",
+        "WeirMirrorStands",
+        "WeirMqttSourceAway",
+        "WeirQueryWaiting",
+        "WeirSinkFailing",
+    ];
     wait_for("the alerts", Duration::from_secs(60), || {
         let firing = prometheus.ask("alerts", "");
         let fires = |name: &&str| firing.iter().any(|it| it["labels"]["alertname"] == **name);

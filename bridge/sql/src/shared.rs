@@ -235,6 +235,7 @@ impl Shared {
             name: definition.source.name.clone(),
             inputs: inputs.map(|input| input.topic.clone()).collect(),
             output: definition.source.topic.clone(),
+            may_have_alarm: definition.may_have_alarm(),
             state: progress.state,
             error: progress.error.clone(),
             state_bytes: progress.state_bytes,

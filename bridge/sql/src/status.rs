@@ -12,6 +12,9 @@ pub struct QueryStatus {
     pub inputs: Vec<String>,
     /// The topic of the results.
     pub output: String,
+    /// False if it certainly raises no alarms.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub may_have_alarm: bool,
     pub state: QueryState,
     /// Why the query is not running, or is not making progress.
     pub error: Option<String>,

@@ -18,8 +18,8 @@ const VALUE_CHARACTERS_MAX: usize = 80;
 pub struct VisibleAlarms {
     #[serde(rename = "raised_alarms")]
     pub alarms: Alarms,
-    /// Whether the client may not read the results of some query. It does not depend on what is
-    /// raised, which it would otherwise reveal.
+    /// Whether the client may not read the results of some query with alarms. It does not depend on
+    /// what is raised, which it would otherwise reveal.
     #[serde(rename = "raised_alarms_restricted")]
     pub is_restricted: bool,
 }
@@ -43,8 +43,8 @@ impl VisibleAlarms {
         let listed = alarms.raised.len();
         alarms.raised.retain(|alarm| may_read(&alarm.output));
         alarms.cleared.retain(|alarm| may_read(&alarm.output));
-        let is_restricted =
-            alarms.raised.len() < listed || queries.iter().any(|query| !may_read(&query.output));
+        let is_hidden = |query: &QueryStatus| query.may_have_alarm && !may_read(&query.output);
+        let is_restricted = alarms.raised.len() < listed || queries.iter().any(is_hidden);
         if is_restricted {
             alarms.raised_count = alarms.raised.len() as u64;
         }
@@ -85,9 +85,13 @@ impl Status {
     }
 }
 
-/// The value of an alarm in one line, such as `temperature=-9.5`. It has no control characters.
+/// The value of an alarm in one line, such as `temperature=-9.5`. Empty if it has no columns.
 pub fn value_line(alarm: &Alarm) -> String {
-    if alarm.is_silence { "silent".into() } else { summary(alarm).line(VALUE_CHARACTERS_MAX) }
+    match &*alarm.value {
+        _ if alarm.is_silence => "silent".into(),
+        "" | "{}" => String::new(),
+        _ => summary(alarm).line(VALUE_CHARACTERS_MAX),
+    }
 }
 
 /// The columns of an alarm that are numbers, each name once.
@@ -131,7 +135,7 @@ pub mod tests {
         };
         let warm = alarm("warm", "walk-in", json!({ "key": "walk-in", "temperature": -9.5 }));
         let open = alarm("open", "<safe>\u{1b}[2J", json!({ "door": "<ajar>" }));
-        let query = |name| json!({ "name": name, "output": name, "state": "running" });
+        let query = |name| json!({ "name": name, "output": name, "may_have_alarm": true });
         let status = json!({
             "phase": "serving", "serving": true, "queries": [query("open"), query("warm")],
             "raised_alarms": {
@@ -163,6 +167,8 @@ pub mod tests {
     fn an_empty_list_is_in_doubt_if_it_is_unknown_or_restricted() {
         let doubt = |status: &Status| status.visible_alarms(&|_| true).doubt();
         let mut status = alarmed();
+        status.queries.push(QueryStatus { output: "means".into(), ..QueryStatus::default() });
+        status.restrict_alarms(&|topic| topic != "means");
         assert_eq!(doubt(&status), None);
         status.restrict_alarms(&|_| false);
         assert!(doubt(&status).is_some_and(|it| it.contains("may read")));

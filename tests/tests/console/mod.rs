@@ -1,5 +1,6 @@
 //! Tests of the console: every page and task in a real browser, and its forms with curl.
 
+mod alarms;
 mod browser;
 mod devices;
 mod exports;

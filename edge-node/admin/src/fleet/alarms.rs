@@ -48,9 +48,12 @@ impl FleetSite {
         self.alarms.clone_from(&report.alarms);
         // Alarms may have been raised since a site went away.
         self.alarms_raised = report.alarms_raised.filter(|count| *count > 0 || !is_away);
-        let is_split = report.gateways_up < report.gateways;
-        for record in received.iter().filter(|_| is_split) {
+        for record in received.iter().rev() {
             let Ok(other) = record.report else { continue };
+            // A report of the whole site supersedes all earlier ones.
+            if other.gateways_up >= other.gateways {
+                return;
+            }
             if other.node == report.node || other.stopped || is_overdue(record.at_ms, other, now_ms)
             {
                 continue;

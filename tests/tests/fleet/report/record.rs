@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use weir_mirror::fleet::record::{
-    Invalid, Problem, Report, Severity, Signed, SiteKey, VALUE_BYTES_MAX, decode, parse,
+    Alarm, Invalid, Problem, Report, Severity, Signed, SiteKey, VALUE_BYTES_MAX, decode, parse,
 };
 
 fn parsed(signed: &Signed) -> Result<Report, Invalid> {
@@ -62,11 +62,14 @@ fn unknown_fields_are_ignored_and_everything_else_has_a_limit() {
     // Quotes double in JSON.
     let long = "\"".repeat(1_000);
     let problem = Problem { label: long.clone(), summary: long.clone(), ..Problem::default() };
+    let alarm =
+        Alarm { query: long.clone(), sensor: long.clone(), value: long.clone(), since_ms: 1 };
     let largest = key.sign(Report {
         site: "a".repeat(63),
         next_seconds: 1,
         labels: (0..100).map(|number| (format!("{number:063}"), long.clone())).collect(),
         problems: vec![problem; 100],
+        alarms: vec![alarm; 100],
         silent_names: vec!["é".repeat(1_000); 100],
         ..Report::default()
     });

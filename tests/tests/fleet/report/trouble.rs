@@ -55,6 +55,30 @@ fn a_pause_a_missing_command_topic_and_a_dead_sensor_last_until_they_are_dealt_w
 }
 
 #[test]
+fn an_alarm_is_reported_when_it_is_raised_and_when_it_clears() {
+    let centre = Gateway::started("trouble-alarm-centre");
+    let mut gateway = named("cold", &route(&centre)).set("fleet.interval=1h");
+    gateway.start();
+    for topic in ["sensors", "private"] {
+        gateway.weir(&["topic", "create", topic]).success();
+        let query = format!(
+            "CREATE STREAM warm_{topic} AS SELECT key, degrees FROM {topic} WHEN degrees > 0"
+        );
+        gateway.weir(&["sql", &query]).success();
+    }
+    let measure = |topic: &str, degrees: i32, count: u32| {
+        let value = format!("{{\"degrees\":{degrees}}}");
+        gateway.weir(&["produce", topic, "--key", "walk-in", "--value", &value]).success();
+        newest(&centre.bootstrap(), "cold", "the alarms", |it| it.alarms_raised == Some(count))
+    };
+    measure("sensors", 7, 1);
+    let alarms = measure("private", 8, 2).report.alarms;
+    let listed: Vec<_> = alarms.iter().map(|it| [&*it.query, &it.sensor, &it.value]).collect();
+    assert_eq!(listed, [["warm_private", "", ""], ["warm_sensors", "walk-in", "degrees=7"]]);
+    assert_eq!(measure("sensors", -20, 1).report.alarms, alarms[..1]);
+}
+
+#[test]
 fn records_behind_an_open_transaction_count_as_lag() {
     let centre = Gateway::started("trouble-open-centre");
     let mut gateway = named("open", &route(&centre));

@@ -109,6 +109,30 @@ fn the_server_follows_the_topic_and_says_when_it_has_lost_the_centre() {
 }
 
 #[test]
+fn an_alarm_is_shown_in_every_view_and_is_no_problem_of_its_site() {
+    let hub = Hub::new("view-alarms");
+    let alarm = json!({ "query": "warm", "sensor": "<walk-in>\u{1b}", "value": "t=-9.5" });
+    let alarmed = report("c", 1, json!({ "alarms_raised": 1, "alarms": [alarm] }));
+    hub.send(&[healthy("a"), report("b", 1, json!({ "alarms_raised": 0 })), alarmed]);
+    let server = Server::start(&hub, &[]);
+    server.await_states("c:ok a:ok b:ok");
+    let table = hub.fleet(&[]).success();
+    let counts = table.lines().take(4).map(|row| row.split_whitespace().nth(2).unwrap());
+    assert!(counts.eq(["ALARMS", "1", "?", "0"]), "{table}");
+    assert!(table.contains("3 sites: 3 ok; 1 alarm raised"), "{table}");
+    for text in [table, hub.fleet(&["show", "c"]).success()] {
+        assert!(text.contains("ALARM warm: <walk-in> , t=-9.5, since 1970-01-01"), "{text}");
+    }
+    for path in ["", "site?name=c"] {
+        let page = server.get(path, &[]).1;
+        assert!(page.contains("ALARM warm: &lt;walk-in&gt;") && !page.contains("all is well"));
+    }
+    let metrics = server.get("metrics", &[]).1;
+    let counts = metrics.lines().filter_map(|it| it.strip_prefix("weir_fleet_site_alarms_raised"));
+    assert!(counts.eq(["{site=\"c\"} 1", "{site=\"b\"} 0"]), "{metrics}");
+}
+
+#[test]
 fn the_server_can_require_a_login_over_tls() {
     let hub = Hub::new("view-login");
     let (pki, users) = (Pki::new(hub.gateway.folder()), hub.gateway.folder().join("users"));
@@ -151,6 +175,7 @@ fn the_alerts_and_the_dashboard_use_metrics_that_the_server_has() {
     let changes = json!({
         "labels": { "a-b": "\"} 1\nup{x=\"\\", "a_b": "2", "site": "other" }, "card_days": 9,
         "loss_in_seconds": 9, "certificate": { "expires_ms": now_ms() + 99 * DAY_MS },
+        "alarms_raised": 3, "alarms": [{ "query": "q", "sensor": "\"} 1" }, {}, {}],
     });
     hub.send(&[report("a", 1, changes), unsigned("\"} 1\n", b"x")]);
     let server = Server::start(&hub, &[]);
