@@ -33,7 +33,7 @@ pub use topics::{Topics, query_outputs};
 pub use view::{Kinds, Reader, Search, Sensor, Snapshot, View};
 
 use crate::text::lossy;
-use weir_client::{Client, OwnedRecord};
+use weir_client::Client;
 use weir_mirror::{HEADER_SITE, original_key};
 use weir_protocol::batch::Headers;
 
@@ -52,16 +52,6 @@ pub fn excerpt(value: &[u8], chars: usize) -> String {
     text
 }
 
-/// Returns the sensor's name: the MQTT topic, or else the record's key. The caller falls back to
-/// the Kafka topic.
-pub fn name_of(record: &OwnedRecord) -> Option<String> {
-    let key = record.key.as_deref();
-    let header = record.headers.iter().find(|(name, _)| name == HEADER_MQTT_TOPIC);
-    let site = record.headers.iter().rfind(|(name, _)| name == HEADER_SITE);
-    let name = header.map_or(key, |(_, value)| value.as_deref())?;
-    Some(with_site(name, key, site.and_then(|(_, site)| site.as_deref())))
-}
-
 /// Returns a client that lets the gateway skip other sensors, if records store this name as it is.
 /// It must not be the name of a Kafka topic, which stands for the records without a name.
 pub(crate) fn narrow_to(client: &Client, name: &str) -> Client {
@@ -70,7 +60,8 @@ pub(crate) fn narrow_to(client: &Client, name: &str) -> Client {
     if is_stored { client.for_sensor(name) } else { client.clone() }
 }
 
-/// Like [`name_of`], without copying the record's headers.
+/// Returns the sensor's name: the MQTT topic, or else the record's key. The caller falls back to
+/// the Kafka topic.
 pub(crate) fn name_in(key: Option<&[u8]>, headers: Headers<'_>) -> Option<String> {
     let named =
         |name: &'static str| headers.iter_bytes().filter(move |(it, _)| *it == name.as_bytes());
