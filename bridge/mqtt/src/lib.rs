@@ -66,11 +66,11 @@ pub use net::devices::Devices;
 pub use net::reactor::Transport;
 pub use packet::sparkplug::birth_of;
 pub use reload::Reloader;
-pub use rules::{KafkaTopics, settings};
+pub use rules::{KafkaTopics, Shadowed, settings};
 pub use stats::sys::is_read_only;
 pub use status::{
-    ClientStatus, CutStatus, Histogram, Missed, RefusedClient, SourceStatus, Status, SubjectStatus,
-    SubscriberLag, Waiting,
+    ClientStatus, CutStatus, DuplicateId, Histogram, Missed, RefusedClient, SourceStatus, Status,
+    SubjectStatus, SubscriberLag, Waiting,
 };
 pub use weir_net::websocket::{OriginCheck, OriginHeaders};
 pub use wiring::Wiring;

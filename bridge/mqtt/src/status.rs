@@ -22,6 +22,9 @@ pub struct Status {
     /// Up to ten clients that were refused in the last minutes and have not connected since, as of
     /// the last [`super::Mqtt::look`]. Those that a limit keeps out come first, then the newest.
     pub refused_clients: Vec<RefusedClient>,
+    /// Up to ten identifiers that two devices keep taking from each other, in alphabetical order,
+    /// as of the same time.
+    pub duplicate_ids: Vec<DuplicateId>,
     /// Persistent sessions.
     pub sessions: u64,
     /// Publishes accepted since the start, by QoS.
@@ -68,6 +71,9 @@ pub struct Status {
     pub withheld: u64,
     /// Messages that were dropped while they waited for a session, since the start.
     pub overtaken: u64,
+    /// The last ten clients that have lost some, each with `overtaken` as it was after that loss.
+    #[serde(skip)]
+    pub overtaken_clients: Vec<(String, u64)>,
     /// The ten subscribers with the highest lag, in descending order, as of the last
     /// [`super::Mqtt::look`].
     pub behind: Vec<SubscriberLag>,
@@ -113,6 +119,17 @@ pub struct RefusedClient {
     pub seconds: u64,
     /// Whether it was refused at a limit of the gateway that is still reached.
     pub at_limit: bool,
+}
+
+/// A client identifier that two devices share.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DuplicateId {
+    pub client_id: String,
+    /// The addresses from which they connect to this gateway.
+    pub addresses: Vec<String>,
+    /// Whether one of them connects to another gateway of the site.
+    pub other_gateway: bool,
 }
 
 /// The messages that wait to be stored.

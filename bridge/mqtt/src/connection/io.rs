@@ -140,8 +140,8 @@ impl Connection {
         lingers
     }
 
-    /// Discards input until the client has closed its side.
-    pub fn poll_hang_up(&mut self, cx: &Context<'_>) -> Poll<()> {
+    /// Discards input until the client has closed its side. Returns false after a reset.
+    pub fn poll_hang_up(&mut self, cx: &Context<'_>) -> Poll<bool> {
         let poll = self.socket.discard_input();
         if poll.is_pending() {
             self.extras.lingering = Some(cx.waker().clone());

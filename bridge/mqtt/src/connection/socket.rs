@@ -88,6 +88,10 @@ impl Socket {
         self.awaits_upgrade
     }
 
+    pub fn has_hung_up(&self) -> bool {
+        self.has_hung_up
+    }
+
     pub(super) fn is_readable(&self) -> bool {
         self.is_readable
     }
@@ -153,20 +157,21 @@ impl Socket {
         self.is_readable = false;
     }
 
-    /// Reads and discards input. Returns `Pending` if the client has not closed its side yet.
-    pub(super) fn discard_input(&self) -> Poll<()> {
-        let Some(mut stream) = self.stream.as_ref() else { return Poll::Ready(()) };
+    /// Reads and discards input. Returns `Pending` if the client has not closed its side yet, and
+    /// then whether it has done so in an orderly way.
+    pub(super) fn discard_input(&self) -> Poll<bool> {
+        let Some(mut stream) = self.stream.as_ref() else { return Poll::Ready(false) };
         let mut discarded = [0; 1024];
         for _ in 0..64 {
             match stream.read(&mut discarded) {
-                Ok(0) => break,
+                Ok(0) => return Poll::Ready(true),
                 Ok(_) => {}
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Poll::Pending,
                 Err(_) => break,
             }
         }
         // A client that keeps sending this much is not reading anyway.
-        Poll::Ready(())
+        Poll::Ready(false)
     }
 }
 

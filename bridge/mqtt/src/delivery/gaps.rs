@@ -20,6 +20,11 @@ const NAMED_MAX: usize = 10;
 /// The user property that tells a client how many records it has missed.
 pub(super) const PROPERTY: &str = "weir.missed";
 
+/// The last clients that have lost messages, even if their sessions have ended. Each is listed with
+/// the gateway's total after its loss.
+#[derive(Debug, Default)]
+pub(crate) struct LastLosses(Vec<(String, u64)>);
+
 /// By client identifier.
 #[derive(Debug, Default)]
 pub(crate) struct Gaps(SmallMap<Rc<str>, Gap>);
@@ -32,6 +37,20 @@ struct Gap {
     unreported: u64,
     /// The unacknowledged messages that report losses: packet identifier and count.
     reporting: Vec<(u16, u64)>,
+}
+
+impl LastLosses {
+    pub fn add(&mut self, client_id: &str, total: u64) {
+        let client_id = client_id.replace('\0', "");
+        self.0.retain(|(other, _)| *other != client_id);
+        self.0.insert(0, (client_id, total));
+        self.0.truncate(NAMED_MAX);
+    }
+
+    /// The newest first.
+    pub fn list(&self) -> &[(String, u64)] {
+        &self.0
+    }
 }
 
 impl Gaps {

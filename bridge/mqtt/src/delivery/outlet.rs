@@ -7,7 +7,7 @@
 
 use super::capacity::Capacity;
 use super::entry::Arrival;
-use super::gaps::Gaps;
+use super::gaps::{Gaps, LastLosses};
 use super::message::{Message, PacketFields};
 use super::queue::Terms;
 use super::subscriber::{Admission, Subscriber};
@@ -21,6 +21,7 @@ use std::rc::Rc;
 pub(super) struct Outlet {
     pub capacity: Capacity,
     pub gaps: Gaps,
+    pub last_losses: LastLosses,
     pub counts: Counts,
     /// Sessions whose record must be written now.
     pub unwritten: Vec<Key>,
@@ -273,6 +274,7 @@ impl Outlet {
         if count > 0 {
             self.counts.missed += count;
             self.gaps.add(client_id, count);
+            self.last_losses.add(client_id, self.counts.missed);
             weir_protocol::limit_reached!(
                 "mqtt: {client_id:?} has lost {count} waiting messages: {why}"
             );

@@ -58,6 +58,11 @@ impl Delivery {
         &self.outlet.gaps
     }
 
+    /// See [`crate::Status::overtaken_clients`].
+    pub fn last_losses(&self) -> &[(String, u64)] {
+        self.outlet.last_losses.list()
+    }
+
     /// Whether a connected client has subscribed below `$SYS`.
     pub fn is_sys_wanted(&self) -> bool {
         let mut connected = self.subscribers.iter().filter(|(_, one)| one.online.is_some());

@@ -59,6 +59,7 @@ impl Hub {
             assigned_client_id: assigned.then(|| client_id.to_string()),
         };
         let limits = Limits::negotiate(&connect, keep_alive);
+        self.note_chosen_expiry(session_key, connect.session_expiry);
         let durable = self.attach(session_key, key, expiry, connect.will);
         let Some(connection) = self.connections.get_mut(key) else { return Ok(Step::Handled) };
         connection.accept(client_id, session_key, limits, connack);

@@ -37,8 +37,9 @@ impl Hub {
 
     /// Applies the session expiry interval of a DISCONNECT. MQTT 5 forbids changing it from 0.
     pub(super) fn change_expiry(&mut self, key: Key, expiry: u32) -> Result<(), MqttError> {
-        let expiry = expiry.min(self.settings.session_expiry_max);
         let session_key = self.connections.get(key).and_then(|connection| connection.session());
+        session_key.into_iter().for_each(|key| self.note_chosen_expiry(key, Some(expiry)));
+        let expiry = expiry.min(self.settings.session_expiry_max);
         let session = session_key.and_then(|key| self.sessions.get_mut(key));
         let Some(session) = session.filter(|session| session.expiry != expiry) else {
             return Ok(());
@@ -54,6 +55,17 @@ impl Hub {
         self.sessions.mark_dirty(session_key);
         session_key.into_iter().for_each(|key| self.sessions.recount(key));
         Ok(())
+    }
+
+    /// Notes the session expiry interval that a client has requested, if any.
+    pub(super) fn note_chosen_expiry(&mut self, session_key: Key, expiry: Option<u32>) {
+        let is_max = expiry == Some(self.settings.session_expiry_max);
+        if let Some(session) = self.sessions.get_mut(session_key)
+            && std::mem::replace(&mut session.has_chosen_max, is_max) != is_max
+            && session.stored
+        {
+            self.sessions.mark_dirty(Some(session_key));
+        }
     }
 
     /// Ends a connection whose socket has failed or was closed.

@@ -21,8 +21,12 @@ impl Hub {
         let event = |at, cause| Event::new(at, cause, address, None);
         let mut client_id = connection.client_id().clone();
         if connection.is_open() {
+            let end = match connection.socket().has_hung_up() {
+                true => event(now, cause),
+                false => event(now, cause).awaiting_hang_up(key),
+            };
             self.record((&client_id, user), event(since, Cause::Connected));
-            return self.record((&client_id, user), event(now, cause));
+            return self.record((&client_id, user), end);
         }
         let why = match cause {
             // A client may disconnect before the delayed response to a wrong password.
@@ -38,6 +42,13 @@ impl Hub {
             (client_id, user) = (identity.client_id.clone(), user.or(identity.user.as_deref()));
         }
         self.record((&client_id, user), event(now, Cause::Refused(why)));
+    }
+
+    /// Records that a client has closed its socket after the gateway had ended the connection.
+    pub fn record_hang_up(&mut self, key: Key) {
+        if let Some(connection) = self.connections.get(key) {
+            self.stats.history_mut().hung_up(connection.client_id(), key);
+        }
     }
 
     /// Records that a connected client was denied a topic or a filter.

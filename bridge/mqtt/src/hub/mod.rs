@@ -246,7 +246,9 @@ impl Hub {
         status.dropped = counts.dropped;
         status.too_large = counts.too_large;
         status.withheld = counts.withheld;
-        status.overtaken = counts.missed;
+        if std::mem::replace(&mut status.overtaken, counts.missed) != counts.missed {
+            status.overtaken_clients = self.delivery.last_losses().to_vec();
+        }
         status.diverted_unusable += self.ingest.take_transferred_count();
     }
 

@@ -85,6 +85,7 @@ impl Hub {
         counters.lock().behind = self.delivery.lagging();
         counters.lock().missed = self.delivery.gaps().top();
         counters.lock().refused_clients = self.directory().refused_clients();
+        counters.lock().duplicate_ids = self.stats.history().duplicate_ids(self.clock.now);
         counters.lock().groups_withheld = self.delivery.groups().withheld_count() as u64;
         for &number in self.sources.numbers() {
             let is_stuck =

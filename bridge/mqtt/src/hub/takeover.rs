@@ -34,8 +34,8 @@ use super::Hub;
 use crate::delivery::Safeguard;
 use crate::ingest::{AckToken, Record};
 use crate::session::{
-    Entry, IDLE_HEADER, RemoteSessions, Role, Seen, Session, SessionRecord, UnreleasedPublish,
-    WillState,
+    CHOSEN_HEADER, Entry, IDLE_HEADER, RemoteSessions, Role, Seen, Session, SessionRecord,
+    UnreleasedPublish, WillState,
 };
 use crate::slab::Key;
 use std::rc::Rc;
@@ -377,6 +377,7 @@ impl Hub {
         headers.extend(excludes.map(|excludes| (headers::SESSION_EXCLUDES, Some(excludes))));
         headers.extend_from_slice(more);
         headers.extend(session.filter(|it| it.is_idle()).map(|_| (IDLE_HEADER, None)));
+        headers.extend(session.filter(|it| it.has_chosen_max).map(|_| (CHOSEN_HEADER, None)));
         let ahead = subscriber.filter(|it| it.may_be_ahead);
         headers.extend(ahead.map(|_| (headers::SESSION_ONLINE, None)));
         let headers = &headers[usize::from(epoch == "0")..];

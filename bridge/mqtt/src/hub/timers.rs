@@ -94,9 +94,10 @@ impl Hub {
         let Some(session) = self.sessions.get(key) else { return };
         if expires_at(session).is_some_and(|end| end <= self.clock.now) {
             log::info!("mqtt: a session has expired (client {id:?})", id = session.client_id);
-            // A client that has chosen a shorter interval no longer wants its messages.
+            // A client that has chosen the interval no longer wants its messages.
             if let Some(subscriber) = session.subscriber
                 && session.expiry >= self.settings.session_expiry_max
+                && !session.has_chosen_max
             {
                 self.delivery.report_expired(subscriber);
             }

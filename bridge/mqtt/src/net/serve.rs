@@ -220,6 +220,10 @@ impl Net {
     /// Waits until a client has hung up.
     fn poll_end(&self, cx: &Context<'_>, key: Key) -> Poll<()> {
         let mut hub = self.context.peek();
-        hub.connections().get_mut(key).map_or(Poll::Ready(()), |it| it.poll_hang_up(cx))
+        let Some(connection) = hub.connections().get_mut(key) else { return Poll::Ready(()) };
+        if std::task::ready!(connection.poll_hang_up(cx)) {
+            hub.record_hang_up(key);
+        }
+        Poll::Ready(())
     }
 }

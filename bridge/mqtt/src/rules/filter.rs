@@ -70,6 +70,28 @@ impl Pattern {
         Pattern { levels, dollar: true }
     }
 
+    pub fn depth(&self) -> usize {
+        self.levels.len()
+    }
+
+    /// One topic of each depth up to `depth_max` that the filter matches. Their wildcard levels are
+    /// `+`, so another filter matches one only if it matches all topics that it stands for.
+    pub fn examples(&self, depth_max: usize) -> Vec<String> {
+        let mut levels = Vec::new();
+        for level in &self.levels {
+            match level {
+                Level::Is(text) => levels.push(text.as_str()),
+                Level::One => levels.push("+"),
+                Level::Rest => {
+                    let depths = levels.len().max(1)..=depth_max;
+                    levels.resize(depth_max, "+");
+                    return depths.map(|depth| levels[..depth].join("/")).collect();
+                }
+            }
+        }
+        vec![levels.join("/")]
+    }
+
     pub fn matches_dollar(&mut self) {
         self.dollar = true;
     }

@@ -10,6 +10,7 @@ mod downlink;
 mod filter;
 mod mapping;
 pub mod settings;
+mod shadows;
 mod subject;
 mod template;
 
@@ -20,6 +21,7 @@ use weir_client::reserved::is_reserved;
 
 pub(crate) use downlink::{Downlinks, Written};
 pub use mapping::KafkaTopics;
+pub use shadows::Shadowed;
 pub(crate) use subject::Subject;
 pub(crate) use weir_client::matches_pattern;
 

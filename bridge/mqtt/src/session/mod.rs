@@ -51,7 +51,9 @@ mod wills;
 
 pub(crate) use checks::Checks;
 pub(crate) use copies::{Entry, Role, Seen};
-pub(crate) use record::{IDLE_HEADER, PageRecord, SessionRecord, WillRecord, has_subscription};
+pub(crate) use record::{
+    CHOSEN_HEADER, IDLE_HEADER, PageRecord, SessionRecord, WillRecord, has_subscription,
+};
 pub(crate) use remote::{RemoteSessions, SILENCED_WITHIN, ToRead};
 pub(crate) use store::SessionStore;
 pub(crate) use wills::{DueWill, Wills};
@@ -101,6 +103,8 @@ pub(crate) struct Session {
     pub connection: Option<Key>,
     /// Session expiry interval, in seconds.
     pub expiry: u32,
+    /// Whether the client has asked for exactly `mqtt.session_expiry_max`, and not for more.
+    pub has_chosen_max: bool,
     /// Time at which its last connection ended.
     pub ended: Option<Instant>,
     /// It has, or is going to have, a record.
@@ -277,6 +281,7 @@ impl Session {
             open,
             next: record.next.max(after),
             expiry: record.expiry,
+            has_chosen_max: record.has_chosen_max,
             ended: Some(now),
             stored: true,
             seen_ms: record.seen_ms,
@@ -338,6 +343,7 @@ impl Session {
         SessionRecord {
             id: self.id,
             expiry: self.expiry,
+            has_chosen_max: self.has_chosen_max,
             owner: self.owner.clone(),
             next: self.next,
             open,

@@ -40,6 +40,8 @@ const PAGE_KEY: u8 = 0xff;
 
 /// See [`SubscriberRecord::is_idle`]. The header has no value.
 pub(crate) const IDLE_HEADER: &str = "mqtt.session_idle";
+/// See [`super::Session::has_chosen_max`]. The header has no value.
+pub(crate) const CHOSEN_HEADER: &str = "mqtt.session_expiry_chosen";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SessionRecord {
@@ -71,6 +73,9 @@ pub(crate) struct SessionRecord {
     /// See [`super::Session::seen_ms`]. It is stored as a header, unless it is 0.
     #[serde(skip)]
     pub seen_ms: i64,
+    /// It is stored as [`CHOSEN_HEADER`].
+    #[serde(skip)]
+    pub has_chosen_max: bool,
 }
 
 /// A will as it is stored.
@@ -136,8 +141,9 @@ impl SessionRecord {
     pub fn of(stored: &OwnedRecord) -> Option<SessionRecord> {
         let mut record = SessionRecord::decode(stored.value.as_deref()?)?;
         let header = |name: &str| stored.headers.iter().find(|it| it.0 == name)?.1.as_deref();
+        let has = |name: &str| stored.headers.iter().any(|it| it.0 == name);
+        record.has_chosen_max = has(CHOSEN_HEADER);
         if let Some(subscriber) = &mut record.subscriber {
-            let has = |name: &str| stored.headers.iter().any(|it| it.0 == name);
             subscriber.is_idle = has(IDLE_HEADER);
             subscriber.may_be_ahead = has(headers::SESSION_ONLINE);
             subscriber.exclusions = header(headers::SESSION_EXCLUDES).unwrap_or_default().to_vec();

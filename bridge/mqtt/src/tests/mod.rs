@@ -16,6 +16,7 @@ mod clocks;
 mod cuts;
 mod delivery_log;
 mod downlinks;
+mod duplicates;
 mod endings;
 mod exactly_once;
 mod formats;

@@ -5,7 +5,7 @@ use super::permissions::{self, log_in};
 use super::sources::{self, accept_source};
 use super::subscribing::subscribe;
 use super::users::Permissions;
-use super::wire::{connect, packet, packets, publish};
+use super::wire::{EXPIRY, connect, packet, packets, publish};
 use super::world::{World, defaults};
 use super::{PUBACK, connected};
 use crate::rules::settings;
@@ -69,6 +69,21 @@ fn the_messages_of_a_session_that_the_gateway_expires_are_counted() {
     world.passes(35);
     let status = world.status();
     assert_eq!((status.sessions, status.overtaken), (0, 2));
+    assert_eq!(status.overtaken_clients, [("valve".into(), 2)]);
+}
+
+#[test]
+fn a_session_that_expires_as_its_client_asked_has_lost_nothing() {
+    for session_expiry_max in [EXPIRY, EXPIRY + 1] {
+        let mut world = World::with(settings::Mqtt { session_expiry_max, ..defaults() });
+        offline(&mut world, "phone", "news", 1);
+        publish_all(&mut world, 2, "news", &["one", "two"]);
+        world.restart();
+        world.skips(u64::from(EXPIRY) + 5);
+        world.passes(2);
+        let status = world.status();
+        assert_eq!((status.sessions, status.overtaken), (0, 0), "{session_expiry_max}");
+    }
 }
 
 #[test]

@@ -42,7 +42,7 @@ pub(super) struct Will {
 }
 
 /// Seconds for which a session outlives its connection.
-const EXPIRY: u32 = 100_000;
+pub(super) const EXPIRY: u32 = 100_000;
 
 impl Connect<'_> {
     /// Without a keep alive: a client may be silent for as long as it likes.

@@ -5,9 +5,12 @@
 //! clients without one, whichever use more space. So a flood of made-up identifiers mostly
 //! displaces itself.
 
+mod duplicates;
+
 use super::clock::Clock;
 use super::devices;
 use super::packet::{MqttError, reason};
+use duplicates::Reaction;
 use std::collections::{HashMap, VecDeque};
 use std::net::IpAddr;
 use std::rc::Rc;
@@ -48,6 +51,7 @@ pub(crate) struct Event {
     topic: Option<Box<str>>,
     is_topic_cut: bool,
     count: u32,
+    reaction: Reaction,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -183,7 +187,7 @@ impl Event {
     pub fn new(at: Instant, cause: Cause, address: Option<IpAddr>, topic: Option<&str>) -> Event {
         let is_topic_cut = topic.is_some_and(|topic| topic.len() > NAME_BYTES_MAX);
         let topic = topic.map(|topic| cut(topic).into());
-        Event { at, cause, address, topic, is_topic_cut, count: 1 }
+        Event { at, cause, address, topic, is_topic_cut, count: 1, reaction: Reaction::None }
     }
 
     /// The topic, and whether it is complete.
