@@ -132,6 +132,10 @@ pub struct Report {
     pub problems: Vec<Problem>,
     #[serde(skip_serializing_if = "is_default")]
     pub problems_omitted: u32,
+    /// Set if `problems` is the whole verdict, so that a reader derives none from the figures.
+    /// Releases up to 0.4 do not set it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub assessed: bool,
     /// The traffic of all mirrors in this billing month, and the uplink's budget.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub month_bytes: Option<u64>,

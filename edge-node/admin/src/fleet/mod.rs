@@ -18,6 +18,7 @@ pub mod acls;
 mod alarms;
 mod alone;
 mod clock;
+mod health;
 mod manage;
 pub mod orders;
 mod overview;

@@ -12,22 +12,8 @@ use weir_net::text::{Replacement, replace_controls};
 /// A report may be late by its own interval, but by no less and no more than this.
 const GRACE_SECONDS_MIN: u64 = 10;
 const GRACE_SECONDS_MAX: u64 = 45;
-/// These four match the gateway's own health rules.
-const BEHIND_SECONDS: u64 = 15 * 60;
-const LOSS_SECONDS: u64 = 3 * 86_400;
-const CARD_DAYS_MIN: u64 = 365;
-const CERTIFICATE_MS: i64 = 21 * 86_400_000;
 /// The measured skew includes the time that a report spends on a slow link.
 const SKEW_MS_MAX: u64 = 60_000;
-/// Problems of the gateway's own that are not repeated if a rule here has found this kind.
-const COVERED: [(&str, Kind); 5] = [
-    ("CLOCK", Kind::Clock),
-    ("CARD WEAR", Kind::Wear),
-    ("CERTIFICATE", Kind::Certificate),
-    ("MIRROR BEHIND", Kind::Behind),
-    (LOSS_AHEAD, Kind::Losing),
-];
-const LOSS_AHEAD: &str = "MIRROR LOSS AHEAD";
 
 /// The kinds of problems, worst first. The names are published.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -168,9 +154,9 @@ impl FleetSite {
         if let (Some((current, report)), false) = (valid, site.has(Kind::Newer)) {
             site.check_silence(current, report, now_ms);
             site.collect_alarms(report, received, now_ms);
-            site.check_backlog(report);
             site.check_clock(current, report, now_ms);
             site.check_alone(received, now_ms);
+            site.check_sensors(report);
             site.check_health(report, now_ms);
         }
         site
@@ -328,29 +314,6 @@ impl FleetSite {
         }
     }
 
-    fn check_backlog(&mut self, report: &Report) {
-        if let Some(oldest) = report.backlog_seconds.filter(|it| *it >= BEHIND_SECONDS) {
-            let (backlog, oldest) = (backlog(report), seconds(oldest));
-            self.add(Kind::Behind, format!("Unsent: {backlog}, the oldest for {oldest}."));
-        }
-        // A site that reports on time may be sending as well; its next report will tell.
-        let is_away = [Kind::Silent, Kind::Budget].into_iter().any(|kind| self.has(kind));
-        let elapsed = self.age_seconds.filter(|_| is_away).unwrap_or(0);
-        self.loss_in_seconds = report.loss_in_seconds.map(|it| it.saturating_sub(elapsed));
-        let is_waiting = report.backlog_records > 0
-            && report.backlog_seconds.is_none_or(|oldest| oldest >= 60)
-            || report.problems.iter().any(|problem| problem.label == LOSS_AHEAD);
-        match self.loss_in_seconds.filter(|_| (is_away || is_waiting) && !report.stopped) {
-            Some(0) => self.add(Kind::Losing, "Unsent records may be being deleted.".into()),
-            Some(left @ ..LOSS_SECONDS) => {
-                let left = seconds(left);
-                let message = format!("Unsent records will be deleted in {left} unless it sends.");
-                self.add(Kind::Losing, message);
-            }
-            _ => {}
-        }
-    }
-
     fn check_clock(&mut self, current: &Received, report: &Report, now_ms: i64) {
         let skew_ms = report.clock_ms.saturating_sub(current.at_ms);
         self.clock_skew_ms = current.is_centre_time.then_some(skew_ms);
@@ -366,10 +329,7 @@ impl FleetSite {
         }
     }
 
-    fn check_health(&mut self, report: &Report, now_ms: i64) {
-        if let Some(left) = report.card_days.filter(|days| *days < CARD_DAYS_MIN) {
-            self.add(Kind::Wear, format!("Its card will wear out in {}.", days(left)));
-        }
+    fn check_sensors(&mut self, report: &Report) {
         if report.sensors_silent > 0 {
             let Report { sensors, sensors_silent, silent_names, .. } = report;
             let mut message = format!("Silent sensors: {sensors_silent} of {sensors}");
@@ -377,34 +337,6 @@ impl FleetSite {
                 message += &format!(" ({})", silent_names.join(", "));
             }
             self.add(Kind::Sensors, message + ".");
-        }
-        if let Some(certificate) = &report.certificate
-            && let left_ms @ ..CERTIFICATE_MS = certificate.expires_ms.saturating_sub(now_ms)
-        {
-            let (name, span) = (&certificate.name, seconds(left_ms.unsigned_abs() / 1_000));
-            let message = match left_ms {
-                ..0 => format!("The certificate {name} expired {span} ago."),
-                _ => format!("The certificate {name} expires in {span}."),
-            };
-            self.add(Kind::Certificate, message);
-        }
-        if report.gateways_up < report.gateways {
-            let (up, all) = (report.gateways_up, report.gateways);
-            self.add(Kind::Warning, format!("Gateways up: {up} of {all}."));
-        }
-        for problem in &report.problems {
-            let covered = COVERED.iter().find(|(label, _)| *label == problem.label);
-            // The centre's clock is a time source, which the gateway lacks.
-            let is_checked = problem.label == "CLOCK" && self.clock_skew_ms.is_some();
-            if is_checked || covered.is_some_and(|(_, kind)| self.has(*kind)) {
-                continue;
-            }
-            let kind = match problem.severity {
-                Severity::Critical => Kind::Failing,
-                Severity::Warning => Kind::Warning,
-                Severity::Notice => continue,
-            };
-            self.add(kind, format!("{}: {}", problem.label, problem.summary));
         }
     }
 }
@@ -432,7 +364,7 @@ fn printable(text: &str) -> String {
     replace_controls(text, |c| !c.is_ascii_graphic(), Replacement::Char('?'))
 }
 
-fn backlog(report: &Report) -> String {
+pub(super) fn backlog(report: &Report) -> String {
     let records = counted(usize::try_from(report.backlog_records).unwrap_or(usize::MAX), "record");
     match (report.backlog_unknown, report.backlog_records) {
         (true, 0) => "unknown".into(),
@@ -442,14 +374,14 @@ fn backlog(report: &Report) -> String {
     }
 }
 
-fn seconds(seconds: u64) -> String {
+pub(super) fn seconds(seconds: u64) -> String {
     match seconds / 86_400 {
         ..1_000 => format_seconds(seconds),
         count => days(count),
     }
 }
 
-fn days(days: u64) -> String {
+pub(super) fn days(days: u64) -> String {
     match days {
         ..1_000 => format!("{days} d"),
         1_000..36_500 => format!("{} y", format_count(days / 365)),

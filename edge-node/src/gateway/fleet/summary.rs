@@ -10,6 +10,32 @@ use weir_mirror::fleet::orders::{Orders, Stage};
 use weir_mirror::fleet::record::{Certificate, PROBLEMS_MAX, Problem, Report};
 use weir_protocol::small::OrderBy;
 
+/// Problems of the site as a whole, of which the gateway that reports has the latest view.
+const SEEN_BY_ALL: [&str; 9] = [
+    "GATEWAY OFFLINE",
+    "NO REDUNDANCY",
+    "NO LEADER",
+    "ONE COPY",
+    "ONE VOTER",
+    "TOO FEW REPLICAS",
+    "SLOW CARD",
+    "CARD NEARLY FULL",
+    "SHORT HISTORY",
+];
+/// Problems whose one cause shows on several gateways.
+const SEEN_BY_SEVERAL: [&str; 10] = [
+    "UNDER-REPLICATED",
+    "SETTINGS DIFFER",
+    "CLOCKS DIFFER",
+    "LINK BROKEN",
+    "RULE SHADOWED",
+    "DOWNLINK NO TOPIC",
+    "DUPLICATE CLIENT ID",
+    "QUERY MISSED",
+    "QUERY LATE",
+    "QUERY UNREADABLE",
+];
+
 /// `gateways` is the number of gateways that are up, and their total. `others` are the problems of
 /// the other gateways.
 pub fn report(
@@ -24,6 +50,12 @@ pub fn report(
     }
     let mut problems = problems(status);
     let orders = orders(status, &problems);
+    let is_repeat = |other: &Problem| {
+        SEEN_BY_ALL.contains(&&*other.label)
+            || SEEN_BY_SEVERAL.contains(&&*other.label)
+                && problems.iter().any(|it| it.label == other.label)
+    };
+    let others: Vec<Problem> = others.into_iter().filter(|it| !is_repeat(it)).collect();
     problems.extend(others);
     let problems_omitted = problems.len().saturating_sub(PROBLEMS_MAX) as u32;
     let log = &status.node.log;
@@ -54,6 +86,7 @@ pub fn report(
             .map(|it| Certificate { name: it.name.clone(), expires_ms: it.expires_ms }),
         problems: most_urgent(problems),
         problems_omitted,
+        assessed: true,
         month_bytes: Some(status.mirror.uplink.bytes),
         budget_bytes: status.mirror.uplink.budget_bytes,
         orders: orders.map(Box::new),
@@ -126,6 +159,18 @@ mod tests {
         assert!(text.contains("Query q has failed.") && !text.contains("SECRET"), "{text}");
         assert!(text.contains("Mirror m cannot send topic t: it requires Write."), "{text}");
         assert!(report.backlog_unknown && report.sensors_unknown);
+    }
+
+    #[test]
+    fn a_problem_that_several_gateways_see_is_reported_once() {
+        let status = json!({ "controller_reachable": true, "gateways_offline": [3],
+                             "partitions_out_of_sync": 4, "rollbacks": 1 });
+        let mut status = Status::from_json(status).expect("a status");
+        let labels = ["GATEWAY OFFLINE", "UNDER-REPLICATED", "ROLLED BACK", "LINK BROKEN"];
+        let others = labels.map(|label| Problem { label: label.into(), ..Problem::default() });
+        let found = report(&mut status, (2, 3), Counts::default(), others.into()).problems;
+        let count = |label| found.iter().filter(|it| it.label == label).count();
+        assert_eq!(labels.map(count), [1, 1, 2, 1]);
     }
 
     #[test]
