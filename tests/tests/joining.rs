@@ -83,9 +83,12 @@ fn a_site_grows_from_one_gateway_to_two_and_gets_a_witness() {
     assert_refused(&witness, &token[..token.len() - 2], "incomplete");
     assert_refused(&witness, &token.replacen("weir-0", "weir-9", 1), "same release");
 
-    wait_for("two gateways warn", WHOLE, || problem(&first, "NO REDUNDANCY"));
+    wait_for("two gateways warn", WHOLE, || {
+        problem(&first, "NO REDUNDANCY").and(problem(&second, "NO REDUNDANCY"))
+    });
     first.weir(&["acknowledge", "NO REDUNDANCY"]).success();
     assert_eq!([problem(&first, "NO REDUNDANCY"), problem(&first, "ONE VOTER")], [None, None]);
+    assert_eq!(problem(&second, "NO REDUNDANCY"), None);
 
     witness.weir(&["cluster", "join", &invite(&second, &["--witness"])]).success();
     wait_until_one_may_fail(&second);
@@ -236,6 +239,9 @@ fn differences_are_reported_with_both_values_and_one_command_ends_them() {
     assert!(reloaded.contains("mqtt.rule.1.filter"), "{reloaded}");
     let why = wait_for("a warning", WHOLE, || problem(&first, "SETTINGS DIFFER"));
     assert!(why.contains("not set on gateway 1, and filter = pump/#"), "{why}");
+    wait_for("both warn", WHOLE, || problem(&second, "SETTINGS DIFFER"));
+    first.weir(&["acknowledge", "SETTINGS DIFFER", "2"]).success();
+    assert_eq!([&first, &second].map(|it| problem(it, "SETTINGS DIFFER")), [None, None]);
     assert_eq!(second.weir(&["cluster", "sync"]).code, Some(2));
 
     let (mut device, _) = Mqtt::connect_to(&first.mqtt_address(), false, "stays", true).unwrap();

@@ -92,4 +92,5 @@ mod text_files;
 mod tls;
 mod transactions;
 mod users;
+mod warnings;
 mod websocket;

@@ -8,7 +8,9 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 use weir_tests::site::WHOLE;
 use weir_tests::tools::{command, run};
-use weir_tests::{Gateway, Site, folder, free_port, installed, root, skipped, wait_for};
+use weir_tests::{
+    Gateway, Site, folder, free_port, installed, release_binary, root, skipped, wait_for,
+};
 
 fn file(name: &str) -> String {
     fs::read_to_string(root().join("edge-node/monitoring").join(name)).unwrap()
@@ -215,6 +217,7 @@ fn a_loss_warns_until_it_is_acknowledged_whatever_a_restart_does_to_its_counter(
     gateway.stop();
     gateway.start();
     expect(&gateway, &["QUEUE LOSS", "QUERY UNREADABLE"]);
+    assert!(gateway.weir(&["status"]).success().contains("MQTT client \"panel\" has lost"));
     let metric = r#"weir_problem{label="QUEUE LOSS",severity="warning",kind="mqtt",name=""} 1"#;
     assert!(gateway.http("/metrics").unwrap().1.contains(metric));
     assert!(gateway.http("/").unwrap().1.contains("Acknowledge all 2"));
@@ -227,6 +230,19 @@ fn a_loss_warns_until_it_is_acknowledged_whatever_a_restart_does_to_its_counter(
     gateway.kill();
     gateway.start();
     wait_for("the query runs", WHOLE, || {
+        (gateway.status()["queries"][0]["unreadable"] == 1).then_some(())
+    });
+    assert_eq!(warnings(&gateway), [""; 0]);
+
+    let (backup, data) = (gateway.folder().join("backup"), gateway.folder().join("restored"));
+    let backup = backup.to_str().unwrap();
+    gateway.weir(&["backup", backup]).success();
+    gateway.stop();
+    let restore = ["restore", backup, "--without-settings", "--data"];
+    run(Command::new(release_binary()).args(restore).arg(&data)).success();
+    let mut gateway = Gateway::new("monitoring-restored").in_folder(&data);
+    gateway.start();
+    wait_for("the restored query runs", WHOLE, || {
         (gateway.status()["queries"][0]["unreadable"] == 1).then_some(())
     });
     assert_eq!(warnings(&gateway), [""; 0]);

@@ -115,10 +115,17 @@ impl Config {
         Footprint::new(self, weir_machine::memory::available())
     }
 
+    /// A message for each MQTT rule or downlink that an earlier one shadows.
+    pub fn rule_warnings(&self) -> Vec<String> {
+        let shadowed = self.mqtt.shadowed().into_iter();
+        shadowed.map(|it| format!("{it}. {}", weir_mqtt::Shadowed::ADVICE)).collect()
+    }
+
     /// Logs the risks of the configuration, such as a lack of memory. It is used all the same,
     /// because an upgrade must not stop a gateway.
     pub fn log_warnings(&self) {
-        self.schema_id_warnings().iter().for_each(|warning| log::warn!("{warning}"));
+        let warnings = self.schema_id_warnings().into_iter().chain(self.rule_warnings());
+        warnings.for_each(|warning| log::warn!("{warning}"));
         if let Some(shortfall) = self.footprint().shortfall() {
             log::warn!(
                 "the configuration does not fit the memory: {shortfall}. Under load, work may \

@@ -45,7 +45,8 @@ pub fn command(args: &CheckArgs) -> Outcome {
     // Only the gateway's user may be able to read them, or they may be on another machine.
     let files = footprint.file_errors().iter();
     let files = files.map(|error| format!("{}; its memory is not counted", error.message));
-    for warning in warnings.chain(config.schema_id_warnings()).chain(files) {
+    let warnings = warnings.chain(config.schema_id_warnings()).chain(config.rule_warnings());
+    for warning in warnings.chain(files) {
         text += &format!("warning: {warning}\n");
     }
     if !config.mirrors.is_empty() {

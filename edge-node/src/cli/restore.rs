@@ -9,6 +9,7 @@ use super::output::{Progress, plain_lines, print, print_folded, print_json, prin
 use super::password::passphrase;
 use super::{Failure, Outcome};
 use crate::config::kept::Secrets;
+use crate::status::losses::LossLog;
 use crate::storage;
 use crate::storage::backup::keys::{self, Keys, SealedKeys};
 use crate::storage::backup::settings::SealedSecrets;
@@ -58,6 +59,7 @@ pub fn command(args: &RestoreArgs) -> Outcome {
         keys::mark_had_ca(&args.data)?;
     }
     plan.iter().try_for_each(settings::Settings::write)?;
+    manifest.acknowledged.iter().try_for_each(|it| LossLog::restore(&args.data, it))?;
     restored.finish(node)?;
     let warning = ca_warning(manifest.ca.as_deref(), keys.as_ref().map(|(_, ca)| ca.as_str()));
     if let Some(warning) = warning {

@@ -63,13 +63,14 @@ pub fn join(args: &JoinArgs) -> Outcome {
 
 pub fn reload(target: &HttpTarget) -> Outcome {
     let reloaded: Reloaded = post(target, "/api/v1/site/reload", &[("keys", "true".into())])?;
-    let Reloaded { summary, changed, pending, overridden } = &reloaded;
+    let Reloaded { summary, changed, pending, overridden, warnings } = &reloaded;
     let mut text = format!("{}\n", plain(summary));
     for (state, keys) in
         [("changed", changed), ("needs a restart", pending), ("overridden", overridden)]
     {
         text.extend(keys.iter().map(|key| format!("  {state}: {}\n", plain(key))));
     }
+    text.extend(warnings.iter().map(|warning| format!("warning: {}\n", plain(warning))));
     print_either(target.json, &reloaded, &text)
 }
 

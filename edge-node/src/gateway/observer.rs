@@ -9,7 +9,7 @@ use super::node::Node;
 use super::site::Dealings;
 use crate::config::Config;
 use crate::driver::Handle;
-use crate::status::health::{self, Problem};
+use crate::status::health::{self, Onsets, Problem};
 use crate::status::losses::LossLog;
 use crate::status::outages::Outages;
 use crate::status::problem_log::ProblemLog;
@@ -40,6 +40,8 @@ pub struct Observer {
     losses: Arc<LossLog>,
     outages: Outages,
     readiness: Mutex<Readiness>,
+    onsets: Mutex<Onsets>,
+    shadowed_rules: Mutex<Vec<weir_mqtt::Shadowed>>,
     started_alone: AtomicBool,
     memory_shortfall: Mutex<Option<String>>,
     reload_error: Mutex<Option<String>>,
@@ -67,6 +69,8 @@ impl Observer {
             losses: LossLog::open(&config.node.data),
             outages: Outages::open(&config.node.data, store),
             readiness: Mutex::default(),
+            onsets: Mutex::default(),
+            shadowed_rules: Mutex::new(config.mqtt.shadowed()),
             started_alone: AtomicBool::new(false),
             memory_shortfall: Mutex::new(config.footprint().shortfall()),
             reload_error: Mutex::default(),
@@ -75,6 +79,7 @@ impl Observer {
     }
 
     pub fn on_reloaded(&self, config: &Config) {
+        *lock(&self.shadowed_rules) = config.mqtt.shadowed();
         *lock(&self.memory_shortfall) = config.footprint().shortfall();
     }
 
@@ -114,6 +119,10 @@ impl Observer {
         &self.problem_log
     }
 
+    pub fn losses(&self) -> &LossLog {
+        &self.losses
+    }
+
     pub fn bridge(&self) -> &Bridge {
         &self.bridge
     }
@@ -144,8 +153,14 @@ impl Observer {
         let mut status = self.collect(config).await;
         status.accepts_clients = status.serving;
         lock(&self.readiness).observe(&mut status, Instant::now());
-        let is_complete = status.accepts_clients && status.safe_mode.is_none();
-        status.losses = self.losses.observe(health::tallies(&status), is_complete);
+        let is_complete = status.accepts_clients
+            && status.safe_mode.is_none()
+            && status.node.controller_reachable;
+        let queue_losses = status.mqtt.as_ref().map_or(&[][..], |mqtt| &mqtt.overtaken_clients);
+        status.losses = self.losses.observe(health::tallies(&status), queue_losses, is_complete);
+        let problems = health::problems(&status);
+        self.losses.set_problems(&problems);
+        status.recent_problems = lock(&self.onsets).observe(&problems, Instant::now());
         status
     }
 
@@ -213,11 +228,14 @@ impl Observer {
         let mirror = self.bridge.mirrors().snapshot();
         let mirrored = mirror.routes.iter().flat_map(|route| route.schema_ids.iter());
         let schemas = self.bridge.registry().map(|registry| registry.status(mirrored));
+        let downlinks = config.mqtt.downlink.iter().filter(|_| config.node.roles.broker);
         Status {
             version: env!("CARGO_PKG_VERSION").into(),
             started_alone: started_alone && !of_node.serving,
             uptime_seconds: self.uptime().as_secs(),
             mqtt: self.bridge.with_mqtt(weir_mqtt::Mqtt::status),
+            downlinks: downlinks.map(|it| it.topic.clone()).collect(),
+            shadowed_rules: lock(&self.shadowed_rules).clone(),
             mirror,
             queries: self.bridge.queries().status(),
             raised_alarms: self.bridge.queries().alarms(),

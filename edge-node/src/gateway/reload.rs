@@ -49,6 +49,8 @@ pub struct Reloaded {
     pub pending: Vec<String>,
     /// The gateway's own values for these have no effect, because an order sets them.
     pub overridden: Vec<String>,
+    /// Settings that are valid, but probably mistakes.
+    pub warnings: Vec<String>,
 }
 
 impl Running {
@@ -172,7 +174,8 @@ impl Running {
         }
         let config = self.config();
         let pending = config.pending_settings().iter().map(|it| it.key.clone()).collect();
-        Ok(Reloaded { summary, changed: changed_keys(&used, &config), pending, overridden })
+        let changed = changed_keys(&used, &config);
+        Ok(Reloaded { summary, changed, pending, overridden, warnings: config.rule_warnings() })
     }
 
     /// Returns the sections that have changed, and those that need a restart.

@@ -8,9 +8,12 @@ use crate::status::history::{self, Sample};
 use crate::status::rates::Rates;
 use crate::status::{Kind, Process, growth};
 use smol::lock::Semaphore;
-use std::cell::{Cell, Ref, RefCell};
+use std::cell::{Cell, LazyCell, Ref, RefCell};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
+use weir_admin::groups::is_bookmark;
+use weir_client::TopicFilter;
+use weir_core::node::GroupStatus;
 
 /// Open pages share a snapshot for this long.
 const FRESH_FOR: Duration = Duration::from_millis(900);
@@ -152,6 +155,23 @@ async fn complete_lags(state: &State, status: &mut Status, timeout: Duration) {
         ages::forget_lags(&mut status.node);
     } else if !port.is_standalone() {
         ages::fill_in_lags((&state.client, port.node()), &mut status.node, timeout).await;
+    }
+    let config = state.parts.running.config();
+    for group in &mut status.node.groups {
+        forget_idle_offsets(group, &config.sinks);
+    }
+}
+
+/// Marks the lag as unknown for the gateway's own offsets that nothing is meant to advance.
+fn forget_idle_offsets(group: &mut GroupStatus, sinks: &[weir_sink::Settings]) {
+    let offsets = group.offsets.iter_mut();
+    if is_bookmark(&group.id) {
+        offsets.for_each(|it| it.lag = -1);
+    } else if let Some(name) = group.id.strip_prefix("weir.sink.") {
+        // The sink may have been removed, or have been given other topics.
+        let patterns = sinks.iter().find(|it| it.name == name).map_or(&[][..], |it| &it.topics);
+        let filter = LazyCell::new(|| TopicFilter::new(patterns).unwrap_or_default());
+        offsets.filter(|it| it.lag > 0 && !filter.matches(&it.topic)).for_each(|it| it.lag = -1);
     }
 }
 

@@ -21,6 +21,7 @@ mod tests;
 pub use process::Process;
 
 use serde::{Deserialize, Serialize};
+use weir_admin::groups::is_bookmark;
 use weir_admin::text::units::format_seconds;
 use weir_core::node::{GroupStatus, Phase, TopicStatus};
 use weir_log::{Stats, YEAR_SECONDS};
@@ -46,6 +47,9 @@ pub struct Status {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problems: Option<Vec<health::Problem>>,
     pub losses: Vec<losses::Loss>,
+    /// The problems that may still pass by themselves. See [`health::Onsets`].
+    #[serde(skip)]
+    pub recent_problems: Vec<losses::Subject>,
     /// `None` unless the MQTT broker has stopped responding.
     pub mqtt_silent_seconds: Option<u64>,
     pub uptime_seconds: u64,
@@ -71,6 +75,9 @@ pub struct Status {
     /// Time until records expire early for lack of space; `None` unless the log is filling up.
     pub log_full_in_seconds: Option<u64>,
     pub mqtt: Option<weir_mqtt::Status>,
+    /// The `topic` of each downlink.
+    pub downlinks: Vec<String>,
+    pub shadowed_rules: Vec<weir_mqtt::Shadowed>,
     pub mirror: weir_mirror::Status,
     pub queries: Vec<weir_sql::QueryStatus>,
     /// The site's alarms. See [`raised_alarms`] before passing them on.
@@ -240,12 +247,8 @@ impl Status {
 
     /// All groups except those in which sinks, MQTT brokers and mirrors keep their positions.
     pub fn user_groups(&self) -> impl Iterator<Item = &GroupStatus> {
-        const CLUSTER_ID_BYTES: usize = 22;
         self.node.groups.iter().filter(|group| {
-            let owner = group.id.strip_prefix("weir.").and_then(|rest| rest.split_once('.'));
-            let holds_positions = owner.is_some_and(|(owner, _)| {
-                matches!(owner, "sink" | "mqtt" | "site") || owner.len() == CLUSTER_ID_BYTES
-            });
+            let holds_positions = is_bookmark(&group.id) || group.id.starts_with("weir.sink.");
             !(holds_positions && group.members.is_empty())
         })
     }

@@ -63,6 +63,9 @@ pub struct Manifest {
     /// release that does not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca: Option<String>,
+    /// The acknowledged problems, in the form of `losses.json`, which has its own version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub acknowledged: Option<serde_json::Value>,
     pub uses: Vec<Use>,
 }
 
@@ -106,6 +109,7 @@ impl Manifest {
             medium_bytes: medium_bytes.min(bytes_of(status.slot_bytes as u32, status.slots)),
             durable_group: status.durable_group,
             ca: None,
+            acknowledged: None,
             uses: uses
                 .map(|it| Use { slot: it.slot, seg_seq: it.seg_seq, bytes: it.bytes, variant: 0 })
                 .collect(),

@@ -83,6 +83,13 @@ def records_may_have_been_lost(life):
         yield from possible("QUEUE LOSS")
 
 
+@trouble()
+def a_downlink_may_lack_its_topics(life):
+    """Topics come and go, and the warning follows them with a delay."""
+    for downlink in life.site.config.get("mqtt.downlink", []):
+        yield Trouble("DOWNLINK NO TOPIC", downlink["topic"], is_certain=False)
+
+
 def record_loss(life, label, name=""):
     """Requires that some gateway reports a loss that has just happened, and remembers which."""
     if "trouble" not in life.features:
@@ -130,13 +137,15 @@ def acknowledge_losses(life):
     life.note("acknowledge all losses")
     for gateway in life.site.running:
         acknowledge(life, gateway)
-        life.losses[gateway].clear()
 
 
 def acknowledge(life, gateway):
     code, body = gateway.request("/api/v1/problems/acknowledge", life.site.admin, form={})
     if code != 200 or not json.loads(body)["saved"]:
         raise Broken(f"{gateway} answers an acknowledgement with {code}: {body:.300}", PROMISE)
+    # It serves the whole site.
+    for losses in life.losses.values():
+        losses.clear()
     troubles = life.troubles()
     for problem in json.loads(body)["acknowledged"]:
         if not any(known.matches(problem) for known in troubles):
@@ -158,7 +167,6 @@ def exactly_the_known_trouble_is_reported(life):
     for gateway in life.site.running:
         if any(problem["acknowledgeable"] for problem in gateway.api("status")["problems"]):
             acknowledge(life, gateway)
-            life.losses[gateway].clear()
         problems = views(life.site, gateway)[0]
         if lasting := [problem for problem in problems if problem["acknowledgeable"]]:
             raise NotYet(f"{gateway} still reports {lasting} after an acknowledgement")

@@ -50,7 +50,7 @@ pub struct OffsetLag {
     pub committed: i64,
     /// -1 if it is not known, because the partition or its leader is missing.
     pub end: i64,
-    /// `None` if the end is not known.
+    /// `None` if the end is not known, and for a [bookmark](super::is_bookmark).
     pub lag: Option<i64>,
     /// Age of the oldest record that the group has not consumed. `None` if there is no such record
     /// or if it cannot be read or has no valid timestamp.
@@ -65,8 +65,9 @@ pub async fn describe(client: &Client, name: &str) -> Result<Description> {
     let mut offsets = Vec::new();
     for CommittedOffset { topic, partition, offset, .. } in committed {
         let end = ends.get(&(topic.clone(), partition)).copied().unwrap_or(-1);
+        let lag = (end >= 0 && !super::is_bookmark(name)).then(|| (end - offset).max(0));
         let mut time = None;
-        if end > offset {
+        if lag > Some(0) {
             let mut from = FetchFrom::new(&topic, partition, offset);
             time = oldest_waiting(client, &mut from, |_| ()).await.ok().flatten();
         }
@@ -75,7 +76,7 @@ pub async fn describe(client: &Client, name: &str) -> Result<Description> {
             partition,
             committed: offset,
             end,
-            lag: (end >= 0).then(|| (end - offset).max(0)),
+            lag,
             oldest_waiting_ms: time.and_then(|time| age_ms(time, now)),
         });
     }

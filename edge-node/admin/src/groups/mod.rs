@@ -28,6 +28,18 @@ pub struct NewOffset {
     pub offset: i64,
 }
 
+/// Whether MQTT brokers, mirrors or orders keep their positions in a group. It has no lag: its
+/// offsets move only for some of a topic's records, or count those of another topic.
+pub fn is_bookmark(group: &str) -> bool {
+    const CLUSTER_ID_BYTES: usize = 22;
+    let owner = group.strip_prefix("weir.").and_then(|rest| rest.split_once('.'));
+    group == "weir.commands"
+        || owner.is_some_and(|(owner, _)| {
+            matches!(owner, "mqtt" | "site" | "commands" | "orders")
+                || owner.len() == CLUSTER_ID_BYTES
+        })
+}
+
 /// Returns all groups, sorted by name. Queries every gateway, because each one knows only the
 /// groups that it coordinates.
 pub async fn list(client: &Client) -> Result<Vec<Summary>> {

@@ -225,7 +225,7 @@ pub struct StatusArgs {
 
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:
-  weir acknowledge --all                    every past loss of this gateway
+  weir acknowledge --all                    every past loss of the site
   weir acknowledge 'SINK MISSED' historian  one problem of one sink
   weir acknowledge 'SENSORS SILENT' tank/1  the same as weir retire tank/1
 

@@ -54,13 +54,14 @@ pub fn acknowledge(AcknowledgeArgs { label, name, target, .. }: &AcknowledgeArgs
     if target.json {
         return print_json(&parse::<Value>(&body)?);
     }
-    let Acknowledged { acknowledged, saved } = parse(&body)?;
+    let Acknowledged { acknowledged, saved, pending } = parse(&body)?;
     if acknowledged.is_empty() {
         return print("there is nothing to acknowledge\n");
     }
     let line = |it: &Problem| plain(&format!("acknowledged {}: {}", it.label, it.summary));
     let notice = (!saved).then(|| NOT_SAVED.to_string());
-    let lines: Vec<String> = acknowledged.iter().map(line).chain(notice).collect();
+    let pending = pending.iter().map(|id| format!("gateway {id} is told when it can be reached"));
+    let lines: Vec<String> = acknowledged.iter().map(line).chain(pending).chain(notice).collect();
     print_folded(&(lines.join("\n") + "\n"))
 }
 

@@ -3,6 +3,7 @@
 //! A gateway sends its [`Description`] to each process of the others once, and again when it
 //! changes. Nothing is stored, and a gateway that is offline is not compared.
 
+use super::acknowledge;
 use super::compare::{Description, files};
 use super::inviter::{Others, admit};
 use super::token::Transfer;
@@ -12,6 +13,7 @@ use crate::config::kept::Scope;
 use crate::driver::Handle;
 use crate::driver::peer::{Peers, Request, Requester};
 use crate::gateway::reload::Running;
+use crate::status::losses::Exchange;
 use log::info;
 use serde::{Deserialize, Serialize};
 use std::cell::RefCell;
@@ -29,13 +31,15 @@ const CHECK_EVERY: Duration = Duration::from_secs(2);
 type Process = (NodeId, [u8; 16]);
 
 #[derive(Serialize, Deserialize)]
-enum Message {
+pub(super) enum Message {
     Describe(Description),
     /// The response is a `Result` that says whether the gateway restarts.
     Adopt {
         transfer: Transfer,
         keys: Vec<String>,
     },
+    /// The response is an [`Exchange`] too.
+    Losses(Exchange),
 }
 
 struct Agreement {
@@ -57,7 +61,8 @@ pub async fn agree(running: Arc<Running>, handle: Handle) {
     let Some(peers) = handle.peers().cloned() else { return };
     let agreement =
         Agreement { running, handle, peers, own: RefCell::default(), received: RefCell::default() };
-    smol::future::zip(agreement.describe(), agreement.respond()).await;
+    let inform = acknowledge::inform(agreement.running.observer(), &agreement.peers);
+    smol::future::zip(smol::future::zip(agreement.describe(), agreement.respond()), inform).await;
 }
 
 impl Agreement {
@@ -116,6 +121,10 @@ impl Agreement {
                     Ok(Message::Adopt { transfer, keys }) => {
                         info!("site: gateway {} sends its {}", node.0, keys.join(", "));
                         encode(&adopt(running, transfer, keys).await)
+                    }
+                    Ok(Message::Losses(request)) => {
+                        let (observer, config) = (running.observer(), running.config());
+                        encode(&acknowledge::respond(observer, &config, node, request).await)
                     }
                     Err(_) => continue,
                 },
@@ -206,6 +215,6 @@ fn is_shared(key: &str) -> bool {
     Scope::of(key, false) == Scope::Site
 }
 
-fn encode(value: &impl Serialize) -> Vec<u8> {
+pub(super) fn encode(value: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(value).expect("it is plain data")
 }

@@ -1,6 +1,7 @@
 //! A gateway's place in its site: how it starts there, invites others, joins, and compares its
 //! settings with theirs.
 
+mod acknowledge;
 mod agreement;
 mod compare;
 mod dealings;
@@ -10,6 +11,7 @@ mod joiner;
 mod token;
 mod transfer;
 
+pub use acknowledge::{Selection, acknowledge};
 pub use agreement::{agree, bring_into_line};
 pub use dealings::{Comparison, Dealings};
 pub use inviter::{Invited, Others, Terms, invite};

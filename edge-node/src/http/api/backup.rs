@@ -26,7 +26,12 @@ pub async fn manifest(call: Call) -> Reply {
     };
     let config = parts.running.config();
     let ca = unblock(move || tls::own_ca(&config).and_then(|ca| fingerprint(&ca))).await;
-    Ok(json(&Manifest { ca: Some(ca.unwrap_or_default()), ..parts.node.query(manifest).await }))
+    let acknowledged = parts.observer.losses().export();
+    Ok(json(&Manifest {
+        ca: Some(ca.unwrap_or_default()),
+        acknowledged,
+        ..parts.node.query(manifest).await
+    }))
 }
 
 /// Returns the settings without their secrets.

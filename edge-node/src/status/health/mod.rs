@@ -7,9 +7,11 @@ mod followers;
 mod gateway;
 mod history;
 mod mqtt;
+mod onsets;
 mod orders;
 mod queries;
 mod redundancy;
+mod routing;
 mod schemas;
 mod silence;
 mod sinks;
@@ -18,6 +20,7 @@ mod storage;
 mod uplink;
 mod wear;
 
+pub use onsets::Onsets;
 pub use weir_mirror::fleet::record::Severity;
 
 use super::losses::{Loss, Subject, Tally};
@@ -64,6 +67,8 @@ pub struct Acknowledged {
     pub acknowledged: Vec<Problem>,
     /// Whether the acknowledgement is on the card, and so outlasts a restart.
     pub saved: bool,
+    /// The gateways of the site that get it when they can be reached again.
+    pub pending: Vec<i32>,
 }
 
 impl Problem {
@@ -123,6 +128,7 @@ impl Findings {
     fn of(status: &Status, rules: fn(&mut Findings, &Status)) -> Findings {
         let mut found = Findings { losses: status.losses.clone(), ..Findings::default() };
         rules(&mut found, status);
+        onsets::play_down(&mut found.problems, &status.recent_problems);
         found
     }
 
@@ -136,6 +142,7 @@ impl Findings {
         self.reports(status);
         self.orders(status);
         self.mqtt(status);
+        self.routing(status);
         self.queries(status);
         self.sinks(status);
         self.schemas(status);

@@ -2,10 +2,12 @@
 
 use super::{Findings, Tally, count, reason};
 use crate::status::{Kind, Status};
-use weir_mqtt::{RefusedClient, SourceStatus, Waiting};
+use weir_mqtt::{DuplicateId, RefusedClient, SourceStatus, Waiting};
 
 /// Far longer than a flush, a failover or the creation of a topic takes.
 const STUCK_SECONDS: u64 = 30;
+/// The number of clients that a summary names.
+const NAMED_MAX: usize = 5;
 
 impl Findings {
     pub(super) fn mqtt(&mut self, status: &Status) {
@@ -19,6 +21,19 @@ impl Findings {
         self.mqtt_denials(mqtt);
         self.mqtt_storing(mqtt);
         self.mqtt_delivery(mqtt);
+        mqtt.duplicate_ids.iter().for_each(|duplicate| self.duplicate_id(duplicate));
+    }
+
+    fn duplicate_id(&mut self, DuplicateId { client_id, addresses, other_gateway }: &DuplicateId) {
+        let mut places: Vec<String> = addresses.iter().map(|it| format!("from {it}")).collect();
+        places.extend(other_gateway.then(|| "at another gateway".into()));
+        let places = (!places.is_empty()).then(|| format!("they connect {}", places.join(" and ")));
+        let summary = format!(
+            "Two devices share the MQTT client id {client_id:?} and keep disconnecting each other{}.",
+            reason(&places)
+        );
+        let advice = "Give each device a client id of its own.";
+        self.about(Kind::Mqtt, client_id).warning("DUPLICATE CLIENT ID", summary, advice);
     }
 
     fn mqtt_waiting(&mut self, waiting: &Waiting) {
@@ -96,10 +111,19 @@ impl Findings {
 
     /// Messages that did not reach a subscriber.
     fn mqtt_delivery(&mut self, mqtt: &weir_mqtt::Status) {
-        let advice = "Raise mqtt.session_queue_bytes, mqtt.session_queue_seconds or \
-                      mqtt.session_expiry_max, or enlarge the log.";
+        let advice = "The journal has the limit that was reached. Raise it, or remove the session \
+                      if its client is gone for good.";
+        let clients = match self.clients_of("QUEUE LOSS") {
+            [] => "MQTT sessions have".into(),
+            [client] => format!("MQTT client {client:?} has"),
+            clients => {
+                let named = clients.iter().take(NAMED_MAX).map(|it| format!("{it:?}"));
+                let more = if clients.len() > NAMED_MAX { " and others" } else { "" };
+                format!("MQTT clients {}{more} have", named.collect::<Vec<_>>().join(", "))
+            }
+        };
         self.loss("QUEUE LOSS", Tally::SinceStart(mqtt.overtaken), advice, |lost| {
-            format!("MQTT sessions have lost {}.", count(lost, "queued message"))
+            format!("{clients} lost {}.", count(lost, "queued message"))
         });
         let advice = "The journal names the clients. They must subscribe again.";
         self.loss("SESSION LOSS", Tally::SinceStart(mqtt.sessions_unreadable), advice, |lost| {
@@ -128,6 +152,11 @@ impl Findings {
             let advice = "Check the journal, and that no transaction is left open.";
             self.warning("DOWNLINK STUCK", summary, advice);
         }
+    }
+
+    fn clients_of(&self, label: &str) -> &[String] {
+        let loss = self.losses.iter().find(|loss| loss.subject.label == label);
+        loss.map_or(&[], |loss| &loss.clients)
     }
 
     fn source(&mut self, source: &SourceStatus) {
@@ -205,6 +234,7 @@ mod tests {
             ("rejected", json!(1), "MQTT REJECTED"),
             ("publishes_unpermitted", json!(1), "MQTT DENIED"),
             ("refused_clients", json!([{ "at_limit": true }]), "MQTT FULL"),
+            ("duplicate_ids", json!([{ "client_id": "plug" }]), "DUPLICATE CLIENT ID"),
             ("groups_withheld", json!(1), "SHARED STUCK"),
             ("sources", json!([{ "connected": true, "stuck": true }]), "SOURCE STUCK"),
             ("sources", json!([{ "connected": true, "retained_error": "x" }]), "SOURCE RETAINED"),

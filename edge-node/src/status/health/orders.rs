@@ -14,10 +14,7 @@ impl Findings {
             let summary = format!("Orders are not followed: {}.", clause(fault));
             self.warning("ORDERS BLOCKED", summary, "");
         }
-        // The gateway that reports speaks for the site.
-        if fleet.state == State::Standby {
-            return;
-        }
+        let others = self.problems.len();
         let last = |state| orders.tried.iter().rfind(|it| it.state == state && !it.why.is_empty());
         if let Some(Attempt { serial, why, .. }) = last(Stage::Failed) {
             let summary = format!("Order {serial} has failed: {}.", clause(why));
@@ -31,6 +28,10 @@ impl Findings {
             let summary = format!("Rejected orders: {count}. The last, at offset {offset}: {why}.");
             let advice = "Find out who can write to weir.fleet.orders, then acknowledge this.";
             self.episode("ORDER REJECTED", *count, summary, advice);
+        }
+        // The gateway that reports speaks for the site. The others keep its acknowledgements.
+        if fleet.state == State::Standby {
+            self.problems.truncate(others);
         }
     }
 }

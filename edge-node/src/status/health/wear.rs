@@ -11,18 +11,28 @@ use weir_protocol::types::MQTT_DELIVERY;
 const LIFETIME_DAYS_MIN: u64 = 365;
 /// A card whose flushes are not budgeted gets advice if it may last less than this.
 const TEN_YEARS_DAYS: u64 = 3_650;
+const DAY_SECONDS: u64 = 86_400;
+/// The writes of a start weigh on the forecast for hours, so on the first day only one below this
+/// share of the card's target is reported.
+const FIRST_DAY_PERCENT: u64 = 90;
 
 impl Findings {
     pub(super) fn wear(&mut self, status: &Status) {
         let log = &status.node.log;
         let years = |days: u64| days as f64 / 365.25;
-        let (cause, advice) = cause(status);
+        let is_recent = status.recent_problems.iter().any(|it| it.label.starts_with("CARD "));
+        let (cause, advice) = match is_recent {
+            true => (String::new(), "That is normal for a few minutes after many devices connect."),
+            false => cause(status),
+        };
         if let Some(days) = log.forecast_days.filter(|days| *days < LIFETIME_DAYS_MIN) {
             let days = count(days, "day");
             let summary = format!("At this write rate, the card will last {days}.{cause}");
             self.warning("CARD WEAR", summary, advice);
         } else if let Some((days, card)) = log.forecast_days.zip(log.card)
             && log.is_over_budget
+            && (status.uptime_seconds >= DAY_SECONDS
+                || days < card.wanted_seconds / DAY_SECONDS * FIRST_DAY_PERCENT / 100)
         {
             let (years, target) = (years(days), card.wanted_seconds as f64 / YEAR_SECONDS as f64);
             let summary = format!(
@@ -57,7 +67,9 @@ fn cause(status: &Status) -> (String, &'static str) {
     let total = |list: &[(String, u64)]| list.iter().map(|it| it.1).sum::<u64>();
     let topic = topics.first().map(|it| it.0.as_str());
     // Other commits are few while the budget is overdrawn, so clients matter with a smaller share.
-    let client = clients.first().filter(|_| total(clients) * 3 > total(topics));
+    // The queries count as one client, which easily outweighs any single one of many devices.
+    let is_heavy = |it: &&(String, u64)| it.0 != QUERY_CLIENT_ID || it.1 * 2 >= total(clients);
+    let client = clients.iter().find(is_heavy).filter(|_| total(clients) * 3 > total(topics));
     let query = match client {
         Some((id, _)) if id != QUERY_CLIENT_ID => None,
         Some(_) => status.queries.iter().max_by_key(|it| it.counters.records_out),
@@ -90,7 +102,7 @@ fn cause(status: &Status) -> (String, &'static str) {
 #[cfg(test)]
 mod tests {
     use crate::status::Status;
-    use crate::status::health::problems;
+    use crate::status::health::{Problem, Severity, problems};
     use serde_json::{Value, json};
 
     fn summary(label: &str, wearers: Value) -> String {
@@ -112,6 +124,7 @@ mod tests {
             (json!([["a", 9], ["b", 9], ["c", 9]]), json!([["sensors", 70]]), "a and others"),
             (json!([["poller", 3]]), json!([["camera", 90]]), "is topic camera."),
             (json!([["weir-query", 40]]), json!([["sensors", 30]]), "query COPIES."),
+            (json!([["weir-query", 9], ["a", 8], ["b", 8]]), json!([]), "a and others"),
             (json!([]), json!([["alarm", 60]]), "query ALARM."),
             (json!([]), json!([["__mqtt_delivery", 60]]), "MQTT subscribers"),
         ] {
@@ -119,6 +132,25 @@ mod tests {
             assert!(found.contains("1.4 years instead of 10.0. The main"), "{found}");
             assert!(found.contains(cause), "{found}");
         }
+    }
+
+    #[test]
+    fn the_writes_of_a_start_raise_no_warning_and_blame_nobody() {
+        let found = |days: u64, uptime: u64, is_recent: bool| {
+            let card = json!({"endurance_bytes": 1, "wanted_seconds": 315_576_000});
+            let log = json!({"forecast_days": days, "is_over_budget": true, "card": card});
+            let wearers = json!({"topics": [["sensors", 90]]});
+            let status = json!({"log": log, "uptime_seconds": uptime, "wearers": wearers});
+            let mut status = Status::from_json(status).expect("it is a status");
+            if is_recent {
+                status.recent_problems = problems(&status).iter().map(Problem::subject).collect();
+            }
+            let found = problems(&status).into_iter().find(|it| it.label == "CARD LIFE");
+            found.map(|it| (it.severity, it.summary.contains("sensors")))
+        };
+        assert_eq!(found(511, 60, true), Some((Severity::Notice, false)));
+        assert_eq!(found(3_400, 4_000, false), None);
+        assert_eq!(found(3_400, 90_000, false), Some((Severity::Warning, true)));
     }
 
     #[test]

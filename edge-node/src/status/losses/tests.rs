@@ -18,12 +18,13 @@ struct World {
     file: Option<Vec<u8>>,
     is_read_only: bool,
     writes: usize,
+    runs: u32,
 }
 
 impl World {
     fn new() -> World {
         let (ledger, now) = (LossLedger::default(), Instant::now());
-        World { ledger, now, file: None, is_read_only: false, writes: 0 }
+        World { ledger, now, file: None, is_read_only: false, writes: 0, runs: 0 }
     }
 
     /// Returns the number that the status shows.
@@ -57,6 +58,13 @@ impl World {
     fn cut_power(&mut self) {
         let decode = |json: &Vec<u8>| LossLedger::decode(json).expect("the file is valid");
         self.ledger = self.file.as_ref().map(decode).unwrap_or_default();
+        self.runs += 1;
+        self.ledger.start_run(self.runs);
+    }
+
+    /// The receipt that another gateway would send for what it has heard now.
+    fn receipt(&self) -> Receipt {
+        Receipt { subject: subject("a"), mark: self.ledger.mark(&subject("a")).expect("a loss") }
     }
 }
 
@@ -163,4 +171,61 @@ fn version_1_is_read_and_written() {
     for length in 0..GOLDEN.trim_end().len() {
         assert!(LossLedger::decode(&GOLDEN.as_bytes()[..length]).is_err());
     }
+}
+
+#[test]
+fn a_late_receipt_covers_what_it_has_seen_and_no_later_loss() {
+    for (cuts_power, later, shown) in [(false, 9, 0), (false, 10, 10), (true, 0, 0), (true, 1, 5)] {
+        let mut world = World::new();
+        // Only the first of these is on the card.
+        assert_eq!([4, 9].map(|total| world.see(SinceStart(total))), [4, 9]);
+        let receipt = world.receipt();
+        if cuts_power {
+            world.cut_power();
+        }
+        world.see(SinceStart(later));
+        world.ledger.apply(&receipt);
+        assert_eq!(world.see(SinceStart(later)), shown, "{cuts_power}, {later}");
+    }
+}
+
+#[test]
+fn a_receipt_that_comes_twice_or_out_of_order_changes_nothing() {
+    for tally in [SinceStart, Stored] {
+        let mut world = World::new();
+        world.see(tally(2));
+        let old = world.receipt();
+        world.see(tally(5));
+        world.acknowledge();
+        world.see(tally(6));
+        assert!(!world.ledger.apply(&old));
+        assert_eq!(world.see(tally(6)), 1);
+    }
+}
+
+#[test]
+fn a_loss_names_its_clients_across_a_restart_until_it_is_acknowledged() {
+    let mut world = World::new();
+    let see = |world: &mut World, last: &[(&str, u64)]| {
+        let last: Vec<(String, u64)> = last.iter().map(|it| (it.0.into(), it.1)).collect();
+        let total = last.first().map_or(0, |it| it.1);
+        world.ledger.observe(vec![(subject("a"), SinceStart(total))], true, world.now);
+        world.ledger.name_clients("MISSED", &last);
+        world.write();
+        world.ledger.losses()[0].clients.join(" ")
+    };
+    assert_eq!(see(&mut world, &[("tablet", 5), ("phone", 2)]), "tablet phone");
+    world.cut_power();
+    assert_eq!(see(&mut world, &[("valve", 1)]), "valve tablet phone");
+    world.acknowledge();
+    assert_eq!(see(&mut world, &[("pump", 3), ("valve", 1)]), "pump");
+}
+
+#[test]
+fn version_1_with_clients_and_receipts_is_read_and_written() {
+    let golden = include_str!("version-1-site.json").trim_end();
+    let ledger = LossLedger::decode(golden.as_bytes()).expect("it is valid");
+    let marks: Vec<Mark> = ledger.pending().iter().map(|it| it.1.mark).collect();
+    assert_eq!(marks, [Mark::GrewAt(Some((8, 1))), Mark::Count(4), Mark::Episode(2)]);
+    assert_eq!(ledger.encode().0, golden.as_bytes());
 }

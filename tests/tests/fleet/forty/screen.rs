@@ -125,7 +125,9 @@ pub fn shows_fate(site: &Site, row: &Value) -> bool {
             let reporter = report["node"].as_u64().map(|node| &site.gateways[node as usize - 1]);
             is_current(site, row)
                 && reporter.is_some_and(|gateway| gateway.is_running())
-                && !kinds(row).is_empty()
+                && report["problems"].to_string().contains("GATEWAY OFFLINE")
+                // It is a notice for as long as a reboot may take.
+                && (!kinds(row).is_empty() || !long())
                 && cards(row) == ["current"]
         }
     }
