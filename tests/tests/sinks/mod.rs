@@ -3,6 +3,7 @@
 mod databases;
 mod day;
 mod delivery;
+mod notify;
 mod obstacles;
 mod past;
 mod payloads;

@@ -109,6 +109,7 @@ fn line(Event { latest, count, first_ms }: &Event, origin: &Origin, zone: &Zone)
     };
     let detail = match latest.id.kind {
         Kind::Alarm => columns(latest),
+        Kind::Silence if !latest.is_active() => String::new(),
         _ => latest.detail.clone(),
     };
     if !detail.is_empty() {

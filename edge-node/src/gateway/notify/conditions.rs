@@ -15,19 +15,23 @@ const SUBJECT_BYTES_MAX: usize = 256;
 const SUMMARY_CHARACTERS_MAX: usize = 300;
 
 /// The problems that every gateway of a site has at the same time, besides those of queries.
-const SITE_WIDE: [&str; 12] = [
+const SITE_WIDE: [&str; 16] = [
     "CARD NEARLY FULL",
     "CLOCKS DIFFER",
+    "DOWNLINK NO TOPIC",
     "GATEWAY OFFLINE",
     "MIRROR PAUSED",
     "NO LEADER",
     "NO REDUNDANCY",
     "ONE COPY",
     "ONE VOTER",
+    "RULE SHADOWED",
     "SETTINGS DIFFER",
+    "SHORT HISTORY",
     "SINK PAUSED",
     "SLOW CARD",
     "TOO FEW REPLICAS",
+    "UNDER-REPLICATED",
 ];
 
 /// The recent problems of a gateway.
@@ -69,10 +73,14 @@ impl Problems {
     }
 }
 
-/// Whether a standby only repeats a problem of the gateway that runs a sink.
+/// Whether another gateway reports the same: the one that runs a sink, or a link's other end.
 fn is_echo(status: &Status, problem: &Problem) -> bool {
     let mut standbys = status.sinks.iter().filter(|sink| sink.state == SinkState::Standby);
-    problem.label == "SINK STUCK" && standbys.any(|sink| sink.name == problem.name)
+    match &*problem.label {
+        "SINK STUCK" => standbys.any(|sink| sink.name == problem.name),
+        "LINK BROKEN" => problem.name.parse().is_ok_and(|other: i32| other < status.node.node),
+        _ => false,
+    }
 }
 
 /// Selects the problems of one kind for a sink. It never reports its own failure.
@@ -111,6 +119,8 @@ mod tests {
         let status = Status::from_json(json!({
             "controller_reachable": true,
             "gateways_offline": [3],
+            "node": 2,
+            "relayed_links": [{ "node": 1, "relay": 4 }, { "node": 5, "relay": 4 }],
             "safe_mode": { "reason": "it crashed" },
             "sinks": [
                 { "name": "phone", "state": "retrying" },
@@ -130,5 +140,7 @@ mod tests {
         assert!(!has(Kind::Problem, "phone", "GATEWAY OFFLINE"));
         assert!(!has(Kind::Problem, "phone", "SINK DOWN") && has(Kind::Problem, "x", "SINK DOWN"));
         assert!(!has(Kind::Problem, "phone", "SINK STUCK"));
+        let links = lasting.iter().filter(|it| it.id.name == "LINK BROKEN");
+        assert_eq!(links.map(|it| &*it.id.subject).collect::<Vec<_>>(), ["5"]);
     }
 }
