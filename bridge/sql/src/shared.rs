@@ -1,5 +1,6 @@
 //! The state that statements, the query thread and status reports share on one gateway.
 
+use std::ops::Range;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -33,6 +34,9 @@ const STARTING_FOR: Duration = Duration::from_secs(2);
 /// The query thread publishes the status about once a second. After this time, it is stuck.
 const STALE_AFTER: Duration = Duration::from_secs(45);
 
+/// Cuts that are closer together count as one, since no query may have run in between.
+const SAME_CUT_MS: i64 = 10_000;
+
 pub const READ_ONLY: &str = "the gateway's card is read-only or its disk is full";
 
 type Signal = (Sender<()>, Receiver<()>);
@@ -52,6 +56,8 @@ pub struct Shared {
     alarms: Mutex<Vec<(u64, Arc<Alarms>)>>,
     /// The list that replaces the site's while this gateway serves alone.
     alarms_alone: Mutex<Option<Alarms>>,
+    /// The uptimes between which the gateway was last cut off from its site.
+    cut: Mutex<Option<Range<i64>>>,
     permits: Permits,
     worker: Worker,
     /// Wakes the query thread.
@@ -81,6 +87,7 @@ impl Shared {
             statuses: Mutex::new((Vec::new(), Instant::now())),
             alarms: Mutex::default(),
             alarms_alone: Mutex::default(),
+            cut: Mutex::default(),
             permits: Permits::new(state_bytes_max, budget.capacity(Pool::State) / CATALOG_SHARE),
             worker: Worker::default(),
             signal: async_channel::bounded(1),
@@ -113,6 +120,17 @@ impl Shared {
 
     pub fn node(&self) -> &Arc<dyn LocalNode> {
         &self.node
+    }
+
+    pub fn last_cut(&self) -> Option<Range<i64>> {
+        lock(&self.cut).clone()
+    }
+
+    /// Notes that the gateway is cut off at an uptime.
+    pub fn note_cut(&self, now: i64) {
+        let mut cut = lock(&self.cut);
+        let earlier = cut.take().filter(|it| now - it.end < SAME_CUT_MS);
+        *cut = Some(earlier.map_or(now, |it| it.start)..now);
     }
 
     /// Lets another gateway run the queries.

@@ -1,7 +1,7 @@
 //! Queries in a site, and their results on the way to a centre or to devices.
 
 use crate::queries::operator::{Operator, eventually, gateway, started};
-use serde_json::json;
+use serde_json::{Value, json};
 use weir_tests::Site;
 use weir_tests::tools::run;
 
@@ -37,12 +37,25 @@ fn another_gateway_of_the_site_takes_over_the_queries() {
     let [first, second, third] = [1, 2, 3].map(|number| Operator::at(site.gateway(number)));
     third.sql(
         "CREATE STREAM copy AS SELECT value AS n FROM readings;
-         CREATE STREAM changes AS SELECT key, value AS n FROM readings EMIT ON CHANGE BY 10",
+         CREATE STREAM changes AS SELECT key, value AS n FROM readings EMIT ON CHANGE BY 10;
+         CREATE STREAM high AS SELECT key, value AS n FROM readings
+           WHEN value > 2 UNTIL value > 30",
     );
     first.await_status("copy", json!({"state": "running", "runs_here": true}));
     third.await_status("copy", json!({"runs_here": false}));
     third.write("readings", "a=1 b=2 a=3");
     third.await_numbers("copy", &[1, 2, 3]);
+    let await_raised = |at: &Operator, sensors: &[&str]| {
+        let list = || serde_json::from_str(&at.get("/api/v1/status")).unwrap_or(Value::Null);
+        let has_all = |list: &Value| {
+            let raised = list["raised"].as_array().into_iter().flatten();
+            list["is_known"] == true
+                && raised.map(|it| it["sensor"].as_str().unwrap()).eq(sensors.iter().copied())
+        };
+        eventually(|| list()["raised_alarms"].take(), has_all)
+    };
+    let before = await_raised(&third, &["a"]);
+    assert_eq!(before["raised"][0]["value"], r#"{"n":3}"#);
 
     third.write("readings", "b=4 a=20");
     site.kill(1);
@@ -50,6 +63,7 @@ fn another_gateway_of_the_site_takes_over_the_queries() {
     third.write("readings", "a=21 b=30");
     third.sql("CREATE STREAM large AS SELECT value AS n FROM readings WHERE value > 25");
     third.await_numbers("copy", &[1, 2, 3, 4, 20, 21, 30]);
+    assert_eq!(await_raised(&second, &["b", "a"])["raised"][1], before["raised"][0]);
 
     site.make_whole(&[("readings", 3)]);
     first.await_status("large", json!({"state": "running", "runs_here": true}));
@@ -58,4 +72,9 @@ fn another_gateway_of_the_site_takes_over_the_queries() {
     third.await_numbers("copy", &[1, 2, 3, 4, 20, 21, 30, 31, 40]);
     third.await_numbers("changes", &[1, 2, 20, 30, 40]);
     third.await_numbers("large", &[30, 31, 40]);
+    assert_eq!(await_raised(&third, &[])["cleared"].as_array().unwrap().len(), 2);
+    third.write("readings", "c=5");
+    await_raised(&second, &["c"]);
+    third.sql("DROP STREAM high");
+    await_raised(&second, &[]);
 }

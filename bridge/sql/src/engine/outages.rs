@@ -45,8 +45,20 @@ impl Outages {
         self.is_empty() && self.heard == 0
     }
 
+    /// Adds an outage of all sensors, or extends the one that has the same start.
     pub fn note_off(&mut self, time: Range<i64>) {
-        self.add(Outage { from: time.start, to: time.end, gateway: 0, is_open: false });
+        match self.list.iter_mut().find(|it| it.gateway == 0 && it.from == time.start) {
+            Some(outage) => outage.to = outage.to.max(time.end),
+            None => self.add(Outage { from: time.start, to: time.end, gateway: 0, is_open: false }),
+        }
+    }
+
+    /// Notes a time in which this gateway was cut off. All gateways may have been, so that none has
+    /// run the query after its commit at `saved`.
+    pub fn note_cut(&mut self, time: Range<i64>, saved: i64) {
+        if time.end > saved {
+            self.note_off((time.start - MARGIN_MS).max(saved)..time.end + MARGIN_MS);
+        }
     }
 
     pub fn note_reading(&mut self, gateway: u8) {

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use futures_lite::FutureExt;
 
 use super::backlog::Survey;
+use super::clock::Moment;
 use super::elsewhere::Elsewhere;
 use super::entry::Halt;
 use super::holds;
@@ -21,6 +22,7 @@ use crate::store::{Reach, is_fenced};
 use weir_client::{Client, Job, Standby, Turn};
 use weir_net::Backoff;
 use weir_net::runtime::sleep;
+use weir_protocol::local::Standing;
 
 const STANDBY: Standby = Standby { topics: Some(&[TOPIC]), interval: Duration::from_secs(1) };
 
@@ -75,9 +77,22 @@ pub async fn run(shared: &Shared) {
         shared.stopped().await;
         sleep(STOP_WITHIN).await;
     };
-    Box::pin(work).or(deadline).or(Box::pin(holds::keep(shared))).await;
+    Box::pin(work).or(deadline).or(note_cuts(shared)).or(Box::pin(holds::keep(shared))).await;
     shared.release();
     shared.set_status(Vec::new());
+}
+
+/// Notes when the gateway is cut off, since silence alarms hear no sensor meanwhile. Never returns.
+async fn note_cuts(shared: &Shared) {
+    if shared.is_standalone() {
+        return std::future::pending().await;
+    }
+    loop {
+        if shared.node().site().standing == Standing::CutOff {
+            shared.note_cut(Moment::now().uptime);
+        }
+        sleep(STANDBY.interval).await;
+    }
 }
 
 /// Finds out who runs the queries. Unless it is in safe mode, only the query thread may call this.

@@ -221,6 +221,7 @@ impl<'s> Session<'s> {
         };
         let feeds: Vec<_> = self.entries[index].query().inputs.iter().map(feed).collect();
         self.entries[index].fill(&self.client, &feeds).await;
+        self.entries[index].note_cut(self.shared);
         // Permissions are checked after the fetch, so that nothing is used that arrived later.
         self.check_permissions()?;
         let (filled_at, has_records) = (Instant::now(), self.entries[index].buffered_bytes() > 0);

@@ -178,6 +178,10 @@ fn an_outage_is_not_silence_and_hides_no_dead_sensor() {
         query.publish(1_055, "alive", "1").check(&[]).is_behind = false;
         query.at(1_065).check(&[r#"dead {"ALARM":true}"#]);
     }
+    let mut cut = Outages::default();
+    (30..=500).for_each(|second| cut.note_cut(30_000..second * 1_000, 0));
+    cut.note_cut(600_000..700_000, 700_000);
+    assert_eq!(60_000 + cut.postponement(0..60_000, 2), 570_000);
     let mut nights = Outages::default();
     (0..9).for_each(|day| nights.note_off(day * 100_000 + 20_000..day * 100_000 + 100_000));
     assert_eq!(60_000 + nights.postponement(0..60_000, 0), 320_000);

@@ -8,6 +8,7 @@ use crate::alarms::Alarms;
 use crate::catalog::{Definition, Entries, PROGRESS, Progress, Query, VERSION};
 use crate::run::outbox::Outbox;
 use crate::run::task::Task;
+use crate::shared::Shared;
 use weir_net::runtime::wall_ms;
 
 /// A long list is stored less often than it changes, to write no more than this.
@@ -25,6 +26,12 @@ impl Entry {
     /// Its id and its alarms, once it has started.
     pub fn alarms(&self) -> Option<(u64, Arc<Alarms>)> {
         Some((self.query().id, self.listing.as_ref()?.committed.clone()))
+    }
+
+    pub fn note_cut(&mut self, shared: &Shared) {
+        if let Some((running, cut)) = self.running.as_mut().zip(shared.last_cut()) {
+            running.task.note_cut(cut);
+        }
     }
 
     /// Makes the last commit of a session record how long the sensors have been silent.

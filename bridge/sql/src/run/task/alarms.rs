@@ -3,6 +3,8 @@
 //! A new alarm is in its history until it has read all that was stored when it was created, which
 //! includes the results that other queries derive from that.
 
+use std::ops::Range;
+
 use super::{Output, Processor, Task};
 use crate::alarms::{Alarms, CLEARED_FOR_MS, CLEARED_MAX};
 use crate::catalog::{Progress, Start};
@@ -39,6 +41,8 @@ pub(super) struct Past {
     read_at: Option<i64>,
     /// Changes that merged readings have caused are held until then.
     held_until: i64,
+    /// The time of the commit from which the task has started, by its own clock.
+    saved: i64,
     /// A bit for each gateway that is in the site, and the time at which that was checked.
     serving: Option<(u16, i64)>,
 }
@@ -54,6 +58,7 @@ impl Task {
             current: start.current.clone(),
             is_in_history: progress.is_in_history && plan.alarm.is_some(),
             held_until: clock.moment().uptime + MERGE_PAUSE_MS,
+            saved: progress.clock.map_or(LONG_AGO, |it| it.now),
             ..Past::default()
         };
     }
@@ -91,6 +96,14 @@ impl Task {
         let interval = plan.alarm.as_ref().map_or(0, |it| it.duration() / SAVES_PER_DURATION);
         let now = clock.at(clock.moment().uptime);
         self.awaits_readings() && committed.clock.is_some_and(|it| now - it.now >= interval)
+    }
+
+    /// Notes the uptimes between which this gateway was last cut off from its site.
+    pub fn note_cut(&mut self, cut: Range<i64>) {
+        let Processor { plan, state, clock, .. } = &mut self.processor;
+        if plan.watches_silence() {
+            state.outages_mut().note_cut(clock.at(cut.start)..clock.at(cut.end), self.past.saved);
+        }
     }
 
     /// Finds out which gateways are in the site, if a silence alarm depends on that.
