@@ -73,6 +73,9 @@ fn a_lone_gateway_runs_the_alarms_across_a_restart_and_the_merge_repeats_no_comm
 
     site.start_all();
     wait_for_results(&site, "relay", &["off", "on", "on"]);
+    // Each query of the chain has trusted the mark of the one before it.
+    let relay = site.weir("consume relay --from-beginning --exit --json").success();
+    assert!(relay.contains("mqtt.merged"), "{relay}");
     wait_for_results(&site, "lasting", &["value"]);
     wait_for("the site retains the results", WHOLE, || {
         let line = "mosquitto_sub -t plant/relay/# -v -C 2 -W 1";

@@ -97,6 +97,8 @@ struct Appender<'a> {
     is_transactional: bool,
     /// Whether the request holds publishes that a gateway accepted over MQTT.
     is_for_devices: bool,
+    /// Queries mark results as merged, and rename the reserved headers of records that they copy.
+    is_for_queries: bool,
     /// Whether the sender is authenticated as a gateway, so that only the checksums of its batches
     /// need checking.
     is_built_by_gateway: bool,
@@ -146,6 +148,7 @@ impl Node {
             flush_by,
             is_transactional,
             is_for_devices,
+            is_for_queries: self.connections.is_for_queries(caller.conn),
             is_built_by_gateway: self.connections.is_for_devices(caller.conn),
             results,
             verifies_transactions,
@@ -354,7 +357,7 @@ impl Appender<'_> {
             check_keys(&topic.name, index, &header, &batch)?;
         }
         let (header, batch) = self.check_times(topic, (header, batch), max_timestamp)?;
-        let is_external = has_mqtt_headers && !self.is_for_devices;
+        let is_external = has_mqtt_headers && !self.is_for_devices && !self.is_for_queries;
         if is_external { external::mark(batch) } else { Ok((header, batch)) }
     }
 
