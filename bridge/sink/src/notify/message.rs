@@ -30,8 +30,13 @@ pub(super) struct Message<'a> {
 }
 
 impl<'a> Message<'a> {
-    /// `unlisted` is the number of raised alarms that the gateway's list has no room for.
-    pub fn new(origin: &'a Origin, events: &'a [Event], unlisted: u64, zone: &Zone) -> Message<'a> {
+    /// `raised_count` is the number of all raised alarms, if the events may not name them all.
+    pub fn new(
+        origin: &'a Origin,
+        events: &'a [Event],
+        raised_count: Option<u64>,
+        zone: &Zone,
+    ) -> Message<'a> {
         // A hundred alarms of one query must not displace the only one of another.
         let mut counts = BTreeMap::new();
         let mut ranked = Vec::new();
@@ -48,8 +53,8 @@ impl<'a> Message<'a> {
             [event] => headline(&event.latest, origin),
             _ => totals(&events),
         };
-        if unlisted > 0 {
-            summary += &format!(" ({unlisted} more raised)");
+        if let Some(count) = raised_count {
+            summary += &format!(" ({count} raised in all)");
         }
         let lines = events.iter().map(|event| line(event, origin, zone)).collect();
         Message { origin, title: format!("{}: {summary}", name(&origin.site)), lines, events }

@@ -79,7 +79,8 @@ pub struct Notifier {
     notify: Notify,
     origin: Origin,
     ledger: RefCell<Ledger>,
-    unlisted_alarms: Cell<u64>,
+    /// The number of raised alarms, if the list does not have them all.
+    raised_count: Cell<Option<u64>>,
     is_sending: Cell<bool>,
     started: Instant,
     report: Arc<Mutex<Report>>,
@@ -119,7 +120,7 @@ impl Notifier {
             notify,
             origin: origin.clone(),
             ledger: RefCell::new(ledger),
-            unlisted_alarms: Cell::new(0),
+            raised_count: Cell::new(None),
             is_sending: Cell::new(false),
             started: runtime::now(),
             report: Arc::default(),
@@ -144,7 +145,8 @@ impl Notifier {
 
     /// Takes the list of alarms, which omits `unlisted` raised ones.
     pub fn observe_alarms(&self, list: &[Condition], unlisted: u64) {
-        self.unlisted_alarms.set(if self.notify.sends_alarms { unlisted } else { 0 });
+        let count = unlisted + list.iter().filter(|it| it.is_active()).count() as u64;
+        self.raised_count.set((self.notify.sends_alarms && unlisted > 0).then_some(count));
         let absence = if unlisted > 0 { Absence::Unknown } else { Absence::Likely };
         self.observe(Kind::Alarm, list, absence);
     }
@@ -256,8 +258,8 @@ impl Notifier {
     }
 
     async fn deliver(&self, events: &[Event]) -> Result<(), Failure> {
-        let unlisted = self.unlisted_alarms.get();
-        let message = Message::new(&self.origin, events, unlisted, &self.notify.zone());
+        let raised_count = self.raised_count.get();
+        let message = Message::new(&self.origin, events, raised_count, &self.notify.zone());
         self.is_sending.set(true);
         let (sent, _) = self.post(self.notify.form.render(&message)).await;
         self.is_sending.set(false);

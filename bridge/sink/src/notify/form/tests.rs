@@ -17,7 +17,7 @@ fn event(kind: Kind, name: &str, subject: &str, detail: &str) -> Event {
 fn render(form: Form, events: &[Event]) -> Rendered {
     let origin = Origin { site: "dairy".into(), gateway: Some(2) };
     let zone = Zone::named("Europe/Berlin").expect("the zone exists");
-    form.render(&Message::new(&origin, events, 0, &zone))
+    form.render(&Message::new(&origin, events, None, &zone))
 }
 
 fn parsed(form: Form, events: &[Event]) -> Value {
