@@ -115,6 +115,10 @@ pub struct HistoryStats {
     pub is_limited_by_retention: bool,
     /// Whether there are records beyond their retention, which give way when the log is full.
     pub has_spare: bool,
+    /// In [`Stats`], the time until records expire early for lack of space, at the last day's rate.
+    /// `None` if retention makes room in time.
+    #[serde(skip)]
+    pub early_expiry_in_seconds: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, Default, serde::Serialize, serde::Deserialize)]

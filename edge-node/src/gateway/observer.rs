@@ -144,8 +144,8 @@ impl Observer {
         self.started_alone.store(started_alone, Ordering::Relaxed);
     }
 
-    /// Returns everything except the ages of records, the forecast for the log, and the process
-    /// statistics. Counting open files is slow on a busy gateway.
+    /// Returns everything except the ages of records and the process statistics. Counting open
+    /// files is slow on a busy gateway.
     pub async fn status(&self, config: &Config) -> Status {
         self.probe_mqtt(config).await;
         self.outages.update();
@@ -273,6 +273,7 @@ fn node_status(handle: &Handle) -> Status {
         node: handle.status(),
         ..Status::default()
     };
+    status.log_full_in_seconds = status.node.log.history.early_expiry_in_seconds;
     // The node reports only the loss of a controller that it has reached since its start.
     status.node.controller_reachable &= handle.site().standing != Standing::CutOff;
     if let Some(peers) = handle.peers() {

@@ -47,7 +47,6 @@ use crate::gateway::observer::Observer;
 use crate::gateway::origin::OriginGuard;
 use crate::gateway::reload::Running;
 use crate::machine::spawn_thread;
-use crate::status::growth::Growth;
 use crate::status::history::History;
 use log::debug;
 use smol::LocalExecutor;
@@ -112,7 +111,6 @@ struct State {
     readings: browse::Cache,
     histories: api::history::Cache,
     snapshots: status::SnapshotCache,
-    growth: Growth,
     trends: RefCell<History>,
     ages: ages::Ages,
     mirror_jobs: weir_admin::mirror::Jobs,
@@ -182,7 +180,6 @@ fn start_service(
             readings: browse::Cache::default(),
             histories: Default::default(),
             snapshots: status::SnapshotCache::default(),
-            growth: Growth::default(),
             trends: RefCell::default(),
             ages: ages::Ages::default(),
             mirror_jobs: Default::default(),

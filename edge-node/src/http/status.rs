@@ -6,7 +6,7 @@ pub use crate::status::Status;
 use super::{State, ages};
 use crate::status::history::{self, Sample};
 use crate::status::rates::Rates;
-use crate::status::{Kind, Process, growth};
+use crate::status::{Kind, Process};
 use smol::lock::Semaphore;
 use std::cell::{Cell, LazyCell, Ref, RefCell};
 use std::rc::Rc;
@@ -120,9 +120,8 @@ struct Sampler {
 impl Sampler {
     async fn sample(&mut self, state: &State, tick: u64) {
         let log = state.parts.node.query(|node| node.inspect(|it| it.log().stats())).await;
-        state.growth.sample(&log);
         let written = self.written.replace((tick, log.payload_bytes)).and_then(|(then, bytes)| {
-            let seconds = (tick - then) * growth::INTERVAL.as_secs();
+            let seconds = (tick - then) * history::INTERVAL.as_secs();
             (seconds > 0).then(|| log.payload_bytes.saturating_sub(bytes).div_ceil(seconds))
         });
         let mut samples = vec![Sample { kind: Kind::Storage, name: "", value: written }];
@@ -178,8 +177,7 @@ fn forget_idle_offsets(group: &mut GroupStatus, sinks: &[weir_sink::Settings]) {
 /// Collects the part of the status that is in memory, and updates the problem log with it.
 pub async fn collect(state: &State) -> Status {
     let parts = &state.parts;
-    let mut status = parts.observer.status(&parts.running.config()).await;
-    status.log_full_in_seconds = state.growth.full_in_seconds(&status.node.log);
+    let status = parts.observer.status(&parts.running.config()).await;
     parts.observer.problem_log().observe(&status);
     status
 }

@@ -4,7 +4,6 @@
 //! may be different releases. The JSON keys are a published interface.
 
 mod clock;
-pub mod growth;
 pub mod health;
 pub mod history;
 pub mod losses;
@@ -72,7 +71,7 @@ pub struct Status {
     pub differences: Vec<Difference>,
     /// Age of each topic's newest record, by topic name. Topics with an unknown age are omitted.
     pub newest_record_ms: SmallMap<String, u64>,
-    /// Time until records expire early for lack of space; `None` unless the log is filling up.
+    /// Time until records expire early for lack of space; `None` if none are going to.
     pub log_full_in_seconds: Option<u64>,
     pub mqtt: Option<weir_mqtt::Status>,
     /// The `topic` of each downlink.

@@ -25,10 +25,18 @@ const FORECAST_SECONDS_MAX: u64 = 100 * YEAR_SECONDS;
 /// A slow topic is expected to take the space that it needs for this long.
 const HORIZON_SECONDS: u64 = 10 * YEAR_SECONDS;
 
+/// A record may be this much older than its arrival mark says.
+const AGE_FACTOR_MAX: f64 = 1.125;
+
 /// The stored bytes that a partition gains each second, and the seconds for which it keeps them.
+#[derive(Clone, Copy)]
 struct Growth {
     per_second: f64,
     kept_seconds: f64,
+    /// The time in which it would gain the records that it has.
+    held_seconds: f64,
+    /// The age from which a record is beyond its retention.
+    wanted_seconds: f64,
 }
 
 /// A topic's partitions, taken together.
@@ -47,25 +55,57 @@ impl Topic {
         let horizon = HORIZON_SECONDS as f64;
         self.growths.iter().map(|it| it.per_second * it.kept_seconds.min(horizon)).sum()
     }
+
+    /// The bytes that the topic takes after some time, once they are packed.
+    fn bytes_after(&self, seconds: f64) -> f64 {
+        let span =
+            |it: &Growth| (it.held_seconds + seconds).min(it.kept_seconds.max(it.held_seconds));
+        self.growths.iter().map(|it| it.per_second * span(it)).sum()
+    }
 }
 
 /// The history of the topic with the most records, which stands for the log.
 pub fn headline(store: &Store, packing: PackingStats) -> HistoryStats {
-    let topics = topics(store, packing);
+    let (topics, room) = topics(store, packing);
     let main = topics.values().max_by_key(|it| it.records).map(|it| it.stats);
     let growing = topics.values().filter(|it| it.stats.forecast_seconds.is_some());
     HistoryStats {
         seconds: main.and_then(|it| it.seconds),
         has_spare: topics.values().any(|it| it.stats.has_spare),
+        early_expiry_in_seconds: early_expiry(&topics, room, packing),
         ..growing.max_by_key(|it| it.records).map(|it| it.stats).unwrap_or_default()
     }
 }
 
 pub fn by_topic(store: &Store, packing: PackingStats) -> BTreeMap<PartitionNumber, HistoryStats> {
-    topics(store, packing).into_iter().map(|(number, topic)| (number, topic.stats)).collect()
+    topics(store, packing).0.into_iter().map(|(number, topic)| (number, topic.stats)).collect()
 }
 
-fn topics(store: &Store, packing: PackingStats) -> BTreeMap<PartitionNumber, Topic> {
+/// The time until the log is full, if it then deletes records that are within their retention.
+fn early_expiry(
+    topics: &BTreeMap<PartitionNumber, Topic>,
+    room: f64,
+    packing: PackingStats,
+) -> Option<u64> {
+    let used: f64 = topics.values().map(|it| it.bytes_after(0.0)).sum();
+    // Until the first pack, records seem many times larger than they will be.
+    if packing.plain_bytes == 0 && used < room / 2.0 {
+        return None;
+    }
+    let left =
+        |it: &Growth| Growth { kept_seconds: (it.kept_seconds - it.held_seconds).max(0.0), ..*it };
+    let mut growths = topics.values().flat_map(|it| &it.growths).map(left).collect();
+    let (seconds, is_full) = reach(&mut growths, (room - used).max(1.0));
+    // A full log takes space from the largest topic.
+    let largest = topics.values().max_by_key(|it| it.bytes_after(seconds) as u64)?;
+    let age = (largest.stats.seconds? as f64 + seconds) * AGE_FACTOR_MAX;
+    let is_early = largest.growths.iter().any(|it| age < it.wanted_seconds);
+    (is_full && is_early && !largest.stats.has_spare)
+        .then(|| (seconds as u64).min(FORECAST_SECONDS_MAX))
+}
+
+/// Also returns the bytes that the growing partitions can take together.
+fn topics(store: &Store, packing: PackingStats) -> (BTreeMap<PartitionNumber, Topic>, f64) {
     let factor = packing.plain_bytes as f64 / packing.packed_bytes.max(1) as f64;
     let factor = factor.clamp(1.0, EXPECTED_FACTOR_MAX);
     let now_ms = store.clock().open_ms;
@@ -90,13 +130,14 @@ fn topics(store: &Store, packing: PackingStats) -> BTreeMap<PartitionNumber, Top
     // Commits leave a part of their last block empty, and slots that are this full are not cleaned.
     let capacity = u64::from(slots) * u64::from(store.geometry().slot_bytes) / 16 * HARD;
     let demands = topics.values().map(Topic::demand).filter(|demand| *demand > 0.0).collect();
-    let share = largest_share(demands, capacity.saturating_sub(other_bytes) as f64);
+    let room = capacity.saturating_sub(other_bytes) as f64;
+    let share = largest_share(demands, room);
     for topic in topics.values_mut().filter(|it| !it.growths.is_empty()) {
-        let (seconds, is_full) = reach(&mut topic.growths, share);
+        let (seconds, is_full) = reach(&mut topic.growths.clone(), share);
         topic.stats.forecast_seconds = Some((seconds as u64).min(FORECAST_SECONDS_MAX));
         topic.stats.is_limited_by_retention = !is_full;
     }
-    topics
+    (topics, room)
 }
 
 /// The size at which a topic stops growing, since a full log takes space from the largest.
@@ -123,7 +164,7 @@ fn reach(growths: &mut Vec<Growth>, mut room: f64) -> (f64, bool) {
         let Some(at) = growths.iter().position(|it| it.kept_seconds < full_after) else {
             return (full_after, true);
         };
-        let Growth { per_second, kept_seconds } = growths.swap_remove(at);
+        let Growth { per_second, kept_seconds, .. } = growths.swap_remove(at);
         (room, longest) = (room - per_second * kept_seconds, kept_seconds.max(longest));
     }
     (longest, false)
@@ -142,11 +183,13 @@ impl Growth {
         let bytes = bytes_per_offset(partition)? / if is_waiting { factor } else { 1.0 };
         let per_second = offsets as f64 * 1e3 / over_ms as f64 * bytes;
         let (policy, limit) = (partition.policy, |it: i64| (it >= 0).then_some(it as f64));
-        let by_time = limit(policy.expiry_ms());
         let by_bytes = limit(policy.retention.bytes).map_or(f64::MAX, |it| it / per_second);
+        let within = |ms: i64| limit(ms).map_or(by_bytes, |ms| by_bytes.min(ms / 1e3));
         Some(Growth {
             per_second,
-            kept_seconds: by_time.map_or(by_bytes, |ms| by_bytes.min(ms / 1e3)),
+            kept_seconds: within(policy.expiry_ms()),
+            held_seconds: (partition.log_end.0 - partition.log_start.0) as f64 * bytes / per_second,
+            wanted_seconds: within(policy.retention.ms),
         })
     }
 }

@@ -142,6 +142,7 @@ fn records_outlive_their_retention_until_the_log_is_full_and_then_go_without_a_w
         world.run();
         let stats = world.log.stats();
         assert_eq!((stats.pressure, stats.expired_early_records), (Pressure::Roomy, 0), "{day}");
+        assert_eq!(stats.history.early_expiry_in_seconds, None, "{day}");
         forecast = forecast.or(stats.history.forecast_seconds.filter(|_| day == 20));
     }
     let held_days = (world.end(A).0 - world.log.partition(A).unwrap().log_start.0) as u64 / 1_000;
@@ -151,6 +152,25 @@ fn records_outlive_their_retention_until_the_log_is_full_and_then_go_without_a_w
         let days = seconds.unwrap() / 86_400;
         assert!((held_days * 2 / 3..held_days * 3 / 2).contains(&days), "{days} of {held_days}");
     }
+}
+
+#[test]
+fn early_expiry_is_forecast_in_time_and_not_long_before() {
+    let mut world =
+        packing(32, Policy::new(Retention { ms: 100 * WEEK.ms, ..WEEK }, Cleanup::DELETE));
+    let mut forecasts = Vec::new();
+    while world.log.stats().expired_early_records == 0 {
+        add_readings(&mut world, 1_000, "bay");
+        world.now = world.now.plus_ms(86_400_000);
+        let day = forecasts.len() as i64 + 1;
+        world.log.expire(world.now, Some(WallTime(1_800_000_000_000 + day * 86_400_000)));
+        world.run();
+        forecasts.push(world.log.stats().history.early_expiry_in_seconds.map(|it| it / 86_400));
+    }
+    let days = forecasts.len();
+    let warned = forecasts.iter().position(|it| *it == Some(0)).unwrap();
+    assert!((days / 2..days - 1).contains(&warned), "{forecasts:?}");
+    assert!(forecasts[10] > Some(days as u64 / 3), "{forecasts:?}");
 }
 
 #[test]

@@ -200,7 +200,7 @@ fn flash(out: &mut Lines, status: &Status) {
     }
     if let Some(seconds) = status.log_full_in_seconds {
         let left = format_seconds(seconds);
-        out.push(format!("log: full in {left} at the last hour's rate"));
+        out.push(format!("log: full in {left} at the present rate"));
     }
     if let Some(days) = log.forecast_days {
         let years = (days as f64 / 365.25).min(LIFETIME_YEARS_MAX);

@@ -13,7 +13,6 @@ use crate::config::Config;
 use crate::gateway::MIRROR_STACK_BYTES;
 use crate::machine::spawn_thread;
 use crate::status::Status;
-use crate::status::growth::{self, Growth};
 use async_channel::{Receiver, Sender};
 use log::{error, info};
 use peers::Peers;
@@ -164,14 +163,8 @@ async fn run(config: &Config, observer: &Observer, end: Receiver<End>) {
     let mut watcher = Watcher::new(client(), public.clone());
     let mut peers = Peers::new(client());
     let reports = async {
-        let (growth, mut sampled) = (Growth::default(), None);
         loop {
             let mut status = observer.status(config).await;
-            if sampled.is_none_or(|at| Instant::now() >= at + growth::INTERVAL) {
-                sampled = Some(sampled.map_or_else(Instant::now, |at| at + growth::INTERVAL));
-                growth.sample(&status.node.log);
-            }
-            status.log_full_in_seconds = growth.full_in_seconds(&status.node.log);
             if !status.accepts_clients && !status.started_alone {
                 // The gateway is stopping, which the final report announces separately.
                 Timer::after(WARM_UP_STEP).await;

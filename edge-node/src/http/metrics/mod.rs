@@ -24,7 +24,7 @@ pub fn render(status: &Status) -> String {
     groups(&mut page, status);
     flash(&mut page, &status.node.log);
     if let Some(seconds) = status.log_full_in_seconds {
-        let help = "Time until records expire early for lack of space, at the last hour's rate.";
+        let help = "Time until records expire early for lack of space, at the present rate.";
         page.gauge("weir_flash_full_in_seconds", help).is(seconds);
     }
     bridge::mqtt(&mut page, status);

@@ -8,7 +8,7 @@ use weir_admin::text::units::{format_age, format_count, format_seconds};
 use weir_core::node::Phase;
 use weir_log::{Pressure, Stats};
 
-/// A log that will be full sooner than this is reported.
+/// A log in which records will expire early sooner than this is reported.
 const FULL_WITHIN_SECONDS: u64 = 86_400;
 /// A commit that takes this long is reported. Cards pause for a few seconds to collect garbage.
 const COMMIT_MS_MAX: u64 = 20_000;
@@ -94,9 +94,16 @@ impl Findings {
             let summary = format!("The log is in an unknown state: {state} ({free} % free).");
             self.warning("UNKNOWN STATE", summary, UPGRADE);
         }
-        if let Some(seconds) = status.log_full_in_seconds.filter(|it| *it < FULL_WITHIN_SECONDS) {
-            let left = format_seconds(seconds);
-            let summary = format!("At the last hour's rate, the log will be full in {left}.");
+        let is_soon = |it: &u64| *it < FULL_WITHIN_SECONDS && log.pressure == Pressure::Roomy;
+        if let Some(seconds) = status.log_full_in_seconds.filter(is_soon) {
+            let when = match seconds {
+                ..60 => "soon".into(),
+                _ => format!("in {}", format_seconds(seconds)),
+            };
+            let summary = format!(
+                "At the present rate, the log will be full {when}, and then cannot keep records \
+                 for their retention time."
+            );
             self.warning("FILLING UP", summary, ENLARGE);
         }
         self.loss("OUT OF SPACE", Tally::SinceStart(log.expired_early_records), ENLARGE, |lost| {

@@ -8,11 +8,11 @@
 mod tests;
 
 use super::clock::Clock;
-use super::growth::INTERVAL;
 use super::{GroupLag, Kind, Status, mirror_backlog};
 use serde::Serialize;
 use std::time::{Duration, Instant};
 
+pub const INTERVAL: Duration = Duration::from_secs(10);
 const SERIES_MAX: usize = 64;
 /// A group id may have 32 KiB.
 const NAME_BYTES_MAX: usize = 256;
