@@ -164,11 +164,7 @@ async fn run(
         accepting.extend(accept.into_iter().map(|accept| spawn_local(&executor, accept)));
         accepting.extend(serve_bridge(config, &parts, &executor)?);
         listening.print((config, &logins), &store, &flushes, crashes.notice());
-        let _ = sd_notify::notify(&[NotifyState::Ready]);
-        crashes.notify_serving();
-        handle.set_serving(true);
-        parts.observer.set_started_alone(false);
-        fleet.start().and_then(|()| parts.running.wake_agent())?;
+        announce_serving(&handle, (&parts, &fleet), crashes)?;
     }
     // A signal that interrupted startup also triggers the shutdown.
     let next = Rc::new(Cell::new(is_signalled.then_some(Next::Exit)));
@@ -181,6 +177,19 @@ async fn run(
     access_file.write(&handle).await;
     drop(stop);
     ended(store, &handle, end).map(|()| next.get().unwrap_or(Next::Exit))
+}
+
+/// Tells systemd, the site and the centre that the gateway serves.
+fn announce_serving(
+    handle: &Handle,
+    (parts, fleet): (&http::Parts, &Fleet),
+    crashes: &Crashes,
+) -> Result<(), String> {
+    let _ = sd_notify::notify(&[NotifyState::Ready]);
+    crashes.notify_serving();
+    handle.set_serving(true);
+    parts.observer.set_started_alone(false);
+    fleet.start().and_then(|()| parts.running.wake_agent())
 }
 
 /// Lets devices connect, and returns the task that looks for queries.

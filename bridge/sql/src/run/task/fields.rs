@@ -59,7 +59,8 @@ impl Fields {
         let (mark, doubt) = (meter.mark(), meter.doubt());
         let is_raised = || {
             let trigger = plan.alarm.as_ref().map(|it| &it.trigger);
-            matches!(trigger, Some(Trigger::Alarm { raise, .. }) if raise.holds(Row::new(row, meter)))
+            let row = Row::new(row, meter);
+            matches!(trigger, Some(Trigger::Alarm { raise, .. }) if raise.holds(row))
         };
         if !plan.excludes(0, row, meter) {
             for (probe, field) in &mut self.0 {

@@ -17,7 +17,7 @@ use weir_client::headers;
 use weir_protocol::checksum::crc32c_append;
 use weir_schema::format::split_id;
 use weir_value::Payload;
-use weir_value::sensor::{Role, is_control_topic};
+use weir_value::sensor::Role;
 
 /// The memory for values, and for state, that is reserved before a query with state takes a step.
 /// Waiting is simple until then, whereas a shortage halfway means returning to the last commit.
@@ -129,13 +129,6 @@ impl Processor {
         }
         if plan.alarm.is_some() && input == 0 {
             sighting.role = record.role();
-            // The result of another query has kept only the key of its MQTT message.
-            if receipt.is_stamped
-                && !record.has_header(headers::TOPIC)
-                && is_control_topic(&String::from_utf8_lossy(record.key.unwrap_or_default()))
-            {
-                sighting.role = Role::Control;
-            }
             self.fields.inspect(&plan, &row, &sighting, &self.meter);
         }
         let &Record { partition, offset, .. } = record;
