@@ -9,7 +9,7 @@ const CRATE_LINES_MAX: usize = 32_000;
 
 /// Each crate's directory, its name after `weir-`, and the crates that it may depend on. It may
 /// also use their dependencies.
-const CRATES: [(&str, &str, &[&str]); 20] = [
+const CRATES: [(&str, &str, &[&str]); 21] = [
     ("core/protocol", "protocol", &[]),
     ("core/log", "log", &["protocol"]),
     ("core/quorum", "quorum", &["protocol"]),
@@ -19,7 +19,8 @@ const CRATES: [(&str, &str, &[&str]); 20] = [
     ("bridge/mirror", "mirror", &["client"]),
     ("bridge/value", "value", &["protocol"]),
     ("bridge/schema", "schema", &["client", "value"]),
-    ("bridge/mqtt", "mqtt", &["schema"]),
+    ("bridge/packet", "packet", &["net"]),
+    ("bridge/mqtt", "mqtt", &["packet", "schema"]),
     ("bridge/sql", "sql", &["schema"]),
     ("bridge/sink", "sink", &["schema"]),
     ("edge-node/admin", "admin", &["mirror", "mqtt", "sql", "sink"]),

@@ -27,7 +27,7 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ("edge-node/src/gateway/reload.rs", "one other"),
     // Seen only by developers.
     ("bridge/client/src/centre", "*"),
-    ("bridge/mqtt/src/packet/codec.rs", "*"),
+    ("bridge/packet/src/codec.rs", "*"),
     ("core/examples", "*"),
     ("core/log/src/store/disk.rs", "*"),
     ("edge-node/config/src/manual.rs", "*"),

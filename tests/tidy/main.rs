@@ -165,7 +165,7 @@ const WITHOUT_CLOCK: [&str; 13] = [
     "bridge/mqtt/src/delivery",
     "bridge/mqtt/src/hub",
     "bridge/mqtt/src/notices",
-    "bridge/mqtt/src/packet",
+    "bridge/packet/src",
     "bridge/mqtt/src/session",
 ];
 

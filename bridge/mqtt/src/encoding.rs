@@ -13,10 +13,10 @@
 //! Why the original is stored: decoding cannot restore whitespace, the order of fields, omitted
 //! defaults or the digits of a number, and the schema may have been deleted since.
 
-use super::packet::Publish;
 use super::rules::Subject;
 use std::time::{Duration, Instant};
 use weir_client::{headers, murmur2};
+use weir_packet::Publish;
 use weir_protocol::batch::HEADER_BYTES;
 use weir_schema::{Latest, Registry, Version};
 

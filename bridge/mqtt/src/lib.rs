@@ -2,7 +2,6 @@
 //! delivers messages to subscribers.
 //!
 //! ```text
-//! packet      encoding and validation of packets
 //! websocket   MQTT over WebSocket: handshake and frames
 //! rules       settings, and the rules that map between MQTT and Kafka topics
 //! topics      applies the rules to messages; the gateway's internal topics
@@ -45,7 +44,6 @@ mod lazy_box;
 mod mode;
 mod net;
 mod notices;
-mod packet;
 mod pipeline;
 mod reload;
 mod rules;
@@ -64,7 +62,6 @@ mod wiring;
 pub use cut::tasks::alarms::destination_of;
 pub use net::devices::Devices;
 pub use net::reactor::Transport;
-pub use packet::sparkplug::birth_of;
 pub use reload::Reloader;
 pub use rules::{KafkaTopics, Shadowed, settings};
 pub use stats::sys::is_read_only;
@@ -73,6 +70,7 @@ pub use status::{
     SubjectStatus, SubscriberLag, Waiting,
 };
 pub use weir_net::websocket::{OriginCheck, OriginHeaders};
+pub use weir_packet::sparkplug::birth_of;
 pub use wiring::Wiring;
 
 use async_channel::Sender;

@@ -14,7 +14,6 @@ use crate::ingest::topics;
 use crate::net::context::Context;
 use crate::net::listeners::Bound;
 use crate::net::{Net, start};
-use crate::packet::{MqttError, reason};
 use crate::reload::{Change, Compiled};
 use crate::source::{Source, tasks};
 use async_channel::{Receiver, Sender};
@@ -25,6 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use weir_client::DownlinksStarting;
 use weir_net::runtime::{self, within};
+use weir_packet::{MqttError, reason};
 
 /// Time that the local node gets to list its topics.
 const LIST_TIMEOUT: Duration = Duration::from_secs(2);

@@ -2,12 +2,12 @@
 
 use super::connection::Blocked;
 use super::encoding::{Encoder, Form, Verdict};
-use super::packet::Incoming;
 use crate::ingest::{Ingest, Kind, PartitionHandle, TopicNumber, TopicSpec};
 use crate::rules::{Key as RecordKey, Mapped, Message, Rules, Subject, settings};
 use crate::waiting::{self, Destination, Queues};
 use std::collections::HashSet;
 use std::time::Instant;
+use weir_packet::Incoming;
 
 #[derive(Debug)]
 pub(crate) struct TopicMap {

@@ -3,9 +3,9 @@
 
 use crate::delivery::{Audience, Message, entry};
 use crate::ingest::{AckToken, PartitionHandle, Record};
-use crate::packet::sparkplug::certificate_of;
 use crate::pipeline::{Pipeline, retained_record, with_publish};
 use weir_client::headers;
+use weir_packet::sparkplug::certificate_of;
 use weir_protocol::batch::Builder;
 
 /// Size at which a batch of copies is written.

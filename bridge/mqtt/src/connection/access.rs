@@ -10,8 +10,6 @@ use super::decisions::Decisions;
 use super::login::Peer;
 use super::{Connection, Connections};
 use crate::devices::PUBLISHER;
-use crate::packet::sparkplug::{birth_of, births_filter, is_certificate};
-use crate::packet::{Incoming, Properties, is_sys};
 use crate::rules::{self, Rules};
 use crate::safeguard::Safeguard;
 use crate::slab::Key;
@@ -19,6 +17,8 @@ use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 use std::sync::Arc;
 use weir_net::auth::{Authority, User};
+use weir_packet::sparkplug::{birth_of, births_filter, is_certificate};
+use weir_packet::{Incoming, Properties, is_sys};
 use weir_protocol::auth::{
     ANY_HOST, Authorizer, Client, Decision, MqttAction, Operation, Principal,
 };

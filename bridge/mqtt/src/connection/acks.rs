@@ -4,9 +4,9 @@
 //! durable in another. A publish that the log rejects is not acknowledged: a client treats a
 //! publish as delivered regardless of the reason code, and must not resend it (MQTT-4.4.0-2).
 
-use crate::packet::{reason, response};
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
+use weir_packet::{reason, response};
 use weir_protocol::haste::Pacing;
 
 /// The smallest common limit on a client's publishes in flight: `MAX_INFLIGHT_DEFAULT` in Paho's

@@ -2,10 +2,10 @@
 
 use super::{Connection, Limits, Phase};
 use crate::history::cut;
-use crate::packet::{Connack, Connect, Version};
 use crate::slab::Key;
 use std::rc::Rc;
 use std::time::Instant;
+use weir_packet::{Connack, Connect, Version};
 
 /// Client identifiers are stored in every record. The protocol requires at least 23 bytes.
 pub(crate) const CLIENT_ID_BYTES_MAX: usize = 256;

@@ -1,7 +1,7 @@
 //! The limits that a connection negotiates in CONNECT and CONNACK.
 
-use crate::packet::Connect;
 use std::time::Duration;
+use weir_packet::Connect;
 
 /// Maximum number of outgoing topic aliases per client. Each keeps a topic name in memory.
 const OUTGOING_ALIASES_MAX: u16 = 32;

@@ -1,9 +1,9 @@
 //! The identity of a client, and the state of its login.
 
-use crate::packet::Connect;
 use std::net::IpAddr;
 use std::sync::Arc;
 use weir_net::auth::pending::Permit;
+use weir_packet::Connect;
 use weir_protocol::auth::scram::{Exchange, Mechanism};
 use weir_protocol::auth::{Authorizer, Client, Principal};
 use weir_protocol::limits::BEFORE_LOGIN_BYTES_MAX;

@@ -34,13 +34,13 @@ use self::extras::Extras;
 use self::handshake::Handshake;
 use self::login::Peer;
 use self::socket::Socket;
-use super::packet::{Connack, Version};
 use crate::ingest::PartitionHandle;
 use crate::lazy_box::LazyBox;
 use crate::slab::Key;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 use weir_net::auth::pending::LOGIN_TIMEOUT;
+use weir_packet::{Connack, Version};
 use weir_protocol::auth::Principal;
 
 /// Limit on a connection's unsent output. Above it, the client's packets are not read either.

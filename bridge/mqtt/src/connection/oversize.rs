@@ -6,7 +6,7 @@
 //! knows the Maximum Packet Size, so it is rejected. No maximum is announced to the brokers of
 //! sources, because they would drop larger messages silently.
 
-use crate::packet::{Fields, MqttError, Publish, Version, lengths};
+use weir_packet::{Fields, MqttError, Publish, Version, lengths};
 
 #[derive(Debug)]
 pub(crate) struct Oversize {

@@ -8,7 +8,7 @@ use super::message::{Message, PacketFields};
 use super::outlet::Outlet;
 use super::queue::Terms;
 use super::subscriber::Subscriber;
-use crate::packet::Version;
+use weir_packet::Version;
 
 /// The packet of the message that is being distributed.
 #[derive(Debug, Default)]

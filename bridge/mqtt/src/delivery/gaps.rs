@@ -6,9 +6,9 @@
 
 use super::message::{Message, PacketFields};
 use super::properties::put_pair;
-use crate::packet::{Version, is_sys};
 use crate::status::Missed;
 use std::rc::Rc;
+use weir_packet::{Version, is_sys};
 use weir_protocol::small::SmallMap;
 
 /// Maximum number of sessions tracked. Sessions that have ended are removed.

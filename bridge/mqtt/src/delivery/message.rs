@@ -4,13 +4,13 @@
 use super::properties::{StoredProperties, is_topic_name, put_binary, put_pair};
 use super::{Outputs, Safeguard};
 use crate::encoding::Payload;
-use crate::packet::{Properties, Publish, Value, Version, is_gateways, property, put_text};
 use crate::rules::{self, Written};
 use crate::slab::Key;
 use serde::{Deserialize, Serialize};
 use weir_client::commands::{TAG, Tag};
 use weir_client::headers;
 use weir_client::headers::LEFT_OUT;
+use weir_packet::{Properties, Publish, Value, Version, is_gateways, property, put_text};
 use weir_protocol::batch::Record;
 use weir_protocol::bytes::{put_uvarint, uvarint_len};
 

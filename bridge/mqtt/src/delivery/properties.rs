@@ -4,8 +4,8 @@
 //! formed. A header that cannot be the property it names is passed on as a user property, and one
 //! that is not valid text is omitted.
 
-use crate::packet::{property, put_text};
 use weir_client::headers;
+use weir_packet::{property, put_text};
 
 /// Collects the properties of one record.
 pub(super) struct StoredProperties<'a> {

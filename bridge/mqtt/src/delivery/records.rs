@@ -8,12 +8,12 @@ use super::message::Message;
 use super::{Delivery, Outputs};
 use crate::clock::Clock;
 use crate::cut::Mark;
-use crate::packet::sparkplug::birth_of;
 use crate::rules::{Downlinks, Written};
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 use weir_client::compress::SECTION_BYTES_MAX;
 use weir_client::{Batch, Batches, Error, Fetched, headers, open_section, record_timestamp};
+use weir_packet::sparkplug::birth_of;
 use weir_protocol::batch::{self, Header, Record};
 
 /// Makes messages of the records in users' topics.

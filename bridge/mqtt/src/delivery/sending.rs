@@ -12,8 +12,8 @@ use crate::clock::Clock;
 use crate::commands::clearance::Clearance;
 use crate::commands::journal::Recipient;
 use crate::connection::{Blocked, Connection};
-use crate::packet::{Acknowledged, Acknowledgement};
 use crate::slab::Key;
+use weir_packet::{Acknowledged, Acknowledgement};
 
 /// Whether a subscriber can be sent a message with these terms, origin and size now.
 pub(super) fn readiness_for(

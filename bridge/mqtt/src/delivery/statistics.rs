@@ -7,9 +7,9 @@ use super::message::Message;
 use super::outlet::{Counts, Readiness};
 use super::queue::Terms;
 use super::{Delivery, Outputs};
-use crate::packet::is_sys;
 use crate::slab::Key;
 use crate::status::SubscriberLag;
+use weir_packet::is_sys;
 
 /// Number of subscribers that the status lists.
 const LAGGING_MAX: usize = 10;

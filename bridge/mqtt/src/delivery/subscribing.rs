@@ -7,9 +7,9 @@ use super::jobs::{Job, ReplayPlan, RetainedTask, Task};
 use super::subscriber::{Link, Subscriber};
 use super::window::State;
 use super::{Delivery, Outputs, Safeguard, replay};
-use crate::packet::{is_sys, pubrel};
 use crate::slab::Key;
 use std::rc::Rc;
+use weir_packet::{is_sys, pubrel};
 
 /// The circumstances in which a subscription gets its retained messages.
 #[derive(Clone, Copy, Debug, Default)]

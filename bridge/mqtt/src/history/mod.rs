@@ -9,12 +9,12 @@ mod duplicates;
 
 use super::clock::Clock;
 use super::devices;
-use super::packet::{MqttError, reason};
 use duplicates::Reaction;
 use std::collections::{HashMap, VecDeque};
 use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::Instant;
+use weir_packet::{MqttError, reason};
 
 /// Together with the limits on names, these keep the history below 2 MiB.
 const CLIENTS_MAX: usize = 1_000;

@@ -6,10 +6,10 @@
 use super::Hub;
 use crate::encoding::Form;
 use crate::ingest::{AckToken, Record};
-use crate::packet::sparkplug::certificate_of;
-use crate::packet::{Burst, Incoming, Publish, response};
 use crate::pipeline::{Storing, with_headers};
 use crate::slab::Key;
+use weir_packet::sparkplug::certificate_of;
+use weir_packet::{Burst, Incoming, Publish, response};
 
 impl Hub {
     /// Stores a burst like its `first` message, until one of its messages might have to wait.

@@ -1,7 +1,7 @@
 //! Limits on the state that MQTT clients can create: sessions, wills and silent connections.
 
 use super::Hub;
-use crate::packet::{Connect, MqttError, Version, reason};
+use weir_packet::{Connect, MqttError, Version, reason};
 use weir_protocol::limit_reached;
 
 /// Wills up to this size are bounded by the number of sessions.

@@ -6,11 +6,11 @@ use super::{Hub, Step};
 use crate::connection::access::Owner;
 use crate::connection::{Blocked, CLIENT_ID_BYTES_MAX, Limits};
 use crate::history::Cause;
-use crate::packet::{Connack, Connect, MqttError, Version, Will, connack, disconnect, reason};
 use crate::session::{Session, SessionWill, WillState};
 use crate::slab::Key;
 use std::rc::Rc;
 use std::time::Duration;
+use weir_packet::{Connack, Connect, MqttError, Version, Will, connack, disconnect, reason};
 
 impl Hub {
     pub(crate) fn connect(&mut self, key: Key, mut connect: Connect) -> Result<Step, MqttError> {

@@ -3,10 +3,10 @@
 use super::Hub;
 use crate::connection::Blocked;
 use crate::history::Cause;
-use crate::packet::{MqttError, disconnect, reason};
 use crate::session::{Release, SessionWill, WillState};
 use crate::slab::Key;
 use std::time::Duration;
+use weir_packet::{MqttError, disconnect, reason};
 
 impl Hub {
     /// Handles a DISCONNECT. MQTT has no response to it, so closing the socket serves as one: a

@@ -8,8 +8,8 @@
 use super::{Hub, Step};
 use crate::connection::oversize::Oversize;
 use crate::connection::{Blocked, OUTPUT_BYTES_MAX};
-use crate::packet::{Burst, Framed, MqttError, Publish, Version, claimed_client_id, frame, reason};
 use crate::slab::Key;
+use weir_packet::{Burst, Framed, MqttError, Publish, Version, claimed_client_id, frame, reason};
 
 /// The result of handling a packet or chunk, and its length. `None` if more bytes are needed.
 type Progress = Result<Option<(Step, usize)>, MqttError>;

@@ -8,7 +8,6 @@ use crate::delivery::{BacklogRead, Delivery, Message, PREVIEW_BYTES, plain_filte
 use crate::devices::{self, Details, Device, Error, Group, Search, State};
 use crate::history::{Cause, Event, History};
 use crate::mode::Mode;
-use crate::packet::{Version, Will};
 use crate::rules::settings;
 use crate::session::{RemoteSessions, Session, SessionStore};
 use crate::slab::Key;
@@ -17,6 +16,7 @@ use crate::status::{ClientStatus, RefusedClient};
 use std::collections::BinaryHeap;
 use std::net::IpAddr;
 use std::time::Instant;
+use weir_packet::{Version, Will};
 use weir_protocol::small::OrderBy;
 
 /// The status lists a refused client for longer than Paho's longest pause between attempts, which

@@ -69,7 +69,6 @@ use crate::history::Cause;
 use crate::ingest::{AckToken, Ingest, PartitionHandle};
 use crate::mode::Mode;
 use crate::notices::Notices;
-use crate::packet::{self, MqttError, Packet, Version, decode, disconnect, pingresp, reason};
 use crate::pipeline::Pipeline;
 use crate::rules::{Rules, settings};
 use crate::session::{Release, RemoteSessions, Session, SessionRecord, SessionStore, Wills};
@@ -85,6 +84,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use weir_client::TrueTime;
 use weir_net::auth::Authority;
+use weir_packet::{
+    self as packet, MqttError, Packet, Version, decode, disconnect, pingresp, reason,
+};
 use weir_protocol::small::SmallMap;
 
 pub(crate) struct Hub {

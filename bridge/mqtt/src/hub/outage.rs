@@ -15,9 +15,9 @@
 
 use super::Hub;
 use crate::ingest::AckToken;
-use crate::packet::{Incoming, MqttError, Version, reason};
 use crate::session::Session;
 use crate::slab::Key;
+use weir_packet::{Incoming, MqttError, Version, reason};
 use weir_protocol::error::ErrorCode;
 use weir_protocol::limit_reached;
 

@@ -5,13 +5,13 @@ use crate::connection::Blocked;
 use crate::delivery::Safeguard;
 use crate::ingest::{AckToken, Part, PartitionHandle};
 use crate::notices::{Merged, fingerprint};
-use crate::packet::{Burst, Incoming, MqttError, Publish, Version, is_reserved, reason, response};
 use crate::pipeline::Storing;
 use crate::session::{Exchange, Missing, exchange};
 use crate::slab::Key;
 use crate::topics::Target;
 use std::rc::Rc;
 use std::time::Duration;
+use weir_packet::{Burst, Incoming, MqttError, Publish, Version, is_reserved, reason, response};
 use weir_protocol::auth::MqttAction;
 
 /// A client that refills its window within this time of an acknowledgement is assumed to have

@@ -4,10 +4,10 @@ use super::Hub;
 use super::restore::OBSOLETE_SOURCE_SECONDS;
 use crate::connection::{Allowance, Connection};
 use crate::history::Cause;
-use crate::packet::Version;
 use crate::rules::{Rules, settings};
 use crate::slab::Key;
 use crate::source::{Source, is_of_source};
+use weir_packet::Version;
 
 impl Hub {
     /// Applies all settings but the listeners and the sources. `existing` are the site's topics.

@@ -4,7 +4,6 @@
 use super::Hub;
 use crate::delivery::{Ends, LOG, plain_filter};
 use crate::ingest::TopicSpec;
-use crate::packet::is_sys;
 use crate::session::{
     Missing, PageRecord, Role, Seen, Session, SessionRecord, UnreleasedPublish, parse_exchange,
 };
@@ -14,6 +13,7 @@ use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 use std::time::Instant;
 use weir_client::{OwnedRecord, headers};
+use weir_packet::is_sys;
 use weir_protocol::small::{SmallMap, SmallSet};
 use weir_protocol::types::NodeId;
 

@@ -4,11 +4,11 @@ use super::{Hub, Step};
 use crate::connection::Blocked;
 use crate::delivery::Outputs;
 use crate::ingest::AckToken;
-use crate::packet::client::{self, BrokerPacket};
-use crate::packet::{MqttError, Publish, acknowledgement};
 use crate::slab::Key;
 use crate::source::endpoint::Endpoint;
 use crate::source::{Outcome, Sources, Verdict};
+use weir_packet::client::{self, BrokerPacket};
+use weir_packet::{MqttError, Publish, acknowledgement};
 
 impl Hub {
     pub fn sources(&mut self) -> &mut Sources {

@@ -5,12 +5,12 @@ use crate::connection::Blocked;
 use crate::delivery::filters::{LEVELS_MAX, Options};
 use crate::delivery::groups::{is_shared, shared_filter};
 use crate::delivery::{Granted, Link, ReplayPlan, Safeguard, plain_filter, replay};
-use crate::packet::{
-    Acknowledged, Acknowledgement, Filter, RetainHandling, Version, is_sys, pubrel, reason, suback,
-};
 use crate::session::Release;
 use crate::slab::Key;
 use std::time::Instant;
+use weir_packet::{
+    Acknowledged, Acknowledgement, Filter, RetainHandling, Version, is_sys, pubrel, reason, suback,
+};
 
 /// Limit on how many of its client's acknowledgements a session's record may lack. After a power
 /// cut the client gets those messages again.

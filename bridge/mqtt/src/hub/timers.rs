@@ -3,10 +3,10 @@
 use super::Hub;
 use crate::clock::earlier;
 use crate::history::{Cause, Event};
-use crate::packet::{MqttError, reason};
 use crate::session::{Session, WillState};
 use crate::slab::Key;
 use std::time::{Duration, Instant};
+use weir_packet::{MqttError, reason};
 
 /// Returns the expiry time of an offline session. A session with a will lasts until that has been
 /// published.

@@ -6,9 +6,9 @@
 
 use super::Hub;
 use crate::delivery::groups::is_shared;
-use crate::packet::{reason, unsuback};
 use crate::slab::Key;
 use std::time::{Duration, Instant};
+use weir_packet::{reason, unsuback};
 
 /// Maximum delay of an UNSUBACK, since the group's coordinator may be offline.
 const DELAY_MAX: Duration = Duration::from_secs(5);

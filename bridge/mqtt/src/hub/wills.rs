@@ -3,12 +3,12 @@
 use super::Hub;
 use crate::history::{Cause, Event};
 use crate::ingest::AckToken;
-use crate::packet::{Incoming, Publish, is_reserved, property};
 use crate::pipeline::Storing;
 use crate::session::{DueWill, Missing, SessionWill, WILL, WillState};
 use crate::slab::Key;
 use crate::topics::Target;
 use std::time::{Duration, Instant};
+use weir_packet::{Incoming, Publish, is_reserved, property};
 
 impl Hub {
     /// Publishes the wills that are due, if their topics are open and have queue capacity.

@@ -9,12 +9,12 @@ use crate::cut::Offsets;
 use crate::cut::alone::Alone;
 use crate::ingest::{AckToken, Ingest};
 use crate::notices::Notices;
-use crate::packet::Incoming;
-use crate::packet::sparkplug::certificate_of;
 use crate::session::{Checks, Session, SessionStore};
 use crate::slab::Key;
 use std::time::Instant;
 use weir_client::LocalNode;
+use weir_packet::Incoming;
+use weir_packet::sparkplug::certificate_of;
 use weir_protocol::batch::Record;
 use weir_protocol::types::NodeId;
 

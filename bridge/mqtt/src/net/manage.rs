@@ -9,7 +9,6 @@ use crate::devices::{
     TIMEOUT,
 };
 use crate::hub::Hub;
-use crate::packet::sparkplug::is_certificate;
 use crate::slab::Key;
 use futures_lite::future;
 use std::rc::Rc;
@@ -17,6 +16,7 @@ use std::time::{Duration, Instant};
 use weir_client::{FetchFrom, RecordCursor};
 use weir_net::auth::User;
 use weir_net::{filter_is_valid, runtime};
+use weir_packet::sparkplug::is_certificate;
 
 /// Maximum number of bytes read from the delivery log to show one client's pending messages.
 const BACKLOG_BYTES_MAX: usize = 1 << 20;

@@ -3,10 +3,10 @@
 use crate::delivery::Message;
 use crate::encoding::Header;
 use crate::ingest::Record;
-use crate::packet::{Incoming, Properties, Publish, Value, property};
 use std::borrow::Cow;
 use weir_client::headers;
 use weir_client::headers::LEFT_OUT;
+use weir_packet::{Incoming, Properties, Publish, Value, property};
 
 /// Passes a message on as if a client had published it with the retain flag.
 pub(crate) fn with_publish<T>(message: &Message, then: impl FnOnce(&Incoming) -> T) -> T {

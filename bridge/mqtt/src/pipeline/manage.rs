@@ -6,9 +6,9 @@ use crate::connection::access::Viewer;
 use crate::devices::{Error, NewMessage, PUBLISHER, Stored};
 use crate::encoding::Form;
 use crate::ingest::{AckToken, Record};
-use crate::packet::sparkplug::birth_of;
-use crate::packet::{Incoming, Publish, is_reserved};
 use crate::slab::Key;
+use weir_packet::sparkplug::birth_of;
+use weir_packet::{Incoming, Publish, is_reserved};
 
 impl Pipeline<'_> {
     /// Publishes a message as a device would. Returns its receipt and its destination, or `None` if

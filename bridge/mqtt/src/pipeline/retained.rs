@@ -14,11 +14,11 @@
 use super::{Pipeline, Storing, retained_record};
 use crate::delivery::{REPLACES, RetainedRequest};
 use crate::ingest::{AckToken, PartitionHandle, Record};
-use crate::packet::sparkplug::certificate_of;
-use crate::packet::{Incoming, Publish};
 use crate::session::Missing;
 use crate::topics::Target;
 use weir_client::headers;
+use weir_packet::sparkplug::certificate_of;
+use weir_packet::{Incoming, Publish};
 use weir_protocol::limit_reached;
 
 impl Pipeline<'_> {

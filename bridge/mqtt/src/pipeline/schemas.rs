@@ -7,9 +7,9 @@
 use super::{Pipeline, with_headers};
 use crate::connection::Blocked;
 use crate::encoding::{self, Form, Verdict};
-use crate::packet::Incoming;
 use crate::topics::Target;
 use weir_client::headers;
+use weir_packet::Incoming;
 
 /// The longest value of [`headers::EXCHANGE`].
 const LONGEST_EXCHANGE: &str = "ffffffffffffffff.18446744073709551615.65535";

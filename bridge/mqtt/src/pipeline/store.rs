@@ -11,11 +11,11 @@ use crate::delivery::{Message, Safeguard};
 use crate::encoding::{Form, Header};
 use crate::ingest::{AckToken, Part, PartitionHandle, Record};
 use crate::mode::EntryLog;
-use crate::packet::sparkplug::{certificate_of, is_certificate};
-use crate::packet::{Incoming, is_gateways};
 use crate::session::Missing;
 use crate::topics::{Diverted, Target};
 use weir_client::headers;
+use weir_packet::sparkplug::{certificate_of, is_certificate};
+use weir_packet::{Incoming, is_gateways};
 
 impl Pipeline<'_> {
     /// Chooses the partition of a message, or returns the reason why it must wait.

@@ -4,11 +4,11 @@ use super::{Pipeline, Storing, with_publish};
 use crate::connection::Blocked;
 use crate::delivery::{Message, entry};
 use crate::ingest::AckToken;
-use crate::packet::sparkplug::{certificate_of, is_certificate};
-use crate::packet::{Incoming, is_gateways};
 use crate::session::Missing;
 use crate::topics::Target;
 use weir_client::headers;
+use weir_packet::sparkplug::{certificate_of, is_certificate};
+use weir_packet::{Incoming, is_gateways};
 use weir_protocol::limit_reached;
 
 /// Headers of retained records that name the topic whose permissions apply.

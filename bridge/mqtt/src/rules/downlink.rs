@@ -5,11 +5,11 @@
 
 use super::filter::Pattern;
 use super::template::{Token, tokens};
-use crate::packet::sparkplug::is_certificate;
 use crate::rules::settings;
 use std::sync::Arc;
 use weir_client::matches_pattern;
 use weir_client::reserved::is_reserved;
+use weir_packet::sparkplug::is_certificate;
 use weir_protocol::limits::TOPIC_NAME_BYTES_MAX;
 
 /// The longest topic that fits a packet.

@@ -1,8 +1,8 @@
 //! The Kafka topics in which messages of an MQTT topic are stored, for `weir acl check`.
 
-use crate::packet::Properties;
 use crate::rules::settings::{Downlink, Mqtt, Rule};
 use crate::rules::{Downlinks, Message, Rules};
+use weir_packet::Properties;
 use weir_protocol::auth::Mapping;
 
 /// A gateway's rules and downlinks, compiled from the [`Mapping`] that it reports.

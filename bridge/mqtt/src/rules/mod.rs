@@ -14,10 +14,10 @@ mod shadows;
 mod subject;
 mod template;
 
-use crate::packet::Properties;
 use filter::Pattern;
 use template::Template;
 use weir_client::reserved::is_reserved;
+use weir_packet::Properties;
 
 pub(crate) use downlink::{Downlinks, Written};
 pub use mapping::KafkaTopics;

@@ -59,7 +59,6 @@ pub(crate) use store::SessionStore;
 pub(crate) use wills::{DueWill, Wills};
 
 use super::connection::access::Owner;
-use super::packet::{Version, Will};
 use crate::ingest::{Part, PartitionHandle};
 use crate::lazy_box::LazyBox;
 use crate::slab::Key;
@@ -67,6 +66,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
+use weir_packet::{Version, Will};
 use weir_protocol::types::NodeId;
 
 /// Returns the topic of a gateway's sessions. The key is the client identifier, and the value is a

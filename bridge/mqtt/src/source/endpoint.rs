@@ -6,14 +6,14 @@ use crate::clock::earlier;
 use crate::connection::{Blocked, Connection};
 use crate::delivery::{Delivery, Outputs};
 use crate::ingest::{AckToken, Ingest, Kind, Record, TopicNumber};
-use crate::packet::Version;
-use crate::packet::client::{self, StateMessage};
 use crate::session::SessionStore;
 use crate::slab::Key;
 use crate::stats::Traffic;
 use async_channel::Receiver;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
+use weir_packet::Version;
+use weir_packet::client::{self, StateMessage};
 
 const CONNACK_TIMEOUT: Duration = Duration::from_secs(10);
 

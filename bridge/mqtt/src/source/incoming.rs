@@ -2,8 +2,8 @@
 
 use super::{Source, session_name};
 use crate::ingest::AckToken;
-use crate::packet::{Incoming, Publish, is_reserved};
 use crate::pipeline::{Pipeline, Storing};
+use weir_packet::{Incoming, Publish, is_reserved};
 
 impl Source {
     /// Replaces a retained message without storing a reading or telling subscribers. Returns

@@ -17,8 +17,6 @@ use super::settings::Source;
 use super::suspects::{Ruling, Suspects, Traits};
 use super::traffic::Traffic;
 use crate::delivery::{Admission, Bridge, Message};
-use crate::packet::client::{Limits, describe};
-use crate::packet::reason;
 use crate::status::{Counters, SourceStatus};
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -26,6 +24,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use weir_net::Backoff;
+use weir_packet::client::{Limits, describe};
+use weir_packet::reason;
 
 /// The pause after a message was over the quota. It doubles after every ten pauses in a row.
 const QUOTA_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(32));

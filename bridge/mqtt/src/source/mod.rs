@@ -37,8 +37,6 @@ pub(crate) use settings::Source;
 pub(crate) use topics::{Flow, unshared};
 pub(crate) use traffic::{Traffic, Verdict};
 
-use crate::packet::client::{self, BrokerPacket, Limits, Login, StateMessage, describe};
-use crate::packet::{Version, reason};
 use crate::slab::Key;
 use crate::status::Counters;
 use async_channel::{Receiver, Sender};
@@ -49,6 +47,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use subscriptions::Subscriptions;
+use weir_packet::client::{self, BrokerPacket, Limits, Login, StateMessage, describe};
+use weir_packet::{Version, reason};
 
 /// Starts the name of a source's local session. No client can have such an identifier
 /// (MQTT-1.5.4-2).

@@ -8,10 +8,10 @@ use super::endpoint::Endpoint;
 use super::{Sources, session_name};
 use crate::delivery::filters::Options;
 use crate::delivery::{Link, Message, RetainedRequest};
-use crate::packet::{Acknowledged, Acknowledgement, reason};
 use crate::session::{Session, SessionStore};
 use crate::slab::Key;
 use std::rc::Rc;
+use weir_packet::{Acknowledged, Acknowledgement, reason};
 
 impl Endpoint<'_> {
     pub fn session_name(&self) -> Rc<str> {

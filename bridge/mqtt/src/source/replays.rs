@@ -6,9 +6,9 @@
 
 use super::digest::{Digest, digest_of};
 use crate::delivery::filters::is_match;
-use crate::packet::{Publish, reason};
 use std::collections::HashMap;
 use std::rc::Rc;
+use weir_packet::{Publish, reason};
 
 /// Bounds the topics that are counted, and the messages that wait for their second copy.
 const TOPICS_MAX: usize = 100_000;

@@ -1,13 +1,13 @@
 //! The validated settings of a broker that this gateway connects to (`[[mqtt.source]]`).
 
 use super::topics::{Direction, Flow, directions};
-use crate::packet::{Version, is_gateways};
 use crate::rules::settings;
 use crate::status::SourceStatus;
 use std::io;
 use std::sync::Arc;
 use weir_client::Secret;
 use weir_net::tls::client::ClientConfigCache;
+use weir_packet::{Version, is_gateways};
 
 #[derive(Clone)]
 pub(crate) struct Source {

@@ -12,9 +12,9 @@
 
 use super::link::Shared;
 use super::record::{Record, UNCONFIRMED};
-use crate::packet::client::{self, describe};
-use crate::packet::{Version, reason};
 use std::rc::Rc;
+use weir_packet::client::{self, describe};
+use weir_packet::{Version, reason};
 use weir_protocol::small::SmallMap;
 
 #[derive(Debug)]

@@ -8,10 +8,10 @@ use super::settings::Source;
 use super::topics::Flow;
 use crate::delivery::filters::is_match;
 use crate::delivery::plain_filter;
-use crate::packet::Publish;
 use async_channel::{Receiver, Sender};
 use std::rc::Rc;
 use std::time::Instant;
+use weir_packet::Publish;
 
 /// It outlives connections.
 #[derive(Debug)]

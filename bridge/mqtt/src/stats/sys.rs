@@ -57,7 +57,7 @@ struct Loads {
 
 /// Whether only the gateway may publish to a topic, regardless of the ACLs.
 pub fn is_read_only(topic: &str) -> bool {
-    crate::packet::is_reserved(topic) && !is_of_bridge(topic)
+    weir_packet::is_reserved(topic) && !is_of_bridge(topic)
 }
 
 /// Whether a topic is one on which a bridge reports its state.
@@ -194,7 +194,7 @@ impl Stats {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::packet::is_sys;
+    use weir_packet::is_sys;
 
     #[test]
     fn a_load_average_does_not_depend_on_how_often_it_is_updated() {

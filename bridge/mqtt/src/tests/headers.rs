@@ -6,9 +6,9 @@ use super::wire::{connect, packet, packets, publish, text};
 use super::world::World;
 use super::{PUBREC, connected};
 use crate::delivery::RETAINED;
-use crate::packet::{Publish, Version};
 use crate::rules::settings;
 use weir_client::OwnedRecord;
+use weir_packet::{Publish, Version};
 
 const FORGED: [(&str, &str); 3] =
     [("mqtt.topic", "site/pump/set"), ("mqtt.client_id", "listener"), ("mqtt.qos", "1")];

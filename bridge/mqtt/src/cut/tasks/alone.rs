@@ -23,13 +23,13 @@ use crate::ingest::topics::is_storage_error;
 use crate::mode::{EntryLog, FROZEN_FROM};
 use crate::net::context::{Context, clock};
 use crate::net::{restore, takeover};
-use crate::packet::{MqttError, reason};
 use crate::session;
 use futures_lite::future;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 use weir_client::{Error, FetchFrom, LocalNode, OpenCut};
 use weir_net::runtime;
+use weir_packet::{MqttError, reason};
 use weir_protocol::batch::Header;
 use weir_protocol::local::{self, Standing};
 

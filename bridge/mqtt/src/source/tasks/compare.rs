@@ -13,12 +13,12 @@ use super::local::LocalState;
 use crate::hub::Hub;
 use crate::ingest::AckToken;
 use crate::net::context::Context;
-use crate::packet::client;
 use crate::source::{Absence, Flow, Repair, Source, Traffic};
 use crate::status::SourceStatus;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 use weir_net::runtime::{self, within};
+use weir_packet::client;
 
 /// The topics that are asked for together.
 const BATCH: usize = 200;

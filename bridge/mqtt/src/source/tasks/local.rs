@@ -2,7 +2,6 @@
 
 use crate::delivery::{Message, RETAINED, each_retained};
 use crate::net::context::Context;
-use crate::packet::Publish;
 use crate::source::{Flow, Local, RetainedLedger, Source, Value, value_of};
 use futures_lite::future;
 use std::collections::BTreeMap;
@@ -10,6 +9,7 @@ use std::rc::Rc;
 use std::time::Duration;
 use weir_client::FetchFrom;
 use weir_net::runtime;
+use weir_packet::Publish;
 
 const FETCH_BYTES: i32 = 64 << 10;
 const TOPICS_PER_TURN: usize = 1_000;

@@ -16,7 +16,6 @@ use super::{agreed_key, decode_agreed, endpoint, session_name};
 use crate::hub::Hub;
 use crate::net::Net;
 use crate::net::context::Context;
-use crate::packet::Publish;
 use async_channel::{Receiver, Sender};
 use compare::Comparison;
 use futures_lite::future;
@@ -26,6 +25,7 @@ use std::time::Duration;
 use weir_client::{Error, OwnedRecord, Standby};
 use weir_net::runtime::within;
 use weir_net::{Backoff, runtime};
+use weir_packet::Publish;
 
 /// The pause between connections doubles up to the maximum, until a connection is stable.
 const PAUSE: Duration = Duration::from_secs(1);

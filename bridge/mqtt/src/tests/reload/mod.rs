@@ -11,8 +11,8 @@ use super::wire::{Connect, Will, connect, packet, packets, publish, pubrel, text
 use super::world::{World, defaults};
 use super::{CONNACK, DISCONNECT, PUBACK, PUBCOMP, PUBREC, acks_in, connected};
 use crate::delivery::LOG;
-use crate::packet::reason;
 use crate::rules::settings;
+use weir_packet::reason;
 
 fn with_rule(topic: &str) -> settings::Mqtt {
     let (filter, topic) = ("plant/{line}".into(), topic.into());

@@ -29,7 +29,7 @@ pub(crate) use resends::search as search_resends;
 use super::{current_cut, with_alone};
 use crate::commands::tasks::unfinished;
 use crate::cut::Offsets;
-use crate::delivery::{LOG, RETAINED};
+use crate::delivery::{LOG, RETAINED, SiteLog};
 use crate::hub::{Rejoin, Tail};
 use crate::ingest::{TopicMetadata, TopicNumber, topics};
 use crate::net::context::{Context, all_topics, clock};
@@ -131,14 +131,7 @@ async fn merge(
     let count = messages.records_count();
     let cut = current_cut(context)?.id;
     let (log, conflicts) = messages.finish(context);
-    for (number, found) in &mut topics {
-        let end = match context.peek().ingest().name_of(*number) {
-            LOG => log.unread.end,
-            RETAINED => log.retained.end(),
-            _ => continue,
-        };
-        found.partitions.iter_mut().for_each(|partition| partition.end = end);
-    }
+    set_ends(context, &mut topics, &log);
     context.next_era();
     let (sessions, own) = sessions.finish();
     let rejoin = Rejoin { producer, topics, log, sessions, own, time };
@@ -149,6 +142,18 @@ async fn merge(
     start::follow_site(context, unfinished::Unfinished::default());
     context.spawn_in_era(finish(context.clone(), ends));
     Ok(())
+}
+
+/// Moves the ends of the delivery log and the retained messages to where the merge has read them.
+fn set_ends(context: &Context, topics: &mut [(TopicNumber, TopicMetadata)], log: &SiteLog) {
+    for (number, found) in topics {
+        let end = match context.peek().ingest().name_of(*number) {
+            LOG => log.unread.end,
+            RETAINED => log.retained.end(),
+            _ => continue,
+        };
+        found.partitions.iter_mut().for_each(|partition| partition.end = end);
+    }
 }
 
 /// Lets the waiting messages go on after some time. It never returns.

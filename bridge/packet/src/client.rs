@@ -7,7 +7,7 @@ use super::{MqttError, Version};
 
 /// The contents of a CONNECT.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Login<'a> {
+pub struct Login<'a> {
     pub version: Version,
     pub client_id: &'a str,
     /// Whether the session ends with the connection. Otherwise it never expires.
@@ -26,7 +26,7 @@ pub(crate) struct Login<'a> {
 
 /// The message that says whether a source is connected: 1, or 0 as its will.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct StateMessage<'a> {
+pub struct StateMessage<'a> {
     pub topic: &'a str,
     pub qos: u8,
     pub retain: bool,
@@ -34,7 +34,7 @@ pub(crate) struct StateMessage<'a> {
 
 /// A packet from a broker, other than a PUBLISH or its acknowledgement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum BrokerPacket<'a> {
+pub enum BrokerPacket<'a> {
     /// Reason 0 accepts the connection.
     Connack {
         session_present: bool,
@@ -56,7 +56,7 @@ pub(crate) enum BrokerPacket<'a> {
 
 /// The limits that a broker announces in its CONNACK (MQTT 5, 3.2.2.3).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Limits {
+pub struct Limits {
     pub receive_maximum: u16,
     pub qos_max: u8,
     pub retains: bool,
@@ -90,7 +90,7 @@ const DISCONNECT: Allowed = Allowed::new(&[17, 28, 31, 38]);
 /// Writes a CONNECT.
 ///
 /// It sets no Maximum Packet Size, because an MQTT 5 broker would silently drop larger messages.
-pub(crate) fn connect(login: &Login, out: &mut Vec<u8>) {
+pub fn connect(login: &Login, out: &mut Vec<u8>) {
     const SESSION_EXPIRY_INTERVAL: u8 = 17;
     let v5 = login.version == Version::V5;
     let has_username = !login.username.is_empty();
@@ -127,7 +127,7 @@ pub(crate) fn connect(login: &Login, out: &mut Vec<u8>) {
 }
 
 /// Writes the PUBLISH that says that a source is connected.
-pub(crate) fn announce(version: Version, state: StateMessage, identifier: u16, out: &mut Vec<u8>) {
+pub fn announce(version: Version, state: StateMessage, identifier: u16, out: &mut Vec<u8>) {
     let mut body = Vec::new();
     put_text(state.topic, &mut body);
     if state.qos > 0 {
@@ -140,13 +140,7 @@ pub(crate) fn announce(version: Version, state: StateMessage, identifier: u16, o
 
 /// Writes a SUBSCRIBE for one filter. An MQTT 5 broker is asked not to echo this client's messages,
 /// and to keep the retain flag of live ones.
-pub(crate) fn subscribe(
-    version: Version,
-    identifier: u16,
-    filter: &str,
-    qos: u8,
-    out: &mut Vec<u8>,
-) {
+pub fn subscribe(version: Version, identifier: u16, filter: &str, qos: u8, out: &mut Vec<u8>) {
     const NO_LOCAL: u8 = 1 << 2;
     const AS_PUBLISHED: u8 = 1 << 3;
     let mut body = head(version, identifier);
@@ -158,18 +152,18 @@ pub(crate) fn subscribe(
     write_packet(0x82, &body, out);
 }
 
-pub(crate) fn unsubscribe(version: Version, identifier: u16, filter: &str, out: &mut Vec<u8>) {
+pub fn unsubscribe(version: Version, identifier: u16, filter: &str, out: &mut Vec<u8>) {
     let mut body = head(version, identifier);
     put_text(filter, &mut body);
     write_packet(0xa2, &body, out);
 }
 
-pub(crate) fn pingreq(out: &mut Vec<u8>) {
+pub fn pingreq(out: &mut Vec<u8>) {
     out.extend_from_slice(&[0xc0, 0]);
 }
 
 /// Writes a DISCONNECT that leaves the session at the broker.
-pub(crate) fn leave(out: &mut Vec<u8>) {
+pub fn leave(out: &mut Vec<u8>) {
     out.extend_from_slice(&[0xe0, 0]);
 }
 
@@ -213,7 +207,7 @@ impl<'a> BrokerPacket<'a> {
 }
 
 /// Names a reason code of MQTT 5 (section 2.4).
-pub(crate) fn describe(reason: u8) -> String {
+pub fn describe(reason: u8) -> String {
     let name = match reason {
         0x87 => "not authorized",
         0x8b => "server shutting down",

@@ -4,7 +4,7 @@ use super::{MqttError, reason};
 
 /// The unread bytes of a packet.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Fields<'a>(pub &'a [u8]);
+pub struct Fields<'a>(pub &'a [u8]);
 
 const TOO_SHORT: MqttError = MqttError::malformed("a packet ends in the middle of a field");
 const HAS_NULL: MqttError = MqttError::malformed("a string contains U+0000");
@@ -144,14 +144,14 @@ fn check(id: u8, value: Value) -> Result<(), MqttError> {
 }
 
 /// Writes a length-prefixed string, truncated at 64 KiB. Names are far shorter.
-pub(crate) fn put_text(text: &str, out: &mut Vec<u8>) {
+pub fn put_text(text: &str, out: &mut Vec<u8>) {
     let bytes = &text.as_bytes()[..text.len().min(usize::from(u16::MAX))];
     out.extend_from_slice(&(bytes.len() as u16).to_be_bytes());
     out.extend_from_slice(bytes);
 }
 
 /// Identifiers of the properties that the broker uses.
-pub(crate) mod property {
+pub mod property {
     pub const PAYLOAD_FORMAT: u8 = 1;
     pub const MESSAGE_EXPIRY_INTERVAL: u8 = 2;
     pub const CONTENT_TYPE: u8 = 3;
@@ -167,7 +167,7 @@ pub(crate) mod property {
 
 /// A set of property identifiers.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Allowed(u64);
+pub struct Allowed(u64);
 
 impl Allowed {
     pub const fn new(ids: &[u8]) -> Allowed {
@@ -182,7 +182,7 @@ impl Allowed {
 
 /// A property's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Value<'a> {
+pub enum Value<'a> {
     Number(u32),
     Text(&'a str),
     Binary(&'a [u8]),
@@ -191,7 +191,7 @@ pub(crate) enum Value<'a> {
 
 /// Validated properties, borrowed from their packet.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Properties<'a>(&'a [u8]);
+pub struct Properties<'a>(&'a [u8]);
 
 impl<'a> Properties<'a> {
     /// Wraps properties in wire format, without the length prefix.

@@ -14,7 +14,7 @@ use weir_protocol::bytes::put_uvarint;
 
 /// The protocol version of a connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Version {
+pub enum Version {
     /// 3.1, protocol level 3. Responses are those of 3.1.1, except for Session Present.
     V3,
     /// 3.1.1, protocol level 4.
@@ -30,7 +30,7 @@ const RECEIVE_MAXIMUM_V4: u16 = 20;
 
 /// A validated packet other than PUBLISH.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Packet {
+pub enum Packet {
     Connect(Box<Connect>),
     Acknowledgement(Acknowledgement),
     PubRel {
@@ -55,7 +55,7 @@ pub(crate) enum Packet {
 
 /// A password, which may be any bytes. It is never logged.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Password(pub Box<[u8]>);
+pub struct Password(pub Box<[u8]>);
 
 impl fmt::Debug for Password {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -65,7 +65,7 @@ impl fmt::Debug for Password {
 
 /// The contents of an AUTH packet, or the authentication properties of a CONNECT.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Auth {
+pub struct Auth {
     pub reason: u8,
     pub method: Option<Box<str>>,
     pub data: Box<[u8]>,
@@ -79,7 +79,7 @@ impl fmt::Debug for Auth {
 
 /// The contents of a CONNECT.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Connect {
+pub struct Connect {
     pub version: Version,
     /// The client is another broker's bridge.
     pub is_bridge: bool,
@@ -104,7 +104,7 @@ pub(crate) struct Connect {
 
 /// A will, stored as an encoded PUBLISH packet.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Will {
+pub struct Will {
     /// Protocol version of `packet`.
     pub version: Version,
     pub packet: Box<[u8]>,
@@ -124,7 +124,7 @@ impl Will {
 
 /// The contents of a CONNACK that accepts a client.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Connack {
+pub struct Connack {
     pub session_present: bool,
     pub receive_maximum: u16,
     pub packet_bytes_max: u32,
@@ -140,7 +140,7 @@ pub(crate) struct Connack {
 
 /// Decodes a complete packet other than PUBLISH. `version` is `None` before CONNECT, in which case
 /// the packet must be one. An error includes the version in which to respond.
-pub(crate) fn decode(
+pub fn decode(
     version: Option<Version>,
     first: u8,
     body: &[u8],
@@ -301,7 +301,7 @@ fn will_v5(will: v5::LastWill) -> Option<Will> {
 
 /// Writes a CONNACK that accepts the client, or rejects it with the MQTT 5 reason code in `Err`.
 /// 3.1.1 has only five return codes, and gets no CONNACK for other reasons.
-pub(crate) fn connack(version: Version, result: Result<Connack, u8>, out: &mut Vec<u8>) {
+pub fn connack(version: Version, result: Result<Connack, u8>, out: &mut Vec<u8>) {
     match (version, result) {
         (Version::V3 | Version::V4, Ok(connack)) => {
             let session_present = connack.session_present && version == Version::V4;
@@ -353,7 +353,7 @@ pub(crate) fn connack(version: Version, result: Result<Connack, u8>, out: &mut V
 }
 
 /// Writes an MQTT 5 AUTH packet.
-pub(crate) fn auth(reason: u8, method: &str, data: &[u8], out: &mut Vec<u8>) {
+pub fn auth(reason: u8, method: &str, data: &[u8], out: &mut Vec<u8>) {
     let mut properties = vec![property::AUTHENTICATION_METHOD];
     put_text(method, &mut properties);
     properties.push(property::AUTHENTICATION_DATA);
@@ -367,12 +367,12 @@ pub(crate) fn auth(reason: u8, method: &str, data: &[u8], out: &mut Vec<u8>) {
 }
 
 /// Writes a PUBREL. A non-zero reason code is valid only in MQTT 5.
-pub(crate) fn pubrel(packet_identifier: u16, reason: u8, out: &mut Vec<u8>) {
+pub fn pubrel(packet_identifier: u16, reason: u8, out: &mut Vec<u8>) {
     response::write(0x62, packet_identifier, reason, out);
 }
 
 /// The responses to PUBLISH and PUBREL, identified by their first bytes.
-pub(crate) mod response {
+pub mod response {
     pub const PUBACK: u8 = 0x40;
     pub const PUBREC: u8 = 0x50;
     pub const PUBCOMP: u8 = 0x70;
@@ -388,12 +388,12 @@ pub(crate) mod response {
 }
 
 /// Writes a SUBACK.
-pub(crate) fn suback(version: Version, identifier: u16, reasons: &[u8], out: &mut Vec<u8>) {
+pub fn suback(version: Version, identifier: u16, reasons: &[u8], out: &mut Vec<u8>) {
     write_packet(0x90, &[&head(version, identifier), reasons].concat(), out);
 }
 
 /// Writes an UNSUBACK. It has reason codes only in MQTT 5.
-pub(crate) fn unsuback(version: Version, identifier: u16, reasons: &[u8], out: &mut Vec<u8>) {
+pub fn unsuback(version: Version, identifier: u16, reasons: &[u8], out: &mut Vec<u8>) {
     let reasons = if version == Version::V5 { reasons } else { &[] };
     write_packet(0xb0, &[&head(version, identifier), reasons].concat(), out);
 }
@@ -407,12 +407,12 @@ pub(super) fn head(version: Version, identifier: u16) -> Vec<u8> {
     body
 }
 
-pub(crate) fn pingresp(out: &mut Vec<u8>) {
+pub fn pingresp(out: &mut Vec<u8>) {
     out.extend_from_slice(&[0xd0, 0]);
 }
 
 /// Writes a DISCONNECT with a reason code. Before MQTT 5 a server sends none, so this does nothing.
-pub(crate) fn disconnect(version: Version, reason: u8, out: &mut Vec<u8>) {
+pub fn disconnect(version: Version, reason: u8, out: &mut Vec<u8>) {
     if version == Version::V5 {
         out.extend_from_slice(&[0xe0, 1, reason]);
     }

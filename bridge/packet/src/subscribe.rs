@@ -6,7 +6,7 @@ use super::{MqttError, Packet, Version};
 
 /// A topic filter with its subscription options.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Filter {
+pub struct Filter {
     pub path: String,
     pub qos: u8,
     pub no_local: bool,
@@ -18,7 +18,7 @@ pub(crate) struct Filter {
 
 /// Selects when a subscription receives retained messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum RetainHandling {
+pub enum RetainHandling {
     #[default]
     Always,
     IfNew,
@@ -27,7 +27,7 @@ pub(crate) enum RetainHandling {
 
 /// An acknowledgement of a message that this side has sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Acknowledgement {
+pub struct Acknowledgement {
     pub what: Acknowledged,
     pub packet_identifier: u16,
     /// The client rejected the message.
@@ -35,7 +35,7 @@ pub(crate) struct Acknowledgement {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Acknowledged {
+pub enum Acknowledged {
     /// PUBACK.
     Once,
     /// PUBREC.
@@ -47,7 +47,7 @@ pub(crate) enum Acknowledged {
 const SUBSCRIBE: Allowed = Allowed::new(&[11, 38]);
 const UNSUBSCRIBE: Allowed = Allowed::new(&[38]);
 
-pub(crate) fn acknowledgement(first: u8, body: &[u8]) -> Result<Acknowledgement, MqttError> {
+pub fn acknowledgement(first: u8, body: &[u8]) -> Result<Acknowledgement, MqttError> {
     let mut fields = Fields(body);
     let what = match first >> 4 {
         4 => Acknowledged::Once,

@@ -10,7 +10,7 @@ const PACKET_BYTES_MAX: u32 = 16 << 10;
 
 /// The input that follows a PUBLISH. The default is empty.
 #[derive(Debug, Default)]
-pub(crate) struct Burst<'a> {
+pub struct Burst<'a> {
     first: u8,
     /// The encoded fields before and after the packet identifier.
     topic: &'a [u8],

@@ -8,32 +8,30 @@
 //! and counts references.
 
 mod burst;
-pub(crate) mod client;
+pub mod client;
 mod codec;
 mod fields;
 mod publish;
 mod reserved;
-pub(crate) mod sparkplug;
+pub mod sparkplug;
 mod subscribe;
 mod validate;
 
-pub(crate) use burst::Burst;
-pub(crate) use codec::{
+pub use burst::Burst;
+pub use codec::{
     Auth, Connack, Connect, Packet, Password, Version, Will, auth, connack, decode, disconnect,
     pingresp, pubrel, response, suback, unsuback,
 };
-pub(crate) use fields::{Fields, Properties, Value, property, put_text};
-pub(crate) use publish::{Incoming, Publish};
-pub(crate) use reserved::{is_gateways, is_reserved, is_sys};
-pub(crate) use subscribe::{
-    Acknowledged, Acknowledgement, Filter, RetainHandling, acknowledgement,
-};
+pub use fields::{Fields, Properties, Value, property, put_text};
+pub use publish::{Incoming, Publish};
+pub use reserved::{is_gateways, is_reserved, is_sys};
+pub use subscribe::{Acknowledged, Acknowledgement, Filter, RetainHandling, acknowledgement};
 
 use std::borrow::Cow;
 
 /// The reason for rejecting a packet: an MQTT 5 reason code, and a message for the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct MqttError {
+pub struct MqttError {
     pub reason: u8,
     pub why: &'static str,
 }
@@ -53,7 +51,7 @@ impl MqttError {
 }
 
 /// The MQTT 5 reason codes that this broker sends.
-pub(crate) mod reason {
+pub mod reason {
     pub const SUCCESS: u8 = 0x00;
     pub const NO_SUBSCRIPTION_EXISTED: u8 = 0x11;
     pub const CONTINUE_AUTHENTICATION: u8 = 0x18;
@@ -83,7 +81,7 @@ pub(crate) mod reason {
 
 /// The first packet in a stream of bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Framed<'a> {
+pub enum Framed<'a> {
     /// The packet is incomplete, and needs at least this many bytes in total.
     Incomplete(usize),
     Complete {
@@ -97,7 +95,7 @@ pub(crate) enum Framed<'a> {
 
 /// Returns the length of the fixed header and the Remaining Length, or `None` if more bytes are
 /// needed.
-pub(crate) fn lengths(bytes: &[u8]) -> Result<Option<(usize, usize)>, MqttError> {
+pub fn lengths(bytes: &[u8]) -> Result<Option<(usize, usize)>, MqttError> {
     let (mut len, mut at) = (0usize, 1usize);
     loop {
         let Some(&byte) = bytes.get(at) else { return Ok(None) };
@@ -114,7 +112,7 @@ pub(crate) fn lengths(bytes: &[u8]) -> Result<Option<(usize, usize)>, MqttError>
 
 /// Finds the client identifier in a CONNECT that may be invalid, incomplete or of an unknown
 /// version, so that its rejection can name the device.
-pub(crate) fn claimed_client_id(bytes: &[u8]) -> Option<Cow<'_, str>> {
+pub fn claimed_client_id(bytes: &[u8]) -> Option<Cow<'_, str>> {
     let (at, len) = lengths(bytes).ok()??;
     let mut fields = Fields(&bytes[at..bytes.len().min(at + len)]);
     let (_name, level) = (fields.binary().ok()?, fields.u8().ok()?);
@@ -127,7 +125,7 @@ pub(crate) fn claimed_client_id(bytes: &[u8]) -> Option<Cow<'_, str>> {
 }
 
 /// Finds the first packet. Allocates nothing, whatever length the packet claims.
-pub(crate) fn frame(bytes: &[u8], packet_bytes_max: u32) -> Result<Framed<'_>, MqttError> {
+pub fn frame(bytes: &[u8], packet_bytes_max: u32) -> Result<Framed<'_>, MqttError> {
     let Some((at, len)) = lengths(bytes)? else {
         return Ok(Framed::Incomplete(bytes.len().max(1) + 1));
     };

@@ -5,7 +5,7 @@ const NAMESPACE: &str = "spBv1.0";
 
 /// The topic of the certificate that a message on this topic becomes, if it is a birth:
 /// `spBv1.0/GROUP/NBIRTH/NODE` or `spBv1.0/GROUP/DBIRTH/NODE/DEVICE`.
-pub(crate) fn certificate_of(topic: &str) -> Option<String> {
+pub fn certificate_of(topic: &str) -> Option<String> {
     let mut levels = topic.strip_prefix(NAMESPACE)?.strip_prefix('/')?.split('/');
     let is_birth = matches!((levels.nth(1)?, levels.count()), ("NBIRTH", 1) | ("DBIRTH", 2));
     let fits = ROOT.len() + topic.len() < usize::from(u16::MAX);
@@ -18,12 +18,12 @@ pub fn birth_of(topic: &str) -> Option<&str> {
 }
 
 /// Whether a topic, or every topic of a filter, is reserved for certificates.
-pub(crate) fn is_certificate(topic: &str) -> bool {
+pub fn is_certificate(topic: &str) -> bool {
     topic == ROOT || birth_of(topic).is_some()
 }
 
 /// The filter for the births whose certificates match `filter`, if it can match any.
-pub(crate) fn births_filter(filter: &str) -> Option<String> {
+pub fn births_filter(filter: &str) -> Option<String> {
     let mut rest = filter.strip_prefix("$sparkplug/")?;
     for expected in ["certificates", NAMESPACE] {
         if rest != "#" {

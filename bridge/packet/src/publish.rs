@@ -5,7 +5,7 @@ use super::{MqttError, Properties, Version};
 
 /// A PUBLISH packet.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Publish<'a> {
+pub struct Publish<'a> {
     pub dup: bool,
     /// 0, 1 or 2.
     pub qos: u8,
@@ -26,7 +26,7 @@ const ALLOWED: Allowed = Allowed::new(&[1, 2, 3, 8, 9, 35, 38]);
 
 /// A PUBLISH with its sender and its resolved topic.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Incoming<'a> {
+pub struct Incoming<'a> {
     pub client_id: &'a str,
     /// The user that the client logged in as.
     pub user: Option<&'a str>,
