@@ -1,6 +1,5 @@
 //! Reads the partitions of `__queries`, and changes the definitions in it.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -43,7 +42,7 @@ pub struct Followed<T> {
     /// The copy is loaded even while memory is short, since `DROP` needs it.
     memory: Mutex<Reservation>,
     bytes_of: fn(&T) -> usize,
-    was_read: AtomicBool,
+    read_at: Mutex<Option<Instant>>,
 }
 
 /// New definitions by name. `None` removes one.
@@ -57,11 +56,16 @@ struct Versioned {
 impl<T: DeserializeOwned> Followed<T> {
     pub fn new(partition: i32, budget: &Budget, bytes_of: fn(&T) -> usize) -> Followed<T> {
         let memory = Mutex::new(budget.empty(Pool::State));
-        Followed { partition, copy: Mutex::default(), memory, bytes_of, was_read: false.into() }
+        Followed { partition, copy: Mutex::default(), memory, bytes_of, read_at: Mutex::default() }
     }
 
     pub fn was_read(&self) -> bool {
-        self.was_read.load(Ordering::Relaxed)
+        self.age().is_some()
+    }
+
+    /// The time since it was last read without an error.
+    pub fn age(&self) -> Option<Duration> {
+        lock(&self.read_at).map(|at| at.elapsed())
     }
 
     pub fn last_read(&self) -> Entries<T> {
@@ -91,7 +95,7 @@ impl<T: DeserializeOwned> Followed<T> {
             lock(&self.memory).force_resize(bytes);
             *copy = (id, offset, entries);
         }
-        self.was_read.store(true, Ordering::Relaxed);
+        *lock(&self.read_at) = Some(Instant::now());
         Ok(copy.2.clone())
     }
 }
