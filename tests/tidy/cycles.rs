@@ -33,7 +33,7 @@ const MQTT: Layered = Layered {
     layers: &[
         &["cut", "lazy_box", "slab"],
         &["ingest"],
-        &["clock", "devices", "packet", "safeguard", "status"],
+        &["clock", "devices", "safeguard", "status"],
         &["history", "rules"],
         &["connection", "encoding", "waiting"],
         &["commands", "delivery"],

@@ -62,11 +62,11 @@ impl Shadowed {
 
 impl fmt::Display for Shadowed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Shadowed { list, number, pattern, by_number, by_pattern } = self;
+        let Shadowed { list, number, pattern, by_number, by_pattern: text } = self;
         write!(
             f,
             "{list} number {number} ({pattern:?}) never applies, because number {by_number} \
-             ({by_pattern:?}) shadows it"
+             ({text:?}) shadows it"
         )
     }
 }

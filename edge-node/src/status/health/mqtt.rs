@@ -29,7 +29,8 @@ impl Findings {
         places.extend(other_gateway.then(|| "at another gateway".into()));
         let places = (!places.is_empty()).then(|| format!("they connect {}", places.join(" and ")));
         let summary = format!(
-            "Two devices share the MQTT client id {client_id:?} and keep disconnecting each other{}.",
+            "Two devices share the MQTT client id {client_id:?} and keep disconnecting \
+             each other{}.",
             reason(&places)
         );
         let advice = "Give each device a client id of its own.";
@@ -117,7 +118,7 @@ impl Findings {
             [] => "MQTT sessions have".into(),
             [client] => format!("MQTT client {client:?} has"),
             clients => {
-                let named = clients.iter().take(NAMED_MAX).map(|it| format!("{it:?}"));
+                let named = clients.iter().take(NAMED_MAX).map(|client| format!("{client:?}"));
                 let more = if clients.len() > NAMED_MAX { " and others" } else { "" };
                 format!("MQTT clients {}{more} have", named.collect::<Vec<_>>().join(", "))
             }

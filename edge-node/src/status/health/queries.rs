@@ -10,7 +10,7 @@ impl Findings {
             status.mqtt.as_ref().and_then(|it| it.cut.as_ref()).is_some_and(|it| !it.merging);
         for query in &status.queries {
             self.about(Kind::Query, &query.name);
-            // The site may be running it, and this gateway runs its alarms. The cut has its own rule.
+            // The site may be running it. The cut has a rule of its own.
             if !is_alone || query.state != QueryState::Waiting {
                 self.query(query);
             }

@@ -40,7 +40,8 @@ mod tests {
 
     #[test]
     fn a_downlink_is_reported_unless_its_topic_exists_or_is_about_to() {
-        let down = |state: &str| json!({ "routes": [{ "direction": "down", "state": { "state": state } }] });
+        let route = |state: &str| json!({ "direction": "down", "state": { "state": state } });
+        let down = |state: &str| json!({ "routes": [route(state)] });
         for (key, value, is_reported) in [
             ("topics", json!([{ "name": "sensors" }]), true),
             ("topics", json!([{ "name": "set.pump" }]), false),

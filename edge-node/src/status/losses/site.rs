@@ -1,8 +1,8 @@
 //! Extends an acknowledgement to the other gateways of a site.
 //!
-//! Gateways tell each other of their open losses, each with a [`Mark`] of its extent. To acknowledge
-//! another gateway's loss is to send that mark back. The receipt waits in the file while that
-//! gateway is away, and covers nothing that it loses meanwhile.
+//! Gateways tell each other of their open losses, each with a [`Mark`] of its extent. To
+//! acknowledge another gateway's loss is to send that mark back. The receipt waits in the file
+//! while that gateway is away, and covers nothing that it loses meanwhile.
 //!
 //! Why marks and not times: the clock of a gateway that has just started may be behind.
 
