@@ -12,6 +12,14 @@ use weir_tests::{
     Gateway, Site, folder, free_port, installed, release_binary, root, skipped, wait_for,
 };
 
+const EXPECTED_ALERTS: [&str; 5] = [
+    "WeirAlarmRaised",
+    "WeirMirrorStands",
+    "WeirMqttSourceAway",
+    "WeirQueryWaiting",
+    "WeirSinkFailing",
+];
+
 fn file(name: &str) -> String {
     fs::read_to_string(root().join("edge-node/monitoring").join(name)).unwrap()
 }
@@ -101,21 +109,14 @@ fn the_dashboard_shows_a_gateway_and_the_alerts_say_what_is_wrong_with_it() {
         .map(String::from)
         .collect();
     let prometheus = Prometheus::start(&gateway, &eager.join("\n"));
-    let names = [
-        "WeirAlarmRaised",
-        "WeirMirrorStands",
-        "WeirMqttSourceAway",
-        "WeirQueryWaiting",
-        "WeirSinkFailing",
-    ];
     wait_for("the alerts", Duration::from_secs(60), || {
         let firing = prometheus.ask("alerts", "");
         let fires = |name: &&str| firing.iter().any(|it| it["labels"]["alertname"] == **name);
-        names.iter().all(fires).then_some(())
+        EXPECTED_ALERTS.iter().all(fires).then_some(())
     });
     let firing = prometheus.ask("alerts", "");
     let others = firing.iter().filter_map(|alert| alert["labels"]["alertname"].as_str());
-    let others: Vec<&str> = others.filter(|name| !names.contains(name)).collect();
+    let others: Vec<&str> = others.filter(|name| !EXPECTED_ALERTS.contains(name)).collect();
     // A machine without NTP has this alert, and rightly so.
     let is_trusted = gateway.http("/metrics").unwrap().1.contains("\nweir_clock_trusted 1");
     let expected: &[&str] = if is_trusted { &[] } else { &["WeirClockNotTrusted"] };
