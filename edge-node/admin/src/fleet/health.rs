@@ -97,9 +97,8 @@ fn kind(problem: &Problem, report: &Report) -> Kind {
     let own = KINDS.iter().find(|(label, _)| *label == problem.label).filter(|_| report.assessed);
     let is_behind = report.assessed && report.backlog_seconds >= Some(BEHIND_SECONDS);
     match (own, problem.severity) {
-        (Some((_, Kind::Losing)), _) => Kind::Losing,
-        (_, Severity::Critical) => Kind::Failing,
         (Some((_, kind)), _) => *kind,
+        (_, Severity::Critical) => Kind::Failing,
         _ if is_behind && HOLDUPS.contains(&&*problem.label) => Kind::Behind,
         _ => Kind::Warning,
     }
@@ -139,6 +138,7 @@ mod tests {
             (Severity::Warning, "CARD WEAR"),
         ];
         assert_eq!(kinds(true, &[(Severity::Notice, "CARD WEAR")]), []);
+        assert_eq!(kinds(true, &[(Severity::Critical, "CERTIFICATE")]), [Kind::Certificate]);
         assert_eq!(kinds(true, &found), [Behind, Losing, Wear]);
         assert_eq!(kinds(false, &[]), [Behind, Losing, Wear, Warning]);
         assert_eq!(kinds(false, &found), [Behind, Losing, Wear, Warning, Warning]);
