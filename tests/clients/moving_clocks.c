@@ -1,5 +1,5 @@
 // Preloaded into a gateway, lets a test move time forward while it runs. The file CLOCK_SHIFTS has
-// two 64-bit integers: the seconds to add to the wall clock, and to the monotonic clock. Retention
+// two 64-bit integers: the seconds to add to the wall clock alone, and to all clocks. Retention
 // follows the monotonic clock, so shifted_clock.c cannot age a log.
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -10,6 +10,7 @@
 #include <stdlib.h>
 #include <sys/mman.h>
 #include <sys/syscall.h>
+#include <sys/timex.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -30,9 +31,17 @@ __attribute__((constructor)) static void load(void) {
 int clock_gettime(clockid_t clock, struct timespec *now) {
     load();
     int result = real_clock_gettime(clock, now);
-    if (clock == CLOCK_REALTIME) now->tv_sec += shifts->wall;
+    if (clock == CLOCK_REALTIME) now->tv_sec += shifts->wall + shifts->monotonic;
     if (clock == CLOCK_MONOTONIC || clock == CLOCK_BOOTTIME) now->tv_sec += shifts->monotonic;
     return result;
+}
+
+// Poses as a time server, unless the wall clock is wrong by itself.
+int adjtimex(struct timex *state) {
+    struct timespec now;
+    clock_gettime(CLOCK_REALTIME, &now);
+    *state = (struct timex){.time.tv_sec = now.tv_sec};
+    return shifts->wall ? -1 : TIME_OK;
 }
 
 // Rust's timed waits give the kernel a deadline on the monotonic clock, which must be moved back.

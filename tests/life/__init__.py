@@ -17,6 +17,7 @@ README, compare the gateways with the model. The seed fixes the choices but not 
     network.py    the links between gateways, which can stall
     waiting.py    violations, and waiting for conditions
     sabotage.py   deliberate violations that the checkers must find; also sabotage_*.py
+    month/        an aged site's month of ordinary events and a few faults, instead of actions
     clients/      Kafka and MQTT clients
     features/     the actions and checkers, one file per subject
 

@@ -15,6 +15,7 @@ from pathlib import Path
 
 from . import features, registry, sabotage, seeds, waiting
 from .life import Life
+from .month import Month
 
 TRACE_LINES_SHOWN = 25
 # The exit code of a life that has reported its own failure.
@@ -46,6 +47,7 @@ def parse_options():
     add("--cover", action="store_true", help="only as many of the seeds as enable all features")
     add("--site", action="store_true", help="three gateways instead of one")
     add("--network", action="store_true", help="a site whose actions are all network faults")
+    add("--month", type=int, metavar="DAYS", help="an aged site's ordinary days instead of actions")
     add("--steps", type=int, help="actions per life (default: 50, or 2 with --network)")
     add("--jobs", type=int, default=1, help="lives that run at the same time (default: 1)")
     add("--with", dest="also", type=names, default=[], metavar="A,B", help="features to enable")
@@ -59,7 +61,7 @@ def parse_options():
     if "network" in options.also:
         parser.error("use --network instead of --with network")
     options.network |= (options.sabotage or "").startswith("LocalFirst")
-    options.site |= options.network
+    options.site |= options.network or bool(options.month)
     if options.steps is None:
         options.steps = 2 if options.network else 50
     if bool(options.centre) != bool(options.link) or options.centre and options.jobs > 1:
@@ -73,7 +75,7 @@ def parse_options():
 
 def repeat_command(options, seed):
     words = [str(Path(__file__).with_name("run")), "--weir", options.weir, "--seed", str(seed)]
-    words += ["--steps", str(options.steps)]
+    words += ["--month", str(options.month)] if options.month else ["--steps", str(options.steps)]
     words += ["--network"] if options.network else ["--site"] if options.site else []
     for flag, names in ("--with", options.also), ("--without", options.without):
         words += [flag, ",".join(names)] if names else []
@@ -85,7 +87,7 @@ def repeat_command(options, seed):
 def live(options, seed, directory):
     """Runs one life, prints its result, and returns whether it passed."""
     started_at = time.monotonic()
-    life = Life(options, seed, directory)
+    life = (Month if options.month else Life)(options, seed, directory)
     try:
         life.run()
     except waiting.Broken as broken:

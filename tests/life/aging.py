@@ -129,27 +129,31 @@ def compile_library(name, directory):
 
 
 class Clocks:
-    """The clocks of a site's gateways, which begin a year behind."""
+    """The clocks of some gateways, which are trusted unless they begin behind."""
 
-    def __init__(self, site):
-        path = site.directory / "clock-shifts"
+    def __init__(self, directory, gateways, behind_seconds=0):
+        path = directory / "clock-shifts"
         path.write_bytes(bytes(16))
         with path.open("r+b") as file:
             self._shifts = memoryview(mmap.mmap(file.fileno(), 16)).cast("q")
-        self.move_to(0)
-        library = compile_library("moving_clocks", site.directory)
-        for gateway in site.gateways:
+        self._shifts[0] = -behind_seconds
+        library = compile_library("moving_clocks", directory)
+        for gateway in gateways:
             gateway.preload(library, CLOCK_SHIFTS=str(path))
 
-    def move_to(self, seconds):
-        self._shifts[0], self._shifts[1] = seconds - YEAR_SECONDS, seconds
+    def now(self):
+        return time.time() + sum(self._shifts)
+
+    def advance(self, seconds):
+        self._shifts[1] += seconds
 
 
 def build(like, directory, addresses):
     site = Site(like.name, len(like.gateways), like.weir, directory, addresses)
     flash = {"bytes": f"{LOG_MIB}MiB", "slot_bytes": SLOT, "keep_until_full": True}
     site.config = {"flash": flash | {"flushes_per_second": "unlimited"}}
-    clocks, began_at = Clocks(site), int(time.time()) - YEAR_SECONDS
+    clocks = Clocks(directory, site.gateways, YEAR_SECONDS)
+    began_at = int(clocks.now())
     site.start(site.gateways)
     site.wait_in_sync()
     first = site.gateways[0]
@@ -165,7 +169,8 @@ def build(like, directory, addresses):
             for at in range(0, len(share), PORTION):
                 produce(producer, series, share[at : at + PORTION], began_at)
                 eventually(lambda: assert_packed(site), "Bounded")
-        jump(site, clocks, YEAR_SECONDS * (done + 1) // rounds)
+        jump(site, clocks, YEAR_SECONDS // rounds)
+        site.wait_in_sync()
     producer.close()
     replicas = [stored(gateway, LARGE) for gateway in site.gateways]
     shortest = max(replicas, key=lambda replica: replica["log_start"])
@@ -197,22 +202,21 @@ def produce(producer, series, offsets, began_at):
 def jump(site, clocks, seconds):
     """Moves the clocks between two flushes, or else restarts the gateway that was flushing.
 
-    It would take its card to be so slow that a commit should gather records for days.
+    It would take its card to be so slow that a commit should gather records for hours.
     """
 
     def count_flushes():
         time.sleep(0.05)
-        return [gateway.api("status")["log"]["flushes"] for gateway in site.gateways]
+        return [gateway.api("status")["log"]["flushes"] for gateway in site.running]
 
     wait_until(lambda: count_flushes() == count_flushes(), "an idle gateway keeps flushing")
-    clocks.move_to(seconds)
-    if misled := [gateway for gateway in site.gateways if has_flushed_for_days(gateway)]:
+    clocks.advance(seconds)
+    if misled := [gateway for gateway in site.running if has_flushed_for_hours(gateway)]:
         site.stop(misled, signal.SIGKILL)
         site.start(misled)
-    site.wait_in_sync()
 
 
-def has_flushed_for_days(gateway):
+def has_flushed_for_hours(gateway):
     def attempt():
         # A jump also ends the requests that are in progress.
         with contextlib.suppress(OSError):
@@ -221,7 +225,7 @@ def has_flushed_for_days(gateway):
 
     status = eventually(attempt)
     flush_ms = max(status["commit_ms"] or 0, status["log"]["flush_ns_max"] // 10**6)
-    return flush_ms > DAY_SECONDS * 1000
+    return flush_ms > 3_600_000
 
 
 def assert_packed(site):

@@ -13,6 +13,8 @@ class Event(enum.Enum):
     READY = "after all SET_UP hooks: the first topics and users exist"
     OFFER = "before MQTT sessions are changed or checked; hooks enter new messages in the model"
     FROZEN = "after a gateway has been frozen"
+    UNSTEADY = "after the network has changed, which the gateways may not have noticed yet"
+    APART = "while the gateways in `life.lone` serve alone"
     BACKING_UP = "before the backups are taken"
     CARDS_LOST = "after a restore, before the restored gateways start"
     RESTORED = "after restored gateways have started"

@@ -13,6 +13,7 @@ from . import (
     sabotage_queries,
     sabotage_schemas,
     sabotage_sinks,
+    sabotage_tanks,
     sabotage_trouble,
 )
 from .clients.producers import WireProducer
@@ -98,5 +99,6 @@ BY_NAME = {
     **sabotage_queries.BY_NAME,
     **sabotage_schemas.BY_NAME,
     **sabotage_sinks.BY_NAME,
+    **sabotage_tanks.BY_NAME,
     **sabotage_trouble.BY_NAME,
 }

@@ -13,11 +13,13 @@ def draw_features(options, seed):
         if random.Random(f"{seed}/{name}").random() < chance
         and (name in NETWORK_FEATURES) == options.network
     }
-    drawn |= {"network", "trouble"} if options.network else set()
+    drawn |= {"network", "trouble", "alarms"} if options.network else set()
     # Exactly half, so that a few seeds have both kinds. Parity already decides other things.
     drawn |= {"aged"} if seed % 4 < 2 else set()
     drawn |= {"site"} if options.site else set()
     drawn = (drawn | set(options.also)) - set(options.without)
+    # The model of alarms needs every reading, and these lives overrun the whole log.
+    drawn -= {"alarms"} if {"small-log", "bulk"} <= drawn else set()
     # A spare that replaces a voter needs two addresses, and a gateway has only one relay.
     return drawn - {"resizing"} if {"site", "cuts"} <= drawn else drawn
 

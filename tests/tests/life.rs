@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::process::Command;
-use weir_tests::{Kafka, folder, free_port, installed, long, release_binary, root, say};
+use weir_tests::{Kafka, folder, free_port, installed, long, release_binary, root, say, skipped};
 
 /// Runs `tests/life/run`, which has time limits of its own, and expects texts in its report.
 fn check(arguments: &str, exit_code: i32, expected: &[&str]) {
@@ -85,6 +85,30 @@ fn a_site_keeps_its_promises_through_network_faults() {
     check_passes(&format!("--network {lives}"));
 }
 
+/// `tests/life/month` describes the month, and how it passes in minutes.
+#[test]
+fn an_aged_site_warns_of_each_fault_of_a_month_once_and_of_nothing_else() {
+    if !long() {
+        return skipped("a month of an aged site's warnings: it needs --long");
+    }
+    check_passes("--month 30");
+}
+
+#[test]
+fn every_check_of_alarms_finds_a_deliberate_violation() {
+    let violations = [
+        ("twice", " twice"),
+        ("stale", "after the newer"),
+        ("past", "which is older than the alarm"),
+        ("relay", "the last command of relay-1"),
+        ("status", "are high, but the status"),
+        ("retained", "retains on for"),
+        ("last", "`weir last` of gateway-1 shows"),
+        ("sum", "the window from 0 has 0 litres"),
+    ];
+    check_violations("ResultsExactlyOnce/alarm-", &violations, 4);
+}
+
 #[test]
 fn every_check_of_local_first_finds_a_deliberate_violation() {
     let violations = [
@@ -94,6 +118,7 @@ fn every_check_of_local_first_finds_a_deliberate_violation() {
         ("time", "is stored with the time"),
         ("retained", "retains b'gone' instead of"),
         ("silent", "hears nothing"),
+        ("alarm", "is alone and has got"),
     ];
     check_violations("LocalFirst/", &violations, 2);
 }

@@ -6,6 +6,7 @@ and never reconnects by itself.
 
 import contextlib
 import itertools
+import math
 import socket
 import struct
 import threading
@@ -49,6 +50,7 @@ class MqttConnection:
     def __init__(self, address, version, inbox=None, unreleased=None):
         self.opened_at = time.monotonic()
         self.is_closed = False
+        self.closed_at = math.inf
         self.has_stalled = False
         self.version = version
         self._inbox = [] if inbox is None else inbox
@@ -215,7 +217,7 @@ class MqttConnection:
                     self._handle(first >> 4, first & 15, body)
         with self._changed, self._sending:
             self._socket.close()
-            self.is_closed = True
+            self.is_closed, self.closed_at = True, time.monotonic()
             self._changed.notify_all()
 
     def _handle(self, kind, flags, body):

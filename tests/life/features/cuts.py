@@ -32,6 +32,8 @@ def cut_off_a_gateway(life):
     if life.chance(0.7):
         wait_until(lambda: gateway.api("status")["mqtt"].get("cut"), f"{gateway} shows no cut")
         assert_devices_hear_each_other(life, gateway)
+        life.lone = [gateway]
+        life.emit(Event.APART)
     seconds = life.random.choice([0.2, 1, 2.5])
     with faults.traffic(life):
         time.sleep(seconds)

@@ -53,7 +53,7 @@ class Command(Message):
 @hook(Event.CONFIGURE, needs="downlink")
 def configure_downlink(life):
     life.downlink = {"topic": "t-*", "to": PREFIX + "{topic}", "qos": 1 + life.seed % 2}
-    life.site.config["mqtt.downlink"] = [life.downlink]
+    life.site.config.setdefault("mqtt.downlink", []).append(life.downlink)
     # The highest serial number that `offer_commands` has seen.
     life.last_command = 0
     # The records that the downlink may still read.

@@ -22,6 +22,8 @@ PARTITIONS = 2
 SECONDS_MAX = 30
 # The error of a gateway's estimate of the site's clock.
 CLOCK_ERROR_SECONDS = 1
+# More than the error of a gateway's estimate of the site's clock, so that one value is the newest.
+SWITCH_PAUSE_SECONDS = 0.7
 # QoS 0 readings are flushed lazily, so a kill may take the latest ones.
 UNFLUSHED_SECONDS = 10
 

@@ -15,6 +15,7 @@ from ..waiting import Background, Broken, NotYet
 from . import faults
 from .local_first import (
     PROMISE,
+    SWITCH_PAUSE_SECONDS,
     acked_since,
     assert_hears,
     assert_site_serves,
@@ -32,8 +33,6 @@ SERVING_ALONE = Trouble("SERVING ALONE")
 LINK_BROKEN = Trouble("LINK BROKEN")
 CLOCKS_DIFFER = Trouble("CLOCKS DIFFER")
 HOUR = 3600
-# More than the error of a gateway's estimate of the site's clock, so that one value is the newest.
-SWITCH_PAUSE_SECONDS = 0.7
 
 
 @hook(Event.CONFIGURE, needs="network")
@@ -167,6 +166,7 @@ def cut(life, note, directions):
     life.note(note)
     life.network.cut(directions)
     life.cut_at = time.time()
+    life.emit(Event.UNSTEADY)
 
 
 def isolation(life, gateway):
@@ -189,6 +189,8 @@ def live_apart(life, lone):
     assert_local_control(life, life.site.gateways)
     move_devices(life)
     flip_switches(life, lone)
+    life.lone = lone
+    life.emit(Event.APART)
     for gateway in lone:
         soon(life, lambda gateway=gateway: assert_honest_alone(life, gateway))
         within_a_minute(lambda gateway=gateway: assert_cut_is_reported(life, gateway))

@@ -222,6 +222,8 @@ def assert_states(life):
     """Exactly one gateway runs each query, and reports the state that the model expects."""
     expected = expected_states(life)
     statuses = [s for gateway in life.site.running for s in gateway.api("queries") if s["runs_here"]]
+    # The feature "alarms" has queries of its own.
+    statuses = [s for s in statuses if s["name"].startswith("q-")]
     if sorted((s["name"], s["state"]) for s in statuses) != sorted(expected.items()):
         found = [(s["name"], s["state"], s["error"]) for s in statuses]
         raise NotYet(f"the states of the queries are {found}, not {expected}")

@@ -65,6 +65,7 @@ def build_backlog_to_thin(life):
 
 def assert_query_has_caught_up(life):
     statuses = [s for gateway in life.site.running for s in gateway.api("queries")]
+    statuses = [s for s in statuses if s["name"] == TABLE]
     if not any(s["runs_here"] and s["state"] == "running" and s.get("lag") == 0 for s in statuses):
         raise NotYet(f"the table has not caught up: {statuses}")
 
