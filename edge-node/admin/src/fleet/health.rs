@@ -96,7 +96,11 @@ impl FleetSite {
 fn kind(problem: &Problem, report: &Report) -> Kind {
     let own = KINDS.iter().find(|(label, _)| *label == problem.label).filter(|_| report.assessed);
     let is_behind = report.assessed && report.backlog_seconds >= Some(BEHIND_SECONDS);
+    let has_expired =
+        report.certificate.as_ref().is_some_and(|it| it.expires_ms <= report.clock_ms);
     match (own, problem.severity) {
+        // The report describes only the certificates of the gateway that sends it.
+        (Some((_, Kind::Certificate)), Severity::Critical) if !has_expired => Kind::Failing,
         (Some((_, kind)), _) => *kind,
         (_, Severity::Critical) => Kind::Failing,
         _ if is_behind && HOLDUPS.contains(&&*problem.label) => Kind::Behind,
@@ -138,7 +142,7 @@ mod tests {
             (Severity::Warning, "CARD WEAR"),
         ];
         assert_eq!(kinds(true, &[(Severity::Notice, "CARD WEAR")]), []);
-        assert_eq!(kinds(true, &[(Severity::Critical, "CERTIFICATE")]), [Kind::Certificate]);
+        assert_eq!(kinds(true, &[(Severity::Critical, "CERTIFICATE")]), [Kind::Failing]);
         assert_eq!(kinds(true, &found), [Behind, Losing, Wear]);
         assert_eq!(kinds(false, &[]), [Behind, Losing, Wear, Warning]);
         assert_eq!(kinds(false, &found), [Behind, Losing, Wear, Warning, Warning]);
