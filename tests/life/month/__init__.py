@@ -12,7 +12,7 @@ shortened. This differs from a real month in these ways:
 - A device reports once in a visit, or once a day, so its usual pause is hours and not minutes.
   Devices ask for no keep-alive, which every jump would exceed.
 - To the gateways, a jump is a stall of all three, and they elect their leaders anew. Until the
-  site has settled, a query, a mirror or a downlink may therefore be reported as stuck.
+  site has settled, a query, a mirror or a downlink may therefore be reported as stuck or behind.
 - Their periodic checks see only the visits, so an hour's rate rests on few samples. While the link
   is down, MIRROR LOSS AHEAD therefore counts as true.
 - The log has 64 MiB. The year's readings go on at their rate, and make it wrap. Its replicas may

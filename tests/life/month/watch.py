@@ -20,8 +20,9 @@ OF_A_LONG_DISTURBANCE = {
     *("GATEWAY OFFLINE", "UNDER-REPLICATED", "NO REDUNDANCY", "ONE COPY"),
 }
 GRACE_SECONDS = 10
-# True right after a jump of the clocks, during which nothing has made progress.
-OF_A_JUMP = {"QUERY STUCK", "DOWNLINK STUCK", "MIRROR STUCK"}
+# True right after a jump of the clocks, during which nothing has made progress, and a late will
+# may have waited.
+OF_A_JUMP = {"QUERY STUCK", "DOWNLINK STUCK", "MIRROR STUCK", "MIRROR BEHIND"}
 
 
 @dataclass(eq=False)
@@ -168,7 +169,8 @@ class Watch:
             count = sum(map(fault.is_in_fleet, entries))
             if count > 1:
                 self.find((fault, "fleet"), f"the fleet view has {fault} {count} times: {entries}")
-            is_known = not is_cut_off or "silent" in fault.states
+            # The centre misses a report only once it is overdue.
+            is_known = not is_cut_off or "silent" in fault.states and self._month.visit >= fault.due
             if is_known and bool(count) != (fault.was_shown and not fault.is_mended):
                 raise NotYet(f"the fleet view and the status differ on {fault}: {entries}", PROMISE)
         for entry in [] if is_cut_off else entries:
