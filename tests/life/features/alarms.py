@@ -25,6 +25,8 @@ PARTITIONS = 2
 WINDOW_MS = 2000
 # A crash or a lost connection this soon after a command may cut off its acknowledgement.
 ACKNOWLEDGE_SECONDS = 2
+# Time for the retained commands to follow a SUBACK.
+RETAINED_SECONDS = 2
 
 
 @hook(Event.CONFIGURE, needs="alarms")
@@ -323,15 +325,16 @@ def retained_commands(life, gateway):
     connection = MqttConnection(gateway.mqtt, 5, inbox)
 
     def collect():
-        found = {it.tank: it for it in map(Command, list(inbox)) if it.arrival.retain}
-        if missing := switched - found.keys():
-            raise NotYet(f"{gateway} retains no command for {sorted(missing)}")
-        return found
+        return {it.tank: it for it in map(Command, list(inbox)) if it.arrival.retain}
 
     try:
         connection.connect(f"panel-{gateway.node}", life.site.admin)
         connection.subscribe(RELAY_PREFIX + "#", 0)
-        return eventually(collect, PROMISE, local_first.SECONDS_MAX)
+        # An alarm that only a lone gateway has raised may leave nothing retained, which means off.
+        deadline = time.monotonic() + RETAINED_SECONDS
+        while switched - collect().keys() and time.monotonic() < deadline:
+            time.sleep(0.01)
+        return collect()
     finally:
         connection.vanish()
 

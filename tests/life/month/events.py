@@ -131,6 +131,8 @@ def rename_a_field(month):
     """New firmware calls the freezer's temperature something else."""
     while FREEZER in month.alarms:
         yield
+    # A last reading with the old name clears any alarm.
+    yield
     month.building.zigbee.freezer = {"local_temperature": -19}
     fault = month.watch.expect(Fault("FIELD MISSING", "warm"), 2 * VISITS_PER_DAY)
     yield from days(3)
