@@ -17,7 +17,7 @@ use weir_protocol::types::NodeId;
 
 /// The number of receipts in a list. The oldest are dropped, since their alarms are long over.
 const RECEIPTS_MAX: usize = 5_000;
-const RETAINED_MAX: usize = 1_000;
+const TOPICS_MAX: usize = 1_000;
 
 /// Time after a merge within which the site's results replace the retained commands.
 const RETAINED_WITHIN_MS: u64 = 60_000;
@@ -32,9 +32,9 @@ pub(crate) struct Receipts {
     cut_from: i64,
     /// A hash for each command and receiver, the oldest first.
     commands: Vec<u64>,
-    /// A hash for each topic of the last cut's retained commands and each receiver, with the time
-    /// of the newest that it has received.
-    retained: Vec<(u64, i64)>,
+    /// A hash for each topic of the last cut's commands and each receiver, with the time of the
+    /// newest that it has received.
+    newest: Vec<(u64, i64)>,
     /// The same as `commands`, once the list is in use.
     #[serde(skip)]
     index: HashSet<u64>,
@@ -70,14 +70,14 @@ impl Receipts {
     /// Continues the list with a cut that began at an offset of the delivery log.
     pub fn for_cut(mut self, cut_from: i64) -> Receipts {
         if std::mem::replace(&mut self.cut_from, cut_from) != cut_from {
-            self.retained.clear();
+            self.newest.clear();
         }
         self
     }
 
     /// Notes that a client or a shared subscription has received a command. Returns whether that
-    /// is new. `retained_ms` is the time of the command's retained copy, if it has one.
-    pub fn add(&mut self, id: CommandId, receiver: u64, retained_ms: Option<i64>) -> bool {
+    /// is new. `time_ms` is the command's time, unless that was ahead of the clock.
+    pub fn add(&mut self, id: CommandId, receiver: u64, time_ms: i64) -> bool {
         if !self.index.insert(id.receipt(receiver)) {
             return false;
         }
@@ -85,12 +85,10 @@ impl Receipts {
         if self.commands.len() > RECEIPTS_MAX {
             self.commands.drain(..RECEIPTS_MAX / 10).for_each(|it| _ = self.index.remove(&it));
         }
-        if let Some(time) = retained_ms {
-            let topic = id.topic_for(receiver);
-            self.retained.retain(|(other, _)| *other != topic);
-            self.retained.drain(..self.retained.len().saturating_sub(RETAINED_MAX - 1));
-            self.retained.push((topic, time));
-        }
+        let topic = id.topic_for(receiver);
+        self.newest.retain(|(other, _)| *other != topic);
+        self.newest.drain(..self.newest.len().saturating_sub(TOPICS_MAX - 1));
+        self.newest.push((topic, time_ms));
         true
     }
 
@@ -98,6 +96,11 @@ impl Receipts {
     pub fn publish(&mut self, merged_ms: i64) -> Receipts {
         (self.serial, self.merged_ms) = (self.serial + 1, merged_ms);
         self.clone()
+    }
+
+    fn has_newer(&self, command: &Message, client_id: &str) -> bool {
+        let topic = CommandId::of(command).topic_for(recipient_of(client_id));
+        self.newest.iter().any(|(other, time)| *other == topic && *time > command.time)
     }
 }
 
@@ -127,14 +130,15 @@ impl HeardAlone {
         lists.any(|list| !message.retain || subscribed_at() <= list.cut_from)
     }
 
-    /// Whether a client has had a newer command than this retained one, which the site's queries
-    /// are about to replace.
-    pub fn has_newer(&self, copy: &Message, client_id: &str, now_ms: i64) -> bool {
+    /// Whether a client has had a newer command on the topic of this one.
+    pub fn has_newer(&self, command: &Message, client_id: &str) -> bool {
+        self.0.values().any(|list| list.has_newer(command, client_id))
+    }
+
+    /// The same for a retained command, while the site's queries are about to replace it.
+    pub fn is_outdated(&self, copy: &Message, client_id: &str, now_ms: i64) -> bool {
         let is_recent = |list: &&Receipts| now_ms.abs_diff(list.merged_ms) < RETAINED_WITHIN_MS;
-        self.0.values().filter(is_recent).any(|list| {
-            let topic = CommandId::of(copy).topic_for(recipient_of(client_id));
-            list.retained.iter().any(|(other, time)| *other == topic && *time > copy.time)
-        })
+        self.0.values().filter(is_recent).any(|list| list.has_newer(copy, client_id))
     }
 }
 
@@ -147,12 +151,12 @@ mod tests {
         let command = Message { topic: "horn", stored_in: Some("hot"), ..Message::default() };
         let id = |time| CommandId::of(&Message { time, ..command });
         let mut list = Receipts::default().for_cut(3);
-        assert!(list.add(id(5), 7, Some(4)) && !list.add(id(5), 7, Some(4)));
+        assert!(list.add(id(5), 7, 4) && !list.add(id(5), 7, 4));
         let stored = postcard::to_extend(&list.publish(9), Vec::new()).expect("it fits");
         let receipt = [166, 139, 230, 184, 220, 177, 235, 173, 207, 1];
         let topic = [239, 196, 242, 240, 167, 230, 239, 170, 105];
         assert_eq!(stored, [&[1, 18, 6, 1][..], &receipt, &[1], &topic, &[8]].concat());
-        (6..20_000).for_each(|time| _ = list.add(id(time), 7, None));
-        assert!(list.commands.len() <= RECEIPTS_MAX && !list.add(id(19_999), 7, None));
+        (6..20_000).for_each(|time| _ = list.add(id(time), 7, 0));
+        assert!(list.commands.len() <= RECEIPTS_MAX && !list.add(id(19_999), 7, 0));
     }
 }

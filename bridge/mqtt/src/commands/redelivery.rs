@@ -106,6 +106,7 @@ impl Commands {
         let is_wanted = is_clean && (returns_all || returning.is_none()) || entry.1.tag().is_some();
         is_wanted
             && !self.heard.has(entry.1, client, || 0)
+            && !self.heard.has_newer(entry.1, client)
             && (self.journal.may_redeliver(entry, client) || !Safeguard::Journal.holds())
     }
 }

@@ -201,7 +201,7 @@ impl Delivery {
                 let is_wanted = task.listed.binary_search_by(|listed| offset.cmp(listed)).is_ok()
                     && self.retained.is_newest(message.topic, offset)
                     && superseded.is_none_or(|number| *number < task.number)
-                    && !self.commands.heard().has_newer(
+                    && !self.commands.heard().is_outdated(
                         message,
                         &subscriber.client_id,
                         clock.wall_ms,

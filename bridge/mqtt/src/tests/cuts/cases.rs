@@ -20,7 +20,7 @@ fn site(acknowledge_alone: bool) -> World {
     world
 }
 
-fn heal(world: &mut World) {
+pub(super) fn heal(world: &mut World) {
     world.cluster.isolate(&[]);
     world.wait("the cuts are merged", |world| {
         (0..world.cluster.machines.len()).all(|at| world.gateway(at).status().cut.is_none())

@@ -3,10 +3,11 @@
 //! ```text
 //! scene  the site and its faults      client  a device      checker  the promise
 //! cases  single situations            interrupted  faults at each step of a merge or publish
-//! brief  faults that end before the gateway serves alone
+//! brief  faults that end before the gateway serves alone      alarms  their commands
 //! plant  commands, a shared subscription and ACLs      together  their promises across cuts
 //! ```
 
+mod alarms;
 mod brief;
 mod cases;
 mod checker;

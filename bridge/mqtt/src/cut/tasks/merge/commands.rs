@@ -28,7 +28,8 @@ struct Command {
     id: CommandId,
     topic: String,
     offset: i64,
-    retained_ms: Option<i64>,
+    time_ms: i64,
+    is_retained: bool,
     /// The clients and shared subscriptions that were connected when it was sent.
     connected: Vec<u64>,
 }
@@ -57,7 +58,8 @@ impl Commands {
             id: CommandId::of(&message),
             topic: message.topic.into(),
             offset,
-            retained_ms: message.retain.then_some(message.time.min(sent_ms)),
+            time_ms: message.time.min(sent_ms),
+            is_retained: message.retain,
             connected: Mark::receivers(&String::from_utf8_lossy(connected)).collect(),
         });
         if self.open.len() > OPEN_MAX
@@ -102,12 +104,11 @@ impl Command {
     /// Adds its receivers to a list, and returns whether any is new. The state of a subscriber that
     /// is still here counts for more than its connection back then.
     fn list(&self, delivery: &mut Delivery, moved: &SmallSet<Key>, list: &mut Receipts) -> bool {
-        let is_retained = self.retained_ms.is_some();
-        let here = delivery.receivers((&self.topic, self.offset), is_retained, moved);
+        let here = delivery.receivers((&self.topic, self.offset), self.is_retained, moved);
         let gone = self.connected.iter().filter(|it| !here.contains_key(*it));
         let mut has_new = false;
         for receiver in gone.chain(here.iter().filter(|it| *it.1).map(|it| it.0)) {
-            has_new |= list.add(self.id, *receiver, self.retained_ms);
+            has_new |= list.add(self.id, *receiver, self.time_ms);
         }
         has_new
     }
