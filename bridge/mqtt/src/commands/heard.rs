@@ -22,6 +22,10 @@ const TOPICS_MAX: usize = 1_000;
 /// Time after a merge within which the site's results replace the retained commands.
 const RETAINED_WITHIN_MS: u64 = 60_000;
 
+/// After a failover, the site may compute the results of readings that are this much older than a
+/// command of the cut. One that seems older still is more likely due to a clock that was set back.
+const OVERTAKEN_WITHIN_MS: i64 = 600_000;
+
 /// The list of one gateway. Its fields are stored by position.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Receipts {
@@ -117,15 +121,23 @@ impl HeardAlone {
         self.0.get(&node).cloned().unwrap_or_default()
     }
 
-    /// Whether a client or a shared subscription has had this command during a cut. A subscription
-    /// that has begun at a later offset than the cut gets a retained one again, because the site
-    /// did not have it yet when the subscription asked for it.
+    /// Whether a client or a shared subscription has had this command, or a newer one, during a
+    /// cut. A subscription that has begun at a later offset than the cut gets a retained one again,
+    /// because the site did not have it yet when the subscription asked for it.
     #[inline]
     pub fn has(&self, message: &Message, name: &str, subscribed_at: impl Fn() -> i64) -> bool {
         if self.0.is_empty() || !message.is_command() || !Safeguard::HeardAlone.holds() {
             return false;
         }
-        let receipt = CommandId::of(message).receipt(recipient_of(name));
+        let id = CommandId::of(message);
+        let receiver = recipient_of(name);
+        let topic = id.topic_for(receiver);
+        let newer = id.time.saturating_add(1)..id.time.saturating_add(OVERTAKEN_WITHIN_MS);
+        let mut newest = self.0.values().flat_map(|list| &list.newest);
+        if newest.any(|(other, time)| *other == topic && newer.contains(time)) {
+            return true;
+        }
+        let receipt = id.receipt(receiver);
         let mut lists = self.0.values().filter(|list| list.index.contains(&receipt));
         lists.any(|list| !message.retain || subscribed_at() <= list.cut_from)
     }

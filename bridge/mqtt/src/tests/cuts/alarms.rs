@@ -137,3 +137,16 @@ fn an_older_command_of_the_other_side_does_not_follow_one_from_the_cut() {
     heal(&mut world);
     assert_eq!(near.drain(&mut world), ["on"]);
 }
+
+#[test]
+fn an_older_result_that_the_site_writes_after_the_merge_does_not_follow_one_from_the_cut() {
+    let mut world = site(false);
+    let mut near = horn(&mut world, LONE, "near", true);
+    cut_off(&mut world);
+    let time = runtime::wall_ms();
+    result_alone(&mut world, time, "on");
+    heal(&mut world);
+    result_in_site(&mut world, time - 2_000, "off");
+    result_in_site(&mut world, time, "on");
+    assert_eq!(near.drain(&mut world), ["on"]);
+}
