@@ -5,7 +5,9 @@ from .features import queries, sinks, trouble
 
 def hide_a_loss(life):
     sinks.have_a_record_rejected(life)
+    known = {gateway: losses.copy() for gateway, losses in life.losses.items()}
     trouble.acknowledge(life, life.some_gateway())
+    life.losses.update(known)
 
 
 def raise_a_false_alarm(life):
