@@ -80,8 +80,7 @@ impl Transactions {
             if let Some(first_offset) =
                 first.filter(|_| header.marker.is_some_and(|it| !it.committed))
             {
-                let aborted =
-                    AbortedTransaction { producer_id, first_offset, ..Default::default() };
+                let aborted = AbortedTransaction { producer_id, first_offset };
                 self.aborted.push((aborted, offset));
             }
         } else if header.is_transactional() && header.records_count > 0 {
