@@ -65,7 +65,7 @@ fn grace(problem: &Problem) -> Option<Duration> {
     }
     match problem.label.as_str() {
         "NO CONTROLLER" | "NO LEADER" | "LINK BROKEN" | "QUERY WAITING" | "MIRROR DOWN"
-        | "SOURCE DOWN" | "NOT REPORTING" => Some(RETRY),
+        | "NOT REPORTING" => Some(RETRY),
         "GATEWAY OFFLINE" | "UNDER-REPLICATED" | "NO REDUNDANCY" | "ONE COPY" | "ONE VOTER"
         | "CLOCK" | "CLOCKS DIFFER" | "DOWNLINK NO TOPIC" => Some(REBOOT),
         "CARD WEAR" | "CARD LIFE" => Some(BURST),
