@@ -13,13 +13,13 @@ mod http;
 mod noise;
 mod serve;
 mod status;
-mod tls;
 
 use std::process::ExitCode;
 use weir_config as config;
 use weir_driver as driver;
 use weir_machine as machine;
 use weir_storage as storage;
+use weir_tls as tls;
 
 /// Runs the command named on the command line.
 pub fn main() -> ExitCode {

@@ -9,7 +9,7 @@ const CRATE_LINES_MAX: usize = 32_000;
 
 /// Each crate's directory, its name after `weir-`, and the crates that it may depend on. It may
 /// also use their dependencies.
-const CRATES: [(&str, &str, &[&str]); 21] = [
+const CRATES: [(&str, &str, &[&str]); 22] = [
     ("core/protocol", "protocol", &[]),
     ("core/log", "log", &["protocol"]),
     ("core/quorum", "quorum", &["protocol"]),
@@ -28,8 +28,9 @@ const CRATES: [(&str, &str, &[&str]); 21] = [
     ("edge-node/config", "config", &["core", "admin", "machine"]),
     ("edge-node/rollout", "rollout", &["config"]),
     ("edge-node/storage", "storage", &["config"]),
+    ("edge-node/tls", "tls", &["storage"]),
     ("edge-node/driver", "driver", &["storage", "rollout"]),
-    ("edge-node", "edge-node", &["driver"]),
+    ("edge-node", "edge-node", &["driver", "tls"]),
     ("edge-node/bin", "bin", &["edge-node"]),
 ];
 

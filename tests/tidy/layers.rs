@@ -15,7 +15,7 @@ const NET: Layers =
 const CLIENT: Layers = &["reserved", "compress", "headers", "*", "centre"];
 const MIRROR: Layers = &["*", "fleet"];
 const ADMIN: Layers = &["text", "*"];
-const EDGE_NODE: Layers = &["tls", "status", "gateway", "http", "serve", "cli"];
+const EDGE_NODE: Layers = &["status", "gateway", "http", "serve", "cli"];
 
 /// The first names of the paths that follow `prefix`, including those in a `{..}` group.
 fn names_after(code: &str, prefix: &str) -> Vec<String> {

@@ -9,7 +9,6 @@ use std::borrow::Cow;
 const MOVED: &[(&str, &str)] = &[
     ("weir::gateway::origin", "weir::gateway::guard"),
     ("weir::http::record_access", "weir::http::look"),
-    ("weir::tls::generated", "weir::tls::made"),
     ("weir_admin", "weir::admin"),
     ("weir_client", "weir_bridge::client"),
     ("weir_client::cursor", "weir_bridge::client::read"),
@@ -54,6 +53,8 @@ const MOVED: &[(&str, &str)] = &[
     ("weir_sink", "weir_bridge::sink"),
     ("weir_sql", "weir_bridge::query"),
     ("weir_storage", "weir::storage"),
+    ("weir_tls", "weir::tls"),
+    ("weir_tls::generated", "weir::tls::made"),
 ];
 
 /// Returns the target under which a module logs.
@@ -99,7 +100,7 @@ mod tests {
             let directory = match name.strip_prefix("weir_") {
                 None => "edge-node".to_string(),
                 Some("core") => "core".to_string(),
-                Some(name @ ("admin" | "config" | "driver" | "machine" | "storage")) => {
+                Some(name @ ("admin" | "config" | "driver" | "machine" | "storage" | "tls")) => {
                     format!("edge-node/{name}")
                 }
                 Some(name @ ("log" | "protocol" | "quorum")) => format!("core/{name}"),

@@ -14,9 +14,6 @@ mod tests;
 
 pub use expiry::{Expiries, Expiry, WARNING_SECONDS, system_ca_age_seconds};
 
-use crate::config::{Address, Config};
-use crate::machine;
-use crate::storage::backup::keys;
 use generated::Ca;
 use log::{info, warn};
 use rustls::ServerConfig;
@@ -32,9 +29,12 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, Thread};
 use std::time::Duration;
+use weir_config::{Address, Config};
+use weir_machine as machine;
 use weir_net::runtime::lock;
 use weir_net::tls::{Acceptor, ClientVerifier, Clock, files, provider};
 use weir_protocol::limits::Memory;
+use weir_storage::backup::keys;
 
 /// The interval at which the files are polled. The machine's addresses are polled less often.
 const POLL_EVERY: Duration = Duration::from_secs(1);
@@ -46,7 +46,7 @@ const RSA_DELAY: Duration = Duration::from_secs(10);
 /// The source of the certificates.
 #[derive(Debug)]
 struct Source {
-    settings: crate::config::Tls,
+    settings: weir_config::Tls,
     data: PathBuf,
     ca: Ca,
     /// Configured names of the gateway, in addition to the machine's own.
@@ -134,7 +134,7 @@ impl Source {
         let addresses = addresses.chain(cluster.secret_file.as_ref().map(|_| &cluster.peer.listen));
         let mut names: Vec<String> = addresses.map(|address| address.host.clone()).collect();
         for listen in [&config.mqtt.listen_tls, &config.mqtt.websocket_tls] {
-            let style = crate::config::Style { schemes: &[], port: None, allows_wildcard: true };
+            let style = weir_config::Style { schemes: &[], port: None, allows_wildcard: true };
             names.extend(Address::read(listen, style).map(|address| address.host));
         }
         names.extend(config.http.host_names.iter().cloned());

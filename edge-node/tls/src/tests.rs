@@ -172,7 +172,7 @@ fn the_age_of_the_system_cas_counts_only_while_a_mirror_trusts_them() {
         let text =
             format!("[[mirror]]\nname = 'a'\nbootstrap = ['a:9093']\ntopics = ['a']\n{keys}");
         let file = directory.write("weir.toml", text);
-        let config = crate::config::load(Some(&file), std::iter::empty(), &[]).unwrap();
+        let config = weir_config::load(Some(&file), std::iter::empty(), &[]).unwrap();
         fs::File::open(&cas).unwrap().set_modified(written).unwrap();
         system_ca_age_seconds(&config, &cas).map(|seconds| seconds / 86_400)
     };

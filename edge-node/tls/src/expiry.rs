@@ -6,14 +6,14 @@
 //! them are always about to expire, and the danger is a new one that the file lacks.
 
 use super::{Stamp, stamp};
-use crate::config::kept::is_file_key;
-use crate::config::{Config, Origin};
 use serde::{Deserialize, Serialize};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use weir_admin::text::moment::Moment;
 use weir_client::Sasl;
+use weir_config::kept::is_file_key;
+use weir_config::{Config, Origin};
 use weir_net::runtime::lock;
 use weir_net::tls::met::{self, Peer};
 use weir_net::tls::{Certificate, files};

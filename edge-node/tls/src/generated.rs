@@ -15,9 +15,6 @@
 //! cannot be written, the certificate is used from memory.
 
 use super::issuer::{Issuer, is_issued_by};
-use crate::config::Tls;
-use crate::storage::backup::keys::{self, CA_FILE, CA_KEY_FILE, ECDSA_FILE, RSA_FILE, directory};
-use crate::storage::{is_restored, random, replace};
 use log::warn;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
@@ -31,7 +28,10 @@ use rustls::sign::CertifiedKey;
 use std::fs;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
+use weir_config::Tls;
 use weir_net::tls::{Certificate, files, provider};
+use weir_storage::backup::keys::{self, CA_FILE, CA_KEY_FILE, ECDSA_FILE, RSA_FILE, directory};
+use weir_storage::{is_restored, random, replace};
 
 /// Certificates are valid from 1970, for clients that have no clock either. Apple's limit of 825
 /// days applies only to certificates that start after July 2019.
@@ -200,7 +200,7 @@ fn temporary(error: &str) -> Result<CertifiedKey, String> {
          the gateway when the directory can be written"
     );
     let key = new_key()?;
-    let certificate = params(&crate::machine::name()).self_signed(&key);
+    let certificate = params(&weir_machine::name()).self_signed(&key);
     parse(&(certificate.map_err(cannot_make)?.pem() + &key.serialize_pem()))
 }
 
@@ -249,7 +249,7 @@ fn new_ca() -> Result<(String, String), String> {
     // The number distinguishes the CAs of different cards in a client's trust store.
     let public = key.public_key_raw();
     let number: String = public.iter().rev().take(4).map(|byte| format!("{byte:02x}")).collect();
-    let mut params = params(&format!("Weir CA {number} of {}", crate::machine::name()));
+    let mut params = params(&format!("Weir CA {number} of {}", weir_machine::name()));
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     let certificate = params.self_signed(&key).map_err(cannot_make)?;
@@ -268,7 +268,7 @@ fn params(name: &str) -> CertificateParams {
 /// Returns a certificate and its key in PEM format. The key is a new one if none is given.
 fn issue(issuer: &Issuer, names: &[String], key: Option<KeyPair>) -> Result<String, String> {
     let key = key.map_or_else(new_key, Ok)?;
-    let mut params = params(&crate::machine::name());
+    let mut params = params(&weir_machine::name());
     // rcgen would derive it from the key, and Firefox rejects a serial number that is used twice.
     let serial: [u8; 16] = random()?;
     params.serial_number = Some(serial.to_vec().into());
