@@ -79,6 +79,7 @@ fn serve_once(config: &Config, layers: &Arc<Layers>) -> Result<Next, String> {
         return Ok(Next::Restart);
     }
     let (store, file) = Store::open(&config.node.data, config.node.id, &config.flash)?;
+    weir_rollout::keep_log_lines(config);
     let crashes = Crashes::open(&config.node.data);
     config.log_warnings();
     let executor = Rc::new(LocalExecutor::new());

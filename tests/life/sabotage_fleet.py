@@ -1,6 +1,8 @@
 """Deliberate violations of what `weir fleet` must show."""
 
-from .features import fleet, rollouts
+import json
+
+from .features import fleet, questions, rollouts
 from .gateways import Site
 from .waiting import wait_until
 
@@ -28,12 +30,20 @@ def withdraw_a_permission(life):
     wait_until(lambda: not rollouts.accepts(gateway, host), "the order stays in use")
 
 
+def repeat_a_pulled_record(life):
+    questions.ask_from_the_centre(life)
+    (topic, serial), values = next(iter(life.pulls.items()))
+    record = "--header", f"weir.pull={serial}", "--value", json.dumps(values[0])
+    life.centre_site.gateways[0].cli("produce", topic, *record)
+
+
 def is_shown_as(life, kind):
     return any(kind in fleet.kinds(row) for row in fleet.read_rows(life).values())
 
 
 BY_NAME = {
     "NeverLockedOut": (withdraw_a_permission, {"mirror", "fleet", "rollouts"}),
+    "UpstreamExactlyOnce/pull": (repeat_a_pulled_record, {"mirror", "fleet", "rollouts"}),
     "FleetSeesTheTruth/conflict": (start_a_second_card, {"mirror", "fleet"}),
     "FleetSeesTheTruth/silent": (stop_reporting, {"mirror", "fleet"}),
 }

@@ -171,6 +171,7 @@ fn every_check_of_the_mirror_finds_a_deliberate_violation() {
         ("UpstreamExactlyOnce/group", "would skip"),
         ("UpstreamExactlyOnce/order", "orders-0 has"),
         ("UpstreamExactlyOnce/loop", "has returned to its origin"),
+        ("UpstreamExactlyOnce/pull", "has copied 61 of 60"),
         ("Bounded/budget", "bytes of a budget"),
         ("CommandsOnce", "twice"),
         ("CommandsOnce/receipt", "but its receipts say"),

@@ -311,6 +311,29 @@ pub fn compress(codec: Codec, section: &[u8]) -> io::Result<Vec<u8>> {
     }
 }
 
+/// Like [`compress`], for records that are sent once over a link that may be metered.
+///
+/// Readings with origin headers get a quarter smaller from zstd's optimal parser, at a fiftieth of
+/// the speed. With these small tables it needs 1.4 MiB, where levels 16 to 19 need 9 for no gain.
+pub fn compress_tightly(codec: Codec, section: &[u8]) -> io::Result<Vec<u8>> {
+    use zstd::zstd_safe::{CParameter, Strategy};
+    if codec != Codec::Zstd {
+        return compress(codec, section);
+    }
+    let mut compressor = zstd::bulk::Compressor::new(ZSTD_LEVEL)?;
+    for parameter in [
+        CParameter::Strategy(Strategy::ZSTD_btopt),
+        CParameter::HashLog(16),
+        CParameter::ChainLog(17),
+        CParameter::SearchLog(2),
+        CParameter::MinMatch(4),
+        CParameter::TargetLength(256),
+    ] {
+        compressor.set_parameter(parameter)?;
+    }
+    compressor.compress(section)
+}
+
 fn snappy_blocks(section: &[u8]) -> io::Result<Vec<u8>> {
     let mut out = XERIAL_HEADER.to_vec();
     let mut encoder = snap::raw::Encoder::new();

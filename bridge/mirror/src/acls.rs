@@ -22,7 +22,7 @@ pub struct Right {
 }
 
 /// The operations on a topic, and the reason for them.
-type TopicAccess = (&'static [&'static str], &'static str);
+pub(crate) type TopicAccess = (&'static [&'static str], &'static str);
 
 const TOPIC: TopicAccess = (
     &["Create", "Describe", "DescribeConfigs", "Alter", "Read", "Write"],
@@ -140,7 +140,7 @@ pub fn site_rights_warning(route: &Route) -> Option<String> {
     ))
 }
 
-fn identity_rights(prefix: &str, is_transactional: bool) -> Vec<Right> {
+pub(crate) fn identity_rights(prefix: &str, is_transactional: bool) -> Vec<Right> {
     let right = |resource, operations, why| Right {
         resource,
         name: prefix.into(),
@@ -171,7 +171,10 @@ fn downward_rights(
     topics.chain(group).chain(receipts.map(|name| topic_right((name, false), RECEIPTS))).collect()
 }
 
-fn topic_right((name, is_prefix): (String, bool), (operations, why): TopicAccess) -> Right {
+pub(crate) fn topic_right(
+    (name, is_prefix): (String, bool),
+    (operations, why): TopicAccess,
+) -> Right {
     Right { resource: "topic", name, is_prefix, operations, why }
 }
 

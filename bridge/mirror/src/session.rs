@@ -386,6 +386,8 @@ impl<'a> Session<'a> {
     async fn turn(&mut self, batch_set: &BatchSet) -> bool {
         let (turn, start) = (&self.state.turn, runtime::now());
         turn.set_waiting(!batch_set.parts.is_empty() || self.pipeline.writer.has_backlog());
+        let is_catching_up = batch_set.is_full || self.pipeline.writer.has_backlog();
+        self.pipeline.route.handle().update(|status| status.is_catching_up = is_catching_up);
         loop {
             if self.pipeline.route.handle().paused() {
                 return false;

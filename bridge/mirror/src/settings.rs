@@ -44,6 +44,8 @@ pub struct Route {
     pub receipts: Option<String>,
     /// The topic pattern and the QoS of each downlink of the gateway, for a downward route.
     pub downlinks: Vec<(String, u8)>,
+    /// The site's name, if it answers questions. A downward route does not copy those back.
+    pub answers_as: Option<String>,
     pub start: StartAt,
     /// `false` for a target without transactions: records may then arrive twice after a failure.
     pub transactional: bool,
@@ -172,6 +174,7 @@ impl Default for Route {
             expire_after: None,
             receipts: None,
             downlinks: Vec::new(),
+            answers_as: None,
             start: StartAt::Earliest,
             transactional: true,
             linger_ms: None,
@@ -196,6 +199,13 @@ impl Route {
             (None, _) if self.partition == Partitioning::Site => LINGER_SHARED,
             (None, _) => LINGER,
         }
+    }
+
+    /// Whether the site itself writes a topic at the centre, apart from its mirrors' topics.
+    pub(super) fn is_own_reply(&self, topic: &str) -> bool {
+        let own = self.answers_as.as_ref().and_then(|it| topic.strip_prefix(it)?.strip_prefix('.'));
+        self.receipts.as_deref() == Some(topic)
+            || own.is_some_and(|name| name == "answers" || name.ends_with(".pulled"))
     }
 
     /// The site's name, if the route uses shared topics.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use weir_protocol::auth::{Authorizer, CLUSTER, Client, Operation, Principal, ResourceType};
 
+use weir_client::TopicFilter;
 use weir_net::auth::User;
 use weir_schema::rest;
 
@@ -31,6 +32,8 @@ pub struct Access {
     principal: Principal,
     host: String,
     is_removed: bool,
+    /// The only topics that a question from the centre may use.
+    scope: Option<TopicFilter>,
 }
 
 impl Owner {
@@ -62,12 +65,20 @@ impl Owner {
             host: self.host.clone(),
             is_removed: self.is_listed && !name.is_some_and(|name| rights.has_user(name)),
             rights,
+            scope: None,
         }
     }
 }
 
 impl Access {
+    pub fn within(self, scope: Option<TopicFilter>) -> Access {
+        Access { scope, ..self }
+    }
+
     pub fn may(&self, operation: Operation, topic: &str) -> bool {
+        if self.scope.as_ref().is_some_and(|scope| !scope.matches(topic)) {
+            return false;
+        }
         // Internal topics hold the site's key and its devices' sessions.
         if self.principal == Principal::Gateway && weir_client::reserved::is_reserved(topic) {
             return false;

@@ -51,7 +51,7 @@ pub use format::Record;
 pub use limits::STATEMENT_BYTES_MAX;
 pub use shared::FindSkips;
 pub use sql::{Declaration, Piece, split};
-pub use statement::{Column, Options, Outcome, Rows};
+pub use statement::{Column, Options, Outcome, Rows, question};
 pub use status::{Counters, QueryState, QueryStatus};
 
 use std::sync::{Arc, Mutex};
@@ -62,9 +62,10 @@ use async_channel::{Receiver, Sender};
 
 use run::alone::DestinationOf;
 use shared::Shared;
-use weir_client::{AlarmLink, FollowerKind, LocalNode, hold_from};
+use weir_client::{AlarmLink, FollowerKind, LocalNode, TopicFilter, hold_from};
 use weir_net::auth::{Authority, User};
 use weir_net::runtime::{LocalBoxed, lock, within};
+use weir_protocol::auth::Principal;
 use weir_protocol::small::OrderBy;
 use weir_schema::{Registry, STACK_BYTES};
 
@@ -196,9 +197,25 @@ impl Queries {
         }
         Box::pin(async move {
             let mut notify = Notify(Some(self));
-            let outcome = statement::execute(&self.shared, piece, user, options).await;
+            let outcome = statement::execute(&self.shared, piece, user, (options, None)).await;
             notify.0.take_if(|_| matches!(outcome, Ok(Outcome::Rows(_))));
             outcome
+        })
+    }
+
+    /// Runs a [`question`] from the centre, which may read only the topics in `scope`.
+    pub fn ask<'a>(
+        &'a self,
+        text: &'a str,
+        scope: TopicFilter,
+    ) -> LocalBoxed<'a, Result<Box<Rows>>> {
+        Box::pin(async move {
+            let user = User { principal: Principal::Gateway, host: String::new() };
+            let options = (Options::default(), Some(scope));
+            match statement::execute(&self.shared, question(text)?, &user, options).await? {
+                Outcome::Rows(rows) => Ok(rows),
+                Outcome::Done(_) => unreachable!("a SELECT has rows"),
+            }
         })
     }
 

@@ -18,6 +18,7 @@ mod error;
 pub mod fleet;
 pub mod groups;
 pub mod history;
+pub mod holdings;
 pub mod index;
 pub mod level;
 pub mod mirror;

@@ -168,7 +168,7 @@ impl Search {
         let filter = Filter {
             since: Some(since),
             until: Some(self.request.until),
-            sensor: Some(sensor.clone()),
+            sensors: vec![sensor.clone()],
             ..Filter::default()
         };
         let (resolution, selection) = (Resolution::Step(step_ms), filter.selection());

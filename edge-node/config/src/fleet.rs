@@ -5,6 +5,7 @@ use super::section::{Section, nearest};
 use super::setting::spell_duration;
 use std::time::Duration;
 use weir_admin::text::units::parse_duration;
+use weir_client::TopicFilter;
 use weir_mirror::fleet::Settings;
 use weir_mirror::fleet::orders::Policy;
 use weir_mirror::fleet::record::{LABELS_MAX, check_label, check_name};
@@ -33,7 +34,7 @@ pub fn name(section: &mut Section, cluster: &Cluster) -> Option<String> {
 }
 
 /// Reads the rest of the section.
-pub fn fleet(mut section: Section, name: Option<String>, routes: &[Route]) -> Option<Settings> {
+pub fn fleet(mut section: Section, name: Option<String>, routes: &mut [Route]) -> Option<Settings> {
     let labels = section.section("labels").into_strings(check_label, str::to_string);
     if labels.len() > LABELS_MAX {
         section.fail(&format!("labels has {} entries; the limit is {LABELS_MAX}", labels.len()));
@@ -47,6 +48,10 @@ pub fn fleet(mut section: Section, name: Option<String>, routes: &[Route]) -> Op
     let chosen = section.string("mirror");
     let has_keys = chosen.is_some() || interval.or(sensor_timeout).is_some() || !labels.is_empty();
     let orders = policy(&mut section);
+    let readable = section.strings("readable");
+    if let Err(why) = TopicFilter::new(readable.as_deref().unwrap_or_default()) {
+        section.fail(&format!("readable {why}"));
+    }
     if name.is_none() && (has_keys || orders.is_some()) {
         let message = "the site needs a name, such as name = \"pump-07\" or name = \"{hostname}\"";
         section.check(Err(message.into()));
@@ -55,6 +60,13 @@ pub fn fleet(mut section: Section, name: Option<String>, routes: &[Route]) -> Op
         let mirror = mirror(chosen, routes).inspect_err(|why| section.fail(why));
         let (mirror, interval) = (mirror.unwrap_or_default(), interval.unwrap_or(INTERVAL));
         section.show("mirror", &mirror.as_deref().unwrap_or_default());
+        let orders = orders.map(|policy| {
+            let readable = readable.unwrap_or_else(|| mirrored(routes, mirror.as_deref()));
+            Policy { readable, ..policy }
+        });
+        if orders.as_ref().is_some_and(Policy::allows_questions) {
+            routes.iter_mut().for_each(|route| route.answers_as = Some(name.clone()));
+        }
         Settings { name, labels, mirror, interval, sensor_timeout, orders }
     });
     section.finish();
@@ -70,7 +82,17 @@ fn policy(section: &mut Section) -> Option<Policy> {
     }
     let range = Duration::from_secs(2)..=INTERVAL_MAX;
     let confirm_within = section.duration_or("confirm_within", range, CONFIRM_WITHIN);
-    Some(Policy { keys: keys?, may_set, confirm_within })
+    Some(Policy { keys: keys?, may_set, confirm_within, readable: Vec::new() })
+}
+
+/// The patterns of the topics that go to the same cluster as the reports.
+fn mirrored(routes: &[Route], reporter: Option<&str>) -> Vec<String> {
+    let centre = routes.iter().find(|route| Some(&*route.name) == reporter);
+    let leads_there = |route: &&Route| {
+        route.direction == Direction::Up
+            && centre.is_some_and(|it| it.bootstrap.iter().any(|it| route.bootstrap.contains(it)))
+    };
+    routes.iter().filter(leads_there).flat_map(|route| route.topics.clone()).collect()
 }
 
 /// Returns the name of the route to report through.

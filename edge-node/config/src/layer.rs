@@ -6,9 +6,11 @@
 #[cfg(test)]
 mod tests;
 
+use super::fleet::SITE;
 use super::section::{expand, nearest};
 use super::tree::{self, Kind, Source, Table, Value};
 use super::{Config, Sources, credentials, enrolment, read};
+use weir_admin::holdings::Outlet;
 use weir_mirror::fleet::orders::is_within;
 
 pub const BYTES_MAX: usize = 64 << 10;
@@ -16,15 +18,16 @@ pub const BYTES_MAX: usize = 64 << 10;
 /// The name of a layer in error messages.
 pub(super) const NAME: &str = "the order";
 
-/// The sections that `fleet.orders_may_set` can list, and the four permissions that name none.
+/// The sections that `fleet.orders_may_set` can list, and the six permissions that name none.
 const PERMISSIONS: &str = "auth connect flash fleet http kafka mirror mqtt queries schemas sink \
-                           tls topic_defaults uplink commands credentials release secrets";
+                           tls topic_defaults uplink commands credentials logs read release \
+                           secrets";
 
 /// These say who a gateway is and whom it obeys, or cannot be undone.
 const FIXED: &str = "node cluster peer fleet.name fleet.labels fleet.order_keys \
                      fleet.orders_may_set fleet.confirm_within flash.path flash.bytes \
                      flash.slot_bytes fleet.enrol_username fleet.enrol_password_file \
-                     fleet.enrol_bootstrap fleet.enrol_sasl";
+                     fleet.enrol_bootstrap fleet.enrol_sasl fleet.readable";
 
 pub(super) const NAMED_LISTS: [&str; 3] = ["mirror", "sink", "mqtt.source"];
 pub const REPLACED_LISTS: [&str; 2] = ["mqtt.rule", "mqtt.downlink"];
@@ -74,7 +77,9 @@ impl Sources {
                 format!("it changes the credentials of {section} or their destination, but {why}")
             })?;
         }
-        let config = Config { has_file_settings, ..read(values)? };
+        let mut config = Config { has_file_settings, ..read(values)? };
+        // An ordered mirror must not open its topics to questions.
+        config.fleet.iter_mut().for_each(|fleet| fleet.orders = Some(policy.clone()));
         match config.fleet.as_ref().is_some_and(|fleet| fleet.mirror.is_some()) {
             true => Ok(config),
             false => Err("it leaves the site no mirror to report through".into()),
@@ -90,6 +95,42 @@ pub fn keys(text: &str) -> Vec<String> {
 /// The same, with their values.
 pub fn values(text: &str) -> Vec<(String, String)> {
     parse(NAME, text).map(|layer| named_keys("", &layer)).unwrap_or_default()
+}
+
+/// The upward mirrors and the sinks that a site would have with a layer, given its `own`.
+pub fn outlets(text: &str, site: &str, mut own: Vec<Outlet>) -> Vec<Outlet> {
+    let layer = parse(NAME, text).unwrap_or_default();
+    for (list, is_sink) in [("mirror", false), ("sink", true)] {
+        for item in layer.get(list).into_iter().flat_map(tables) {
+            let text = |key| item.get(key).map(|it| spelled(it).replace(SITE, site));
+            let texts = |key| match &item.get(key)?.kind {
+                Kind::Array(items) => {
+                    Some(items.iter().map(|it| spelled(it).replace(SITE, site)).collect())
+                }
+                _ => Some(vec![text(key)?]),
+            };
+            let name = text("name").unwrap_or_default();
+            let known = own.extract_if(.., |it| (it.is_sink, &it.name) == (is_sink, &name)).next();
+            let known = known.unwrap_or_default();
+            let is = |key, value, otherwise| text(key).map_or(otherwise, |it| it == value);
+            let address = |it: String| it.rsplit("://").next().unwrap_or_default().to_string();
+            let brokers =
+                texts("bootstrap").map(|all: Vec<String>| all.into_iter().map(address).collect());
+            own.extend((!is("direction", "down", false)).then(|| Outlet {
+                topics: texts("topics").unwrap_or(known.topics),
+                bootstrap: brokers.unwrap_or(known.bootstrap),
+                prefix: text("prefix").unwrap_or(known.prefix),
+                starts_at_latest: is("start", "latest", known.starts_at_latest),
+                is_live_first: is("order", "live-first", known.is_live_first),
+                has_gzip: is("gzip", "true", known.has_gzip),
+                is_sink,
+                name,
+            }));
+        }
+    }
+    // The rest of a downward mirror's keys are in the site's own file.
+    own.retain(|it| it.is_sink || !it.bootstrap.is_empty());
+    own
 }
 
 /// Removes the name or number of a mirror, a rule or the like from the key of a [`crate::Setting`].

@@ -260,14 +260,14 @@ fn read(mut values: Table) -> Result<Config, String> {
     let site = name.clone().or(login.as_ref().map(|_| UNNAMED.into()));
     let mqtt = bridge::mqtt(root.section("mqtt"), schemas.is_some());
     let (sections, uplink) = (root.sections("mirror"), root.section("uplink"));
-    let mirrors = mirror::routes(sections, uplink, site.as_deref(), &mqtt.downlink);
+    let mut mirrors = mirror::routes(sections, uplink, site.as_deref(), &mqtt.downlink);
     let mut config = Config {
         has_file_settings: false,
         node,
         cluster,
         kafka: kafka(root.section("kafka")),
         mqtt,
-        fleet: fleet::fleet(fleet, site, &mirrors),
+        fleet: fleet::fleet(fleet, site, &mut mirrors),
         mirrors,
         enrolment: None,
         sinks: sink::sinks(root.sections("sink")),

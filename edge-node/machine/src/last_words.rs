@@ -139,6 +139,7 @@ fn write(parts: &[&[u8]]) {
         // A dying process can do nothing about a failure.
         let _ = setup.file.write_at(&text, setup.position);
     }
+    crate::recent::save();
 }
 
 #[cfg(test)]

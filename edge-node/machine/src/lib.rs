@@ -5,6 +5,7 @@ pub mod files;
 pub mod gauge;
 pub mod last_words;
 pub mod memory;
+pub mod recent;
 
 use std::fs;
 use std::io;

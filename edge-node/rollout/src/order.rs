@@ -14,6 +14,7 @@
 
 use crate::Result;
 use crate::keys::{KeyList, Keys};
+use crate::question::Question;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use weir_admin::fleet::has_label;
@@ -114,11 +115,22 @@ pub struct Release {
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Command {
     Restart,
-    Pause { mirror: String },
-    Resume { mirror: String },
-    Verify { mirror: String, since_ms: Option<i64> },
-    Acknowledge { label: Option<String> },
+    Pause {
+        mirror: String,
+    },
+    Resume {
+        mirror: String,
+    },
+    Verify {
+        mirror: String,
+        since_ms: Option<i64>,
+    },
+    Acknowledge {
+        label: Option<String>,
+    },
     Diagnostics,
+    /// Release 0.4 rejects it.
+    Ask(Question),
 }
 
 impl Order {
@@ -185,11 +197,24 @@ impl Order {
         parts.into_iter().flatten().collect()
     }
 
+    pub fn question(&self) -> Option<&Question> {
+        match &self.command {
+            Some(Command::Ask(question)) => Some(question),
+            _ => None,
+        }
+    }
+
     /// Whether a site can take only one of the two, although they differ.
     pub fn crosses(&self, other: &Order) -> bool {
-        let parts = |Order { change, command, .. }: &Order| {
-            let Change { queries, release, .. } = change;
-            [change.has_layer(), queries.is_some(), release.is_some(), command.is_some()]
+        let parts = |order @ Order { change, command, .. }: &Order| {
+            let (Change { queries, release, .. }, asks) = (change, order.question().is_some());
+            [
+                change.has_layer(),
+                queries.is_some(),
+                release.is_some(),
+                command.is_some() && !asks,
+                asks,
+            ]
         };
         self.serial == other.serial
             && (&self.change, &self.command) != (&other.change, &other.command)
@@ -244,6 +269,7 @@ impl Command {
             Command::Verify { .. } => "verify",
             Command::Acknowledge { .. } => "acknowledge",
             Command::Diagnostics => "diagnostics",
+            Command::Ask(question) => question.name(),
         }
     }
 }

@@ -9,6 +9,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeSet;
+use weir_admin::holdings::{Holdings, Outlet};
 use weir_client::OwnedRecord;
 use weir_mirror::fleet::record::{self, Key, SiteKey};
 use weir_net::runtime::wall_ms;
@@ -48,6 +49,9 @@ pub(crate) struct Inventory {
     pub authorities: Vec<String>,
     /// Whether it holds a password that the centre does not use yet.
     pub has_next_password: bool,
+    /// These two are empty unless orders may set mirrors or sinks.
+    pub holdings: Holdings,
+    pub own_outlets: Vec<Outlet>,
 }
 
 /// The result on one gateway.

@@ -9,7 +9,7 @@
 
 use base64ct::{Base64, Base64Unpadded, Encoding};
 use ring::digest::{SHA256, SHA512, digest};
-use ring::signature::{ED25519, UnparsedPublicKey};
+use ring::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
 
 /// Keeps a signature of a package or a commit from passing for that of an order.
 pub const NAMESPACE: &str = "weir-order";
@@ -39,14 +39,37 @@ pub fn signer(wanted: &str, message: &[u8], signature: &[u8]) -> Option<Vec<u8>>
         b"sha256" => digest(&SHA256, message),
         _ => return None,
     };
-    let mut signed = b"SSHSIG".to_vec();
-    for part in [namespace, reserved, hash, hashed.as_ref()] {
-        signed.extend((part.len() as u32).to_be_bytes());
-        signed.extend(part);
-    }
+    let signed = joined(b"SSHSIG", &[namespace, reserved, hash, hashed.as_ref()]);
     let bare = |typed| strings(typed).filter(|[name, _]| *name == KEY_TYPE.as_bytes());
     UnparsedPublicKey::new(&ED25519, bare(key)?[1]).verify(&signed, bare(proof)?[1]).ok()?;
     (namespace == wanted.as_bytes()).then(|| key.to_vec())
+}
+
+/// Signs an order as `ssh-keygen` does.
+pub fn sign(pair: &Ed25519KeyPair, message: &[u8]) -> Vec<u8> {
+    let (namespace, hashed) = (NAMESPACE.as_bytes(), digest(&SHA512, message));
+    let proof = pair.sign(&joined(b"SSHSIG", &[namespace, b"", b"sha512", hashed.as_ref()]));
+    let [key, proof] = [pair.public_key().as_ref(), proof.as_ref()].map(typed);
+    let blob = joined(b"SSHSIG\0\0\0\x01", &[&key, namespace, b"", b"sha512", &proof]);
+    format!("{BEGIN}\n{}\n{END}\n", Base64::encode_string(&blob)).into()
+}
+
+/// The content of a key's `.pub` file.
+pub fn public_line(pair: &Ed25519KeyPair) -> String {
+    format!("{KEY_TYPE} {}\n", Base64::encode_string(&typed(pair.public_key().as_ref())))
+}
+
+fn typed(bytes: &[u8]) -> Vec<u8> {
+    joined(b"", &[KEY_TYPE.as_bytes(), bytes])
+}
+
+fn joined(start: &[u8], strings: &[&[u8]]) -> Vec<u8> {
+    let mut bytes = start.to_vec();
+    for string in strings {
+        bytes.extend((string.len() as u32).to_be_bytes());
+        bytes.extend(*string);
+    }
+    bytes
 }
 
 /// Splits bytes that consist of exactly `N` strings.

@@ -4,8 +4,9 @@ use super::args::HttpTarget;
 use super::args::config::CheckArgs;
 use super::output::{lines, print};
 use super::{Failure, Outcome, sources};
-use crate::config::Address;
+use crate::config::{Address, Config};
 use crate::machine::memory;
+use weir_admin::holdings::{Holdings, Outlet};
 use weir_admin::text::units::{format_age, parse_bytes};
 use weir_mirror::{describe_edits, site_rights_warning};
 
@@ -49,14 +50,30 @@ pub fn command(args: &CheckArgs) -> Outcome {
     for warning in warnings.chain(files) {
         text += &format!("warning: {warning}\n");
     }
+    print(&(text + &lines(&first_sends(args, &config))))
+}
+
+/// Says what the mirrors and sinks would send again, or for the first time.
+fn first_sends(args: &CheckArgs, config: &Config) -> Vec<String> {
+    let (gateway, mut lines) = (running_gateway(args, config.http.listen.as_ref()), Vec::new());
     if !config.mirrors.is_empty() {
-        let gateway = running_gateway(args, config.http.listen.as_ref());
         let running = gateway.get::<weir_mirror::Status>("/api/v1/mirror");
         let edits = running.map(|running| describe_edits(&running.routes, &config.mirrors));
         let unknown = "the mirrors were not compared with a running gateway; see --http and --user";
-        text += &lines(&edits.unwrap_or_else(|_| vec![unknown.into()]));
+        lines = edits.unwrap_or_else(|_| vec![unknown.into()]);
     }
-    print(&text)
+    let wanted = Outlet::all(&config.mirrors, &config.sinks);
+    let has_history = config.node.data.read_dir().is_ok_and(|mut files| files.next().is_some());
+    match (!wanted.is_empty()).then(|| gateway.get::<Holdings>("/api/v1/holdings")) {
+        Some(Ok(holdings)) => lines.extend(holdings.forecast(&wanted)),
+        Some(Err(_)) if has_history && wanted.iter().any(|it| !it.starts_at_latest) => lines.push(
+            "a new mirror or sink first sends all stored records, unless it has start = \
+             \"latest\"; a running gateway can say what that costs"
+                .into(),
+        ),
+        _ => {}
+    }
+    lines
 }
 
 /// The gateway that the user has named, or else the one that listens where the file says.

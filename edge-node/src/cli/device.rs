@@ -59,8 +59,14 @@ fn list(target: &HttpTarget, search: &str, state: Option<&str>) -> Outcome {
             all.append(&mut group.devices);
         }
     }
+    let is_all = search.is_empty() && state.is_none();
+    let empty = if is_all { "no devices yet\n" } else { "no device matches\n" };
+    table(&all).print_list(target.json, &all, empty)
+}
+
+pub fn table(all: &[Device]) -> Table {
     let mut table = Table::new(&["CLIENT ID", "STATUS", "USER", "ADDRESS", "WAITING", "PROBLEM"]);
-    for device in &all {
+    for device in all {
         let problem = device.last_event.as_ref().filter(|event| event.is_problem);
         let problem = problem.map_or("-".into(), devices::describe);
         let user = printable(device.user.as_deref().unwrap_or("-"), NAME_CHARS_MAX);
@@ -68,9 +74,7 @@ fn list(target: &HttpTarget, search: &str, state: Option<&str>) -> Outcome {
         let (status, waiting) = (devices::status(device), devices::waiting(device));
         table.row(&[&name, &status, &user, &address.unwrap_or("-"), &waiting, &problem]);
     }
-    let is_all = search.is_empty() && state.is_none();
-    let empty = if is_all { "no devices yet\n" } else { "no device matches\n" };
-    table.print_list(target.json, &all, empty)
+    table
 }
 
 fn show(DeviceArgs { client_id, target }: &DeviceArgs) -> Outcome {

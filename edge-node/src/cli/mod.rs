@@ -194,7 +194,9 @@ fn serve_command(args: &ServeArgs) -> Outcome {
     let args = args.clone();
     let (layers, config) =
         Layers::open(Box::new(move || sources(&args))).map_err(Failure::Usage)?;
-    serve::serve(&config, &layers).map_err(Failure::Failed)
+    let served = serve::serve(&config, &layers);
+    logger::close(served.as_ref().err());
+    served.map_err(Failure::Failed)
 }
 
 /// Reads the settings of the file, the environment and the options.

@@ -8,6 +8,7 @@ use crate::cli::args::ServeArgs;
 use crate::cli::output::plain;
 use crate::cli::{Failure, Outcome};
 use rustix::net::{self, AddressFamily, SocketFlags, SocketType};
+use rustix::process::{Pid, Signal, kill_process};
 use signal_hook::consts::{SIGKILL, SIGTERM};
 use std::collections::VecDeque;
 use std::fs::{self, DirBuilder};
@@ -145,6 +146,8 @@ impl Process {
                 command.env_remove(name);
             }
         }
+        // Its files in memory would outlast a kill, and the directory does not.
+        command.env("RUNTIME_DIRECTORY", self.config.with_file_name(""));
         // In a group of its own, it outlives Ctrl-C, so the last readings can still be verified.
         command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
         let failure = |error: io::Error| format!("cannot start the {}: {error}", self.name);
@@ -159,6 +162,13 @@ impl Process {
             }
         }
         Ok(())
+    }
+
+    /// Edits the configuration, and makes the process reload it.
+    pub fn reconfigure(&self, change: &dyn Fn(String) -> String) -> io::Result<()> {
+        fs::write(&self.config, change(fs::read_to_string(&self.config)?))?;
+        let pid = self.running.as_ref().map(|(child, _)| Pid::from_child(child));
+        Ok(pid.map_or(Ok(()), |pid| kill_process(pid, Signal::HUP))?)
     }
 
     /// Sends SIGKILL.

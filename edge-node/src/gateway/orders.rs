@@ -7,9 +7,16 @@ use crate::config::Config;
 use crate::status::{Process, Status, health};
 use serde_json::{Value, json};
 use std::sync::Arc;
+use weir_admin::index::Index;
+use weir_admin::readings::Rule;
+use weir_admin::records::Decoder;
 use weir_client::LocalNode;
+use weir_mqtt::Devices;
+use weir_net::auth::User;
 use weir_net::runtime::LocalBoxed;
+use weir_protocol::auth::Principal;
 use weir_rollout::{Host, Lookout};
+use weir_schema::Unrestricted;
 use weir_sql::{Queries, QueryStatus};
 
 /// The past problems, and the partitions of each mirror, that diagnostics list.
@@ -54,6 +61,23 @@ impl Host for Running {
 
     fn queries(&self) -> &Queries {
         self.observer().bridge().queries()
+    }
+
+    fn index(&self) -> Index {
+        self.observer().bridge().index()
+    }
+
+    fn decoder(&self) -> Decoder {
+        self.observer().bridge().decoder(self.port().budget(), &Unrestricted)
+    }
+
+    fn silence_rule(&self) -> Rule {
+        self.observer().silence_rule(self.config().reporting().map(|(settings, _)| settings))
+    }
+
+    fn devices(&self) -> Option<Devices> {
+        let user = User { principal: Principal::Gateway, host: String::new() };
+        self.observer().bridge().with_mqtt(|mqtt| mqtt.devices(user))
     }
 
     fn lookout(&self) -> Box<dyn Lookout> {

@@ -216,6 +216,7 @@ impl Running {
         let config = Arc::new(config);
         *lock(&self.config) = config.clone();
         self.observer.on_reloaded(&config);
+        weir_rollout::keep_log_lines(&config);
         self.notifications.set(config.clone())?;
         if !now.is_empty() {
             self.fleet.set(config)?;

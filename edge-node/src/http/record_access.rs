@@ -76,7 +76,7 @@ pub fn scan(
             _ => None,
         },
         until: until.map(|until| until.0),
-        sensor: query.all("sensor").next().map(String::from),
+        sensors: Vec::from_iter(query.all("sensor").next().map(String::from)),
         ..Filter::default()
     };
     let filter =

@@ -97,6 +97,7 @@ static ROUTES: &[Route] = routes! {
     Get  "/api/v1/series"                       User           series::read;
     Get  "/api/v1/sensors/silence"              Status         sensors::silence;
     Post "/api/v1/sensors/retire"               Administrator  sensors::retire;
+    Get  "/api/v1/holdings"                     Status         topics::holdings;
     Get  "/api/v1/topics/{name}/records"        Reader         records::read;
     Get  "/api/v1/topics/{name}/history"        Reader         history::read;
     Get  "/api/v1/topics/{name}/index"          Reader         series::index;

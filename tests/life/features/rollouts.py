@@ -22,6 +22,8 @@ feature("rollouts", 0.3)
 
 NEEDS = "mirror fleet rollouts"
 PROMISE = "NeverLockedOut"
+# The topic that questions may read.
+READABLE = "detail"
 FORGED_HOST = "forged.example.com"
 
 
@@ -38,7 +40,8 @@ def give_the_site_a_key(life):
         subprocess.run(command, check=True)
     life.fleet_settings = {
         "order_keys": str(life.directory / "operator.pub"),
-        "orders_may_set": ["http.host_names", "kafka.listen", "mirror.bootstrap"],
+        "orders_may_set": ["http.host_names", "kafka.listen", "mirror.bootstrap", "read", "logs"],
+        "readable": [READABLE],
         "confirm_within": "12s",
     }
     life.site.config.get("fleet", {}).update(life.fleet_settings)

@@ -73,7 +73,7 @@ fn nothing_is_left_behind_however_the_demo_ends() {
         let mut demo = Demo::start(&[]);
         demo.line_after("Console: ");
         if long() {
-            demo.line_after("Step 3 of 6");
+            demo.line_after("Step 3 of 7");
         }
         assert!(!processes_in(&demo.temporary).is_empty());
         match ending {

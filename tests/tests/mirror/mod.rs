@@ -10,7 +10,7 @@ mod live_first;
 mod rates;
 mod refusals;
 mod upgrade;
-mod way;
+pub mod way;
 
 use std::sync::RwLock;
 use std::thread;

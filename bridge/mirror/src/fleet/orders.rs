@@ -17,6 +17,8 @@ pub struct Policy {
     pub keys: PathBuf,
     pub may_set: Vec<String>,
     pub confirm_within: Duration,
+    /// The patterns of the topics that questions may read.
+    pub readable: Vec<String>,
 }
 
 /// The orders of a site. It is in every report, so empty fields are left out.
@@ -95,6 +97,14 @@ impl Policy {
             false => Err(format!("the site's fleet.orders_may_set does not list \"{key}\"")),
         }
     }
+
+    pub fn allows(&self, key: &str) -> bool {
+        self.permit(key).is_ok()
+    }
+
+    pub fn allows_questions(&self) -> bool {
+        self.allows("logs") || self.allows("read")
+    }
 }
 
 impl Orders {
@@ -142,4 +152,19 @@ pub fn is_within(key: &str, section: &str) -> bool {
 /// The group at the centre in which a site notes its last command, and the orders that have failed.
 pub fn group(site: &str) -> String {
     format!("weir.orders.{site}")
+}
+
+/// The topic at the centre for a site's answers.
+pub fn answers_topic(site: &str) -> String {
+    format!("{site}.answers")
+}
+
+/// The topic at the centre for the records that are pulled from a site's topic.
+pub fn pulled_topic(site: &str, topic: &str) -> String {
+    format!("{site}.{topic}.pulled")
+}
+
+/// The transactional id of a site's pulls.
+pub(crate) fn pull_id(site: &str) -> String {
+    crate::store::site_prefix(site) + "pull"
 }

@@ -35,8 +35,8 @@ impl InboundSession<'_> {
         let (mut topics, mut changes) = (Vec::new(), InboundPositions::default());
         self.unusable.clear();
         for topic in cluster.topics {
-            let is_receipts = self.route.settings().receipts.as_ref() == Some(&topic.name);
-            if topic.is_internal || is_receipts || !self.route.filter().matches(&topic.name) {
+            let is_reply = self.route.settings().is_own_reply(&topic.name);
+            if topic.is_internal || is_reply || !self.route.filter().matches(&topic.name) {
                 continue;
             }
             let local = self.route.target_name(&topic.name);

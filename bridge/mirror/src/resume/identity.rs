@@ -57,7 +57,10 @@ impl Identity {
 
     /// Shows the transactional id in the route's status.
     pub fn publish(&self) {
-        self.route.handle().update(|status| status.transactional_id = self.transactional_id());
+        self.route.handle().update(|status| {
+            status.transactional_id = self.transactional_id();
+            status.origin_cluster = Some(self.origin_cluster());
+        });
     }
 
     /// The value of the records' `weir.cluster` header.

@@ -33,7 +33,7 @@ const RECORD_BYTES_MAX: usize = 16 << 20;
 const AHEAD_SLACK_MS: i64 = 600_000;
 
 /// Kafka's "no timestamp", which every topic accepts.
-const NO_TIMESTAMP: i64 = -1;
+pub(crate) const NO_TIMESTAMP: i64 = -1;
 
 /// The rules for building one partition's batches.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -43,6 +43,12 @@ pub struct RouteStatus {
     pub target_cluster: Option<String>,
     /// The transactional id, which is also the group that holds the positions.
     pub transactional_id: String,
+    /// The header `weir.cluster` of an upward route, once it has read its saved state.
+    #[serde(skip)]
+    pub origin_cluster: Option<String>,
+    /// Whether an upward route sends as fast as it can, and has more to send.
+    #[serde(skip)]
+    pub is_catching_up: bool,
     pub priority: i32,
     /// The topic patterns, as configured.
     pub topics: Vec<String>,
@@ -193,6 +199,7 @@ impl RouteStatus {
             State::BackingOff { reason, .. } => self.failure = Some(reason.clone()),
             _ => self.failure = None,
         }
+        self.is_catching_up &= state == State::Streaming;
         self.state = state;
     }
 

@@ -110,7 +110,7 @@ pub(super) struct Snapshot {
 }
 
 /// Estimates the traffic for a payload. Packet headers, acknowledgements and TLS add about 6 %.
-pub(super) fn cost(payload_bytes: u64) -> u64 {
+pub(crate) fn cost(payload_bytes: u64) -> u64 {
     payload_bytes.saturating_add(payload_bytes / 12 + TRANSACTION_BYTES)
 }
 

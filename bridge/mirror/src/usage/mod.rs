@@ -28,8 +28,8 @@ mod shared;
 mod tests;
 
 pub(crate) use calendar::month_left;
-pub(crate) use ledger::LAST_REPORT_BYTES;
 pub(super) use ledger::batch_bytes;
+pub(crate) use ledger::{LAST_REPORT_BYTES, cost};
 pub(super) use shared::Usage;
 
 use std::task::Poll;

@@ -33,7 +33,7 @@ use super::shared::{READ_ONLY, Shared};
 use super::source::Source;
 use super::sql::ast::{Emit, Name, Select, Statement};
 use super::sql::{self, Piece};
-use weir_client::{Client, Topic};
+use weir_client::{Client, Topic, TopicFilter};
 use weir_net::auth::User;
 use weir_net::budget::{Pool, Reservation};
 use weir_net::runtime::sleep;
@@ -78,7 +78,7 @@ pub async fn execute(
     shared: &Arc<Shared>,
     piece: Piece<'_>,
     user: &User,
-    options: Options,
+    (options, scope): (Options, Option<TopicFilter>),
 ) -> Result<Outcome> {
     let (client, owner) = (shared.client(), Owner::of(user, &shared.rights()));
     let parsed_bytes = piece.text.len().min(STATEMENT_BYTES_MAX) * PARSED_RATIO;
@@ -91,7 +91,7 @@ pub async fn execute(
     let context = Context {
         shared: shared.clone(),
         client,
-        access: shared.access(&owner),
+        access: shared.access(&owner).within(scope),
         owner,
         is_ordered: options.is_ordered,
         definitions,
@@ -133,6 +133,23 @@ pub async fn execute(
     let mut rows = rows?;
     rows.keep(context.reserve(rows.listed_bytes())?);
     Ok(Outcome::Rows(rows.into()))
+}
+
+/// Returns the only statement of a text, if that is a `SELECT` which ends.
+pub fn question(text: &str) -> Result<Piece<'_>> {
+    let mut pieces = sql::split(text).into_iter();
+    let (Some(piece), None) = (pieces.next(), pieces.next()) else {
+        return Err(Error::new(ErrorKind::Invalid, "a question is one SELECT statement"));
+    };
+    match sql::parse(piece)? {
+        Statement::Select(select) if mode_of(&select, Options::default()) == Mode::Bounded => {
+            Ok(piece)
+        }
+        Statement::Select(_) => {
+            Err(Error::invalid(piece.start, "a question must end: remove EMIT CHANGES"))
+        }
+        _ => Err(Error::invalid(piece.start, "a question must be a SELECT statement")),
+    }
 }
 
 fn mode_of(select: &Select, options: Options) -> Mode {

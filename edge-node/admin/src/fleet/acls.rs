@@ -8,7 +8,7 @@ use weir_client::reserved::{
 };
 use weir_client::{Broker, Client, Sasl};
 use weir_mirror::fleet::record::TOPIC;
-use weir_mirror::fleet::{Settings, orders};
+use weir_mirror::fleet::{Settings, orders, question_rights};
 use weir_mirror::{Right, Route, site_rights, site_rights_warning};
 use weir_protocol::auth::{Acl, CLUSTER, Operation, PatternType, Permission, ResourceType};
 use weir_protocol::error::ErrorCode;
@@ -68,7 +68,10 @@ pub fn for_site(
         let mut rights = site_rights(route);
         if let Some(fleet) = fleet.filter(|it| it.mirror.as_ref() == Some(&route.name)) {
             rights.push(on_topic(&["Describe", "Write"], "reporting the site's status"));
-            rights.extend(fleet.orders.iter().flat_map(|_| for_orders(&site)));
+            if let Some(policy) = &fleet.orders {
+                rights.extend(for_orders(&site));
+                rights.extend(question_rights(route, &site, policy));
+            }
         }
         warnings.extend(site_rights_warning(route));
         match grants.iter_mut().find(|grant| grant.principal == principal) {
@@ -116,6 +119,17 @@ pub fn for_user(user: &str, role: Role) -> Grant {
             [FLEET_ORDERS, FLEET_RELEASES, FLEET_RESULTS, FLEET_REQUESTS, FLEET_ANSWERS].map(on),
         );
     }
+    Grant { site: None, principal: crate::acls::principal(user), rights }
+}
+
+/// A user who reads the topics of sites, which include their answers.
+pub fn for_reader(user: &str, sites: &[String]) -> Grant {
+    let on = |site| Right {
+        name: format!("{site}."),
+        is_prefix: true,
+        ..on_topic(&["Describe", "Read"], "reading a site's records and answers")
+    };
+    let rights = sites.iter().map(on).collect();
     Grant { site: None, principal: crate::acls::principal(user), rights }
 }
 

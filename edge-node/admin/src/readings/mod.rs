@@ -12,6 +12,7 @@ mod cursor;
 mod digest;
 mod entry;
 mod follow;
+pub mod latest;
 mod retire;
 mod sample;
 mod saved;

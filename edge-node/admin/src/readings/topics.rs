@@ -28,14 +28,14 @@ impl Topics<'_> {
     }
 }
 
-/// False for internal topics, a fleet's topics, rejected records, and the topic of a schema
-/// registry, also with a mirror's prefix.
+/// False for internal topics, a fleet's topics and answers, rejected records, and the topic of a
+/// schema registry, also with a mirror's prefix.
 fn may_hold_readings(topic: &str) -> bool {
     let prefix = topic.strip_suffix(weir_schema::TOPIC);
     !is_reserved(topic)
         && !prefix.is_some_and(|it| it.is_empty() || it.ends_with(['.', '-', '_']))
         && !weir_client::reserved::is_of_fleet(topic)
-        && !topic.ends_with(".rejected")
+        && ![".rejected", ".answers", ".pulled"].iter().any(|end| topic.ends_with(end))
 }
 
 /// Returns the topics that queries write their results to, for a client that has no other way to

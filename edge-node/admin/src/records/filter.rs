@@ -18,8 +18,8 @@ pub struct Filter {
     pub since: Option<i64>,
     /// The first timestamp that is too late.
     pub until: Option<i64>,
-    /// See [`Record::sensor`].
-    pub sensor: Option<String>,
+    /// See [`Record::sensor`]. Empty stands for all.
+    pub sensors: Vec<String>,
     pub search: Option<Search>,
     pub condition: Option<Condition>,
 }
@@ -54,15 +54,14 @@ impl Filter {
     /// Includes every record that can match.
     pub fn selection(&self) -> Selection {
         let times = self.since.unwrap_or(i64::MIN)..self.until.unwrap_or(i64::MAX);
-        let own =
-            Selection { times, sensors: self.sensor.iter().cloned().collect(), is_by_key: false };
+        let own = Selection { times, sensors: self.sensors.clone(), is_by_key: false };
         own.and(self.condition.as_ref().map(Condition::selection).unwrap_or_default())
     }
 
     /// Whether anything but the start time excludes records.
     pub fn is_selective(&self) -> bool {
-        let Filter { until, sensor, search, condition, .. } = self;
-        until.is_some() || sensor.is_some() || search.is_some() || condition.is_some()
+        let Filter { until, sensors, search, condition, .. } = self;
+        until.is_some() || !sensors.is_empty() || search.is_some() || condition.is_some()
     }
 
     /// Whether the text to search for is missing from a whole batch. Only a record that a schema
@@ -76,7 +75,7 @@ impl Filter {
         let time = record.stored.timestamp;
         self.since.is_none_or(|since| time >= since)
             && self.until.is_none_or(|until| time < until)
-            && self.sensor.as_ref().is_none_or(|sensor| is_of_sensor(record, sensor))
+            && (self.sensors.is_empty() || self.sensors.iter().any(|it| is_of_sensor(record, it)))
     }
 
     pub(super) fn matches_decoded(&self, record: &Record<'_>) -> Result<bool> {

@@ -22,7 +22,7 @@ pub use filter::Filter;
 pub use listing::{Direction, Listing, Row};
 pub(crate) use memory::{Pace, can_spare};
 pub use memory::{grow_cache, is_needed_back};
-pub use read::{Output, Reader, Record, Span};
+pub use read::{Loss, Output, Reader, Record, Span};
 pub use scan::{PAGE_TIME, Scan, Start};
 pub use weir_value::{Payload, json};
 

@@ -10,7 +10,7 @@ use crate::index::Index;
 use crate::readings::name_in;
 use crate::{Error, Result};
 use smol::Timer;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 use std::time::{Duration, Instant};
 use weir_client::{
     Client, ErrorKind, FetchFrom, FetchLimits, Handling, OutOfRange, OwnedRecord, RecordBatch,
@@ -81,6 +81,14 @@ pub struct Reader {
     read: u64,
     damaged_count: u64,
     stalled_since: Option<Instant>,
+    /// The offsets that the last fetch has passed because their records are lost.
+    missing: Vec<(Range<i64>, Loss)>,
+}
+
+#[derive(Clone, Copy)]
+pub enum Loss {
+    Deleted,
+    Damaged,
 }
 
 impl<'a> Record<'a> {
@@ -154,6 +162,11 @@ impl Reader {
         self.damaged_count
     }
 
+    /// The offsets that the last fetch has passed because their records are lost.
+    pub fn missing(&self) -> &[(Range<i64>, Loss)] {
+        &self.missing
+    }
+
     /// Call this before records are read a second time.
     pub(super) fn forget_damage(&mut self) {
         self.damaged_count = 0;
@@ -178,6 +191,7 @@ impl Reader {
         visit: Visit<'_>,
     ) -> Result<ControlFlow<()>> {
         let before = span.offset;
+        self.missing.clear();
         let from = FetchFrom::new(&span.topic, span.partition, before);
         let limits = FetchLimits::immediate(span.fetch_bytes as i32);
         let narrowed = self.narrow(client, &span.topic).await.budgeted();
@@ -192,7 +206,10 @@ impl Reader {
             }
             Some((ErrorCode::OFFSET_OUT_OF_RANGE, mut cursor)) => {
                 match cursor.return_into_range(client).await? {
-                    OutOfRange::Deleted(_) => span.offset = cursor.offset(),
+                    OutOfRange::Deleted(_) => {
+                        span.offset = cursor.offset();
+                        self.missing.push((before..span.offset.min(span.end), Loss::Deleted));
+                    }
                     OutOfRange::Truncated => span.offset = span.end,
                     OutOfRange::Transient => {}
                 }
@@ -302,7 +319,12 @@ impl Reader {
         let (mut used_bytes, mut pace) = (0, Pace::new());
         for batch in cursor {
             let batch = batch?;
-            self.damaged_count += batch.damaged_count().min((span.end - span.offset).max(0) as u64);
+            let damaged = batch.damaged_count().min((span.end - span.offset).max(0) as u64);
+            if damaged > 0 {
+                self.damaged_count += damaged;
+                let end = batch.end_offset().min(span.end);
+                self.missing.push((end - damaged as i64..end, Loss::Damaged));
+            }
             if batch.is_data() && batch.header().records_count > 0 {
                 used_bytes += batch.header().batch_bytes as usize;
                 span.batch_time = Some(batch.header().max_timestamp);

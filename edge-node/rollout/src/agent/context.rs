@@ -7,8 +7,12 @@ use super::step::{Event, Request};
 use crate::Result;
 use crate::layers::{Layers, policy};
 use crate::order::partition;
+use crate::outcome::Outcome;
 use std::sync::Arc;
 use std::time::Duration;
+use weir_admin::index::Index;
+use weir_admin::readings::Rule;
+use weir_admin::records::Decoder;
 use weir_client::reserved::{FLEET_ORDERS, FLEET_RESULTS};
 use weir_client::{
     Acks, Bootstrap, Client, CommittedOffset, FetchFrom, FetchLimits, LATEST, LocalNode, Meter,
@@ -19,9 +23,11 @@ use weir_mirror::Route;
 use weir_mirror::fleet;
 use weir_mirror::fleet::orders::{Policy, group};
 use weir_mirror::fleet::record::SiteKey;
+use weir_mqtt::Devices;
 use weir_net::runtime::{LocalBoxed, within};
 use weir_sql::Queries;
 
+const SHORT_BYTES_MAX: usize = 16 << 10;
 const PROBE_WITHIN: Duration = Duration::from_secs(45);
 
 /// The running gateway, which lives in the crate above this one.
@@ -35,6 +41,12 @@ pub trait Host: Send + Sync {
     fn fleet(&self) -> &fleet::Handle;
     fn mirrors(&self) -> weir_mirror::Handle;
     fn queries(&self) -> &Queries;
+    fn index(&self) -> Index;
+    /// Decodes with any schema.
+    fn decoder(&self) -> Decoder;
+    fn silence_rule(&self) -> Rule;
+    /// `None` while it runs no MQTT broker.
+    fn devices(&self) -> Option<Devices>;
     fn lookout(&self) -> Box<dyn Lookout>;
     /// Acknowledges the problems with a label, or all, and returns their labels.
     fn acknowledge(&self, label: Option<String>) -> LocalBoxed<'_, Result<Vec<String>>>;
@@ -107,13 +119,22 @@ impl Visit {
                 self.client.commit(&group, &[note]).await.map(|()| Event::Done)
             }
             Request::Send(outcome) => {
-                let key = context.host.fleet().key().expect("the machine has waited for the key");
-                let batch = outcome.sign(&key).build(None).into();
-                let sent = self.client.produce(FLEET_RESULTS, 0, batch, Acks::All).await;
-                sent.map(|_| Event::Sent(outcome))
+                self.send(context, &outcome).await.map(|()| Event::Sent(outcome))
             }
         };
         event.unwrap_or_else(|error| Event::Refused(explain(&error)))
+    }
+
+    /// Prefers the reporter's connection, since a new one costs several times as much as a short
+    /// record. A long one would delay the reports.
+    pub async fn send(&self, context: &Context<'_>, outcome: &Outcome) -> weir_client::Result<()> {
+        let fleet = context.host.fleet();
+        let batch = outcome.sign(&fleet.key().expect("the caller has waited for the key"));
+        let link = fleet.open_link().filter(|_| batch.len() <= SHORT_BYTES_MAX);
+        let link = link.as_ref().unwrap_or(&self.client);
+        // Unlike a write, this is not retried if the topic is missing.
+        link.topic(FLEET_RESULTS).await?;
+        link.produce(FLEET_RESULTS, 0, batch.build(None).into(), Acks::All).await.map(drop)
     }
 }
 

@@ -1,10 +1,12 @@
-//! Hands each command to the gateways that are to run it, and sends their replies to the centre.
+//! Hands each command to the gateways that are to run it, and sends the outcomes of commands and
+//! questions to the centre.
 //!
 //! The site first notes the command's serial in a consumer group at the centre. A restored or
 //! replaced card, which has forgotten the command, finds it there. Kafka keeps the note for a week,
 //! and no command is valid for longer.
 
-use super::ledger::Queued;
+use super::ledger::{OrderLedger, Queued};
+use super::questions::Collector;
 use super::site::SiteState;
 use super::step::{Action, Event, Flow, Input, Request, Retry, perform};
 use crate::Result;
@@ -24,6 +26,7 @@ pub struct Dispatch {
     has_requested_report: bool,
     /// The last command that this run has found unnoted, and so may note again.
     noting: u64,
+    questions: Collector,
 }
 
 impl Dispatch {
@@ -38,12 +41,12 @@ impl Dispatch {
                         "orders: order {serial}, {command}, on gateway {gateway}: {message}"
                     );
                 }
-                return perform([site.changed(|it| it.commands.retain(|it| it.serial != *serial))]);
+                return perform([site.changed(|it| remove(it, *serial, command))]);
             }
             _ => {}
         }
-        let Some((queued, (fleet, _))) = site.ledger.commands.first().zip(input.config.reporting())
-        else {
+        let is_idle = site.ledger.commands.is_empty() && site.ledger.questions.waiting().is_empty();
+        let Some((fleet, _)) = input.config.reporting().filter(|_| !is_idle) else {
             return Continue(Ok(()));
         };
         // A report yields the site's key and the centre's time.
@@ -56,10 +59,26 @@ impl Dispatch {
         if let Err(why) = self.retry.admit(input.now, fleet.interval) {
             return Continue(Err(why));
         }
-        let serial = queued.serial;
+        let send = |serial, command: &str, replies| {
+            let (site, command) = (fleet.name.clone(), command.into());
+            perform([Action::Centre(Request::Send(Outcome { site, serial, command, replies }))])
+        };
+        if let Some((asked, replies)) = self.questions.next(input, now_ms) {
+            return send(asked.serial, asked.question.name(), replies);
+        }
+        let Some(queued) = site.ledger.commands.first() else { return Continue(Ok(())) };
+        match self.advance(input, queued, now_ms)? {
+            Some(replies) => send(queued.serial, queued.command.name(), replies),
+            None => Continue(Ok(())),
+        }
+    }
+
+    /// Returns the replies to a command, once they are complete.
+    fn advance(&mut self, input: &Input, queued: &Queued, now_ms: i64) -> Flow<Option<Vec<Reply>>> {
+        let (site, serial) = (input.site, queued.serial);
         let is_expired = now_ms > queued.expires_ms;
         let failed = |why: &str| Some(vec![Reply::new(site.node, Err(why.into()))]);
-        let replies = match input.event {
+        Continue(match input.event {
             _ if !queued.gateways.is_empty() => collect(site, queued, is_expired),
             _ if is_expired => failed("it expired before the site could run it"),
             Event::Noted(noted) if noted >= Some(serial) && self.noting != serial => {
@@ -78,11 +97,16 @@ impl Dispatch {
                 return perform([Action::Centre(note), assign]);
             }
             _ => return perform([Action::Centre(Request::ReadNote)]),
-        };
-        let Some(replies) = replies else { return Continue(Ok(())) };
-        let command = queued.command.name().into();
-        let outcome = Outcome { site: fleet.name.clone(), serial, command, replies };
-        perform([Action::Centre(Request::Send(outcome))])
+        })
+    }
+}
+
+/// A command and a question can have the same serial.
+fn remove(ledger: &mut OrderLedger, serial: u64, name: &str) {
+    let is_sent = |it: &Queued| it.serial == serial && it.command.name() == name;
+    match ledger.commands.iter().position(is_sent) {
+        Some(at) => _ = ledger.commands.remove(at),
+        None => ledger.questions.remove(serial),
     }
 }
 

@@ -5,6 +5,7 @@
 //! replica can answer that. If the reporter's broker has none, every look takes a connection.
 //!
 //! A metered site waits after a look that has found nothing, until its allowance has paid for it.
+//! One question tends to lead to the next, so every site looks more often after one.
 
 use super::context::{Context, Visit};
 use super::intake::Intake;
@@ -16,9 +17,9 @@ use crate::{Result, topic};
 use std::time::{Duration, Instant};
 use weir_client::reserved::{FLEET_ORDERS, FLEET_STATUS};
 use weir_client::{Broker, Error, FetchFrom, LATEST, OwnedRecord};
-use weir_mirror::LinkKind;
-use weir_mirror::fleet::State;
 use weir_mirror::fleet::record::SiteKey;
+use weir_mirror::fleet::{State, budget_left};
+use weir_mirror::{LinkKind, Route, Status};
 use weir_net::runtime::now;
 use weir_protocol::checksum::crc32c;
 use weir_protocol::error::ErrorCode;
@@ -46,8 +47,15 @@ const LOGGED_MAX: u32 = 10;
 /// Looks that may fail on a bad link before the status says so.
 const FAILURES_MAX: u32 = 3;
 
+/// The pause after a question, and the time for which it applies. On a metered link the pause grows
+/// to an eighth of the time since the question, which costs 12 KB in all.
+const ATTENTIVE_PAUSE: Duration = Duration::from_secs(5);
+const ATTENTIVE_FOR: Duration = Duration::from_secs(600);
+
 #[derive(Default)]
 pub struct Inbox {
+    /// The last time at which a question has arrived or ended, and those that were waiting then.
+    asked: Option<(Instant, Vec<u64>)>,
     /// The time of the last look, and its cost.
     last: Option<(Instant, u32)>,
     peeks: u32,
@@ -73,9 +81,17 @@ impl Inbox {
         if state == State::Reporting {
             self.notes.write(context, ledger).await;
         }
+        let waiting: Vec<u64> = ledger.questions.waiting().iter().map(|it| it.serial).collect();
+        if self.asked.as_ref().map_or(&[][..], |(_, before)| before) != waiting {
+            self.asked = Some((now(), waiting));
+        }
+        let pause = |bytes| {
+            let usual = pause(context, state, bytes);
+            self.attentive_pause(context, bytes).map_or(usual, |it| it.min(usual))
+        };
         // The first report opens the connection, and tells the time.
         if matches!(state, State::Starting | State::Standby)
-            || self.last.is_some_and(|(at, bytes)| now() - at < pause(context, state, bytes))
+            || self.last.is_some_and(|(at, bytes)| now() - at < pause(bytes))
         {
             return None;
         }
@@ -90,7 +106,8 @@ impl Inbox {
         let visit = Visit::new(context.host, context.route);
         let mut next = ledger.clone();
         let read = read(context, &visit, (&keys, &site_key), &mut next).await;
-        let has_order = next.pending() != ledger.pending() || next.commands != ledger.commands;
+        let has_order = next.pending() != ledger.pending()
+            || (&next.commands, &next.questions) != (&ledger.commands, &ledger.questions);
         if has_order || next.position != ledger.position && state != State::OverBudget {
             self.fruitless = 0;
         } else if !read.as_ref().is_err_and(is_of_link) {
@@ -103,6 +120,23 @@ impl Inbox {
         let error = read.err().filter(|it| !is_of_link(it) || self.failures > FAILURES_MAX);
         self.fault = error.map(|error| explain(&error));
         Some(next)
+    }
+
+    /// A pull that is running can be cancelled, however long it takes.
+    fn attentive_pause(&self, context: &Context<'_>, bytes: u32) -> Option<Duration> {
+        let (at, waiting) = self.asked.as_ref()?;
+        let (route, passed) = (context.route, now() - *at);
+        let reserve = budget_left(route, &Status::default()) / 10;
+        if passed > ATTENTIVE_FOR && waiting.is_empty()
+            || budget_left(route, &context.host.mirrors().snapshot()) <= reserve
+        {
+            return None;
+        }
+        let slowing = ATTENTIVE_PAUSE.max(passed.min(ATTENTIVE_FOR) / 8);
+        Some(match is_metered(route) || passed > ATTENTIVE_FOR {
+            true => slowing * bytes.div_ceil(PEEK_BYTES),
+            false => ATTENTIVE_PAUSE,
+        })
     }
 
     /// Returns `None` if the reporter's connection cannot tell.
@@ -131,25 +165,29 @@ impl Inbox {
 pub fn explain(error: &Error) -> String {
     let remedy = match error.code() {
         Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => ": run weir fleet init",
-        Some(ErrorCode::TOPIC_AUTHORIZATION_FAILED | ErrorCode::GROUP_AUTHORIZATION_FAILED) => {
-            ": see weir fleet acls"
-        }
+        Some(
+            ErrorCode::TOPIC_AUTHORIZATION_FAILED
+            | ErrorCode::GROUP_AUTHORIZATION_FAILED
+            | ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+        ) => ": see weir fleet acls",
         _ => "",
     };
     format!("{error}{remedy}")
 }
 
-fn is_of_link(error: &Error) -> bool {
+pub fn is_of_link(error: &Error) -> bool {
     error.code().is_none() && error.is_retriable()
 }
 
+fn is_metered(route: &Route) -> bool {
+    route.bytes_per_month > 0 || route.uplink.bytes_per_month > 0 || route.link == LinkKind::Metered
+}
+
 fn pause(context: &Context, state: State, bytes: u32) -> Duration {
-    let route = context.route;
     let interval = context.site.interval;
-    let has_budget = route.bytes_per_month > 0 || route.uplink.bytes_per_month > 0;
     let allowance = match state {
         State::OverBudget => ALLOWANCE_OVER_BUDGET_BYTES,
-        _ if has_budget || route.link == LinkKind::Metered => ALLOWANCE_BYTES,
+        _ if is_metered(context.route) => ALLOWANCE_BYTES,
         _ if bytes > PEEK_BYTES => return interval.min(PERIOD),
         _ => return interval.min(UNMETERED_PAUSE),
     };

@@ -1,9 +1,10 @@
 //! Checks a record from the centre, opens its secrets, and enters it in the ledger.
 
 use super::context::Context;
-use super::ledger::OrderLedger;
+use super::ledger::{Asked, OrderLedger};
 use crate::keys::{Keys, LIST_KEY};
-use crate::order::{self, Change, Order};
+use crate::order::{self, Change, Command, Order};
+use crate::question::Question;
 use crate::{Result, files, seal};
 use base64ct::{Base64, Encoding};
 use weir_client::OwnedRecord;
@@ -42,6 +43,9 @@ impl Intake<'_> {
     /// Takes an order whose signature has been verified.
     pub fn enter(&self, mut order: Order, signer: &[u8], ledger: &mut OrderLedger) -> Result<()> {
         let (serial, true_ms) = (order.serial, self.context.host.port().true_time().now_ms());
+        if let Some(Command::Ask(question)) = order.command {
+            return self.enter_question(question, (serial, order.expires_ms), ledger);
+        }
         let forgotten_ms = order.expires_ms.saturating_add(FORGOTTEN_AFTER_MS);
         if order.command.is_some() && true_ms > Some(forgotten_ms) {
             log::info!("orders: ignoring order {serial}, which expired long ago");
@@ -71,6 +75,27 @@ impl Intake<'_> {
         }
         ledger.note_signer(serial, signer);
         Ok(())
+    }
+
+    /// A refusal is the question's outcome, and no problem of the site.
+    fn enter_question(
+        &self,
+        question: Question,
+        (serial, expires_ms): (u64, i64),
+        ledger: &mut OrderLedger,
+    ) -> Result<()> {
+        if self.context.host.port().true_time().now_ms() > Some(expires_ms) {
+            return Ok(());
+        }
+        let permitted = question.permission().map_or(Ok(()), |it| self.context.policy.permit(it));
+        let verdict = permitted.and_then(|()| question.check()).err().map(Err);
+        ledger.questions.accept(Asked {
+            serial,
+            question,
+            expires_ms,
+            verdict,
+            is_cancelled: false,
+        })
     }
 
     /// Nobody has chosen this order for this site, so a part that does not suit it spares the

@@ -3,7 +3,6 @@
 use super::commands::Commands;
 use super::dispatch::Dispatch;
 use super::duties::{Lapse, Vigil};
-use super::lead;
 use super::proof::Proof;
 use super::queries::Queries;
 use super::release::Releases;
@@ -11,6 +10,7 @@ use super::settings::Settings;
 use super::site::Member;
 use super::step::{Action, Event, Facts, Flow, Input, perform};
 use super::upkeep::Upkeep;
+use super::{lead, questions};
 use crate::layers::policy;
 use std::cell::Cell;
 use std::ops::ControlFlow::{Break, Continue};
@@ -39,12 +39,13 @@ const MISSED: &str =
 /// | `Read` | nothing | `Commands` | `Show` |
 /// | `Commands` | this gateway's part of a command | `Release` | `Show` |
 /// | `Release` | its part of a release | `Settings` | `Show` |
-/// | `Settings` | the start of a trial of settings | `Publish` | `Show` |
+/// | `Settings` | the start of a trial of settings | `Answer` | `Show` |
+/// | `Answer` | the questions that this gateway works on | `Publish` | `Show` |
 /// | `Publish` | its progress, for the others | `Advance` if it leads, or `Show` | `Show` |
 /// | `Advance` | whether the site keeps an order | `Upkeep` | `Look` |
 /// | `Upkeep` | what the site runs, and whether queries can be tried again | `Look` | the same |
 /// | `Look` | nothing | `Dispatch` | the same |
-/// | `Dispatch` | who runs a command, and its outcome | `Show` | the same |
+/// | `Dispatch` | who runs a command; the outcomes of commands and questions | `Show` | the same |
 /// | `Show` | the status, and the pause | `Confirm` | |
 ///
 /// The first two do not use the site's storage, because going back must work without it. An order
@@ -87,6 +88,7 @@ enum Part {
     Commands,
     Release,
     Settings,
+    Answer,
     Publish,
     Advance,
     Upkeep,
@@ -141,19 +143,13 @@ impl Parts {
             }
             (Part::Settings, _) => {
                 self.layer = Some(self.settings.step(input, is_updating)?);
-                Part::Publish
+                Part::Answer
+            }
+            (Part::Answer, _) => {
+                questions::work(input, is_on_trial).map_continue(|()| Part::Publish)?
             }
             (Part::Publish, _) => {
-                input.site.publish(Member {
-                    settings: self.layer.clone(),
-                    release: self.release.clone(),
-                    is_busy: is_updating || is_on_trial,
-                    ..input.site.own()
-                })?;
-                if !input.site.is_first() {
-                    self.queries = Queries::default();
-                    (self.upkeep, self.dispatch) = Default::default();
-                }
+                self.publish(input, is_updating || is_on_trial)?;
                 // Settings on trial may lead nowhere, or to another cluster.
                 if input.site.is_first() && !is_on_trial { Part::Advance } else { Part::Show }
             }
@@ -169,6 +165,15 @@ impl Parts {
                 Err(why) => self.fail(&why, Part::Show),
             },
         })
+    }
+
+    fn publish(&mut self, input: &Input, is_busy: bool) -> Flow {
+        let (settings, release) = (self.layer.clone(), self.release.clone());
+        input.site.publish(Member { settings, release, is_busy, ..input.site.own() })?;
+        if !input.site.is_first() {
+            (self.queries, self.upkeep, self.dispatch) = Default::default();
+        }
+        Continue(())
     }
 
     fn fail(&mut self, why: &str, next: Part) -> Part {

@@ -11,9 +11,11 @@
 //! | `machine`, `step` | no | the order of a round; events and actions |
 //! | `site`, `ledger` | no | the state that a site shares |
 //! | `settings`, `release`, `commands`, `proof` | no | each gateway's part of an order |
+//! | `questions` | no | the same for a question |
 //! | `duties`, `forecast` | no | the work that a change must not stop |
 //! | `lead`, `queries`, `upkeep`, `dispatch` | no | the site's part, on the first gateway |
 //! | `store`, `run`, `renewal` | yes | the site's storage; commands and statements; new keys |
+//! | `jobs` | yes | the answers to questions, and pulls |
 //! | `intake` | yes | the checks of an order on its way into the ledger |
 //! | `context`, `inbox`, `download`, `disclosure`, `notes`, `petition` | yes | the centre |
 
@@ -26,6 +28,7 @@ pub(crate) mod duties;
 pub(crate) mod forecast;
 mod inbox;
 mod intake;
+mod jobs;
 mod lead;
 pub(crate) mod ledger;
 pub(crate) mod machine;
@@ -33,6 +36,7 @@ mod notes;
 mod petition;
 mod proof;
 mod queries;
+mod questions;
 pub(crate) mod release;
 mod renewal;
 mod run;
@@ -53,6 +57,7 @@ use disclosure::Disclosure;
 use download::Download;
 use duties::{Duties, Lookout};
 use inbox::Inbox;
+use jobs::Jobs;
 use machine::{BUSY_PAUSE, Machine};
 use petition::Petition;
 use release::Update;
@@ -61,7 +66,7 @@ use std::cell::OnceCell;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use step::{Action, Chunk, Event, Facts};
+use step::{Action, Chunk, Event, Facts, Request};
 use store::Store;
 use weir_client::Bootstrap;
 use weir_config::Config;
@@ -139,6 +144,7 @@ pub(crate) struct Performer {
     tasks: Rc<LocalExecutor<'static>>,
     /// The serial of the command that was started last, its task, and its reply.
     command: Option<(u64, Task<()>, Rc<OnceCell<Reply>>)>,
+    jobs: Jobs,
     faults: Vec<String>,
 }
 
@@ -161,6 +167,7 @@ impl Performer {
             lookout: None,
             visit: None,
             command: None,
+            jobs: Jobs::default(),
             faults: Vec::new(),
             host,
             layers,
@@ -198,6 +205,7 @@ impl Performer {
         }
         let oldest = site.ledger.commands.first().map(|it| it.serial);
         self.command.take_if(|(serial, ..)| Some(*serial) != oldest);
+        self.jobs.drop_outdated(&self.config);
         let updater = self.layers.updater();
         let fleet = self.host.fleet();
         Facts {
@@ -217,6 +225,7 @@ impl Performer {
             wall_ms: wall_ms(),
             inbox_fault: self.inbox.fault(),
             reply: self.command.as_ref().and_then(|(.., reply)| reply.get().cloned()),
+            jobs: self.jobs.list(),
         }
     }
 
@@ -279,10 +288,8 @@ impl Performer {
             }
             Action::Execute(all, may_retry) => return run::statements(host, all, may_retry).await,
             Action::Run(serial, command) => self.start(serial, command),
-            Action::Centre(request) => {
-                let visit = self.visit.get_or_insert_with(|| Visit::new(host, context().route));
-                return Ok(visit.request(&context(), request).await);
-            }
+            Action::Answer(due) => self.jobs.set(due, (&self.host, &self.config), &self.tasks),
+            Action::Centre(request) => return Ok(self.request(request).await),
             Action::Show(orders, faults) => self.show(orders, faults),
             Action::Pause(pause) => return Ok(self.pause(pause).await),
         }
@@ -317,6 +324,12 @@ impl Performer {
             self.store.save(ledger.into()).await?;
         }
         download::charge_standbys(&context, &mut self.store).await
+    }
+
+    async fn request(&mut self, request: Request) -> Event {
+        let context = Context::new(&*self.host, &self.layers, &self.config);
+        let visit = self.visit.get_or_insert_with(|| Visit::new(context.host, context.route));
+        visit.request(&context, request).await
     }
 
     async fn pause(&mut self, pause: Duration) -> Event {

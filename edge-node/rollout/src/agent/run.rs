@@ -68,7 +68,7 @@ fn name_at(text: &str, Position { line, column }: Position) -> String {
 pub async fn command(host: Arc<dyn Host>, command: Command) -> Reply {
     let reply = |result| Reply::new(host.port().node().0, result);
     match command {
-        Command::Restart => unreachable!("a restart has no task"),
+        Command::Restart | Command::Ask(_) => unreachable!("these are not run as commands"),
         Command::Pause { mirror } => reply(set_paused(&*host, &mirror, true).await),
         Command::Resume { mirror } => reply(set_paused(&*host, &mirror, false).await),
         Command::Verify { mirror, since_ms } => match verify(&*host, &mirror, since_ms).await {

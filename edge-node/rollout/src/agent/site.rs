@@ -37,7 +37,10 @@ pub struct Member {
     /// The serial of the last command that it has started, and the result.
     pub command: u64,
     pub reply: Option<Reply>,
-    /// The traffic of all its downloads as a standby, which the first gateway counts.
+    /// Its replies to questions, by serial.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub answers: BTreeMap<u64, Reply>,
+    /// The traffic of its downloads and answers as a standby, which the first gateway counts.
     pub downloaded_bytes: u64,
 }
 

@@ -1,7 +1,8 @@
 //! The inputs and outputs of the state machine.
 
 use super::duties::{Duties, Sight};
-use super::ledger::OrderLedger;
+use super::ledger::{Asked, OrderLedger};
+use super::questions::Answered;
 use super::release::Update;
 use super::site::{Member, SiteState};
 use crate::Result;
@@ -84,6 +85,8 @@ pub enum Action {
     Disclose(Vec<Declaration>),
     /// Starts a command, whose reply appears in [`Facts::reply`].
     Run(u64, Command),
+    /// Works on these questions and no others. They appear in [`Facts::jobs`].
+    Answer(Vec<Asked>),
     /// Can be [`Event::Refused`].
     Centre(Request),
     /// Passes the state of the orders and the faults on to the status and the reports.
@@ -167,6 +170,7 @@ pub struct Facts<'a> {
     pub wall_ms: i64,
     pub inbox_fault: Option<String>,
     pub reply: Option<Reply>,
+    pub jobs: Vec<(&'a Asked, Option<Answered>)>,
 }
 
 /// The arguments of one step.

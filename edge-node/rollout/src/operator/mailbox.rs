@@ -10,7 +10,7 @@ use weir_admin::Result;
 use weir_admin::fleet::{NewCard, Overview};
 use weir_admin::text::counted;
 use weir_client::reserved::{FLEET_ANSWERS, FLEET_ORDERS, FLEET_REQUESTS, FLEET_RESULTS};
-use weir_client::{Client, FetchFrom, OwnedRecord};
+use weir_client::{Client, FetchFrom, LATEST, OwnedRecord};
 use weir_config::UNNAMED;
 use weir_mirror::fleet::record::HEADER_SIGNATURE;
 use weir_net::runtime::wall_ms;
@@ -132,6 +132,19 @@ pub async fn inventories(client: &Client) -> Result<BTreeMap<String, (Card, Inve
 impl Sent {
     /// `visit` gets each order. None is verified.
     pub async fn read(client: &Client, visit: &mut dyn FnMut(Order)) -> Result<Sent> {
+        Sent::read_last(client, i64::MAX, visit).await
+    }
+
+    /// Reads only this many of the newest records of each partition.
+    pub async fn read_last(
+        client: &Client,
+        count: i64,
+        visit: &mut dyn FnMut(Order),
+    ) -> Result<Sent> {
+        let newest = async |topic, partition| {
+            let end = client.offset_at(topic, partition, LATEST).await?;
+            Result::Ok(FetchFrom::new(topic, partition, end.saturating_sub(count).max(0)))
+        };
         let mut sent = Sent { serial: wall_ms() as u64 / 1_000, ..Sent::default() };
         // A forged record must not use up the serials.
         let plausible = sent.serial + 2 * SKEW_SECONDS_MAX;
@@ -151,13 +164,13 @@ impl Sent {
         };
         let mut read_to = Vec::new();
         for partition in 0..order::PARTITIONS {
-            let mut from = FetchFrom::new(FLEET_ORDERS, partition, 0);
+            let mut from = newest(FLEET_ORDERS, partition).await?;
             topic::read_to_end(client, &mut from, &mut each).await?;
             read_to.push(from.offset);
         }
         // A fleet that enrols no cards needs neither this topic nor the right to read it.
         if client.find_topic(FLEET_ANSWERS).await.is_ok_and(|it| it.is_some()) {
-            topic::read_to_end(client, &mut FetchFrom::new(FLEET_ANSWERS, 0, 0), &mut each).await?;
+            topic::read_to_end(client, &mut newest(FLEET_ANSWERS, 0).await?, &mut each).await?;
         }
         Ok(Sent { read_to, ..sent })
     }

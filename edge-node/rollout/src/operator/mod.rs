@@ -3,7 +3,9 @@
 //! A [`Plan`] chooses the sites and shows the difference. Signing it gives a [`Rollout`], which
 //! sends one wave after another and follows the sites' reports.
 
+mod answers;
 mod approved;
+mod asking;
 mod content;
 mod difference;
 mod history;
@@ -17,7 +19,9 @@ mod sign;
 mod soak;
 mod waves;
 
+pub use answers::{Answer, Answers};
 pub use approved::{Approved, Pin};
+pub use asking::{Asking, Progress, ask, asked_sites, collect};
 pub use content::Content;
 pub use history::{Entry, history, mark_waiting};
 pub use issuer::{Candidate, Issued, Issuer};
@@ -26,6 +30,7 @@ pub use mailbox::add_new_cards;
 pub use plan::Plan;
 pub use results::results;
 pub use rollout::{Notice, Rollout, SiteResult, Summary};
+pub use sign::Signer;
 pub use waves::Waves;
 
 use crate::order::PARTITIONS;
@@ -79,7 +84,8 @@ pub async fn init(client: &Client, dry_run: bool) -> Result<Vec<&'static str>> {
     Ok(created)
 }
 
-/// Whether a site runs release 0.4, which knows neither standing orders nor intended differences.
+/// Whether a site runs release 0.4, which knows no standing orders, intended differences or
+/// questions.
 fn is_old(site: &FleetSite) -> bool {
     site.report.as_ref().is_some_and(|report| !report.assessed)
 }

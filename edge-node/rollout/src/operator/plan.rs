@@ -3,21 +3,22 @@
 use super::content::Content;
 use super::mailbox::{SKEW_SECONDS_MAX, Sent};
 use super::rollout::{Rollout, Signed, Target};
-use super::sign::{author, sign};
+use super::sign::Signer;
 use super::soak::Soak;
 use super::waves::Waves;
 use super::{difference, is_old, results};
 use crate::order::{self, Change, Order, partition};
 use crate::outcome::Inventory;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 use std::time::Duration;
-use weir_admin::fleet::{self, Filter, FleetSite, Kind};
+use weir_admin::fleet::{self, Filter, FleetSite, Kind, Overview};
 use weir_admin::text::units::format_bytes;
 use weir_admin::text::{abridged, counted};
 use weir_admin::{Error, Result};
 use weir_client::Client;
 use weir_client::reserved::FLEET_ORDERS;
+use weir_config::layer;
 use weir_mirror::fleet::orders::Orders;
 use weir_net::runtime::wall_ms;
 use weir_protocol::small::OrderBy;
@@ -25,6 +26,11 @@ use weir_protocol::small::OrderBy;
 /// The sites after the first wave that are signed for one by one, so that each can take the place
 /// of a first wave that has died.
 const UNDERSTUDIES: usize = 3;
+
+/// The newest records of each partition, among which a question looks for the highest serial.
+const RECENT_RECORDS: i64 = 20;
+
+const FORECASTS_MAX: usize = 5;
 
 /// Describes a change from the site's last order and its inventory.
 type Describe<'d> = &'d dyn Fn(Option<&str>, Option<&Inventory>) -> String;
@@ -43,6 +49,8 @@ pub struct Plan {
     left_out: usize,
     /// The selected sites that take no orders.
     closed: Vec<String>,
+    /// Those whose release would reject the order.
+    old: Vec<String>,
     /// The offset up to which each partition of the orders was read.
     read_to: Vec<i64>,
     /// The orders that the sites run, by serial. They are not verified, and only displayed.
@@ -57,8 +65,44 @@ impl Plan {
         waves: &Waves,
         soak: Option<Duration>,
     ) -> Result<Plan> {
-        check_topic(client).await?;
-        let overview = fleet::read(client).await?;
+        let overview = read_fleet(client).await?;
+        let (mut plan, sites) = Plan::select(&overview, filter, (waves, soak))?;
+        // Without them, the difference is still that to the sites' last orders.
+        plan.inventories = results::inventories(client, &sites).await.unwrap_or_default();
+        plan.read_earlier(client).await?;
+        Ok(plan)
+    }
+
+    /// A question shows no difference, so its cost does not grow with the fleet's history.
+    pub(super) async fn for_question(client: &Client, filter: &Filter) -> Result<Plan> {
+        let overview = read_fleet(client).await?;
+        let (mut plan, _) = Plan::select(&overview, filter, (&Waves::all(), None))?;
+        plan.old = plan.targets.extract_if(.., |it| it.0.is_old).map(|it| it.0.name).collect();
+        let sent = Sent::read_last(client, RECENT_RECORDS, &mut drop).await?;
+        (plan.serial, plan.read_to) = (sent.serial, sent.read_to);
+        Ok(plan)
+    }
+
+    pub(super) fn serial(&self) -> u64 {
+        self.serial
+    }
+
+    pub(super) fn names(&self) -> impl Iterator<Item = String> {
+        self.targets.iter().map(|(target, _)| target.name.clone())
+    }
+
+    /// The selected sites that cannot be asked, each with the reason.
+    pub(super) fn skipped(&self) -> Vec<(String, &'static str)> {
+        let closed = self.closed.iter().map(|it| (it.clone(), "it takes no orders"));
+        let old = self.old.iter().map(|it| (it.clone(), "its release takes no questions"));
+        closed.chain(old).collect()
+    }
+
+    fn select<'o>(
+        overview: &'o Overview,
+        filter: &Filter,
+        (waves, soak): (&Waves, Option<Duration>),
+    ) -> Result<(Plan, Vec<&'o FleetSite>)> {
         for name in filter.names.iter().filter(|name| !name.contains('*')) {
             overview.site(name)?;
         }
@@ -82,22 +126,21 @@ impl Plan {
         let is_complete = sites.len() == targets.len();
         let every = filter.names.is_empty().then(|| "*".to_string());
         let patterns = filter.names.iter().filter(|it| it.contains('*')).cloned().chain(every);
-        let mut plan = Plan {
+        let plan = Plan {
             serial: wall_ms() as u64 / 1_000,
             skew_ms,
             labels: filter.labels.clone(),
             standing: patterns.filter(|_| is_complete).collect(),
             soak: Soak::new(soak, &sites),
-            // Without them, the difference is still that to the sites' last orders.
-            inventories: results::inventories(client, &sites).await.unwrap_or_default(),
+            inventories: BTreeMap::new(),
+            old: Vec::new(),
             left_out: sites.len() - targets.len(),
             closed,
             read_to: Vec::new(),
             targets,
             earlier: BTreeMap::new(),
         };
-        plan.read_earlier(client).await?;
-        Ok(plan)
+        Ok((plan, sites))
     }
 
     /// Describes the difference for each group of sites that run the same, and lists the waves.
@@ -111,6 +154,7 @@ impl Plan {
                 |it| &it.config,
                 &|old, site| difference::of_settings(old, new, site),
             );
+            text += &self.forecasts(new);
         }
         if let Some(new) = &change.queries {
             text +=
@@ -153,7 +197,7 @@ impl Plan {
     }
 
     /// Signs all waves, with at most one prompt for a passphrase. A release must be uploaded first.
-    pub fn sign(self, content: &Content, key: &Path) -> Result<Rollout> {
+    pub fn sign(self, content: &Content, signer: &Signer) -> Result<Rollout> {
         let (now_ms, stands) = (wall_ms() + self.skew_ms, self.stands(content));
         let secrets = content.secret_keys();
         let mut order = Order { serial: self.serial, labels: self.labels, ..content.order(now_ms) };
@@ -187,8 +231,8 @@ impl Plan {
         if values.iter().any(|value| value.len() > order::BYTES_MAX) {
             return Err(Error::Invalid("the order is too large: send its parts one by one".into()));
         }
-        let signatures = sign(key, &values).map_err(Error::Failed)?;
-        let author = author(key);
+        let signatures = signer.sign(&values).map_err(Error::Failed)?;
+        let author = signer.author();
         let records = orders.into_iter().zip(values.into_iter().zip(signatures));
         let records = records.map(|(Order { sites, .. }, (value, signature))| Signed {
             sites,
@@ -217,6 +261,26 @@ impl Plan {
         let sent = Sent::read(client, &mut visit).await?;
         (self.serial, self.read_to) = (sent.serial, sent.read_to);
         Ok(())
+    }
+
+    /// Says what new mirrors and sinks would send first, at the sites that store the most.
+    fn forecasts(&self, layer: &str) -> String {
+        let mut all = Vec::new();
+        for (name, Inventory { holdings, own_outlets, .. }) in &self.inventories {
+            let lines = holdings.forecast(&layer::outlets(layer, name, own_outlets.clone()));
+            let records = holdings.topics.iter().map(|it| it.records).fold(0, u64::saturating_add);
+            all.extend((!lines.is_empty()).then_some((Reverse(records), name, lines)));
+        }
+        all.order_by_key(|it| it.0);
+        let mut text = String::new();
+        for (_, name, lines) in all.iter().take(FORECASTS_MAX) {
+            text.extend(lines.iter().map(|line| format!("At {name}, {line}.\n")));
+        }
+        if all.len() > FORECASTS_MAX {
+            let more = counted(all.len() - FORECASTS_MAX, "more site");
+            text += &format!("The same holds at {more}, with fewer stored records.\n");
+        }
+        text
     }
 
     /// A secret opens on one card only.
@@ -251,7 +315,7 @@ impl Plan {
     }
 }
 
-async fn check_topic(client: &Client) -> Result<()> {
+async fn read_fleet(client: &Client) -> Result<Overview> {
     let found = client.find_topic(FLEET_ORDERS).await?;
     let why = match found.map(|topic| topic.partitions.len() as i32) {
         None => format!("the centre has no topic {FLEET_ORDERS}: run `weir fleet init`"),
@@ -260,7 +324,7 @@ async fn check_topic(client: &Client) -> Result<()> {
         }
         Some(_) => {
             super::warn_of_deletion(client).await;
-            return Ok(());
+            return fleet::read(client).await;
         }
     };
     Err(Error::Failed(why))
@@ -282,6 +346,6 @@ fn remove_closed(sites: &mut Vec<&FleetSite>, filter: &Filter) -> Result<Vec<Str
     }
 }
 
-fn is_offline(site: &FleetSite) -> bool {
+pub(super) fn is_offline(site: &FleetSite) -> bool {
     [Kind::Silent, Kind::Missing, Kind::Stopped, Kind::Budget].into_iter().any(|it| site.has(it))
 }

@@ -1,6 +1,7 @@
 //! Reads the results of commands.
 
 use crate::outcome::{Inventory, Outcome};
+use crate::question::Question;
 use crate::topic;
 use std::collections::BTreeMap;
 use weir_admin::Result;
@@ -25,6 +26,22 @@ pub async fn results(
     let mut from = FetchFrom::new(FLEET_RESULTS, 0, 0);
     read(client, &mut from, &overview.list(filter).sites, &mut visit).await?;
     Ok(found.into_values().collect())
+}
+
+/// Returns each site's first outcome of a question. A new card may answer it again.
+pub(super) async fn of_question(
+    client: &Client,
+    sites: &[&FleetSite],
+    (serial, question): (u64, &Question),
+) -> Result<BTreeMap<String, Outcome>> {
+    let mut found = BTreeMap::new();
+    let mut visit = |it: Outcome| {
+        if it.serial == serial && it.command == question.name() {
+            found.entry(it.site.clone()).or_insert(it);
+        }
+    };
+    read(client, &mut FetchFrom::new(FLEET_RESULTS, 0, 0), sites, &mut visit).await?;
+    Ok(found)
 }
 
 /// Returns the newest inventory of each site that has sent one.

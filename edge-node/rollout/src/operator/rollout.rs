@@ -149,7 +149,8 @@ impl Rollout {
                 self.observe(client, &overview, notify).await;
             }
             // Offline sites hold up a roll-out only until some site has tried the order.
-            let is_tried = self.sites.values().any(SiteResult::has_ended);
+            let is_tried =
+                self.order.question().is_some() || self.sites.values().any(SiteResult::has_ended);
             let is_awaited =
                 |it: &SiteResult| !(it.has_ended() || it.target.is_offline && is_tried);
             let awaited = self.names(&|it| it.offset.is_some() && is_awaited(it));
@@ -260,12 +261,12 @@ impl Rollout {
     async fn observe(&mut self, client: &Client, overview: &Overview, notify: Notify<'_>) {
         let is_open = |it: &&mut SiteResult| it.offset.is_some() && !it.has_ended();
         let reported = overview.list(&Filter::default()).sites;
-        if self.order.command.is_some() {
+        if let Some(command) = &self.order.command {
             let mut visit = |outcome: Outcome| {
                 let site = self.sites.get_mut(&outcome.site).filter(is_open);
-                let Some(site) = site.filter(|_| outcome.serial == self.order.serial) else {
-                    return;
-                };
+                let is_own =
+                    outcome.serial == self.order.serial && outcome.command == command.name();
+                let Some(site) = site.filter(|_| is_own) else { return };
                 site.state = if outcome.replies.iter().all(|it| it.ok) { "done" } else { "failed" };
                 site.replies = outcome.replies;
                 notify(Notice::Site(site));
@@ -321,7 +322,11 @@ impl Signed {
 }
 
 impl SiteResult {
-    fn has_ended(&self) -> bool {
+    pub(super) fn is_offline(&self) -> bool {
+        self.target.is_offline
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
         matches!(self.state, "kept" | "done" | "failed")
     }
 }

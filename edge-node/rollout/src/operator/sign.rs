@@ -2,16 +2,53 @@
 //! signed by a command.
 
 use crate::Result;
-use crate::signature::{NAMESPACE, signer};
+use crate::signature::{self, NAMESPACE, signer};
+use ring::rand::SystemRandom;
+use ring::signature::Ed25519KeyPair;
 use std::fs::{self, DirBuilder};
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use weir_net::tls::request::{certifies, requested_key};
 
 const AUTHOR_CHARS_MAX: usize = 64;
+
+/// The holder of a key for orders.
+pub enum Signer {
+    /// The path of a key from `ssh-keygen`.
+    File(PathBuf),
+    /// A key that exists only in this process, for `weir demo`.
+    Temporary(Ed25519KeyPair),
+}
+
+impl Signer {
+    /// Also returns its line for `order_keys`.
+    pub fn temporary() -> Result<(Signer, String)> {
+        let seed = ring::rand::generate::<[u8; 32]>(&SystemRandom::new());
+        let pair = seed.ok().and_then(|it| Ed25519KeyPair::from_seed_unchecked(&it.expose()).ok());
+        let pair = pair.ok_or("cannot read random numbers")?;
+        let line = signature::public_line(&pair);
+        Ok((Signer::Temporary(pair), line))
+    }
+
+    pub(super) fn sign(&self, messages: &[Vec<u8>]) -> Result<Vec<Vec<u8>>> {
+        match self {
+            Signer::File(key) => sign(key, messages),
+            Signer::Temporary(pair) => {
+                Ok(messages.iter().map(|it| signature::sign(pair, it)).collect())
+            }
+        }
+    }
+
+    pub(super) fn author(&self) -> String {
+        match self {
+            Signer::File(key) => author(key),
+            Signer::Temporary(_) => String::new(),
+        }
+    }
+}
 
 /// One call signs all messages, so there is one prompt.
 pub fn sign(key: &Path, messages: &[Vec<u8>]) -> Result<Vec<Vec<u8>>> {

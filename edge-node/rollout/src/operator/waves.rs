@@ -12,6 +12,12 @@ enum Size {
     Percent(usize),
 }
 
+impl Waves {
+    pub(super) fn all() -> Waves {
+        Waves(vec![Size::Percent(100)])
+    }
+}
+
 impl FromStr for Waves {
     type Err = String;
 

@@ -1,5 +1,6 @@
 //! The arguments of `weir fleet`.
 
+use super::asking::{CancelArgs, FormatArgs, LimitArgs, PullArgs, SqlArgs};
 use super::enrolment::{ApproveArgs, IssuerArgs};
 use clap::{Args, Subcommand, ValueEnum};
 use std::path::PathBuf;
@@ -59,7 +60,7 @@ pub struct Centre {
     pub json: bool,
 }
 
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 pub struct Selection {
     /// Only sites with this label; if repeated, with all of them
     #[arg(long, short, value_name = "NAME[=VALUE]")]
@@ -166,17 +167,36 @@ Sign the list first: ssh-keygen -Y sign -n weir-keys -f root-key keys.txt")]
         /// The list, with its signature in FILE.sig
         file: PathBuf,
     },
-    /// Run a command at sites, at most once
+    /// Run a command at sites at most once, or ask for their logs, devices or last readings
     #[command(after_help = "Examples:
   weir fleet run restart --key fleet-key --site pump-07
+  weir fleet run logs --since 1h --key fleet-key --site pump-07
   weir fleet run resume central --key fleet-key --label region=north
   weir fleet run acknowledge 'MIRROR GAPS' --key fleet-key --site pump-07")]
     Run(RunArgs),
-    /// Show the result of each site's last command
+    /// Run a SELECT at each site, and print one table with a column for the site
+    #[command(after_help = "Example:
+  weir fleet sql --key fleet-key --label region=north \\
+    \"SELECT key, MAX(value) FROM sensors GROUP BY key SINCE 7 DAYS\"
+
+Other sites can read the statement, but not the answers. The exit code is 1 if
+a site has not answered, or was cut short.")]
+    Sql(SqlArgs),
+    /// Copy a site's raw readings to the topic SITE.TOPIC.pulled at the centre
+    #[command(after_help = "Example:
+  weir fleet pull --key fleet-key --site pump-07 --sensor plant/pump/flow \\
+    --since 2027-01-05 --until 2027-01-06 --dry-run")]
+    Pull(PullArgs),
+    /// Cancel a pull, or a question that sites have not answered yet
+    #[command(after_help = "Example: weir fleet cancel 1799154000 --key fleet-key")]
+    Cancel(CancelArgs),
+    /// Show the result of each site's last command, or the answers to a question
     #[command(after_help = "Example: weir fleet results --login centre.toml --site pump-07")]
     Results {
-        /// Show the results of the order with this serial instead
+        /// Show the results of the order or the question with this number instead
         serial: Option<u64>,
+        #[command(flatten)]
+        format: FormatArgs,
         #[command(flatten)]
         sites: Selection,
     },
@@ -212,6 +232,9 @@ pub struct AclsArgs {
     /// Include a user who also runs init, expect, forget, apply, orders, run and results
     #[arg(long, value_name = "USER")]
     pub operator: Vec<String>,
+    /// Include a user who may read the topics of these sites, and so their answers
+    #[arg(long, value_name = "USER")]
+    pub reader: Vec<String>,
     /// Include the login with which new cards ask to join
     #[arg(long, value_name = "USER")]
     pub enrol: Vec<String>,
@@ -279,15 +302,21 @@ pub struct RunArgs {
     /// The command
     #[arg(value_name = "COMMAND")]
     pub verb: Verb,
-    /// The mirror to pause, resume or verify, or the label to acknowledge [default: the only
-    /// mirror; all labels]
+    /// The mirror to pause, resume or verify, the label to acknowledge, or a filter for devices or
+    /// last [default: the only mirror; all]
     pub name: Option<String>,
-    /// Verify from this time on: a duration such as 6h, or a UTC time such as 06:00
+    /// For verify, logs and last, the start: a duration such as 6h, or a UTC time such as 06:00
     #[arg(long, value_name = "TIME", value_parser = Moment::parse)]
     pub since: Option<Moment>,
-    /// Do not start the command later than this from now, at most 7d
-    #[arg(long, value_name = "DURATION", default_value = "12h", value_parser = duration)]
-    pub expires: Duration,
+    /// Do not start the command later than this from now, at most 7d [default: 12h; 7d for logs,
+    /// devices and last]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    pub expires: Option<Duration>,
+    /// For last, show only the sensors that are silent
+    #[arg(long)]
+    pub silent: bool,
+    #[command(flatten)]
+    pub limits: LimitArgs,
     #[command(flatten)]
     pub order: OrderArgs,
 }
@@ -300,6 +329,9 @@ pub enum Verb {
     Verify,
     Acknowledge,
     Diagnostics,
+    Logs,
+    Devices,
+    Last,
 }
 
 #[derive(Args, Debug)]
@@ -313,9 +345,9 @@ pub struct OrderArgs {
     /// later waves
     #[arg(long, value_name = "SIZES", default_value = "100%", conflicts_with = "no_wait")]
     pub waves: weir_rollout::operator::Waves,
-    /// The longest wait for a wave
-    #[arg(long, value_name = "DURATION", default_value = "12h", value_parser = duration)]
-    pub timeout: Duration,
+    /// The longest wait for a wave [default: 12h; 30min for a question]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    pub timeout: Option<Duration>,
     /// Send the order without waiting for the sites
     #[arg(long)]
     pub no_wait: bool,

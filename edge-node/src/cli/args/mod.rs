@@ -1,6 +1,7 @@
 //! The command-line arguments. The doc comments in this directory are the text of `--help`.
 
 pub mod access;
+pub mod asking;
 pub mod backup;
 pub mod cluster;
 pub mod config;

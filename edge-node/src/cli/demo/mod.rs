@@ -11,6 +11,7 @@ mod ledger;
 mod link;
 mod load;
 mod nursery;
+mod pull;
 mod scene;
 mod sensor;
 mod stage;

@@ -14,11 +14,15 @@ use std::rc::Rc;
 use std::time::Duration;
 use weir_net::http::{Method, Request};
 use weir_net::runtime::spawn_local;
+use weir_rollout::operator::Signer;
 
-/// The prefix of the gateway's topics at the centre.
+/// The gateway's name, and the prefix of its topics at the centre.
+pub const SITE: &str = "nursery";
 pub const PREFIX: &str = "nursery.";
 /// The time that any step may wait for its condition. It allows for a slow board under load.
 pub const STEP_TIMEOUT: Duration = Duration::from_secs(120);
+/// The gateway looks for orders as often as it reports.
+const BRISK: &str = "interval = \"2s\"";
 /// File descriptors and connections that are needed besides one for each sensor.
 const SPARE_CONNECTIONS: usize = 100;
 
@@ -36,6 +40,8 @@ pub struct Stage {
     world: Shared,
     pub gateway: Addresses,
     pub centre: Addresses,
+    /// Holds the key that the gateway obeys.
+    pub signer: Signer,
 }
 
 impl Stage {
@@ -69,6 +75,8 @@ impl Stage {
         let gateway = Addresses { kafka, mqtt, http: Some(http), login: Login::none() };
         let (kafka, mqtt, http) = (centre_kafka, "off".into(), Some(centre_http));
         let centre = Addresses { kafka, mqtt, http, login: Login::none() };
+        let (signer, key) = Signer::temporary().map_err(io::Error::other)?;
+        std::fs::write(directory.path().join("order_keys"), key)?;
         let settings = gateway_settings(&gateway, &link, world.borrow().sensors);
         Ok(Stage {
             gateway_process: Process::new("gateway", &directory, &settings)?.into(),
@@ -82,6 +90,7 @@ impl Stage {
             world: world.clone(),
             gateway,
             centre,
+            signer,
         })
     }
 
@@ -105,6 +114,12 @@ impl Stage {
     pub fn kill_gateway(&self) {
         self.gateway_process.borrow_mut().kill();
         self.world.borrow_mut().story_mut().gateway_pid = None;
+    }
+
+    /// Makes reports rare, since each costs the centre a flush.
+    pub fn calm_reports(&self) -> Outcome {
+        let changed = self.gateway_process.borrow().reconfigure(&|it| it.replace(BRISK, ""));
+        Ok(changed.map_err(|error| format!("cannot change the gateway's settings: {error}"))?)
     }
 
     pub fn cut_link(&self) {
@@ -189,6 +204,13 @@ topic = "tasmota"
 [[mqtt.rule]]
 filter = "zigbee2mqtt/seed_store/#"
 topic = "{FREEZER_TOPIC}"
+
+[fleet]
+name = "{SITE}"
+{BRISK}
+order_keys = "order_keys"
+orders_may_set = ["read", "logs"]
+readable = [".*"]
 
 [[mirror]]
 name = "centre"

@@ -1,4 +1,5 @@
-//! The story: the link is cut, the gateway is killed, both return, and the counts match.
+//! The story: the link is cut, the gateway is killed, both return, the counts match, and the
+//! centre fetches readings that were never mirrored.
 //!
 //! Each step waits for its condition, so a slow machine tells the same story. It also stays on the
 //! screen long enough to be read; `--seconds` shortens only that time.
@@ -9,13 +10,14 @@ use super::sensor::{Model, Sensor};
 use super::stage::{STEP_TIMEOUT, Stage};
 use super::view::story::STEPS;
 use super::world::{Phase, Shared, Story, World, failed, interrupted, until};
-use super::{centre, scene, view};
+use super::{centre, pull, scene, view};
 use crate::cli::mqtt::{Broker, Protocol};
 use crate::cli::{DemoArgs, Failure, Outcome};
 use futures_lite::FutureExt;
 use smol::{LocalExecutor, Task, Timer};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
+use weir_admin::text::counted;
 use weir_admin::text::moment::Moment;
 use weir_admin::text::units::format_count;
 use weir_admin::topics::{self, NewTopic};
@@ -69,6 +71,7 @@ impl Narrator<'_> {
         self.wait("no reading was acknowledged", &|world| world.ledger.acked > 0).await?;
         let told = async {
             self.tell().await?;
+            stage.calm_reports()?;
             if args.seconds.is_none() && args.rate.is_none() {
                 let mut world = world.borrow_mut();
                 world.period = RELAXED_PERIOD;
@@ -100,6 +103,8 @@ impl Narrator<'_> {
             topics::create(&centre, &topic).await?;
         }
         stage.open_link()?;
+        weir_admin::fleet::init(&centre, false).await?;
+        weir_rollout::operator::init(&centre, false).await?;
         stage.start_gateway().await?;
         let client = stage.gateway.client("weir-demo")?;
         scene::create_topics(&client).await?;
@@ -170,6 +175,11 @@ impl Narrator<'_> {
         step.await;
         let total = format_count(count(|it| it.ledger.acked));
         self.end(format!("all {total} arrived: 0 lost, 0 duplicated"));
+
+        let step = self.begin(6);
+        let pulled = pull::freezer(stage).await?;
+        step.await;
+        self.end(format!("{} never mirrored, now pulled", counted(pulled, "reading")));
         Ok(())
     }
 

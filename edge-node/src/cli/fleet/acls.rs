@@ -19,10 +19,15 @@ pub fn command(centre: &Centre, args: &AclsArgs) -> Outcome {
         applied: bool,
         grants: &'a [Grant],
     }
-    let (mut grants, route) = for_sites(centre, args)?;
+    let names = args.names.read()?;
+    if names.is_empty() && !args.reader.is_empty() {
+        return Err(Failure::Usage("name the sites that --reader may read".into()));
+    }
+    let (mut grants, route) = for_sites(centre, args, &names)?;
     for (users, role) in [(&args.viewer, Role::Viewer), (&args.operator, Role::Operator)] {
         grants.extend(users.iter().map(|user| acls::for_user(user, role)));
     }
+    grants.extend(args.reader.iter().map(|user| acls::for_reader(user, &names)));
     grants.extend(args.enrol.iter().map(|user| acls::for_enrolment(user)));
     if grants.is_empty() {
         return Err(Failure::Usage("name the sites, or give --viewer or --operator".into()));
@@ -57,10 +62,13 @@ pub fn command(centre: &Centre, args: &AclsArgs) -> Outcome {
 }
 
 /// Also returns the mirror that leads to the centre.
-fn for_sites(centre: &Centre, args: &AclsArgs) -> Result<(Vec<Grant>, Option<Route>), Failure> {
-    let names = args.names.read()?;
+fn for_sites(
+    centre: &Centre,
+    args: &AclsArgs,
+    names: &[String],
+) -> Result<(Vec<Grant>, Option<Route>), Failure> {
     let Some(path) = &centre.gateway_config else {
-        if names.is_empty() {
+        if names.is_empty() || !args.reader.is_empty() {
             return Ok((Vec::new(), None));
         }
         let why = "a site's ACLs depend on its mirrors: give the sites' weir.toml with --config";
@@ -68,7 +76,7 @@ fn for_sites(centre: &Centre, args: &AclsArgs) -> Result<(Vec<Grant>, Option<Rou
     };
     let first = load(path, Some(names.first().map_or("site", String::as_str)))?;
     let (mut grants, mut warnings) = (Vec::<Grant>::new(), Vec::new());
-    for name in &names {
+    for name in names {
         let config = load(path, Some(name))?;
         let (fleet, route) = (config.fleet.as_ref(), centre.route(&config)?);
         let site = acls::for_site(&config.mirrors, fleet, route, args.principal.as_deref());

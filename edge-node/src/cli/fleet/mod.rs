@@ -1,6 +1,8 @@
 //! `weir fleet`: the sites of a fleet, as their central cluster sees them.
 
 mod acls;
+mod answers;
+mod asking;
 mod centre;
 mod enrolment;
 mod list;
@@ -48,7 +50,12 @@ pub fn command(args: &FleetArgs) -> Outcome {
         Some(Fleet::Renew(args)) => enrolment::renew(centre, args),
         Some(Fleet::Keys { file }) => enrolment::keys(centre, file),
         Some(Fleet::Run(args)) => orders::run(centre, args),
-        Some(Fleet::Results { serial, sites }) => orders::results(centre, sites, *serial),
+        Some(Fleet::Sql(args)) => asking::sql(centre, args),
+        Some(Fleet::Pull(args)) => asking::pull(centre, args),
+        Some(Fleet::Cancel(args)) => asking::cancel(centre, args),
+        Some(Fleet::Results { serial, sites, format }) => {
+            orders::results(centre, (sites, *serial), format)
+        }
         Some(Fleet::Serve(args)) => serve::command(centre, args),
     }
 }

@@ -1,19 +1,24 @@
 //! `weir fleet apply`, `orders`, `run` and `results`.
 
 use super::centre::complete;
+use super::{answers, asking};
+use crate::cli::args::asking::{FormatArgs, LimitArgs};
 use crate::cli::args::fleet::{ApplyArgs, Centre, OrderArgs, RunArgs, Selection, Verb};
 use crate::cli::output::{Progress, confirm, plain, plain_lines, print_either, print_notice};
 use crate::cli::{Failure, Outcome};
 use crate::config::load_login;
 use std::collections::BTreeMap;
 use std::io::{Write, stdout};
+use std::path::Path;
 use std::time::Duration;
 use weir_admin::fleet::Filter;
 use weir_admin::text::moment::format_time;
 use weir_admin::text::units::format_seconds;
 use weir_client::Client;
-use weir_rollout::operator::{self, Approved, Content, Entry, Notice, Plan};
+use weir_rollout::operator::{self, Approved, Content, Entry, Notice, Plan, Signer};
 use weir_rollout::{Command, Reply};
+
+pub const HALF_A_DAY: Duration = Duration::from_secs(12 * 3_600);
 
 pub fn apply(centre: &Centre, args: &ApplyArgs) -> Outcome {
     let mut content = Content::of_change(args.intended);
@@ -38,22 +43,36 @@ pub fn apply(centre: &Centre, args: &ApplyArgs) -> Outcome {
 
 pub fn run(centre: &Centre, args: &RunArgs) -> Outcome {
     let mirror = args.name.clone().or(centre.mirror.clone()).unwrap_or_default();
+    let usage = |why: &str| Err(Failure::Usage(why.into()));
     let command = match (args.verb, &args.name, args.since) {
+        (Verb::Logs | Verb::Devices | Verb::Last, ..) => return asking::run(centre, args),
+        _ if args.silent || args.limits != LimitArgs::default() => {
+            return usage("--silent and the limits apply only to questions");
+        }
         (Verb::Verify, _, since) => Command::Verify { mirror, since_ms: since.map(|it| it.0) },
-        (_, _, Some(_)) => return Err(Failure::Usage("--since applies only to verify".into())),
+        (_, _, Some(_)) => return usage("--since applies only to verify, logs and last"),
         (Verb::Pause, ..) => Command::Pause { mirror },
         (Verb::Resume, ..) => Command::Resume { mirror },
         (Verb::Acknowledge, label, _) => Command::Acknowledge { label: label.clone() },
-        (_, Some(_), _) => return Err(Failure::Usage("choose the sites with --site".into())),
+        (_, Some(_), _) => return usage("choose the sites with --site"),
         (Verb::Restart, ..) => Command::Restart,
         (Verb::Diagnostics, ..) => Command::Diagnostics,
     };
-    let content = Content::of_command(command, args.expires)?;
+    let content = Content::of_command(command, args.expires.unwrap_or(HALF_A_DAY))?;
     send(&centre.client()?, content, (&args.order, None), centre.json)
 }
 
-pub fn results(centre: &Centre, sites: &Selection, serial: Option<u64>) -> Outcome {
+pub fn results(
+    centre: &Centre,
+    (sites, serial): (&Selection, Option<u64>),
+    format: &FormatArgs,
+) -> Outcome {
     let client = centre.client()?;
+    if let Some(serial) = serial
+        && let Some(found) = complete(&client, operator::collect(&client, serial, &filter(sites)))?
+    {
+        return answers::print_all(found, centre.json, format);
+    }
     let found = complete(&client, operator::results(&client, &filter(sites), serial))?;
     let mut text = String::from(if found.is_empty() { "no results\n" } else { "" });
     for it in &found {
@@ -94,22 +113,18 @@ fn send(
     (args, soak): (&OrderArgs, Option<Duration>),
     json: bool,
 ) -> Outcome {
-    if args.sites.site.is_empty() && args.sites.label.is_empty() {
-        let why = "choose the sites with --site or --label; --site '*' is all of them";
-        return Err(Failure::Usage(why.into()));
-    }
+    let sites = chosen(&args.sites)?;
     // A reader that goes away, as `head` does, must not end a roll-out.
     let show = |text: &str| match json {
         true => print_notice(text),
         false => _ = stdout().write_all(text.as_bytes()),
     };
-    let plan = complete(client, Plan::new(client, &filter(&args.sites), &args.waves, soak))?;
+    let plan = complete(client, Plan::new(client, &sites, &args.waves, soak))?;
     let difference = plain_lines(&plan.describe(&content));
     let Some(key) = args.key.as_ref().filter(|_| !args.dry_run) else {
         return print_either(json, &serde_json::json!({ "plan": difference }), &difference);
     };
-    let unreadable = |error| Failure::Usage(format!("cannot read {}: {error}", key.display()));
-    std::fs::File::open(key).map_err(unreadable)?;
+    let signer = signer(key)?;
     show(&difference);
     if !args.yes {
         confirm("Send this order", "nothing was sent")?;
@@ -126,8 +141,9 @@ fn send(
             show(&format!("The next wave starts in {}.\n", format_seconds(time.as_secs())));
         }
     };
-    let timeout = (!args.no_wait).then_some(args.timeout);
-    let summary = complete(client, plan.sign(&content, key)?.run(client, timeout, &mut notify))?;
+    let timeout = (!args.no_wait).then_some(args.timeout.unwrap_or(HALF_A_DAY));
+    let summary =
+        complete(client, plan.sign(&content, &signer)?.run(client, timeout, &mut notify))?;
     let mut states = BTreeMap::new();
     summary.sites.iter().for_each(|site| *states.entry(site.state).or_insert(0) += 1);
     let states: Vec<_> = states.iter().map(|(state, count)| format!("{count} {state}")).collect();
@@ -135,6 +151,21 @@ fn send(
     summary
         .error
         .map_or(Ok(()), |why| Err(format!("order {}: {}", summary.serial, plain(&why)).into()))
+}
+
+pub fn signer(key: &Path) -> Result<Signer, Failure> {
+    let unreadable = |error| Failure::Usage(format!("cannot read {}: {error}", key.display()));
+    std::fs::File::open(key).map_err(unreadable)?;
+    Ok(Signer::File(key.into()))
+}
+
+/// Nothing goes to all sites unless the operator says so.
+pub fn chosen(sites: &Selection) -> Result<Filter, Failure> {
+    if sites.site.is_empty() && sites.label.is_empty() {
+        let why = "choose the sites with --site or --label; --site '*' is all of them";
+        return Err(Failure::Usage(why.into()));
+    }
+    Ok(filter(sites))
 }
 
 fn filter(sites: &Selection) -> Filter {

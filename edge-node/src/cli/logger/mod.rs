@@ -4,6 +4,7 @@
 
 mod targets;
 
+use crate::machine::recent;
 use log::{Level, LevelFilter, Log, Metadata, Record};
 use rustix::fs::fstat;
 use std::cmp::Reverse;
@@ -78,6 +79,15 @@ pub fn start(verbosity: u8, filter: Option<&str>) -> Result<(), String> {
     Ok(())
 }
 
+/// Keeps the error that has ended a gateway with its log lines. It is printed, not logged.
+pub fn close(error: Option<&String>) {
+    if let Some(error) = error {
+        let message = replace_controls(error, char::is_control, Replacement::SPACE);
+        recent::append(&format!("{} {} weir: {message}", now(), Level::Error));
+    }
+    recent::close();
+}
+
 /// Whether a descriptor is the connection to the journal that `JOURNAL_STREAM` names by device and
 /// inode (systemd.exec(5)). A service's child processes inherit the variable even if they write to
 /// a file.
@@ -131,9 +141,11 @@ impl Log for Logger {
         if skipped > 0 {
             message += &format!(" ({skipped} more times since this was last logged)");
         }
+        let plain = format!("{} {:5} {target}: {message}", now(), record.level());
+        recent::append(&plain);
         let line = match self.style {
             Style::Journal => format!("<{}>{target}: {message}\n", priority(record.level())),
-            Style::Plain => format!("{} {:5} {target}: {message}\n", now(), record.level()),
+            Style::Plain => plain + "\n",
             Style::Terminal => format!(
                 "\x1b[2m{}\x1b[0m {}{:5}\x1b[0m \x1b[2m{target}:\x1b[0m {message}\n",
                 now(),

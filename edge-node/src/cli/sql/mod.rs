@@ -8,12 +8,13 @@ mod prompt;
 mod source;
 mod table;
 
+pub use file::CsvFile;
+pub use printer::{Format, Printer};
+
 use super::args::sql::SqlArgs;
 use super::output::print_notice_folded;
 use super::{Failure, Outcome};
-use file::CsvFile;
 use futures_lite::FutureExt;
-use printer::{Format, Printer};
 use signal_hook::consts::SIGINT;
 use smol::Async;
 use source::Source;
@@ -83,11 +84,7 @@ impl Runner<'_> {
             Async::new(read)
         });
         let interrupts = interrupts.map_err(|error| format!("cannot handle Ctrl-C: {error}"))?;
-        let format = match (args.target.json, args.csv || args.output.is_some()) {
-            (true, _) => Format::Json,
-            (false, true) => Format::Csv,
-            (false, false) => Format::Table,
-        };
+        let format = Format::of(args.target.json, args.csv || args.output.is_some());
         let printer = Printer::new(format, args.output.as_deref().map(CsvFile::new));
         Ok(Runner { args, printer, interrupts })
     }

@@ -41,6 +41,16 @@ enum Layout {
     Csv(Vec<Column>),
 }
 
+impl Format {
+    pub fn of(json: bool, csv: bool) -> Format {
+        match (json, csv) {
+            (true, _) => Format::Json,
+            (false, true) => Format::Csv,
+            (false, false) => Format::Table,
+        }
+    }
+}
+
 impl Printer {
     pub fn new(format: Format, file: Option<CsvFile>) -> Printer {
         let (is_terminal, shows_progress) =

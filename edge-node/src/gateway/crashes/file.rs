@@ -12,12 +12,12 @@
 //! runtime directory, or else in `/dev/shm`.
 
 use super::record::{Kernel, Record, VERSION};
+use crate::machine::files::{open_in_memory, path_in_memory};
 use crate::machine::last_words;
 use crate::storage::PRIVATE_FILE;
 use std::fs::{self, File};
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::{self, Read};
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 const RECORD_BYTES: usize = 768;
@@ -34,12 +34,7 @@ pub struct RunsFile(File);
 
 impl Paths {
     pub fn of(data: &Path) -> Paths {
-        let mut hasher = DefaultHasher::new();
-        (fs::canonicalize(data).ok(), fs::metadata(data).ok().map(|it| it.ino())).hash(&mut hasher);
-        let directory = std::env::var_os("RUNTIME_DIRECTORY").map(PathBuf::from);
-        let directory = directory.filter(|it| it.is_dir()).unwrap_or_else(|| "/dev/shm".into());
-        let memory = directory.join(format!("weir-runs-{:016x}", hasher.finish()));
-        Paths { card: data.join("runs"), memory }
+        Paths { card: data.join("runs"), memory: path_in_memory(data, "runs") }
     }
 
     /// Returns the record and the last words of the previous run.
@@ -59,7 +54,9 @@ impl Paths {
             file.write_all_at(&encode(record, FILE_BYTES), 0)?;
             Ok(RunsFile(file))
         };
-        match options(true).open(&self.card).and_then(fill) {
+        let mut options = File::options();
+        options.read(true).write(true).create(true).truncate(false).mode(PRIVATE_FILE);
+        match options.open(&self.card).and_then(fill) {
             Ok(file) => {
                 let _ = fs::remove_file(&self.memory);
                 Ok(file)
@@ -83,20 +80,6 @@ impl RunsFile {
         last_words::write_to(self.0.try_clone()?, RECORD_BYTES as u64);
         Ok(())
     }
-}
-
-fn options(creates: bool) -> fs::OpenOptions {
-    let mut options = File::options();
-    options.read(true).write(true).create(creates).truncate(false).mode(PRIVATE_FILE);
-    options
-}
-
-/// Every user may write to `/dev/shm`, so links and other users' files are rejected.
-fn open_in_memory(path: &Path, creates: bool) -> io::Result<File> {
-    let file = options(creates).custom_flags(libc::O_NOFOLLOW).open(path)?;
-    let metadata = file.metadata()?;
-    let is_own = metadata.uid() == rustix::process::geteuid().as_raw() && metadata.nlink() == 1;
-    if is_own { Ok(file) } else { Err(io::ErrorKind::PermissionDenied.into()) }
 }
 
 fn encode(record: &Record, length: usize) -> Vec<u8> {

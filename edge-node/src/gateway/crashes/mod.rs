@@ -125,6 +125,7 @@ impl Crashes {
             if gauge.is_full(is_full) != is_full {
                 is_full = !is_full;
                 self.update_durably(move |record| record.set_memory_full(is_full)).await;
+                unblock(crate::machine::recent::save).await;
             }
         }
     }

@@ -3,10 +3,19 @@
 use crate::http::dispatch::Call;
 use crate::http::response::{Reply, done, json};
 use weir_admin::configs::{self, Change, Resource};
+use weir_admin::holdings::{self, Holdings, Outlet};
 use weir_admin::topics::{self, NewTopic};
 
 pub async fn configs(call: Call) -> Reply {
     Ok(json(&configs::overrides(call.client(), Resource::Topic(&call.name)).await?))
+}
+
+pub async fn holdings(call: Call) -> Reply {
+    let mut topics = holdings::count(call.client()).await?;
+    topics.retain(|it| call.access.may_read(&it.topic));
+    holdings::measure(call.client(), &mut topics).await?;
+    let config = call.state().parts.running.config();
+    Ok(json(&Holdings { topics, outlets: Outlet::all(&config.mirrors, &config.sinks) }))
 }
 
 pub async fn create(call: Call) -> Reply {

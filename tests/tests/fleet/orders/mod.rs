@@ -1,6 +1,7 @@
 //! Orders reach real gateways through Apache Kafka, where operators and sites have only the ACLs of
 //! `weir fleet acls`.
 
+mod asking;
 mod changes;
 mod commands;
 mod figures;

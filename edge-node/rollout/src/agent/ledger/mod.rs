@@ -2,9 +2,11 @@
 
 mod credentials;
 mod queries;
+mod questions;
 
 pub use credentials::Renewal;
 pub use queries::QueryTrial;
+pub use questions::{Asked, CANCELLED, Questions};
 
 use crate::Result;
 use crate::layers::Layer;
@@ -76,6 +78,8 @@ pub struct OrderLedger {
     rejected: Option<Rejected>,
     /// Oldest first.
     pub commands: Vec<Queued>,
+    #[serde(skip_serializing_if = "Questions::is_empty")]
+    pub questions: Questions,
     /// The part of each gateway's downloads that the data budget has counted.
     pub charged: BTreeMap<i32, u64>,
 }

@@ -359,6 +359,22 @@ impl Host for StandIn {
         unreachable!("the simulation performs the actions for queries")
     }
 
+    fn index(&self) -> weir_admin::index::Index {
+        Default::default()
+    }
+
+    fn decoder(&self) -> weir_admin::records::Decoder {
+        Default::default()
+    }
+
+    fn silence_rule(&self) -> weir_admin::readings::Rule {
+        Default::default()
+    }
+
+    fn devices(&self) -> Option<weir_mqtt::Devices> {
+        None
+    }
+
     fn lookout(&self) -> Box<dyn Lookout> {
         Box::new(self.devices.clone())
     }

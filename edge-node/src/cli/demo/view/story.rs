@@ -1,4 +1,4 @@
-//! The words and the screen of the story. The full screen has 23 lines of 79 columns.
+//! The words and the screen of the story. The full screen has 24 lines of 79 columns.
 
 use super::terminal::{BOLD, CYAN, DIM, GREEN, Line, RED, RESET, Rank, YELLOW};
 use super::{Sample, chart_row};
@@ -9,7 +9,7 @@ use weir_admin::text::counted;
 use weir_admin::text::units::{format_age, format_count};
 
 /// The title and the caption of each step. A caption fits two lines.
-pub const STEPS: [(&str, &str); 6] = [
+pub const STEPS: [(&str, &str); 7] = [
     (
         "Readings flow to the centre",
         "Sensors publish over MQTT. The gateway stores each reading on disk, acknowledges it, and \
@@ -40,8 +40,15 @@ pub const STEPS: [(&str, &str); 6] = [
         "The sensors pause while every reading that they sent is checked against the centre's \
          topics.",
     ),
+    (
+        "The centre asks for more",
+        "No mirror sends the freezer's readings. A signed question fetches them from the gateway, \
+         as `weir fleet pull` does.",
+    ),
 ];
 
+/// The index of the step that compares the counts.
+const VERDICT: usize = 5;
 const FULL_COLUMNS: usize = 79;
 /// The width of the text in a box, and of the arrow between two boxes.
 const BOX_COLUMNS: usize = 17;
@@ -247,8 +254,8 @@ fn steps(world: &World, story: &Story, is_wide: bool) -> Vec<Line> {
     let draw = |(index, (title, _)): (usize, &(&str, &str))| {
         let step = format!("{} {title:<29}", index + 1);
         // The verdict stays in view after the story.
-        let rank =
-            if index == current.min(STEPS.len() - 1) { Rank::Essential } else { Rank::Detail };
+        let shown = if current == STEPS.len() { VERDICT } else { current };
+        let rank = if index == shown { Rank::Essential } else { Rank::Detail };
         let text = match story.results.get(index) {
             Some(result) if rank == Rank::Essential && is_wide => {
                 format!(" {GREEN}{BOLD}✓ {step}{result}{RESET}")
