@@ -4,6 +4,7 @@ import json
 import pathlib
 
 import aged
+import asking
 import card
 import compact
 import cut
@@ -222,6 +223,10 @@ ALL = {
               "sparse file", ["start ms"], flashlog.LARGE),
     "link": ("Readings of 30 bytes on the uplink, both directions, with TCP and IP headers", ["MB a month"],
              {"": link.measure}),
+    "summaries": ("The station's uplink if it sends only hourly summaries, with TLS", [], {"": asking.summaries}),
+    "pull": ("One sensor's raw day on the uplink, with TLS", [], {"": asking.pull}),
+    "asking": (f"{asking.SITES} sites answer a question about one sensor's month", [],
+               {"": with_broker(Kafka)(asking.fifty)}),
     "mirror": ("Copying a backlog of 100 B records to Apache Kafka, exactly once", RATE, {
         "Weir": functools.partial(mirror.measure, mirror.built_in),
         "MirrorMaker 2": functools.partial(mirror.measure, mirror.mirror_maker)}),
@@ -229,7 +234,8 @@ ALL = {
 ALL |= three.ALL | cut.ALL | growth.ALL | aged.ALL | year.ALL
 # Cases that count rather than time, and those that repeat by themselves.
 ONE_ROUND = {"compact", "failover", "failover-controller", "retention", "instructions", "sessions", "offline", "idle-sessions",
-             "link", "schemas", "queries", "station", "transactions", "aged-site", "year"}
+             "link", "schemas", "queries", "station", "transactions", "aged-site", "year",
+             "summaries", "pull", "asking"}
 # Cases that need neither the load generators nor the brokers that the benchmark builds.
 NO_TOOLS = {"aged-site", "compact", "export", "fleet", "history", "instructions", "mirror", "schemas", "queries", "station",
-            "year"}
+            "year", "summaries", "pull", "asking"}

@@ -64,9 +64,9 @@ class ConfiguredMosquitto(Mosquitto):
 class MirroringWeir(Weir):
     """A gateway with a configuration file, which is read again at each restart."""
 
-    def __init__(self, folder, configuration, bytes_max="64MiB"):
+    def __init__(self, folder, configuration, bytes_max="64MiB", data="data"):
         self.configuration = configuration
-        super().__init__(folder, bytes_max=bytes_max)
+        super().__init__(folder, bytes_max=bytes_max, data=data)
 
     def spawn(self, command, port):
         (self.folder / "weir.toml").write_text(self.configuration)
