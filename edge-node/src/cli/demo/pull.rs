@@ -7,6 +7,7 @@ use crate::cli::Failure;
 use weir_admin::fleet::Filter;
 use weir_admin::text::moment::Moment;
 use weir_client::Client;
+use weir_client::reserved::FLEET_STATUS;
 use weir_mirror::fleet::orders::pulled_topic;
 use weir_rollout::operator::{self, Asking};
 use weir_rollout::{Extract, Question, Subject};
@@ -15,6 +16,11 @@ use weir_rollout::{Extract, Question, Subject};
 pub async fn freezer(stage: &Stage) -> Result<usize, Failure> {
     let centre = centre::client(&stage.centre)?;
     let until_ms = Moment::now().0;
+    let has_time = || Moment::now().0 - until_ms < STEP_TIMEOUT.as_millis() as i64;
+    // In a short demo, the site may not have reported yet.
+    while readings(&centre, FLEET_STATUS).await?.is_empty() && has_time() {
+        smol::Timer::after(super::world::TICK).await;
+    }
     let extract = Extract { topic: FREEZER_TOPIC.into(), since_ms: 0, until_ms, sensors: vec![] };
     let asking = Asking {
         question: Question::new(Subject::Pull(extract)),
@@ -25,9 +31,7 @@ pub async fn freezer(stage: &Stage) -> Result<usize, Failure> {
     };
     let mut answers = operator::ask(&centre, asking, &mut |_| {}).await?;
     // The centre takes the gateway for offline until its first report after the outage.
-    while answers.all.iter().any(|it| it.waiting)
-        && Moment::now().0 - until_ms < STEP_TIMEOUT.as_millis() as i64
-    {
+    while answers.all.iter().any(|it| it.waiting) && has_time() {
         smol::Timer::after(10 * super::world::TICK).await;
         answers = operator::collect(&centre, answers.serial, &Filter::default())
             .await?
