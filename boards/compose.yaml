@@ -1,5 +1,5 @@
 # A gateway that mirrors its readings to a central Apache Kafka, on one machine. The steps are in
-# edge-node/docs/container.md. Set GATEWAY_HOST to the name that clients on other machines use for this one.
+# edge-node/docs/how-to/container.md. Set GATEWAY_HOST to the name that clients on other machines use for this one.
 services:
   weir:
     image: weir:latest

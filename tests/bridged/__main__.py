@@ -17,7 +17,7 @@ from .checks import DIFFERENCES, Comparison, check_promise, has_queued_qos_0
 from .script import FAR, NEAR, Script
 from .world import World
 
-MANUAL = Path(__file__).parents[2] / "edge-node/docs/from-mosquitto.md"
+MANUAL = Path(__file__).parents[2] / "edge-node/docs/how-to/from-mosquitto.md"
 # Mosquitto plays a script again if a race has spoilt its recording. Weir plays only once.
 ATTEMPTS = 3
 

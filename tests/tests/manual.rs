@@ -29,7 +29,7 @@ fn every_configuration_in_the_manual_is_valid() {
 /// up the reader's terminals, and a `console` block shows commands with their output.
 #[test]
 fn the_getting_started_commands_print_what_the_page_shows() {
-    let page = Page::read(root().join("edge-node/docs/getting-started.md"));
+    let page = Page::read(root().join("edge-node/docs/start/tutorial.md"));
     let mut gateway = Gateway::new("manual-getting-started");
     let binary = release_binary().canonicalize().unwrap();
     std::os::unix::fs::symlink(binary, gateway.folder().join("weir")).unwrap();

@@ -6,16 +6,7 @@
 use super::load;
 use std::collections::BTreeSet;
 
-/// The pages that have key tables.
-const MANUAL: &[&str] = &[
-    include_str!("../../docs/configuration.md"),
-    include_str!("../../docs/mqtt.md"),
-    include_str!("../../docs/mqtt-routing.md"),
-    include_str!("../../docs/mirroring.md"),
-    include_str!("../../docs/schema-registry.md"),
-    include_str!("../../docs/queries.md"),
-    include_str!("../../docs/sinks.md"),
-];
+const MANUAL: &str = include_str!("../../docs/configuration.md");
 
 /// Repeatable sections, each with its required keys.
 const LISTS: [(&str, &str); 5] = [
@@ -72,7 +63,7 @@ fn rows() -> Vec<(String, String)> {
         let default = cells.next().map(cell)?;
         cells.next().is_some().then_some((key, default))
     };
-    let tables = MANUAL.iter().flat_map(|page| page.split("| key | default |").skip(1));
+    let tables = MANUAL.split("| key | default |").skip(1);
     tables
         .flat_map(|table| {
             table

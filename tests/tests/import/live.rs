@@ -253,7 +253,7 @@ fn retained_messages_move_to_weir_and_back_as_the_manual_says() {
     let setup = Setup::new("import-move", "");
     let gateway = Gateway::new("import-move-weir");
     let (old, weir, back) = (free_port(), gateway.mqtt_port, free_port());
-    let page = fs::read_to_string(root().join("edge-node/docs/from-mosquitto.md")).unwrap();
+    let page = fs::read_to_string(root().join("edge-node/docs/how-to/from-mosquitto.md")).unwrap();
     let block = |language: &str, number: usize| {
         let block = page.split(&format!("```{language}\n")).nth(number).unwrap();
         let port = |word: &str| match word.rsplit_once("188") {
