@@ -1,11 +1,12 @@
-//! Checks the manual: its configurations are valid, the getting-started page works as written, and
-//! every link resolves.
+//! Checks the manual: its configurations are valid, the tutorial and the how-to pages work as
+//! written, and every link resolves.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use weir_tests::tools::run;
-use weir_tests::{Gateway, folder, release_binary, root};
+use std::time::Duration;
+use weir_tests::tools::{python, run, run_for};
+use weir_tests::{folder, installed, release_binary, root, skipped};
 
 #[test]
 fn every_configuration_in_the_manual_is_valid() {
@@ -25,31 +26,45 @@ fn every_configuration_in_the_manual_is_valid() {
     fs::remove_dir_all(directory).unwrap();
 }
 
-/// Follows the page from top to bottom. A `toml` block is saved as `weir.toml`, an `sh` block sets
-/// up the reader's terminals, and a `console` block shows commands with their output.
 #[test]
-fn the_getting_started_commands_print_what_the_page_shows() {
-    let page = Page::read(root().join("edge-node/docs/start/tutorial.md"));
-    let mut gateway = Gateway::new("manual-getting-started");
-    let binary = release_binary().canonicalize().unwrap();
-    std::os::unix::fs::symlink(binary, gateway.folder().join("weir")).unwrap();
-    let mut checked = 0;
-    for block in page.blocks() {
-        match block.language {
-            "toml" => gateway = gateway.config(&block.text),
-            "sh" => block.text.lines().for_each(|line| set_up(&mut gateway, line)),
-            "console" => {
-                for example in format!("\n{}", block.text).split("\n$ ").skip(1) {
-                    let (command, shown) = example.split_once('\n').unwrap_or((example, ""));
-                    let printed = shell(&gateway, command);
-                    assert!(is_shown(&printed, shown), "$ {command}\n{printed}\nnot:\n{shown}");
-                    checked += 1;
-                }
-            }
-            other => panic!("line {}: cannot check a block of {other:?}", block.line),
-        }
-    }
-    assert!(checked >= 8, "only {checked} commands were found");
+fn the_tutorial_leads_from_a_sensor_to_the_centre_and_back() {
+    follow("start/tutorial.md");
+}
+
+#[test]
+fn devices_may_use_their_own_topics_and_no_others() {
+    follow("how-to/devices.md");
+}
+
+#[test]
+fn an_alarm_reaches_a_relay_and_a_phone() {
+    follow("how-to/alarms.md");
+}
+
+#[test]
+fn the_spreadsheet_has_the_consumption_of_local_days() {
+    follow("how-to/spreadsheet.md");
+}
+
+#[test]
+fn readings_reach_an_influxdb_with_logins() {
+    installed("databases");
+    follow("how-to/influxdb.md");
+}
+
+#[test]
+fn either_of_two_gateways_takes_readings_without_the_other() {
+    follow("how-to/two-gateways.md");
+}
+
+#[test]
+fn devices_carry_on_after_a_card_is_replaced() {
+    follow("how-to/replace-a-card.md");
+}
+
+#[test]
+fn every_guide_has_a_scenario_and_wrong_output_is_detected() {
+    run(python("manual/run.py").arg("--check")).success();
 }
 
 #[test]
@@ -77,13 +92,7 @@ fn the_readme_links_to_every_page() {
 }
 
 #[test]
-fn wrong_output_and_broken_links_are_detected() {
-    assert!(is_shown("a   12 s\nb\n", "a ... s\nb"));
-    assert!(!is_shown("a 12 s\nb\n", "a ... s"));
-    assert!(!is_shown("a 12 min\n", "a ... s"));
-    assert!(!is_shown("21.55\n", "21.5"));
-    assert!(!is_shown("", "21.5"));
-
+fn broken_links_are_detected() {
     let readme = Page::read(root().join("README.md"));
     assert!(readme.resolves("#run-it") && readme.resolves("edge-node/docs/limits.md#before-login"));
     for link in ["#missing", "missing.md", "edge-node/docs/limits.md#missing", "edge-node#run-it"] {
@@ -91,46 +100,19 @@ fn wrong_output_and_broken_links_are_detected() {
     }
 }
 
-/// Does what a line of an `sh` block does for the reader.
-fn set_up(gateway: &mut Gateway, line: &str) {
-    let has_config = gateway.folder().join("weir.toml").exists();
-    match line {
-        "cargo run --release" if !has_config => gateway.start(),
-        "cargo run --release -- serve --config weir.toml" if has_config => {
-            assert!(gateway.stop().success());
-            gateway.start();
-        }
-        // `shell` sets the path, and `tests/run` installs the clients.
-        "export PATH=$PWD/target/release:$PATH" => {}
-        _ => assert!(line.starts_with("sudo apt-get install "), "cannot check `{line}`"),
+/// Runs a page's code blocks on machines with the package's configuration, and checks the result.
+pub(crate) fn follow(page: &str) {
+    const NO_NAMESPACES: i32 = 77;
+    let directory = folder("manual-page");
+    let mut runner = python("manual/run.py");
+    runner.arg(release_binary()).arg(&directory).arg(page);
+    let output = run_for(&mut runner, Duration::from_secs(600));
+    if output.code == Some(NO_NAMESPACES) {
+        skipped(&format!("{page} as written: no namespaces or no overlay file system"));
+    } else {
+        assert_eq!(output.code, Some(0), "{page}\n{}\n{}", output.stdout, output.stderr);
     }
-}
-
-/// Runs a command with the gateway's ports in place of the default ones, and returns its output.
-fn shell(gateway: &Gateway, command: &str) -> String {
-    let http = format!("{}:{}", gateway.host, gateway.http_port);
-    let command = command
-        .replace("127.0.0.1:9092", &gateway.bootstrap())
-        .replace("127.0.0.1:8080", &http)
-        .replace("-p 1883 ", &format!("-p {} ", gateway.mqtt_port));
-    let path = format!("{}:{}", gateway.folder().display(), std::env::var("PATH").unwrap());
-    let mut bash = Command::new("bash");
-    bash.args(["-o", "pipefail", "-c", &command]).current_dir(gateway.folder()).env("PATH", path);
-    run(bash.env("WEIR_BOOTSTRAP", gateway.bootstrap()).env("WEIR_HTTP", http)).success()
-}
-
-/// Compares output with the page line by line, ignoring alignment. One `...` in a line of the page
-/// matches any text.
-fn is_shown(printed: &str, shown: &str) -> bool {
-    let lines = |text: &str| -> Vec<String> {
-        text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect()
-    };
-    let (printed, shown) = (lines(printed), lines(shown));
-    let matches = |(printed, shown): (&String, &String)| match shown.split_once("...") {
-        Some((start, end)) => printed.strip_prefix(start).is_some_and(|rest| rest.ends_with(end)),
-        None => printed == shown,
-    };
-    printed.len() == shown.len() && printed.iter().zip(&shown).all(matches)
+    fs::remove_dir_all(directory).unwrap();
 }
 
 fn manual() -> Vec<Page> {

@@ -1,19 +1,17 @@
-//! Runs the recipes of the manual for Telegraf and Kafka Connect. The configurations are taken from
-//! the page, and only their addresses and paths are replaced.
+//! Runs the recipes of the manual for Telegraf and Kafka Connect. Connect's configurations are
+//! taken from the page, and only their addresses and paths are replaced.
 
+use crate::manual::follow;
 use std::fs::{self, File};
 use std::io::Write;
-use std::net::TcpStream;
 use std::ops::Range;
-use std::os::unix::fs::{MetadataExt, chown};
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 use weir_tests::gateway::http_get;
 use weir_tests::kafka::script;
-use weir_tests::tools::{Background, command, run, signal};
-use weir_tests::{Gateway, free_port, installed, long, root, skipped, wait_for, wait_patiently};
+use weir_tests::tools::{Background, command, run};
+use weir_tests::{Gateway, free_port, installed, long, root, skipped, wait_for};
 
 /// Programs in Java are slow to start on a busy machine.
 const LIMIT: Duration = Duration::from_secs(240);
@@ -67,57 +65,28 @@ fn connect_copies_each_line_in_and_out_though_the_gateway_is_killed() {
 }
 
 #[test]
-fn telegraf_brings_every_modbus_reading_to_postgresql_though_the_gateway_is_killed() {
-    let (telegraf, python) =
-        (installed("telegraf").join("telegraf"), installed("pymodbus").join("pymodbus/bin/python"));
-    let is_ready = long() && telegraf.exists() && python.exists();
-    let Some(programs) = Postgres::programs().filter(|_| is_ready) else {
-        return skipped("Telegraf's recipes, for --long with Go: see tests/setup/install");
-    };
-    let mut gateway = Gateway::started("recipe-telegraf");
-    gateway.weir(&["topic", "create", "pumps"]).success();
-    let (port, folder) = (free_port(), gateway.folder().to_path_buf());
-    let mut pump = Command::new(python);
-    pump.arg(root().join("tests/clients/modbus_pump.py")).arg(port.to_string());
-    let _pump = start(&mut pump, &folder.join("pump.log"));
-    wait_for("the pump", LIMIT, || TcpStream::connect(("127.0.0.1", port)).ok());
-    let database = Postgres::start(programs, &folder.join("postgres.log"));
-
-    let broker = ("127.0.0.1:9092", &*gateway.bootstrap());
-    let run_telegraf = |name: &str, change: (&str, &str)| {
-        let config = save(&folder, name, &[broker, change]);
-        start(Command::new(&telegraf).arg("--config").arg(&config), &config.with_extension("log"))
-    };
-    let address = format!("host=127.0.0.1 port={}", database.port);
-    let run_writer = || run_telegraf("postgresql.conf", ("host=db.example port=5432", &address));
-    let _poller = run_telegraf("modbus.conf", ("plc.example:502", &format!("127.0.0.1:{port}")));
-    let writer = run_writer();
-
-    let select = block("SELECT DISTINCT");
-    let more_rows_than = |count: usize| {
-        wait_for(&format!("more than {count} rows"), LIMIT, || {
-            let rows = run(database.psql("plant").arg(&select)).stdout;
-            (rows.lines().count() > count).then_some(rows)
-        })
-    };
-    let mut rows = more_rows_than(2);
-    for _ in 0..2 {
-        gateway.kill();
-        // The pump is polled several times during this outage.
-        std::thread::sleep(Duration::from_secs(3));
-        gateway.start();
-        rows = more_rows_than(rows.lines().count() + 6);
+fn telegraf_brings_every_modbus_reading_though_the_gateway_is_killed() {
+    if !has_telegraf() || !installed("pymodbus").join("pymodbus/bin/python").exists() {
+        return skipped("Telegraf with Modbus, for --long with Go: see tests/setup/install");
     }
-    writer.kill();
-    let _writer = run_writer();
-    let rows = more_rows_than(rows.lines().count() + 6);
+    follow("how-to/modbus.md");
+}
 
-    let strokes = rows.lines().map(|row| row.split_once("|pump1|4.2|").expect(row).1);
-    let strokes: Vec<u32> = strokes.map(|number| number.parse().unwrap()).collect();
-    assert!(strokes.iter().copied().eq(1..=strokes.len() as u32), "{rows}");
-    let read = format!("kcat -b {} -C -t pumps -c 1 -q -f %k=%s", gateway.bootstrap());
-    let first = run(&mut command(&read)).success();
-    assert_eq!(first.trim(), r#"pump1={"bar":4.2,"pump":"pump1","strokes":1}"#);
+#[test]
+fn telegraf_brings_named_readings_to_postgresql_though_the_gateway_is_killed() {
+    if !has_telegraf() || !has_postgresql() {
+        return skipped("Telegraf with PostgreSQL, for --long with Go: see tests/setup/install");
+    }
+    follow("how-to/postgresql.md");
+}
+
+fn has_telegraf() -> bool {
+    long() && installed("telegraf").join("telegraf").exists()
+}
+
+fn has_postgresql() -> bool {
+    let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten();
+    versions.flatten().any(|version| version.path().join("bin/initdb").exists())
 }
 
 /// Returns the code block of the page that starts with this text.
@@ -149,67 +118,4 @@ fn count_in_order(numbers: impl Iterator<Item = u32>) -> u32 {
         assert!(number <= next, "{next} is missing before {number}");
         next.max(number + 1)
     })
-}
-
-/// A PostgreSQL server with the user `telegraf` and the database `plant`.
-struct Postgres {
-    programs: PathBuf,
-    data: PathBuf,
-    port: u16,
-    server: std::process::Child,
-}
-
-impl Postgres {
-    /// The directory in which Debian keeps the programs.
-    fn programs() -> Option<PathBuf> {
-        let versions = fs::read_dir("/usr/lib/postgresql").ok()?.flatten();
-        versions.map(|it| it.path().join("bin")).find(|it| it.join("initdb").exists())
-    }
-
-    fn start(programs: PathBuf, log: &Path) -> Postgres {
-        const NOBODY: u32 = 65_534;
-        let port = free_port();
-        // PostgreSQL refuses to run as root, and another user may not reach the checkout.
-        let data =
-            std::env::temp_dir().join(format!("weir-postgres-{}-{port}", std::process::id()));
-        fs::create_dir(&data).unwrap();
-        let is_root = fs::metadata(&data).unwrap().uid() == 0;
-        if is_root {
-            chown(&data, Some(NOBODY), Some(NOBODY)).unwrap();
-        }
-        let program = |name: &str| {
-            let mut command = Command::new(programs.join(name));
-            if is_root {
-                command.uid(NOBODY).gid(NOBODY);
-            }
-            command.current_dir(&data).env("LC_ALL", "C").arg("-D").arg(&data);
-            command
-        };
-        run(program("initdb").args(["--no-sync", "--auth=trust", "--username=telegraf"])).success();
-        let mut server = program("postgres");
-        server.args(["-F", "-h", "127.0.0.1", "-k", "", "-p", &port.to_string()]);
-        let server = server.stderr(File::create(log).unwrap()).spawn().unwrap();
-        let database = Postgres { programs, data, port, server };
-        wait_for("PostgreSQL to serve", LIMIT, || {
-            run(database.psql("postgres").arg("CREATE DATABASE plant")).code.filter(|it| *it == 0)
-        });
-        database
-    }
-
-    /// A client that runs the statement in its next argument.
-    fn psql(&self, database: &str) -> Command {
-        let mut psql = Command::new(self.programs.join("psql"));
-        let port = self.port.to_string();
-        psql.args(["-XAt", "-h", "127.0.0.1", "-p", &port, "-U", "telegraf", "-d", database, "-c"]);
-        psql
-    }
-}
-
-impl Drop for Postgres {
-    fn drop(&mut self) {
-        // The immediate shutdown, which also ends the server's child processes.
-        signal(self.server.id(), "QUIT");
-        wait_patiently(LIMIT, || self.server.try_wait().ok().flatten());
-        fs::remove_dir_all(&self.data).ok();
-    }
 }
