@@ -48,7 +48,9 @@ fn the_spreadsheet_has_the_consumption_of_local_days() {
 
 #[test]
 fn readings_reach_an_influxdb_with_logins() {
-    installed("databases");
+    if !installed("databases").join("databases/usr/bin/influxd").exists() {
+        return skipped("how-to/influxdb.md as written: InfluxDB is not installed");
+    }
     follow("how-to/influxdb.md");
 }
 

@@ -61,6 +61,18 @@ def wait_for_readings(gateway: Machine, *payloads: str) -> None:
     eventually(f"{payloads} at {gateway.name}", lambda: stored() >= set(payloads))
 
 
+def wait_for_copies(gateway: Machine) -> None:
+    """Waits until both gateways of a site have as many replicas, and none of them is behind."""
+
+    def are_equal() -> bool:
+        status = gateway.run("weir cluster status")
+        rows = [line.split() for line in status.splitlines() if " alive " in line]
+        assert len(rows) == 2 and rows[0][-3] == rows[1][-3] and rows[0][-1] == rows[1][-1] == "0", status
+        return True
+
+    eventually("the copies", are_equal)
+
+
 def tutorial(reader: Reader, network: Network) -> None:
     for name in ("pump-07", "centre"):
         network[name].run("systemctl start weir")
@@ -152,6 +164,8 @@ def postgresql(reader: Reader, network: Network) -> None:
     services.install_telegraf(server)
     services.postgresql(server)
     assert publish(gateway, "zigbee2mqtt/freezer", '{"temperature":-19}')
+    for binary in (r"\xff\xfe", r"a\x00b"):
+        gateway.run(f"printf '{binary}' | mosquitto_pub {login('plant')} -t binary -s")
     assert publish(gateway, "plant/line1/temp", "21.5")
     assert publish(gateway, "tele/plug-1/LWT", "Online")
     reader.follow()
@@ -198,6 +212,7 @@ def two_gateways(reader: Reader, network: Network) -> None:
     laptop = device_with_tls(network)
     publish_with_tls(laptop, "pump-08", "both")
     wait_for_readings(first, "before", "both")
+    wait_for_copies(first)
     second.run("systemctl kill weir")
     publish_with_tls(laptop, "pump-07", "without-second")
     second.run("systemctl start weir")
@@ -226,11 +241,14 @@ def replace_a_card(reader: Reader, network: Network) -> None:
     token = first.run("weir cluster invite").strip()
     network["pump-08"].run(f"systemctl start weir; weir cluster join {token}")
     publish_with_tls(laptop, "pump-08", "joined")
+    wait_for_readings(first, "joined")
+    wait_for_copies(first)
     network.destroy("pump-08")
     network["pump-08"].run("systemctl start weir")
     reader.follow()
     publish_with_tls(laptop, "pump-08", "replaced")
     wait_for_readings(first, "before", "restored", "joined", "replaced")
+    wait_for_copies(first)
 
 
 SCENARIOS = {
