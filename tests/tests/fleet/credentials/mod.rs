@@ -248,9 +248,12 @@ fn a_new_card_replaces_a_dead_one_and_takes_device_logins_but_no_wrong_password(
     let mut fleet = Fleet { centre, gateways: Vec::new(), readings: 0, rng: Rng::new(1), kills: 0 };
     let mut dead = fleet.enrol(0, "first", " --label team=a");
     poll("its report", || fleet.sites().first()?["report"]["orders"]["files"].as_u64());
+    let old = fleet.sites()[0]["fingerprint"].take();
     dead.kill();
     fleet.gateways.push(fleet.enrol(0, "first", ""));
     fleet.check_readings();
+    // Its readings can arrive before its first report.
+    poll("the new card's report", || (fleet.sites().first()?["fingerprint"] != old).then_some(()));
     assert_eq!(fleet.sites()[0]["report"]["labels"]["team"], "a");
 
     centre.write("wrong", "not the password");
