@@ -405,6 +405,11 @@ impl Log {
         self.store.is_read_only()
     }
 
+    /// The bytes that were read from the device for fetches, and not for the log's own jobs.
+    pub fn fetched_bytes(&self) -> u64 {
+        self.jobs.fetched_bytes()
+    }
+
     /// The start time of the commit in flight.
     pub fn committing_since(&self) -> Option<Time> {
         self.store.committing_since()

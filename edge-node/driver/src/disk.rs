@@ -27,7 +27,7 @@ use std::ops::Range;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::slice;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 use weir_core::node::Input;
@@ -64,8 +64,8 @@ struct Jobs {
     wake: Condvar,
     /// Set during shutdown, when writes to a full disk fail instead of waiting.
     stopping: AtomicBool,
-    /// A read was submitted since the last flush.
-    has_read: AtomicBool,
+    /// The latest figure of [`Disk::note_fetched`].
+    fetched_bytes: AtomicU64,
 }
 
 impl Disk {
@@ -98,13 +98,15 @@ impl Disk {
         Ok(Disk { writer, readers })
     }
 
+    /// Takes the bytes that consumers have read from the disk so far.
+    pub fn note_fetched(&self, bytes: u64) {
+        self.writer.fetched_bytes.store(bytes, Ordering::Relaxed);
+    }
+
     /// Submits operations, in the order in which the log requested them.
     pub fn submit(&self, operations: impl IntoIterator<Item = Io>) {
         let mut queue = lock(&self.writer.queue);
         for io in operations {
-            if matches!(io, Io::Read { .. }) {
-                self.writer.has_read.store(true, Ordering::Relaxed);
-            }
             match io {
                 Io::Write { .. } | Io::Flush { .. } | Io::Zero { .. } => queue.push_back(io),
                 Io::Read { .. }
@@ -232,9 +234,7 @@ impl Writer {
 
     /// Called before a flush, while the disk is busy with the commit's large writes.
     fn trim_page_cache(&mut self) {
-        if self.jobs.has_read.swap(false, Ordering::Relaxed) {
-            self.unread = UnreadWrites::default();
-        }
+        self.unread.note_fetched(self.jobs.fetched_bytes.load(Ordering::Relaxed));
         while let Some(Range { start, end }) = self.unread.pop_old() {
             // Only a hint, and posix_fadvise(2) drops no page that is not written yet.
             let _ = fadvise(&self.file, start, NonZeroU64::new(end - start), Advice::DontNeed);

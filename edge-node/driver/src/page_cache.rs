@@ -57,14 +57,23 @@ impl DirtyWrites {
     }
 }
 
-/// The large writes since the last read, as byte ranges of the log's file, oldest first.
+/// The large writes since the last fetch, as byte ranges of the log's file, oldest first.
 #[derive(Debug, Default)]
 pub struct UnreadWrites {
     ranges: VecDeque<Range<u64>>,
     bytes: u64,
+    fetched_bytes: u64,
 }
 
 impl UnreadWrites {
+    /// Keeps all writes so far in the cache if consumers have read more. The log's own reads do not
+    /// count, or packing would let the cache grow on every full log.
+    pub fn note_fetched(&mut self, fetched_bytes: u64) {
+        if fetched_bytes != self.fetched_bytes {
+            *self = UnreadWrites { fetched_bytes, ..UnreadWrites::default() };
+        }
+    }
+
     pub fn push(&mut self, range: Range<u64>) {
         if range.end - range.start >= LARGE_BYTES {
             self.bytes += range.end - range.start;
@@ -107,5 +116,15 @@ mod tests {
     fn the_oldest_large_writes_leave_the_cache_and_small_ones_stay() {
         assert_eq!(dropped(1 << 20), [0..1 << 20, 1 << 20..2 << 20]);
         assert_eq!(dropped(4096), []);
+    }
+
+    #[test]
+    fn writes_stay_in_the_cache_only_while_consumers_read() {
+        let mut writes = UnreadWrites::default();
+        for (fetched_bytes, is_dropped) in [(0, true), (7, false), (7, true)] {
+            writes.push(0..65 << 20);
+            writes.note_fetched(fetched_bytes);
+            assert_eq!(writes.pop_old().is_some(), is_dropped);
+        }
     }
 }

@@ -307,6 +307,10 @@ impl Jobs {
         }
     }
 
+    pub fn fetched_bytes(&self) -> u64 {
+        self.packer.task.read_bytes()
+    }
+
     pub fn is_packing_outrun(&self, store: &Store) -> bool {
         self.packer.task.is_outrun(store) && self.is_packing(store)
     }

@@ -187,6 +187,10 @@ impl Packer {
         self.reads.note(now, self.read_bytes);
     }
 
+    pub fn read_bytes(&self) -> u64 {
+        self.read_bytes
+    }
+
     pub fn note_time(&mut self, now: Time) {
         // Devices and in-sync followers are not held back, and may keep the gateway busy for ever.
         if now.since(self.released_at) >= BUSY_FOR {
