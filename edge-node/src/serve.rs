@@ -74,6 +74,7 @@ enum Next {
 
 fn serve_once(config: &Config, layers: &Arc<Layers>) -> Result<Next, String> {
     raise_file_limit();
+    reserve_files(config.kafka.connections_max + config.mqtt.connections_max);
     survive_file_size_limit().map_err(|error| format!("cannot handle signals: {error}"))?;
     if site::prepare_store(config, layers)? {
         return Ok(Next::Restart);
@@ -86,7 +87,7 @@ fn serve_once(config: &Config, layers: &Arc<Layers>) -> Result<Next, String> {
     spawn_local(&executor, crashes.clone().watch()).detach();
     let result = open_sockets(config, &store).and_then(|sockets| {
         let running = run((config, layers), (store, file), sockets, &crashes, executor.clone());
-        smol::block_on(executor.run(running))
+        weir_net::runtime::block_on(executor.run(running))
     });
     result.inspect_err(|_| crashes.failed())
 }
@@ -402,6 +403,15 @@ pub(crate) fn raise_file_limit() {
             warn!("cannot raise the open file limit: {error}");
         }
     }
+}
+
+/// Grows the kernel's table of open files, by 8 bytes each. Once there are other threads, each
+/// doubling waits for an RCU grace period (`expand_fdtable` in Linux's `fs/file.c`). That stops a
+/// listener for 10 to 20 ms at a time, just when all devices return after a restart.
+fn reserve_files(count: usize) {
+    let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    let highest = (count as u64).min(limit.saturating_sub(1));
+    drop(rustix::io::fcntl_dupfd_cloexec(std::io::stderr(), highest as i32));
 }
 
 /// Runs `stop` after a signal or an order to restart, or immediately if `next` is set. A signal

@@ -212,7 +212,10 @@ impl Machine {
         self.is_fenced.store(process.node.is_read_only(), Relaxed);
         let standing = process.node.standing(time);
         let time = (self.clock_offset_ms != 0).then(|| (now, runtime::wall_ms()));
-        *self.site.lock().unwrap() = SiteView { standing, time, clock_spread_ms };
+        let mut site = self.site.lock().unwrap();
+        *site = SiteView { time, clock_spread_ms, ..*site };
+        site.set_standing(standing, now);
+        drop(site);
         let deadline = process.node.deadline().map(|at| Duration::from_nanos(at.0.max(1) - 1));
         process.deadline = deadline.and_then(|after| process.started.checked_add(after));
         self.process = Some(process);

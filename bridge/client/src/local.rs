@@ -42,11 +42,24 @@ pub struct Outlooks {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SiteView {
     pub standing: Standing,
+    /// The time since which the standing is [`Standing::CutOff`].
+    pub cut_off_at: Option<Instant>,
+    /// The number of times that it became so. A short cut can fall between two checks.
+    pub cuts: u32,
     /// A reading of the site's clock, in milliseconds since 1970, and when it was taken. That clock
     /// is the median of the gateways' clocks. `None` if this gateway's own clock agrees with it.
     pub time: Option<(Instant, i64)>,
     /// The difference between the fastest and the slowest clock of the site.
     pub clock_spread_ms: i64,
+}
+
+impl SiteView {
+    pub fn set_standing(&mut self, standing: Standing, now: Instant) {
+        let is_cut_off = standing == Standing::CutOff;
+        self.cuts = self.cuts.wrapping_add(u32::from(is_cut_off && self.cut_off_at.is_none()));
+        self.cut_off_at = is_cut_off.then(|| self.cut_off_at.unwrap_or(now));
+        self.standing = standing;
+    }
 }
 
 /// Opens connections to the node in this process, and through it to the other gateways.

@@ -224,7 +224,7 @@ impl Queries {
         let (shared, (alive, ended)) = (self.shared.clone(), async_channel::bounded::<()>(1));
         let builder = std::thread::Builder::new().name("weir-query".into()).stack_size(STACK_BYTES);
         let started = builder.spawn(move || {
-            smol::block_on(run::run(&shared));
+            weir_net::runtime::block_on(run::run(&shared));
             drop(alive);
         });
         match started {

@@ -41,7 +41,7 @@ impl Worker {
 
 fn run(jobs: &Receiver<Job>, inbox: &Inbox) {
     let executor = LocalExecutor::new();
-    smol::block_on(executor.run(async {
+    weir_net::runtime::block_on(executor.run(async {
         loop {
             if let Some(Ok(job)) = within(LINGER, jobs.recv()).await {
                 spawn_local(&executor, job()).detach();

@@ -21,7 +21,11 @@ impl Clock {
     }
 
     pub fn now(&self) -> Time {
-        Time(u64::try_from(self.start.elapsed().as_nanos()).unwrap_or(u64::MAX))
+        self.time(Instant::now())
+    }
+
+    pub fn time(&self, instant: Instant) -> Time {
+        Time(u64::try_from(instant.duration_since(self.start).as_nanos()).unwrap_or(u64::MAX))
     }
 
     /// Returns the instant at which [`Clock::now`] will be `time`.

@@ -57,7 +57,7 @@ use weir_core::node::{Input, Node, Output, Settings, Status};
 use weir_log::{OpenError, Startup};
 use weir_net::auth::Authority;
 use weir_net::listen::Endpoint;
-use weir_net::runtime::{lock, spawn_local};
+use weir_net::runtime::{lock, next_tick, spawn_local};
 use weir_net::tls::Acceptor;
 use weir_protocol::auth::Local;
 use weir_protocol::limits::Memory;
@@ -210,7 +210,7 @@ impl Driver {
         loop {
             let now = self.clock.now();
             if now >= second_at {
-                second_at = now.plus_ms(1_000);
+                second_at = self.clock.time(next_tick(Duration::from_secs(1)));
                 self.every_second();
             }
             let due = self.handle.node.borrow().deadline().unwrap_or(second_at);
@@ -323,11 +323,12 @@ impl Driver {
             }
         }
         self.port.read_only.store(node.is_read_only(), Ordering::Relaxed);
-        lock(&self.port.site).standing = node.standing(now);
+        lock(&self.port.site).set_standing(node.standing(now), self.clock.instant(now));
         if let Some(peers) = peers {
             peers.set_withdrawn(node.is_read_only());
         }
         if !operations.is_empty() {
+            self.disk.note_fetched(node.fetched_bytes());
             self.disk.submit(operations);
         }
         end

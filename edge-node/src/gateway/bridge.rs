@@ -301,7 +301,7 @@ impl Mirrors {
         };
         let run = move || {
             let run = weir_mirror::run(routes, Bootstrap::Local(port), gateway, shown, stopped);
-            if let Err(error) = smol::block_on(run) {
+            if let Err(error) = weir_net::runtime::block_on(run) {
                 error!("mirror: {error}");
             }
         };

@@ -209,7 +209,7 @@ fn start_service(
         for listener in listeners {
             spawn_local(&executor, serve(listener, server.clone(), executor.clone())).detach();
         }
-        smol::block_on(executor.run(async {
+        weir_net::runtime::block_on(executor.run(async {
             match server.service {
                 Service::Console(_) => {
                     smol::future::zip(

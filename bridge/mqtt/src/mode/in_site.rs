@@ -19,6 +19,8 @@ pub(crate) struct InSite {
     is_lost: bool,
     /// The last time at which that ended.
     regained_at: Option<Instant>,
+    /// [`SiteView::cuts`] at the last look.
+    cuts: Option<u32>,
     recent: RecentPublishes,
 }
 
@@ -41,7 +43,8 @@ impl InSite {
             self.time = view.time;
         }
         let was_lost = std::mem::replace(&mut self.is_lost, view.standing == Standing::CutOff);
-        let is_back = was_lost && !self.is_lost;
+        let has_new_cut = self.cuts.replace(view.cuts).is_some_and(|cuts| cuts != view.cuts);
+        let is_back = (was_lost || has_new_cut) && !self.is_lost;
         if is_back {
             self.regained_at = Some(now);
         }

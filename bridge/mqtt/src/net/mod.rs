@@ -241,7 +241,7 @@ impl Net {
     /// Follows changes of the permissions, and of whether the node can write.
     async fn watch_node(self: Rc<Net>) {
         loop {
-            runtime::sleep(PERMISSIONS_EVERY).await;
+            runtime::tick(PERMISSIONS_EVERY).await;
             let has_changed = self.context.hub_now().enforce_permissions();
             let is_read_only = self.context.client().is_read_only();
             if self.context.peek().ingest().set_read_only(is_read_only, runtime::now())

@@ -137,7 +137,7 @@ impl Net {
     /// Returns when the connection to a broker should be closed.
     async fn should_disconnect(&self, broker: usize) {
         loop {
-            runtime::sleep(CHECK_EVERY).await;
+            runtime::tick(CHECK_EVERY).await;
             let given_up = self.context.peek().ingest().should_disconnect(broker, runtime::now());
             self.flush();
             if given_up {

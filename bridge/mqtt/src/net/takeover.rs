@@ -124,7 +124,7 @@ pub(super) async fn watch_site(context: Rc<Context>) {
     }
     let mut before = SmallSet::new();
     loop {
-        runtime::sleep(LIST_EVERY).await;
+        runtime::tick(LIST_EVERY).await;
         let Ok(online) = list_online(&context).await else { continue };
         if online != before {
             // A request to a silent gateway that used to lead would wait for its timeout.

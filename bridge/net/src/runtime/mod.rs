@@ -4,6 +4,7 @@
 //! that simulations can run the same code on one thread and in simulated time.
 
 pub mod meter;
+mod rest;
 #[cfg(feature = "testing")]
 pub mod simulated;
 pub mod socket;
@@ -12,6 +13,7 @@ mod tcp_info;
 pub mod tunnel;
 mod unsent;
 
+pub use rest::{block_on, next_tick, tick};
 pub use unsent::limit_unsent;
 
 use smol::{LocalExecutor, Task};
@@ -115,7 +117,7 @@ fn spawn_boxed<T: Send + 'static>(task: Boxed<'static, T>) -> Task<T> {
     if let Some(executor) = simulated::executor() {
         return executor.spawn(task);
     }
-    smol::spawn(task)
+    rest::executor().spawn(task)
 }
 
 /// Like [`spawn`], on the executor of the current thread.
@@ -136,7 +138,7 @@ pub async fn unblock<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stati
     if simulated::now().is_some() {
         return work();
     }
-    smol::unblock(Box::new(work) as Box<dyn FnOnce() -> T + Send>).await
+    blocking::unblock(Box::new(work) as Box<dyn FnOnce() -> T + Send>).await
 }
 
 /// Locks a value that a panic cannot leave half changed.

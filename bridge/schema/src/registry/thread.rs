@@ -65,7 +65,7 @@ impl Registry {
                 future::yield_now().await;
             }
         };
-        smol::block_on(future::or(follow, future::or(accept, handle)));
+        weir_net::runtime::block_on(future::or(follow, future::or(accept, handle)));
     }
 
     /// Must be called on the registry's thread.

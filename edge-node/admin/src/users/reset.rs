@@ -13,9 +13,10 @@
 
 use super::SaltedPassword;
 use log::warn;
+use rustix::fs::inotify;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -29,6 +30,7 @@ const RESPONSE: &str = "reset-response";
 /// Far more than a name and two salted passwords.
 const REQUEST_BYTES_MAX: u64 = 64 << 10;
 
+/// Used only if inotify is not available.
 const REQUEST_POLL: Duration = Duration::from_secs(1);
 const RESPONSE_POLL: Duration = Duration::from_millis(50);
 /// The time for which the gateway retries each of its requests to the site.
@@ -110,13 +112,23 @@ fn create(path: &Path) -> io::Result<File> {
     File::options().write(true).create_new(true).mode(0o600).open(path)
 }
 
+/// Returns a file that has something to read whenever a file is renamed in the directory.
+fn watch_renames(directory: &Path) -> Option<File> {
+    let events = inotify::init(inotify::CreateFlags::CLOEXEC).ok()?;
+    inotify::add_watch(&events, directory, inotify::WatchFlags::MOVED_TO).ok()?;
+    Some(events.into())
+}
+
 /// Serves requests on a background thread until the process ends.
 pub fn watch(Gateway { data, password_file, uid, port }: Gateway) -> Result<(), String> {
     // The request of an interrupted command must not take effect at some later start.
     let _ = fs::remove_file(data.join(REQUEST));
+    let mut renames = watch_renames(&data);
     let serve = move || {
         loop {
-            thread::sleep(REQUEST_POLL);
+            if renames.as_mut().is_none_or(|events| events.read(&mut [0; 1024]).is_err()) {
+                thread::sleep(REQUEST_POLL);
+            }
             let Some(request) = accept(&data.join(REQUEST), uid) else { continue };
             let mut settings = Settings::new(Bootstrap::Local(port.clone()), "weir-reset");
             settings.retry_for = RETRY_FOR;

@@ -25,6 +25,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 use weir_core::peer::handshake::Hello;
 use weir_core::peer::{self, BadFrame, Kind, Message, PEER_FRAME_BYTES_MAX};
+use weir_net::runtime::next_tick;
 use weir_protocol::types::NodeId;
 use weir_protocol::wire::Frame;
 
@@ -210,7 +211,7 @@ impl Link {
         loop {
             let ping = async {
                 (&mut timer).await;
-                timer.set_after(self.times.ping_every);
+                timer.set_at(next_tick(self.times.ping_every));
                 (peer::frame(Kind::Ping, &report(), &[]), 0)
             };
             let next = std::future::poll_fn(|_| self.queue.poll_next());

@@ -107,7 +107,7 @@ impl Agent {
                 *is_running
             };
             while continues() {
-                smol::block_on(tasks.run(Box::pin(performer.round(&mut machine))));
+                weir_net::runtime::block_on(tasks.run(Box::pin(performer.round(&mut machine))));
             }
         };
         let thread = spawn_thread("weir-orders", weir_schema::STACK_BYTES, Box::new(run));

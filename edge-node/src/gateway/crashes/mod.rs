@@ -13,13 +13,12 @@ use file::{Paths, RunsFile};
 use log::{debug, error, warn};
 use record::{Ending, Kernel, Record};
 use sd_notify::NotifyState;
-use smol::Timer;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use weir_core::node::Status;
 use weir_net::SafeMode;
-use weir_net::runtime::{lock, unblock};
+use weir_net::runtime::{lock, tick, unblock};
 
 /// A run that lasts this long ends a series of crashes. A gateway that crashes less often is of
 /// more use with its queries and sinks than without them.
@@ -113,7 +112,7 @@ impl Crashes {
     pub async fn watch(self: Arc<Self>) {
         let (gauge, mut is_full, mut since) = (Gauge::default(), false, Some(Instant::now()));
         loop {
-            Timer::after(MEMORY_CHECK_INTERVAL).await;
+            tick(MEMORY_CHECK_INTERVAL).await;
             if self.safe_mode.is_on() {
                 since = Some(Instant::now());
             }

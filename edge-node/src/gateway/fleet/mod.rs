@@ -127,7 +127,7 @@ impl Fleet {
         info!("fleet: this gateway belongs to site {site}");
         let observer = self.observer.clone();
         let (end, ended) = async_channel::bounded(1);
-        let run = move || smol::block_on(run(&config, &observer, ended));
+        let run = move || weir_net::runtime::block_on(run(&config, &observer, ended));
         let handle = spawn_thread("weir-fleet", MIRROR_STACK_BYTES, Box::new(run));
         let handle = handle.map_err(|why| format!("cannot start a thread for reports: {why}"))?;
         Ok(Some(Thread { site, end, handle }))

@@ -11,7 +11,7 @@ use crate::status::losses::{Exchange, Open, Subject};
 use log::info;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use weir_net::runtime::{sleep, within};
+use weir_net::runtime::{tick, within};
 use weir_protocol::types::NodeId;
 
 const CHECK_EVERY: Duration = Duration::from_secs(2);
@@ -89,7 +89,7 @@ pub(super) async fn inform(observer: &Observer, peers: &Peers) {
                 told.insert(process, open);
             }
         }
-        sleep(CHECK_EVERY).await;
+        tick(CHECK_EVERY).await;
     }
 }
 

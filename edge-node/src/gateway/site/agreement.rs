@@ -22,7 +22,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use weir_mirror::fleet::orders::is_within;
-use weir_net::runtime::{sleep, unblock};
+use weir_net::runtime::{tick, unblock};
 use weir_protocol::types::NodeId;
 
 const CHECK_EVERY: Duration = Duration::from_secs(2);
@@ -93,7 +93,7 @@ impl Agreement {
                     told.extend(response.ok().map(|_| *process));
                 }
             }
-            sleep(CHECK_EVERY).await;
+            tick(CHECK_EVERY).await;
         }
     }
 

@@ -51,7 +51,7 @@ async fn measure(context: &Context, has_downlinks: impl Fn() -> bool) {
         }
         let is_stuck = runtime::elapsed(follower.stalled_from(Duration::ZERO)) >= STUCK_AFTER;
         context.peek().counters().lock().downlink_stuck = is_stuck;
-        runtime::sleep(INTERVAL).await;
+        runtime::tick(INTERVAL).await;
     }
 }
 

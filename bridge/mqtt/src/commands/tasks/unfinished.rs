@@ -203,7 +203,7 @@ pub(crate) async fn run(context: Rc<Context>, mut unfinished: Unfinished) {
     let mut last_bytes = 0;
     let mut offline = SmallMap::new();
     loop {
-        runtime::sleep(CHECK_EVERY).await;
+        runtime::tick(CHECK_EVERY).await;
         find_lost(&context, &mut unfinished, &mut offline).await;
         if unfinished.returning.take_if(|until| runtime::now() > *until).is_some() {
             context.hub().delivery().commands().clients_have_returned();

@@ -38,7 +38,11 @@ const CHECK_EVERY: Duration = Duration::from_millis(200);
 /// Time that a gateway waits after its lease has ended, in case an election is slow.
 const PATIENCE: Duration = Duration::from_millis(400);
 
-/// The same after the process was suspended, which ends the lease although the site is reachable.
+/// Interval at which a gateway in its site checks its standing. It is cut off once a check and
+/// [`PATIENCE`] have both passed, so a longer one would delay that.
+const WATCH_EVERY: Duration = Duration::from_millis(500);
+
+/// The wait after the process was suspended, which ends the lease although the site is reachable.
 const PATIENCE_AFTER_FREEZE: Duration = Duration::from_secs(5);
 
 /// Time for which the delivery log may accept nothing. It is longer than any change of leader.
@@ -55,22 +59,24 @@ const CUT_OFF: MqttError = MqttError::new(
 /// Returns once the node has been cut off for a moment, unless that is because it is read-only.
 /// `check` is called at each look, and can end the wait too.
 pub(crate) async fn cut_off(node: &dyn LocalNode, mut check: impl FnMut() -> bool) {
-    let mut due = None;
     let mut looked_at = runtime::now();
-    let mut earliest = looked_at;
+    let mut earliest = looked_at + PATIENCE;
     while !check() {
         let now = runtime::now();
         // The node has its own thread, and may notice the end of its lease only at a later look.
         if now > looked_at + FROZEN_FROM {
             earliest = now + PATIENCE_AFTER_FREEZE;
         }
-        if node.site().standing != Standing::CutOff || node.is_read_only() {
-            due = None;
-        } else if now >= earliest.max(*due.get_or_insert(now + PATIENCE)) {
+        if node.is_read_only() {
+            earliest = earliest.max(now + WATCH_EVERY + PATIENCE);
+        }
+        let due = node.site().cut_off_at.map(|at| earliest.max(at + PATIENCE));
+        if due.is_some_and(|due| due <= now) {
             return;
         }
         looked_at = now;
-        runtime::sleep(CHECK_EVERY).await;
+        let next = runtime::next_tick(WATCH_EVERY);
+        runtime::sleep_until(due.map_or(next, |due| due.min(next))).await;
     }
 }
 

@@ -92,7 +92,7 @@ pub async fn watch(shared: Arc<Shared>, link: AlarmLink, destination_of: Destina
         let builder = std::thread::Builder::new().name("weir-alarms".into());
         let started = builder.stack_size(STACK_BYTES).spawn(move || {
             let run = Box::pin(run_cuts(&shared, &link, destination_of));
-            smol::block_on(run.or(shared.stopped()));
+            weir_net::runtime::block_on(run.or(shared.stopped()));
             drop(alive);
         });
         if let Err(error) = started {
