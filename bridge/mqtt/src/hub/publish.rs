@@ -180,7 +180,7 @@ impl Hub {
         let acks = connection.acks_mut();
         let in_flight = acks.len();
         if acks.pacing.ask(self.clock.own_ms as u32, in_flight) {
-            self.ingest.hurry(connection.client_id().clone());
+            self.ingest.hurry_at_pace(connection.client_id().clone());
         }
     }
 

@@ -56,15 +56,30 @@ impl Ingest {
 
     /// Hurries every record that has been pushed, because this client is waiting.
     pub fn hurry(&mut self, client: impl Into<Rc<str>> + Clone) {
+        self.skip_budget(client, true);
+    }
+
+    /// Like [`Ingest::hurry`], but the records may still [share a request](super::pace). Every new
+    /// connection is hurried, so devices that return together would cause a flush for each publish.
+    pub fn hurry_at_pace(&mut self, client: Rc<str>) {
+        self.skip_budget(client, false);
+    }
+
+    fn skip_budget(&mut self, client: impl Into<Rc<str>> + Clone, is_urgent: bool) {
         self.deferred.hurry(client.clone());
         for broker in 0..self.brokers.len() {
             let queue = &self.brokers[broker];
-            if queue.hurry.client.as_deref().is_none_or(str::is_empty)
-                && (queue.patient_requests().next().is_some()
-                    || self.unsent_since(broker, &[]).is_some())
+            let is_delayed = queue.patient_requests().next().is_some();
+            let is_unnamed = queue.hurry.client.as_deref().is_none_or(str::is_empty);
+            if (is_unnamed || is_urgent) && (is_delayed || self.unsent_since(broker, &[]).is_some())
             {
-                self.brokers[broker].hurry.client = Some(client.clone().into());
-                self.brokers[broker].pace.expedite();
+                let queue = &mut self.brokers[broker];
+                if is_unnamed {
+                    queue.hurry.client = Some(client.clone().into());
+                }
+                if is_urgent || is_delayed {
+                    queue.pace.expedite();
+                }
             }
         }
     }
