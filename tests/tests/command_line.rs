@@ -323,3 +323,56 @@ fn the_demo_reads_everything_that_was_acknowledged() {
     let output = run_for(&mut demo, std::time::Duration::from_secs(300)).success();
     assert!(output.lines().count() > 3, "{output}");
 }
+
+#[test]
+fn an_mqtt_topic_in_place_of_a_kafka_topic_gets_a_hint_that_works() {
+    let gateway = Gateway::started("cli-mixed-up");
+    let topic = "zigbee2mqtt/ann's freezer";
+    let produce = ["produce", "sensors", "--key", topic, "--value", "-19"];
+    gateway.weir(&produce).success();
+    for name in [topic, "zigbee2mqtt/#", "+/ann's freezer"] {
+        let failed = gateway.weir(&["sql", &format!("SELECT value FROM \"{name}\"")]).stderr;
+        let hint = failed.lines().next().and_then(|it| it.split_once("Try ")).expect(&failed).1;
+        let rows = gateway.weir(&["sql", &format!("SELECT value {hint}")]).success();
+        assert!(rows.contains("-19"), "{hint}: {rows}");
+
+        let failed = gateway.weir(&["consume", name]).stderr;
+        let condition = failed.split_once("weir consume sensors --where \"").expect(&failed).1;
+        let condition = condition.trim_end().trim_end_matches('"');
+        let consume = ["consume", "sensors", "--exit", "--where", condition];
+        assert_eq!(gateway.weir(&consume).success(), "-19\n");
+    }
+
+    let file = gateway.folder().join("sink.toml");
+    let warnings = |pattern: &str| {
+        let sink =
+            format!("[[sink]]\nname = 'a'\nurl = 'http://127.0.0.1'\ntopics = ['{pattern}']");
+        std::fs::write(&file, sink).unwrap();
+        let check = gateway.weir(&["config", "check", file.to_str().unwrap()]);
+        assert_eq!(check.code, Some(0));
+        check.stdout + &check.stderr
+    };
+    assert!(warnings("tele/#").contains(r#"Write topics = ["sensors"]"#));
+    assert!(!warnings("plant-[^/]*").contains("MQTT"));
+}
+
+#[test]
+fn the_status_and_the_console_lead_to_the_remedy_of_a_problem() {
+    let mirror = "[[mirror]]\nname = 'up'\nbootstrap = ['127.0.0.1:1']\ntopics = ['sensors']";
+    let mut gateway = Gateway::new("cli-remedies").config(mirror);
+    gateway.start();
+    gateway.weir(&["mirror", "pause", "up"]).success();
+    wait_for("the warning", Duration::from_secs(30), || {
+        let status = gateway.weir(&["status"]).success();
+        (status.contains("MIRROR PAUSED") && status.contains("weir explain")).then_some(())
+    });
+    let explained = gateway.weir(&["explain", "mirror", "paused"]).success();
+    assert!(explained.contains("weir mirror resume") && !explained.contains('`'), "{explained}");
+    assert_eq!(gateway.weir(&["explain", "nothing"]).code, Some(2));
+
+    let link = "problems?label=MIRROR%20PAUSED";
+    wait_for("the link", Duration::from_secs(30), || {
+        gateway.http("/").filter(|(_, page)| page.contains(link))
+    });
+    assert!(gateway.http(&format!("/{link}")).unwrap().1.contains("weir mirror resume"));
+}

@@ -102,7 +102,7 @@ pub use proxy::Proxy;
 pub use records::{Batch, Batches, OwnedRecord, record_timestamp};
 pub use replicas::{Replica, fetch_own, request_own};
 pub use secret::Secret;
-pub use selection::{StartAt, TopicFilter, matches_pattern};
+pub use selection::{MqttTopic, StartAt, TopicFilter, matches_pattern};
 pub use standby::{Job, Notice, Role, Roster, Standby, Turn};
 pub use state_topic::{Reach, StateTopic};
 pub use stream::Stream;

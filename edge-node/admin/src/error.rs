@@ -138,7 +138,8 @@ fn meaning(code: ErrorCode) -> Option<&'static str> {
         }
         ErrorCode::TOPIC_ALREADY_EXISTS => "the topic already exists",
         ErrorCode::INVALID_TOPIC_EXCEPTION => {
-            "a topic name consists of up to 249 letters, digits, \".\", \"_\" and \"-\""
+            "a topic name consists of up to 249 letters, digits, \".\", \"_\" and \"-\". For MQTT \
+             topics, use weir last and weir device"
         }
         ErrorCode::GROUP_ID_NOT_FOUND => "there is no such group",
         ErrorCode::INVALID_GROUP_ID => "the group name must not be empty",

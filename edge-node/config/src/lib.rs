@@ -46,6 +46,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tree::{Source, Table};
 use weir_admin::connectors::Connect;
+use weir_client::MqttTopic;
 use weir_core::metadata::configs;
 use weir_mirror::Route;
 use weir_mqtt::settings;
@@ -123,7 +124,19 @@ impl Config {
     /// A message for each MQTT rule or downlink that an earlier one shadows.
     pub fn rule_warnings(&self) -> Vec<String> {
         let shadowed = self.mqtt.shadowed().into_iter();
-        shadowed.map(|it| format!("{it}. {}", weir_mqtt::Shadowed::ADVICE)).collect()
+        let shadowed = shadowed.map(|it| format!("{it}. {}", weir_mqtt::Shadowed::ADVICE));
+        let sinks = self.sinks.iter().map(|it| ("sink", &it.name, &it.topics));
+        let mirrors = self.mirrors.iter().map(|it| ("mirror", &it.name, &it.topics));
+        let mixed_up = sinks.chain(mirrors).filter_map(|(kind, name, patterns)| {
+            let pattern = patterns.iter().find(|it| MqttTopic::recognize_pattern(it).is_some())?;
+            Some(format!(
+                "{kind} {name} never matches {pattern:?}, which is {}. Write topics = [\"{}\"], \
+                 or give those messages a topic of their own with an [[mqtt.rule]]",
+                MqttTopic::EXPLANATION,
+                self.mqtt.default_topic
+            ))
+        });
+        shadowed.chain(mixed_up).collect()
     }
 
     /// Logs the risks of the configuration, such as a lack of memory. It is used all the same,

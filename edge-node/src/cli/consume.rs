@@ -14,7 +14,7 @@ use weir_admin::records::{
 };
 use weir_admin::text::lossy;
 use weir_admin::topics;
-use weir_client::{Client, Consumer, ConsumerSettings, EARLIEST, FetchFrom, LATEST};
+use weir_client::{Client, Consumer, ConsumerSettings, EARLIEST, FetchFrom, LATEST, MqttTopic};
 use weir_net::text::{Replacement, replace_controls};
 
 /// The memory for putting the records of all partitions in time order.
@@ -48,7 +48,14 @@ impl ConsumeArgs {
     }
 }
 
+fn reject_mqtt_topic(name: &str) -> Outcome {
+    let Some(topic) = MqttTopic::recognize(name) else { return Ok(()) };
+    let command = format!("weir consume sensors --where \"{}\"", topic.condition());
+    Err(Failure::Failed(format!("{name} is {}. Try: {command}", MqttTopic::EXPLANATION)))
+}
+
 pub fn command(args: &mut ConsumeArgs) -> Outcome {
+    args.topics.iter().try_for_each(|name| reject_mqtt_topic(name))?;
     let filter = filter(args)?;
     let fields = args.fields.as_deref().map(Fields::parse).transpose().map_err(Failure::Usage)?;
     let client = args.target.client()?;

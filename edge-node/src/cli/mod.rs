@@ -92,7 +92,7 @@ impl From<weir_admin::Error> for Failure {
 
 /// Parses the command line. Exits the process if it is invalid.
 pub fn parse() -> Cli {
-    let matches = with_any_address(with_negative_numbers(Cli::command())).get_matches();
+    let matches = lenient(Cli::command()).get_matches();
     checked(&matches).unwrap_or_else(|error| error.exit())
 }
 
@@ -106,6 +106,22 @@ fn checked(matches: &clap::ArgMatches) -> Result<Cli, clap::Error> {
         return Err(Cli::command().error(ErrorKind::ArgumentConflict, sentence));
     }
     Ok(cli)
+}
+
+fn lenient(command: clap::Command) -> clap::Command {
+    with_synonyms(with_any_address(with_negative_numbers(command)))
+}
+
+/// Verbs that mean the same. The help lists one of each for a command.
+const SYNONYMS: [&[&str]; 4] =
+    [&["show", "describe"], &["add", "create"], &["remove", "delete", "rm"], &["list", "ls"]];
+
+fn with_synonyms(command: clap::Command) -> clap::Command {
+    command.mut_subcommands(|command| {
+        let name = command.get_name().to_string();
+        let verbs = SYNONYMS.into_iter().filter(|verbs| verbs.contains(&&*name)).flatten();
+        with_synonyms(command.aliases(verbs.copied().filter(|verb| *verb != name)))
+    })
 }
 
 /// Treats a negative number as a value, not as an unknown option, in every command.
@@ -166,6 +182,7 @@ fn dispatch(cli: &mut Cli) -> Outcome {
         Command::Status(args) => status::status(&args.target, cli.verbose > 0),
         Command::Reload(target) => site::reload(target),
         Command::Acknowledge(args) => status::acknowledge(args),
+        Command::Explain { label } => status::explain(&label.join(" ")),
         Command::Top(args) => status::top(args, cli.verbose > 0),
         Command::Config(command) => config::command(command),
         Command::Backup(args) => backup::command(args),
@@ -191,6 +208,10 @@ fn pairs<'a>(option: &str, texts: &'a [String]) -> Result<Vec<(&'a str, &'a str)
 
 fn serve_command(args: &ServeArgs) -> Outcome {
     crate::machine::memory::limit_thread_caches();
+    let is_unconfigured = args.config.is_none() && std::env::var_os("WEIR_CONFIG").is_none();
+    if is_unconfigured && std::path::Path::new("weir.toml").exists() {
+        ::log::warn!("weir.toml in this directory is not used: add --config weir.toml");
+    }
     let args = args.clone();
     let (layers, config) =
         Layers::open(Box::new(move || sources(&args))).map_err(Failure::Usage)?;
@@ -218,7 +239,7 @@ mod tests {
     use super::*;
 
     fn parsed(line: &str) -> Result<Command, clap::Error> {
-        let matches = with_any_address(with_negative_numbers(Cli::command()));
+        let matches = lenient(Cli::command());
         let matches = matches.try_get_matches_from(line.split(' '))?;
         Ok(checked(&matches)?.command.unwrap())
     }
@@ -241,9 +262,26 @@ mod tests {
             assert!(matches!(count, 0 | 3) || command.get_name() == "fleet", "{command}");
             command.get_subcommands().for_each(check);
         }
-        let command = with_any_address(Cli::command());
+        let command = lenient(Cli::command());
         check(&command);
         command.debug_assert();
+    }
+
+    #[test]
+    fn a_synonym_of_a_verb_is_the_same_command() {
+        for (line, synonym) in [
+            ("weir topic describe t", "show"),
+            ("weir topic create t", "add"),
+            ("weir group delete g", "remove"),
+            ("weir device show d", "describe"),
+            ("weir user add u", "create"),
+            ("weir user remove u", "delete"),
+            ("weir fleet show s", "describe"),
+        ] {
+            let other = line.replace(line.split(' ').nth(2).unwrap(), synonym);
+            let shown = |line: &str| format!("{:?}", parsed(line).unwrap());
+            assert_eq!(shown(line), shown(&other));
+        }
     }
 
     #[test]

@@ -1,8 +1,11 @@
 //! Selects the topics that a mirror or a sink reads, and the position at which it starts.
 
+mod mqtt_topic;
 mod pattern;
 #[cfg(test)]
 mod tests;
+
+pub use mqtt_topic::MqttTopic;
 
 use crate::reserved::{SCHEMAS, is_of_fleet, is_reserved};
 use pattern::{PATTERNS_BYTES_MAX, Pattern, PatternError};

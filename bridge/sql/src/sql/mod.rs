@@ -16,5 +16,6 @@ mod window;
 pub use declaration::Declaration;
 pub use expression::{ARITHMETIC, COMPARISONS};
 pub use lexer::{Piece, split};
+pub use select::mqtt_hint;
 pub use statement::{parse, parse_condition, parse_stored};
 pub use unsupported::unsupported;

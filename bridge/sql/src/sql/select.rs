@@ -10,6 +10,7 @@ use crate::error::{Error, Result};
 use crate::eval::Operator;
 use crate::limits::JOINS_MAX;
 use crate::value::Value;
+use weir_client::MqttTopic;
 
 const CLAUSES: [&str; 11] = [
     "WHERE",
@@ -101,9 +102,12 @@ impl Parser<'_> {
     fn source(&mut self) -> Result<Aliased> {
         let name = self.topic("a topic, stream or table")?;
         if self.token().is("/") {
-            let message = "FROM takes a Kafka topic, not an MQTT topic. Try FROM sensors WHERE key \
-                           LIKE 'plant/%'";
-            return Err(Error::invalid(name.position, message));
+            let (mut text, mut end) = (name.text, self.token().start);
+            while self.token().start == end && !matches!(self.token().text, "" | ";" | ")" | ",") {
+                let token = self.advance();
+                (text, end) = (text + token.text, token.end());
+            }
+            return Err(Error::invalid(name.position, mqtt_hint(&text).unwrap_or_default()));
         }
         self.reject_as_alias(&["CROSS", "NATURAL", "OUTER", "ASOF", "ANTI", "SEMI"])?;
         Ok(Aliased { name, alias: self.alias()? })
@@ -216,4 +220,10 @@ impl Parser<'_> {
         }
         Ok(Emit::OnChange(band))
     }
+}
+
+/// Says how to select the messages of an MQTT topic, if `name` is one.
+pub fn mqtt_hint(name: &str) -> Option<String> {
+    let condition = MqttTopic::recognize(name)?.condition();
+    Some(format!("{name} is {}. Try FROM sensors WHERE {condition}", MqttTopic::EXPLANATION))
 }

@@ -232,7 +232,8 @@ impl Context {
                 let known = topics.iter().map(|topic| topic.name.as_str());
                 let known = known.chain(self.visible().map(|it| it.source.name.as_str()));
                 let hint = suggestion(&name.text, known);
-                format!("there is no topic, stream or table {}{hint}", name.text)
+                let missing = format!("there is no topic, stream or table {}{hint}", name.text);
+                crate::sql::mqtt_hint(&name.text).unwrap_or(missing)
             }
         };
         Err(Error::new(ErrorKind::NotFound, message).at(name.position))

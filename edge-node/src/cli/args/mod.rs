@@ -104,6 +104,13 @@ pub enum Command {
     /// Apply a changed configuration, and list what needs a restart or is overridden by an order
     #[command(after_help = "Example: weir reload")]
     Reload(HttpTarget),
+    /// Say what a problem in the status means, and what to do about it
+    #[command(after_help = "Example: weir explain MIRROR DOWN")]
+    Explain {
+        /// The problem's label, as weir status shows it
+        #[arg(required = true)]
+        label: Vec<String>,
+    },
     /// Acknowledge past losses, so that the status stops warning of them
     Acknowledge(AcknowledgeArgs),
     /// Manage a site of gateways: status, maintenance, leaders, replicas, quorum

@@ -10,7 +10,7 @@ use super::http::parse;
 use super::output::{folded, plain, print, print_folded, print_json, screen};
 use super::{Failure, Outcome};
 use crate::status::Status;
-use crate::status::health::{Acknowledged, NOT_SAVED, Problem};
+use crate::status::health::{Acknowledged, NOT_SAVED, Problem, Remedy};
 use report::{Earlier, Report};
 use serde::Deserialize;
 use serde_json::Value;
@@ -37,6 +37,18 @@ pub fn status(target: &HttpTarget, verbose: bool) -> Outcome {
         return print_json(&target.status()?);
     }
     print_folded(&Report { status: &fetch(target)?, earlier: None, verbose }.overview())
+}
+
+pub fn explain(label: &str) -> Outcome {
+    let text = |Remedy { labels, meaning, steps }| {
+        format!("{}: {meaning}\nWhat to do: {steps}\n", labels.join(", "))
+    };
+    match Vec::from_iter(Remedy::of(label).into_iter().map(text)) {
+        texts if texts.is_empty() => {
+            Err(Failure::Usage(format!("no problem has the label {label}: see weir status")))
+        }
+        texts => print_folded(&texts.join("\n")),
+    }
 }
 
 /// A health check for containers, which have no `curl`. `/readyz` fails unless readings are

@@ -91,6 +91,9 @@ impl Report<'_> {
         ));
         let problems = health::reported(status);
         out.problems(&problems);
+        if !health::is_healthy(&problems) {
+            out.push("For a problem's remedy, run weir explain with its label.".to_string());
+        }
         let visible = status.visible_alarms(&|_| true);
         alarms::lines(&visible, ALARMS_MAX).into_iter().for_each(|line| out.push(line));
         status.fleet.iter().for_each(|fleet| out.push(site(fleet)));

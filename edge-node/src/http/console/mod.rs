@@ -235,6 +235,7 @@ async fn render(
         html lang="en" {
             (head(&title, None))
             body data-events=(format!("events{path}?{}", query.encoded())) {
+                a.skip href="#content" { "Skip to the content" }
                 header {
                     (name())
                     span #state { (condition(&snapshot, access)) }
@@ -247,7 +248,7 @@ async fn render(
                 }
                 (navigation::tabs(state, access, &snapshot.status, tab))
                 p #notice role="status" { (message) }
-                main {
+                main #content {
                     @for (at, part) in parts.iter().enumerate() {
                         @match part {
                             Part::Live(markup) => div #{"part" (at)} { (markup) },

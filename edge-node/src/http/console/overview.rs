@@ -74,7 +74,8 @@ fn health(problems: &[Problem], is_administrator: bool) -> Markup {
                 p.soft { (summary) " " (advice) }
             } @else {
                 section.problem.bad[*severity == Severity::Critical] {
-                    strong { (summary) } " " (advice)
+                    strong { (summary) } " " (advice) " "
+                    (super::problems::remedy_link(&problem.label))
                     @if problem.is_acknowledgeable && is_administrator {
                         " " (acknowledge(&problem.label, &problem.name, "Acknowledge"))
                     }

@@ -3,16 +3,37 @@
 use super::parts::{table, time};
 use super::{Context, Part, Parts};
 use crate::http::status::Snapshot;
+use crate::status::health::Remedy;
 use crate::status::problem_log::{Episode, Episodes};
 use maud::{Markup, html};
 use std::time::Duration;
 use weir_admin::text::units::format_age;
+use weir_client::escaped;
 
 pub async fn page(context: &mut Context<'_>) -> Parts {
     // Collecting the status updates the episodes.
     Snapshot::current(context.state).await;
     let episodes = context.state.parts.observer.problem_log().list();
-    Ok(vec![Part::Live(section(&episodes, usize::MAX))])
+    let remedies = context.query.get("label").map(Remedy::of).unwrap_or_default();
+    Ok(vec![Part::Live(html! {
+        @for Remedy { labels, meaning, steps } in remedies {
+            section {
+                h2 { (labels.join(", ")) }
+                p { (meaning) }
+                p { strong { "What to do:" } " " (steps) }
+            }
+        }
+        (section(&episodes, usize::MAX))
+    })])
+}
+
+/// A link to the manual's entry for a label.
+pub fn remedy_link(label: &str) -> Markup {
+    html! {
+        a href={ "problems?label=" (escaped(label)) } aria-label={ "What to do about " (label) } {
+            "What to do"
+        }
+    }
 }
 
 /// The first episodes of the list, with a link to the others.
@@ -48,7 +69,7 @@ pub fn badge(label: &str, is_critical: bool) -> Markup {
 fn row(episode: &Episode) -> Markup {
     html! {
         tr.ended[episode.end_ms.is_some()] {
-            td.text { (badge(&episode.label, episode.critical)) " " (episode.summary) }
+            td.text { (badge(&episode.label, episode.critical)) " " (episode.summary) " " (remedy_link(&episode.label)) }
             td.start { (time(episode.start_ms)) }
             td.end {
                 @match episode.end_ms {

@@ -12,6 +12,7 @@ mod orders;
 mod queries;
 mod reach;
 mod redundancy;
+mod remedies;
 mod routing;
 mod schemas;
 mod silence;
@@ -23,6 +24,7 @@ mod wear;
 
 pub use onsets::Onsets;
 pub use reach::Reach;
+pub use remedies::Remedy;
 pub use weir_mirror::fleet::record::Severity;
 
 use super::losses::{Loss, Subject, Tally};
@@ -74,10 +76,14 @@ pub struct Acknowledged {
 }
 
 impl Problem {
-    /// Compares without regard to case, and to the separator between words.
     pub fn has_label(&self, label: &str) -> bool {
+        Problem::is_same_label(&self.label, label)
+    }
+
+    /// Compares without regard to case, and to the separator between words.
+    fn is_same_label(one: &str, other: &str) -> bool {
         let words = |label: &str| label.replace(['-', '_'], " ").to_uppercase();
-        words(label) == words(&self.label)
+        words(one) == words(other)
     }
 
     pub fn subject(&self) -> Subject {

@@ -71,12 +71,14 @@ impl Findings {
 
     fn query_losses(&mut self, query: &QueryStatus) {
         let (name, Counters { late, unreadable, .. }) = (&query.name, query.counters);
-        let advice = "A gateway was cut off from the site, or a sender's clock is wrong. Its topic \
-                      NAME.rejected lists them, and a longer GRACE PERIOD waits for them.";
+        let advice = &format!(
+            "A gateway was cut off from the site, or a sender's clock is wrong. The topic \
+             {name}.rejected lists them, and a longer GRACE PERIOD waits for them."
+        );
         self.loss("QUERY LATE", Tally::Stored(late), advice, |lost| {
             format!("Query {name} has left out {}.", count(lost, "late record"))
         });
-        let advice = "Its topic NAME.rejected, or that of LATE INTO, has their positions.";
+        let advice = &format!("The topic {name}.rejected, or that of LATE INTO, lists them.");
         self.loss("QUERY UNREADABLE", Tally::Stored(unreadable), advice, |lost| {
             let records = count(lost, "record");
             format!("Query {name} has set aside {records} as unreadable or too large.")

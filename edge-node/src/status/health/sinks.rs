@@ -56,7 +56,9 @@ impl Findings {
                     self.stuck("SINK STUCK", (sink.stalled_seconds, sink.backlog), advice);
                 if !is_stuck && sink.unmatched_seconds >= UNMATCHED_SECONDS_MIN {
                     let summary = format!("Sink {name} matches no topic, so it sends nothing.");
-                    self.warning("SINK IDLE", summary, "Correct sink.topics, or create the topic.");
+                    let advice = "Correct sink.topics, or create the topic. It takes Kafka topics \
+                                  such as sensors, not MQTT topics.";
+                    self.warning("SINK IDLE", summary, advice);
                 }
             }
         }
