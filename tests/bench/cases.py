@@ -15,6 +15,7 @@ import fleet
 import gateway
 import growth
 import history
+import idle
 import instructions
 import link
 import mirror
@@ -192,6 +193,8 @@ ALL = {
     "memory": ("Memory: MQTT connections, idle, at 20,000 messages/s, and half a minute later",
                ["idle MiB", "10,000 connections MiB"],
                subjects(gateway.memory, [(gateway.WeirForMany, 0), *gateway.MQTTS[1:]])),
+    "idle": ("One MQTT client that sends nothing", [], subjects(idle.at_rest, [(Weir, 0), (Mosquitto, 0)]) | {
+        "a site of three": three.rows(lambda site: idle.at_rest(*site.nodes), [(three.WeirSite, 0)])[three.WeirSite.name]}),
     "reconnect": ("8,000 MQTT devices come back at once", ["all are in, s", "p99 ms"],
                   subjects(gateway.reconnect, [(gateway.WeirForMany, 0), (Mosquitto, 0)])),
     "partitions": ("9,900 partitions", ["create s", "idle CPU %", "MiB", "restart s"],
@@ -233,7 +236,8 @@ ALL = {
 }
 ALL |= three.ALL | cut.ALL | growth.ALL | aged.ALL | year.ALL
 # Cases that count rather than time, and those that repeat by themselves.
-ONE_ROUND = {"compact", "failover", "failover-controller", "retention", "instructions", "sessions", "offline", "idle-sessions",
+ONE_ROUND = {"compact", "failover", "failover-controller", "failover-prompt", "idle",
+             "retention", "instructions", "sessions", "offline", "idle-sessions",
              "link", "schemas", "queries", "station", "transactions", "aged-site", "year",
              "summaries", "pull", "asking"}
 # Cases that need neither the load generators nor the brokers that the benchmark builds.

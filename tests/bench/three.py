@@ -137,9 +137,9 @@ def controller(site):
     return int(re.search(r"LeaderId:\s+(\d+)", said)[1])
 
 
-def failover(site, times=5, both=False):
+def failover(site, times=5, both=False, backoff_ms=0):
     """The leader's process is killed under 200 records/s; the longest time without an acknowledgement counts. With
-    `both` it is the controller's process, too."""
+    `both` it is the controller's process, too. `backoff_ms` replaces the client's own waits."""
     create(site, 1)
     gaps = []
     for _ in range(times):
@@ -147,7 +147,7 @@ def failover(site, times=5, both=False):
         if both and node != (node := controller(site)):
             move(site, node)
         led_by = site.nodes[node - 1]
-        load = subprocess.Popen([CACHE / "gobench", "gap", f"127.0.0.1:{site.kafka}", "bench", "8", "200"],
+        load = subprocess.Popen([CACHE / "gobench", "gap", f"127.0.0.1:{site.kafka}", "bench", "8", "200", str(backoff_ms)],
                                 stdout=subprocess.PIPE)
         time.sleep(4)
         led_by.fail()
@@ -236,6 +236,8 @@ ALL = {
                  ["median ms", "worst ms"], rows(failover, PLAIN)),
     "failover-controller": ("The same, and it is the controller, too", ["median ms", "worst ms"],
                             rows(failover, PLAIN, both=True)),
+    "failover-prompt": ("As failover-controller, with a client that retries every 100 ms", ["median ms", "worst ms"],
+                        rows(failover, PLAIN, both=True, backoff_ms=100)),
     "site-catch-up": ("A gateway that was away for 1 GiB comes back", ["MB/s", "p99 ms meanwhile"], rows(catch_up, PLAIN)),
     "site-idle": ("100 partitions on three nodes, idle", ["CPU % a node", "MiB a node"], rows(idle, PLAIN)),
 }

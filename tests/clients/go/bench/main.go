@@ -142,7 +142,11 @@ func e2e() {
 // What a producer sees while a leader fails: records go out at a steady rate, and all are acknowledged in the end.
 func gap() {
 	seconds, rate := number(4), number(5)
-	cl := client(kgo.ProducerLinger(0), kgo.RecordDeliveryTimeout(60*time.Second))
+	opts := []kgo.Opt{kgo.ProducerLinger(0), kgo.RecordDeliveryTimeout(60 * time.Second)}
+	if backoff := time.Duration(number(6)) * time.Millisecond; backoff > 0 {
+		opts = append(opts, kgo.MetadataMinAge(backoff), kgo.RetryBackoffFn(func(int) time.Duration { return backoff }))
+	}
+	cl := client(opts...)
 	var lock sync.Mutex
 	var last time.Time
 	longest, acked := time.Duration(0), 0
