@@ -70,7 +70,8 @@ struct Scripts(PathBuf);
 impl Plant {
     fn start(mut site: Site) -> Plant {
         let address = site.network.address(End::Gateway(50));
-        let page = fs::read_to_string(root().join("edge-node/docs/how-to/floating-address.md")).unwrap();
+        let page =
+            fs::read_to_string(root().join("edge-node/docs/how-to/floating-address.md")).unwrap();
         let scripts = Scripts::new(block(&page, "bash"));
         let manual = page
             .replace("192.168.1.50", &address)

@@ -9,7 +9,8 @@ const STEPS: &str = "floating_address configure";
 
 #[test]
 fn a_card_runs_the_recipe_of_the_manual_once_a_port_is_in_the_network() {
-    let manual = fs::read_to_string(root().join("edge-node/docs/how-to/floating-address.md")).unwrap();
+    let manual =
+        fs::read_to_string(root().join("edge-node/docs/how-to/floating-address.md")).unwrap();
     let card = Card::new("floating");
     card.save("gateway.conf", SETTING);
     assert_eq!(card.setup(STEPS), "");

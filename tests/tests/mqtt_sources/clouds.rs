@@ -60,7 +60,8 @@ fn publish_numbers(gateway: &Gateway, count: usize) {
 
 /// The keys of the source under a heading, without its address and its certificate.
 fn settings(heading: &str) -> String {
-    let page = std::fs::read_to_string(root().join("edge-node/docs/how-to/cloud-brokers.md")).unwrap();
+    let page =
+        std::fs::read_to_string(root().join("edge-node/docs/how-to/cloud-brokers.md")).unwrap();
     let block = page.split_once(heading).unwrap().1.split("```").nth(1).unwrap();
     let is_replaced = |line: &str| {
         ["name ", "url ", "certificate ", "key "].iter().any(|key| line.starts_with(key))
