@@ -69,7 +69,10 @@ pub fn badge(label: &str, is_critical: bool) -> Markup {
 fn row(episode: &Episode) -> Markup {
     html! {
         tr.ended[episode.end_ms.is_some()] {
-            td.text { (badge(&episode.label, episode.critical)) " " (episode.summary) " " (remedy_link(&episode.label)) }
+            td.text {
+                (badge(&episode.label, episode.critical)) " " (episode.summary) " "
+                (remedy_link(&episode.label))
+            }
             td.start { (time(episode.start_ms)) }
             td.end {
                 @match episode.end_ms {

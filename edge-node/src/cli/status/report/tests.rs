@@ -15,7 +15,7 @@ fn problems_follow_the_first_line() {
     let lines: Vec<&str> = text.lines().collect();
     assert!(lines[1].starts_with("DISK FULL: The disk is full"), "{text}");
     assert!(lines[2].starts_with("NO CONTROLLER: The controller is unreachable"), "{text}");
-    assert!(lines[3].starts_with("flash: "), "{text}");
+    assert!(lines[3].contains("weir explain") && lines[4].starts_with("flash: "), "{text}");
     assert!(!text.contains("subscribers") && !text.contains("index"), "{text}");
 }
 
