@@ -113,6 +113,6 @@ fn a_gateway_that_returns_after_an_adoption_repeats_no_delivery() {
 
 #[test]
 fn a_delivery_is_repeated_if_the_returning_gateway_does_not_check() {
-    holds_only_with(Safeguard::Adoptions, || adoption(1, busy_cut).is_ok());
+    holds_only_with(Safeguard::Adoptions, || adoption(3, busy_cut).is_ok());
     holds_only_with(Safeguard::Adoptions, || adoption(2, long_freeze).is_ok());
 }

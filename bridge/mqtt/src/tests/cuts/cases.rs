@@ -344,15 +344,16 @@ fn a_session_is_found_in_a_replica_that_was_compacted_before_the_merge() {
         world.passes(15);
         assert!(cart.connect(&mut world, 1, false));
         cart.close(&mut world);
-        // The old gateway's topic gets enough records to be compacted.
+        // The replicas catch up, but the merge makes no progress.
+        world.cluster.machines[2].delays.produce_requests = true;
+        world.cluster.isolate(&[]);
+        world.passes(10);
+        // Each replica of the old gateway's topic gets enough records to be compacted.
         let mut other = Listener::new("other");
         for round in 0..1_000 {
             other.connect(&mut world, 0, round % 2 == 0);
             other.close(&mut world);
         }
-        // The replicas catch up, but the merge makes no progress.
-        world.cluster.machines[2].delays.produce_requests = true;
-        world.cluster.isolate(&[]);
         world.passes(120);
         world.cluster.isolate(&[2]);
         world.passes(4);
