@@ -1,6 +1,7 @@
 """The servers that pages send to. They listen on the switch, and end with the runner's PID namespace."""
 
 import json
+import os
 import ssl
 import subprocess
 import threading
@@ -9,7 +10,7 @@ from pathlib import Path
 
 from machines import ROOT, SWITCH, Machine, eventually, on_switch
 
-CACHE = ROOT / "tests/.cache"
+CACHE = Path(os.environ.get("WEIR_TESTS_CACHE", ROOT / "tests/.cache"))
 PASSWORD = "the-database-password"
 
 
