@@ -225,11 +225,6 @@ impl Counts {
 }
 
 impl Node {
-    /// The bytes that fetches have read from the device.
-    pub fn fetched_bytes(&self) -> u64 {
-        self.log.fetched_bytes()
-    }
-
     /// Returns the flash log, for example to copy it.
     pub fn log(&self) -> &weir_log::Log {
         &self.log

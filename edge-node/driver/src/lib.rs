@@ -328,7 +328,7 @@ impl Driver {
             peers.set_withdrawn(node.is_read_only());
         }
         if !operations.is_empty() {
-            self.disk.note_fetched(node.fetched_bytes());
+            self.disk.note_fetched(node.log().fetched_bytes());
             self.disk.submit(operations);
         }
         end

@@ -208,8 +208,7 @@ fn pairs<'a>(option: &str, texts: &'a [String]) -> Result<Vec<(&'a str, &'a str)
 
 fn serve_command(args: &ServeArgs) -> Outcome {
     crate::machine::memory::limit_thread_caches();
-    let is_unconfigured = args.config.is_none() && std::env::var_os("WEIR_CONFIG").is_none();
-    if is_unconfigured && std::path::Path::new("weir.toml").exists() {
+    if config_file(args).is_none() && std::path::Path::new("weir.toml").exists() {
         ::log::warn!("weir.toml in this directory is not used: add --config weir.toml");
     }
     let args = args.clone();
@@ -220,9 +219,13 @@ fn serve_command(args: &ServeArgs) -> Outcome {
     served.map_err(Failure::Failed)
 }
 
+fn config_file(args: &ServeArgs) -> Option<PathBuf> {
+    args.config.clone().or_else(|| std::env::var_os("WEIR_CONFIG").map(PathBuf::from))
+}
+
 /// Reads the settings of the file, the environment and the options.
 fn sources(args: &ServeArgs) -> Result<Sources, String> {
-    let file = args.config.clone().or_else(|| std::env::var_os("WEIR_CONFIG").map(PathBuf::from));
+    let file = config_file(args);
     let mut flags = args.set.clone();
     if let Some(data) = &args.data {
         flags.push(format!("node.data={}", data.display()));
