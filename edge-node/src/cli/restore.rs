@@ -14,7 +14,7 @@ use crate::storage;
 use crate::storage::backup::keys::{self, Keys, SealedKeys};
 use crate::storage::backup::settings::SealedSecrets;
 use crate::storage::backup::{Backup, Manifest};
-use std::fs;
+use crate::storage::restore::{Target, restore};
 use weir_admin::text::moment::format_time;
 use weir_admin::text::units::format_bytes;
 use weir_core::node::renumber;
@@ -35,8 +35,10 @@ pub fn command(args: &RestoreArgs) -> Outcome {
     let plan = settings::plan(args, manifest, secrets).map_err(|why| {
         format!("{why}\nNothing was written. To restore the rest, add --without-settings")
     })?;
-    let mut progress = Progress::new("restored", manifest.bytes());
-    let restored = storage::restore::restore(&backup, &args.data, &mut |it| progress.add(it))?;
+    let (device, overwrite) = (args.device.as_deref(), args.overwrite);
+    let target = Target { directory: &args.data, device, overwrite };
+    let mut progress = Progress::new("restored", target.bytes(&backup));
+    let restored = restore(&backup, &target, &mut |it| progress.add(it))?;
     drop(progress);
     let node = args.node.unwrap_or(manifest.node);
     let (path, bytes) = (restored.path.clone(), manifest.medium_bytes);
@@ -49,11 +51,13 @@ pub fn command(args: &RestoreArgs) -> Outcome {
         }
         Ok(findings)
     });
-    let findings = renumbered.map_err(|error| {
-        // The file still has a temporary name, so no gateway would ever use it.
-        drop(fs::remove_file(&log_file.path));
-        storage::explain_open_error(&error, &backup.directory)
-    })?;
+    let findings = match renumbered {
+        Ok(findings) => findings,
+        Err(error) => {
+            restored.discard();
+            return Err(storage::explain_open_error(&error, &backup.directory).into());
+        }
+    };
     keys.iter().try_for_each(|(keys, _)| keys.write(&args.data))?;
     if manifest.ca.as_deref() != Some("") {
         keys::mark_had_ca(&args.data)?;
@@ -88,7 +92,8 @@ fn print_summary(args: &RestoreArgs, manifest: &Manifest, has_keys: bool) -> Out
     let node = args.node.unwrap_or(manifest.node);
     let config = args.config.as_ref().map(|file| format!(" --config {}", file.display()));
     let config = config.unwrap_or_default();
-    let set = if node == 1 { String::new() } else { format!(" --set node.id={node}") };
+    let mut set = if node == 1 { String::new() } else { format!(" --set node.id={node}") };
+    set.extend(args.device.iter().map(|path| format!(" --set flash.path={}", path.display())));
     let with = if has_keys { ", with its keys" } else { "" };
     print(&format!(
         "restored gateway {node} as of {}, {}{with}. To start it:\n  weir serve --data \

@@ -11,9 +11,11 @@ use std::io::{self, ErrorKind, Seek, SeekFrom};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
+pub const WEIR_LOG: &str = "another weir flash log";
+
 /// A signature: the name of the format, the position, and the bytes.
 const SIGNATURES: [(&str, u64, &[u8]); 28] = [
-    ("another weir flash log", 0, b"WEIRLOG\n"),
+    (WEIR_LOG, 0, b"WEIRLOG\n"),
     ("an ext2, ext3 or ext4 file system", 1080, &[0x53, 0xef]),
     ("an XFS file system", 0, b"XFSB"),
     ("a Btrfs file system", 65_600, b"_BHRfS_M"),

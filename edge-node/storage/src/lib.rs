@@ -106,6 +106,12 @@ impl Store {
             opened => Some(take_lock(directory, opened)?),
         };
         let identity = state_files::identity(directory)?;
+        if identity == Some(store_name(&restore::UNFINISHED)) {
+            return Err(format!(
+                "`weir restore` did not finish: empty {} and run it again",
+                directory.display()
+            ));
+        }
         let (file, bytes) = open_log(&path, identity.as_deref())?;
         claim(&file, &path)?;
         make_private(&file, &path);

@@ -65,6 +65,10 @@ class Reader:
         for block in blocks:
             {**actions, "text": self.texts.append}[block.language](block.text)
 
+    def skip(self, heading: str) -> None:
+        """Leaves out a section that another test follows."""
+        self.blocks = [block for block in self.blocks if block.heading != heading]
+
     def shown(self) -> str:
         return self.texts.pop(0)
 

@@ -233,6 +233,7 @@ def replace_a_card(reader: Reader, network: Network) -> None:
     first = network["pump-07"]
     first.run("systemctl start weir")
     reader.follow("Restore it")
+    reader.skip("On the card image")  # tests/tests/board_image follows it
     (first.home / "admin.password").write_text(password)
     first.exports = exports
     publish_with_tls(laptop, "pump-07", "restored")

@@ -1,5 +1,5 @@
 //! Follows `boards/README.md` from `boards/image` to a card that mirrors to an Apache Kafka with
-//! SCRAM and TLS.
+//! SCRAM and TLS, and the manual from a backup to a new card.
 
 use super::{BOOT_MAX, Parts, boards_cache, parts};
 use std::fs;
@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 use weir_protocol::rng::Rng;
-use weir_tests::board::{Guest, NEIGHBOUR, firmware_of};
+use weir_tests::board::{Guest, Ledgers, NEIGHBOUR, firmware_of};
 use weir_tests::{Kafka, folder, free_port, release_binary, root, tools, wait_for};
 
 const PASSWORD: &str = "the-centre-knows-this";
@@ -57,10 +57,39 @@ impl Reader<'_> {
 
 /// Returns the first code block in this language under a heading of the page.
 fn block(heading: &str, language: &str) -> String {
-    let page = fs::read_to_string(root().join("boards/README.md")).unwrap();
+    block_of("boards/README.md", heading, language)
+}
+
+fn block_of(page: &str, heading: &str, language: &str) -> String {
+    let page = fs::read_to_string(root().join(page)).unwrap();
     let (_, section) = page.split_once(&format!("# {heading}\n")).unwrap();
     let (_, rest) = section.split_once(&format!("```{language}\n")).unwrap();
     rest.split_once("```").unwrap().0.into()
+}
+
+#[test]
+fn a_backup_of_one_card_is_restored_onto_another_as_the_manual_says() {
+    let Some(parts) = parts() else { return };
+    let ledgers = Ledgers::default();
+    let mut old = parts.guest("backed-up", parts.plain_image(), "weir.open");
+    old.boot(BOOT_MAX).unwrap();
+    old.publish_for(&ledgers, Duration::from_secs(2));
+    let backup = "weir backup /media/stick/pump-07 >&2 && tar -cz /media/stick | base64";
+    let (backup, node) = (parts.ask(&old, backup), "grep NODE_ID /run/gateway/weir.env");
+    let old_node = parts.ask(&old, node);
+    drop(old);
+
+    let mut new = parts.guest("restored", parts.plain_image(), "weir.open");
+    new.boot(BOOT_MAX).unwrap();
+    assert_ne!(parts.ask(&new, node), old_node);
+    new.ssh(&parts.key, "base64 -d | tar -xzC /", backup.as_bytes()).success();
+    let commands = block_of("edge-node/docs/how-to/replace-a-card.md", "On the card image", "sh");
+    let said = new.ssh(&parts.key, &format!("set -e\n{commands}"), b"");
+    assert!(said.stdout.contains("restored gateway"), "{said:?}");
+    new.wait_for_the_end(BOOT_MAX).unwrap();
+    new.boot(BOOT_MAX).unwrap();
+    assert_eq!(parts.ask(&new, node), old_node);
+    ledgers.check(new.kafka_port).unwrap();
 }
 
 /// Starts a Kafka that knows the user `pump-07`, and returns it with the port of its TLS listener.

@@ -42,6 +42,12 @@ pub struct RestoreArgs {
     /// The data directory to create
     #[arg(long, short, value_name = "NEW")]
     pub data: PathBuf,
+    /// Write the log to this block device, as for flash.path. All of it is overwritten
+    #[arg(long, value_name = "PATH")]
+    pub device: Option<PathBuf>,
+    /// Replace the log that the device holds
+    #[arg(long, requires = "device")]
+    pub overwrite: bool,
     /// The file that the gateway will start with. The backup's settings replace its present values
     #[arg(long, short, value_name = "FILE")]
     pub config: Option<PathBuf>,
