@@ -9,12 +9,15 @@ use super::error::{check_response, send};
 use super::{Error, Result};
 use crate::text::units::format_age;
 use serde::Serialize;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use weir_client::{Broker, Client};
-use weir_net::runtime::within;
+use weir_net::runtime::{sleep, within};
+use weir_protocol::error::ErrorCode;
 use weir_protocol::wire::api_versions::ApiVersionsRequest;
 use weir_protocol::wire::configs::DescribeConfigsRequest;
-use weir_protocol::wire::features::{FeatureUpdateKey, UpdateFeaturesRequest};
+use weir_protocol::wire::features::{
+    FeatureUpdateKey, UpdateFeaturesRequest, UpdateFeaturesResponse,
+};
 
 const FEATURE: &str = "weir.level";
 const KEYS: [&str; 4] = ["weir.version", "weir.levels", "weir.on.trial", "weir.level.wait.ms"];
@@ -22,6 +25,8 @@ const KEYS: [&str; 4] = ["weir.version", "weir.levels", "weir.on.trial", "weir.l
 const EARLY_VERSIONS: [(i16, &str); 3] = [(2, "0.1"), (9, "0.2"), (10, "0.3")];
 /// The time allowed for each gateway, so that a silent one does not hold up the status.
 const TIMEOUT: Duration = Duration::from_secs(3);
+/// The time that the controller may need to learn what each gateway has just said of itself.
+const SETTLE_TIME: Duration = Duration::from_secs(5);
 
 /// Whether the client is connected to a gateway, rather than to another Kafka broker.
 pub async fn is_gateway(client: &Client) -> Result<bool> {
@@ -106,11 +111,21 @@ pub async fn raise(client: &Client, level: &Level) -> Result<()> {
     let update =
         FeatureUpdateKey { feature: FEATURE.into(), max_version_level, ..Default::default() };
     let request = UpdateFeaturesRequest { feature_updates: vec![update], ..Default::default() };
-    let raised = send(client, Broker::Node(node), &request, |response| {
-        check_response(response.error_code, &response.error_message, "raising the cluster level")
-    });
-    raised.await?;
-    Ok(())
+    let check = |it: &UpdateFeaturesResponse| {
+        check_response(it.error_code, &it.error_message, "raising the cluster level")
+    };
+    let deadline = Instant::now() + SETTLE_TIME;
+    loop {
+        match send(client, Broker::Node(node), &request, check).await {
+            Err(error)
+                if error.code() == Some(ErrorCode::INVALID_UPDATE_VERSION)
+                    && Instant::now() < deadline =>
+            {
+                sleep(SETTLE_TIME / 20).await;
+            }
+            raised => return Ok(raised.map(drop)?),
+        }
+    }
 }
 
 impl Level {
