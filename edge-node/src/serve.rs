@@ -36,7 +36,7 @@ use weir_client::LocalNode;
 use weir_core::node::{Phase, Release, Settings, Status};
 use weir_log::{MaintenanceSettings, ScrubPlan};
 use weir_net::budget::Budget;
-use weir_net::runtime::spawn_local;
+use weir_net::runtime::{block_on, spawn_local, with_nearby_tasks};
 use weir_protocol::auth::Local;
 use weir_protocol::auth::scram::Nonces;
 use weir_protocol::limits::Memory;
@@ -87,7 +87,8 @@ fn serve_once(config: &Config, layers: &Arc<Layers>) -> Result<Next, String> {
     spawn_local(&executor, crashes.clone().watch()).detach();
     let result = open_sockets(config, &store).and_then(|sockets| {
         let running = run((config, layers), (store, file), sockets, &crashes, executor.clone());
-        weir_net::runtime::block_on(executor.run(running))
+        let running = Box::pin(running);
+        with_nearby_tasks(|connections| block_on(connections.run(executor.run(running))))
     });
     result.inspect_err(|_| crashes.failed())
 }

@@ -213,7 +213,8 @@ impl Machine {
         let standing = process.node.standing(time);
         let time = (self.clock_offset_ms != 0).then(|| (now, runtime::wall_ms()));
         let mut site = self.site.lock().unwrap();
-        *site = SiteView { time, clock_spread_ms, ..*site };
+        let metadata_index = process.node.metadata_index();
+        *site = SiteView { time, clock_spread_ms, metadata_index, ..*site };
         site.set_standing(standing, now);
         drop(site);
         let deadline = process.node.deadline().map(|at| Duration::from_nanos(at.0.max(1) - 1));

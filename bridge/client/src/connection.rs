@@ -193,7 +193,9 @@ impl Connection {
         let (broker, rejection) = (broker.to_string(), Arc::new(OnceLock::new()));
         let is_tcp = matches!(transport, Transport::Tcp(_));
         let task = match transport {
-            Transport::Memory(memory) => runtime::spawn(run_memory(memory, receiver, stopped)),
+            Transport::Memory(memory) => {
+                runtime::spawn_nearby(run_memory(memory, receiver, stopped))
+            }
             Transport::Tcp(tcp) => {
                 runtime::spawn(run_tcp(broker.clone(), tcp, receiver, stopped, rejection.clone()))
             }

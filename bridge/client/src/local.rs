@@ -51,6 +51,8 @@ pub struct SiteView {
     pub time: Option<(Instant, i64)>,
     /// The difference between the fastest and the slowest clock of the site.
     pub clock_spread_ms: i64,
+    /// Changes whenever the node's metadata does, so that nobody has to poll it with requests.
+    pub metadata_index: u64,
 }
 
 impl SiteView {

@@ -53,7 +53,7 @@ impl Reloader {
         let downlinks = self.hold_downward_routes(settings);
         // This fails only if the broker has stopped.
         let _ = self.changes.force_send(Change { compiled, listeners, downlinks, done });
-        if smol::block_on(within(TIMEOUT, is_done.recv())).is_none() {
+        if weir_net::runtime::block_on(within(TIMEOUT, is_done.recv())).is_none() {
             log::warn!(
                 "mqtt: the new settings are not fully in effect yet, because the broker is waiting \
                  for its log or for other gateways. It applies them as soon as it can"

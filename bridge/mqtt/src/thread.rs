@@ -18,7 +18,7 @@ use crate::source::{self, Sources};
 use crate::status::Counters;
 use async_channel::Receiver;
 use futures_lite::future;
-use smol::LocalExecutor;
+use smol::{Executor, LocalExecutor};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,13 +58,17 @@ pub(crate) struct Setup {
 }
 
 pub(crate) fn run(setup: Setup, downlinks: Option<DownlinksStarting>) {
+    runtime::with_nearby_tasks(|connections| serve(setup, downlinks, connections));
+}
+
+fn serve(setup: Setup, downlinks: Option<DownlinksStarting>, connections: &Executor<'static>) {
     let stop = async {
         let _ = setup.stopped.recv().await;
         None
     };
     let executor = Rc::new(LocalExecutor::new());
-    let begun =
-        setup.reactor.block_on(future::or(begin(&setup, Rc::downgrade(&executor)), stop), |_| {});
+    let begin = Box::pin(begin(&setup, Rc::downgrade(&executor)));
+    let begun = setup.reactor.block_on(connections.run(future::or(begin, stop)), |_| {});
     let Some((context, upgraded)) = begun else { return };
     let net = Net::new(context.clone(), setup.reactor, setup.acceptor, setup.origin_check);
     net.start(setup.query_receiver);
@@ -77,7 +81,7 @@ pub(crate) fn run(setup: Setup, downlinks: Option<DownlinksStarting>) {
         });
     }
     let mut running = Running::new(net.clone(), setup.serving);
-    net.block_on(executor.run(async {
+    let run = Box::pin(async {
         let serve = async {
             running.start(setup.listeners, upgraded).await;
             running.follow(setup.changes).await;
@@ -85,7 +89,8 @@ pub(crate) fn run(setup: Setup, downlinks: Option<DownlinksStarting>) {
         future::or(async { _ = setup.stopped.recv().await }, serve).await;
         running.stop_accepting();
         wind_down(&context).await;
-    }));
+    });
+    net.block_on(connections.run(executor.run(run)));
 }
 
 /// Creates the hub and restores the state of the previous run. The flag is set if that run was a

@@ -225,6 +225,11 @@ impl Counts {
 }
 
 impl Node {
+    /// A number that changes whenever the node's metadata does.
+    pub fn metadata_index(&self) -> u64 {
+        self.site.applied
+    }
+
     /// Returns the flash log, for example to copy it.
     pub fn log(&self) -> &weir_log::Log {
         &self.log

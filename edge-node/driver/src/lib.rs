@@ -38,7 +38,7 @@ use disk::Disk;
 use inbox::Inbox;
 use peer::Peers;
 use shared::{Route, Shared};
-use smol::{LocalExecutor, Timer};
+use smol::LocalExecutor;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -57,7 +57,7 @@ use weir_core::node::{Input, Node, Output, Settings, Status};
 use weir_log::{OpenError, Startup};
 use weir_net::auth::Authority;
 use weir_net::listen::Endpoint;
-use weir_net::runtime::{lock, next_tick, spawn_local};
+use weir_net::runtime::{Timer, lock, next_tick, sleep, spawn_local};
 use weir_net::tls::Acceptor;
 use weir_protocol::auth::Local;
 use weir_protocol::limits::Memory;
@@ -204,8 +204,7 @@ impl Driver {
     /// Runs the node until it has stopped, or has failed to open the log.
     pub async fn run(self) -> End {
         let mut inputs = Vec::new();
-        let mut timer = Timer::never();
-        let mut timer_at = None;
+        let mut timer = Timer::at(Instant::now());
         let mut second_at = self.clock.now();
         loop {
             let now = self.clock.now();
@@ -214,17 +213,16 @@ impl Driver {
                 self.every_second();
             }
             let due = self.handle.node.borrow().deadline().unwrap_or(second_at);
-            let deadline = due.min(second_at);
-            if timer_at != Some(deadline) {
-                timer.set_at(self.clock.instant(deadline));
-                timer_at = Some(deadline);
+            let deadline = self.clock.instant(due.min(second_at));
+            if timer.deadline() != deadline {
+                timer = Timer::at(deadline);
             }
             let mut has_waited = false;
             poll_fn(|cx| {
                 if self.handle.shared.inbox.poll_take(cx, &mut inputs).is_ready() {
                     return Poll::Ready(());
                 }
-                let expired = Pin::new(&mut timer).poll(cx).map(|_| timer_at = None);
+                let expired = Pin::new(&mut timer).poll(cx);
                 has_waited |= expired.is_pending();
                 expired
             })
@@ -323,7 +321,10 @@ impl Driver {
             }
         }
         self.port.read_only.store(node.is_read_only(), Ordering::Relaxed);
-        lock(&self.port.site).set_standing(node.standing(now), self.clock.instant(now));
+        let mut site = lock(&self.port.site);
+        site.set_standing(node.standing(now), self.clock.instant(now));
+        site.metadata_index = node.metadata_index();
+        drop(site);
         if let Some(peers) = peers {
             peers.set_withdrawn(node.is_read_only());
         }
@@ -435,7 +436,7 @@ impl Handle {
             self.shared.unsent_bytes.get() + peers
         };
         while unsent() > 0 && Instant::now() < end {
-            Timer::after(Duration::from_millis(5)).await;
+            sleep(Duration::from_millis(5)).await;
         }
     }
 }

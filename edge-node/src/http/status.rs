@@ -105,7 +105,7 @@ pub async fn maintain(state: &State) {
         state.readings.tidy();
         state.histories.tidy();
         let next = state.trends.borrow().start_of(tick + 1);
-        smol::Timer::at(next).await;
+        weir_net::runtime::sleep_until(next).await;
     }
 }
 

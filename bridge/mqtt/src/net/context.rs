@@ -1,6 +1,5 @@
 //! The state that the hub's tasks share: the hub, a Kafka client and the executor.
 
-use super::signal::Signal;
 use crate::clock::Clock;
 use crate::cut::Offsets;
 use crate::cut::tasks::local_store::LocalStore;
@@ -12,8 +11,8 @@ use std::cell::{Cell, RefCell, RefMut};
 use std::rc::{Rc, Weak};
 use std::time::{Duration, Instant};
 use weir_client::{Client, Error, FetchFrom, FetchLimits, LATEST, OwnedRecord, RecordCursor};
-use weir_client::{Fetched, Topic};
-use weir_net::runtime;
+use weir_client::{Fetched, SiteView, Topic};
+use weir_net::runtime::{self, Signal};
 
 /// Initial and maximum interval at which [`Context::until`] checks its condition.
 const CHECK_EVERY: Duration = Duration::from_millis(2);
@@ -120,6 +119,10 @@ impl Context {
     pub async fn next_reload(&self) {
         let receiver = self.reload.borrow().1.clone();
         let _ = receiver.recv().await;
+    }
+
+    pub fn site(&self) -> SiteView {
+        self.store.0.site()
     }
 
     /// Returns the shared client, for requests that do not block at the broker.

@@ -8,7 +8,6 @@
 //! accept     new connections, TLS             serve       reads and writes all connections
 //! reactor    socket readiness                 websocket   MQTT over WebSocket
 //! produce    records to partition leaders     listeners   the bound sockets
-//! receive_buffers  the kernel memory of fast publishers
 //! ```
 //!
 //! The other modules need no sockets, only a [`Context`]:
@@ -37,11 +36,9 @@ mod manage;
 mod membership;
 mod produce;
 pub(super) mod reactor;
-mod receive_buffers;
 pub(super) mod restore;
 mod serve;
 mod shared;
-mod signal;
 pub(super) mod start;
 pub(super) mod tails;
 pub(super) mod takeover;
@@ -50,8 +47,6 @@ mod websocket;
 
 use self::context::{Context, Query};
 use self::reactor::{Reactor, Ready, TRANSPORTS};
-use self::receive_buffers::ReceiveBuffers;
-use self::signal::Signal;
 use super::hub::Action;
 use crate::cut::tasks::alone;
 use crate::ingest::LOCAL;
@@ -62,7 +57,8 @@ use std::net::TcpStream;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use weir_net::runtime;
+use weir_net::runtime::receive_buffers::ReceiveBuffers;
+use weir_net::runtime::{self, Signal};
 use weir_net::tls::Acceptor;
 use weir_net::websocket::OriginCheck;
 use weir_packet::slab::Key;

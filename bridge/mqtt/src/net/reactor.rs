@@ -4,8 +4,8 @@
 //! in it wakes the others for their sockets, and every wait on a socket costs a system call to
 //! re-arm it. At 2,000 publishes per second on 50 connections, thread switches took 40 % of the CPU
 //! time. Here one thread owns its `epoll`, sockets are registered once, edge-triggered, and only
-//! the node's responses come from another thread. The few timers stay with `async-io`, except for
-//! one that may be set for each message.
+//! the node's responses come from another thread. One timer of the kernel serves the thread's
+//! tasks, and the requests that wait for more messages.
 
 use crate::connection::Connection;
 use rustix::buffer::spare_capacity;
@@ -130,8 +130,7 @@ impl Reactor {
         Ok(Reactor { epoll, alarm, timer, timer_at: Cell::new(None), pause: Cell::default() })
     }
 
-    /// Reports [`Ready::Time`] at `at`, unless the timer is already set to an earlier time. Setting
-    /// an `async-io` timer would wake another thread.
+    /// Reports [`Ready::Time`] at `at`, unless the timer is already set to an earlier time.
     pub fn wake_at(&self, at: Instant) {
         if self.timer_at.get().is_some_and(|set| set <= at) {
             return;
@@ -180,11 +179,13 @@ impl Reactor {
         let mut context = Context::from_waker(&waker);
         let mut future = pin!(future);
         let mut events = Vec::with_capacity(128);
+        let timers = runtime::Timers::of_this_thread();
         loop {
             self.alarm.state.store(AWAKE, SeqCst);
             if let Poll::Ready(value) = future.as_mut().poll(&mut context) {
                 return value;
             }
+            timers.fire().into_iter().for_each(|next| self.wake_at(next));
             if self.alarm.state.load(SeqCst) == AWAKE {
                 std::thread::sleep(self.pause.take());
             }

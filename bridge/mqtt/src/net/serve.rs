@@ -3,7 +3,6 @@
 //! One task serves all connections in turn, so an idle connection needs neither a task nor a
 //! buffer.
 
-use super::receive_buffers::CHECKED_READ_BYTES;
 use super::{Net, READ_BYTES};
 use crate::connection::{Connection, Event};
 use futures_lite::future;
@@ -11,6 +10,7 @@ use std::io::{self, ErrorKind};
 use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
+use weir_net::runtime::receive_buffers::CHECKED_READ_BYTES;
 use weir_net::{runtime, tls};
 use weir_packet::slab::Key;
 
@@ -158,7 +158,9 @@ impl Net {
         let connections = &*hub.connections();
         if let Some(socket) = connections.get(key).and_then(|it| it.socket().stream()) {
             let is_open = |key| connections.get(key).is_some();
-            self.receive_buffers.borrow_mut().check(key, socket, is_open);
+            self.receive_buffers
+                .borrow_mut()
+                .check(key.to_bits(), socket, |it| is_open(Key::from_bits(it)));
         }
     }
 

@@ -3,17 +3,19 @@
 use super::context::{Context, fetch_one};
 use crate::hub::Tail;
 use futures_lite::future;
+use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 use weir_client::{Broker, Client, Error, FetchFrom, Settings};
 use weir_net::{Backoff, runtime};
 
-/// Maximum wait of a fetch. On a site, each response renews the lease on the notices.
-const SITE_WAIT: Duration = Duration::from_secs(2);
-const STANDALONE_WAIT: Duration = Duration::from_secs(30);
+/// Maximum wait of a fetch. A connection to another gateway ends as soon as its link does.
+const WAIT: Duration = Duration::from_secs(30);
+/// The same for a site's notices, whose lease each response renews.
+const NOTICES_WAIT: Duration = Duration::from_secs(2);
 
-/// Interval at which the leader is looked up while a fetch is overdue.
-const OVERDUE_CHECK: Duration = Duration::from_millis(250);
+/// Interval at which a waiting fetch checks whether the metadata has changed.
+const CHECK_EVERY: Duration = Duration::from_millis(500);
 
 const FETCH_BYTES: i32 = 256 << 10;
 
@@ -27,13 +29,14 @@ pub(crate) async fn follow(context: Rc<Context>, tail: Tail) {
     let idle =
         Settings { client_id: "weir-mqtt-index".into(), ..context.client().settings().clone() };
     let (client, wait) = match context.peek().mode().exchanges_notices() {
-        true => (context.new_client(), SITE_WAIT),
-        false => (Client::new(idle), STANDALONE_WAIT),
+        true if tail == Tail::Notices => (context.new_client(), NOTICES_WAIT),
+        true => (context.new_client(), WAIT),
+        false => (Client::new(idle), WAIT),
     };
-    let mut backoff = Backoff::new(PAUSE, PAUSE_MAX);
+    let (mut backoff, checked) = (Backoff::new(PAUSE, PAUSE_MAX), Cell::new(None));
     loop {
         let fetch = read(&context, &client, tail, wait);
-        match future::or(fetch, leader_replaced(&client, tail, wait)).await {
+        match future::or(fetch, leader_replaced(&context, &client, tail, &checked)).await {
             Ok(()) => backoff.reset(),
             Err(error) => {
                 log::debug!("mqtt: {error}");
@@ -69,20 +72,31 @@ pub(crate) async fn read_to_end(context: &Context, tail: Tail) -> Result<(), Err
     Ok(())
 }
 
-/// Returns when a fetch is overdue and its partition has another leader. A gateway that has lost
-/// power does not close its connections.
-async fn leader_replaced(client: &Client, tail: Tail, wait: Duration) -> Result<(), Error> {
+/// Returns when the partition of a waiting fetch has another leader. A gateway that has lost power
+/// does not close its connections. `checked` is the metadata that the client agrees with.
+async fn leader_replaced(
+    context: &Context,
+    client: &Client,
+    tail: Tail,
+    checked: &Cell<Option<u64>>,
+) -> Result<(), Error> {
     let topic = tail.topic();
     let original = client.leader(&topic, 0).await?;
-    runtime::sleep(wait).await;
     loop {
-        runtime::sleep(OVERDUE_CHECK).await;
+        runtime::tick(CHECK_EVERY).await;
+        let index = Some(context.site().metadata_index);
+        if index == checked.get() {
+            continue;
+        }
         client.forget(Broker::Leader(&topic, 0));
-        if client.leader(&topic, 0).await.is_ok_and(|leader| leader != original) {
-            client.disconnect();
-            return Ok(());
+        match client.leader(&topic, 0).await {
+            Ok(leader) if leader == original => checked.set(index),
+            Ok(_) => break,
+            Err(_) => {}
         }
     }
+    client.disconnect();
+    Ok(())
 }
 
 async fn read(context: &Context, client: &Client, tail: Tail, wait: Duration) -> Result<(), Error> {

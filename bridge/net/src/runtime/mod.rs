@@ -1,19 +1,24 @@
 //! The clocks, timers, tasks and outgoing sockets of the Kafka client and the MQTT broker.
 //!
-//! These are the system's clocks and smol's timers and executor. They are behind this module so
-//! that simulations can run the same code on one thread and in simulated time.
+//! These are the system's clocks, each thread's timers and smol's executor. They are behind this
+//! module so that simulations can run the same code on one thread and in simulated time.
 
 pub mod meter;
+pub mod receive_buffers;
 mod rest;
+mod signal;
 #[cfg(feature = "testing")]
 pub mod simulated;
 pub mod socket;
 pub mod tcp;
 mod tcp_info;
+mod timers;
 pub mod tunnel;
 mod unsent;
 
-pub use rest::{block_on, next_tick, tick};
+pub use rest::{block_on, next_tick, tick, with_nearby_tasks};
+pub use signal::Signal;
+pub use timers::{Timer, Timers};
 pub use unsent::limit_unsent;
 
 use smol::{LocalExecutor, Task};
@@ -94,7 +99,7 @@ pub async fn sleep_until(deadline: Instant) {
     if simulated::now().is_some() {
         return simulated::Sleep::until(deadline).await;
     }
-    smol::Timer::at(deadline).await;
+    Timer::at(deadline).await;
 }
 
 /// Returns the result of `work`, or `None` if it takes longer than `limit`.
@@ -109,6 +114,16 @@ pub async fn within<T>(limit: Duration, work: impl Future<Output = T>) -> Option
 /// Runs a task in the background until its handle is dropped.
 pub fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> Task<T> {
     spawn_boxed(Box::pin(task))
+}
+
+/// Like [`spawn`], for a task that only passes messages on for the current thread. If that thread
+/// runs such tasks [itself](with_nearby_tasks), each message saves a thread switch.
+pub fn spawn_nearby(task: impl Future<Output = ()> + Send + 'static) -> Task<()> {
+    let task: Boxed<'static, ()> = Box::pin(task);
+    match rest::nearby() {
+        Some(executor) => executor.spawn(task),
+        None => spawn_boxed(task),
+    }
 }
 
 /// An executor generates 5 kB of code for each type of future, so it is given only boxed ones.

@@ -16,7 +16,6 @@ use super::channel::{Channel, invalid};
 use super::report::Report;
 use crate::budget::Budget;
 use bytes::Bytes;
-use smol::Timer;
 use std::cell::{Cell, Ref, RefCell};
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -25,7 +24,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 use weir_core::peer::handshake::Hello;
 use weir_core::peer::{self, BadFrame, Kind, Message, PEER_FRAME_BYTES_MAX};
-use weir_net::runtime::next_tick;
+use weir_net::runtime::{Timer, next_tick};
 use weir_protocol::types::NodeId;
 use weir_protocol::wire::Frame;
 
@@ -211,7 +210,7 @@ impl Link {
         loop {
             let ping = async {
                 (&mut timer).await;
-                timer.set_at(next_tick(self.times.ping_every));
+                timer = Timer::at(next_tick(self.times.ping_every));
                 (peer::frame(Kind::Ping, &report(), &[]), 0)
             };
             let next = std::future::poll_fn(|_| self.queue.poll_next());

@@ -91,7 +91,7 @@ async fn merge(
         Ok::<_, Error>((granted.producer_id, epoch))
     };
     let (producer, merger) = future::try_zip(new_producer(), new_producer()).await?;
-    let time = context.store().0.site().time;
+    let time = context.site().time;
     let correction = with_alone(context, |it| it.correction(time, clock())).unwrap_or_default();
     // The notices are read again from their start.
     context.hub().notices().forget();

@@ -8,11 +8,10 @@
 
 use rustix::net::sockopt;
 use std::net::TcpStream;
-use weir_packet::slab::Key;
 use weir_protocol::small::SmallMap;
 
 /// A buffer is checked after a read of this size, which shows that data has piled up in it.
-pub(super) const CHECKED_READ_BYTES: usize = 16 << 10;
+pub const CHECKED_READ_BYTES: usize = 16 << 10;
 
 /// Buffers up to this size are not counted. Linux starts with half of it.
 const SMALL_BYTES: usize = 256 << 10;
@@ -20,13 +19,13 @@ const SMALL_BYTES: usize = 256 << 10;
 /// The total at which buffers stop growing. One link gets about 40 MB/s from it at 100 ms.
 const TOTAL_BYTES: usize = 8 << 20;
 
-/// The sizes of the buffers that have grown, by connection.
+/// The sizes of the buffers that have grown, by the key of their connection.
 #[derive(Debug, Default)]
-pub(super) struct ReceiveBuffers(SmallMap<Key, usize>);
+pub struct ReceiveBuffers(SmallMap<u64, usize>);
 
 impl ReceiveBuffers {
     /// Fixes the size of a connection's buffer if it has grown beyond the total.
-    pub fn check(&mut self, key: Key, socket: &TcpStream, is_open: impl Fn(Key) -> bool) {
+    pub fn check(&mut self, key: u64, socket: &TcpStream, is_open: impl Fn(u64) -> bool) {
         if let Ok(bytes) = sockopt::socket_recv_buffer_size(socket)
             && self.exceeds_total(key, bytes, is_open)
         {
@@ -36,7 +35,7 @@ impl ReceiveBuffers {
     }
 
     /// Notes the size of a buffer. Returns whether that is a change which leaves too much in use.
-    fn exceeds_total(&mut self, key: Key, bytes: usize, is_open: impl Fn(Key) -> bool) -> bool {
+    fn exceeds_total(&mut self, key: u64, bytes: usize, is_open: impl Fn(u64) -> bool) -> bool {
         if bytes <= SMALL_BYTES || self.0.insert(key, bytes) == Some(bytes) {
             return false;
         }
@@ -51,7 +50,7 @@ mod tests {
 
     #[test]
     fn buffers_grow_until_those_of_open_connections_are_large_together() {
-        let (mut buffers, [a, b, c]) = (ReceiveBuffers::default(), [1, 2, 3].map(Key::from_bits));
+        let (mut buffers, [a, b, c]) = (ReceiveBuffers::default(), [1, 2, 3]);
         assert!(!buffers.exceeds_total(a, 6 << 20, |_| true));
         assert!(!buffers.exceeds_total(b, 1 << 20, |_| true));
         assert!(buffers.exceeds_total(b, 3 << 20, |_| true));

@@ -1,14 +1,14 @@
-//! Wakes one task of the MQTT thread from another.
+//! Wakes one task from another on the same thread.
 
+use super::sleep_until;
 use futures_lite::future;
 use std::cell::{Cell, RefCell};
 use std::task::{Poll, Waker};
 use std::time::Instant;
-use weir_net::runtime;
 
 /// Wakes the one task that waits for it.
 #[derive(Default)]
-pub(crate) struct Signal {
+pub struct Signal {
     set: Cell<bool>,
     waker: RefCell<Option<Waker>>,
 }
@@ -36,7 +36,7 @@ impl Signal {
     pub async fn wait_until(&self, deadline: Option<Instant>) {
         match deadline {
             None => self.wait().await,
-            Some(deadline) => future::or(self.wait(), runtime::sleep_until(deadline)).await,
+            Some(deadline) => future::or(self.wait(), sleep_until(deadline)).await,
         }
     }
 }
