@@ -14,7 +14,7 @@ use weir_protocol::rng::Rng;
 use weir_tests::mqtt::{Mqtt, PUBCOMP, PUBREC, packet};
 use weir_tests::numbered::{client, create, try_records};
 use weir_tests::proxy::Proxy;
-use weir_tests::{Gateway, Kafka, long, tools, wait_patiently};
+use weir_tests::{Gateway, Kafka, long, tools, wait_for, wait_patiently};
 
 const PER_ROUND: usize = 100;
 
@@ -102,6 +102,28 @@ fn a_command_arrives_at_most_once_and_in_time_and_has_a_true_receipt() {
     }
     println!("{} commands, {} arrived, receipts {outcomes:?}", plant.sent.len(), arrivals.len());
     assert!(outcomes["delivered"] > plant.sent.len() / 2 && outcomes["expired"] > 0);
+}
+
+#[test]
+fn a_command_whose_key_gives_no_valid_topic_is_rejected() {
+    let mut centre = Gateway::new("commands-nameless-centre");
+    centre.start();
+    let config = format!("{CONFIG}bootstrap = [\"{}\"]\n", centre.bootstrap());
+    let centre = client(&centre.bootstrap());
+    smol::block_on(create(&centre, "doses", 1));
+    smol::block_on(create(&centre, "receipts", 1));
+    let mut gateway = Gateway::new("commands-nameless").config(&config);
+    gateway.start();
+    let mut batch = Builder::new();
+    batch.push(wall_ms(), Some(b"pump-07/pump/#"), Some(b"on"), &[]);
+    smol::block_on(centre.produce("doses", 0, batch.build(None).into(), Acks::All)).unwrap();
+    let outcome = wait_for("it has a receipt", Duration::from_secs(60), || {
+        let records = smol::block_on(try_records(&centre, "receipts", 0)).ok()?;
+        let receipts =
+            records.iter().flat_map(|it| serde_json::from_slice(it.value.as_ref()?).ok());
+        receipts.map(|it: Value| it["outcome"].clone()).find(|it| it != "held")
+    });
+    assert_eq!(outcome, "rejected");
 }
 
 fn assert_true(receipt: &Value, command: &Command, arrived_ms: Option<i64>) {

@@ -13,9 +13,10 @@ use weir_protocol::wire::producers::InitProducerIdRequest;
 use weir_protocol::wire::topics::{
     DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
 };
+use weir_tests::loopback::Loop;
 use weir_tests::numbered::{batch, client, create, numbers, try_records};
 use weir_tests::tools::run;
-use weir_tests::{Gateway, wait_for};
+use weir_tests::{Gateway, folder, wait_for};
 
 const TOPIC: &str = "numbers";
 /// Records in each backup or image. The later ones reuse source offsets.
@@ -311,4 +312,57 @@ fn a_log_that_is_older_than_its_data_folder_counts_as_restored() {
     station.check(350, 1);
     assert_eq!(station.epoch_end(epoch), 100);
     assert_eq!(station.gateway.log().matches("older than the rest of the data dir").count(), 1);
+}
+
+#[test]
+fn a_partition_that_holds_a_later_state_of_the_log_gets_exactly_the_backup() {
+    let mut gateway = Gateway::new("restore-raw");
+    let Some(partition) = Loop::new(gateway.folder(), 128 << 20) else { return };
+    let Some(small) = Loop::new(&folder("restore-small"), 32 << 20) else { return };
+    let (device, small) = (partition.device.to_str().unwrap(), small.device.to_str().unwrap());
+    gateway.weir(&["log", "format", device, "--bytes", "64MiB"]).success();
+    gateway = gateway.set(&format!("flash.path={device}"));
+    gateway.start();
+    let write = |gateway: &Gateway, numbers| {
+        let client = client(&gateway.bootstrap());
+        smol::block_on(client.produce(TOPIC, 0, batch(numbers, false), Acks::All)).unwrap();
+    };
+    smol::block_on(create(&client(&gateway.bootstrap()), TOPIC, 1));
+    write(&gateway, 0..100);
+    let (backup, data) = (gateway.folder().join("backup"), gateway.data());
+    gateway.weir(&["backup", backup.to_str().unwrap()]).success();
+    write(&gateway, 100..200);
+    let elsewhere = gateway.folder().join("elsewhere");
+    let restore = |gateway: &Gateway, data: &Path, more: &[&str]| {
+        let places = ["restore", backup.to_str().unwrap(), "--data", data.to_str().unwrap()];
+        gateway.weir(&[&places[..], &["--device"], more].concat())
+    };
+    let refused = restore(&gateway, &elsewhere, &[device, "--overwrite"]);
+    assert!(refused.stderr.contains("in use"), "{refused:?}");
+
+    gateway.kill();
+    fs::remove_dir_all(&data).unwrap();
+    for (device, advice) in [(device, "add --overwrite"), (small, "larger card")] {
+        let refused = restore(&gateway, &data, &[device]);
+        assert!(refused.code == Some(1) && refused.stderr.contains(advice), "{refused:?}");
+    }
+    restore(&gateway, &data, &[device, "--overwrite"]).success();
+    gateway.start();
+    write(&gateway, 200..300);
+    gateway.restart();
+    let records = smol::block_on(try_records(&client(&gateway.bootstrap()), TOPIC, 0)).unwrap();
+    assert_eq!(numbers(&records), (0..100).chain(200..300).collect::<Vec<_>>());
+    gateway.stop();
+}
+
+#[test]
+fn the_status_says_that_a_topic_which_the_centre_has_lost_was_sent_again() {
+    let station = Station::new("restore-resent");
+    let is_reported = || station.gateway.weir(&["status"]).stdout.contains("MIRROR RESENT");
+    station.mirror(0..10);
+    assert!(!is_reported());
+    let centre = client(&station.centre.bootstrap());
+    smol::block_on(centre.delete_topic(&format!("gw.{TOPIC}"))).unwrap();
+    station.mirror(10..20);
+    wait_for("the status says so", Duration::from_secs(60), || is_reported().then_some(()));
 }

@@ -10,8 +10,18 @@ type Layers = &'static [&'static str];
 
 const PROTOCOL: Layers = &["*", "wire batch auth"];
 const CORE: Layers = &["peer coordinator", "metadata group share txn", "replica", "node"];
-const NET: Layers =
-    &["*", "runtime", "budget", "filter", "tls", "auth", "listen", "http", "websocket"];
+const NET: Layers = &[
+    "*",
+    "runtime",
+    "incidents",
+    "budget",
+    "filter",
+    "tls",
+    "auth",
+    "listen",
+    "http",
+    "websocket",
+];
 const CLIENT: Layers = &["reserved", "compress", "headers", "*", "centre"];
 const MIRROR: Layers = &["*", "fleet"];
 const ADMIN: Layers = &["text", "*"];

@@ -5,6 +5,7 @@ mod backoff;
 pub mod budget;
 mod filter;
 pub mod http;
+pub mod incidents;
 pub mod listen;
 mod redact;
 pub mod runtime;

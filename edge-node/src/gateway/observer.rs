@@ -139,6 +139,10 @@ impl Observer {
         Rule { reports: reporting.is_some(), timeout_ms, outages: self.outages.list() }
     }
 
+    pub fn has_started_alone(&self) -> bool {
+        self.started_alone.load(Ordering::Relaxed)
+    }
+
     /// See [`Status::started_alone`].
     pub fn set_started_alone(&self, started_alone: bool) {
         self.started_alone.store(started_alone, Ordering::Relaxed);
@@ -171,7 +175,7 @@ impl Observer {
 
     /// Whether the gateway can take readings; `None` while it is starting or stopping.
     pub async fn readiness(&self, config: &Config) -> Option<Verdict> {
-        let started_alone = self.started_alone.load(Ordering::Relaxed);
+        let started_alone = self.has_started_alone();
         if !started_alone && !self.is_serving().await {
             return None;
         }
@@ -219,7 +223,7 @@ impl Observer {
     }
 
     async fn collect(&self, config: &Config) -> Status {
-        let started_alone = self.started_alone.load(Ordering::Relaxed);
+        let started_alone = self.has_started_alone();
         let of_node = self.node.query(node_status).await;
         if self.logins.files().take_reloaded() {
             *lock(&self.memory_shortfall) = config.footprint().shortfall();
@@ -231,6 +235,7 @@ impl Observer {
         let schemas = self.bridge.registry().map(|registry| registry.status(mirrored));
         let downlinks = config.mqtt.downlink.iter().filter(|_| config.node.roles.broker);
         Status {
+            incidents: weir_net::incidents::Incidents::so_far(),
             version: env!("CARGO_PKG_VERSION").into(),
             started_alone: started_alone && !of_node.serving,
             uptime_seconds: self.uptime().as_secs(),

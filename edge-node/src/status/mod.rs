@@ -108,6 +108,7 @@ pub struct Status {
     pub refused_files: Vec<String>,
     /// Whether logins are required only because they were before the configuration was lost.
     pub logins_inherited: bool,
+    pub incidents: weir_net::incidents::Incidents,
     #[serde(skip)]
     pub unknown: UnknownStates,
 }

@@ -119,9 +119,12 @@ fn log_decision(route: &str, topic: &str, evidence: &Evidence<'_>, decision: &De
             Resend::TargetRecreated => "was deleted and created again on the target",
             Resend::TargetLostRecords => "has lost records, as after a restore",
         };
-        log::warn!(
-            "mirror {route}: {target} {cause}: {topic}-{partition} is sent again from offset \
-             {position}"
+        weir_net::incident!(
+            resends,
+            log::warn!(
+                "mirror {route}: {target} {cause}: {topic}-{partition} is sent again from offset \
+                 {position}"
+            )
         );
     }
     if decision.has_moved {

@@ -123,7 +123,12 @@ pub(crate) async fn is_backfill_lost(
     let is_lost = id.is_none_or(|id| ids_differ(record.backfilled.target_id, id));
     if is_lost {
         let route = route.name();
-        log::warn!("mirror {route}: {name} was deleted on the target: its records are sent again");
+        weir_net::incident!(
+            resends,
+            log::warn!(
+                "mirror {route}: {name} was deleted on the target: its records are sent again"
+            )
+        );
     }
     Ok(is_lost)
 }

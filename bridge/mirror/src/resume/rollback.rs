@@ -127,6 +127,10 @@ impl Rollback {
                 "the centre has records that this gateway lacks, as happens when a card is copied"
             }
         };
+        if !self.is_restore {
+            let message = format!("mirror {}: {cause}", route.name());
+            weir_net::incidents::count(|all| &mut all.resends, &message);
+        }
         identity.renew(cause).await;
     }
 

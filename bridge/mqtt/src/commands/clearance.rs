@@ -180,11 +180,13 @@ impl Commands {
         let gives_up = lifetime.is_some_and(|lifetime| held >= lifetime)
             || held >= HOLD_MAX && queued.any(is_delayed);
         if gives_up {
-            weir_protocol::limit_reached!(
-                "mqtt: a command for {client:?} is dropped after {} s, because the gateway could \
-                 not find out whether it is still due. That needs the link to the centre",
-                held.as_secs(),
-                client = client
+            weir_net::incident!(
+                commands,
+                weir_protocol::limit_reached!(
+                    "mqtt: a command for {client:?} is dropped after {} s, because the gateway \
+                     could not find out whether it is still due. That needs the link to the centre",
+                    held.as_secs()
+                )
             );
         }
         gives_up

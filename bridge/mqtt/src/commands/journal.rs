@@ -17,7 +17,7 @@ use crate::cut::hash;
 use crate::delivery::entry::Entry;
 use crate::delivery::{Message, Safeguard};
 use std::collections::{BTreeMap, VecDeque};
-use weir_client::commands::{self, Event, Step};
+use weir_client::commands::{self, Event, Step, Tag};
 use weir_packet::slab::Key;
 use weir_protocol::limit_reached;
 
@@ -231,6 +231,23 @@ impl Journal {
         true
     }
 
+    /// Notes that a mirrored command can never be sent, so that its receipt says `rejected`.
+    pub fn reject(&mut self, tag: Tag, time_ms: i64) {
+        let (client, mqtt_topic, audience) = Default::default();
+        let step = Step::Answered { client, qos: 0, time_ms, is_rejected: true };
+        // It has no entry in the delivery log.
+        let (node, entry, recipient, command) = (self.node, (-1, 0), ANYONE, Some(tag.id));
+        self.push(commands::Delivery {
+            node,
+            entry,
+            command,
+            mqtt_topic,
+            recipient,
+            audience,
+            step,
+        });
+    }
+
     pub fn disconnected(&mut self, key: Key) {
         if !self.in_flight.is_empty() {
             self.in_flight.retain(|(subscriber, _), _| *subscriber != key);
@@ -274,9 +291,12 @@ impl Journal {
         if self.unwritten.len() < UNWRITTEN_MAX {
             return self.unwritten.push_back(event);
         }
-        limit_reached!(
-            "mqtt: the outcomes of {UNWRITTEN_MAX} commands wait for storage, and further ones are \
-             not recorded. Their receipts will be missing or wrong"
+        weir_net::incident!(
+            commands,
+            limit_reached!(
+                "mqtt: the outcomes of {UNWRITTEN_MAX} commands wait for storage, and further ones \
+                 are not recorded. Their receipts will be missing or wrong"
+            )
         );
     }
 

@@ -82,9 +82,12 @@ impl Newest {
     /// Whether a newer message was logged at the offset `from` or later.
     fn has_newer(&mut self, message: &Message, from: i64) -> bool {
         if self.forgotten.take_if(|offset| *offset >= from).is_some() {
-            log::warn!(
-                "mqtt: too many topics had messages during one step of a merge, so a message from \
-                 the cut may reach subscribers after a newer one"
+            weir_net::incident!(
+                repeats,
+                log::warn!(
+                    "mqtt: too many topics had messages during one step of a merge, so a message \
+                     from the cut may reach subscribers after a newer one"
+                )
             );
         }
         let last = |sequence| self.last.iter().find_map(|generation| generation.get(&sequence));

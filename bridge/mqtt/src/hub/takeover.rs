@@ -326,9 +326,12 @@ impl Hub {
         let taker = node.map_or("another gateway".into(), |node| format!("gateway {}", node.0));
         log::info!("mqtt: {taker} has taken over the session of \"{client_id}\"");
         if !session.all_durable() {
-            weir_protocol::limit_reached!(
-                "mqtt: \"{client_id}\" has moved while this gateway was stalled, so its last QoS 2 \
-                 publishes may be stored twice"
+            weir_net::incident!(
+                repeats,
+                weir_protocol::limit_reached!(
+                    "mqtt: \"{client_id}\" has moved while this gateway was stalled, so its last \
+                     QoS 2 publishes may be stored twice"
+                )
             );
         }
         self.wills.cancel(key);

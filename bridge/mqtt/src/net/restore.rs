@@ -69,9 +69,12 @@ pub(crate) async fn find_publishes(
     for ((topic, index), offset) in positions {
         let each = |record| restored.publish(&topic, &record);
         match context.read_to_end((&topic, index), offset, each).await {
-            Err(error) if runtime::now() > deadline => log::warn!(
-                "mqtt: {error}: QoS 2 publishes to {topic}-{index} from before the restart may be \
-                 stored twice"
+            Err(error) if runtime::now() > deadline => weir_net::incident!(
+                repeats,
+                log::warn!(
+                    "mqtt: {error}: QoS 2 publishes to {topic}-{index} from before the restart may \
+                     be stored twice"
+                )
             ),
             result => _ = result?,
         }

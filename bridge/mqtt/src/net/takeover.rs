@@ -122,19 +122,22 @@ pub(super) async fn watch_site(context: Rc<Context>) {
     for node in context.peek().remote().nodes() {
         context.spawn_in_era(tails::follow(context.clone(), Tail::Sessions(node)));
     }
-    let mut before = SmallSet::new();
+    let (mut online, mut listed) = (SmallSet::new(), None);
     loop {
         runtime::tick(LIST_EVERY).await;
-        let Ok(online) = list_online(&context).await else { continue };
-        if online != before {
-            // A request to a silent gateway that used to lead would wait for its timeout.
-            context.client().forget(Broker::Any);
+        let index = Some(context.site().metadata_index);
+        if index != listed {
+            let Ok(now_online) = list_online(&context).await else { continue };
+            if online != now_online {
+                // A request to a silent gateway that used to lead would wait for its timeout.
+                context.client().forget(Broker::Any);
+            }
+            (online, listed) = (now_online, index);
         }
         context.hub().set_online_gateways(&online);
         if let Err(error) = follow_new(&context, &online).await {
             log::debug!("mqtt: {error}");
         }
-        before = online;
     }
 }
 
@@ -157,10 +160,13 @@ pub(super) async fn check(context: &Rc<Context>) {
         }
         context.client().forget(Broker::Any);
     }
-    weir_protocol::limit_reached!(
-        "mqtt: the sessions of other gateways cannot be read, so a client that moves here may \
-         lose its session, and a subscriber whose session the site has adopted may get a QoS 2 \
-         message twice. Check the site with `weir cluster status`"
+    weir_net::incident!(
+        repeats,
+        weir_protocol::limit_reached!(
+            "mqtt: the sessions of other gateways cannot be read, so a client that moves here may \
+             lose its session, and a subscriber whose session the site has adopted may get a QoS 2 \
+             message twice. Check the site with `weir cluster status`"
+        )
     );
     context.hub().sessions_checked(false);
 }

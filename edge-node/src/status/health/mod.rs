@@ -6,6 +6,7 @@
 mod followers;
 mod gateway;
 mod history;
+mod incidents;
 mod mqtt;
 mod onsets;
 mod orders;
@@ -154,6 +155,7 @@ impl Findings {
         self.queries(status);
         self.sinks(status);
         self.schemas(status);
+        self.incidents(status);
     }
 
     /// Attributes the problems that are found from now on to one part of the gateway.

@@ -6,7 +6,7 @@
 
 use crate::commands::forward::{Copies, Forward, has_room};
 use crate::delivery::groups::shared_filter;
-use crate::delivery::{Audience, Converter, LOG, Message, RETAINED, copied, scan};
+use crate::delivery::{Audience, Converter, LOG, Message, RETAINED, copied, header_of, scan};
 use crate::encoding::Payload;
 use crate::ingest::{TopicSpec, topics};
 use crate::net::context::Context;
@@ -14,6 +14,7 @@ use crate::notices::Cursor;
 use bytes::Bytes;
 use std::ops::ControlFlow;
 use std::time::Duration;
+use weir_client::commands::{TAG, Tag};
 use weir_client::{Acks, Error, Fetched, TransactionalId};
 use weir_net::runtime;
 use weir_packet::filters::is_match;
@@ -187,6 +188,10 @@ impl Copier {
                 }
                 (Err(_), Purpose::Downlink) => {
                     pipeline.stats.counters().lock().downlink_nameless += 1;
+                    if let Some(tag) = header_of(record, TAG).and_then(|it| Tag::decode(it, topic))
+                    {
+                        pipeline.delivery.commands().journal().reject(tag, -runtime::wall_ms());
+                    }
                     weir_protocol::limit_reached!(
                         "mqtt: the record at offset {offset} of {topic}-{} is not sent to \
                          subscribers: mqtt.downlink cannot build a valid MQTT topic from its key \

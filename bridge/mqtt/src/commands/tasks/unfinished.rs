@@ -113,7 +113,10 @@ pub(crate) async fn learn(context: &Context, topics: &[Topic]) -> Unfinished {
     };
     while let Err(error) = learn().await {
         if runtime::now() > deadline {
-            log::warn!("mqtt: {error}: clients may miss unacknowledged downlink messages");
+            weir_net::incident!(
+                commands,
+                log::warn!("mqtt: {error}: clients may miss unacknowledged downlink messages")
+            );
             break;
         }
         log::warn!("mqtt: {error}; retrying");

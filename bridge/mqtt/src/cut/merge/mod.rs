@@ -23,9 +23,12 @@ const TRACKED_MAX: usize = 100_000;
 /// Whether a table of this size takes another hash.
 fn has_room(len: usize) -> bool {
     if len >= TRACKED_MAX {
-        weir_protocol::limit_reached!(
-            "mqtt: the merge has compared {TRACKED_MAX} topics and publishes, which is its limit. \
-             Further messages are all stored, but may be repeated or follow newer ones"
+        weir_net::incident!(
+            repeats,
+            weir_protocol::limit_reached!(
+                "mqtt: the merge has compared {TRACKED_MAX} topics and publishes, which is its \
+                 limit. Further messages are all stored, but may be repeated or follow newer ones"
+            )
         );
     }
     len < TRACKED_MAX

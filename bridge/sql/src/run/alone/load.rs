@@ -79,6 +79,15 @@ pub async fn all(shared: &Shared, cut: OpenCut) -> Result<Loaded> {
             Err(overrun) => lacks_memory |= super::stage::give_up(&name, overrun),
         }
     }
+    if !stages.is_empty() && !has_replica {
+        weir_net::incident!(
+            alarms,
+            log::warn!(
+                "this gateway has no replica of {DEFINITIONS}, so its alarms begin the cut as if \
+                 none were raised"
+            )
+        );
+    }
     if !stages.is_empty() {
         let mut load = |record: OwnedRecord| {
             if let Some((id, key)) = record.key.as_deref().and_then(<[u8]>::split_first_chunk)

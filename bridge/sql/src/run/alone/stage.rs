@@ -64,7 +64,10 @@ struct Results {
 
 /// Reports a query that cannot continue, and returns whether it may later.
 pub fn give_up(name: &str, overrun: Overrun) -> bool {
-    log::warn!("query {name} does not run while serving alone: {}", overrun.message());
+    weir_net::incident!(
+        alarms,
+        log::warn!("query {name} does not run while serving alone: {}", overrun.message())
+    );
     overrun.is_temporary()
 }
 

@@ -74,9 +74,12 @@ async fn find(context: &Context, unreleased: Unreleased, found: &mut Found) {
         };
         while let Err(error) = site::records(context, (&topic, index), &mut next, &mut each).await {
             if runtime::now() > deadline {
-                log::warn!(
-                    "mqtt: {error}: a QoS 2 publish to {topic}-{index} that is resent after a cut \
-                     may be stored twice"
+                weir_net::incident!(
+                    repeats,
+                    log::warn!(
+                        "mqtt: {error}: a QoS 2 publish to {topic}-{index} that is resent after a \
+                         cut may be stored twice"
+                    )
                 );
                 break;
             }

@@ -136,7 +136,7 @@ impl Search {
         (topic, index): (&str, i32),
     ) -> Result<i64, Error> {
         // Each gateway gives its records the time of its own clock.
-        let spread_ms = context.store().0.site().clock_spread_ms;
+        let spread_ms = context.site().clock_spread_ms;
         let first_ms =
             self.first_readings_ms.get(topic).map_or(self.first_ms, |ms| self.first_ms.min(*ms));
         let from_ms = first_ms + self.correction.by_ms.min(0) - spread_ms - MARGIN_MS;
@@ -155,9 +155,13 @@ impl Search {
         }
         if publishes.len() > ANNOUNCED_MAX {
             publishes.drain(..publishes.len() - ANNOUNCED_MAX);
-            weir_protocol::limit_reached!(
-                "mqtt: the merge has over {ANNOUNCED_MAX} QoS 2 publishes without a PUBREL. The \
-                 older ones may be stored twice if their devices resend them to another gateway"
+            weir_net::incident!(
+                repeats,
+                weir_protocol::limit_reached!(
+                    "mqtt: the merge has over {ANNOUNCED_MAX} QoS 2 publishes without a PUBREL. \
+                     The older ones may be stored twice if their devices resend them to another \
+                     gateway"
+                )
             );
         }
         self.announced_count = publishes.len();
@@ -215,7 +219,7 @@ impl Search {
         };
         site::records(context, (LOG, 0), &mut next, &mut each).await?;
         if is_trimmed {
-            let spread_ms = context.store().0.site().clock_spread_ms;
+            let spread_ms = context.site().clock_spread_ms;
             self.trimmed_ms = first_ms.unwrap_or(i64::MAX).saturating_add(spread_ms);
         }
         Ok(())
