@@ -13,7 +13,7 @@
 
 use super::codecs;
 use super::inbox::Inbox;
-use super::page_cache::{DirtyWrites, UnreadWrites, start_writeback};
+use super::page_cache::{DirtyWrites, UnreadWrites, read_cached, start_writeback};
 use super::reserve::{Reserve, is_full};
 use super::time_slice;
 use async_channel::{Receiver, Sender};
@@ -40,6 +40,9 @@ use weir_storage::read_up_to;
 
 /// Two readers, so that a read from a slow card does not delay one from the page cache.
 const READERS: usize = 2;
+/// The bytes that the node's own thread copies from the page cache in one step. That takes less
+/// time than waking a reader.
+const CACHED_BYTES_MAX: u32 = 128 << 10;
 /// Only touched pages cost memory, and deflate builds its tables on the stack.
 const STACK_BYTES: usize = 512 << 10;
 /// The most zeros that one system call writes.
@@ -56,6 +59,8 @@ const ALIGNMENT: usize = 4096;
 pub struct Disk {
     writer: Arc<Jobs>,
     readers: Sender<Io>,
+    file: Arc<File>,
+    inbox: Arc<Inbox>,
 }
 
 #[derive(Debug, Default)]
@@ -95,7 +100,7 @@ impl Disk {
             let read = move || read_jobs((&file, Option::as_ref(&direct)), &inbox, &jobs);
             spawn_thread("disk-read", STACK_BYTES, Box::new(read))?;
         }
-        Ok(Disk { writer, readers })
+        Ok(Disk { writer, readers, file, inbox })
     }
 
     /// Takes the bytes that consumers have read from the disk so far.
@@ -104,7 +109,16 @@ impl Disk {
     }
 
     /// Submits operations, in the order in which the log requested them.
-    pub fn submit(&self, operations: impl IntoIterator<Item = Io>) {
+    pub fn submit(&self, mut operations: Vec<Io>) {
+        let mut allowance = CACHED_BYTES_MAX;
+        operations.retain(|io| {
+            let Io::Read { op, at, len, .. } = *io else { return true };
+            let Some(left) = allowance.checked_sub(len) else { return true };
+            allowance = left;
+            let Some(bytes) = read_cached(&self.file, at, len) else { return true };
+            self.inbox.push(Input::Done { op, result: IoResult::Read(bytes.into()) });
+            false
+        });
         let mut queue = lock(&self.writer.queue);
         for io in operations {
             match io {

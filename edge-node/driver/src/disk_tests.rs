@@ -22,7 +22,7 @@ fn perform_on(path: &Path, operations: Vec<Io>) -> Vec<(OpId, IoResult)> {
     let (wanted, mut results) = (operations.len(), Vec::new());
     for io in operations {
         let before = results.len();
-        disk.submit([io]);
+        disk.submit(vec![io]);
         while results.len() == before {
             let mut inputs = Vec::new();
             block_on(poll_fn(|cx| inbox.poll_take(cx, &mut inputs)));
@@ -147,7 +147,7 @@ fn large_writes_into_a_slot_that_is_being_zeroed_stay() {
     let inbox = Arc::new(Inbox::default());
     let disk = Disk::start(&path, file.unwrap(), Extent::default(), inbox.clone()).unwrap();
     let at = 1 << 20;
-    disk.submit([
+    disk.submit(vec![
         Io::Zero { op: OpId(1), at: 0, len: 4 << 20 },
         Io::Write { op: OpId(2), at, bytes: body.clone() },
         Io::Write { op: OpId(3), at: at + body.len() as u64, bytes: body.clone() },

@@ -9,9 +9,10 @@
 //! Why not direct I/O: it made produce a sixth slower on a new log and a quarter on one in use, and
 //! a consumer that lags slightly would read from the card.
 
+use rustix::io::{ReadWriteFlags, preadv2};
 use std::collections::VecDeque;
 use std::fs::File;
-use std::io;
+use std::io::{self, IoSliceMut};
 use std::ops::Range;
 use std::os::fd::AsRawFd;
 
@@ -36,6 +37,14 @@ pub fn start_writeback(file: &File, range: Range<u64>) -> io::Result<()> {
     let code = unsafe { libc::sync_file_range(fd, at, len, libc::SYNC_FILE_RANGE_WRITE) };
     let error = io::Error::last_os_error();
     if code != 0 && error.raw_os_error() == Some(libc::EIO) { Err(error) } else { Ok(()) }
+}
+
+/// Reads a range if all of it is in the cache. It does not wait for the device, and fails on a
+/// file system that cannot promise that (preadv2(2)).
+pub fn read_cached(file: &File, at: u64, len: u32) -> Option<Vec<u8>> {
+    let mut bytes = vec![0; len as usize];
+    let read = preadv2(file, &mut [IoSliceMut::new(&mut bytes)], at, ReadWriteFlags::NOWAIT);
+    (read == Ok(bytes.len())).then_some(bytes)
 }
 
 /// Merges the writes of a group, so that the device still gets about one write per MiB.

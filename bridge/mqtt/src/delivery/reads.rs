@@ -152,8 +152,21 @@ impl Delivery {
         let groups = self.groups.first_unread().filter(|offset| *offset < durable);
         let from = self.reads.choose(true, durable, groups);
         let from = from.or_else(|| self.reads.choose(false, 0, None))?;
-        let is_retained = from.source == Source::Retained;
-        Some(Read { from, bytes_max: if is_retained { RETAINED_READ_BYTES } else { READ_BYTES } })
+        let bytes_max = match from.source {
+            // The first batch is returned in any case.
+            Source::Retained if self.wants_one_retained() => 1,
+            Source::Retained => RETAINED_READ_BYTES,
+            _ => READ_BYTES,
+        };
+        Some(Read { from, bytes_max })
+    }
+
+    /// Whether a single message is all that subscribers wait for, as when a device subscribes to
+    /// its own settings.
+    fn wants_one_retained(&mut self) -> bool {
+        let key = self.reads.wanted.keys().next().filter(|_| self.reads.wanted.len() == 1);
+        let job = key.and_then(|key| self.subscribers.get_mut(*key)?.queue.job_mut());
+        job.is_some_and(|job| matches!(&job.task, Task::Retained(task) if task.listed.len() == 1))
     }
 
     /// Ends a read, so that the next one can begin.

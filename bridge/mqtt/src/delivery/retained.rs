@@ -219,16 +219,19 @@ impl Retained {
         let literal = rest.find(['+', '#']).unwrap_or(rest.len());
         prefix.push_str(&rest[..literal]);
         let rest = &rest[literal..];
-        let mut visit_exact = |topic: &str| match self.newest.get(topic) {
-            Some(offset) if is_match(filter, topic) => visit(*offset),
-            _ => ControlFlow::Continue(()),
-        };
-        if rest.is_empty() {
-            return visit_exact(prefix);
-        }
-        if rest == "#" {
-            // `#` matches the level above it too.
-            prefix.strip_suffix('/').map_or(ControlFlow::Continue(()), visit_exact)?;
+        if rest.is_empty() || rest == "#" {
+            // `#` matches the level above it too. Most branches of a `+` end with this one search.
+            let exact = prefix.strip_suffix('/').filter(|_| rest == "#").unwrap_or(prefix);
+            let first = self.from(Bound::Included(exact)).next();
+            let Some((topic, offset)) = first.filter(|it| it.0.starts_with(exact)) else {
+                return ControlFlow::Continue(());
+            };
+            if topic == exact && filter != "#" && is_match(filter, topic) {
+                visit(offset)?;
+            }
+            if rest.is_empty() {
+                return ControlFlow::Continue(());
+            }
             let below = self.from(Bound::Included(prefix));
             let below = below.take_while(|(topic, _)| topic.starts_with(prefix.as_str()));
             return below
@@ -257,7 +260,7 @@ impl Retained {
                 prefix.truncate(len);
             }
             // '0' follows '/', so this is the first name that is not below this level.
-            next = Bound::Included(format!("{}0", &topic[..len + level]));
+            next = Bound::Included([&topic[..len + level], "0"].concat());
         }
     }
 
