@@ -166,6 +166,8 @@ pub struct Settings {
     /// Keeps using the bootstrap address of a single-broker cluster instead of the advertised one,
     /// which may not resolve even on the broker's own machine.
     pub stays_with_lone_broker: bool,
+    /// Sends the controller's requests to any broker, because Weir's gateways forward them.
+    pub brokers_forward: bool,
     /// The maximum age of cached metadata. A broker's error can invalidate it earlier.
     pub metadata_age_max: Duration,
     /// Counts and paces all TCP connections, including those for OAuth tokens.
@@ -186,6 +188,7 @@ impl Settings {
             tls: None,
             sasl: None,
             stays_with_lone_broker: false,
+            brokers_forward: false,
             metadata_age_max: Duration::from_secs(300),
             meter: None,
             proxy: None,

@@ -15,6 +15,9 @@ impl Client {
     pub(crate) async fn connection(&self, to: Broker<'_>) -> Result<Arc<Connection>> {
         let node = match to {
             Broker::Any => return self.any_connection().await,
+            Broker::Controller if self.inner.settings.brokers_forward => {
+                return self.any_connection().await;
+            }
             Broker::Node(node) => node,
             Broker::Controller => self.controller().await?,
             Broker::Leader(topic, partition) => self.leader(topic, partition).await?,

@@ -171,7 +171,13 @@ fn remove(node: i32, target: &KafkaTarget) -> Outcome {
             )));
         }
     };
-    let details = if is_running { "; it holds nothing, and can be switched off" } else { "" };
+    let details = match is_running {
+        true => "; it holds nothing, and can be switched off. Empty it before it starts again",
+        false => {
+            "; it was offline. If it has served devices alone, their readings reach the site only \
+             if you reconnect it. Otherwise, empty it before it starts again"
+        }
+    };
     print_gateway(target, "removed", node, details)
 }
 

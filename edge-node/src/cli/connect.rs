@@ -51,7 +51,11 @@ impl KafkaTarget {
                 kafka_address(text, tls.is_some()).map_err(invalid).map_err(Failure::Usage)?;
             bootstrap.push(address.to_string());
         }
+        let site = self.bootstrap.is_none().then(|| self.login.tls_of_local_site()).flatten();
+        let forwards = site.is_some();
+        let (bootstrap, tls) = site.map_or((bootstrap, tls), |(at, tls)| (vec![at], Some(tls)));
         let mut settings = Settings::new(Bootstrap::Tcp(bootstrap), name);
+        settings.brokers_forward = forwards;
         settings.sasl = self.login.sasl(tls.is_some())?;
         settings.tls = tls;
         settings.stays_with_lone_broker = true;

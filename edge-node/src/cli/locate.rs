@@ -10,11 +10,13 @@ use super::args::Login;
 use super::connect::{is_secure, kafka_address};
 use super::http::parse_url;
 use crate::config::Address;
-use crate::gateway::listeners::{Listeners, PATH};
+use crate::gateway::listeners::{Listeners, PACKAGE_CA, PATH};
+use std::fs::File;
 use std::sync::Mutex;
 use std::time::Duration;
 use weir_net::http::{Client, Error, ErrorKind, Limits, Method, Request, Url};
 use weir_net::runtime::lock;
+use weir_net::tls::client::ClientTls;
 
 pub use crate::gateway::listeners::Protocol;
 
@@ -115,6 +117,24 @@ impl Login {
         }
         lock(&FOUND).push((key, address.clone()));
         Ok(Some(address))
+    }
+
+    /// Returns the address and the CA to use in place of the default plain listener, if that
+    /// belongs to a site. All its gateways may advertise 127.0.0.1 there, which leads to this one.
+    pub(super) fn tls_of_local_site(&self) -> Option<(String, ClientTls)> {
+        if self.names_gateway() || self.tls(false).is_some() || File::open(PACKAGE_CA).is_err() {
+            return None;
+        }
+        let plain = url_of("127.0.0.1", Protocol::Kafka.default_port(false), false).ok()?;
+        let Probed::Gateway(listeners) = self.probe(&plain) else { return None };
+        let bound = listeners.addresses(Protocol::Kafka, true).pop();
+        let Address { host, port } =
+            bound.filter(|it| listeners.site_needs_tls && it.is_wildcard())?;
+        let host = if host.contains(':') { "[::1]" } else { "127.0.0.1" };
+        Some((
+            format!("{host}:{port}"),
+            ClientTls { ca: Some(PACKAGE_CA.into()), ..ClientTls::default() },
+        ))
     }
 
     /// Asks a plain Kafka listener for the HTTP port of its gateway.

@@ -3,6 +3,7 @@
 use super::args::{KafkaTarget, Topic};
 use super::output::{Table, listed, print, print_done, print_json};
 use super::{Failure, Outcome, pairs};
+use std::io::IsTerminal;
 use weir_admin::Error;
 use weir_admin::configs::Change;
 use weir_admin::text::units::format_count;
@@ -65,7 +66,11 @@ fn list(all: bool, target: &KafkaTarget) -> Outcome {
     for topic in &topics {
         table.row(&[&topic.name, &topic.partitions.len(), &format_count(topic.records())]);
     }
-    table.print_list(target.json, &topics, "no topics yet\n")
+    table.print_list(target.json, &topics, "no topics yet\n")?;
+    if !target.json && !topics.is_empty() && std::io::stdout().is_terminal() {
+        print("RECORDS counts offsets, which a query's transaction markers also take.\n")?;
+    }
+    Ok(())
 }
 
 fn describe(names: &[String], target: &KafkaTarget) -> Outcome {

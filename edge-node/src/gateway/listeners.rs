@@ -10,8 +10,11 @@ use crate::driver::peer::StatusRequests;
 use crate::gateway::listening::Listening;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
+use std::path::Path;
 
 pub const PATH: &str = "/api/v1/listeners";
+/// The generated CA of a gateway that runs from the package or the card image.
+pub const PACKAGE_CA: &str = "/var/lib/weir/tls/ca.pem";
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -28,6 +31,9 @@ pub struct Listeners {
     pub instance: String,
     /// The protocol of the listener that has responded.
     pub protocol: Protocol,
+    /// Whether a command on this gateway reaches the rest of its site only with TLS, and can do so
+    /// with [`PACKAGE_CA`].
+    pub site_needs_tls: bool,
     kafka: Vec<String>,
     kafka_tls: Vec<String>,
     http: Vec<String>,
@@ -56,7 +62,14 @@ impl Listeners {
             let Some(bound) = bound else { return Vec::new() };
             advertised.iter().map(Address::to_string).chain([bound.to_string()]).collect()
         };
+        let (kafka, tls) = (&config.kafka, &config.tls);
+        let is_closed_site = config.cluster.secret_file.is_some() && kafka.listen.is_loopback();
+        let trusts_package_ca = config.node.data.join("tls/ca.pem") == Path::new(PACKAGE_CA)
+            && tls.certificate.is_none()
+            && tls.issuer.is_none()
+            && !tls.require_certificate;
         Ok(Listeners {
+            site_needs_tls: is_closed_site && trusts_package_ca,
             instance: format!("{:016x}", u64::from_be_bytes(crate::storage::random()?)),
             protocol: Protocol::Http,
             kafka: addresses(&config.kafka.advertise, bound.kafka),

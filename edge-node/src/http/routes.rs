@@ -87,6 +87,7 @@ static ROUTES: &[Route] = routes! {
     Post "/api/v1/mirror/{name}/offsets"        Administrator  mirror::move_group;
     Get  "/api/v1/mirror-jobs/{name}"           Administrator  mirror::job;
     Get  "/api/v1/settings"                     Administrator  gateway::settings;
+    Get  "/api/v1/ca.pem"                       User           backup::ca;
     Get  "/api/v1/backup"                       Administrator  backup::manifest;
     Get  "/api/v1/backup/keys"                  Administrator  backup::keys;
     Get  "/api/v1/backup/settings"              Administrator  backup::settings;

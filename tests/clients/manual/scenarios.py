@@ -213,6 +213,14 @@ def two_gateways(reader: Reader, network: Network) -> None:
     publish_with_tls(laptop, "pump-08", "both")
     wait_for_readings(first, "before", "both")
     wait_for_copies(first)
+    # A command on either gateway reaches the other, although both advertise 127.0.0.1 without TLS.
+    status = first.run("weir cluster status")
+    assert "unknown" not in status and "127.0.0.1" not in status, status
+    second.exports = first.exports
+    (second.home / "admin.password").write_text((first.home / "admin.password").read_text())
+    wait_for_readings(second, "before", "both")
+    ca = second.run('curl -fsS -u "admin:$(cat admin.password)" http://127.0.0.1:8080/api/v1/ca.pem')
+    assert ca == first.run("cat /var/lib/weir/tls/ca.pem")
     second.run("systemctl kill weir")
     publish_with_tls(laptop, "pump-07", "without-second")
     second.run("systemctl start weir")

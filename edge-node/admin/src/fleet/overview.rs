@@ -222,6 +222,7 @@ impl std::fmt::Display for Summary {
         let counts = self.states().chain([("ok", self.ok)]).filter(|(_, count)| *count > 0);
         for (at, (state, count)) in counts.enumerate() {
             let separator = if at == 0 { ":" } else { "," };
+            let state = if state == "sensors" { "with silent sensors" } else { state };
             write!(f, "{separator} {} {state}", format_count(count as u64))?;
         }
         if self.alarms > 0 {

@@ -12,12 +12,12 @@ const DEPTH_MAX: usize = 8;
 const HEX_BYTES_MAX: usize = 8;
 
 /// Fields that are shown first, and fields that are shown last because they describe the device or
-/// the message. The names are those of Zigbee2MQTT and Tasmota.
-const FIRST: &str = "value temperature local_temperature humidity pressure co2 power energy total \
-                     state contact occupancy water_leak smoke illuminance action";
-const LAST: &str = "time timestamp ts last_seen id linkquality battery battery_low update device \
-                    power_outage_count totalstarttime tempunit pressureunit wifi uptimesec heap \
-                    sleep sleepmode loadavg mqttcount";
+/// the message. The names are those of Zigbee2MQTT, Tasmota and Shelly.
+const FIRST: &str = "value temperature local_temperature humidity pressure co2 power apower energy \
+                     total state contact occupancy water_leak smoke illuminance action";
+const LAST: &str = "time timestamp ts last_seen id source linkquality battery battery_low update \
+                    device power_outage_count totalstarttime tempunit pressureunit wifi uptimesec \
+                    heap sleep sleepmode loadavg mqttcount";
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Summary {

@@ -8,7 +8,8 @@ use crate::cli::output::{Progress, confirm, plain, plain_lines, print_either, pr
 use crate::cli::{Failure, Outcome};
 use crate::config::load_login;
 use std::collections::BTreeMap;
-use std::io::{Write, stdout};
+use std::fs::File;
+use std::io::{Read, Write, stdout};
 use std::path::Path;
 use std::time::Duration;
 use weir_admin::fleet::Filter;
@@ -155,7 +156,13 @@ fn send(
 
 pub fn signer(key: &Path) -> Result<Signer, Failure> {
     let unreadable = |error| Failure::Usage(format!("cannot read {}: {error}", key.display()));
-    std::fs::File::open(key).map_err(unreadable)?;
+    let mut start = Vec::new();
+    File::open(key).and_then(|it| it.take(100).read_to_end(&mut start)).map_err(unreadable)?;
+    if start.starts_with(b"-----") && start.contains(&b'\r') {
+        let key = key.display();
+        let why = format!("{key} has Windows line ends, which OpenSSH rejects: run dos2unix on it");
+        return Err(Failure::Usage(why));
+    }
     Ok(Signer::File(key.into()))
 }
 
@@ -175,7 +182,8 @@ fn filter(sites: &Selection) -> Filter {
 fn reply(reply: &Reply) -> String {
     let failed = if reply.ok { "" } else { "failed: " };
     let line = format!("  gateway {}: {failed}{}\n", reply.gateway, plain(&reply.message));
-    match reply.details.is_null() {
+    // A verification that agrees has nothing to add to its message.
+    match reply.details.is_null() || reply.details["agrees"] == true {
         true => line,
         false => line + &plain_lines(&format!("{:#}\n", reply.details)),
     }

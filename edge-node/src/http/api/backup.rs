@@ -5,7 +5,7 @@ use crate::driver::Handle;
 use crate::http::dispatch::Call;
 use crate::http::response::{Reply, Response, error, json};
 use crate::storage::backup::Manifest;
-use crate::storage::backup::keys::{Keys, fingerprint};
+use crate::storage::backup::keys::{Keys, directory, fingerprint};
 use crate::storage::backup::settings::Export;
 use crate::storage::{length, read_up_to};
 use crate::tls;
@@ -61,6 +61,14 @@ pub async fn keys(call: Call) -> Reply {
     let keys = unblock(move || Keys::read(&data)).await.map_err(|why| error(500, &why))?;
     info!("tls: sent the generated keys to {recipient} for a backup");
     Ok(json(&keys))
+}
+
+/// The certificate of the generated CA, which devices need. It is no secret.
+pub async fn ca(call: Call) -> Reply {
+    let path = directory(&call.state().parts.running.config().node.data).join("ca.pem");
+    let pem = unblock(move || std::fs::read(path)).await;
+    let pem = pem.map_err(|_| error(404, "this gateway has not generated a CA"))?;
+    Ok(Response::new(200, "application/x-pem-file", pem))
 }
 
 /// Describes the client, if it may receive secrets.

@@ -212,6 +212,11 @@ impl Session {
         options: Options,
         rows_max: Option<u64>,
     ) -> Result<Session, Error> {
+        if call.state().parts.observer.has_started_alone() {
+            let why = "this gateway has started without its site, and runs no statements until a \
+                       majority of the voters is back. Its alarms keep running";
+            return Err(Error::new(503, why));
+        }
         let queries = call.state().parts.bridge.queries();
         let script = Script::new(queries, text, call.access.query_user(), options, rows_max)?;
         Ok(Session { call: call.clone(), script, login_checked_at: Instant::now() })

@@ -16,7 +16,7 @@ const PAGES: [(&str, &str, &str); 15] = [
     ("schemas", "Schemas", "Avro, Protobuf and JSON Schema"),
     ("queries", "Queries", "Filter and aggregate with SQL"),
     ("groups", "Groups", "Kafka consumers and their lag"),
-    ("mirrors", "Mirrors", "Forward to Kafka or over HTTP"),
+    ("mirrors", "Mirrors and sinks", "Forward to Kafka or over HTTP"),
     ("alarms", "Alarms", ""),
     ("problems", "Problems", ""),
     ("connectors", "Connectors", "Manage Kafka Connect"),

@@ -12,6 +12,8 @@ use weir_admin::configs;
 pub async fn page(context: &mut Context<'_>) -> Parts {
     let node = Snapshot::current(context.state).await.status.node.node;
     let defaults = configs::site_defaults(&context.state.client, node).await?;
+    let config = context.state.parts.running.config();
+    let has_ca = config.uses_tls() && config.tls.certificate.is_none();
     Ok(vec![Part::Still(html! {
         section {
             h2 { "Configuration of this gateway" }
@@ -20,6 +22,9 @@ pub async fn page(context: &mut Context<'_>) -> Parts {
                 "lists any changes that need a restart."
             }
             form method="post" action="settings?do=reload" { button { "Reload" } }
+            @if has_ca {
+                p { "Devices that use TLS need " a href="api/v1/ca.pem" download { "ca.pem" } "." }
+            }
         }
         section {
             h2 { "Site-wide topic defaults" }
