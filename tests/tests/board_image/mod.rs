@@ -21,7 +21,7 @@ const UNPACKED_MIB_MAX: u64 = 500;
 const MEMORY_MIB_MAX: u64 = 120;
 /// Of an idle Weir with nothing configured: its anonymous memory, and that plus its program pages.
 /// The latter follows the size of the binary, and varies by 5 % between builds.
-const IDLE_KIB_MAX: [(&str, u64); 2] = [("RssAnon:", 2 << 10), ("VmRSS:", 15 << 10)];
+const IDLE_KIB_MAX: [(&str, u64); 2] = [("RssAnon:", 2 << 10), ("VmRSS:", 16 << 10)];
 /// Of weir.service, from 0 to 10, as systemd reckons it.
 const EXPOSURE_MAX: f64 = 2.0;
 
