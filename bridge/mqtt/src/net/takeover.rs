@@ -13,6 +13,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 use weir_client::{Broker, Error, FetchFrom, OwnedRecord, Topic, join_all};
 use weir_net::runtime;
+use weir_protocol::local::Standing;
 use weir_protocol::small::SmallSet;
 use weir_protocol::types::NodeId;
 
@@ -125,8 +126,10 @@ pub(super) async fn watch_site(context: Rc<Context>) {
     let (mut online, mut listed) = (SmallSet::new(), None);
     loop {
         runtime::tick(LIST_EVERY).await;
-        let index = Some(context.site().metadata_index);
-        if index != listed {
+        let site = context.site();
+        let index = Some(site.metadata_index);
+        // A gateway that is cut off cannot know who is online, and its node refuses to say.
+        if index != listed || site.standing != Standing::InSite {
             let Ok(now_online) = list_online(&context).await else { continue };
             if online != now_online {
                 // A request to a silent gateway that used to lead would wait for its timeout.
