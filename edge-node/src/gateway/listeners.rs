@@ -33,6 +33,7 @@ pub struct Listeners {
     pub protocol: Protocol,
     /// Whether a command on this gateway reaches the rest of its site only with TLS, and can do so
     /// with [`PACKAGE_CA`].
+    #[serde(default)]
     pub site_needs_tls: bool,
     kafka: Vec<String>,
     kafka_tls: Vec<String>,
