@@ -12,7 +12,7 @@ use super::http::parse_url;
 use crate::config::Address;
 use crate::gateway::listeners::{Listeners, PACKAGE_CA, PATH};
 use std::fs::File;
-use std::sync::Mutex;
+use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 use weir_net::http::{Client, Error, ErrorKind, Limits, Method, Request, Url};
 use weir_net::runtime::lock;
@@ -122,19 +122,20 @@ impl Login {
     /// Returns the address and the CA to use in place of the default plain listener, if that
     /// belongs to a site. All its gateways may advertise 127.0.0.1 there, which leads to this one.
     pub(super) fn tls_of_local_site(&self) -> Option<(String, ClientTls)> {
+        static FOUND: OnceLock<Option<String>> = OnceLock::new();
         if self.names_gateway() || self.tls(false).is_some() || File::open(PACKAGE_CA).is_err() {
             return None;
         }
-        let plain = url_of("127.0.0.1", Protocol::Kafka.default_port(false), false).ok()?;
-        let Probed::Gateway(listeners) = self.probe(&plain) else { return None };
-        let bound = listeners.addresses(Protocol::Kafka, true).pop();
-        let Address { host, port } =
-            bound.filter(|it| listeners.site_needs_tls && it.is_wildcard())?;
-        let host = if host.contains(':') { "[::1]" } else { "127.0.0.1" };
-        Some((
-            format!("{host}:{port}"),
-            ClientTls { ca: Some(PACKAGE_CA.into()), ..ClientTls::default() },
-        ))
+        let find = || {
+            let plain = url_of("127.0.0.1", Protocol::Kafka.default_port(false), false).ok()?;
+            let Probed::Gateway(listeners) = self.probe(&plain) else { return None };
+            let bound = listeners.addresses(Protocol::Kafka, true).pop();
+            let Address { host, port } =
+                bound.filter(|it| listeners.site_needs_tls && it.is_wildcard())?;
+            Some(format!("{}:{port}", if host.contains(':') { "[::1]" } else { "127.0.0.1" }))
+        };
+        let tls = ClientTls { ca: Some(PACKAGE_CA.into()), ..ClientTls::default() };
+        Some((FOUND.get_or_init(find).clone()?, tls))
     }
 
     /// Asks a plain Kafka listener for the HTTP port of its gateway.
