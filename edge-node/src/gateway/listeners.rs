@@ -63,12 +63,10 @@ impl Listeners {
             let Some(bound) = bound else { return Vec::new() };
             advertised.iter().map(Address::to_string).chain([bound.to_string()]).collect()
         };
-        let (kafka, tls) = (&config.kafka, &config.tls);
-        let is_closed_site = config.cluster.secret_file.is_some() && kafka.listen.is_loopback();
-        let trusts_package_ca = config.node.data.join("tls/ca.pem") == Path::new(PACKAGE_CA)
-            && tls.certificate.is_none()
-            && tls.issuer.is_none()
-            && !tls.require_certificate;
+        let is_closed_site =
+            config.cluster.secret_file.is_some() && config.kafka.listen.is_loopback();
+        let trusts_package_ca = crate::tls::generated_ca(config)
+            .is_some_and(|ca| ca == Path::new(PACKAGE_CA) && !config.tls.require_certificate);
         Ok(Listeners {
             site_needs_tls: is_closed_site && trusts_package_ca,
             instance: format!("{:016x}", u64::from_be_bytes(crate::storage::random()?)),

@@ -5,7 +5,7 @@ use crate::driver::Handle;
 use crate::http::dispatch::Call;
 use crate::http::response::{Reply, Response, error, json};
 use crate::storage::backup::Manifest;
-use crate::storage::backup::keys::{Keys, directory, fingerprint};
+use crate::storage::backup::keys::{Keys, fingerprint};
 use crate::storage::backup::settings::Export;
 use crate::storage::{length, read_up_to};
 use crate::tls;
@@ -65,9 +65,9 @@ pub async fn keys(call: Call) -> Reply {
 
 /// The certificate of the generated CA, which devices need. It is no secret.
 pub async fn ca(call: Call) -> Reply {
-    let path = directory(&call.state().parts.running.config().node.data).join("ca.pem");
-    let pem = unblock(move || std::fs::read(path)).await;
-    let pem = pem.map_err(|_| error(404, "this gateway has not generated a CA"))?;
+    let config = call.state().parts.running.config();
+    let pem = unblock(move || std::fs::read(tls::own_ca(&config)?).ok()).await;
+    let pem = pem.ok_or_else(|| error(404, "this gateway does not use a CA of its own"))?;
     Ok(Response::new(200, "application/x-pem-file", pem))
 }
 

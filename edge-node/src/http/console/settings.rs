@@ -13,7 +13,7 @@ pub async fn page(context: &mut Context<'_>) -> Parts {
     let node = Snapshot::current(context.state).await.status.node.node;
     let defaults = configs::site_defaults(&context.state.client, node).await?;
     let config = context.state.parts.running.config();
-    let has_ca = config.uses_tls() && config.tls.certificate.is_none();
+    let has_ca = config.uses_tls() && crate::tls::own_ca(&config).is_some();
     Ok(vec![Part::Still(html! {
         section {
             h2 { "Configuration of this gateway" }
