@@ -117,13 +117,14 @@ fn a_command_whose_key_gives_no_valid_topic_is_rejected() {
     let mut batch = Builder::new();
     batch.push(wall_ms(), Some(b"pump-07/pump/#"), Some(b"on"), &[]);
     smol::block_on(centre.produce("doses", 0, batch.build(None).into(), Acks::All)).unwrap();
-    let outcome = wait_for("it has a receipt", Duration::from_secs(60), || {
+    let receipt = wait_for("it has a receipt", Duration::from_secs(60), || {
         let records = smol::block_on(try_records(&centre, "receipts", 0)).ok()?;
-        let receipts =
+        let mut receipts =
             records.iter().flat_map(|it| serde_json::from_slice(it.value.as_ref()?).ok());
-        receipts.map(|it: Value| it["outcome"].clone()).find(|it| it != "held")
+        receipts.find(|it: &Value| it["outcome"] != "held")
     });
-    assert_eq!(outcome, "rejected");
+    assert_eq!((&receipt["outcome"], receipt.get("client")), (&"rejected".into(), None));
+    assert!(receipt["reason"].as_str().unwrap().contains("no valid MQTT topic"), "{receipt}");
 }
 
 fn assert_true(receipt: &Value, command: &Command, arrived_ms: Option<i64>) {

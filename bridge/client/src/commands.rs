@@ -83,7 +83,8 @@ pub enum Step {
     /// The command is about to be sent.
     Sending { qos: u8 },
     /// A client has acknowledged or rejected it. With QoS 0, it has been sent. If the true time
-    /// was unknown, `time_ms` is the negated time of the gateway's clock.
+    /// was unknown, `time_ms` is the negated time of the gateway's clock. A rejection without
+    /// an MQTT topic is the gateway's own: earlier releases would skip a step of its own for that.
     Answered { client: String, qos: u8, time_ms: i64, is_rejected: bool },
     /// This gateway has no subscriber for it, and is one of so many that might have one.
     Unmatched { gateways: u32 },

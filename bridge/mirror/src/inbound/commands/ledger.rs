@@ -112,9 +112,14 @@ impl OpenCommands {
                     self.open.remove(&key);
                 }
                 let outcome = if *is_rejected { Outcome::Rejected } else { Outcome::Delivered };
+                let receipt = Receipt::new(key, Some(id.timestamp), outcome);
+                if *is_rejected && event.mqtt_topic.is_empty() {
+                    let reason = "its key and headers give no valid MQTT topic";
+                    return Some(Receipt { reason: Some(reason.into()), ..receipt });
+                }
                 let (client, mqtt_topic) = (client.clone(), event.mqtt_topic.clone());
                 let answer = Some(Answer { client, mqtt_topic, qos: *qos, time: *time_ms });
-                return Some(Receipt { answer, ..Receipt::new(key, Some(id.timestamp), outcome) });
+                return Some(Receipt { answer, ..receipt });
             }
             (Step::Sending { .. }, Some(open)) => open.announce((event.node, event.recipient)),
             (Step::Withdrawn, Some(open)) => open.withdraw((event.node, event.recipient)),
