@@ -42,12 +42,25 @@ fn devices_are_served_through_a_split_a_one_way_cut_a_broken_link_and_a_lone_boo
     plant.site.gateway(2).launch();
     plant.check_alone(2, "boot");
     plant.heal();
+    plant.check_stored_once();
+}
 
-    let stored = plant.site.weir("consume sensors --from-beginning --exit").success();
-    for reading in &plant.readings {
-        let copies = stored.lines().filter(|line| line == reading).count();
-        assert_eq!(copies, 1, "{reading} in {stored}");
+#[test]
+fn a_gateway_that_was_removed_during_a_cut_brings_its_readings_when_it_is_reconnected() {
+    installed("nftables");
+    let site = Site::new("site-splits-removed", 3);
+    if !site.network.is_real() {
+        return skipped("a removal during a cut: this machine allows no network namespaces");
     }
+    let mut plant = Plant::start(site);
+    plant.drop_packets(&isolation(3));
+    plant.check_alone(3, "split");
+    let advice = plant.site.gateway(1).weir(&["cluster", "remove", "3"]).success();
+    assert!(advice.contains("if you reconnect it"), "{advice}");
+    plant.drop_packets(&[]);
+    plant.wait_in_site(&GATEWAYS);
+    plant.wait_heard(&GATEWAYS, &plant.readings);
+    plant.check_stored_once();
 }
 
 /// A site with one persistent subscriber at each gateway.
@@ -143,6 +156,14 @@ impl Plant {
             };
             (GATEWAYS.map(is_in_sync) == [Some(true); 3]).then_some(())
         });
+    }
+
+    fn check_stored_once(&self) {
+        let stored = self.site.weir("consume sensors --from-beginning --exit").success();
+        for reading in &self.readings {
+            let copies = stored.lines().filter(|line| line == reading).count();
+            assert_eq!(copies, 1, "{reading} in {stored}");
+        }
     }
 
     fn wait_heard(&self, gateways: &[usize], readings: &[String]) {
