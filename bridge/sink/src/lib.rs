@@ -147,7 +147,7 @@ impl Sinks {
         let (stop, stopped) = async_channel::bounded(1);
         let run = move || {
             let sinks: Vec<Sink> = sinks.into_iter().map(Sink::new).collect();
-            runtime::block_on(Box::pin(supervisor::run(&context, &sinks, stopped)));
+            runtime::block_on(supervisor::run(&context, &sinks, stopped));
         };
         let builder = std::thread::Builder::new().name("weir-sinks".into()).stack_size(STACK_BYTES);
         let started = builder.spawn(run);

@@ -71,7 +71,7 @@ impl Notifications {
         }
         let (stop, stopped) = async_channel::bounded(1);
         let (observer, config) = (self.observer.clone(), self.config.clone());
-        let run = move || weir_net::runtime::block_on(Box::pin(run(&observer, &config, stopped)));
+        let run = move || weir_net::runtime::block_on(run(&observer, &config, stopped));
         let thread = spawn_thread("weir-notify", MIRROR_STACK_BYTES, Box::new(run));
         let thread = thread.map_err(|why| format!("cannot start a thread to notify: {why}"))?;
         *phase = Phase::Running(stop, thread);
