@@ -110,8 +110,9 @@ impl Entry {
 }
 
 impl RetainedLedger {
+    /// Starts blind, because queued messages can cross before the broker's kind is considered.
     pub fn new(bytes_max: usize) -> RetainedLedger {
-        RetainedLedger { bytes_max, ..RetainedLedger::default() }
+        RetainedLedger { bytes_max, is_blind: true, ..RetainedLedger::default() }
     }
 
     /// Limits further topics. The known ones stay.
@@ -120,7 +121,10 @@ impl RetainedLedger {
     }
 
     pub fn set_blind(&mut self, is_blind: bool) {
-        self.is_blind = is_blind;
+        if !std::mem::replace(&mut self.is_blind, is_blind) && is_blind {
+            let outgoing = self.entries.iter().filter(|(_, entry)| entry.flow == Flow::Out);
+            self.unstored.extend(outgoing.map(|(name, _)| name.clone()));
+        }
     }
 
     /// Forgets the values that were on their way in the previous connection.
@@ -370,5 +374,18 @@ impl RetainedLedger {
         if !is_needed && self.entries.remove(topic).is_some() {
             self.bytes -= TOPIC_BYTES + topic.len();
         }
+    }
+}
+
+#[test]
+fn a_value_that_crosses_before_the_ledger_is_told_that_it_is_blind_is_stored() {
+    for could_look_up in [false, true] {
+        let (mut ledger, new) = (RetainedLedger::new(1_000), super::digest::value_of(b"new"));
+        ledger.restore("a", Flow::Out, super::digest::value_of(b"old"));
+        could_look_up.then(|| ledger.set_blind(false));
+        ledger.on_sent("a", Flow::Out, (new, 1), Instant::now());
+        ledger.on_arrived(1);
+        ledger.set_blind(true);
+        assert_eq!(ledger.take_unstored(), [("a".into(), new)]);
     }
 }
