@@ -315,6 +315,11 @@ fn every_sensor_of_a_large_site_is_found_in_little_memory() {
     gateway.restart();
     gateway.http("/topics");
     let before = rss_kib(gateway.pid());
+    // The indexer reserves memory of its own while it catches up, which is not the page's.
+    wait_for("the index is built", Duration::from_secs(60), || {
+        let is_built = gateway.status()["index"]["waiting_records"] == 0;
+        (!long() || is_built && gateway.data().join("index").exists()).then_some(())
+    });
     assert_eq!(listed(&gateway, "filter=tank"), ["site tank/level 4711"]);
     assert_eq!(api(&gateway, "")["sensors"].as_array().unwrap().len(), count + 1);
     let tree = page(&gateway, "");
