@@ -83,6 +83,8 @@ fn a_site_keeps_its_promises_through_network_faults() {
     installed("faketime");
     let lives = if long() { "--seeds 1..200 --jobs 3" } else { "--seeds 5..7 --steps 1 --jobs 2" };
     check_passes(&format!("--network {lives}"));
+    // In this life, a tank reports at two gateways that are both alone.
+    check_passes("--network --seed 38 --steps 1");
 }
 
 /// `tests/life/month` describes the month, and how it passes in minutes.

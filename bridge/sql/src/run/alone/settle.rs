@@ -3,15 +3,16 @@
 //! The site does not act on an alarm that is over by the time that it reads the merged readings.
 //! It never raises an alarm whose sensor has moved to another gateway and recovered there, so
 //! it never clears it either, and a horn that was switched on here would stay on. So the alarms
-//! here go on to read the site's newer readings of the sensors that they have heard.
+//! here go on to read the site's newer readings of the sensors that they have heard, including
+//! those that another gateway has merged.
 //!
 //! | for a key that was sent a result here | then |
 //! |---|---|
 //! | the site writes a result with that time or a later one | the site has taken it over |
-//! | the site's last result is the same one, but marked as past | both agree |
+//! | the site's last result is the same one, but marked as past, and none follows | both agree |
 //! | a reading causes a result here, and the site passes it without one | that result is sent |
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use weir_protocol::batch::{Headers, Record};
@@ -55,8 +56,12 @@ pub(super) struct Merged {
     chain: Chain,
     /// The timestamp of each sensor's last reading in the cut.
     heard: BTreeMap<TopicKey, i64>,
+    /// The timestamp of the newest reading of each of them that the alarms have got since.
+    followed: BTreeMap<TopicKey, i64>,
     /// The timestamp of each key's last result that was sent, until the key is settled.
     sent: BTreeMap<TopicKey, i64>,
+    /// The time since which the site's last result for a key has been that one, marked as past.
+    agreed: BTreeMap<TopicKey, Instant>,
     /// The positions in the site's readings, and in its results.
     sources: Vec<FetchFrom>,
     outputs: Vec<FetchFrom>,
@@ -89,9 +94,9 @@ impl Merged {
         heard: BTreeMap<TopicKey, i64>,
         sent: BTreeMap<TopicKey, i64>,
     ) -> Merged {
-        let (sources, (outputs, causes, corrections)) =
+        let (sources, (followed, agreed, outputs, causes, corrections)) =
             (chain.sources().cloned().collect(), Default::default());
-        Merged { chain, heard, sent, sources, outputs, causes, corrections }
+        Merged { chain, heard, followed, sent, agreed, sources, outputs, causes, corrections }
     }
 
     /// Leaves the keys that have got results in a later cut to that one.
@@ -117,6 +122,11 @@ impl Merged {
         for index in 0..self.outputs.len() {
             self.read_results(shared, index).await?;
         }
+        // A result is also marked as past when a newer reading ends it, which may not be here yet.
+        let is_agreed = |key: &TopicKey| {
+            self.agreed.get(key).is_some_and(|since| since.elapsed() >= COMMITTED_WITHIN)
+        };
+        self.sent.retain(|key, _| !is_agreed(key) || self.corrections.contains_key(key));
         self.corrections.retain(|key, _| self.sent.contains_key(key));
         self.correct(shared, link).await
     }
@@ -146,10 +156,17 @@ impl Merged {
         let mut each = |record: OwnedRecord| {
             let OwnedRecord { key, value, timestamp, .. } = &record;
             let headers = record.headers.iter().filter(|_| !record.is_external);
-            let headers: Vec<_> = headers.map(|(name, it)| (&**name, it.as_deref())).collect();
-            let heard = self.heard.get(&(from.topic.clone(), key.as_deref().map(Vec::from)));
-            let is_newer = heard.map_or(is_table, |heard| timestamp > heard);
-            if is_newer && (is_table || headers.iter().all(|(name, _)| *name != MERGED)) {
+            let mut headers: Vec<_> = headers.map(|(name, it)| (&**name, it.as_deref())).collect();
+            let sensor = (from.topic.clone(), key.as_deref().map(Vec::from));
+            let mut is_newer = self.heard.get(&sensor).map_or(is_table, |heard| timestamp > heard);
+            if is_newer && !is_table {
+                // Merges add readings out of order. The newest counts as if it had been heard here.
+                let is_merged = headers.extract_if(.., |(name, _)| *name == MERGED).count() > 0;
+                let newest = self.followed.entry(sensor).or_insert(*timestamp);
+                is_newer = !is_merged || timestamp >= newest;
+                *newest = *timestamp.max(newest);
+            }
+            if is_newer {
                 let mut buffer = Vec::new();
                 let headers = Headers::encode(&headers, &mut buffer);
                 let (key, value) = (key.as_deref(), value.as_deref());
@@ -166,11 +183,10 @@ impl Merged {
         Ok(())
     }
 
-    /// Forgets the keys that the site has taken over, or on which it agrees.
+    /// Forgets the keys that the site has taken over, and notes those on which it agrees.
     async fn read_results(&mut self, shared: &Shared, index: usize) -> Result<()> {
         let from = &mut self.outputs[index];
         let replica = Replica::open(shared.node(), from.clone()).await?;
-        let mut agreed = BTreeSet::new();
         let mut each = |record: OwnedRecord| {
             let key = (from.topic.clone(), record.key.map(Vec::from));
             let Some(&sent) = self.sent.get(&key).filter(|it| record.timestamp >= **it) else {
@@ -179,13 +195,12 @@ impl Merged {
             if record.is_external || record.headers.iter().all(|(name, _)| name != PAST) {
                 self.sent.remove(&key);
             } else if record.timestamp == sent {
-                agreed.insert(key);
+                self.agreed.insert(key, Instant::now());
             } else {
-                agreed.remove(&key);
+                self.agreed.remove(&key);
             }
         };
         from.offset = replica.read(&mut each).await?;
-        self.sent.retain(|key, _| !agreed.contains(key));
         Ok(())
     }
 
