@@ -83,7 +83,7 @@ pub async fn all(shared: &Shared, cut: OpenCut) -> Result<Loaded> {
         weir_net::incident!(
             alarms,
             log::warn!(
-                "this gateway has no replica of {DEFINITIONS}, so its alarms begin the cut as if \
+                "this gateway has no replica of {TOPIC}, so its alarms begin the cut as if \
                  none were raised"
             )
         );
