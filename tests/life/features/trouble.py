@@ -33,6 +33,8 @@ LOSSES_BY_FEATURE = {
     "sinks": ["SINK REJECTED"],
     "thin": ["QUERY LATE"],
     "fleet": ["SENSORS SILENT"],
+    # A gateway that has been removed serves alone without replicas until it is switched off.
+    "resizing": ["ALARMS LIMITED"],
 }
 
 
