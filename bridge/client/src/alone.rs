@@ -8,6 +8,8 @@ use std::sync::{Arc, Mutex};
 use async_channel::{Receiver, Sender};
 use weir_net::runtime::lock;
 
+use crate::{Correction, Dating};
+
 /// The number of results that wait for the broker before the alarms pause.
 const RESULTS_MAX: usize = 16;
 
@@ -15,6 +17,7 @@ const RESULTS_MAX: usize = 16;
 #[derive(Clone, Debug)]
 pub struct AlarmLink {
     cut: Arc<Mutex<Option<OpenCut>>>,
+    correction: Arc<Mutex<Correction>>,
     changed: (Sender<()>, Receiver<()>),
     results: (Sender<LocalResult>, Receiver<LocalResult>),
 }
@@ -36,6 +39,8 @@ pub struct LocalResult {
     pub cut: Option<u64>,
     pub topic: String,
     pub timestamp: i64,
+    /// That of the latest reading.
+    pub dating: Option<Dating>,
     pub key: Option<Vec<u8>>,
     pub value: Option<Vec<u8>>,
 }
@@ -44,6 +49,7 @@ impl Default for AlarmLink {
     fn default() -> AlarmLink {
         AlarmLink {
             cut: Arc::default(),
+            correction: Arc::default(),
             changed: async_channel::bounded(1),
             results: async_channel::bounded(RESULTS_MAX),
         }
@@ -58,6 +64,16 @@ impl AlarmLink {
     pub fn set_cut(&self, cut: Option<OpenCut>) {
         *lock(&self.cut) = cut;
         let _ = self.changed.0.try_send(());
+    }
+
+    pub fn end_cut(&self, correction: Correction) {
+        *lock(&self.correction) = correction;
+        self.set_cut(None);
+    }
+
+    /// The correction with which the last cut was merged.
+    pub fn correction(&self) -> Correction {
+        *lock(&self.correction)
     }
 
     /// Returns once the cut is no longer the `known` one.

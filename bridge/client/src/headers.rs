@@ -102,6 +102,8 @@ pub const WINDOW: &str = "weir.query.window";
 pub const MERGE_READ_TO: &str = "mqtt.merge_read_to";
 /// In the local store: the topic that a record belongs to.
 pub const LOCAL_TO: &str = "mqtt.local_to";
+/// In the local store: the [`Dating`](crate::Dating) of a reading or of an alarm's command.
+pub const LOCAL_CLOCK: &str = "mqtt.local_clock";
 /// In the local store: the shared subscriptions that have received a message.
 pub const LOCAL_GROUPS: &str = "mqtt.local_groups";
 

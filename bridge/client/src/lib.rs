@@ -33,6 +33,7 @@ mod coverage;
 mod cursor;
 #[cfg(test)]
 mod cursor_tests;
+mod cut_clock;
 mod epochs;
 mod error;
 mod fetch;
@@ -81,6 +82,7 @@ pub use bucket::Bucket;
 pub use consumer::{Consumer, ConsumerSettings, Polled, prepare_rejoin};
 pub use coverage::{Coverage, CoverageLookup, PendingCoverage};
 pub use cursor::{OutOfRange, RecordCursor};
+pub use cut_clock::{Correction, Dating, UncheckedClock};
 pub use epochs::EpochEnd;
 pub use error::{Error, ErrorKind, RecordError, Result};
 pub use fetch::{EARLIEST, FetchFrom, FetchLimits, Fetched, LATEST, OffsetAt, join_all};

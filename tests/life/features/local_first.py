@@ -133,7 +133,7 @@ def readings_are_stored_once_with_their_time(life):
         if count > reading.copies_max:
             raise Broken(f"{reading} is stored {count} times")
     for reading, stamp in zip(stored, stamps):
-        assert_original_time(life, reading, stamp)
+        assert_original_time(reading, stamp)
     readings = list(life.readings.values())
     if missing := [r for r in readings if r not in copies and must_be_stored(life, r)]:
         raise NotYet(f"{len(missing)} readings are not stored, such as {missing[:3]}")
@@ -149,15 +149,13 @@ def must_be_stored(life, reading):
     )
 
 
-def assert_original_time(life, reading, stamp):
+def assert_original_time(reading, stamp):
     """The time lies between the publish and its first effect, by the site's clock."""
     latest = min([reading.acked_at, *reading.heard_at.values()])
     if len(reading.sends) > 1:
         latest = reading.acked_at
     earliest, latest = reading.sent_at - CLOCK_ERROR_SECONDS, latest + CLOCK_ERROR_SECONDS
-    # Only a gateway that has started alone lacks the site's time.
-    errors = {0} | {g.skew_seconds for g in life.site.gateways if life.stops}
-    if not any(earliest <= stamp - error <= latest for error in errors):
+    if not earliest <= stamp <= latest:
         raise Broken(f"{reading} is stored with the time {clock(stamp)}")
 
 

@@ -19,6 +19,7 @@ use crate::status::CutStatus;
 use std::collections::{HashSet, VecDeque};
 use std::iter::repeat_n;
 use std::time::{Duration, Instant};
+use weir_client::UncheckedClock;
 use weir_packet::Incoming;
 use weir_packet::slab::Key;
 
@@ -28,14 +29,13 @@ const SEND_AWAY_AFTER: Duration = Duration::from_secs(5);
 /// The number of publishes that are remembered in case their clients resend them.
 const REMEMBERED_MAX: usize = 50_000;
 
-/// A smaller difference between the site's clock and its estimate during a cut is drift.
-const CLOCK_ERROR_MS: u64 = 500;
-
 #[derive(Debug)]
 pub(crate) struct Alone {
     cut: Cut,
     /// When this run began to serve alone, and the site's time then.
     since: Reading,
+    /// Present if the gateway has started alone.
+    unchecked: Option<UncheckedClock>,
     /// The setting `mqtt.acknowledge_alone`.
     acknowledges: bool,
     /// Completed records of publishes, whose acknowledgements wait for the merge.
@@ -76,6 +76,7 @@ impl Alone {
         Alone {
             cut: Cut { acknowledges: cut.acknowledges || acknowledges, ..cut },
             since,
+            unchecked: None,
             acknowledges,
             held: VecDeque::new(),
             unacknowledged: HashSet::new(),
@@ -206,9 +207,15 @@ impl Alone {
     /// Compares the clock of the cut with a new reading of the site's.
     pub(super) fn correction(&self, time: Option<Reading>, clock: Clock) -> Correction {
         let site_ms = time.map_or(clock.own_ms, |time| time_at(time, clock.now));
-        let by_ms = site_ms - time_at(self.since, clock.now);
-        let by_ms = if by_ms.unsigned_abs() > CLOCK_ERROR_MS { by_ms } else { 0 };
-        Correction { from_ms: self.since.1 + 1, by_ms }
+        Correction::new(self.since.1, site_ms - time_at(self.since, clock.now))
+    }
+
+    pub(super) fn distrust_clock(&mut self) {
+        self.unchecked = Some(UncheckedClock::new(self.since.1));
+    }
+
+    pub fn unchecked_clock(&self) -> Option<&UncheckedClock> {
+        self.unchecked.as_ref()
     }
 
     /// Describes the cut, given the `ends` of the local store.

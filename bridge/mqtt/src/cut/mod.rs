@@ -19,4 +19,5 @@ pub(crate) mod merge;
 mod record;
 pub(crate) mod tasks;
 
-pub(crate) use record::{Correction, Cut, Mark, Offsets, hash};
+pub(crate) use record::{Cut, Mark, Offsets, hash};
+pub(crate) use weir_client::Correction;

@@ -50,15 +50,6 @@ pub(crate) struct Mark<'a> {
     receivers: &'a str,
 }
 
-/// Converts times of a cut to the site's clock. They differ if the gateway has started alone with a
-/// wrong clock, or if the site's clock has been set.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Correction {
-    /// Earlier times were read from the site's clock, or by an earlier run.
-    pub from_ms: i64,
-    pub by_ms: i64,
-}
-
 impl Cut {
     pub fn new(id: u64, since_ms: i64, starts: Offsets) -> Cut {
         let Offsets { log: log_merged_to, records: records_merged_to, .. } = starts;
@@ -102,12 +93,6 @@ impl<'a> Mark<'a> {
     /// The hashes that [`Mark::add_receiver`] has written.
     pub fn receivers(text: &str) -> impl Iterator<Item = u64> {
         text.split('.').filter_map(|it| u64::from_str_radix(it, 16).ok())
-    }
-}
-
-impl Correction {
-    pub fn apply(self, time_ms: i64) -> i64 {
-        if time_ms >= self.from_ms { time_ms.saturating_add(self.by_ms) } else { time_ms }
     }
 }
 

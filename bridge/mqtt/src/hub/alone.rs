@@ -154,7 +154,7 @@ impl Hub {
         self.delivery.join_site(log, heard);
         self.topics.births().cancel_load();
         self.topics.births().clear();
-        self.delivery.backdate_subscriptions(since, correction.by_ms);
+        self.delivery.backdate_subscriptions(since, correction.by_ms());
         self.delivery.set_trimmed(self.notices.trimmed_to());
         self.rounds.restart(&self.ingest, &mut self.delivery);
         self.sessions.cancel_trim();

@@ -133,6 +133,11 @@ impl Mode {
         time_at(self.reading().unwrap_or((clock.now, clock.own_ms)), at)
     }
 
+    /// The header that lets a merge correct a timestamp of this gateway's own clock.
+    pub fn dating(&self, clock: Clock) -> Option<String> {
+        Some(self.as_alone()?.unchecked_clock()?.dating(clock.own_ms, clock.wall_ms).text())
+    }
+
     fn reading(&self) -> Option<Reading> {
         match self {
             Mode::Standalone => None,

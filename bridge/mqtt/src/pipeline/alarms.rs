@@ -8,7 +8,7 @@ use weir_client::headers::DOWNLINK_FROM;
 impl Pipeline<'_> {
     /// Delivers and retains a command during a cut. Its entry lists the connected receivers, since
     /// a clean session leaves no other trace.
-    pub fn command_alone(&mut self, message: Message) {
+    pub fn command_alone(&mut self, message: Message, dating: Option<&str>) {
         let from = copied((message.stored_in.unwrap_or_default(), 0), -1);
         let time = message.time.clamp(0, self.outputs.clock.wall_ms.max(0));
         let copy = with_publish(&message, |it| {
@@ -18,7 +18,8 @@ impl Pipeline<'_> {
         });
         let (entry, mut receivers) = self.delivery.publish_alone(message, &mut self.outputs);
         self.delivery.add_connected(message.topic, &mut receivers);
-        let headers = [(DOWNLINK_FROM, Some(from.as_bytes()))];
+        let mut headers = vec![(DOWNLINK_FROM, Some(from.as_bytes()))];
+        headers.extend(dating.map(super::store::clock_header));
         self.push_local_entry((entry, receivers), &headers, copy, AckToken::Untracked);
         self.ingest.hurry_unnamed();
     }

@@ -214,10 +214,12 @@ impl Pipeline<'_> {
         let Publish { qos, dup, .. } = *message.publish;
         let publish = &Publish { qos, dup, ..Publish::default() };
         let identity = identity.map(|identity| (EXCHANGE, identity));
+        let dating = self.mode.dating(self.outputs.clock).filter(|_| time.is_none());
         with_headers(&Incoming { topic: &name, publish, ..*message }, identity, |plain| {
             let mut all = [plain, &[(headers::TYPE, Some(reading.datatype.as_bytes()))]].concat();
             all.extend(reading.is_historical.then_some((headers::HISTORICAL, Some(&b"1"[..]))));
             all.extend(replaced.as_ref().map(|ms| (headers::TIMESTAMP, Some(ms.as_bytes()))));
+            all.extend(dating.as_deref().map(super::store::clock_header));
             let timestamp = time.unwrap_or(own_ms);
             let record = Record { timestamp, key, value: Some(&reading.json), headers: &all };
             self.ingest.push(partition, &record, token, now);

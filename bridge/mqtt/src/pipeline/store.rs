@@ -120,7 +120,10 @@ impl Pipeline<'_> {
         let key = self.topics.record_key(message);
         let identity = identity.map(|identity| (headers::EXCHANGE, identity));
         let token = for_part(token, Part::Record);
+        let dating = self.mode.dating(self.outputs.clock);
         let write = |value: &[u8], headers: &[Header]| {
+            let dated = dating.as_ref().map(|it| [headers, &[clock_header(it)]].concat());
+            let headers = dated.as_deref().unwrap_or(headers);
             let value = (!target.tombstone).then_some(value);
             let record = Record { timestamp: own_ms, key, value, headers };
             self.ingest.push_after(first, target.partition, &record, token, now);
@@ -249,4 +252,8 @@ fn for_part(mut token: AckToken, stored: Part) -> AckToken {
         *part = stored;
     }
     token
+}
+
+pub(super) fn clock_header(dating: &str) -> Header<'_> {
+    (headers::LOCAL_CLOCK, Some(dating.as_bytes()))
 }

@@ -377,15 +377,21 @@ impl RetainedLedger {
     }
 }
 
-#[test]
-fn a_value_that_crosses_before_the_ledger_is_told_that_it_is_blind_is_stored() {
-    for could_look_up in [false, true] {
-        let (mut ledger, new) = (RetainedLedger::new(1_000), super::digest::value_of(b"new"));
-        ledger.restore("a", Flow::Out, super::digest::value_of(b"old"));
-        could_look_up.then(|| ledger.set_blind(false));
-        ledger.on_sent("a", Flow::Out, (new, 1), Instant::now());
-        ledger.on_arrived(1);
-        ledger.set_blind(true);
-        assert_eq!(ledger.take_unstored(), [("a".into(), new)]);
+#[cfg(test)]
+mod tests {
+    use super::super::digest::value_of;
+    use super::*;
+
+    #[test]
+    fn a_value_that_crosses_before_the_ledger_is_told_that_it_is_blind_is_stored() {
+        for could_look_up in [false, true] {
+            let (mut ledger, new) = (RetainedLedger::new(1_000), value_of(b"new"));
+            ledger.restore("a", Flow::Out, value_of(b"old"));
+            could_look_up.then(|| ledger.set_blind(false));
+            ledger.on_sent("a", Flow::Out, (new, 1), weir_net::runtime::now());
+            ledger.on_arrived(1);
+            ledger.set_blind(true);
+            assert_eq!(ledger.take_unstored(), [("a".into(), new)]);
+        }
     }
 }

@@ -21,7 +21,7 @@ use crate::waiting::{self, Destination};
 use std::collections::HashSet;
 use std::rc::Rc;
 use std::time::Duration;
-use weir_client::{Error, LocalResult, headers};
+use weir_client::{Dating, Error, LocalResult, headers};
 use weir_protocol::batch::Record;
 use weir_protocol::local;
 
@@ -71,7 +71,7 @@ pub(crate) async fn run(context: Rc<Context>) {
 }
 
 fn send(context: &Context, result: &LocalResult, issued: &Issued) {
-    let LocalResult { cut, topic, timestamp, key, value } = result;
+    let LocalResult { cut, topic, timestamp, dating, key, value } = result;
     let downlinks = context.peek().delivery().downlinks().clone();
     let Some(downlink) = downlinks.of(topic) else { return };
     let written = Written { key: key.as_deref(), value: value.as_deref(), headers: &[] };
@@ -89,7 +89,7 @@ fn send(context: &Context, result: &LocalResult, issued: &Issued) {
     });
     let is_in_site = context.peek().mode().entry_log() == EntryLog::Site;
     if is_due == Some(true) && !issued.has(&message) {
-        context.hub().pipeline().command_alone(message);
+        context.hub().pipeline().command_alone(message, dating.map(Dating::text).as_deref());
     } else if cut.is_none() && is_in_site {
         context.hub().pipeline().command_in_site(message);
     }

@@ -195,6 +195,7 @@ pub(crate) async fn start(context: &Rc<Context>, stored: Option<Cut>) -> Result<
     let delivered = last_delivered(store, starts.log).await?;
     // A board without a clock battery starts in the past.
     context.hub().leave_site(cut, ends, delivered, clock().own_ms.max(last_ms + 1));
+    with_alone(context, |alone| alone.distrust_clock());
     context.hub().start(topics.iter().map(String::as_str), ends.log);
     read_tail(context, Tail::Notices, i64::MAX).await?;
     // A missing replica looks like an empty one.

@@ -47,7 +47,8 @@ fn result_alone(world: &mut World, timestamp: i64, value: &str) {
     let link = world.gateway(LONE).hub().counters().alarms().clone();
     let (key, value) = (Some("oven".into()), Some(value.into()));
     let cut = link.cut().map(|cut| cut.id);
-    world.block_on(link.send(LocalResult { cut, topic: "hot".into(), timestamp, key, value }));
+    let result = LocalResult { cut, topic: "hot".into(), timestamp, dating: None, key, value };
+    world.block_on(link.send(result));
     world.passes(1);
 }
 
@@ -149,4 +150,31 @@ fn an_older_result_that_the_site_writes_after_the_merge_does_not_follow_one_from
     result_in_site(&mut world, time - 2_000, "off");
     result_in_site(&mut world, time, "on");
     assert_eq!(near.drain(&mut world), ["on"]);
+}
+
+#[test]
+fn a_gateway_that_starts_alone_merges_its_readings_with_the_sites_time() {
+    for offset_ms in [7_200_000, -7_200_000] {
+        let mut world = site(false);
+        world.cluster.isolate(&[LONE]);
+        world.cut_power(LONE);
+        world.cluster.machines[LONE].clock_offset_ms = offset_ms;
+        world.switch_on(LONE);
+        wait_alone(&mut world);
+        let (sensor, mut times) = (connected_at(&mut world, LONE, "sensor"), Vec::new());
+        for identifier in [1, 2] {
+            times.push(runtime::wall_ms());
+            world.request(sensor, &publish(false, 2, "oven", identifier, "99"));
+            // A time server answers.
+            world.cluster.machines[LONE].clock_offset_ms = 0;
+            world.passes(2);
+        }
+        heal(&mut world);
+        let stored = world.records("sensors");
+        assert_eq!(stored.len(), 2);
+        for (record, time) in stored.iter().zip(times) {
+            assert!(record.timestamp.abs_diff(time) < 500, "{record:?} is from {time}");
+            assert!(record.headers.iter().all(|(name, _)| !name.contains("local")));
+        }
+    }
 }

@@ -82,11 +82,12 @@ impl Scene {
                 "{what} is stored {count} times"
             );
             let Some(first) = copies.first().filter(|_| sent.len() == 1) else { continue };
-            let late_ms =
-                first.timestamp - self.world.cluster.machines[gateway].clock_offset_ms - sent_ms;
+            // The merge gives the site's time to the readings of a gateway that has started alone.
+            let errors_ms = [0, self.world.cluster.machines[gateway].clock_offset_ms];
+            let late_ms = errors_ms.map(|error_ms| first.timestamp - error_ms - sent_ms);
             require!(
-                (0..STORED_WITHIN_MS * 4).contains(&late_ms),
-                "{what} has a time {late_ms} ms later"
+                late_ms.iter().any(|it| (0..STORED_WITHIN_MS * 4).contains(it)),
+                "{what} has a time {late_ms:?} ms later"
             );
             if at < GATEWAYS {
                 let before = last.insert(topic, first.offset);

@@ -40,7 +40,7 @@ use crate::catalog;
 use crate::shared::Shared;
 use chain::Chain;
 use settle::Merged;
-use weir_client::{AlarmLink, LocalResult, OpenCut, RecordCursor, Result, fetch_own};
+use weir_client::{AlarmLink, Dating, LocalResult, OpenCut, RecordCursor, Result, fetch_own};
 use weir_net::Backoff;
 use weir_net::runtime::{sleep, within};
 use weir_schema::STACK_BYTES;
@@ -54,6 +54,10 @@ const TICK: Duration = Duration::from_millis(250);
 const PAUSE_MIN: Duration = Duration::from_secs(5);
 const PAUSE_MAX: Duration = Duration::from_secs(600);
 
+/// The time by which a reading in doubt can precede the last one of a replica. One that seems older
+/// is from a clock that was set back.
+const IN_DOUBT_MS_MAX: i64 = 30_000;
+
 /// The number of sensors, and of result keys, that are remembered for settling.
 const KEYS_MAX: usize = 10_000;
 
@@ -63,15 +67,19 @@ pub type DestinationOf = fn(&Record<'_>) -> Option<String>;
 /// A topic and a record key.
 type TopicKey = (String, Option<Vec<u8>>);
 
+type Timestamps = BTreeMap<TopicKey, (i64, Option<Dating>)>;
+
 struct Run<'a> {
     shared: &'a Shared,
     link: &'a AlarmLink,
     destination_of: DestinationOf,
     cut: OpenCut,
     /// The timestamp of each sensor's last reading in this cut.
-    heard: BTreeMap<TopicKey, i64>,
+    heard: Timestamps,
     /// The timestamp of each key's last result that was sent.
-    sent: BTreeMap<TopicKey, i64>,
+    sent: Timestamps,
+    /// That of the latest reading, from which results get their timestamps.
+    dating: Option<Dating>,
 }
 
 /// Starts the thread when a cut begins, if the site has queries.
@@ -109,7 +117,10 @@ async fn run_cuts(shared: &Shared, link: &AlarmLink, destination_of: Destination
     while let Some(cut) = link.cut() {
         let (mut run, mut chain) = (Run::new(shared, link, destination_of, cut), None);
         run.serve(&mut chain).or(link.changed(Some(cut))).await;
-        let Run { heard, sent, .. } = run;
+        let correction = link.correction();
+        let [heard, sent] = [run.heard, run.sent].map(|all| {
+            all.into_iter().map(|(key, (time, it))| (key, correction.redate(time, it))).collect()
+        });
         unsettled.iter_mut().for_each(|earlier| earlier.forget(&sent));
         unsettled.extend(chain.map(|chain| Merged::new(chain, heard, sent)));
         settle::all(shared, link, &mut unsettled).or(link.changed(None)).await;
@@ -119,7 +130,8 @@ async fn run_cuts(shared: &Shared, link: &AlarmLink, destination_of: Destination
 
 impl<'a> Run<'a> {
     fn new(shared: &'a Shared, link: &'a AlarmLink, of: DestinationOf, cut: OpenCut) -> Run<'a> {
-        Run { shared, link, destination_of: of, cut, heard: BTreeMap::new(), sent: BTreeMap::new() }
+        let (heard, sent, dating) = Default::default();
+        Run { shared, link, destination_of: of, cut, heard, sent, dating }
     }
 
     /// Runs the alarms, and never returns. They are loaded again after a fault that may pass.
@@ -156,13 +168,15 @@ impl<'a> Run<'a> {
     ) -> Result<()> {
         let mut last = BTreeMap::new();
         chain.catch_up(&mut |result| keep_last(&mut last, result)).await?;
+        let caught_up = last.clone();
         let mut offset = self.cut.records_from;
         let mut is_replaying = is_resumed;
         let mut wait = Duration::ZERO;
         while !chain.lacks_memory() || Instant::now() < retry_at {
             let covered = self.read(chain, &mut offset, wait).await?;
-            let mut results = Vec::new();
-            chain.work(covered, &mut |result| results.push(result)).await?;
+            let (mut results, dating) = (Vec::new(), self.dating);
+            chain.work(covered, &mut |it| results.push(LocalResult { dating, ..it })).await?;
+            results.retain(|it| !is_repeated(it, &caught_up));
             if is_replaying {
                 results.drain(..).for_each(|result| keep_last(&mut last, result));
                 is_replaying = covered == LONG_AGO;
@@ -170,10 +184,12 @@ impl<'a> Run<'a> {
             if !is_replaying {
                 self.shared.set_alarms_alone(Some(chain.alarms()));
                 let mut last: Vec<_> = std::mem::take(&mut last).into_values().collect();
-                last.retain(|it| self.sent.get(&topic_key(it)) != Some(&it.timestamp));
+                last.retain(|it| {
+                    self.sent.get(&topic_key(it)).is_none_or(|sent| sent.0 != it.timestamp)
+                });
                 last.sort_by_key(|it| it.timestamp);
                 for result in last.into_iter().chain(results) {
-                    remember(&mut self.sent, topic_key(&result), result.timestamp);
+                    remember(&mut self.sent, topic_key(&result), (result.timestamp, result.dating));
                     self.link.send(LocalResult { cut: Some(self.cut.id), ..result }).await;
                 }
             }
@@ -202,7 +218,8 @@ impl<'a> Run<'a> {
                     && chain.push(&topic, record.timestamp, &record.data)
                 {
                     let key = (topic, record.data.key.map(Vec::from));
-                    remember(&mut self.heard, key, record.timestamp);
+                    self.dating = Dating::of(&record.data);
+                    remember(&mut self.heard, key, (record.timestamp, self.dating));
                 }
             }
         }
@@ -216,6 +233,14 @@ impl<'a> Run<'a> {
 
 fn topic_key(result: &LocalResult) -> TopicKey {
     (result.topic.clone(), result.key.clone())
+}
+
+/// Readings that were in doubt when the cut began can be both in a replica and in the local store.
+fn is_repeated(result: &LocalResult, caught_up: &BTreeMap<TopicKey, LocalResult>) -> bool {
+    caught_up.get(&topic_key(result)).is_some_and(|last| match last.timestamp - result.timestamp {
+        0 => last.value == result.value,
+        age_ms => (0..IN_DOUBT_MS_MAX).contains(&age_ms),
+    })
 }
 
 /// Keeps only a key's last result, since the earlier ones are over.

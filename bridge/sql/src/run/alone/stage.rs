@@ -306,7 +306,7 @@ impl Output for Results {
         let fits = meter.keep(bytes);
         if fits {
             let (topic, timestamp) = (self.topic.clone(), emitted.time);
-            self.pending.push(LocalResult { cut: None, topic, timestamp, key, value });
+            self.pending.push(LocalResult { topic, timestamp, key, value, ..Default::default() });
             self.bytes += bytes;
         }
         fits

@@ -7,7 +7,7 @@ use crate::cut::tasks::alarms::is_from_alarm;
 use crate::delivery::{Delivery, entry, header_of};
 use crate::net::context::Context;
 use std::collections::VecDeque;
-use weir_client::{Error, headers, record_timestamp};
+use weir_client::{Correction, Dating, Error, headers, record_timestamp};
 use weir_packet::slab::Key;
 use weir_protocol::batch::{Header, Record};
 use weir_protocol::small::SmallSet;
@@ -47,18 +47,19 @@ impl Commands {
     }
 
     /// Notes an entry of the local log.
-    pub fn note(&mut self, context: &Context, (batch, record, offset): (&Header, &Record, i64)) {
+    pub fn note(&mut self, context: &Context, entry: (&Header, &Record, i64), by: Correction) {
+        let (batch, record, offset) = entry;
         let Some(message) = record.value.filter(|_| is_from_alarm(record)).and_then(entry::decode)
         else {
             return;
         };
-        let sent_ms = record_timestamp(batch, record.timestamp_delta);
+        let time = by.redate(message.time, Dating::of(record));
         let connected = header_of(record, headers::LOCAL_GROUPS).unwrap_or_default();
         self.open.push_back(Command {
-            id: CommandId::of(&message),
+            id: CommandId { time, ..CommandId::of(&message) },
             topic: message.topic.into(),
             offset,
-            time_ms: message.time.min(sent_ms),
+            time_ms: time.min(by.apply(record_timestamp(batch, record.timestamp_delta))),
             is_retained: message.retain,
             connected: Mark::receivers(&String::from_utf8_lossy(connected)).collect(),
         });

@@ -20,7 +20,8 @@ use crate::session::{WILL, parse_exchange};
 use futures_lite::future;
 use std::collections::HashMap;
 use std::time::Duration;
-use weir_client::{Error, headers, record_timestamp};
+use weir_client::headers::{LOCAL_CLOCK, LOCAL_GROUPS, LOCAL_TO};
+use weir_client::{Dating, Error, headers, record_timestamp};
 use weir_packet::slab::Key;
 use weir_protocol::batch::{self, Record};
 use weir_protocol::local;
@@ -64,7 +65,7 @@ impl Messages {
         while std::mem::take(&mut has_more) {
             let fetched = context.store().read(local::LOG, next, Duration::ZERO).await?;
             next = each_record(&fetched, next, |_, record, offset| {
-                has_more = header_of(record, headers::LOCAL_TO).is_some();
+                has_more = header_of(record, LOCAL_TO).is_some();
                 if has_more {
                     entries.note_doubt(record, offset);
                 }
@@ -128,7 +129,7 @@ impl Messages {
             search.open_topics(context, records, writer).await?;
         }
         let mut each = |batch: &_, record: &Record, offset| {
-            self.commands.note(context, (batch, record, offset));
+            self.commands.note(context, (batch, record, offset), self.correction);
             search.note_entry((record, offset), &unreleased, entries);
         };
         let mut from = next.log;
@@ -160,8 +161,9 @@ impl Messages {
                 let mark = Mark::text(self.cut.id, offset);
                 let clears = record.value.is_some_and(<[u8]>::is_empty)
                     && header_of(record, headers::RETAIN).is_some();
+                let timestamp = record_timestamp(batch, record.timestamp_delta);
                 let record = NewRecord {
-                    timestamp: record_timestamp(batch, record.timestamp_delta),
+                    timestamp: self.correction.redate(timestamp, Dating::of(record)),
                     key: record.key.unwrap_or_default(),
                     // A gateway that has started alone did not know whether the topic is compacted.
                     value: record.value.filter(|_| !clears || !self.writer.is_compacted(topic)),
@@ -267,7 +269,8 @@ impl Messages {
         let Some(message) = record.value.and_then(entry::decode) else { return };
         if is_from_alarm(record) {
             // Its receivers get no older command from the site.
-            self.conflicts.local(&message, offset, None, false);
+            let time = self.correction.redate(message.time, Dating::of(record));
+            self.conflicts.local(&Message { time, ..message }, offset, None, false);
             return;
         }
         let message = Message { time: self.correction.apply(message.time), ..message };
@@ -287,13 +290,13 @@ impl Messages {
             return;
         }
         let mut mark = Mark::text(self.cut.id, offset);
-        let groups = header_of(record, headers::LOCAL_GROUPS).unwrap_or_default();
+        let groups = header_of(record, LOCAL_GROUPS).unwrap_or_default();
         mark.push_str(&String::from_utf8_lossy(groups));
         context.peek().delivery().add_receivers((message.topic, offset), moved, &mut mark);
         let read_to = self.site.unread.end.to_string();
         let headers = &mut marked(record, &mark);
         headers.push((headers::MERGE_READ_TO, Some(read_to.as_bytes())));
-        let timestamp = context.site_ms() + self.correction.by_ms;
+        let timestamp = context.site_ms() + self.correction.by_ms();
         let value = Some(&entry::encode(&message)[..]);
         self.writer.push(context, LOG, &NewRecord { timestamp, key: b"", value, headers });
     }
@@ -332,7 +335,7 @@ impl Messages {
 
 /// The headers with which a local record enters the site.
 fn marked<'a>(record: &Record<'a>, mark: &'a str) -> Vec<Header<'a>> {
-    let is_local = |name: &str| matches!(name, headers::LOCAL_TO | headers::LOCAL_GROUPS);
+    let is_local = |name: &str| matches!(name, LOCAL_TO | LOCAL_GROUPS | LOCAL_CLOCK);
     let kept = record.headers.iter().filter(|(name, _)| !is_local(name));
     kept.chain([(headers::MERGED, Some(mark.as_bytes()))]).collect()
 }

@@ -136,7 +136,7 @@ async fn merge(
     let (sessions, own) = sessions.finish();
     let rejoin = Rejoin { producer, topics, log, sessions, own, time };
     context.hub().join_site(rejoin, &|unsure| conflicts.heard(cut, unsure));
-    context.peek().counters().alarms().set_cut(None);
+    context.peek().counters().alarms().end_cut(correction);
     let seconds = runtime::elapsed(began).as_secs_f32();
     log::info!("mqtt: this gateway is back in its site: merged {count} records in {seconds:.1} s");
     start::follow_site(context, unfinished::Unfinished::default());

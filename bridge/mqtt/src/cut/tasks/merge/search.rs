@@ -139,7 +139,7 @@ impl Search {
         let spread_ms = context.site().clock_spread_ms;
         let first_ms =
             self.first_readings_ms.get(topic).map_or(self.first_ms, |ms| self.first_ms.min(*ms));
-        let from_ms = first_ms + self.correction.by_ms.min(0) - spread_ms - MARGIN_MS;
+        let from_ms = first_ms + self.correction.by_ms().min(0) - spread_ms - MARGIN_MS;
         let end = context.client().log_end(topic, index).await?;
         let found = context.client().offset_at(topic, index, from_ms.max(0)).await?;
         Ok(if found < 0 { end } else { found })
