@@ -1,6 +1,6 @@
 //! Queries across restarts, restores and changes to their topics, and their limits and idle cost.
 
-use crate::queries::operator::{Operator, eventually, gateway, started};
+use crate::queries::operator::{Operator, eventually, gateway, now_ms, started};
 use serde_json::json;
 use std::fs;
 use std::time::Duration;
@@ -38,6 +38,23 @@ fn await_no_flushes(gateway: &Gateway) {
         flushes() - before
     };
     eventually(in_an_interval, |count| *count == 0);
+}
+
+#[test]
+fn a_restart_without_open_windows_opens_no_written_one_again() {
+    let (mut gateway, operator) = started(gateway("queries-closed-window"));
+    operator.weir("topic create readings -p 1");
+    operator.sql(
+        "CREATE TABLE sums AS SELECT key, SUM(value) AS n FROM readings
+           WINDOW TUMBLING (SIZE 1 SECOND, GRACE PERIOD 1 SECOND) GROUP BY key",
+    );
+    let time = now_ms();
+    operator.write_at("readings", 0, &[(time, "k", b"1")]);
+    operator.await_numbers("sums", &[1]);
+    gateway.restart();
+    operator.write_at("readings", 0, &[(time, "k", b"2")]);
+    operator.await_status("sums", json!({"late": 1}));
+    operator.await_numbers("sums", &[1]);
 }
 
 #[test]

@@ -346,7 +346,7 @@ impl<'s> Session<'s> {
     async fn start_queries(&mut self) -> Result<(), End> {
         let mut loading = Vec::new();
         for (index, entry) in self.entries.iter_mut().enumerate() {
-            if entry.start(&self.client, self.shared).await && entry.committed().state_bytes > 0 {
+            if entry.start(&self.client, self.shared).await && entry.may_have_saved_state() {
                 loading.push((entry.query().id.to_be_bytes(), index));
             }
         }

@@ -89,6 +89,13 @@ impl Entry {
         self.running.is_some()
     }
 
+    /// The committed size is no proof of an empty state, because it leaves out the clocks. Those
+    /// remember which windows have been written.
+    pub fn may_have_saved_state(&self) -> bool {
+        let has_state = self.running.as_ref().is_some_and(|it| it.task.plan().has_state());
+        self.committed.state_bytes > 0 || has_state && self.committed.clock.is_some()
+    }
+
     /// Applies a record of the state's partition.
     pub fn load(&mut self, key: &[u8], value: Option<&[u8]>) {
         let saved = value
