@@ -67,6 +67,8 @@ use weir_rollout::Trials;
 
 /// The interval between checks for stalled and idle connections.
 const PROGRESS_CHECK_SECONDS: u32 = 5;
+/// The interval at which freed memory is returned even without a peak, as after startup.
+const TRIM_SECONDS: u32 = 20;
 /// Seconds without progress after which a partial frame or an unread response closes the
 /// connection.
 const STALL_SECONDS_MAX: u32 = 60;
@@ -363,12 +365,14 @@ impl Driver {
             peers.set_clock(self.wall_clock.trusted_ms());
         }
         let seconds = u32::try_from(self.clock.now().0 / 1_000_000_000).unwrap_or(u32::MAX);
-        shared.seconds.set(seconds);
+        // A busy gateway can miss a second.
+        let before = shared.seconds.replace(seconds);
+        let is_due = |interval: u32| before / interval != seconds / interval;
         if shared.budget.is_backlogged() {
             shared.budget.wake_all();
         }
         let short = shared.is_short_of_memory();
-        if short || seconds.is_multiple_of(PROGRESS_CHECK_SECONDS) {
+        if short || is_due(PROGRESS_CHECK_SECONDS) {
             let stall_max = if short { STALL_SECONDS_SHORT } else { STALL_SECONDS_MAX };
             for route in shared.routes.borrow().values() {
                 if let Route::Socket(socket) = route {
@@ -376,7 +380,7 @@ impl Driver {
                 }
             }
         }
-        shared.release_memory();
+        shared.release_memory(is_due(TRIM_SECONDS));
     }
 }
 

@@ -132,12 +132,11 @@ impl Shared {
         }
     }
 
-    /// Returns freed memory to the system after a peak of requests or responses. It also does so
-    /// every 20 s, because startup frees a lot.
-    pub(super) fn release_memory(&self) {
+    /// Returns freed memory to the system after a peak of requests or responses, or when due.
+    pub(super) fn release_memory(&self, is_due: bool) {
         let held = self.unsent_bytes.get() + self.budget.used();
         let most = self.held_bytes_peak.get().max(held);
-        let done = most - held >= GIVE_BACK_BYTES || self.seconds.get().is_multiple_of(20);
+        let done = most - held >= GIVE_BACK_BYTES || is_due;
         if done {
             trim_heap();
         }
