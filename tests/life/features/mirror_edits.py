@@ -63,6 +63,7 @@ def delete_at_the_centre(life):
     # The model expects the markers of a restore for good.
     if is_whole and not life.restores and life.centre.metadata([name]).topics[0].partitions:
         life.note(f"the centre deletes {name}")
+        life.has_deleted_at_centre = True
         life.centre.call(None, "DeleteTopics", 4, lambda it: it.responses[0], topic_names=[name])
         write_readable(life)
         mirror.wait_for_mirror(life)

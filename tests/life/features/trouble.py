@@ -63,6 +63,7 @@ def prepare_losses(life):
     # A function that returns the latest fleet report, if the site sends them often enough.
     life.read_report = lambda: None
     life.has_replaced_card = False
+    life.has_deleted_at_centre = False
 
 
 @trouble()
@@ -83,6 +84,8 @@ def records_may_have_been_lost(life):
             yield from possible(*labels)
     if life.restores or life.has_replaced_card:
         yield from possible("QUEUE LOSS")
+    if life.has_deleted_at_centre:
+        yield from possible("MIRROR RESENT")
 
 
 @trouble()
