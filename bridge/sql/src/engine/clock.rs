@@ -254,7 +254,7 @@ impl Clock {
         new.standing == Standing::Ahead && self.sensors().iter().any(is_right)
     }
 
-    /// Whether only the gateway's own timestamps have moved it, which are never late.
+    /// Whether only the gateway's own timestamps have moved it. Only on a site can they be late.
     pub fn is_exact(&self) -> bool {
         self.sensors().iter().all(|it| it.standing == Standing::Exact)
     }

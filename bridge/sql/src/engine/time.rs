@@ -7,6 +7,7 @@
 //! | a reading that would be late | is |
 //! |---|---|
 //! | merged after a cut | set aside, since the row of its window has been written |
+//! | on a site, and no older than its sensor's last | set aside: a failover has held it up |
 //! | stamped by the gateway, or right by its clock | taken: the key's clock was wrong |
 //! | still far behind after a minute of late ones | taken: the sensor's clock was set back |
 //! | any other | set aside |
@@ -22,6 +23,9 @@ pub const PUNCTUAL_MS: i64 = 5_000;
 
 /// A sensor starts over after this many late readings in a row, over at least this time.
 const SET_BACK_AFTER: (u16, i64) = (3, 60_000);
+
+/// On a site, a reading of a sensor that a clock does not know may have been held up for this long.
+const HELD_UP_MS_MAX: i64 = 60_000;
 
 /// A key without open entries is remembered for this many times their length, so that a straggler
 /// is late instead of starting its window again.
@@ -122,8 +126,14 @@ impl Steps<'_> {
     ) -> bool {
         let new = self.sighting;
         let (count, lasted) = clock.note_late(&new);
-        let is_right = new.standing == Standing::Exact
-            || new.standing == Standing::Punctual && seen > new.stamp + PUNCTUAL_MS;
+        let is_held_up = self.plan.expects_merges
+            && match clock.last(&new) {
+                Some((last, _)) => last <= time,
+                None => seen.saturating_sub(late_from) <= HELD_UP_MS_MAX,
+            };
+        let is_right = !is_held_up
+            && (new.standing == Standing::Exact
+                || new.standing == Standing::Punctual && seen > new.stamp + PUNCTUAL_MS);
         // If the timestamps are the sensor's own, one old straggler makes the late readings span a
         // minute. But at that pace, the next reading is on time.
         let is_catching_up = || {

@@ -71,6 +71,21 @@ fn the_windows_of_a_sensor_that_was_cut_off_are_written_at_the_merge() {
 }
 
 #[test]
+fn a_reading_that_a_failover_has_held_up_writes_no_second_row() {
+    for (group, sensor) in [("GROUP BY key", "a"), ("", "a"), ("", "b")] {
+        let sql = format!("SELECT SUM(value) AS n FROM t WINDOW TUMBLING (SIZE 1 MINUTE) {group}");
+        let mut query = Query::new(&sql);
+        query.hear(0, 10, "a", "1").until(NOW + 100_000);
+        let (stamp, arrival) = (NOW + 59_000, Some(NOW + 100_000));
+        let receipt =
+            Receipt { stamp, is_stamped: true, is_merged: false, arrival, frontier: LONG_AGO };
+        query.receive(0, (receipt, None), sensor, Some(b"2")).until(NOW + 900_000);
+        assert!(query.results[0].contains(r#""n":1"#), "{:?}", query.results);
+        assert_eq!(query.results[1..], ["late"], "{sql}");
+    }
+}
+
+#[test]
 fn a_merged_reading_replaces_no_newer_value() {
     let check = |sql: &str, expected: &[&str]| {
         let mut query = Query::new(sql);
