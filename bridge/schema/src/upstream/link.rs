@@ -30,6 +30,8 @@ const PROBE_PAUSE_MAX: Duration = Duration::from_secs(600);
 const NO_ENDPOINT: &str = "is schemas.upstream the registry's base URL?";
 /// The pause after a failure that needs an operator, such as a rejected password.
 const REJECTED_PAUSE: Duration = Duration::from_secs(5);
+/// A transient failure that takes less time causes no pause.
+const QUICK: Duration = Duration::from_secs(2);
 /// Limits on the responses that [`Link::get_cached`] remembers.
 const CACHED_MAX: usize = 128;
 const CACHED_BYTES_MAX: usize = 4 << 10;
@@ -181,9 +183,13 @@ impl Link {
                 failure.reason
             );
         }
-        // A failure that was quick costs little to repeat, and the link may be back immediately.
-        let pause =
-            if failure.cause == Cause::Rejected { REJECTED_PAUSE } else { started.elapsed() };
+        // A failure that was quick costs little to repeat. It may also concern only one subject,
+        // and even a short pause would then fail the next one's request every time.
+        let pause = match (failure.cause, started.elapsed()) {
+            (Cause::Rejected, _) => REJECTED_PAUSE,
+            (Cause::Transient, elapsed) if elapsed < QUICK => Duration::ZERO,
+            (_, elapsed) => elapsed,
+        };
         let response = unavailable(&failure.reason);
         *outage = Some(Outage { failure, retry_at: Instant::now() + pause });
         Err(response)
