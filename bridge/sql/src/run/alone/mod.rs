@@ -176,7 +176,8 @@ impl<'a> Run<'a> {
             let covered = self.read(chain, &mut offset, wait).await?;
             let (mut results, dating) = (Vec::new(), self.dating);
             chain.work(covered, &mut |it| results.push(LocalResult { dating, ..it })).await?;
-            results.retain(|it| !is_repeated(it, &caught_up));
+            // After a start, nothing is in doubt, and the clock may be a little behind.
+            results.retain(|it| dating.is_some() || !is_repeated(it, &caught_up));
             if is_replaying {
                 results.drain(..).for_each(|result| keep_last(&mut last, result));
                 is_replaying = covered == LONG_AGO;
