@@ -27,12 +27,16 @@ LAST_SAMPLES = 40
 CHART_READINGS = 500
 
 
+@hook(Event.CONFIGURE)
+def begin_with_even_histories(life):
+    life.has_uneven_history = False
+
+
 @hook(Event.CONFIGURE, needs="aged")
 def install_aged_data(life):
     # A centre that several lives share would take their gateways for the same site.
     life.aged = aging.install(life.site, life.addresses, is_shared=not life.options.centre)
     life.history.old_ends = {series.topic: series.count for series in (LARGE, METER)}
-    life.has_uneven_history = False
     life.sampler = random.Random(f"{life.seed}/samples")
     life.note(f"the gateways have the readings of {LARGE.topic} from {life.aged.start} on")
 
@@ -51,7 +55,11 @@ def keep_wrapping(life):
 def history_may_give_way(life):
     if written_bytes(life) > NOTICEABLE_BYTES:
         yield from possible("HISTORY SHRINKING")
-    if has_uneven_history(life):
+
+
+@trouble()
+def full_logs_may_keep_different_histories(life):
+    if ("aged" in life.features or life.has_filled_log) and has_uneven_history(life):
         yield from possible("SHORT HISTORY")
 
 
