@@ -53,9 +53,11 @@ def launch_new(gateway, token):
     settings = {
         "node.data": gateway.data,
         "cluster.join": token,
-        "flash.bytes": config["flash"]["bytes"],
         "peer.advertise": host_port(gateway.relay or gateway.peer),
     }
+    # With other slots, the same number of bytes holds another amount of history.
+    for key in config["flash"].keys() & {"bytes", "slot_bytes"}:
+        settings[f"flash.{key}"] = config["flash"][key]
     for name in ["kafka", "mqtt", "http", "peer"] + ["schemas"] * ("schemas" in config):
         settings[f"{name}.listen"] = host_port(getattr(gateway, name))
     command = [gateway.site.weir, "serve", *(f"--set={key}={it}" for key, it in settings.items())]
