@@ -24,7 +24,8 @@ pub struct Chain {
     state_bytes_max: usize,
     /// Each comes after those that it reads.
     stages: Vec<Stage>,
-    /// The partitions that they read, each with the end of its replica when they were loaded.
+    /// The partitions that they read, each with the offset at which they began. The site may
+    /// replace later records of a replica, since those need not have been committed.
     sources: Vec<FetchFrom>,
     lacks_memory: bool,
     has_lost_query: bool,
@@ -78,9 +79,9 @@ impl Chain {
     /// Reads what the site has stored since the last commit.
     pub async fn catch_up(&mut self, send: &mut dyn FnMut(LocalResult)) -> Result<()> {
         for stage in &mut self.stages {
-            for end in stage.open_replicas(&self.node).await {
-                self.sources.retain(|it| it.topic != end.topic || it.partition != end.partition);
-                self.sources.push(end);
+            for new in stage.open_replicas(&self.node).await {
+                self.sources.retain(|it| it.topic != new.topic || it.partition != new.partition);
+                self.sources.push(new);
             }
         }
         self.work(LONG_AGO, send).await?;

@@ -134,10 +134,10 @@ impl Stage {
     }
 
     /// Opens the replicas of its inputs, which its next turns read. Returns each partition with the
-    /// offset at which its replica ends.
+    /// offset at which they begin.
     pub async fn open_replicas(&mut self, node: &Arc<dyn LocalNode>) -> Vec<FetchFrom> {
         self.task.finish_loading();
-        let mut ends = Vec::new();
+        let mut starts = Vec::new();
         for index in 0..self.task.cursors().len() {
             let cursor = &self.task.cursors()[index];
             let (input, partition) =
@@ -151,9 +151,9 @@ impl Stage {
             let offset = self.task.cursors()[index].position().offset;
             let replica = Replica::open(node, FetchFrom::new(topic, partition, offset)).await;
             self.replicas.push(replica.ok());
-            ends.push(FetchFrom::new(topic, partition, end.max(offset)));
+            starts.push(FetchFrom::new(topic, partition, offset));
         }
-        ends
+        starts
     }
 
     pub fn hear_only(&mut self, gateway: u8) {
