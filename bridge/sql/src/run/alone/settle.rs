@@ -21,6 +21,7 @@ use super::chain::Chain;
 use super::{TopicKey, load, topic_key};
 use crate::catalog::Progress;
 use crate::run::clock::LONG_AGO;
+use crate::run::task::MERGE_PAUSE_MS;
 use crate::shared::Shared;
 use weir_client::headers::{MERGED, PAST};
 use weir_client::{AlarmLink, FetchFrom, LocalResult, OwnedRecord, Replica, Result, fetch_own};
@@ -33,6 +34,10 @@ const SETTLED_AFTER: Duration = Duration::from_secs(3_600);
 
 /// The time that a result takes through the site's queries once the first has committed it.
 const COMMITTED_WITHIN: Duration = Duration::from_secs(5);
+
+/// The same after a merged reading, whose result the site holds back until all merges have paused.
+const RELEASED_WITHIN: Duration =
+    COMMITTED_WITHIN.saturating_add(Duration::from_millis(MERGE_PAUSE_MS as u64));
 
 /// The time for which this gateway's list of alarms stands in for the site's, which waits for the
 /// end of the merge before it raises any.
@@ -68,6 +73,8 @@ pub(super) struct Merged {
     /// The ends of the readings that the alarms have got.
     causes: Vec<FetchFrom>,
     corrections: BTreeMap<TopicKey, Correction>,
+    /// The time at which a merged reading of any gateway was last seen.
+    merged_at: Instant,
 }
 
 /// Removes each cut once it is settled. A call that is cancelled may be repeated.
@@ -96,7 +103,19 @@ impl Merged {
     ) -> Merged {
         let (sources, (followed, agreed, outputs, causes, corrections)) =
             (chain.sources().cloned().collect(), Default::default());
-        Merged { chain, heard, followed, sent, agreed, sources, outputs, causes, corrections }
+        let merged_at = Instant::now();
+        Merged {
+            chain,
+            heard,
+            followed,
+            sent,
+            agreed,
+            sources,
+            outputs,
+            causes,
+            corrections,
+            merged_at,
+        }
     }
 
     /// Leaves the keys that have got results in a later cut to that one.
@@ -157,11 +176,15 @@ impl Merged {
             let OwnedRecord { key, value, timestamp, .. } = &record;
             let headers = record.headers.iter().filter(|_| !record.is_external);
             let mut headers: Vec<_> = headers.map(|(name, it)| (&**name, it.as_deref())).collect();
+            let is_merged = headers.iter().any(|(name, _)| *name == MERGED);
+            if is_merged {
+                self.merged_at = Instant::now();
+            }
             let sensor = (from.topic.clone(), key.as_deref().map(Vec::from));
             let mut is_newer = self.heard.get(&sensor).map_or(is_table, |heard| timestamp > heard);
             if is_newer && !is_table {
                 // Merges add readings out of order. The newest counts as if it had been heard here.
-                let is_merged = headers.extract_if(.., |(name, _)| *name == MERGED).count() > 0;
+                headers.retain(|(name, _)| *name != MERGED);
                 let newest = self.followed.entry(sensor).or_insert(*timestamp);
                 is_newer = !is_merged || timestamp >= newest;
                 *newest = *timestamp.max(newest);
@@ -226,8 +249,9 @@ impl Merged {
         for correction in corrections.values_mut().filter(|it| it.causes.iter().all(has_passed)) {
             correction.passed_at.get_or_insert_with(Instant::now);
         }
-        let is_due =
-            |it: &Correction| it.passed_at.is_some_and(|at| at.elapsed() >= COMMITTED_WITHIN);
+        let is_due = |it: &Correction| {
+            it.passed_at.is_some_and(|at| at.max(self.merged_at).elapsed() >= RELEASED_WITHIN)
+        };
         for (key, correction) in corrections.iter().filter(|(_, it)| is_due(it)) {
             link.send(correction.result.clone()).await;
             self.sent.remove(key);

@@ -13,7 +13,7 @@ use crate::run::clock::{LONG_AGO, TRANSIT_MS};
 use weir_client::{Client, gateway_slot};
 
 /// A merge is taken to be complete once none of its readings has arrived for this long.
-const MERGE_PAUSE_MS: i64 = 5_000;
+pub const MERGE_PAUSE_MS: i64 = 5_000;
 
 /// A silence that began this long before its alarm was created is that of a removed device.
 const GONE_AFTER_MS: i64 = 86_400_000;

@@ -10,6 +10,7 @@ mod records;
 mod supplied;
 mod time;
 
+pub use alarms::MERGE_PAUSE_MS;
 pub use fields::FieldUse;
 
 use std::rc::Rc;
