@@ -31,7 +31,7 @@ const MQTT: Layered = Layered {
     folder: "bridge/mqtt/src",
     path: "crate::",
     layers: &[
-        &["cut", "lazy_box"],
+        &["cut"],
         &["ingest"],
         &["clock", "devices", "safeguard", "status"],
         &["history", "rules", "sparkplug"],

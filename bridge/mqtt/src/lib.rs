@@ -41,7 +41,6 @@ mod encoding;
 mod history;
 mod hub;
 mod ingest;
-mod lazy_box;
 mod mode;
 mod net;
 mod notices;

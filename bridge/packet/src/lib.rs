@@ -14,6 +14,7 @@ pub mod client;
 mod codec;
 mod fields;
 pub mod filters;
+pub mod lazy_box;
 pub mod pattern;
 mod publish;
 mod reserved;

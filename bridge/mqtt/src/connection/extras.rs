@@ -3,11 +3,11 @@
 use super::oversize::Oversize;
 use super::{Allowance, ClaimedIdentity, Connection};
 use crate::cut::hash;
-use crate::lazy_box::Empty;
 use std::rc::Rc;
 use std::task::Waker;
 use std::time::Instant;
 use weir_packet::Version;
+use weir_packet::lazy_box::Empty;
 use weir_protocol::small::SmallMap;
 
 /// The number of topics in [`Extras::resent_states`]. Clients have fewer publishes in flight.

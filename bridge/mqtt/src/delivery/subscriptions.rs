@@ -5,8 +5,8 @@
 
 use super::groups::is_shared;
 use super::replay;
-use crate::lazy_box::LazyBox;
 use weir_packet::filters::{Options, is_match, memory_bytes};
+use weir_packet::lazy_box::LazyBox;
 
 pub(super) const PAGE_SIZE: u8 = 100;
 

@@ -60,11 +60,11 @@ pub(crate) use wills::{DueWill, Wills};
 
 use super::connection::access::Owner;
 use crate::ingest::{Part, PartitionHandle};
-use crate::lazy_box::LazyBox;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
+use weir_packet::lazy_box::LazyBox;
 use weir_packet::slab::Key;
 use weir_packet::{Version, Will};
 use weir_protocol::types::NodeId;

@@ -6,9 +6,9 @@ use std::ops::{Deref, DerefMut};
 /// A value that occupies only a pointer until it is first modified. Used for per-device state, of
 /// which there are many instances.
 #[derive(Debug)]
-pub(crate) struct LazyBox<T>(Option<Box<T>>);
+pub struct LazyBox<T>(Option<Box<T>>);
 
-pub(crate) trait Empty: Default + 'static {
+pub trait Empty: Default + 'static {
     const EMPTY: &'static Self;
 }
 
