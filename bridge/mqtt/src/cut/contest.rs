@@ -9,6 +9,9 @@
 //! | exists, or has ended | was not used during the cut | it is dropped |
 //! | its client was heard later | was used | it is dropped, and its connection is closed |
 //! | otherwise | was used | it gets a higher epoch, which ends the copy |
+//!
+//! The client may reach the copy after the merge has read it. That gateway then answers with a
+//! still higher epoch, so the result is the same as if the client had come a moment earlier.
 
 use super::Correction;
 use super::alone::Alone;

@@ -185,11 +185,9 @@ impl Hub {
     }
 
     fn keep_contested(&mut self, key: Key, copies: &SessionCopies, cut_since: Instant) {
-        let epoch = self.remote.outbid();
         let Some(session) = self.sessions.get_mut(key) else { return };
-        let rank = (std::mem::replace(&mut session.epoch, epoch), self.ingest.node());
+        let rank = (session.epoch, self.ingest.node());
         let was_adopted = self.remote.was_held_above(session.id, rank);
-        self.remote.hold(&session.client_id, session.id, epoch);
         if let Some((_, copy)) = copies.get(&session.client_id).filter(|it| it.1.id == session.id)
             && let Some((subscriber, record)) = session.subscriber.zip(copy.subscriber.as_ref())
         {
@@ -198,7 +196,7 @@ impl Hub {
         let is_old = |it: &Key| self.connections.get(*it).is_some_and(|it| it.since() < cut_since);
         let mourned = session.connection.filter(|it| was_adopted && is_old(it));
         let mourned = mourned.filter(|_| session.will.take().is_some());
-        self.sessions.store(key);
+        self.outbid(key);
         mourned.into_iter().for_each(|key| self.reject(key, WILL_PUBLISHED));
     }
 

@@ -216,9 +216,33 @@ impl Hub {
             && session.id == entry.session_id
             && entry.rank() > (session.epoch, self.ingest.node())
         {
-            self.abandon(key, Some(entry.node));
+            self.remote.note_held(entry.session_id, entry.rank());
+            match self.has_arrived_since(key, entry) {
+                true => self.outbid(key),
+                false => self.abandon(key, Some(entry.node)),
+            }
         }
         self.remote.on_record(seen);
+    }
+
+    /// Whether a merge has won a session without knowing that its client had just connected here.
+    /// Only this gateway knows the publishes of that connection, so the session must stay.
+    fn has_arrived_since(&self, key: Key, winner: &Entry) -> bool {
+        let Some(session) = self.sessions.get(key) else { return false };
+        let connection = session.connection.and_then(|it| self.connections.get(it));
+        let since_ms = connection.map_or(0, |it| self.mode.time_at(it.since(), self.clock));
+        let is_claimed = self.remote.leader(&session.client_id).is_some();
+        !is_claimed && (1..since_ms).contains(&winner.client_seen_ms)
+    }
+
+    /// Keeps a session with an epoch that ends its copies at other gateways.
+    pub(super) fn outbid(&mut self, key: Key) {
+        let Some(session) = self.sessions.get_mut(key) else { return };
+        session.epoch = self.remote.outbid();
+        self.remote.hold(&session.client_id, session.id, session.epoch);
+        self.sessions.notice_cut(self.clock.now);
+        self.sessions.store(key);
+        self.rewrite_session(key);
     }
 
     /// Brings this gateway's sessions and claims in line with the other gateways' new records.

@@ -4,11 +4,13 @@
 use super::scene::Scene;
 use crate::tests::seeds::for_each_seed;
 use crate::tests::site::GATEWAYS;
+use crate::tests::world::World;
 use std::time::Duration;
 
 /// More rounds than a QoS 2 publish takes, and than a merge does.
 const PUBLISH_ROUNDS: u64 = 16;
 const MERGE_ROUNDS: u64 = 220;
+const LAST_PASS_ROUNDS: u64 = 40;
 
 fn run(seed: u64) -> Result<(), String> {
     let mut scene = Scene::new(seed, seed.is_multiple_of(3));
@@ -53,6 +55,31 @@ fn run(seed: u64) -> Result<(), String> {
     scene.check()
 }
 
+/// The mobile clients leave a gateway while it finishes its merge, and go on publishing at once.
+fn move_as_the_merge_ends(seed: u64) -> Result<(), String> {
+    let mut scene = Scene::new(seed, true);
+    let one = scene.rng.below(GATEWAYS as u64) as usize;
+    scene.gather_at(one);
+    scene.passes_ms(1_000);
+    publish_everywhere(&mut scene);
+    scene.isolate(&[one]);
+    scene.passes_ms(12_000);
+    publish_everywhere(&mut scene);
+    scene.passes_ms(500);
+
+    scene.isolate(&[]);
+    let finishes = |world: &mut World| world.gateway(one).finishes_merge();
+    assert!(scene.world.wait_closely(Duration::from_secs(20), finishes));
+    scene.passes_rounds(LAST_PASS_ROUNDS);
+    move_away(&mut scene, one);
+    for _ in 0..2 * LAST_PASS_ROUNDS {
+        publish_everywhere(&mut scene);
+        scene.passes_rounds(3);
+    }
+    scene.heal();
+    scene.check()
+}
+
 pub(super) fn publish_everywhere(scene: &mut Scene) {
     for (at, sensor) in scene.sensors.iter_mut().enumerate() {
         let retain = scene.rng.percent(30);
@@ -74,6 +101,12 @@ pub(super) fn lasts(scene: &mut Scene, milliseconds: std::ops::Range<u64>) {
 #[test]
 fn a_fault_at_any_step_of_a_publish_or_a_merge_loses_and_repeats_nothing() {
     for_each_seed(6, run);
+}
+
+#[test]
+fn a_client_that_moves_while_its_gateway_wins_the_session_back_stores_nothing_twice() {
+    [13, 54, 59].into_iter().try_for_each(move_as_the_merge_ends).unwrap();
+    for_each_seed(3, move_as_the_merge_ends);
 }
 
 #[test]

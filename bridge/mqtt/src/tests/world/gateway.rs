@@ -78,6 +78,11 @@ impl Gateway {
         self.started().0.hub()
     }
 
+    /// Whether a merge is in its last pass. Unlike [`Gateway::hub`], this does not wake the hub.
+    pub fn finishes_merge(&self) -> bool {
+        self.started().0.peek().mode().holds_messages()
+    }
+
     fn started(&self) -> &(Rc<Context>, Rc<Net>) {
         self.started.get().expect("the gateway serves")
     }
