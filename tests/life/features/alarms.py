@@ -259,7 +259,12 @@ def commands_neither_repeat_nor_go_back(life):
             first = firsts.setdefault((command.edition, command.serial), command)
             if first is not command:
                 if not may_be_redelivered(life, first.arrival, command.arrival):
-                    raise Broken(f"{relay} is switched {command} twice")
+                    since = first.arrival.at
+                    crashes = [round(at - since, 1) for at in life.crash_times]
+                    raise Broken(
+                        f"{relay} is switched {command} twice, {command.arrival.at - since:.1f} s "
+                        f"apart; counted from the first, the crashes were at {crashes} s"
+                    )
                 continue
             if before := latest.get((command.edition, command.tank)):
                 if before.serial > command.serial:

@@ -1,5 +1,5 @@
 //! Writes and reads the [journal of commands](weir_client::commands), and looks after held
-//! commands. Without commands it does nothing.
+//! commands. Without downlinks it does nothing.
 
 use crate::net::context::Context;
 use crate::pipeline::Pipeline;
@@ -24,16 +24,22 @@ struct Task<'a> {
 pub(crate) async fn run(context: Rc<Context>) {
     let client = context.new_client();
     let mut task = Task { context: &context, client, has_topic: false, searched_to: 0 };
-    // A gateway that is cut off later could not look this up.
-    let mut needs_restore = true;
+    // A gateway that is cut off later could not look up the last restore.
+    let mut is_unprepared = true;
     loop {
         let has_held = context.peek().delivery().commands().clearances().take_held();
         let has_downlinks = !context.peek().delivery().downlinks().is_empty();
-        if has_held || has_downlinks && std::mem::take(&mut needs_restore) {
+        let is_first = has_downlinks && std::mem::take(&mut is_unprepared);
+        if has_held || is_first {
             task.find_decisions(has_held)
                 .await
                 .unwrap_or_else(|error| log::debug!("mqtt: {error}"));
             context.hub().resume_commands();
+        }
+        // A power cut repeats a command until its answer is stored, so that must not have to wait
+        // for the topic's creation.
+        if is_first {
+            task.has_topic = task.client.open_journal().await.is_ok();
         }
         let has_failed =
             task.write().await.inspect_err(|error| log::debug!("mqtt: {error}")).is_err();
