@@ -43,7 +43,7 @@ pub(super) struct Extras {
     pub claimed_identity: Option<Box<ClaimedIdentity>>,
     /// A response was withheld during an outage, so the client must reconnect when that ends.
     pub must_reconnect: bool,
-    /// The hashes of the topics whose retained message a resent QoS 1 publish has replaced.
+    /// The hashes of the topics on which a resent QoS 1 publish may have followed a newer one.
     pub resent_states: Vec<u64>,
     /// The limits from before a reload lowered them.
     pub kept_allowance: Option<Allowance>,
@@ -117,7 +117,7 @@ impl Connection {
         self.extras.must_reconnect = true;
     }
 
-    /// Notes that a resent QoS 1 publish has replaced the retained message of a topic.
+    /// Notes that a resent QoS 1 publish has become the last or the retained message of a topic.
     pub fn note_resent_state(&mut self, topic: &str) {
         let states = &mut self.extras.resent_states;
         states.drain(..states.len().saturating_sub(RESENT_STATES_MAX - 1));

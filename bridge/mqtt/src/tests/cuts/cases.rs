@@ -111,6 +111,30 @@ fn a_publisher_that_waits_for_the_site_is_sent_away_and_its_resends_are_stored_o
 }
 
 #[test]
+fn a_resend_from_before_the_cut_is_not_the_last_word_on_its_topic() {
+    for flags in [2, 3] {
+        let mut world = site(false);
+        let mut pump = Listener::subscribed(&mut world, 0, "pump", "level");
+        let sensor = connected_at(&mut world, 0, "sensor");
+        world.request(sensor, &publish(false, flags, "level", 9, "first"));
+        world.cluster.isolate(&[0]);
+        let both =
+            |flags| [(1, "old"), (2, "new")].map(|it| publish(false, flags, "level", it.0, it.1));
+        for packet in both(flags) {
+            world.send_only(sensor, &packet);
+            world.wait_at_most(Duration::from_secs(3), |_| false);
+        }
+        world.wait("the sensor is sent away", |world| world.has_ended(sensor));
+        let sensor = connected_at(&mut world, 0, "sensor");
+        world.send(sensor, &both(8 | flags).concat());
+        heal(&mut world);
+        assert_eq!(pump.drain(&mut world).last().unwrap(), "new");
+        let retained = Listener::subscribed(&mut world, 1, "late", "level").drain(&mut world);
+        assert_eq!(retained, ["new"][..usize::from(flags & 1)]);
+    }
+}
+
+#[test]
 fn a_resent_publish_is_delivered_once_if_only_its_record_reached_the_site() {
     const TOPICS: [&str; 4] = ["level/a", "level/b", "level/c", "level/d"];
     for (at, other) in [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)] {
