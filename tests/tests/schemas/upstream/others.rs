@@ -5,15 +5,16 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use super::access::administer;
-use super::{Registry, avro, envelope};
+use super::{Registry, avro, envelope, framed, rule};
 
 /// Changes the status and the body of a response, given the method and the path's segments.
 type Quirk = fn(&[&str], &mut (u16, Value));
 
-/// Returns the centre and the gateway.
-fn start(name: &str, quirk: Quirk) -> (Arc<Registry>, Registry) {
+/// Returns the centre and the gateway, whose configuration continues with `more`.
+fn start(name: &str, more: &str, quirk: Quirk) -> (Arc<Registry>, Registry) {
     let centre = Arc::new(Registry::started(&format!("{name}-centre"), ""));
     let (listener, weak) = (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::downgrade(&centre));
     let address = listener.local_addr().unwrap();
@@ -23,7 +24,7 @@ fn start(name: &str, quirk: Quirk) -> (Arc<Registry>, Registry) {
             respond(&stream, &centre, quirk);
         }
     });
-    let upstream = format!("upstream = 'http://{address}'\nupstream_timeout = '60s'");
+    let upstream = format!("upstream = 'http://{address}'\nupstream_timeout = '60s'\n{more}");
     (centre, Registry::started(name, &upstream))
 }
 
@@ -45,7 +46,7 @@ fn respond(mut stream: &TcpStream, centre: &Registry, quirk: Quirk) -> Option<()
 fn references_and_compatibility_checks_work_with_karapace() {
     /// Makes the gateway store a schema without its references, as earlier releases did.
     static HIDES_ALL: AtomicBool = AtomicBool::new(false);
-    let (centre, edge) = start("karapace", |request, response| match request {
+    let (centre, edge) = start("karapace", "", |request, response| match request {
         ["POST", "subjects", _] if response.0 == 200 => response.1["references"] = Value::Null,
         ["GET", "subjects", _, _, _] if HIDES_ALL.load(Ordering::SeqCst) => {
             response.1["references"] = Value::Null
@@ -82,7 +83,7 @@ fn references_and_compatibility_checks_work_with_karapace() {
 /// See "Schema Registry Authorization" in Redpanda's manual.
 #[test]
 fn ids_are_fetched_from_redpanda_without_trusting_the_clients_subject() {
-    let (centre, edge) = start("redpanda", |request, response| {
+    let (centre, edge) = start("redpanda", "", |request, response| {
         if let ["GET", "schemas", "ids", _, _] = request {
             *response = (403, json!({ "error_code": 403, "message": "Forbidden" }));
         }
@@ -108,7 +109,7 @@ fn the_guids_and_rules_of_confluent_reach_clients_also_offline() {
     fn guid(id: u64) -> String {
         format!("3c1f6a52-7d0e-4b19-9a44-{id:012}")
     }
-    let (centre, mut edge) = start("confluent", |request, response| {
+    let (centre, mut edge) = start("confluent", "", |request, response| {
         if request == ["GET", "schemas", "guids", &guid(2), "ids"] {
             *response = (200, json!([{ "context": ".", "id": 2 }]));
         } else if let Some(id) = response.1["id"].as_u64() {
@@ -130,4 +131,20 @@ fn the_guids_and_rules_of_confluent_reach_clients_also_offline() {
         let by_guid = edge.get(&format!("/schemas/guids/{}", guid(id)));
         assert_eq!(by_guid, edge.get(&format!("/schemas/ids/{id}")));
     }
+}
+
+#[test]
+fn a_subject_on_which_the_centre_fails_holds_up_no_other() {
+    static FAILS_ALL: AtomicBool = AtomicBool::new(true);
+    let (centre, edge) = start("failing", &(rule("a") + &rule("b")), |request, response| {
+        if FAILS_ALL.load(Ordering::SeqCst) || request.contains(&"a-value") {
+            std::thread::sleep(Duration::from_millis(200));
+            *response = (500, json!({ "error_code": 50001, "message": "Error in the backend" }));
+        }
+    });
+    let id = centre.register("b-value", &avro("n")) as u8;
+    ["a", "b"].iter().for_each(|topic| edge.publish(topic, [r#"{"n":7}"#]));
+    edge.reports("encode 2 MQTT messages", true);
+    FAILS_ALL.store(false, Ordering::SeqCst);
+    assert_eq!(edge.records("b", "%s", 1), [framed(id, 7)]);
 }
