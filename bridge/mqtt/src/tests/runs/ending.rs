@@ -6,6 +6,9 @@ use super::history::Message;
 use super::run::{Run, TOPICS};
 use weir_net::runtime;
 
+/// Time in which the gateways may send packets before the clients answer them.
+const ROUND_MS: u64 = 300;
+
 impl Run {
     pub fn finish(&mut self) -> Result<(), Violation> {
         self.calm()?;
@@ -40,6 +43,9 @@ impl Run {
             self.talk(0, &bytes)?;
             self.take_all()?;
         }
+        // A card's flush budget may delay an acknowledgement by up to a second: see KindToFlash.
+        self.world.passes_ms(1_000 - 2 * ROUND_MS);
+        self.take_all()?;
         self.read_store()?;
         self.store.check_complete(&self.history)?;
         self.wills.check_published(runtime::now())?;
@@ -51,7 +57,7 @@ impl Run {
         let mut before = None;
         while before != Some(self.packets_count) {
             before = Some(self.packets_count);
-            self.world.passes_ms(300);
+            self.world.passes_ms(ROUND_MS);
             for at in 0..self.clients.len() {
                 self.talk(at, &[])?;
                 while !self.clients[at].pending.is_empty() {
