@@ -30,6 +30,9 @@ const NOWHERE: Origin = Origin { source: Source::Log, offset: -1 };
 /// The number of connected clients that the entry of a command lists.
 const CONNECTED_MAX: usize = 1_000;
 
+/// The size from which the mark of a merged entry lists only subscribers that have moved.
+const MARK_BYTES_MAX: usize = 512;
+
 /// The site's partitions, as they are when a cut is merged.
 #[derive(Debug)]
 pub(crate) struct SiteLog {
@@ -87,20 +90,22 @@ impl Delivery {
         (arrival.entry(), receivers)
     }
 
-    /// Adds those of `among` to a mark that have acknowledged the entry at a local offset.
+    /// Adds the subscribers to a mark that have acknowledged the entry at a local offset. Those
+    /// that have not `moved` may still do so before the merge ends.
     pub fn add_receivers(
         &mut self,
         (topic, offset): (&str, i64),
-        among: &SmallSet<Key>,
+        moved: &SmallSet<Key>,
         mark: &mut String,
     ) {
-        let Some(start) = self.log.cut_start().filter(|_| !among.is_empty()) else { return };
+        let Some(start) = self.log.cut_start() else { return };
         self.filters.matches(topic, &mut self.found);
         for all in self.found.chunk_by(|a, b| a.subscriber == b.subscriber) {
-            let key = Some(all[0].subscriber).filter(|key| among.contains(key));
-            let Some(subscriber) = key.and_then(|key| self.subscribers.get(key)) else { continue };
+            let key = all[0].subscriber;
+            let Some(subscriber) = self.subscribers.get(key) else { continue };
             let local = start..self.log.end();
-            if all.iter().any(|one| one.options.from <= offset)
+            if (moved.contains(&key) || subscriber.is_persistent && mark.len() < MARK_BYTES_MAX)
+                && all.iter().any(|one| one.options.from <= offset)
                 && offset < first_unheard(subscriber, local, |sent| sent.state != State::Released)
             {
                 Mark::add_receiver(mark, &subscriber.client_id);

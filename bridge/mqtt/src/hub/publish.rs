@@ -126,9 +126,7 @@ impl Hub {
         let storing = Storing::new(target, publisher, token);
         match publish.qos {
             0 => _ = self.pipeline().push(&message, storing),
-            1 if self.is_stored_alone(key, &message) => {
-                self.acknowledge_unstored(key, publish, None)
-            }
+            1 if self.is_known(key, &message) => self.acknowledge_unstored(key, publish, None),
             1 => self.at_least_once(key, &message, storing),
             _ => {
                 let step = self.exactly_once(key, &message, storing);
@@ -150,7 +148,7 @@ impl Hub {
 
     /// Whether a resent QoS 1 publish need not be stored again during a cut. It must be if an
     /// older one on its topic was, such as one from before the cut, or that would be the last.
-    fn is_stored_alone(&mut self, key: Key, message: &Incoming) -> bool {
+    fn is_known(&mut self, key: Key, message: &Incoming) -> bool {
         self.mode.is_resent(message)
             && self.connections.get(key).is_some_and(|it| !it.has_resent_state(message.topic))
     }

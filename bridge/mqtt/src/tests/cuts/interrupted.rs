@@ -62,9 +62,12 @@ fn move_as_the_merge_ends(seed: u64) -> Result<(), String> {
     scene.gather_at(one);
     scene.passes_ms(1_000);
     publish_everywhere(&mut scene);
+    scene.passes_ms(500);
     scene.isolate(&[one]);
-    scene.passes_ms(12_000);
-    publish_everywhere(&mut scene);
+    for _ in 0..2 {
+        scene.passes_ms(6_000);
+        publish_everywhere(&mut scene);
+    }
     scene.passes_ms(500);
 
     scene.isolate(&[]);
@@ -104,8 +107,8 @@ fn a_fault_at_any_step_of_a_publish_or_a_merge_loses_and_repeats_nothing() {
 }
 
 #[test]
-fn a_client_that_moves_while_its_gateway_wins_the_session_back_stores_nothing_twice() {
-    [13, 54, 59].into_iter().try_for_each(move_as_the_merge_ends).unwrap();
+fn a_client_that_moves_while_its_gateway_wins_the_session_back_repeats_nothing() {
+    [13, 25, 28].into_iter().try_for_each(move_as_the_merge_ends).unwrap();
     for_each_seed(3, move_as_the_merge_ends);
 }
 
