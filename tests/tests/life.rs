@@ -1,5 +1,6 @@
 //! Runs seeds of the random test of the whole gateway, which is the Python package `tests/life`.
 
+use std::collections::BTreeSet;
 use std::process::Command;
 use weir_tests::{Kafka, folder, free_port, installed, long, release_binary, root, say, skipped};
 
@@ -31,10 +32,15 @@ fn check_passes(arguments: &str) {
 }
 
 /// Runs each sabotage, and expects its text and its promise in the report. The promise is the start
-/// of `prefix` and the name. `lanes` of them run at a time. A short run has only the first.
+/// of `prefix` and the name. `lanes` of them run at a time. A short run has only the first sabotage
+/// of each promise.
 fn check_violations(prefix: &str, violations: &[(&str, &str)], lanes: usize) {
     let promise_of = |name: &str| format!("{prefix}{name}").split('/').next().unwrap().to_string();
-    let violations = if long() { violations } else { &violations[..1] };
+    let mut violations = violations.to_vec();
+    if !long() {
+        let mut promises = BTreeSet::new();
+        violations.retain(|(name, _)| promises.insert(promise_of(name)));
+    }
     std::thread::scope(|scope| {
         for lane in violations.chunks(violations.len().div_ceil(lanes)) {
             scope.spawn(move || {
@@ -131,7 +137,7 @@ fn the_mirror_keeps_its_promise_to_apache_kafka() {
 
 #[test]
 fn every_checker_finds_a_deliberate_violation() {
-    let promises = [
+    for promise in [
         "AckedIsDurable",
         "OrderKept",
         "CommittedStays",
@@ -141,8 +147,9 @@ fn every_checker_finds_a_deliberate_violation() {
         "DeniedEverywhere",
         "SinksDeliver",
         "NeverLockedOut",
-    ];
-    check_violations("", &promises.map(|promise| (promise, "")), 1);
+    ] {
+        check(&format!("--steps 0 --sabotage {promise}"), 1, &[&format!("FAILED: {promise}: ")]);
+    }
 }
 
 #[test]
@@ -204,12 +211,11 @@ fn every_check_of_the_schema_registry_finds_a_deliberate_violation() {
 
 #[test]
 fn every_check_of_sparkplug_finds_a_deliberate_violation() {
-    let violations = [
-        ("AckedIsDurable/certificate", "the certificate of spBv1.0/"),
-        ("DeniedEverywhere/certificate", "the certificate of spBv1.0/"),
-        ("AckedIsDurable/metric", "of another is stored as"),
-    ];
-    check_violations("", &violations, 1);
+    for promise in ["AckedIsDurable", "DeniedEverywhere"] {
+        let arguments = format!("--steps 0 --sabotage {promise}/certificate");
+        check(&arguments, 1, &[&format!("FAILED: {promise}: "), "the certificate of spBv1.0/"]);
+    }
+    check("--steps 0 --sabotage AckedIsDurable/metric", 1, &["of another is stored as"]);
 }
 
 #[test]
