@@ -51,7 +51,7 @@ fn a_board_is_measured_beside_its_gateway_and_nothing_is_left() {
 #[test]
 fn an_interrupted_check_leaves_nothing() {
     let data = folder("doctor-interrupted");
-    // A killed check leaves the removal to its gateway, which is still starting.
+    // A killed check leaves the removal to a child, while its gateway is still starting.
     let kills = [("KILL", "gateway"); 3];
     for (name, file) in [("INT", "timed-flushes"), ("INT", "gateway")].into_iter().chain(kills) {
         let mut child = spawn(doctor(&data, "--seconds 600").stderr(Stdio::null()));

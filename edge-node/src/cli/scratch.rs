@@ -1,8 +1,11 @@
 //! The gateways that `weir demo` and `weir doctor` start, their ports and their directory.
 //!
 //! A child is an ordinary gateway with one addition: its standard input is a pipe from its parent.
-//! When that closes, the parent has died, so the child exits and has the directory removed. Nothing
-//! is left behind even if the parent gets SIGKILL.
+//! When that closes, the parent has died, so the child exits.
+//!
+//! One more child, the remover, reads a pipe that the parent and every gateway hold open. It
+//! removes the directory when that pipe closes, which is when no process can create a file there.
+//! Nothing is left behind, in whatever order they end and even if they all get SIGKILL.
 
 use crate::cli::args::ServeArgs;
 use crate::cli::output::plain;
@@ -10,10 +13,12 @@ use crate::cli::{Failure, Outcome};
 use rustix::net::{self, AddressFamily, SocketFlags, SocketType};
 use rustix::process::{Pid, Signal, kill_process};
 use signal_hook::consts::{SIGKILL, SIGTERM};
+use std::cell::OnceCell;
 use std::collections::VecDeque;
 use std::fs::{self, DirBuilder};
 use std::io::{self, BufRead, BufReader, ErrorKind};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::DirBuilderExt;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
@@ -22,13 +27,17 @@ use std::thread::{self, JoinHandle};
 
 pub const DEMO_PREFIX: &str = "weir-demo-";
 pub const DOCTOR_PREFIX: &str = "weir-doctor-";
-/// The environment variable that tells a child to run no gateway, and only to remove the directory.
-const REMOVER: &str = "WEIR_REMOVER";
+/// The name that the remover gets in place of a configuration file's.
+const REMOVER: &str = "remover";
 /// The number of log lines that explain why a child has failed.
 const LOG_LINES: usize = 5;
 
 /// A temporary directory. Dropping this removes it.
-pub struct Directory(PathBuf);
+pub struct Directory {
+    path: PathBuf,
+    /// Starts with the first [`Process`].
+    remover: OnceCell<Child>,
+}
 
 /// A loopback port that stays reserved while its server is down.
 ///
@@ -44,6 +53,8 @@ pub struct Process {
     name: &'static str,
     program: PathBuf,
     config: PathBuf,
+    /// The remover's pipe, which becomes the child's standard output.
+    remover: OwnedFd,
     /// The child, and the thread that collects the end of its log.
     running: Option<(Child, JoinHandle<String>)>,
 }
@@ -54,25 +65,17 @@ pub fn run_child(config: &Path) -> Outcome {
         let name = directory.file_name().unwrap_or_default().to_string_lossy();
         name.starts_with(DEMO_PREFIX) || name.starts_with(DOCTOR_PREFIX)
     };
-    let Some(directory) = config.parent().filter(is_temporary).map(Path::to_path_buf) else {
+    let Some(directory) = config.parent().filter(is_temporary) else {
         return Err(Failure::Usage("--child is for the demo's own use".into()));
     };
-    let wait_for_parent = || _ = io::copy(&mut io::stdin(), &mut io::sink());
-    if std::env::var_os(REMOVER).is_some() {
-        wait_for_parent();
-        drop(Directory(directory));
+    let wait_until_closed = || _ = io::copy(&mut io::stdin(), &mut io::sink());
+    if config.ends_with(REMOVER) {
+        wait_until_closed();
+        _ = fs::remove_dir_all(directory);
         return Ok(());
     }
     let watch = move || {
-        wait_for_parent();
-        // The gateway's threads would create files during the removal, or miss one and exit in the
-        // middle of it. So another process removes the directory once this one has ended.
-        let mut remover = Command::new(program());
-        remover.args(std::env::args_os().skip(1)).env(REMOVER, "1");
-        let remover = remover.stdin(Stdio::piped()).stderr(Stdio::null()).spawn();
-        if remover.is_err() {
-            drop(Directory(directory));
-        }
+        wait_until_closed();
         std::process::exit(1);
     };
     thread::Builder::new().spawn(watch).map_err(|it| format!("cannot start a thread: {it}"))?;
@@ -84,8 +87,9 @@ impl Directory {
         let parent = std::path::absolute(parent)?;
         let mut name = format!("{prefix}{}", std::process::id());
         loop {
-            match DirBuilder::new().mode(0o700).create(parent.join(&name)) {
-                Ok(()) => return Ok(Directory(parent.join(name))),
+            let path = parent.join(&name);
+            match DirBuilder::new().mode(0o700).create(&path) {
+                Ok(()) => return Ok(Directory { path, remover: OnceCell::new() }),
                 // A command in another container may have the same process id.
                 Err(error) if error.kind() == ErrorKind::AlreadyExists => name.push('x'),
                 Err(error) => return Err(error),
@@ -94,17 +98,26 @@ impl Directory {
     }
 
     pub fn path(&self) -> &Path {
-        &self.0
+        &self.path
+    }
+
+    /// Starts the remover unless it is running. It waits until the returned pipe is closed.
+    fn hold(&self) -> io::Result<OwnedFd> {
+        if self.remover.get().is_none() {
+            let mut command = child_command(&program(), &self.path.join(REMOVER));
+            _ = self.remover.set(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?);
+        }
+        let pipe = self.remover.get().and_then(|remover| remover.stdin.as_ref());
+        pipe.expect("its input is piped").as_fd().try_clone_to_owned()
     }
 }
 
 impl Drop for Directory {
     fn drop(&mut self) {
-        // Another child may still be creating files.
-        for _ in 0..10 {
-            if fs::remove_dir_all(&self.0).is_ok() || !self.0.exists() {
-                return;
-            }
+        _ = fs::remove_dir_all(&self.path);
+        if let Some(mut remover) = self.remover.take() {
+            _ = remover.kill();
+            _ = remover.wait();
         }
     }
 }
@@ -125,7 +138,7 @@ impl Process {
     pub fn new(name: &'static str, directory: &Directory, settings: &str) -> io::Result<Process> {
         let config = directory.path().join(format!("{name}.toml"));
         fs::write(&config, format!("[node]\ndata = \"{name}\"\n\n{settings}"))?;
-        Ok(Process { name, program: program(), config, running: None })
+        Ok(Process { name, program: program(), config, remover: directory.hold()?, running: None })
     }
 
     pub fn id(&self) -> Option<u32> {
@@ -137,20 +150,12 @@ impl Process {
         if self.running.is_some() {
             return Ok(());
         }
-        let mut command = Command::new(&self.program);
-        command.args(["demo", "--child"]).arg(&self.config);
+        let mut command = child_command(&self.program, &self.config);
         command.current_dir(self.config.parent().expect("it is in the temporary directory"));
-        // Settings in the environment are meant for a real gateway, not for this one.
-        for (name, _) in std::env::vars_os() {
-            if name.to_string_lossy().starts_with("WEIR_") || name == "NOTIFY_SOCKET" {
-                command.env_remove(name);
-            }
-        }
         // Its files in memory would outlast a kill, and the directory does not.
         command.env("RUNTIME_DIRECTORY", self.config.with_file_name(""));
-        // In a group of its own, it outlives Ctrl-C, so the last readings can still be verified.
-        command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
         let failure = |error: io::Error| format!("cannot start the {}: {error}", self.name);
+        command.stdout(self.remover.try_clone().map_err(failure)?).stderr(Stdio::piped());
         let mut child = command.spawn().map_err(failure)?;
         let log = child.stderr.take().expect("its log is piped");
         match thread::Builder::new().spawn(move || last_lines(log)) {
@@ -197,6 +202,20 @@ impl Drop for Process {
         // Its data is about to be deleted, so there is no reason to let it stop cleanly.
         self.kill();
     }
+}
+
+fn child_command(program: &Path, config: &Path) -> Command {
+    let mut command = Command::new(program);
+    command.args(["demo", "--child"]).arg(config).stdin(Stdio::piped());
+    // Settings in the environment are meant for a real gateway, not for this one.
+    for (name, _) in std::env::vars_os() {
+        if name.to_string_lossy().starts_with("WEIR_") || name == "NOTIFY_SOCKET" {
+            command.env_remove(name);
+        }
+    }
+    // In a group of its own, it outlives Ctrl-C, so the last readings can still be verified.
+    command.process_group(0);
+    command
 }
 
 /// The path of this program. After a change of user, its directory may be out of reach.

@@ -68,8 +68,8 @@ fn the_console_has_a_site_to_show_and_a_duplicate_at_the_centre_fails_the_demo()
 
 #[test]
 fn nothing_is_left_behind_however_the_demo_ends() {
-    let endings = ["KILL", "HUP", "closed pipe", "INT", "TERM"];
-    for ending in endings.into_iter().take(if long() { 5 } else { 3 }) {
+    let endings = ["KILL", "KILL with its gateways", "HUP", "closed pipe", "INT", "TERM"];
+    for ending in endings.into_iter().take(if long() { 6 } else { 4 }) {
         let mut demo = Demo::start(&[]);
         demo.line_after("Console: ");
         if long() {
@@ -78,9 +78,10 @@ fn nothing_is_left_behind_however_the_demo_ends() {
         assert!(!processes_in(&demo.temporary).is_empty());
         match ending {
             "closed pipe" => demo.lines = None,
+            "KILL with its gateways" => demo.kill_with_gateways(),
             name => signal(demo.child.id(), name),
         }
-        assert_eq!(demo.exit_code(), (ending != "KILL").then_some(0), "{ending}");
+        assert_eq!(demo.exit_code(), (!ending.starts_with("KILL")).then_some(0), "{ending}");
     }
 }
 
@@ -130,6 +131,18 @@ impl Demo {
         let mut lines = self.lines.as_mut().unwrap().map(Result::unwrap);
         let rest = lines.find_map(|line| Some(line.split_once(text)?.1.to_string()));
         rest.unwrap_or_else(|| panic!("the demo ended without printing {text:?}"))
+    }
+
+    /// Leaves the gateways no chance to clean up, and the demo none to restart them.
+    fn kill_with_gateways(&self) {
+        signal(self.child.id(), "STOP");
+        let mut gateways = processes_in(&self.temporary);
+        gateways.retain(|(_, line)| line.contains(".toml"));
+        assert!(!gateways.is_empty());
+        for (pid, _) in gateways {
+            signal(pid, "KILL");
+        }
+        signal(self.child.id(), "KILL");
     }
 
     /// Also checks that nothing is left behind.
@@ -183,10 +196,12 @@ fn check_nothing_is_left(temporary: &Path) {
     fs::remove_dir(temporary).expect("the demo has removed its directory");
 }
 
-/// Returns the command lines that name a file in the directory.
-fn processes_in(directory: &Path) -> Vec<String> {
+/// Returns the ids and command lines of the processes that name a file in the directory.
+fn processes_in(directory: &Path) -> Vec<(u32, String)> {
     let prefix = format!("{}/", directory.display());
-    let processes = fs::read_dir("/proc").unwrap().flatten();
-    let lines = processes.filter_map(|it| fs::read_to_string(it.path().join("cmdline")).ok());
-    lines.filter(|line| line.contains(&prefix)).collect()
+    let processes = fs::read_dir("/proc").unwrap().flatten().filter_map(|it| {
+        let pid = it.file_name().to_str()?.parse().ok()?;
+        Some((pid, fs::read_to_string(it.path().join("cmdline")).ok()?))
+    });
+    processes.filter(|(_, line)| line.contains(&prefix)).collect()
 }
