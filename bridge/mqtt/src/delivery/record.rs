@@ -203,6 +203,7 @@ impl Delivery {
             subscriber.is_stored_as_idle = record.is_idle;
             subscriber.unsure_below = if record.may_be_ahead && cut.is_some() { end } else { 0 };
             restore_jobs(subscriber, record);
+            subscriber.is_stored_with_job = subscriber.queue.jobs().next().is_some();
             subscriber.subscriptions.set_dirty(false);
             // The record is newer than the log, as in a backup: its offset will be used again.
             outlet.unwritten.extend((record.next > end).then_some(session));

@@ -167,6 +167,9 @@ impl Delivery {
             return Readiness::Client;
         }
         subscriber.queue.pop_front();
+        if subscriber.is_stored_with_job && subscriber.queue.jobs().next().is_none() {
+            self.outlet.unwritten.push(subscriber.session);
+        }
         Readiness::Ready
     }
 
@@ -212,6 +215,7 @@ impl Delivery {
         let Some(subscriber) = self.subscribers.get_mut(key) else { return };
         subscriber.subscriptions.set_dirty(false);
         subscriber.is_stored_as_idle = subscriber.is_idle();
+        subscriber.is_stored_with_job = subscriber.queue.jobs().next().is_some();
         if let Some((staged, _)) = subscriber.online.as_mut().and_then(|it| it.staged.back_mut()) {
             staged.get_or_insert(version);
         }

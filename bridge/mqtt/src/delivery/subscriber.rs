@@ -42,6 +42,8 @@ pub(super) struct Subscriber {
     pub stalled_bytes: u32,
     /// Whether its record says that it [is idle](Subscriber::is_idle).
     pub is_stored_as_idle: bool,
+    /// Whether its record may name a job, which a restart or another gateway would run again.
+    pub is_stored_with_job: bool,
     pub exclusions: Option<Box<Exclusions>>,
     pub online: Option<Box<Online>>,
 }
@@ -115,6 +117,7 @@ impl Subscriber {
             unsure_below: 0,
             stalled_bytes: 0,
             is_stored_as_idle: false,
+            is_stored_with_job: false,
             exclusions: None,
             online: None,
         }

@@ -62,7 +62,6 @@ fn move_as_the_merge_ends(seed: u64) -> Result<(), String> {
     scene.gather_at(one);
     scene.passes_ms(1_000);
     publish_everywhere(&mut scene);
-    scene.passes_ms(500);
     scene.isolate(&[one]);
     for _ in 0..2 {
         scene.passes_ms(6_000);
@@ -110,6 +109,11 @@ fn a_fault_at_any_step_of_a_publish_or_a_merge_loses_and_repeats_nothing() {
 fn a_client_that_moves_while_its_gateway_wins_the_session_back_repeats_nothing() {
     [13, 25, 28].into_iter().try_for_each(move_as_the_merge_ends).unwrap();
     for_each_seed(3, move_as_the_merge_ends);
+}
+
+#[test]
+fn a_stored_session_owes_no_retained_messages_once_it_has_been_sent_them() {
+    move_as_the_merge_ends(1).unwrap();
 }
 
 #[test]
