@@ -52,6 +52,7 @@ impl Delivery {
         self.reset_log(end, end);
         for (_, subscriber) in self.subscribers.iter_mut() {
             subscriber.window.move_identifiers(cut.id);
+            subscriber.is_unlisted = false;
         }
     }
 
@@ -102,15 +103,23 @@ impl Delivery {
         self.filters.matches(topic, &mut self.found);
         for all in self.found.chunk_by(|a, b| a.subscriber == b.subscriber) {
             let key = all[0].subscriber;
-            let Some(subscriber) = self.subscribers.get(key) else { continue };
+            let Some(subscriber) = self.subscribers.get_mut(key) else { continue };
             let local = start..self.log.end();
-            if (moved.contains(&key) || subscriber.is_persistent && mark.len() < MARK_BYTES_MAX)
+            if (moved.contains(&key) || subscriber.is_persistent)
                 && all.iter().any(|one| one.options.from <= offset)
                 && offset < first_unheard(subscriber, local, |sent| sent.state != State::Released)
             {
-                Mark::add_receiver(mark, &subscriber.client_id);
+                match moved.contains(&key) || mark.len() < MARK_BYTES_MAX {
+                    true => Mark::add_receiver(mark, &subscriber.client_id),
+                    false => subscriber.is_unlisted = true,
+                }
             }
         }
+    }
+
+    /// Whether a gateway that takes a subscriber over without a handover may repeat the last cut.
+    pub fn is_unlisted(&self, key: Key) -> bool {
+        self.subscribers.get(key).is_some_and(|subscriber| subscriber.is_unlisted)
     }
 
     /// Adds the connected subscribers of a topic to the receivers of a mark.

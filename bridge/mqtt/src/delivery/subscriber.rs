@@ -44,6 +44,8 @@ pub(super) struct Subscriber {
     pub is_stored_as_idle: bool,
     /// Whether its record may name a job, which a restart or another gateway would run again.
     pub is_stored_with_job: bool,
+    /// Whether a merged entry of the last cut had no room to list it as a receiver.
+    pub is_unlisted: bool,
     pub exclusions: Option<Box<Exclusions>>,
     pub online: Option<Box<Online>>,
 }
@@ -118,6 +120,7 @@ impl Subscriber {
             stalled_bytes: 0,
             is_stored_as_idle: false,
             is_stored_with_job: false,
+            is_unlisted: false,
             exclusions: None,
             online: None,
         }

@@ -42,6 +42,7 @@ use std::time::Instant;
 use weir_client::headers;
 use weir_packet::slab::Key;
 use weir_protocol::auth::Authorizer;
+use weir_protocol::limit_reached;
 use weir_protocol::small::SmallSet;
 use weir_protocol::types::NodeId;
 
@@ -349,14 +350,16 @@ impl Hub {
         (session.will, session.moves_to) = (None, None);
         let taker = node.map_or("another gateway".into(), |node| format!("gateway {}", node.0));
         log::info!("mqtt: {taker} has taken over the session of \"{client_id}\"");
+        let report = |why: &str| {
+            weir_net::incident!(repeats, limit_reached!("mqtt: \"{client_id}\" has moved {why}"));
+        };
         if !session.all_durable() {
-            weir_net::incident!(
-                repeats,
-                weir_protocol::limit_reached!(
-                    "mqtt: \"{client_id}\" has moved while this gateway was stalled, so its last \
-                     QoS 2 publishes may be stored twice"
-                )
+            report(
+                "while this gateway was stalled, so its last QoS 2 publishes may be stored twice",
             );
+        }
+        if session.subscriber.is_some_and(|it| self.delivery.is_unlisted(it)) {
+            report("during a merge, and may get the messages from the cut again");
         }
         self.wills.cancel(key);
         self.wills.finished(&client_id);

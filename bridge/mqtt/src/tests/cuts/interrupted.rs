@@ -1,11 +1,13 @@
 //! Faults that strike between two steps of a publish or of a merge, where random times hardly ever
 //! fall.
 
+use super::client::Client;
 use super::scene::Scene;
 use crate::tests::seeds::for_each_seed;
 use crate::tests::site::GATEWAYS;
 use crate::tests::world::World;
 use std::time::Duration;
+use weir_net::incidents::Incidents;
 
 /// More rounds than a QoS 2 publish takes, and than a merge does.
 const PUBLISH_ROUNDS: u64 = 16;
@@ -57,7 +59,10 @@ fn run(seed: u64) -> Result<(), String> {
 
 /// The mobile clients leave a gateway while it finishes its merge, and go on publishing at once.
 fn move_as_the_merge_ends(seed: u64) -> Result<(), String> {
-    let mut scene = Scene::new(seed, true);
+    leave_merging_gateway(Scene::new(seed, true))
+}
+
+fn leave_merging_gateway(mut scene: Scene) -> Result<(), String> {
     let one = scene.rng.below(GATEWAYS as u64) as usize;
     scene.gather_at(one);
     scene.passes_ms(1_000);
@@ -109,6 +114,22 @@ fn a_fault_at_any_step_of_a_publish_or_a_merge_loses_and_repeats_nothing() {
 fn a_client_that_moves_while_its_gateway_wins_the_session_back_repeats_nothing() {
     [13, 25, 28].into_iter().try_for_each(move_as_the_merge_ends).unwrap();
     for_each_seed(3, move_as_the_merge_ends);
+}
+
+#[test]
+fn repeats_for_more_subscribers_than_a_merged_message_lists_are_reported() {
+    let repeats_anything = |seed| {
+        let mut scene = Scene::new(seed, true);
+        let crowd = (0..35).map(|at| Client::new(&format!("crowd-{at}"), Some(("fixed/#", 2))));
+        scene.subscribers.extend(crowd);
+        scene.until("the crowd is ready", |it| it.subscribers.iter().all(|it| it.is_subscribed));
+        let before = Incidents::so_far().repeats.count;
+        let Err(why) = leave_merging_gateway(scene) else { return false };
+        assert!(why.contains("has got") && why.ends_with("twice"), "{why}");
+        assert!(Incidents::so_far().repeats.count > before, "not reported: {why}");
+        true
+    };
+    assert!((1..20).any(repeats_anything));
 }
 
 #[test]
