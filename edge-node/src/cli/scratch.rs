@@ -5,7 +5,7 @@
 //!
 //! One more child, the remover, reads a pipe that the parent and every gateway hold open. It
 //! removes the directory when that pipe closes, which is when no process can create a file there.
-//! Nothing is left behind, in whatever order they end and even if they all get SIGKILL.
+//! The others may end in any order, even by SIGKILL. Only killing the remover too leaves files.
 
 use crate::cli::args::ServeArgs;
 use crate::cli::output::plain;
