@@ -16,7 +16,8 @@
 //! would then expire during ordinary flushes. `WEIR_TESTS_MONTH_DAYS` sets the length [30].
 //!
 //! The visitors fill the history of clients within the first tenth, so that its growth up to its
-//! limit is not taken for a leak. The sensors' own histories still grow, by 0.1 MiB in all.
+//! limit is not taken for a leak. The sensors' own histories still grow, by 0.1 MiB in all, and the
+//! log's write queue keeps the capacity of its largest commit of relocated frames, about 0.3 MiB.
 //!
 //! Buffers and caches vary by megabytes with the speed of the machine, which would hide a leak. So
 //! the traffic pauses four times, from the end of the first tenth on, until they have been freed.
