@@ -113,15 +113,19 @@ impl Outbound {
         };
         let ended = route.account().run(session).await.unwrap_or(SessionEnd::OverBudget);
         if self.state.end_session() {
-            self.backoff.reset();
-            self.login_backoff.reset();
-            self.source_failures = None;
+            self.forget_failures();
         }
         self.route.remote().reset();
         if self.route.store().has_unsaved() {
             self.route.save().await;
         }
         ended
+    }
+
+    fn forget_failures(&mut self) {
+        self.backoff.reset();
+        self.login_backoff.reset();
+        self.source_failures = None;
     }
 
     async fn wait_after(&mut self, ended: SessionEnd) {
@@ -139,6 +143,8 @@ impl Outbound {
                     self.route.handle().set_active(false);
                     self.route.store().clear();
                 }
+                // On standby no delivery resets these, so the failures of years would add up.
+                self.forget_failures();
                 self.route.handle().update(RouteStatus::stand_by);
                 STANDBY.wait().await;
             }

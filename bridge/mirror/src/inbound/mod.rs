@@ -105,6 +105,7 @@ async fn wait(route: &RouteContext, inbound: &mut Inbound, ended: InboundEnd) {
             return handle.sleep(PAUSED_WAIT).await;
         }
         InboundEnd::NotFirst => {
+            inbound.reset_backoff();
             handle.set_active(false);
             handle.update(RouteStatus::stand_by);
             return STANDBY.wait().or(handle.woken()).await;

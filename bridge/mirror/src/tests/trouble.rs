@@ -1,8 +1,8 @@
-//! Tests routes whose source is short of memory or storage, or cannot be measured.
+//! Tests routes whose source fails, is short of memory or storage, or cannot be measured.
 
 use bytes::Bytes;
 use weir_client::centre::Centre;
-use weir_client::{Acks, FetchFrom, FetchLimits, compress};
+use weir_client::{Acks, Bootstrap, FetchFrom, FetchLimits, compress};
 use weir_protocol::batch::{Builder, Codec, next_batch, seal};
 use weir_protocol::error::ErrorCode;
 use weir_protocol::wire::ApiKey;
@@ -12,9 +12,9 @@ use crate::origin::Origin;
 use crate::position::Position;
 use crate::progress::Progress;
 use crate::send::rebatch::{Rebatcher, Room, Rules, Stop};
-use crate::settings::Route;
+use crate::settings::{Direction, Route};
 use crate::store::{RouteStore, TopicRecord};
-use crate::tests::world::{Process, World, block_on, produce};
+use crate::tests::world::{Process, RealNode, World, block_on, produce, sleep_ms};
 
 /// A compressed batch whose records consist of zeros.
 fn zeros(sizes: &[usize]) -> Bytes {
@@ -175,4 +175,29 @@ fn a_late_save_of_the_previous_gateway_takes_no_position_back() {
         current.save().await.unwrap();
         assert_eq!(read(&previous).await, (4, false));
     });
+}
+
+#[test]
+fn failures_on_standby_do_not_slow_the_retries_after_a_takeover() {
+    for direction in [Direction::Up, Direction::Down] {
+        let _world = World::start();
+        let (site, centre) = (RealNode::among(3), Centre::named("centre", 1));
+        centre.stop_node(1);
+        let (name, bootstrap, topics) = ("r".into(), centre.bootstrap(), vec!["t".into()]);
+        let route = Route { name, bootstrap, topics, direction, ..Route::default() };
+        let second = Bootstrap::Local(site.with(|cluster| cluster.test_port(1)));
+        let process = Process::run(second, route);
+        for _ in 0..4 {
+            process.wait("the standby", |route| route.state == State::Standby);
+            site.with(|cluster| cluster.kill(1));
+            sleep_ms(3_000);
+            site.with(|cluster| cluster.start(1));
+            sleep_ms(5_000);
+        }
+        process.wait("the standby", |route| route.state == State::Standby);
+        site.power_off();
+        process.wait("the failure", |route| matches!(route.state, State::BackingOff { .. }));
+        let state = process.handle.snapshot().routes.remove(0).state;
+        assert!(matches!(state, State::BackingOff { retry_ms: ..=1_250, .. }), "{state:?}");
+    }
 }

@@ -70,16 +70,21 @@ impl Parts {
     }
 }
 
-/// A cluster of one real node.
+/// The first real node of a cluster.
 #[derive(Clone, Copy)]
 pub(super) struct RealNode(usize);
 
 impl RealNode {
     pub fn start() -> RealNode {
+        RealNode::among(1)
+    }
+
+    pub fn among(count: usize) -> RealNode {
         let parts = parts();
         let index = parts.clusters.borrow().len();
-        parts.clusters.borrow_mut().push(Cluster::numbered(index as u8, 1));
+        parts.clusters.borrow_mut().push(Cluster::numbered(index as u8, count));
         let node = RealNode(index);
+        node.with(|cluster| (1..count).for_each(|other| cluster.start(other)));
         node.power_on();
         node
     }
