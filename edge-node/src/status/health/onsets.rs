@@ -77,6 +77,8 @@ fn grace(problem: &Problem) -> Option<Duration> {
         | "NOT REPORTING" => Some(RETRY),
         "GATEWAY OFFLINE" | "UNDER-REPLICATED" | "NO REDUNDANCY" | "ONE COPY" | "ONE VOTER"
         | "CLOCK" | "CLOCKS DIFFER" | "DOWNLINK NO TOPIC" => Some(REBOOT),
+        // At first the forecast rests on seconds, in which all sensors may have reported at once.
+        "MIRROR LOSS AHEAD" => Some(REBOOT),
         "CARD WEAR" | "CARD LIFE" => Some(BURST),
         _ => None,
     }
@@ -87,6 +89,7 @@ mod tests {
     use super::super::problems;
     use super::*;
     use crate::status::Status;
+    use weir_mirror::{RouteStatus, State};
 
     /// Observes a gateway each second for two minutes, and returns when it first warns.
     fn first_warning(label: &str, change: impl Fn(&mut Status, u64)) -> Option<u64> {
@@ -124,6 +127,20 @@ mod tests {
         };
         let seconds = [0, 5, 9_000, 9_029, 9_030, 20_000];
         assert_eq!(seconds.map(&mut is_recent), [true, true, true, true, false, false]);
+    }
+
+    #[test]
+    fn a_failed_attempt_of_a_mirror_forecasts_no_loss_and_an_outage_does() {
+        let outage = |seconds: u64| {
+            first_warning("MIRROR LOSS AHEAD", |status, second| {
+                let failed = State::BackingOff { reason: "fenced".into(), retry_ms: 1_000 };
+                let state = if second < seconds { failed } else { State::Streaming };
+                let mut route = RouteStatus::default();
+                (route.state, route.lag, route.loss_in_seconds) = (state, 200, Some(3_660));
+                status.mirror.routes.push(route);
+            })
+        };
+        assert_eq!([16, 120].map(outage), [None, Some(30)]);
     }
 
     #[test]
