@@ -74,7 +74,7 @@ impl State {
 
     /// Fails with the error code that is injected for this request, if any.
     pub(super) fn scripted(&self) -> Result<(), ErrorCode> {
-        self.scripted.map_or(Ok(()), Err)
+        self.scripted.filter(|code| code.is_error()).map_or(Ok(()), Err)
     }
 
     /// Returns a partition's log, or an error if the node is not its leader.

@@ -57,11 +57,14 @@ pub(super) enum Indexed {
 
 impl Followed {
     /// Whether the records that were read are still the topic's. It may have been recreated, or a
-    /// new leader may have replaced the end of a partition.
+    /// new leader may have replaced the end of a partition. One that is half read is given up as
+    /// soon as it has no leader, because it cannot be finished.
     pub fn is_current(&self, topic: &Topic) -> bool {
         let is_same = |(cursor, partition): (&Cursor, &Partition)| {
-            partition.leader < 0
-                || cursor.leader_epoch.is_none_or(|it| it == partition.leader_epoch)
+            if partition.leader < 0 {
+                return cursor.older.is_finished();
+            }
+            cursor.leader_epoch.is_none_or(|it| it == partition.leader_epoch)
         };
         self.id == topic.id && self.cursors.iter().zip(&topic.partitions).all(is_same)
     }

@@ -6,6 +6,8 @@
 
 mod fetch;
 mod recall;
+#[cfg(test)]
+mod tests;
 
 use super::cursor::{Cursor, Followed, Indexed};
 use super::silence::Rule;
@@ -179,9 +181,10 @@ impl Readings {
         self.cursors().all(|cursor| cursor.is_available && cursor.older.is_finished())
     }
 
-    /// Whether old records remain in partitions that have a leader.
+    /// Whether a partition is half read, even one whose last fetch has failed. The table may then
+    /// lack a sensor's latest record. A partition without a leader is not started.
     pub fn is_looking_back(&self) -> bool {
-        self.cursors().any(|cursor| cursor.is_available && !cursor.older.is_finished())
+        self.cursors().any(|cursor| !cursor.older.is_finished())
     }
 
     /// Makes room in a full table, at the expense of the names that have had only one record.

@@ -33,7 +33,8 @@ impl Readings {
         }
         match cursor.indexed {
             Indexed::Below(end) if cursor.older.oldest() <= end => {
-                let fetching = match catalog(true).await {
+                // An index that is being rebuilt may no longer reach the records that were read.
+                let fetching = match catalog(true).await.filter(|it| it.offsets.end >= end) {
                     Some(catalog) => self.plan_fetches(id, catalog).await?,
                     None => Indexed::Absent,
                 };
