@@ -218,6 +218,8 @@ class Month(Life):
             lags.append(max(it["lag"] for status in statuses for it in status["mirror"]["routes"]))
         if any(lag != 0 for lag in lags):
             raise NotYet(f"the alarms and the mirror lag by {lags}")
+        if any(waiting := [status["mqtt"]["waiting"]["records"] for status in statuses]):
+            raise NotYet(f"the gateways have yet to store {waiting} MQTT messages")
         labels = {problem["label"] for status in statuses for problem in status["problems"]}
         known = [(fault.label, *fault.consequences) for fault in self.watch.faults]
         if passing := (labels & OF_A_LONG_DISTURBANCE).difference(*known):
