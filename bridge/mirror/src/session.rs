@@ -301,6 +301,10 @@ impl<'a> Session<'a> {
         self.backfilling.arrived(&batch_set, self.took, bytes_max);
         let mut ahead = ahead.transpose().map_err(SessionEnd::Source)?;
         for (part, outcome) in batch_set.parts.into_iter().zip(outcomes) {
+            let Pipeline { reader, writer, .. } = &mut self.pipeline;
+            if let Some(gap) = part.gap.filter(|_| writer.owes_marker(&part.key)) {
+                reader.mark_again(&part.key, gap);
+            }
             self.handle_outcome((batch_set.lane, part.key), outcome, ahead.as_mut());
         }
         Ok(ahead)

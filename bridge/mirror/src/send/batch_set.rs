@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use crate::gap::GapCause;
+use crate::gap::{Gap, GapCause};
 use crate::memory::Permit;
 use crate::progress::{Key, Lane};
 use crate::send::rebatch::TargetBatch;
@@ -25,6 +25,9 @@ pub(crate) struct BatchSet {
 pub(crate) struct PartitionBatches {
     pub key: Key,
     pub batches: Vec<TargetBatch>,
+    /// The gap of a restore or a recreated topic, if the first batch marks one. Reading the
+    /// partition again would not find it.
+    pub gap: Option<Gap>,
     /// The source position after the last batch.
     pub next: i64,
     /// The leader epoch of the batch that ends at `next`, if one does.

@@ -372,6 +372,13 @@ impl<'a> Reader<'a> {
         }
     }
 
+    /// Takes back the gap of a batch set whose marker has not arrived.
+    pub fn mark_again(&mut self, key: &Key, gap: Gap) {
+        if let Some(partition) = self.partitions.iter_mut().find(|it| it.key == *key) {
+            partition.gap = Some(gap);
+        }
+    }
+
     /// Whether every partition has been read up to its `end` or is rejected by the target.
     pub fn is_at_end(&self) -> bool {
         self.partitions.iter().all(|p| p.position >= p.end || p.is_stuck())
@@ -384,9 +391,8 @@ impl<'a> Reader<'a> {
 
     fn take_found_gaps(&mut self, open: &mut Rebatchers) {
         for index in 0..self.partitions.len() {
-            if let Some(gap) = self.partitions[index].gap.clone() {
-                let position = self.partitions[index].position;
-                self.open(open, index).mark(&gap, None, position);
+            if self.partitions[index].gap.is_some() && !self.partitions[index].is_stuck() {
+                self.open(open, index);
             }
         }
     }
@@ -403,7 +409,9 @@ impl<'a> Reader<'a> {
                 dense: !partition.compacted,
                 workarounds: partition.workarounds.clone(),
             };
-            Rebatcher::new(self.origin(&partition.key), rules, partition.position)
+            let mut new = Rebatcher::new(self.origin(&partition.key), rules, partition.position);
+            partition.gap.iter().for_each(|gap| new.mark(gap, None, partition.position));
+            new
         })
     }
 
@@ -421,12 +429,13 @@ impl<'a> Reader<'a> {
             if rebatcher.batches.is_empty() && rebatcher.position == partition.position {
                 continue;
             }
-            (partition.position, partition.gap) = (rebatcher.position, None);
+            partition.position = rebatcher.position;
             batch_set.bytes += rebatcher.batches.iter().map(TargetBatch::link_bytes).sum::<usize>();
             self.route.handle().update(|status| status.schema_ids.add_all(&rebatcher.schema_ids));
             let last_batch = partition.last_batch.filter(|(_, end)| *end == rebatcher.position);
             batch_set.parts.push(PartitionBatches {
                 key,
+                gap: partition.gap.take(),
                 next: rebatcher.position,
                 epoch: last_batch.map(|(epoch, _)| epoch),
                 loops: rebatcher.loops,

@@ -57,6 +57,10 @@ pub(crate) fn count_delivered(
         status.transactions += u64::from(is_complete);
         for part in &batch_set.parts {
             let Some(written) = writer.written.get(&part.key) else { continue };
+            // A marker between two offsets is before the position even if nothing has arrived.
+            if part.gap.is_some() && writer.owes_marker(&part.key) {
+                continue;
+            }
             let (topic, partition) = &part.key;
             let position = &written.position;
             let reached = position.progress.reached(batch_set.lane);

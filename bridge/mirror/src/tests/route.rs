@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use weir_client::centre::Centre;
+use weir_client::centre::{Centre, Script};
 use weir_client::{CommittedOffset, OwnedRecord, StartAt};
 use weir_protocol::wire::ApiKey;
 
@@ -140,6 +140,35 @@ fn the_records_of_a_deleted_topic_are_not_taken_for_those_of_its_successor() {
         let values = target.values("m.t", 0);
         assert!(values[20].contains(Gap::RECREATED), "{values:?}");
         assert_eq!(values[21..], (0..30).map(|it| format!("new:{it}")).collect::<Vec<_>>());
+    }
+}
+
+#[test]
+fn a_marker_arrives_once_although_the_target_rejects_its_transaction() {
+    let _world = World::start();
+    let faults: [fn(&mut Script); 3] = [
+        |script| _ = script.denied.insert("m.t".into()),
+        |script| _ = script.without_replicas.insert("m.t".into()),
+        |script| script.invalid = Some("new:3"),
+    ];
+    for fault in faults {
+        let (source, target) = (Centre::named("site", 1), Centre::named("centre", 1));
+        source.create("t", 1);
+        produce(&source, "t", "old", 0..20);
+        let process = Process::with(&source, &target, Route::default());
+        process.wait("the old records", |route| route.records == 20);
+        process.stop();
+        source.create("t", 1);
+        produce(&source, "t", "new", 0..5);
+        target.script(fault);
+        let process = Process::with(&source, &target, Route::default());
+        process.wait("the rejection", |route| route.last_error.is_some());
+        target.script(|script| *script = Script::default());
+        wait("the rest", || target.values("m.t", 0).contains(&"new:4".into()), String::new);
+        let values = target.values("m.t", 0);
+        assert!(values[20].contains(Gap::RECREATED) && values[21] == "new:0", "{values:?}");
+        assert_eq!(values.len(), 26, "{values:?}");
+        process.wait("one count for each", |route| route.records + route.gaps == 6);
     }
 }
 

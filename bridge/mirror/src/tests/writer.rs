@@ -70,6 +70,7 @@ fn part(writer: &Writer, topic: &str, to: i64, per_batch: usize, bytes: usize) -
     PartitionBatches {
         key: key(topic),
         batches: batches.collect(),
+        gap: None,
         next: to,
         loops: 0,
         epoch: None,

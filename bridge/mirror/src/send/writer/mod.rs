@@ -20,7 +20,7 @@ mod positions;
 mod send;
 mod slice;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -95,6 +95,9 @@ pub(crate) struct Writer {
     ends: HashMap<(Lane, Key), i64>,
     /// Partitions whose last attempt failed.
     failing: HashMap<(Lane, Key), Backoff>,
+    /// Partitions whose marker for a [gap](PartitionBatches::gap) has not arrived. Their positions
+    /// are not renewed, because a later session takes a position to follow the marker.
+    unmarked: HashSet<Key>,
     /// By partition: a record on which the target closed the connection, and how often it did.
     closed_on: HashMap<Key, (i64, u32)>,
     link: Link,
@@ -142,6 +145,7 @@ impl Writer {
             closed_on: HashMap::new(),
             ends: HashMap::new(),
             failing: HashMap::new(),
+            unmarked: HashSet::new(),
             link,
             account,
             store,
@@ -154,12 +158,14 @@ impl Writer {
     /// an error, the session must restart.
     pub async fn commit(&mut self, batch_set: &BatchSet, all: bool) -> Result<Vec<Outcome>> {
         self.lane = batch_set.lane;
+        let with_gaps = batch_set.parts.iter().filter(|part| part.gap.is_some());
+        self.unmarked.extend(with_gaps.map(|part| part.key.clone()));
         self.check_shared_topics(batch_set).await?;
         let (failing, healthy): (Vec<&PartitionBatches>, Vec<&PartitionBatches>) =
             batch_set.parts.iter().partition(|part| self.is_failing(&part.key));
         let is_renewed = |key: &Key| all && batch_set.parts.iter().all(|part| part.key != *key);
-        let mut renewed: Vec<_> =
-            self.written.keys().filter(|it| is_renewed(it)).cloned().collect();
+        let marked = self.written.keys().filter(|key| !self.owes_marker(key));
+        let mut renewed: Vec<_> = marked.filter(|key| is_renewed(key)).cloned().collect();
         let mut rejected = Reasons::new();
         for (parts, retry_for) in [(healthy, RETRY_FOR), (failing, RETRY_FOR_FAILING)] {
             let mut left: Vec<_> =
@@ -174,6 +180,7 @@ impl Writer {
                 if committed && self.transaction.is_some() {
                     self.link.transaction_arrived(bytes, runtime::elapsed(opened));
                 }
+                self.settle_markers(&left, committed, &reasons);
                 left.retain_mut(|slice| {
                     !(reasons.contains_key(&slice.part.key) || committed && slice.is_done())
                 });
@@ -194,6 +201,26 @@ impl Writer {
     /// The position that the group has committed for a source partition, under a target topic.
     pub fn committed(&self, target_topic: &str, partition: i32) -> Option<&Position> {
         self.stored.get(&(target_topic.into(), partition))
+    }
+
+    /// Whether the marker for a part's [gap](PartitionBatches::gap) has yet to arrive.
+    pub fn owes_marker(&self, key: &Key) -> bool {
+        self.unmarked.contains(key)
+    }
+
+    fn settle_markers(&mut self, slices: &[Slice<'_>], is_committed: bool, reasons: &Reasons) {
+        for Slice { part, to, .. } in slices.iter().filter(|slice| slice.part.gap.is_some()) {
+            let is_settled = match reasons.get(&part.key) {
+                None => is_committed && *to > 0,
+                Some(Reason::Partition(_)) => false,
+                // A target without transactions keeps the batches before the rejected one. A
+                // marker that is itself rejected must not hold up the records.
+                Some(Reason::Batch { rejection, .. }) => is_committed || rejection.batch.is_marker,
+            };
+            if is_settled {
+                self.unmarked.remove(&part.key);
+            }
+        }
     }
 
     /// Whether any partition has records left for the backfill lane.
