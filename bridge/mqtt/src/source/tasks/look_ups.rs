@@ -93,7 +93,9 @@ impl Policy {
         let Some(answers) = since.and(answers) else { return };
         self.hang_ups += 1;
         self.has_worked |= answers > 0;
-        if self.hang_ups >= HANG_UPS_MAX || !self.has_worked && !self.knows_bridges {
+        // A single hang-up may be the link's at any broker.
+        let is_refusing = self.limit.is_some() && !self.has_worked && !self.knows_bridges;
+        if self.hang_ups >= HANG_UPS_MAX || is_refusing {
             return self.stop(now);
         }
         // Answers may have been lost with the connection, so none says nothing about the limit.
@@ -134,6 +136,17 @@ mod tests {
         assert_eq!(allowed(&policy(LookUps::All, false)), [true; 3]);
         assert_eq!(allowed(&policy(LookUps::Safe, false)), [false, true, true]);
         assert_eq!(allowed(&policy(LookUps::None, true)), [false, false, true]);
+    }
+
+    #[test]
+    fn a_broker_that_has_answered_no_look_up_may_hang_up_once() {
+        let (mut policy, now) = (policy(LookUps::Safe, false), Instant::now());
+        for is_stopped in [false, true] {
+            policy.on_asking(now);
+            policy.on_ended(Some(0), now);
+            assert_eq!(policy.is_stopped(), is_stopped);
+            policy.on_compared();
+        }
     }
 
     #[test]
