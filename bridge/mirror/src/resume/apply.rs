@@ -11,6 +11,7 @@ use crate::resume::decide::{Decision, Evidence, Resend, Resume, TargetTopic, dec
 use crate::resume::evidence::Prober;
 use crate::resume::partitioning::choose_placement;
 use crate::resume::refill::{REFILL_RANGES, is_backfill_lost};
+use crate::resume::rollback::Rollback;
 use crate::send::backfill::ensure_backfill;
 use crate::send::pipeline::Pipeline;
 use crate::send::reader::{ReadPartition, may_have_holes};
@@ -80,7 +81,9 @@ pub(crate) async fn add_topic(
     {
         record.backfilled.target_id = id;
     }
-    record.begin(topic.id, topic.partitions.iter().map(|it| it.leader_epoch).collect(), target.id);
+    let last_epoch = pipeline.rollback.as_ref().map_or(i32::MAX, Rollback::last_epoch);
+    let epochs = topic.partitions.iter().map(|it| it.leader_epoch.min(last_epoch));
+    record.begin(topic.id, epochs.collect(), target.id);
     record.carrier = pipeline.carrier.clone();
     route.store().set_topic(&name, record);
     Ok(())

@@ -119,6 +119,9 @@ impl Discovery {
             pipeline.reader.partitions.iter().any(|p| *p.key.0 == *name && p.key.1 == index)
         };
         topics.retain(|topic| topic.partitions.iter().any(|it| !is_added(&topic.name, it.index)));
+        if let Some(rollback) = &pipeline.rollback {
+            topics.retain(|topic| !rollback.has_passed(pipeline.route, topic));
+        }
         self.add(pipeline, topics).await
     }
 

@@ -119,7 +119,7 @@ impl Identity {
         let mut record = self.route.store().route();
         let pending = &mut record.history.pending_restores;
         let restore = (!pending.is_empty()).then(|| pending.remove(0));
-        record.suffix = suffix(restore.map_or(random() as u32, |epoch| epoch as u32));
+        record.suffix = format!(".{:08x}", restore.map_or(random() as u32, |epoch| epoch as u32));
         self.route.store().set_route(record);
         self.route.save().await;
         log::warn!(
@@ -159,9 +159,4 @@ pub(crate) async fn catch_up(route: &RouteContext) {
     if let Err(error) = route.store().refresh().await {
         log::debug!("mirror {}: {error}", route.name());
     }
-}
-
-/// The end of an identity that was renewed.
-pub(crate) fn suffix(number: u32) -> String {
-    format!(".{number:08x}")
 }

@@ -13,6 +13,9 @@
 //!
 //! After `weir restore`, the records before the fork are still sent under the old identity. Its
 //! positions then show that they have arrived, in case the same backup is restored once more.
+//!
+//! A topic may move between routes meanwhile, and still gets one marker: its record shows a leader
+//! epoch from after the restore only once a route has gone past the fork.
 
 mod new_targets;
 
@@ -24,7 +27,7 @@ use crate::position::Positions;
 use crate::progress::Key;
 use crate::resume::decide::history::{Cause, Fork, Found};
 use crate::resume::evidence::Prober;
-use crate::resume::identity::{Identity, suffix};
+use crate::resume::identity::Identity;
 use crate::session_end::SessionEnd;
 use crate::status::backlog::mirrored_topics;
 use crate::store::{TopicRecord, ids_differ};
@@ -34,7 +37,8 @@ use crate::store::{TopicRecord, ids_differ};
 pub(crate) struct Rollback {
     /// Each topic with the forks of its partitions.
     topics: Vec<(Topic, Vec<Fork>)>,
-    is_restore: bool,
+    /// The first leader epoch after the restore, if that is the cause.
+    restore_epoch: Option<i32>,
 }
 
 impl Rollback {
@@ -87,12 +91,23 @@ impl Rollback {
             let forks = Box::pin(forks(route, (&topic, &found), cause, cluster)).await?;
             topics.push((topic, forks));
         }
-        Ok(Some(Rollback { topics, is_restore: restore_epoch.is_some() }))
+        Ok(Some(Rollback { topics, restore_epoch }))
     }
 
     /// Whether records from before a restore must still be sent under the old identity.
     pub fn has_backlog(&self) -> bool {
-        self.is_restore && self.forks().any(|fork| fork.progress.oldest_unsent() < fork.offset)
+        self.restore_epoch.is_some()
+            && self.forks().any(|fork| fork.progress.oldest_unsent() < fork.offset)
+    }
+
+    /// Whether another route has taken a topic past the fork, so that the old identity leaves it.
+    pub fn has_passed(&self, route: &RouteContext, topic: &Topic) -> bool {
+        route.store().record(topic).is_some_and(|it| is_marked(route, &it, self.restore_epoch))
+    }
+
+    /// The last leader epoch of the records that may be sent under the old identity.
+    pub fn last_epoch(&self) -> i32 {
+        self.restore_epoch.map_or(i32::MAX, |first| first - 1)
     }
 
     /// The offset up to which a partition may be sent under the old identity.
@@ -121,13 +136,13 @@ impl Rollback {
         if self.forks().any(|fork| fork.is_loss && fork.is_target_ahead) {
             route.note_lost_history();
         }
-        let cause = match self.is_restore {
-            true => "this gateway was restored from a backup",
-            false => {
+        let cause = match self.restore_epoch {
+            Some(_) => "this gateway was restored from a backup",
+            None => {
                 "the centre has records that this gateway lacks, as happens when a card is copied"
             }
         };
-        if !self.is_restore {
+        if self.restore_epoch.is_none() {
             let message = format!("mirror {}: {cause}", route.name());
             weir_net::incidents::count(|all| &mut all.resends, &message);
         }
@@ -137,6 +152,13 @@ impl Rollback {
     fn forks(&self) -> impl Iterator<Item = &Fork> {
         self.topics.iter().flat_map(|(_, forks)| forks)
     }
+}
+
+/// Whether the route has taken a topic from another one that had dealt with the restore.
+fn is_marked(route: &RouteContext, saved: &TopicRecord, restore_epoch: Option<i32>) -> bool {
+    let began = saved.history.sending_epochs.iter().max();
+    let is_inherited = !["", route.name()].contains(&&*saved.carrier.route);
+    is_inherited && restore_epoch.is_some_and(|it| began >= Some(&it))
 }
 
 /// Decides the fork of each partition of a topic, given its committed position.
@@ -150,10 +172,7 @@ async fn forks(
         (0..).zip(found).filter_map(|(index, it)| Some((index, &it.as_ref()?.position)));
     follow_new_targets(route, topic, &committed.collect::<Vec<_>>()).await?;
     let saved = route.store().record(topic).unwrap_or_default();
-    // The route may have taken the topic from another one that had dealt with the restore.
-    let restores = route.store().route().history.pending_restores;
-    let is_marked = restores.iter().any(|it| saved.carrier.origin.ends_with(&suffix(*it as u32)));
-    let cause = Cause { is_marked, ..cause };
+    let cause = Cause { is_marked: is_marked(route, &saved, cause.restore_epoch), ..cause };
     let mut forks = Vec::new();
     for (partition, found) in topic.partitions.iter().zip(found) {
         let at = (&saved, partition.index);

@@ -4,6 +4,7 @@
 
 mod lives;
 mod rebatch;
+mod restore;
 mod route;
 mod shared;
 mod trouble;

@@ -194,7 +194,9 @@ impl Model {
         record.placement = placement;
         decision.enter(0, &mut record);
         record.backfilled.target_id = backfill_id;
-        record.begin(id(self.card.topic), vec![self.card.epoch], target_id);
+        let restore = self.card.restores.iter().find(|it| **it > self.card.identity);
+        let epoch = restore.map_or(self.card.epoch, |first| first - 1);
+        record.begin(id(self.card.topic), vec![epoch], target_id);
         self.card.saved = record;
         let Decision { resume, lanes, .. } = decision;
         let mut position = Position::new(id(self.card.topic), resume.progress);
