@@ -59,7 +59,9 @@ def history_may_give_way(life):
 
 @trouble()
 def full_logs_may_keep_different_histories(life):
-    if ("aged" in life.features or life.has_filled_log) and has_uneven_history(life):
+    # Only a log that was filled on purpose evicts the messages that wait for MQTT clients.
+    queues = ["__mqtt_delivery"] if life.has_filled_log else []
+    if ("aged" in life.features or life.has_filled_log) and has_uneven_history(life, queues):
         yield from possible("SHORT HISTORY")
 
 
@@ -116,12 +118,14 @@ def old_readings_are_unchanged(life):
     compare_samples(life, LARGE, LAST_SAMPLES)
 
 
-def has_uneven_history(life):
+def has_uneven_history(life, internal_topics=()):
     """Whether one replica lacks a noticeable part of another one's records, or did at an earlier check."""
     counts = {}
     for gateway in life.site.running:
         for topic in gateway.api("status")["topics"]:
-            for replica in (it for it in topic["partitions"] if not it["remote"] and not topic["internal"]):
+            if topic["internal"] and topic["name"] not in internal_topics:
+                continue
+            for replica in (it for it in topic["partitions"] if not it["remote"]):
                 counts.setdefault(replica["number"], []).append((replica["log_start"], replica["log_end"]))
     for replicas in counts.values():
         starts, end = [start for start, _ in replicas], max(end for _, end in replicas)
