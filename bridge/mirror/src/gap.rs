@@ -10,7 +10,6 @@
 //! adds `weir.site`, and in a shared topic the key is `<site>/weir.gap`.
 
 use serde::{Deserialize, Serialize};
-use weir_net::runtime::wall_ms;
 use weir_net::text::{Replacement, replace_controls};
 use weir_protocol::batch::Builder;
 
@@ -100,7 +99,7 @@ impl Gap {
         Gap { from: position, to: position, reason: reason.into() }
     }
 
-    pub fn write(&self, builder: &mut Builder, origin: &Origin, thinned: Option<&Thinned>) {
+    pub fn write(&self, out: &mut Builder, at_ms: i64, origin: &Origin, thinned: Option<&Thinned>) {
         // A reason may contain a broker's error message, so it needs escaping for JSON.
         let reason = replace_controls(&self.reason, char::is_control, Replacement::Nothing);
         let (from, to, reason) = (self.from, self.to, serde_json::Value::String(reason));
@@ -110,7 +109,7 @@ impl Gap {
         let mut headers = vec![(GAP, Some(self.reason.as_bytes()))];
         headers.extend(origin.headers(&partition, &offset));
         let key = origin.key(Some(GAP.as_bytes()));
-        builder.push(wall_ms(), key.as_deref(), Some(value.as_bytes()), &headers);
+        out.push(at_ms, key.as_deref(), Some(value.as_bytes()), &headers);
     }
 }
 

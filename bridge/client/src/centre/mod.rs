@@ -44,6 +44,8 @@ pub struct Script {
     pub without_replicas: BTreeSet<String>,
     /// Records whose value has this prefix are rejected individually with INVALID_RECORD.
     pub invalid: Option<&'static str>,
+    /// A batch with a later timestamp is rejected with INVALID_TIMESTAMP.
+    pub timestamp_max: Option<i64>,
     /// The bandwidth of the link, which all nodes share.
     pub link_bytes_per_second: Option<u64>,
     /// The throttle time of each Produce response. The connection is not served during it.

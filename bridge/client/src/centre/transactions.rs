@@ -125,6 +125,9 @@ impl State {
         if script.without_replicas.contains(topic) {
             return Err((ErrorCode::NOT_ENOUGH_REPLICAS, Vec::new()));
         }
+        if script.timestamp_max.is_some_and(|max| header.max_timestamp > max) {
+            return Err((ErrorCode::INVALID_TIMESTAMP, Vec::new()));
+        }
         let records = decode_records(header, batch, i64::MIN);
         let records = records.map_err(|_| (ErrorCode::INVALID_RECORD, Vec::new()))?;
         let mut invalid = Vec::new();

@@ -105,7 +105,8 @@ impl Parcel {
     /// Adds a gap marker.
     pub fn mark(&mut self, partition: i32, offsets: Range<i64>, reason: &str) {
         let gap = Gap { from: offsets.start, to: offsets.end, reason: reason.into() };
-        gap.write(&mut self.builder, &Origin { partition, ..self.origin.clone() }, None);
+        let at_ms = if self.rules.untimed == Untimed::All { NO_TIMESTAMP } else { wall_ms() };
+        gap.write(&mut self.builder, at_ms, &Origin { partition, ..self.origin.clone() }, None);
         self.gaps += 1;
     }
 
@@ -152,5 +153,20 @@ impl Packed {
 
     pub(super) fn count(&self) -> i32 {
         self.header.records_count
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_gap_marker_loses_its_timestamp_together_with_all_records() {
+        for (untimed, is_timed) in [(Untimed::None, true), (Untimed::All, false)] {
+            let rules = Rules { untimed, ..Rules::new(false) };
+            let mut parcel = Parcel::new(1, Origin::default(), rules, 1_000);
+            parcel.mark(0, 3..5, Gap::TRIMMED);
+            assert_eq!(parcel.pack(Codec::None).header.max_timestamp != NO_TIMESTAMP, is_timed);
+        }
     }
 }

@@ -66,6 +66,8 @@ pub(crate) struct Workarounds {
     pub untimed: BTreeSet<i64>,
     /// Timestamps that are at least this far ahead of the clock are removed.
     pub ahead_ms: Option<i64>,
+    /// Whether the target has rejected a gap marker's timestamp, which is the gateway's own time.
+    pub has_untimed_markers: bool,
     /// Records that fit the target without provenance headers only.
     pub headerless: BTreeSet<i64>,
     /// Records that the target has rejected for good, with its reason. Each becomes a gap.
@@ -98,7 +100,7 @@ impl Workarounds {
 
     /// Whether no workaround applies from `position` on.
     pub fn is_obsolete(&self, position: i64) -> bool {
-        self.ahead_ms.is_none() && !self.is_pending(position)
+        self.ahead_ms.is_none() && !self.has_untimed_markers && !self.is_pending(position)
     }
 
     /// Whether any record from `position` on has been rejected before.
@@ -251,7 +253,9 @@ impl Rebatcher {
 
     fn push_marker(&mut self, gap: &Gap, thinned: Option<&Thinned>, position: i64) {
         let mut builder = Builder::new();
-        gap.write(&mut builder, &self.origin, thinned);
+        let at_ms =
+            if self.rules.workarounds.has_untimed_markers { NO_TIMESTAMP } else { wall_ms() };
+        gap.write(&mut builder, at_ms, &self.origin, thinned);
         let (header, section) = builder.into_section();
         let batch = TargetBatch::new(header, Codec::None, section.into(), (gap.from, position - 1));
         let is_thinned = thinned.is_some();

@@ -10,7 +10,7 @@ use weir_protocol::error::ErrorCode;
 use crate::context::RouteContext;
 use crate::origin::HEADER_OFFSET;
 use crate::progress::{Key, Lane};
-use crate::send::rebatch::{TargetBatch, Workarounds};
+use crate::send::rebatch::{NO_TIMESTAMP, TargetBatch, Workarounds};
 
 #[derive(Clone, Debug)]
 pub(crate) struct BatchRejection {
@@ -41,6 +41,15 @@ pub(crate) fn concerns_codec(error: &Error) -> bool {
 
 pub(crate) fn concerns_size(error: &Error) -> bool {
     matches!(error.code(), Some(ErrorCode::MESSAGE_TOO_LARGE | ErrorCode::RECORD_LIST_TOO_LARGE))
+}
+
+/// Whether a rejected batch can be sent in another form. A gap marker can only lose its timestamp,
+/// unless it stands for thinned records, which can be sent instead.
+pub(crate) fn has_workaround(batch: &TargetBatch, error: &Error) -> bool {
+    let is_timed = batch.header.max_timestamp != NO_TIMESTAMP;
+    !batch.is_marker
+        || batch.is_thinned
+        || is_timed && error.code() == Some(ErrorCode::INVALID_TIMESTAMP)
 }
 
 /// Returns the source offset of each record in a batch, or nothing if any of them is unknown.
@@ -94,7 +103,9 @@ impl Rejections {
         route.handle().set_error(error.to_string());
         let workarounds = self.0.entry(key).or_default();
         let until = batch.last + 1;
-        if error.code() == Some(ErrorCode::INVALID_RECORD) && !records.is_empty() {
+        if batch.is_marker {
+            workarounds.has_untimed_markers = true;
+        } else if error.code() == Some(ErrorCode::INVALID_RECORD) && !records.is_empty() {
             let reason = |message| format!("refused by the target: {message}");
             workarounds.records.extend(records.into_iter().map(|(at, why)| (at, reason(why))));
         } else if concerns_codec(&error) {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use weir_client::centre::{Centre, Script};
 use weir_client::{CommittedOffset, OwnedRecord, StartAt};
+use weir_net::runtime::wall_ms;
 use weir_protocol::wire::ApiKey;
 
 use super::world::{Process, World, block_on, produce, sleep_ms, wait};
@@ -146,7 +147,8 @@ fn the_records_of_a_deleted_topic_are_not_taken_for_those_of_its_successor() {
 #[test]
 fn a_marker_arrives_once_although_the_target_rejects_its_transaction() {
     let _world = World::start();
-    let faults: [fn(&mut Script); 3] = [
+    let faults: [fn(&mut Script); 4] = [
+        |script| script.invalid = Some(r#"{"from""#),
         |script| _ = script.denied.insert("m.t".into()),
         |script| _ = script.without_replicas.insert("m.t".into()),
         |script| script.invalid = Some("new:3"),
@@ -169,6 +171,30 @@ fn a_marker_arrives_once_although_the_target_rejects_its_transaction() {
         assert!(values[20].contains(Gap::RECREATED) && values[21] == "new:0", "{values:?}");
         assert_eq!(values.len(), 26, "{values:?}");
         process.wait("one count for each", |route| route.records + route.gaps == 6);
+    }
+}
+
+#[test]
+fn markers_arrive_from_a_gateway_whose_clock_is_too_far_ahead_for_the_target() {
+    let _world = World::start();
+    for transactional in [true, false] {
+        let route = || Route { transactional, ..Route::default() };
+        let (source, target) = (Centre::named("site", 1), Centre::named("centre", 1));
+        source.create("t", 1);
+        produce(&source, "t", "old", 0..2);
+        let process = Process::with(&source, &target, route());
+        process.wait("the old records", |route| route.records == 2);
+        process.stop();
+        source.create("t", 1);
+        produce(&source, "t", "new", 0..2);
+        source.trim("t");
+        produce(&source, "t", "new", 2..4);
+        target.script(|script| script.timestamp_max = Some(wall_ms() - 3_600_000));
+        let process = Process::with(&source, &target, route());
+        process.wait("the markers and the records", |route| (route.gaps, route.records) == (2, 2));
+        let values = target.values("m.t", 0);
+        assert!(values[2].contains(Gap::RECREATED) && values[3].contains(Gap::TRIMMED));
+        assert_eq!(values[4..], ["new:2", "new:3"]);
     }
 }
 

@@ -213,9 +213,8 @@ impl Writer {
             let is_settled = match reasons.get(&part.key) {
                 None => is_committed && *to > 0,
                 Some(Reason::Partition(_)) => false,
-                // A target without transactions keeps the batches before the rejected one. A
-                // marker that is itself rejected must not hold up the records.
-                Some(Reason::Batch { rejection, .. }) => is_committed || rejection.batch.is_marker,
+                // A target without transactions keeps the batches before the rejected one.
+                Some(Reason::Batch { rejection, .. }) => is_committed && !rejection.batch.is_marker,
             };
             if is_settled {
                 self.unmarked.remove(&part.key);

@@ -15,7 +15,7 @@ use super::{Reason, Reasons, Writer, Written};
 use crate::progress::{Key, Lane};
 use crate::send::batch_set::PartitionBatches;
 use crate::send::rebatch::TargetBatch;
-use crate::send::rejection::{BatchRejection, concerns_codec};
+use crate::send::rejection::{BatchRejection, concerns_codec, has_workaround};
 
 /// No target closes a connection for the size of a smaller request.
 const SUSPECT_BYTES_MIN: usize = 16 << 10;
@@ -236,8 +236,13 @@ fn failure(error: Error, topic: String, batch: &TargetBatch) -> Result<Reason> {
         return Ok(Reason::Partition(error));
     }
     match error.handling(Some(RequestKind::Produce)) {
-        Handling::Records => {
+        Handling::Records if has_workaround(batch, &error) => {
             Ok(Reason::Batch { topic, rejection: BatchRejection::new(batch, error) })
+        }
+        // Without its marker a gap would go unnoticed, so the partition waits for the target.
+        Handling::Records => {
+            let context = format!("the target rejects a gap marker: {}", error.context);
+            Ok(Reason::Partition(Error { context, ..error }))
         }
         Handling::Retry | Handling::Refresh | Handling::Partition => Ok(Reason::Partition(error)),
         Handling::Abort | Handling::Restart | Handling::Fatal => Err(error),
