@@ -101,7 +101,8 @@ impl Fleet<'_> {
     /// Waits until every site has had so many certificates.
     fn await_certificates(&mut self, count: usize) {
         poll("the renewals", || {
-            let signed = self.centre.shell("cat index");
+            // `openssl ca` renames the index before it puts the new one in its place.
+            let signed = self.centre.shell("cat index || cat index.old");
             let is_due = |index| signed.matches(&name(index)).count() < count;
             (!(0..self.gateways.len()).any(is_due)).then_some(())
         });
