@@ -64,7 +64,8 @@ def delete_at_the_centre(life):
     if is_whole and not life.restores and life.centre.metadata([name]).topics[0].partitions:
         life.note(f"the centre deletes {name}")
         life.has_deleted_at_centre = True
-        life.centre.call(None, "DeleteTopics", 4, lambda it: it.responses[0], topic_names=[name])
+        fields = {"topic_names": [name], "timeout_ms": 20_000}
+        life.centre.call(None, "DeleteTopics", 4, lambda it: it.responses[0], **fields)
         write_readable(life)
         mirror.wait_for_mirror(life)
 
