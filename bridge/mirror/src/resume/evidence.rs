@@ -8,7 +8,7 @@ use crate::context::RouteContext;
 use crate::origin::Origin;
 use crate::placement::Confirmed;
 use crate::progress::Lane;
-use crate::resume::decide::{Decided, Finding, Findings, Probe};
+use crate::resume::decide::{Decided, Finding, Findings, Probe, Stretch};
 use crate::resume::recover::{Search, Sender};
 use crate::session_end::{SessionEnd, concerns_topic, default_if, is_refusal};
 
@@ -88,10 +88,22 @@ impl<'a> Prober<'a> {
             }
             Probe::LastOfSite(lane, partition) => {
                 let search = self.search_in((lane, partition), Sender::Site);
-                default_if(concerns_topic, search.end().await)
+                let end = async {
+                    // A transaction that a restore has reopened must not pass for a lost backlog.
+                    if lane == Lane::Backfill {
+                        search.stable_range(i64::MAX).await?;
+                    }
+                    search.end().await
+                };
+                default_if(concerns_topic, end.await)
             }
-            Probe::Runs { after, until } => {
-                let search = self.search_in((Lane::Live, after.partition), Sender::Site);
+            Probe::Record(Confirmed { partition, target_next, .. }) => {
+                let search = self.search_in((Lane::Live, partition), Sender::Site);
+                default_if(is_refusal, search.record(target_next).await)
+            }
+            Probe::Runs(Stretch { after, until, is_own }) => {
+                let sender = if is_own { self.own_sender() } else { Sender::Site };
+                let search = self.search_in((Lane::Live, after.partition), sender);
                 let runs = search.runs(after.target_next, after.position..until).await;
                 return default_if(concerns_topic, runs).map_err(SessionEnd::Target);
             }
@@ -123,15 +135,19 @@ impl<'a> Prober<'a> {
     async fn last_sent(&self, lane: Lane, from: i64, after: i64) -> Probed {
         let store = self.route.store();
         let saved = store.topic(&self.topic.name).unwrap_or_default();
-        // Another route may have sent the last records.
-        let inherited = (saved.carrier.route != self.route.name()).then_some(saved.carrier.origin);
-        let search = self.search(lane, Sender::Identity(inherited));
+        let search = self.search(lane, self.own_sender());
         if saved.placement.shared.is_none() {
             return search.near_end(from, after).await;
         }
         let range = &saved.placement.unconfirmed[lane as usize];
         let is_restored = !store.route().history.pending_restores.is_empty();
         search.among_other_sites(range.start.max(from)..range.end, is_restored, after).await
+    }
+
+    /// The route's identity, and that of another route which may have sent the last records.
+    fn own_sender(&self) -> Sender {
+        let carrier = self.route.store().topic(&self.topic.name).unwrap_or_default().carrier;
+        Sender::Identity((carrier.route != self.route.name()).then_some(carrier.origin))
     }
 
     /// A search in the partition to which the site's record refers.

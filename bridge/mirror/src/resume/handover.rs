@@ -225,6 +225,9 @@ impl Handover<'_> {
             stored.target_next = stored.target_next.max(target_next);
             let outdated = self.committed.get(&key).filter(|it| it.progress != progress);
             record.superseded.extend(outdated.map(|it| (index, it.progress.clone())));
+            if let Some(first) = restore {
+                record.history.sending_epochs[index as usize] = first - 1;
+            }
             if restore.is_some() && !has_restore {
                 record.history.unmarked.insert(index);
             }

@@ -10,7 +10,9 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use weir_client::{Error, ErrorKind, FetchFrom, FetchLimits, OwnedRecord, RecordCursor, Result};
+use weir_client::{
+    Error, ErrorKind, FetchFrom, FetchLimits, OwnedRecord, RecordBatch, RecordCursor, Result,
+};
 use weir_net::runtime;
 use weir_protocol::batch::Header;
 
@@ -79,7 +81,7 @@ impl<'a> Search<'a> {
     }
 
     /// Returns the range of committed records, once no open transaction hides any before `until`.
-    async fn stable_range(&self, until: i64) -> Result<Range<i64>> {
+    pub async fn stable_range(&self, until: i64) -> Result<Range<i64>> {
         let started = runtime::now();
         let mut stable = self.range().await?;
         if stable.end >= until {
@@ -133,6 +135,25 @@ impl<'a> Search<'a> {
             is_lost |= is_shared && batch.open()?.decode(last)?.iter().any(is_foreign);
         }
         Ok(!is_lost)
+    }
+
+    /// Answers [`Probe::Record`](super::decide::Probe::Record).
+    pub async fn record(&self, target_next: i64) -> Result<Option<Finding>> {
+        let mut found = None;
+        let visit = |seen| match seen {
+            Seen::Own(it, _) if it.target_next == target_next && it.start < it.offset => {
+                found = Some(it);
+            }
+            Seen::Recreation(it) if it.target_next == target_next => {
+                found = Some(Finding { offset: 0, ..it });
+            }
+            _ => {}
+        };
+        if self.range().await?.contains(&(target_next - 1)) {
+            let cursor = self.fetch_one(target_next - 1).await?;
+            self.visit_batches(cursor.take(1), visit)?;
+        }
+        Ok(found)
     }
 
     /// Returns the runs of records with these source offsets, from the target offset `from` on. The
@@ -244,24 +265,30 @@ impl<'a> Search<'a> {
             let limits = FetchLimits { max_wait: Duration::ZERO, ..FetchLimits::default() };
             let cursor = RecordCursor::fetch(self.route.remote(), from, limits).await?;
             let Some(mut cursor) = cursor else { break };
-            for batch in cursor.by_ref() {
-                let batch = batch?;
-                let open = batch.open_if_readable()?;
-                let records =
-                    open.iter().flat_map(|it| it.unread().flatten().map(|r| it.owned(&r)));
-                if records.filter_map(|it| self.see(&it, batch.header())).map(&mut visit).count()
-                    == 0
-                    && batch.is_data()
-                {
-                    visit(Seen::Other(Fingerprint::of_batch(batch.header(), open.as_ref())));
-                }
-            }
+            self.visit_batches(cursor.by_ref(), &mut visit)?;
             if cursor.offset() == offset {
                 break;
             }
             offset = cursor.offset();
         }
         Ok(offset)
+    }
+
+    fn visit_batches(
+        &self,
+        batches: impl Iterator<Item = Result<RecordBatch>>,
+        mut visit: impl FnMut(Seen),
+    ) -> Result<()> {
+        for batch in batches {
+            let batch = batch?;
+            let open = batch.open_if_readable()?;
+            let records = open.iter().flat_map(|it| it.unread().flatten().map(|r| it.owned(&r)));
+            let seen = records.filter_map(|it| self.see(&it, batch.header()));
+            if seen.map(&mut visit).count() == 0 && batch.is_data() {
+                visit(Seen::Other(Fingerprint::of_batch(batch.header(), open.as_ref())));
+            }
+        }
+        Ok(())
     }
 
     /// Returns `None` for a record with another origin.

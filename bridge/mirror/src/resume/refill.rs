@@ -68,6 +68,12 @@ impl BackfilledRanges {
         clip(&mut self.lost, sent..i64::MAX);
     }
 
+    /// Lets the live lane leave out the ranges before `sent`, in case it has gone back before them.
+    pub fn skip_until(&mut self, sent: i64) {
+        self.skipped.clone_from(&self.all);
+        clip(&mut self.skipped, 0..sent);
+    }
+
     /// Makes up to `room` lost ranges the backlog, unless there is one. Returns their number.
     pub fn refill(&mut self, progress: &mut Progress, room: usize) -> usize {
         let count = if progress.backlog.is_empty() { room.min(self.lost.len()) } else { 0 };

@@ -96,8 +96,7 @@ impl Rollback {
 
     /// Whether records from before a restore must still be sent under the old identity.
     pub fn has_backlog(&self) -> bool {
-        self.restore_epoch.is_some()
-            && self.forks().any(|fork| fork.progress.oldest_unsent() < fork.offset)
+        self.restore_epoch.is_some() && self.forks().any(Fork::may_have_backlog)
     }
 
     /// Whether another route has taken a topic past the fork, so that the old identity leaves it.

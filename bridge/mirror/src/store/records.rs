@@ -72,7 +72,8 @@ pub(crate) struct TopicHistory {
     /// target. A process that commits later has the same records up to the end of that epoch.
     pub epochs: Vec<i32>,
     /// By partition: the leader epoch when a session last began to send. Unlike `epochs`, it is
-    /// saved before the first record leaves. It stays below a restore that has yet to be marked.
+    /// saved before the first record leaves. While a restore has yet to be marked, it is the epoch
+    /// just before that restore, once the record holds anything that was learned after it.
     pub sending_epochs: Vec<i32>,
     /// Partitions whose gap marker for a restore has not arrived yet.
     pub unmarked: SmallSet<i32>,

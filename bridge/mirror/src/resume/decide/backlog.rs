@@ -2,7 +2,7 @@
 
 use super::{Decided, Evidence, Findings, Probe, Resend, Resume};
 use crate::progress::{Lane, Progress};
-use crate::store::BackfilledRanges;
+use crate::store::{BackfilledRanges, ids_differ};
 
 /// The division of a partition between the lanes, apart from the backlog itself.
 #[derive(Clone, Debug)]
@@ -22,6 +22,11 @@ pub(super) fn decide(
 ) -> Decided<Lanes> {
     let Evidence { partition, saved, is_backfill_lost, refill_room, .. } = *evidence;
     let mut ranges = saved.backfilled.partitions.get(&partition).cloned().unwrap_or_default();
+    if let Some(committed) = evidence.current().filter(|_| ranges.skipped.is_empty()) {
+        // A restored target has got these offsets in the live lane, which never stops in a range.
+        let position = committed.progress.position;
+        ranges.all.retain(|range| !(range.start + 1..range.end).contains(&position));
+    }
     let sent = sent_before_loss(evidence, findings, resume, &ranges)?;
     let progress = &mut resume.progress;
     let mut start = saved.backfills.get(&partition).map(|it| it.target_start);
@@ -30,6 +35,7 @@ pub(super) fn decide(
         // The backlog may be that of a lost history, which the ranges do not include yet.
         ranges.add(&progress.backlog);
         ranges.lose_from(sent);
+        ranges.skip_until(sent);
         progress.backlog.clear();
         start = None;
         search_from = None;
@@ -37,7 +43,7 @@ pub(super) fn decide(
     if resume.resend == Some(Resend::TargetRecreated) {
         let mut before =
             if sent.is_some() { Progress::default() } else { saved.progress(partition) };
-        add_sent(findings, search_from.take(), &mut before)?;
+        add_sent(evidence, findings, search_from.take(), &mut before)?;
         ranges.start_over(&before.backlog, is_backfill_lost);
     }
     if start.is_none() && sent.is_none() && !progress.backlog.is_empty() {
@@ -46,7 +52,7 @@ pub(super) fn decide(
         start = findings.get(Probe::TargetEndIfAny(Lane::Backfill, at))?;
     }
     progress.truncate(evidence.fork.unwrap_or(i64::MAX));
-    add_sent(findings, search_from, progress)?;
+    add_sent(evidence, findings, search_from, progress)?;
     ranges.resume(progress);
     if is_backfill_lost {
         ranges.lose(progress);
@@ -77,24 +83,40 @@ fn sent_before_loss(
         }
         return Ok(Some(sent));
     }
-    let confirmed = saved.progress(partition).oldest_unsent();
-    if (evidence.committed().is_none() || resume.resend.is_some())
-        && ranges.skipped.is_empty()
-        && (saved.placement.since(partition)..confirmed).contains(&oldest.start)
-    {
-        return Ok(findings
-            .get(Probe::LastOfSite(Lane::Backfill, at))?
-            .filter(|end| *end < confirmed));
+    let skipped_end = ranges.skipped.last().map_or(0, |range| range.end);
+    let is_trusted = evidence.current().is_some() && resume.resend.is_none();
+    let progress = if is_trusted { resume.progress.clone() } else { saved.progress(partition) };
+    let confirmed = progress.oldest_unsent().max(skipped_end);
+    if !(saved.placement.since(partition)..confirmed).contains(&oldest.start) {
+        return Ok(None);
     }
-    Ok(None)
+    if is_trusted && !ids_differ(saved.target_id, evidence.target.id) {
+        // The target's backup may have caught the position between the topic's deletion and refill.
+        return Ok(findings
+            .get(Probe::TargetEndIfAny(Lane::Backfill, at))?
+            .filter(|end| *end == 0));
+    }
+    Ok(findings.get(Probe::LastOfSite(Lane::Backfill, at))?.filter(|end| *end < confirmed))
 }
 
 /// Removes from the backlog what the backfill topic has received from a target offset on.
-fn add_sent(findings: &Findings, from: Option<i64>, progress: &mut Progress) -> Decided<()> {
+fn add_sent(
+    evidence: &Evidence<'_>,
+    findings: &Findings,
+    from: Option<i64>,
+    progress: &mut Progress,
+) -> Decided<()> {
     if let Some(from) = from.filter(|_| !progress.backlog.is_empty()) {
         let after = progress.oldest_unsent();
-        let found = findings.get(Probe::LastSent { lane: Lane::Backfill, from, after })?;
-        progress.advance(Lane::Backfill, found.unwrap_or(0));
+        let sent = match (
+            findings.find(Probe::LastSent { lane: Lane::Backfill, from, after })?,
+            evidence.fork,
+        ) {
+            // After a restore, the last record may be that of a recreated topic.
+            (Some(last), Some(fork)) => findings.reached(last, fork)?,
+            (last, _) => last.map_or(0, |it| it.offset),
+        };
+        progress.advance(Lane::Backfill, sent);
     }
     Ok(())
 }

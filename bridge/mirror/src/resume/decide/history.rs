@@ -52,6 +52,8 @@ pub(crate) struct Fork {
     pub is_loss: bool,
     /// Whether the target has records from beyond the fork.
     pub is_target_ahead: bool,
+    /// Whether only the target's records can show that it still has what the site has saved.
+    is_unchecked: bool,
     stored: PartitionProgress,
     /// The last records that the site has saved and that the target has committed.
     confirmed: Vec<Confirmed>,
@@ -92,7 +94,12 @@ impl Fork {
         // After a restore of the target, the site's partitioning may be the later one.
         let newer = position.filter(|it| it.progress.position > stored.position);
         if let Some(Position { progress: committed, target_next, shared, .. }) = position {
-            progress = progress.union(&committed.before(offset));
+            // The target has lost records since the backup if a later position lacks them.
+            let has_lost = newer.is_some()
+                && committed.oldest_unsent() < progress.oldest_unsent().min(offset)
+                && saved.superseded.get(&partition) != Some(committed);
+            let committed = committed.before(offset);
+            progress = if has_lost { committed } else { progress.union(&committed) };
             confirmed.extend(newer.and(last(*shared, *target_next, progress.position)));
             if newer.is_some() || !differ(*shared, saved.placement.shared) {
                 stored.target_next = stored.target_next.max(*target_next);
@@ -110,10 +117,16 @@ impl Fork {
                 || !cause.is_foreign && early_end.is_some(),
             is_target_ahead: early_end.is_some()
                 || position.is_some_and(|it| it.progress.position > reached),
+            is_unchecked: found.is_none() && stored.target_next > 0,
             stored,
             confirmed,
             site_partition: newer.map(|it| it.shared),
         })
+    }
+
+    /// Whether the old identity may still have records to send.
+    pub fn may_have_backlog(&self) -> bool {
+        self.is_unchecked || self.progress.oldest_unsent() < self.offset
     }
 
     /// Makes the forks of all partitions the start of a new identity.

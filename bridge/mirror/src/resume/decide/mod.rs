@@ -95,17 +95,26 @@ pub(crate) enum Probe {
     /// Nothing if the target still has this record. Otherwise the source position after the last
     /// record that its partition has.
     Loss(Confirmed),
+    /// The source position after the record that is in this one's place: 0 for the marker of a
+    /// recreated topic, and nothing for other markers or without headers.
+    Record(Confirmed),
     /// The source position after the site's last record in a partition of a lane: 0 if that has
     /// never had one, and nothing if that is unknown.
     LastOfSite(Lane, i32),
     /// The site's records that follow one in the live lane, as runs between which the source has
-    /// other records. The last run may lie beyond `until`.
-    Runs {
-        after: Confirmed,
-        until: i64,
-    },
+    /// other records. The last run may lie beyond the stretch.
+    Runs(Stretch),
     /// The position that the topic had reached when it was recreated, from a target offset on.
     BeforeRecreation(i64),
+}
+
+/// The live lane's records from one at the target up to a source position.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Stretch {
+    pub after: Confirmed,
+    pub until: i64,
+    /// Whether only the route's identity counts, since a lost history has used the same offsets.
+    pub is_own: bool,
 }
 
 /// The result of a probe.
@@ -165,6 +174,12 @@ impl Findings {
     fn shared(&self, record: Finding) -> Decided<i64> {
         let Some(epoch) = record.other_identity else { return Ok(record.offset) };
         Ok(record.offset.min(self.restore_point(self.restores.iter().find(|it| **it > epoch))?))
+    }
+
+    /// Whether a record's identity began with a restore that the latest one has undone.
+    fn is_from_lost_identity(&self, record: Finding) -> bool {
+        let [.., before, latest] = [&[0], &self.restores[..]].concat()[..] else { return false };
+        record.other_identity.is_some_and(|epoch| before < epoch && epoch < latest)
     }
 
     /// The offset to which a restore has gone back, given the first epoch after it; 0 if unknown.
@@ -313,6 +328,11 @@ impl Evidence<'_> {
         self.in_group.filter(|it| self.saved.superseded.get(&self.partition) != Some(&it.progress))
     }
 
+    /// The committed position, unless it is that of another source topic with this name.
+    fn current(&self) -> Option<&Position> {
+        self.committed().filter(|it| !ids_differ(it.topic_id, self.source_id))
+    }
+
     /// Whether the target has the partition to which the saved offsets refer.
     fn has_saved_partition(&self) -> bool {
         (self.saved.placement.partition(self.partition) as usize) < self.target.partitions
@@ -341,8 +361,10 @@ impl Evidence<'_> {
         let mut saved =
             Resume { progress, target_next: stored.target_next, former, ..Resume::default() };
         let is_confirmed = stored.target_next >= 0;
-        // The group may have been read just before the topic was deleted.
-        let is_outdated = self.target.is_new && self.committed().is_some();
+        // The group may have been read just before the topic was deleted, or been restored with it.
+        let is_other_target =
+            self.target.is_new || ids_differ(self.saved.target_id, self.target.id);
+        let is_outdated = is_other_target && self.committed().is_some();
         let has_sent = is_confirmed || stored.position > stored.first;
         if is_outdated || has_sent && self.is_target_recreated(findings)? {
             let progress = Progress::at(stored.first);
@@ -398,9 +420,10 @@ impl Evidence<'_> {
         // Without topic ids, the only sign is a partition that has lost all the route's records.
         let PartitionProgress { position, target_next, .. } = self.stored();
         let partition = self.saved.placement.partition(self.partition);
-        let loss = Probe::Loss(Confirmed { partition, target_next, position });
+        let last = Confirmed { partition, target_next, position };
         Ok(!self.has_saved_partition()
-            || target_next > 0 && findings.find(loss)?.is_some_and(|it| it.target_next < 0))
+            || target_next > 0
+                && findings.find(Probe::Loss(last))?.is_some_and(|it| it.target_next < 0))
     }
 
     /// The marker between the records of a deleted topic and those of this one. A rule's topic that

@@ -2,11 +2,13 @@
 
 use std::ops::Range;
 
-use super::{Decided, Evidence, Findings, Probe, Resend, Resume};
+use weir_protocol::types::TopicId;
+
+use super::{Decided, Evidence, Finding, Findings, Probe, Resend, Resume, Stretch};
 use crate::gap::Gap;
 use crate::placement::Confirmed;
 use crate::progress::{Lane, Progress};
-use crate::store::PartitionProgress;
+use crate::store::{PartitionProgress, Predecessor, ids_differ};
 
 /// The offsets at the end of a target partition that are searched for a first transaction. Earlier
 /// records may be those of another card, and are not worth their traffic.
@@ -35,7 +37,7 @@ impl Evidence<'_> {
         let mut lost = Vec::new();
         while let Some(&newest) = confirmed.last() {
             let found = match (newest.partition as usize) < self.target.partitions {
-                true => findings.find(Probe::Loss(newest))?,
+                true => self.loss(findings, newest)?,
                 false => Some(0.into()),
             };
             let Some(found) = found else { break };
@@ -46,8 +48,7 @@ impl Evidence<'_> {
             return Ok(false);
         };
         let intact = confirmed.last().map_or(first, |it| it.position);
-        let predecessor = self.saved.predecessors.get(&self.partition);
-        if let Some(predecessor) = predecessor.filter(|it| last.target_next <= it.target_end) {
+        if let Some(predecessor) = self.predecessor_of(findings, last)? {
             resume.gap = Some(Gap::between(predecessor.position, Gap::RECREATED));
             resume.progress.position = first;
             resume.target_next = -1;
@@ -76,6 +77,51 @@ impl Evidence<'_> {
         Ok(true)
     }
 
+    /// The earlier source topic to which a record at the target belongs.
+    fn predecessor_of(&self, findings: &Findings, record: Finding) -> Decided<Option<Predecessor>> {
+        let earlier = self.saved.predecessors.get(&self.partition).copied();
+        let earlier = earlier.filter(|it| record.target_next <= it.target_end);
+        // Without topic ids, that offset may be one of a target topic that has been deleted.
+        let is_current = earlier.is_some()
+            && self.target.id == TopicId::NONE
+            && record.timestamp.is_some()
+            && record.other_identity.is_some()
+            && findings.verified(record)? > 0;
+        Ok(earlier.filter(|_| !is_current))
+    }
+
+    /// Like [`Probe::Loss`], but also if the target has since put another record in that place.
+    fn loss(&self, findings: &Findings, last: Confirmed) -> Decided<Option<Finding>> {
+        if let Some(found) = findings.find(Probe::Loss(last))? {
+            return Ok(Some(found));
+        }
+        let Some(record) = findings.find(Probe::Record(last))? else { return Ok(None) };
+        let is_unrelated = self.is_unrelated(findings, record, last)?;
+        let was_resent = record.offset < last.position && findings.is_from_lost_identity(record);
+        if !is_unrelated && !was_resent {
+            return Ok(None);
+        }
+        let end = findings.find(Probe::LastOfSite(Lane::Live, last.partition))?.unwrap_or(record);
+        Ok(Some(if is_unrelated { Finding { offset: 0, timestamp: None, ..end } } else { end }))
+    }
+
+    /// Whether the record in the place of the last confirmed one is that of another source topic,
+    /// or has overtaken it. The records after it then say nothing about the position.
+    fn is_unrelated(&self, findings: &Findings, record: Finding, last: Confirmed) -> Decided<bool> {
+        if record.offset <= last.position {
+            let is_in_doubt = record.other_identity.is_some() || self.committed() != self.current();
+            let is_checked = is_in_doubt && !self.saved.has_backfilled();
+            return Ok(record.offset == 0 || is_checked && findings.verified(record)? == 0);
+        }
+        // The site saves the target's offset after a lost history with the position at its fork.
+        if self.fork.is_none() {
+            return Ok(record.other_identity.is_none());
+        }
+        let began = self.saved.history.sending_epochs.get(self.partition as usize);
+        let is_as_backed_up = began.is_some_and(|it| !findings.restores.contains(&(it + 1)));
+        Ok(is_as_backed_up && self.may_have_overtaken(findings, last.partition)?)
+    }
+
     /// Moves the position past the records that the site has sent after the backup from which it
     /// was restored. It may have done so under a name that the backup does not know.
     pub(super) fn add_lost_history(&self, findings: &Findings, resume: &mut Resume) -> Decided<()> {
@@ -101,7 +147,8 @@ impl Evidence<'_> {
         if is_in_doubt || last.offset > restore {
             let is_start = self.has_moved() || position == self.stored().first;
             let target_next = if is_start { 0 } else { resume.target_next };
-            self.follow(findings, resume, Confirmed { partition, target_next, position }, until)?;
+            let after = Confirmed { partition, target_next, position };
+            self.follow(findings, resume, Stretch { after, until, is_own: false })?;
         } else {
             resume.move_to(findings.reached(last, restore)?, last.target_next);
         }
@@ -129,25 +176,20 @@ impl Evidence<'_> {
             return Ok(Vec::new());
         }
         let mut followed = Resume { progress: Progress::at(after.position), ..Resume::default() };
-        self.follow(findings, &mut followed, after, until)?;
+        self.follow(findings, &mut followed, Stretch { after, until, is_own: false })?;
         Ok(followed.progress.backlog)
     }
 
     /// Moves the position along the site's records in both lanes, up to `until`. The offsets that
     /// they have overtaken become a backlog.
-    fn follow(
-        &self,
-        findings: &Findings,
-        resume: &mut Resume,
-        after: Confirmed,
-        until: i64,
-    ) -> Decided<()> {
+    fn follow(&self, findings: &Findings, resume: &mut Resume, stretch: Stretch) -> Decided<()> {
+        let Stretch { after, until, .. } = stretch;
         // Backlogs are sent in order, so the live lane's holes before their last record are filled.
         let filled = findings.find(Probe::LastOfSite(Lane::Backfill, after.partition))?;
         let filled = filled.map_or(Ok(0), |it| findings.reached(it, until))?;
         let after = Confirmed { position: after.position.max(filled), ..after };
         resume.move_to(after.position, after.target_next);
-        for run in findings.all(Probe::Runs { after, until })? {
+        for run in findings.all(Probe::Runs(Stretch { after, ..stretch }))? {
             let start = run.start.min(until);
             if start > resume.progress.position {
                 let may_have_overtaken = self.may_have_overtaken(findings, after.partition)?;
@@ -169,7 +211,16 @@ impl Evidence<'_> {
         let Evidence { partition, saved, .. } = *self;
         let PartitionProgress { position, target_next, .. } = self.stored();
         let Some(from) = self.search_start(findings)? else { return Ok(()) };
-        match findings.find(Probe::LastSent { lane: Lane::Live, from, after: position })? {
+        let mut last =
+            findings.find(Probe::LastSent { lane: Lane::Live, from, after: position })?;
+        // A restore of the target can bring back a topic with the records of an earlier source.
+        if let Some(found) = last.filter(|_| target_next < 0 && self.fork.is_none())
+            && (ids_differ(saved.target_id, self.target.id)
+                || findings.verified(found)? < found.offset)
+        {
+            last = None;
+        }
+        match last {
             Some(found) => {
                 // The target's records may be those of a history that was rolled back.
                 let shared = findings.epoch_end(&saved.history.sending_epochs, partition)?;
@@ -184,7 +235,7 @@ impl Evidence<'_> {
                 let is_in_doubt = self.fork.is_some() || self.may_have_overtaken(findings, at)?;
                 if is_in_doubt && !has_known_holes {
                     let after = Confirmed { partition: at, target_next: from, position };
-                    return self.follow(findings, resume, after, until);
+                    return self.follow(findings, resume, Stretch { after, until, is_own: true });
                 }
                 resume.progress.position = position.max(until);
                 resume.target_next = found.target_next;

@@ -148,24 +148,27 @@ impl History {
     }
 }
 
-/// Checks all sequences up to a length, the shortest first. Returns their number.
-fn explore(
-    (target, is_live_first): (Target, bool),
-    length: usize,
-    is_blind: fn(Probe) -> bool,
-) -> Result<usize, String> {
+fn start((target, is_live_first): (Target, bool), is_blind: fn(Probe) -> bool) -> History {
     let model =
         Model { target, is_live_first, card: Card::default(), centre: Centre::default(), is_blind };
-    let start = History {
+    History {
         model,
         events: Vec::new(),
         records_count: 0,
         backup: None,
         centre_backup: None,
         may_repeat: false,
-    };
+    }
+}
+
+/// Checks all sequences up to a length, the shortest first. Returns their number.
+fn explore(
+    route: (Target, bool),
+    length: usize,
+    is_blind: fn(Probe) -> bool,
+) -> Result<usize, String> {
     let mut results = Vec::new();
-    (0..=length).for_each(|length| walk(start.clone(), length, &mut results));
+    (0..=length).for_each(|length| walk(start(route, is_blind), length, &mut results));
     let faults: Vec<String> = results.iter().filter_map(|it| it.clone().err()).take(12).collect();
     if faults.is_empty() { Ok(results.len()) } else { Err(faults.join("\n")) }
 }
@@ -185,9 +188,54 @@ fn no_sequence_of_events_skips_or_repeats_a_record() {
     let length = if std::env::var_os("WEIR_TESTS_LONG").is_some() { 7 } else { 5 };
     let strict = [Target::Own, Target::Shared, Target::Old].map(|target| (target, false));
     // An old broker cannot show that its backfill topic was deleted.
-    for route in strict.into_iter().chain([(Target::Own, true), (Target::Shared, true)]) {
-        let count = explore(route, length, |_| false).unwrap_or_else(|it| panic!("{it}"));
-        assert!(count > 2_000, "only {count} sequences");
+    let routes = strict.into_iter().chain([(Target::Own, true), (Target::Shared, true)]);
+    let results: Vec<_> = routes.map(|route| explore(route, length, |_| false)).collect();
+    let faults: Vec<String> = results.iter().filter_map(|it| it.clone().err()).collect();
+    assert!(faults.is_empty(), "{}", faults.join("\n"));
+    assert!(results.iter().flatten().all(|count| *count > 2_000), "too few sequences: {results:?}");
+}
+
+#[test]
+fn longer_sequences_with_a_restore_on_either_side_skip_and_repeat_nothing() {
+    use Event::*;
+    let [saved, unsaved] = [true, false].map(|is_saved| Send { is_saved });
+    let [live, backfill] = [Lane::Live, Lane::Backfill].map(RecreateTarget);
+    let (backlog, new, lose) = (SendBacklog { is_saved: true }, RecreateSource, RestoreCentre);
+    let strict: [&[Event]; 5] = [
+        &[saved, Expiry, new, BackUpCentre, live, unsaved, lose],
+        &[BackUpCentre, saved, Backup, new, lose, saved, Restore],
+        &[saved, saved, new, BackUpCentre, live, saved, lose],
+        &[saved, new, BackUpCentre, saved, live, saved, lose],
+        &[saved, Backup, saved, Expiry, Restore, unsaved, Expiry],
+    ];
+    let without_ids: [&[Event]; 3] = [
+        &[saved, saved, live, Backup, Restore, saved, Restore],
+        &[saved, saved, live, Backup, new, saved, Restore],
+        &[saved, new, saved, live, Backup, saved, Restore],
+    ];
+    let live_first: [&[Event]; 11] = [
+        &[Backup, saved, Expiry, Restore, unsaved, Expiry],
+        &[Overtake, backlog, live, BackUpCentre, saved, lose],
+        &[Overtake, BackUpCentre, backlog, live, saved, lose],
+        &[BackUpCentre, saved, Backup, lose, Overtake, Restore],
+        &[BackUpCentre, saved, Backup, lose, Overtake, Expiry, Restore],
+        &[saved, new, BackUpCentre, Overtake, lose, backlog, lose],
+        &[saved, BackUpCentre, Overtake, Backup, lose, saved, Restore],
+        &[Overtake, backlog, backfill, BackUpCentre, saved, saved, lose],
+        &[Overtake, backlog, backfill, BackUpCentre, live, unsaved, lose],
+        &[Overtake, backlog, Expiry, BackUpCentre, live, Overtake, lose],
+        &[Overtake, Backup, new, Overtake, backlog, Expiry, Restore],
+    ];
+    for (route, sequences) in [
+        ((Target::Own, false), &strict[..]),
+        ((Target::Old, false), &strict),
+        ((Target::Old, false), &without_ids),
+        ((Target::Own, true), &live_first),
+    ] {
+        for events in sequences {
+            let end = events.iter().try_fold(start(route, |_| false), |it, event| it.after(*event));
+            assert_eq!(end.map(History::check), Some(Ok(())), "{events:?}");
+        }
     }
 }
 

@@ -14,7 +14,7 @@ use crate::position::Position;
 use crate::progress::Lane;
 use crate::resume::decide::history::{Cause, Fork, Found};
 use crate::resume::decide::{
-    Decided, Decision, Evidence, Finding, Findings, Probe, TargetTopic, decide,
+    Decided, Decision, Evidence, Finding, Findings, Probe, Stretch, TargetTopic, decide,
 };
 use crate::store::{TopicRecord, ids_differ};
 
@@ -78,7 +78,7 @@ impl Model {
     pub fn start_session(&mut self) -> Session {
         while let Some(&epoch) = self.card.restores.iter().find(|it| **it > self.card.identity) {
             let fork = self.fork(epoch);
-            if fork.progress.oldest_unsent() < fork.offset {
+            if fork.may_have_backlog() {
                 let end = fork.offset.max(fork.progress.position);
                 let mut session = self.admit(Some(end));
                 self.send_all(&mut session, end);
@@ -262,9 +262,15 @@ impl Model {
             Probe::Loss(it) if it.target_next <= log(Lane::Live).len() as i64 => None,
             Probe::Loss(_) => entries(Lane::Live, 0).last().map(finding).or(offset(0)),
             Probe::LastOfSite(lane, _) => entries(lane, 0).last().map(finding).or(offset(0)),
-            Probe::Runs { after, until } => {
+            Probe::Record(it) => {
+                let entry = entries(Lane::Live, it.target_next - 1).next();
+                entry.filter(|it| it.0.number.is_some() || it.0.is_recreation).map(finding)
+            }
+            Probe::Runs(stretch) => {
+                let Stretch { after, until, .. } = stretch;
                 let mut runs: Vec<Finding> = Vec::new();
-                for entry in entries(Lane::Live, after.target_next.max(0)) {
+                let all = entries(Lane::Live, after.target_next.max(0));
+                for entry in all.filter(|it| !stretch.is_own || is_own(it)) {
                     let next = runs.last().map_or(after.position, |run| run.offset);
                     let has_begun = runs.first().is_some_and(|it| it.start <= after.position);
                     let record = finding(entry);
