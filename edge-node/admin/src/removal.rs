@@ -12,6 +12,9 @@ const POLL_EVERY: Duration = Duration::from_millis(250);
 const REPORT_EVERY: Duration = Duration::from_secs(2);
 /// The time for which the site may fail to respond.
 const PATIENCE: Duration = Duration::from_secs(30);
+/// The time for which a running gateway must stay empty. The election after it has given up its
+/// vote can cut it off for a moment, and its MQTT broker begins and ends that cut a little later.
+const EMPTY_FOR: Duration = Duration::from_secs(3);
 
 /// The things that a leaving gateway still has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,10 +46,17 @@ pub async fn remove(
     set_leaving(client, node, true).await?;
     let began = Instant::now();
     let (mut reported, mut heard_at) = ((None, began), began);
+    let mut empty_since = None;
     loop {
-        match stage_of(client, node).await {
+        let stage = stage_of(client, node).await;
+        empty_since =
+            matches!(stage, Ok(Stage::Empty)).then(|| empty_since.unwrap_or_else(Instant::now));
+        match stage {
             Ok(Stage::Removed) => return Ok(false),
-            Ok(Stage::Empty) => return Ok(true),
+            Ok(Stage::Empty) if empty_since.is_some_and(|at| at.elapsed() >= EMPTY_FOR) => {
+                return Ok(true);
+            }
+            Ok(Stage::Empty) => heard_at = Instant::now(),
             Ok(Stage::Holds(left)) => {
                 heard_at = Instant::now();
                 if reported.0 != Some(left) && reported.1.elapsed() >= REPORT_EVERY {
@@ -59,7 +69,7 @@ pub async fn remove(
             Err(_) if heard_at.elapsed() < PATIENCE => {}
             Err(error) => return Err(error),
         }
-        if timeout.is_some_and(|timeout| began.elapsed() > timeout) {
+        if empty_since.is_none() && timeout.is_some_and(|timeout| began.elapsed() > timeout) {
             return Err(Error::Failed(format!(
                 "gateway {node} is not empty yet. The site goes on moving its replicas, and then \
                  removes it"
