@@ -62,6 +62,14 @@ impl<'a> Prober<'a> {
         let (name, index) = (&self.topic.name, self.partition.index);
         let source = self.route.local();
         let found = match probe {
+            // Most routes have no backfill topic, and the client would wait for it to appear.
+            Probe::TargetEndIfAny(Lane::Backfill, _)
+            | Probe::LastOfSite(Lane::Backfill, _)
+            | Probe::LastSent { lane: Lane::Backfill, .. }
+                if !self.has_backfill_topic().await? =>
+            {
+                Ok(None)
+            }
             Probe::SourceStart if self.partition.leader < 0 => Ok(None),
             Probe::SourceStart => {
                 Ok(Some(source.log_start(name, index).await.map_err(SessionEnd::Source)?.into()))
@@ -112,6 +120,12 @@ impl<'a> Prober<'a> {
             }
         };
         found.map(Vec::from_iter).map_err(SessionEnd::Target)
+    }
+
+    async fn has_backfill_topic(&self) -> Result<bool, SessionEnd> {
+        let name = Lane::Backfill.topic(&self.route.target_name(&self.topic.name));
+        let found = default_if(concerns_topic, self.route.remote().find_topic(&name).await);
+        Ok(found.map_err(SessionEnd::Target)?.is_some())
     }
 
     /// A record that retention or compaction has deleted counts as the same.
