@@ -86,3 +86,15 @@ fn a_topic_that_leaves_a_route_with_an_old_backlog_is_still_marked() {
     site.catch_up("s", &["a", "b"]);
     assert_eq!(site.arrived("a"), ["record", "record", "marker", "record"]);
 }
+
+#[test]
+fn a_topic_that_is_recreated_after_a_restore_gets_no_marker_for_it_from_a_renamed_route() {
+    let _world = World::start();
+    let site = Site::restored();
+    site.catch_up("r", &["a", "b"]);
+    block_on(site.node.client().delete_topic("b")).unwrap();
+    block_on(site.node.client().create_topic(&NewTopic::new("b", 1, &[]))).unwrap();
+    site.write("b");
+    site.catch_up("s", &["a", "b"]);
+    assert_eq!(site.arrived("b").iter().filter(|it| **it == "marker").count(), 1);
+}

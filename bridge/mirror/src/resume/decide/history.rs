@@ -117,7 +117,7 @@ impl Fork {
                 || !cause.is_foreign && early_end.is_some(),
             is_target_ahead: early_end.is_some()
                 || position.is_some_and(|it| it.progress.position > reached),
-            is_unchecked: found.is_none() && stored.target_next > 0,
+            is_unchecked: !cause.is_marked && found.is_none() && stored.target_next > 0,
             stored,
             confirmed,
             site_partition: newer.map(|it| it.shared),
