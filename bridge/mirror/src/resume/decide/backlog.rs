@@ -2,7 +2,7 @@
 
 use super::{Decided, Evidence, Findings, Probe, Resend, Resume};
 use crate::progress::{Lane, Progress};
-use crate::store::{BackfilledRanges, ids_differ};
+use crate::store::BackfilledRanges;
 
 /// The division of a partition between the lanes, apart from the backlog itself.
 #[derive(Clone, Debug)]
@@ -90,7 +90,7 @@ fn sent_before_loss(
     if !(saved.placement.since(partition)..confirmed).contains(&oldest.start) {
         return Ok(None);
     }
-    if is_trusted && !ids_differ(saved.target_id, evidence.target.id) {
+    if is_trusted {
         // The target's backup may have caught the position between the topic's deletion and refill.
         return Ok(findings
             .get(Probe::TargetEndIfAny(Lane::Backfill, at))?

@@ -420,10 +420,9 @@ impl Evidence<'_> {
         // Without topic ids, the only sign is a partition that has lost all the route's records.
         let PartitionProgress { position, target_next, .. } = self.stored();
         let partition = self.saved.placement.partition(self.partition);
-        let last = Confirmed { partition, target_next, position };
+        let loss = Probe::Loss(Confirmed { partition, target_next, position });
         Ok(!self.has_saved_partition()
-            || target_next > 0
-                && findings.find(Probe::Loss(last))?.is_some_and(|it| it.target_next < 0))
+            || target_next > 0 && findings.find(loss)?.is_some_and(|it| it.target_next < 0))
     }
 
     /// The marker between the records of a deleted topic and those of this one. A rule's topic that
