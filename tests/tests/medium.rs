@@ -119,7 +119,7 @@ fn the_budget_is_never_exceeded_and_running_out_of_it_is_said() {
     assert!(matches!(pressure, "expiring" | "refusing"), "{log}");
     assert!(log["expired_early_records"].as_u64().unwrap() > 0, "{log}");
     let said = gateway.log();
-    for words in ["the oldest records are expired early", "expiring the oldest records early"] {
+    for words in ["the oldest records will expire early", "expiring the oldest records early"] {
         assert!((1..10).contains(&said.matches(words).count()), "{words}: {said}");
     }
     check_pressure_metric(&gateway);
@@ -203,7 +203,7 @@ fn a_log_of_what_nobody_lets_go_refuses_producers_until_there_is_room_and_nothin
     assert_eq!(states, ["roomy", "low", "expiring", "refusing"]);
     let said = gateway.log();
     let lines = [
-        "the oldest records are expired early",
+        "the oldest records will expire early",
         "expiring the oldest records",
         "rejecting produce requests;",
     ];

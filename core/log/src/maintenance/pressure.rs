@@ -42,8 +42,8 @@ pub fn note(pressure: &mut Pressure, space: &Space, is_passing: bool) {
     match *pressure {
         Pressure::Roomy => log::info!("{share} % of the disk budget is free again"),
         Pressure::Low => log::warn!(
-            "{share} % of the disk budget is free: below {} %, the oldest records are expired \
-             early in topics that allow it. Reduce retention or raise flash.bytes",
+            "{share} % of the disk budget is free. If that falls to {} %, the oldest records will \
+             expire early in topics that allow it. Reduce retention or raise flash.bytes",
             space.pressure() * 100 / count.max(1)
         ),
         Pressure::Expiring => log::warn!(
