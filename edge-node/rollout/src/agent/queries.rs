@@ -20,6 +20,7 @@ const SOAK: Duration = Duration::from_secs(2);
 /// |---|---|---|---|
 /// | no trial | it would overwrite a query of the site's own | save | failed |
 /// | any, in a new run | | save the way back | started; failing the fourth time |
+/// | any | an order restarts a gateway | forget the earlier runs | the same |
 /// | started | | execute what differs | created, or failing |
 /// | created | | resume the new queries | applied, or failing |
 /// | applied | a changed query does not run | save the failure | failing |
@@ -60,13 +61,7 @@ impl Queries {
         if trial.failure.is_some() {
             return self.execute(input, undo(&trial, &wanted, current));
         }
-        if self.started.is_none_or(|(started, _)| started != serial) {
-            trial.starts += 1;
-            let why = "the gateway kept stopping during the trial of the queries";
-            trial.failure = (trial.starts > INTERRUPTIONS_MAX).then(|| why.into());
-            *self = Queries { started: Some((serial, input.now)), ..Queries::default() };
-            return perform([site.changed(|it| it.query_trial = Some(trial))]);
-        }
+        self.count_starts(input, &trial)?;
         let is_new = |name: &str| find(&trial.before, name).is_none();
         let Some((applied_at, report)) = self.applied else {
             let changed = wanted.iter().filter(|it| differs(it, current));
@@ -99,6 +94,25 @@ impl Queries {
             }
             false => Continue(()),
         }
+    }
+
+    /// Counts the runs that the trial has taken, in case its queries are what ends them.
+    fn count_starts(&mut self, input: &Input, trial: &QueryTrial) -> Flow {
+        let is_new_run = self.started.is_none_or(|(started, _)| started != trial.serial);
+        if is_new_run {
+            *self = Queries { started: Some((trial.serial, input.now)), ..Queries::default() };
+        }
+        let starts = match input.site.restarts_on_order() {
+            true => 0,
+            false => trial.starts + u32::from(is_new_run),
+        };
+        if !is_new_run && starts == trial.starts {
+            return Continue(());
+        }
+        let why = "the gateway kept stopping during the trial of the queries";
+        let failure = (starts > INTERRUPTIONS_MAX).then(|| why.into());
+        let trial = QueryTrial { starts, failure, ..trial.clone() };
+        perform([input.site.changed(|it| it.query_trial = Some(trial))])
     }
 
     fn execute(&self, input: &Input, statements: Vec<(String, String)>) -> Flow {

@@ -2,6 +2,7 @@
 
 use super::ledger::OrderLedger;
 use super::step::{Action, Flow, perform};
+use crate::order::Command;
 use crate::outcome::Reply;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -95,6 +96,13 @@ impl SiteState {
         let attempts = self.attempts(lane, serial);
         !self.ledger.position.is_behind
             && attempts.iter().all(|(node, it)| *node >= self.node || it.state == Stage::Kept)
+    }
+
+    /// Whether a gateway has its turn, or this one has restarted for a command that is still open.
+    pub fn restarts_on_order(&self) -> bool {
+        let restart = self.ledger.commands.first().filter(|it| it.command == Command::Restart);
+        restart.is_some_and(|it| it.serial == self.own().command)
+            || self.present.iter().filter_map(|node| self.members.get(node)).any(|it| it.is_busy)
     }
 
     /// Takes the turn, or returns the obstacle. Two gateways that try at once cannot both succeed,

@@ -84,6 +84,17 @@ fn settings_that_return_during_the_trial_of_their_queries_are_tried() {
 }
 
 #[test]
+fn restarts_for_a_later_order_are_not_held_against_queries() {
+    let releases = [None, Some(Harm::CutsLink), Some(Harm::Hangs)].map(Part::Release);
+    for later in releases.into_iter().chain([Part::Restart]) {
+        let orders = vec![(0, vec![Part::QUERIES]), (2_300, vec![later])];
+        let cuts = vec![PowerCut { actions: 1, is_whole_site: true }; 2];
+        let scenario = Scenario { gateways: 1, orders, cuts, ..Scenario::default() };
+        World::run(&scenario).unwrap_or_else(|why| panic!("{why}\nin {scenario:?}"));
+    }
+}
+
+#[test]
 fn pending_queries_do_not_excuse_a_misspelt_topic() {
     let misspelt = Part::Settings { harm: Some(Harm::SelectsNoTopic), restarts: false };
     World::run(&one_order(1, &[misspelt, Part::QUERIES])).unwrap();
