@@ -36,13 +36,14 @@ def topic(broker, partitions, name="bench"):
 
 
 def start_packing(broker: Weir) -> dict[str, int]:
-    """Raises the cluster level, as a first ACL does, and returns the counters of packing once they stand still."""
+    """Raises the cluster level, as a first ACL does, and returns the counters of packing once it has finished."""
     output([Weir.version[0], "acl", "add", "nobody", "read", "--mqtt", "unused", "--bootstrap", f"127.0.0.1:{broker.kafka}"])
-    before = None
-    while (packing := broker.log()["packing"]) != before:
-        before = packing
+    while True:
+        packing, cpu_s = broker.log()["packing"], broker.cpu_s()
         time.sleep(2)
-    return packing
+        # The counters also stand still while the index is built, because packing yields to its reads.
+        if broker.log()["packing"] == packing and broker.cpu_s() - cpu_s < 0.1:
+            return packing
 
 
 def spent(broker):
