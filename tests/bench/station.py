@@ -133,10 +133,13 @@ class Station:
         a_day = {name: value * DAY_S / grown["time"] for name, value in grown.items()}
         # Each slot is zeroed only once in the card's life.
         written, programmed = a_day["written"] - a_day["zeroed"], a_day["programmed"] - a_day["zeroed"]
-        return {"flushes/s": grown["flushes"] / grown["time"], "written GB/day": written / 1e9,
-                "programmed GB/day": programmed / 1e9, "card life, years": (self.endurance - LOG_BYTES) / programmed / 365,
-                "CPU %": 100 * grown["cpu"] / grown["time"], "peak MiB": self.gateway.rss_mib("VmHWM"),
-                "history in 8 GiB, days": (self.gateway.log()["history"]["forecast_seconds"] or 0) / DAY_S}
+        row = {"flushes/s": grown["flushes"] / grown["time"], "written GB/day": written / 1e9,
+               "programmed GB/day": programmed / 1e9, "card life, years": (self.endurance - LOG_BYTES) / programmed / 365,
+               "CPU %": 100 * grown["cpu"] / grown["time"], "peak MiB": self.gateway.rss_mib("VmHWM")}
+        # A gateway has no forecast in its first ten minutes.
+        if forecast_s := self.gateway.log()["history"]["forecast_seconds"]:
+            row["history in 8 GiB, days"] = forecast_s / DAY_S
+        return row
 
 
 def play(stations: list[Station], seconds: int) -> None:
