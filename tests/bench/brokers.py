@@ -90,6 +90,12 @@ class Broker:
     def cpu_s(self):
         return sum(self.user_and_system_s())
 
+    def stays_quiet(self, seconds: float) -> bool:
+        """Waits this long, and returns whether the broker has used under 2% of a core."""
+        before = self.cpu_s()
+        time.sleep(seconds)
+        return self.cpu_s() - before < 0.02 * seconds
+
     def rss_mib(self, line="VmRSS"):
         with open(f"/proc/{self.pid}/status") as f:
             return next(int(said.split()[1]) for said in f if said.startswith(line)) / 1024

@@ -2,7 +2,6 @@
 import json
 import os
 import subprocess
-import time
 
 import device
 import produce
@@ -39,10 +38,9 @@ def start_packing(broker: Weir) -> dict[str, int]:
     """Raises the cluster level, as a first ACL does, and returns the counters of packing once it has finished."""
     output([Weir.version[0], "acl", "add", "nobody", "read", "--mqtt", "unused", "--bootstrap", f"127.0.0.1:{broker.kafka}"])
     while True:
-        packing, cpu_s = broker.log()["packing"], broker.cpu_s()
-        time.sleep(2)
+        packing = broker.log()["packing"]
         # The counters also stand still while the index is built, because packing yields to its reads.
-        if broker.log()["packing"] == packing and broker.cpu_s() - cpu_s < 0.1:
+        if broker.stays_quiet(2) and broker.log()["packing"] == packing:
             return packing
 
 

@@ -72,13 +72,8 @@ class Server(Broker):
         return time.clock_gettime(~self.pid << 3 | 2)
 
     def wait_quiet(self, seconds: float) -> None:
-        """Waits until the server has used under 2% of a core for this long."""
         self.disconnect()
-        while True:
-            before = self.cpu_s()
-            time.sleep(seconds)
-            if self.cpu_s() - before < 0.02 * seconds:
-                return
+        while not self.stays_quiet(seconds):
             self.progress("background work continues")
 
     def progress(self, text: str) -> None:
